@@ -4,7 +4,9 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use crate::record::EventRef;
+use crate::ids::{EventId, PubKey, Timestamp};
+use crate::kind::Kind;
+use crate::record::{EventRef, TagStr};
 
 /// An immutable event whose id is the hash of its content. Cheap to clone.
 ///
@@ -16,12 +18,13 @@ pub struct Event(Arc<Inner>);
 struct Inner {
     record: Box<[u8]>,
     json: OnceLock<Box<[u8]>>,
+    tags: OnceLock<Box<[Vec<String>]>>,
 }
 
 impl Event {
     /// Takes a record whose id was checked.
     pub(crate) fn from_checked(record: Box<[u8]>) -> Self {
-        Self(Arc::new(Inner { record, json: OnceLock::new() }))
+        Self(Arc::new(Inner { record, json: OnceLock::new(), tags: OnceLock::new() }))
     }
 
     /// Copies a record out of a store that checked its id when it took it.
@@ -57,6 +60,50 @@ impl Event {
     /// Bytes this event occupies in memory, without its JSON.
     pub fn record_bytes(&self) -> usize {
         self.0.record.len()
+    }
+}
+
+/// The fields, for applications. [`Event::view`] reads them without decoding any text.
+impl Event {
+    pub fn id(&self) -> EventId {
+        self.view().id()
+    }
+
+    pub fn pubkey(&self) -> PubKey {
+        self.view().pubkey()
+    }
+
+    pub fn created_at(&self) -> Timestamp {
+        self.view().created_at()
+    }
+
+    pub fn kind(&self) -> Kind {
+        self.view().kind()
+    }
+
+    pub fn content(&self) -> &str {
+        // Only a damaged record is not UTF-8.
+        str::from_utf8(self.view().content()).unwrap_or_default()
+    }
+
+    /// Each tag with its name first. They are decoded by the first call.
+    pub fn tags(&self) -> &[Vec<String>] {
+        let text = |string: TagStr<'_>| String::from_utf8(string.to_bytes()).unwrap_or_default();
+        let tags = self.view().tags().map(|tag| tag.strings().map(text).collect());
+        self.0.tags.get_or_init(|| tags.collect())
+    }
+
+    /// The first value of each tag with this name.
+    pub fn tag_values(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.tags().iter().filter_map(move |tag| match &tag[..] {
+            [first, value, ..] if first == name => Some(value.as_str()),
+            _ => None,
+        })
+    }
+
+    /// See [`EventRef::has_signature`].
+    pub fn has_signature(&self) -> bool {
+        self.view().has_signature()
     }
 }
 

@@ -1,11 +1,13 @@
 //! Filters, and the one matcher: used by stored scans, live fan-out, reconciliation sets and the
 //! mirror.
 
+use std::borrow::Borrow;
 use std::fmt;
 
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
 
+use crate::filter_parse::sorted;
 use crate::hll::HllOffset;
 use crate::ids::{EventId, PubKey, Timestamp};
 use crate::kind::{Kind, KindClass};
@@ -84,6 +86,65 @@ impl TagValue {
             Self::Hex(bytes) => TagStr::Hex(bytes),
             Self::Text(text) => TagStr::Text(text),
         }
+    }
+}
+
+/// The builder. Each method replaces an earlier condition on the same field or tag letter.
+impl Filter {
+    /// A filter that matches every event.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    #[must_use]
+    pub fn ids(self, ids: impl IntoIterator<Item = impl Borrow<EventId>>) -> Self {
+        Self { ids: Some(sorted(ids.into_iter().map(|id| *id.borrow()))), ..self }
+    }
+
+    #[must_use]
+    pub fn authors(self, keys: impl IntoIterator<Item = impl Borrow<PubKey>>) -> Self {
+        Self { authors: Some(sorted(keys.into_iter().map(|key| *key.borrow()))), ..self }
+    }
+
+    #[must_use]
+    pub fn kinds(self, kinds: impl IntoIterator<Item = u16>) -> Self {
+        Self { kinds: Some(sorted(kinds.into_iter().map(Kind))), ..self }
+    }
+
+    /// Events with a tag of this letter and one of the values: texts, keys or ids.
+    ///
+    /// # Panics
+    ///
+    /// If `letter` is not in a-z or A-Z.
+    #[must_use]
+    pub fn tag(self, letter: char, values: impl IntoIterator<Item = impl ToString>) -> Self {
+        assert!(letter.is_ascii_alphabetic(), "filters match only tags named a-z or A-Z");
+        let letter = letter as u8;
+        let values = sorted(values.into_iter().map(|value| TagValue::new(&value.to_string())));
+        let others = self.tags.into_iter().filter(|tag| tag.letter != letter);
+        Self { tags: others.chain([TagFilter { letter, all: false, values }]).collect(), ..self }
+    }
+
+    #[must_use]
+    pub fn since(self, time: Timestamp) -> Self {
+        Self { since: Some(time), ..self }
+    }
+
+    #[must_use]
+    pub fn until(self, time: Timestamp) -> Self {
+        Self { until: Some(time), ..self }
+    }
+
+    #[must_use]
+    pub fn limit(self, events: u64) -> Self {
+        Self { limit: Some(events), ..self }
+    }
+}
+
+/// Lets a function accept one filter or several.
+impl AsRef<[Filter]> for Filter {
+    fn as_ref(&self) -> &[Filter] {
+        std::slice::from_ref(self)
     }
 }
 

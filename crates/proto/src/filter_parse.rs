@@ -122,7 +122,7 @@ fn once<T, E: Error>(slot: &mut Option<T>, name: &str, value: T) -> Result<(), E
 }
 
 /// A list in its sorted form, without doubles.
-fn sorted<T: Ord>(list: impl IntoIterator<Item = T>) -> Box<[T]> {
+pub(crate) fn sorted<T: Ord>(list: impl IntoIterator<Item = T>) -> Box<[T]> {
     let mut list: Vec<_> = list.into_iter().collect();
     list.sort_unstable();
     list.dedup();

@@ -99,6 +99,12 @@ impl<'a> EventRef<'a> {
         Signature(self.field(SIG_AT))
     }
 
+    /// False if the signature is all zeros, which stands for none: unwrapped messages (NIP-59) are
+    /// stored so.
+    pub fn has_signature(self) -> bool {
+        self.sig().0 != [0; 64]
+    }
+
     /// When the author says the event was made.
     pub fn created_at(self) -> Timestamp {
         Timestamp(u64::from_be_bytes(self.field(CREATED_AT_AT)))
