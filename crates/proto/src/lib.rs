@@ -40,7 +40,7 @@ pub use ids::{EventId, HexError, PubKey, Seq, Signature, SubId, Timestamp, leadi
 pub use kind::{Kind, KindClass};
 pub use matcher::Matcher;
 pub use nip19::{decode_bech32, npubs_to_hex};
-pub use outcome::{Outcome, Prefix, Reason};
+pub use outcome::{Outcome, Prefix, Reason, RemovalCause};
 pub use parse::{EventError, EventParser};
 pub use record::{Address, EventRef, RecordError, TagRef, TagStr};
 pub use relay_msg::{EoseHint, RelayMsg};

@@ -156,6 +156,21 @@ impl Outcome {
     }
 }
 
+/// Why a stored event was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemovalCause {
+    /// A newer version of its address was stored (NIP-01).
+    Replaced,
+    /// Its author, or the recipient of a gift wrap, deleted it (NIP-09).
+    Deleted,
+    /// Its author, or the recipient of a gift wrap, vanished (NIP-62).
+    Vanished,
+    /// Its expiration was reached (NIP-40).
+    Expired,
+    /// The store's owner or a size bound removed it. It can be stored again.
+    Evicted,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

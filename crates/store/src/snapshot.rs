@@ -18,6 +18,7 @@ use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use crate::Inner;
 use crate::deletion::is_vanished;
 use crate::error::{Damage, OpenError, ReadError};
+use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
 use crate::tables::env::ReadTxn;
@@ -71,6 +72,12 @@ impl<'s> Snapshot<'s> {
     /// `None` if there is no such event or it was removed. Its checksum is not verified.
     pub fn get(&self, seq: Seq) -> Result<Option<EventRef<'_>>, ReadError> {
         Ok(self.stored(seq)?.map(|stored| stored.event))
+    }
+
+    /// An event that was removed after this snapshot was taken, also if a request to vanish hid it
+    /// before. Its checksum is not verified.
+    pub fn get_removed(&self, removed: &RemovedEvent) -> Result<Option<EventRef<'_>>, ReadError> {
+        Ok(self.with_vanished(removed.seq)?.map(|stored| stored.event))
     }
 
     pub(crate) fn stored(&self, seq: Seq) -> Result<Option<Stored<'_>>, ReadError> {

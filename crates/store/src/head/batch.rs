@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use zeolite_proto::{Event, EventId, PubKey, Seq, Timestamp};
+use zeolite_proto::{Event, EventId, PubKey, RemovalCause, Seq, Timestamp};
 
 use crate::archive::{ArchiveCause, ArchivePart};
 use crate::deletion::AddressTombstone;
@@ -25,6 +25,7 @@ pub(crate) fn tombstone_key(target: &EventId, deleter: &PubKey) -> TombstoneKey 
 #[derive(Clone, Copy, Debug)]
 pub struct RemovedEvent {
     pub seq: Seq,
+    pub cause: RemovalCause,
     pub(crate) item: SumItem,
     /// Why the archive keeps it, if it does.
     pub(crate) archive_as: Option<ArchiveCause>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use zeolite_proto::{Event, EventId, Outcome, Seq, Timestamp, Verified};
+use zeolite_proto::{Event, EventId, Outcome, RemovalCause, Seq, Timestamp, Verified};
 
 use super::draft::{Arrival, Draft};
 use super::vanish_job::VanishJobs;
@@ -113,7 +113,7 @@ impl Admitter {
                 && let Some(seq) = seqs.pop()
             {
                 if let Some(event) = draft.snapshot.get(seq)? {
-                    draft.remove_stored(seq, event);
+                    draft.remove_stored(seq, event, RemovalCause::Evicted);
                 }
             }
             Ok(Vec::new())
@@ -276,7 +276,7 @@ fn remove_expired(
         keys += 1;
         *through = Some(key);
         if let Some(event) = snapshot.get(key.seq())?.filter(|event| event.is_expired(now)) {
-            draft.remove_stored(key.seq(), event);
+            draft.remove_stored(key.seq(), event, RemovalCause::Expired);
             removed += 1;
         }
     }

@@ -225,7 +225,7 @@ impl Committer {
             stored_bytes.add(StoredBytes::of(event.view(), inner.options.exempt.as_ref()));
         }
         let archives = !inner.is_full();
-        for RemovedEvent { seq, item, archive_as } in batch.removed.iter() {
+        for RemovedEvent { seq, item, archive_as, .. } in batch.removed.iter() {
             if let Some(cause) = archive_as.filter(|_| archives) {
                 archive::put_stored(&inner.tables, txn, cause, *seq)?;
             }

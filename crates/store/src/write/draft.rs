@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use zeolite_proto::{
-    Address, Event, EventId, EventRef, Kind, Outcome, PubKey, Seq, Timestamp, Verified,
+    Address, Event, EventId, EventRef, Kind, Outcome, PubKey, RemovalCause, Seq, Timestamp,
+    Verified,
 };
 
 use super::decision::{Lookups, decide};
@@ -26,8 +27,8 @@ use crate::tables::keys::FIVE_BYTES_MAX;
 enum Location {
     /// In this draft, at this position.
     Draft(usize),
-    /// In an earlier batch; this is what removing it means.
-    Stored(RemovedEvent),
+    /// In an earlier batch.
+    Stored(Seq, SumItem),
 }
 
 /// An event that is to be stored.
@@ -109,7 +110,7 @@ impl<'a> Draft<'a> {
                 if let Some(address) = &address
                     && let Some((location, _)) = self.find_address(address)?
                 {
-                    self.remove(location, Some(ArchiveCause::Replaced));
+                    self.remove(location, RemovalCause::Replaced);
                 }
                 if is_own_vanish {
                     self.vanish(view);
@@ -227,7 +228,7 @@ impl<'a> Draft<'a> {
         if !may_delete {
             return Ok(());
         }
-        self.remove(location, Some(ArchiveCause::Deleted));
+        self.remove(location, RemovalCause::Deleted);
         match address {
             Some((address, version)) => self.put_address_tombstone(&address, version),
             None => Ok(()),
@@ -244,7 +245,7 @@ impl<'a> Draft<'a> {
             && !version.is_newer_than(&through)
         {
             self.spend(cost);
-            self.remove(location, Some(ArchiveCause::Deleted));
+            self.remove(location, RemovalCause::Deleted);
         }
         self.put_address_tombstone(address, through)
     }
@@ -292,8 +293,12 @@ impl<'a> Draft<'a> {
         self.allowance = removal_cost_max(self.snapshot);
     }
 
-    /// The archive keeps the event if there is a cause for that.
-    fn remove(&mut self, location: Location, archive_as: Option<ArchiveCause>) {
+    fn remove(&mut self, location: Location, cause: RemovalCause) {
+        let archive_as = match cause {
+            RemovalCause::Replaced => Some(ArchiveCause::Replaced),
+            RemovalCause::Deleted => Some(ArchiveCause::Deleted),
+            RemovalCause::Vanished | RemovalCause::Expired | RemovalCause::Evicted => None,
+        };
         let archive_as = archive_as.filter(|_| self.snapshot.inner.options.archive);
         match location {
             Location::Draft(at) => {
@@ -305,22 +310,22 @@ impl<'a> Draft<'a> {
                     self.changes.archived.extend(archive_as.map(|cause| (cause, event)));
                 }
             }
-            Location::Stored(removed) => {
-                self.removed.insert(removed.seq, RemovedEvent { archive_as, ..removed });
+            Location::Stored(seq, item) => {
+                self.removed.insert(seq, RemovedEvent { seq, cause, item, archive_as });
             }
         }
     }
 
     /// Removes an event of an earlier batch permanently.
-    pub(crate) fn remove_stored(&mut self, seq: Seq, event: EventRef<'_>) {
+    pub(crate) fn remove_stored(&mut self, seq: Seq, event: EventRef<'_>, cause: RemovalCause) {
         self.spend(removal_cost(event));
-        self.remove(self.stored(seq, event), None);
+        self.remove(self.stored(seq, event), cause);
     }
 
     fn stored(&self, seq: Seq, event: EventRef<'_>) -> Location {
         let is_private = self.snapshot.inner.options.is_private(event.kind());
         let item = SumItem { key: ItemKey::of(event), is_private };
-        Location::Stored(RemovedEvent { seq, item, archive_as: None })
+        Location::Stored(seq, item)
     }
 
     /// Whether this draft removes a stored event.

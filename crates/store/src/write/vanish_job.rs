@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use zeolite_proto::{PubKey, TagStr, Timestamp};
+use zeolite_proto::{PubKey, RemovalCause, TagStr, Timestamp};
 
 use super::draft::Draft;
 use crate::deletion::{Vanish, is_vanished};
@@ -63,7 +63,7 @@ fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Res
     if let Some(stored) = snapshot.with_vanished(seq)?
         && is_vanished(&[vanish], stored.event, &snapshot.inner.own_urls)
     {
-        draft.remove_stored(seq, stored.event);
+        draft.remove_stored(seq, stored.event, RemovalCause::Vanished);
     }
     Ok(())
 }
