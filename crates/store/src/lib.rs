@@ -14,6 +14,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `limits`, `options`, `error` | numbers with their arithmetic, choices of the caller, errors |
+//! | `system` | file operations that differ between operating systems |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
 //! | `deletion` | which events a deletion or a request to vanish covers |
 //! | `sums`, `archive` | sums for reconciliation; replaced and deleted events that are kept |
@@ -36,6 +37,7 @@ mod reconcile;
 mod scan;
 mod snapshot;
 mod sums;
+mod system;
 mod tables;
 mod write;
 
@@ -70,8 +72,9 @@ use self::deletion::OwnUrls;
 use self::error::Skipped;
 use self::head::HeadCell;
 use self::head::recovery::rebuild_head;
+use self::system::create_private_dir;
 use self::tables::Tables;
-use self::tables::env::{Env, WriterLock, create_private_dir, open_readable, open_writable};
+use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyMaker;
 use self::tables::meta::Meta;
 use self::write::failure::Failure;

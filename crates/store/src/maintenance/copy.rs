@@ -2,13 +2,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use heed::CompactionOption;
 
 use crate::Store;
-use crate::tables::env::{DATA_FILE, create_private_dir};
+use crate::system::{create_private_dir, private_file};
+use crate::tables::env::DATA_FILE;
 
 /// Why a store could not be copied. The incomplete copy is deleted.
 #[derive(Debug, thiserror::Error)]
@@ -49,9 +49,7 @@ impl Store {
             return Err(CopyError::NotEmpty(dir.into()));
         }
         let path = dir.join(DATA_FILE);
-        let mut options = File::options();
-        let mut file =
-            options.write(true).create_new(true).mode(0o600).open(&path).map_err(at(&path))?;
+        let mut file = private_file().create_new(true).open(&path).map_err(at(&path))?;
         if let Err(error) = self.0.env.copy_to_file(&mut file, option) {
             fs::remove_file(&path).map_err(at(&path))?;
             return Err(error.into());

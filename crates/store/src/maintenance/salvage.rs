@@ -14,9 +14,8 @@
 
 use std::borrow::Cow;
 use std::fs;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use rustc_hash::FxHashSet;
@@ -216,7 +215,7 @@ impl DataFile {
         let with_number = |page_bytes: usize| {
             let is_right = |number: &u64| {
                 let mut found = [0; 8];
-                let is_read = file.read_exact_at(&mut found, number * page_bytes as u64).is_ok();
+                let is_read = read_at(&file, &mut found, number * page_bytes as u64).is_ok();
                 is_read && u64::from_le_bytes(found) == *number
             };
             (1..64).filter(is_right).count()
@@ -233,7 +232,7 @@ impl DataFile {
         }
         let mut read = vec![0; bytes];
         let at = number * self.page_bytes as u64 + skip as u64;
-        self.file.read_exact_at(&mut read, at).ok().map(|()| read)
+        read_at(&self.file, &mut read, at).ok().map(|()| read)
     }
 
     fn page(&self, number: u64) -> Option<Vec<u8>> {
@@ -279,6 +278,11 @@ impl DataFile {
             (0..).map_while(|at| offset(&tables, at)).filter_map(|at| Node::at(&tables, at));
         u64_at(nodes.find(|node| node.key == b"log")?.rest, 40)
     }
+}
+
+fn read_at(mut file: &fs::File, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    file.seek(SeekFrom::Start(at))?;
+    file.read_exact(bytes)
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {

@@ -1,8 +1,7 @@
 //! Opening the LMDB environment, and the lock that says who writes.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, File, TryLockError};
+use std::io::{Read, Seek, Write};
 use std::path::Path;
 
 use heed::types::Bytes;
@@ -14,6 +13,7 @@ use super::{NAMES, Tables};
 use crate::error::OpenError;
 use crate::limits::{MAP_BYTES_DEFAULT, MAP_STEP_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::options::{Durability, Options};
+use crate::system::{private_file, try_lock};
 
 const LOCK_FILE: &str = "zeolite.lock";
 /// The file that holds all tables.
@@ -31,11 +31,9 @@ impl WriterLock {
     pub(crate) fn take(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let io = |source| OpenError::Io { path: path.clone(), source };
-        let mut options = File::options();
-        options.mode(0o600);
         let mut file =
-            options.read(true).write(true).create(true).truncate(false).open(&path).map_err(io)?;
-        match file.try_lock() {
+            private_file().read(true).create(true).truncate(false).open(&path).map_err(io)?;
+        match try_lock(&file) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
@@ -126,11 +124,6 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     let env = unsafe { options.open(dir)? };
     check_length(&env, dir, flags)?;
     Ok(env)
-}
-
-/// Creates a directory that only its owner may enter, if there is none: stores hold private events.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Reading a mapped page that is not in the file would kill the process. A writer adds the few

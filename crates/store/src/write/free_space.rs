@@ -1,10 +1,5 @@
 //! Measures the free space in the map and on the disk.
 
-use std::ffi::CString;
-use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
-
 use heed::RoTxn;
 
 use crate::Inner;
@@ -14,6 +9,7 @@ use crate::limits::{
     PAGE_BYTES, REMOVAL_COST_MAX, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_FRACTION,
 };
 use crate::snapshot::Snapshot;
+use crate::system::free_on_disk;
 
 /// The free space after all admitted events are written.
 #[derive(Clone, Copy, Default)]
@@ -93,20 +89,6 @@ fn capacity(inner: &Inner) -> usize {
     let file_bytes = (inner.env.info().last_page_number + 1) * PAGE_BYTES;
     let free = free_on_disk(&inner.dir).unwrap_or(usize::MAX);
     inner.options.map_bytes.min(free.saturating_add(file_bytes))
-}
-
-/// Bytes that may still be written to the disk of this directory; `None` if the system does not
-/// say.
-#[allow(unsafe_code, reason = "the standard library does not tell")]
-fn free_on_disk(dir: &Path) -> Option<usize> {
-    let path = CString::new(dir.as_os_str().as_bytes()).ok()?;
-    let mut stat = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the path ends with a zero byte and `stat` has room for the answer; both outlive the
-    // call.
-    let is_known = unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } == 0;
-    // SAFETY: the call succeeded, so it has filled `stat`.
-    let stat = is_known.then(|| unsafe { stat.assume_init() })?;
-    usize::try_from(stat.f_bavail as u64 * stat.f_frsize as u64).ok()
 }
 
 /// How many entries a commit may merge. The pages that it takes them from cannot be used before the

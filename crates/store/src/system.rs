@@ -1,0 +1,68 @@
+//! File operations that differ between operating systems.
+
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io;
+use std::path::Path;
+
+/// Creates a directory that only its owner may enter, if there is none: stores hold private events.
+/// On Windows it inherits the rights of its parent.
+pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(dir)
+}
+
+/// Options to write a file that only its owner may read.
+pub(crate) fn private_file() -> OpenOptions {
+    let mut options = File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true);
+    options
+}
+
+#[cfg(not(target_os = "android"))]
+pub(crate) fn try_lock(file: &File) -> Result<(), TryLockError> {
+    file.try_lock()
+}
+
+#[cfg(target_os = "android")]
+#[allow(unsafe_code, reason = "the standard library does not lock files on Android")]
+pub(crate) fn try_lock(file: &File) -> Result<(), TryLockError> {
+    use std::os::fd::AsRawFd;
+
+    // SAFETY: the descriptor is open while `file` is borrowed.
+    if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+        return Ok(());
+    }
+    Err(match io::Error::last_os_error() {
+        error if error.kind() == io::ErrorKind::WouldBlock => TryLockError::WouldBlock,
+        error => TryLockError::Error(error),
+    })
+}
+
+/// Bytes that may still be written to the disk of this directory; `None` if the system does not
+/// say.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library does not tell")]
+pub(crate) fn free_on_disk(dir: &Path) -> Option<usize> {
+    use std::ffi::CString;
+    use std::mem::MaybeUninit;
+    use std::os::unix::ffi::OsStrExt;
+
+    let path = CString::new(dir.as_os_str().as_bytes()).ok()?;
+    let mut stat = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: the path ends with a zero byte and `stat` has room for the answer; both outlive the
+    // call.
+    let is_known = unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) } == 0;
+    // SAFETY: the call succeeded, so it has filled `stat`.
+    let stat = is_known.then(|| unsafe { stat.assume_init() })?;
+    usize::try_from(stat.f_bavail as u64 * stat.f_frsize as u64).ok()
+}
+
+/// A full disk is noticed when a commit fails.
+#[cfg(not(unix))]
+pub(crate) fn free_on_disk(_: &Path) -> Option<usize> {
+    None
+}
