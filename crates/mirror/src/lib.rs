@@ -17,5 +17,6 @@ pub use machine::{
 };
 pub use net::{
     Connection, ConnectionError, Connector, LocalSet, LocalStore, LoginSigner, Mirror, Target,
+    stored_set,
 };
 pub use settings::{Direction, Mode, Settings};

@@ -15,7 +15,7 @@ mod store;
 
 pub use connection::Connection;
 pub use connector::{ConnectionError, Connector};
-pub use store::{LocalSet, LocalStore};
+pub use store::{LocalSet, LocalStore, stored_set};
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

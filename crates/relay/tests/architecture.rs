@@ -17,7 +17,16 @@ const MAY_USE: [(&str, &[&str]); 14] = [
     ("policy", &["zeolite-proto", "zeolite-settings"]),
     ("session", &["zeolite-proto", "zeolite-settings"]),
     ("websocket", &[]),
-    ("mirror", &["zeolite-proto", "zeolite-reconcile", "zeolite-settings", "zeolite-websocket"]),
+    (
+        "mirror",
+        &[
+            "zeolite-proto",
+            "zeolite-reconcile",
+            "zeolite-settings",
+            "zeolite-store",
+            "zeolite-websocket",
+        ],
+    ),
     (
         "relay",
         &[

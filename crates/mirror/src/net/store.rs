@@ -4,10 +4,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use zeolite_proto::{Event, EventId, Filter, Outcome};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
+use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
+
+/// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
+/// of time.
+const SET_ITEMS_MAX: usize = 1_000_000;
 
 /// A store that events go into and come from.
 pub trait LocalStore: Send + Sync + 'static {
@@ -32,6 +37,33 @@ pub trait LocalStore: Send + Sync + 'static {
 
 /// Does a step of a comparison over a set. Each step may see a later state of it. Blocks.
 pub type LocalSet = Box<dyn FnMut(SetStep<'_>) -> Result<Differences, ReconcileError> + Send>;
+
+/// [`LocalStore::set`] for a [`Store`]. `now` decides which events have expired.
+pub fn stored_set(
+    store: &Store,
+    filter: &Filter,
+    now: impl Fn() -> Timestamp + Send + 'static,
+) -> Result<LocalSet, ReconcileError> {
+    let failed = |error: ReadError| ReconcileError::Failed(error.to_string());
+    let viewer = Viewer::of_everything().into();
+    let options = SetOptions { viewer: &viewer, items_max: SET_ITEMS_MAX };
+    match store.reconcile_set(filter, options) {
+        ReconcileSet::Live(set) => Ok(Box::new(move |step| {
+            let view = set.view(now()).map_err(failed)?;
+            step.over(&view)
+        })),
+        ReconcileSet::Build(mut build) => loop {
+            match build.slice(now(), SliceBudget::UNLIMITED).map_err(failed)? {
+                BuildState::More => {}
+                BuildState::Done(set) => return Ok(Box::new(move |step| step.over(&set))),
+                BuildState::TooMany => {
+                    let text = format!("more than {SET_ITEMS_MAX} events here");
+                    return Err(ReconcileError::TooLarge(text));
+                }
+            }
+        },
+    }
+}
 
 /// Carries out effects that concern the store. The answers have no other bound: the machine bounds what
 /// it asks for.

@@ -4,20 +4,16 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Settings};
+use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Settings, stored_set};
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp, Viewer};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 use zeolite_session::{Publisher, SessionLimits, check_event};
-use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
+use zeolite_store::{ReadError, Store};
 
 use super::follow;
 use crate::ingest::Upstream;
 use crate::server::{AppState, Core};
 use crate::system::clock;
-
-/// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
-/// of time.
-const SET_ITEMS_MAX: usize = 1_000_000;
 
 pub struct MirroredStore {
     app: Arc<AppState>,
@@ -81,25 +77,7 @@ impl LocalStore for MirroredStore {
     }
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
-        let failed = |error: ReadError| ReconcileError::Failed(error.to_string());
-        let viewer = Viewer::of_everything().into();
-        let options = SetOptions { viewer: &viewer, items_max: SET_ITEMS_MAX };
-        match self.store.reconcile_set(filter, options) {
-            ReconcileSet::Live(set) => Ok(Box::new(move |step| {
-                let view = set.view(clock::now()).map_err(failed)?;
-                step.over(&view)
-            })),
-            ReconcileSet::Build(mut build) => loop {
-                match build.slice(clock::now(), SliceBudget::UNLIMITED).map_err(failed)? {
-                    BuildState::More => {}
-                    BuildState::Done(set) => return Ok(Box::new(move |step| step.over(&set))),
-                    BuildState::TooMany => {
-                        let text = format!("more than {SET_ITEMS_MAX} events here");
-                        return Err(ReconcileError::TooLarge(text));
-                    }
-                }
-            },
-        }
+        stored_set(&self.store, filter, clock::now)
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
