@@ -3,6 +3,7 @@
 //! A product takes half the time of one in `k256`, and products are nearly all of a batch where there
 //! are no vector instructions. The tests hold every operation to `k256`.
 
+use std::hint::{cold_path, select_unpredictable};
 use std::ops::{Add, Neg, Sub};
 
 /// 2^256 - p for the modulus p = 2^256 - 2^32 - 977. So 2^256 may be replaced by this.
@@ -48,22 +49,32 @@ impl Fe {
     pub(crate) fn mul(&self, other: &Self) -> Self {
         let mut product = [0; 8];
         for (i, word) in self.0.iter().enumerate() {
-            let mut carry = 0;
-            for (j, factor) in other.0.iter().enumerate() {
-                (product[i + j], carry) = word.carrying_mul_add(*factor, product[i + j], carry);
-            }
-            product[i + 4] = carry;
+            add_product(&mut product[i..], other.0, *word);
         }
-        let (mut words, mut carry) = ([0; 4], 0);
-        for (i, word) in words.iter_mut().enumerate() {
-            (*word, carry) = product[i + 4].carrying_mul_add(GAP, product[i], carry);
+        Self::reduce(product)
+    }
+
+    /// Takes 10 products of words instead of 16: those of different words occur twice.
+    #[inline(always)]
+    pub(crate) fn square(&self) -> Self {
+        let [a, b, c, d] = self.0;
+        let mut mixed = [0; 8];
+        add_product(&mut mixed[1..], [b, c, d], a);
+        add_product(&mut mixed[3..], [c, d], b);
+        add_product(&mut mixed[5..], [d], c);
+        let mut squares = [0; 8];
+        for (i, word) in self.0.iter().enumerate() {
+            (squares[2 * i], squares[2 * i + 1]) = word.carrying_mul(*word, 0);
         }
-        Self::plus_small(&words, carry.carrying_mul(GAP, 0).into())
+        Self::reduce(plus(&plus(&squares, &mixed).0, &mixed).0)
     }
 
     #[inline(always)]
-    pub(crate) fn square(&self) -> Self {
-        self.mul(self)
+    fn reduce([a, b, c, d, high @ ..]: [u64; 8]) -> Self {
+        let mut sum = [a, b, c, d, 0];
+        add_product(&mut sum, high, GAP);
+        let [words @ .., carry] = sum;
+        Self::plus_small(&words, carry.carrying_mul(GAP, 0).into())
     }
 
     #[inline]
@@ -76,6 +87,7 @@ impl Fe {
     fn plus_small(words: &[u64; 4], [low, high]: [u64; 2]) -> Self {
         let (mut sum, passes) = plus(words, &[low, high, 0, 0]);
         if passes {
+            cold_path();
             // Less than 2^68 is left, so this passes no more.
             (sum, _) = plus(&sum, &[GAP, 0, 0, 0]);
         }
@@ -89,7 +101,7 @@ impl Add for Fe {
     #[inline]
     fn add(self, other: Self) -> Self {
         let (sum, passes) = plus(&self.0, &other.0);
-        Self::plus_small(&sum, [if passes { GAP } else { 0 }, 0])
+        Self::plus_small(&sum, [select_unpredictable(passes, GAP, 0), 0])
     }
 }
 
@@ -101,19 +113,42 @@ impl Sub for Fe {
         // Passing zero adds 2^256, so the gap goes again. If that passes zero too, the lowest word is
         // above 2^64 - GAP.
         let (difference, passes) = minus(&self.0, &other.0);
-        let (mut words, passes) = minus(&difference, &[if passes { GAP } else { 0 }, 0, 0, 0]);
+        let (mut words, passes) =
+            minus(&difference, &[select_unpredictable(passes, GAP, 0), 0, 0, 0]);
         if passes {
+            cold_path();
             words[0] -= GAP;
         }
         Self(words)
     }
 }
 
-/// The sum modulo 2^256, and whether it passes that.
+/// Adds `words` times `factor` to the first N words of `sum`, and sets the word after them.
+///
+/// All products come first: a multiplication between two additions would overwrite the carry flag.
+#[inline(always)]
+fn add_product<const N: usize>(sum: &mut [u64], words: [u64; N], factor: u64) {
+    let (mut lows, mut highs) = ([0; N], [0; N]);
+    for i in 0..N {
+        (lows[i], highs[i]) = words[i].carrying_mul(factor, 0);
+    }
+    let mut carry = false;
+    for i in 1..N {
+        (lows[i], carry) = lows[i].carrying_add(highs[i - 1], carry);
+    }
+    let top = highs[N - 1] + u64::from(carry);
+    carry = false;
+    for i in 0..N {
+        (sum[i], carry) = sum[i].carrying_add(lows[i], carry);
+    }
+    sum[N] = top + u64::from(carry);
+}
+
+/// The sum in N words, and whether it passes them.
 #[inline]
-fn plus(a: &[u64; 4], b: &[u64; 4]) -> ([u64; 4], bool) {
-    let (mut sum, mut carry) = ([0; 4], false);
-    for i in 0..4 {
+fn plus<const N: usize>(a: &[u64; N], b: &[u64; N]) -> ([u64; N], bool) {
+    let (mut sum, mut carry) = ([0; N], false);
+    for i in 0..N {
         (sum[i], carry) = a[i].carrying_add(b[i], carry);
     }
     (sum, carry)

@@ -43,8 +43,8 @@ impl Arithmetic for Portable {
             0..=60 => 32,
             61..=300 => 24,
             301..=500 => 20,
-            501..=6000 => 16,
-            _ => 14,
+            501..=3000 => 16,
+            _ => 13,
         };
         self.sum_in(terms, Windows::new(windows), GROUP_POINTS)
     }
