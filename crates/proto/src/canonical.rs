@@ -33,6 +33,7 @@ pub(crate) fn id_matches(event: EventRef<'_>, preimage: &mut Vec<u8>) -> bool {
 /// without a short escape occurred.
 fn push_preimage(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
     out.clear();
+    out.reserve(2 * event.record().len());
     out.extend_from_slice(b"[0,\"");
     push_hex(out, &event.pubkey().0);
     out.extend_from_slice(b"\",");
@@ -84,9 +85,14 @@ fn push_tags(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool
         }
         out.push(b'[');
         for (string_at, string) in tag.strings().enumerate() {
-            out.extend_from_slice(if string_at > 0 { b",\"" } else { b"\"" });
+            if string_at > 0 {
+                out.push(b',');
+            }
+            out.push(b'"');
             match string {
                 TagStr::Hex(bytes) => push_hex(out, bytes),
+                // Nearly all names of tags.
+                TagStr::Text([letter]) if letter.is_ascii_alphabetic() => out.push(*letter),
                 TagStr::Text(text) => escaped_any |= push_escaped(text, controls, out),
             }
             out.push(b'"');
@@ -131,17 +137,18 @@ fn push_escaped(text: &[u8], controls: Controls, out: &mut Vec<u8>) -> bool {
 
 /// The first byte that cannot stand for itself in a JSON string.
 fn find_special(text: &[u8]) -> Option<usize> {
-    // No early exit inside a chunk, so that the compiler compares all of it at once.
-    const CHUNK: usize = 32;
-    let is_special = |byte: u8| (byte < 0x20) | (byte == b'"') | (byte == b'\\');
-    let mut at = 0;
-    while let Some(chunk) = text[at..].first_chunk::<CHUNK>() {
-        if chunk.iter().fold(false, |any, byte| any | is_special(*byte)) {
-            break;
+    // Eight bytes at once: subtracting sets the high bit of the first byte that is below a bound.
+    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
+    let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
+    let (words, rest) = text.as_chunks();
+    for (at, word) in words.iter().copied().map(u64::from_le_bytes).enumerate() {
+        let found = below(word, 0x20) | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
+        if found != 0 {
+            return Some(8 * at + found.trailing_zeros() as usize / 8);
         }
-        at += CHUNK;
     }
-    text[at..].iter().position(|byte| is_special(*byte)).map(|offset| at + offset)
+    let found = rest.iter().position(|byte| matches!(byte, ..0x20 | b'"' | b'\\'));
+    found.map(|at| 8 * words.len() + at)
 }
 
 fn push_decimal(out: &mut Vec<u8>, value: u64) {

@@ -18,11 +18,13 @@ pub(crate) fn decode_hex<const N: usize>(text: &[u8]) -> Result<[u8; N], HexErro
 }
 
 /// False if the text is not lower-case hex of the right length.
+#[inline]
 pub(crate) fn decode_hex_into(text: &[u8], bytes: &mut [u8]) -> bool {
     text.len() == 2 * bytes.len()
         && faster_hex::hex_decode_with_case(text, bytes, faster_hex::CheckCase::Lower).is_ok()
 }
 
+#[inline]
 pub(crate) fn push_hex(out: &mut Vec<u8>, bytes: &[u8]) {
     let start = out.len();
     out.resize(start + 2 * bytes.len(), 0);

@@ -317,8 +317,8 @@ pub(crate) struct RecordBuilder {
     pub(crate) content: Vec<u8>,
     flags: u8,
     tags: Vec<u8>,
-    tag: Vec<u8>,
-    tag_strings: usize,
+    /// Where the strings of the current tag begin, after one byte for their length.
+    tag_start: usize,
 }
 
 impl RecordBuilder {
@@ -328,32 +328,39 @@ impl RecordBuilder {
     }
 
     pub(crate) fn start_tag(&mut self) {
-        self.tag.clear();
-        self.tag_strings = 0;
+        self.tags.push(0);
+        self.tag_start = self.tags.len();
     }
 
     pub(crate) fn push_string(&mut self, text: &[u8]) {
-        if self.tag_strings == 0 && text == b"expiration" {
+        if self.tags.len() == self.tag_start && text == b"expiration" {
             self.flags |= FLAG_EXPIRATION;
         }
-        self.tag_strings += 1;
-        if let Ok(bytes) = decode_hex::<32>(text) {
-            push_varint(&mut self.tag, (32 << 1) | 1);
-            self.tag.extend_from_slice(&bytes);
+        if let [letter] = text {
+            self.tags.extend_from_slice(&[1 << 1, *letter]);
+        } else if let Ok(bytes) = decode_hex::<32>(text) {
+            push_varint(&mut self.tags, (32 << 1) | 1);
+            self.tags.extend_from_slice(&bytes);
         } else {
-            push_varint(&mut self.tag, text.len() << 1);
-            self.tag.extend_from_slice(text);
+            push_varint(&mut self.tags, text.len() << 1);
+            self.tags.extend_from_slice(text);
         }
     }
 
     pub(crate) fn end_tag(&mut self) {
-        push_varint(&mut self.tags, self.tag.len());
-        self.tags.extend_from_slice(&self.tag);
+        let (start, length) = (self.tag_start, self.tags.len() - self.tag_start);
+        if length < 0x80 {
+            self.tags[start - 1] = length as u8;
+        } else {
+            let mut varint = Vec::new();
+            push_varint(&mut varint, length);
+            self.tags.splice(start - 1..start, varint);
+        }
     }
 
     /// Bytes of the largest buffer.
     pub(crate) fn capacity(&self) -> usize {
-        self.content.capacity().max(self.tags.capacity()).max(self.tag.capacity())
+        self.content.capacity().max(self.tags.capacity())
     }
 
     /// The finished record, or `None` if the tags are longer than a record can say.
@@ -383,7 +390,11 @@ fn push_varint(out: &mut Vec<u8>, mut value: usize) {
     out.push(value as u8);
 }
 
+#[inline]
 fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    if let [value @ ..0x80, rest @ ..] = bytes {
+        return Some((usize::from(*value), rest));
+    }
     let mut value = 0;
     for (index, byte) in bytes.iter().enumerate().take(9) {
         value |= usize::from(byte & 0x7f) << (7 * index);
