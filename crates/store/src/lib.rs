@@ -190,6 +190,11 @@ impl Store {
         Ok(self.0.env.clear_stale_readers()?)
     }
 
+    /// The space that a full store keeps free. Events between admission and commit must take less.
+    pub fn reserve_bytes(&self) -> usize {
+        self.0.free_space().reserve_bytes
+    }
+
     pub fn dir(&self) -> &Path {
         &self.0.dir
     }

@@ -22,8 +22,8 @@ use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
 use crate::tables::env::ReadTxn;
-use crate::tables::id_filter;
-use crate::tables::keys::{IndexKey, Prefix};
+use crate::tables::id_filter::IdFilter;
+use crate::tables::keys::{IndexKey, Prefix, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
 use crate::tables::removed::Removed;
@@ -115,7 +115,7 @@ impl<'s> Snapshot<'s> {
         let (lowest, highest) = IndexKey::range_of_id(id);
         let tables = &self.inner.tables;
         for run in &self.runs.runs {
-            if !id_filter::may_contain(tables, &self.txn, run, id)? {
+            if !IdFilter::new(tables, &self.txn, run).may_contain(id_head(id))? {
                 continue;
             }
             let (range, run) = (lowest..highest, [run.id].into_iter());
@@ -127,6 +127,27 @@ impl<'s> Snapshot<'s> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether each id is stored. For new events this is several times as fast as [`Self::by_id`],
+    /// since each filter is read once, in order.
+    pub fn contains_each(&self, ids: &[EventId]) -> Result<Vec<bool>, ReadError> {
+        let mut heads: Vec<_> = ids.iter().map(id_head).enumerate().collect();
+        heads.sort_unstable_by_key(|(_, head)| u64::from_be_bytes(*head));
+        let mut found = vec![false; ids.len()];
+        for run in &self.head.runs {
+            heads.iter().for_each(|(at, head)| found[*at] |= run.may_contain(*head));
+        }
+        for run in &self.runs.runs {
+            let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
+            for (at, head) in &heads {
+                found[*at] = found[*at] || filter.may_contain(*head)?;
+            }
+        }
+        for (id, found) in ids.iter().zip(&mut found) {
+            *found = *found && self.by_id(id)?.is_some();
+        }
+        Ok(found)
     }
 
     /// The event that a key leads to, if it has this id.

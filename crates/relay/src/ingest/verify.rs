@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bip340_batch::Verifier;
 use crossbeam_channel::Sender;
-use zeolite_proto::{Event, Outcome, SignedId, Timestamp, Verified};
-use zeolite_store::{Snapshot, Store};
+use zeolite_proto::{Event, Outcome, SignedId, Verified};
+use zeolite_store::Store;
 
 use super::admit::AdmitterIn;
 use super::origin::Origin;
@@ -52,11 +52,16 @@ impl Verifiers {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
-        let snapshot = self.store.snapshot().ok();
+        let ids: Vec<_> = slice.submissions.iter().map(|it| it.origin.id).collect();
+        let stored = self.store.snapshot().and_then(|snapshot| snapshot.contains_each(&ids));
+        // If the store cannot be read, the admitter will fail in the same way.
+        let mut stored = stored.unwrap_or_default().into_iter();
         let now = clock::now();
         for Submission { mut origin, event, .. } in slice.submissions {
             origin.in_flight = Some(Arc::clone(&slice.in_flight));
-            if origin.may_know_duplicates() && is_known(snapshot.as_ref(), &event, now) {
+            // Expired events are refused, though they may still be stored (NIP-40).
+            let is_known = stored.next() == Some(true) && !event.view().is_expired(now);
+            if is_known && origin.may_know_duplicates() {
                 events.push((origin, Checked::Known { deletions }));
             } else if origin.is_trusted() {
                 events.push((origin, Checked::Valid(Verified::trusted(event))));
@@ -65,7 +70,6 @@ impl Verifiers {
                 events.push((origin, Checked::Refused(Outcome::BAD_SIGNATURE)));
             }
         }
-        drop(snapshot);
         verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
         CheckedSlice { number: slice.number, events }
     }
@@ -90,14 +94,6 @@ fn verify(
             }
         }
     }
-}
-
-/// Expired events are refused, though they may still be stored (NIP-40). If the store cannot be
-/// read, the admitter will fail in the same way.
-fn is_known(snapshot: Option<&Snapshot<'_>>, event: &Event, now: Timestamp) -> bool {
-    let view = event.view();
-    let found = snapshot.map(|snapshot| snapshot.by_id(&view.id()));
-    !view.kind().is_ephemeral() && !view.is_expired(now) && matches!(found, Some(Ok(Some(_))))
 }
 
 #[cfg(test)]

@@ -7,9 +7,10 @@ use zeolite_proto::{EventId, EventRef, Kind, Seq, Timestamp};
 
 use crate::sums::change::Change;
 use crate::sums::{ItemKey, SumItem};
-use crate::tables::id_filter::bit;
+use crate::tables::id_filter::{self, position};
 use crate::tables::keys::{
     Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, Prefix, TIMELINE_ENTRY_BYTES, TimelineEntry,
+    id_head,
 };
 use crate::tables::runs::RunEntry;
 
@@ -85,9 +86,8 @@ impl Run {
             keys.push_index_keys(event, seq, &mut index);
             timeline.push(TimelineEntry::new(event.created_at(), &event.id(), seq));
         }
-        index.sort_unstable();
         timeline.sort_unstable();
-        Self::from_sorted(index, timeline, last_seq)
+        Self::from_sorted(sorted(index), timeline, last_seq)
     }
 
     pub(crate) fn from_sorted(
@@ -96,19 +96,24 @@ impl Run {
         last_seq: Seq,
     ) -> Self {
         let ids = index.partition_point(|key| Family::of(key) == Some(Family::Id));
-        let id_filter = Filter::new(ids * BITS_PER_ID, index[..ids].iter().map(IndexKey::id_head));
+        let id_filter =
+            Filter::new(id_filter::bits(ids as u64), index[..ids].iter().map(IndexKey::id_head));
         let others = &index[ids..];
         let prefix_filter = (others.len() >= FILTERED_KEYS_MIN).then(|| {
             let prefixes = others.chunk_by(|a, b| a.prefix() == b.prefix());
             let hashes = prefixes.map(|keys| prefix_hash(keys[0].prefix()));
-            Filter::new(others.len() * BITS_PER_KEY, hashes)
+            Filter::new(others.len() as u64 * BITS_PER_KEY, hashes)
         });
         Self { last_seq, events: timeline.len(), index, timeline, ids, id_filter, prefix_filter }
     }
 
+    pub(crate) fn may_contain(&self, id_head: [u8; 8]) -> bool {
+        self.id_filter.may_contain(id_head)
+    }
+
     /// The index keys of this id; usually none.
     pub(crate) fn keys_of_id(&self, id: &EventId) -> &[IndexKey] {
-        if !self.id_filter.may_contain(*id.0.first_chunk().expect("an id has 32 bytes")) {
+        if !self.may_contain(id_head(id)) {
             return &[];
         }
         let (lowest, highest) = IndexKey::range_of_id(id);
@@ -172,6 +177,25 @@ impl Run {
     }
 }
 
+/// Sorts keys and drops repeated ones. Words of a key's prefix and its position are sorted several
+/// times as fast as keys, and the keys of one prefix mostly arrive in order.
+fn sorted(keys: Vec<IndexKey>) -> Vec<IndexKey> {
+    // The family takes only three bits of its byte.
+    const UNUSED_BITS: u32 = 5;
+    let position_mask =
+        (keys.len().next_power_of_two() as u64 - 1) | u64::MAX >> (48 - UNUSED_BITS);
+    let head = |key: &IndexKey| {
+        let first = u64::from_be_bytes(*key.0.first_chunk().expect("a key has 20 bytes"));
+        first << UNUSED_BITS & !position_mask
+    };
+    let mut words: Vec<u64> = keys.iter().zip(0..).map(|(key, at)| head(key) | at).collect();
+    words.sort_unstable();
+    let mut keys: Vec<_> = words.iter().map(|word| keys[(word & position_mask) as usize]).collect();
+    keys.chunk_by_mut(|a, b| head(a) == head(b)).for_each(<[_]>::sort_unstable);
+    keys.dedup();
+    keys
+}
+
 fn merge_sorted<T: Copy + Ord>(mut a: &[T], mut b: &[T]) -> Vec<T> {
     let mut merged = Vec::with_capacity(a.len() + b.len());
     while let ([first_a, rest_a @ ..], [first_b, rest_b @ ..]) = (a, b) {
@@ -188,40 +212,31 @@ fn merge_sorted<T: Copy + Ord>(mut a: &[T], mut b: &[T]) -> Vec<T> {
     merged
 }
 
-/// Bits for each id: one look in 32 wrongly says "perhaps".
-const BITS_PER_ID: usize = 32;
-
-/// Bits for each other key. Prefixes are fewer, so about one look in 16 wrongly says "perhaps".
-const BITS_PER_KEY: usize = 8;
+/// Bits for each key that is not of an id. Prefixes are fewer, so about one look in 16 wrongly says "perhaps".
+const BITS_PER_KEY: u64 = 8;
 
 /// Keys from which on a run has a filter of prefixes: fewer fit into the processor's cache.
 const FILTERED_KEYS_MIN: usize = 8_192;
 
-const WORD_BITS: usize = u64::BITS as usize;
-
-/// A Bloom filter with one hash. The first eight bytes of an id are a hash already. Ids that were made to
-/// collide make look-ups slower, not wrong.
+/// A Bloom filter like [those on disk](id_filter). Ids that were made to collide make look-ups slower,
+/// not wrong.
 struct Filter {
+    bits: u64,
     words: Vec<u64>,
 }
 
 impl Filter {
-    fn new(bits: usize, hashes: impl Iterator<Item = [u8; 8]>) -> Self {
-        let mut filter = Self { words: vec![0; bits.div_ceil(WORD_BITS)] };
-        for hash in hashes {
-            let bit = filter.bit(hash);
-            filter.words[bit / WORD_BITS] |= 1 << (bit % WORD_BITS);
+    fn new(bits: u64, hashes: impl Iterator<Item = [u8; 8]>) -> Self {
+        let mut words = vec![0; bits.div_ceil(64) as usize];
+        for (word, mask) in hashes.map(|hash| position(hash, bits)) {
+            words[word as usize] |= mask;
         }
-        filter
+        Self { bits, words }
     }
 
     fn may_contain(&self, hash: [u8; 8]) -> bool {
-        let bit = self.bit(hash);
-        self.words.get(bit / WORD_BITS).is_some_and(|word| word >> (bit % WORD_BITS) & 1 == 1)
-    }
-
-    fn bit(&self, hash: [u8; 8]) -> usize {
-        bit(hash, (self.words.len() * WORD_BITS) as u64) as usize
+        let (word, mask) = position(hash, self.bits);
+        self.words[word as usize] & mask == mask
     }
 }
 

@@ -1,32 +1,34 @@
-//! Which ids a run on disk may have: a bit for each, so that a look-up of an id that is nowhere, as for
+//! Which ids a run on disk may have: a Bloom filter, so that a look-up of an id that is nowhere, as for
 //! each new event, reads no entries.
 //!
-//! An id stands for the bit at its place among all ids. It is one itself, so bits are spread evenly,
-//! and the sorted ids of a run fill the rows one after the other.
+//! An id is a hash. Its first bit is at its place among all ids, so the sorted ids of a run fill the
+//! rows one after the other. Its other bits are in the same word, so a look-up misses the cache once.
 
 use std::ops::Bound;
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::EventId;
 
 use super::Tables;
 use super::runs::{BLOCK_BYTES, DiskRun};
 use crate::error::ReadError;
 
 pub(super) const ROW_BYTES: usize = BLOCK_BYTES;
-const ROW_BITS: u64 = 8 * ROW_BYTES as u64;
+const ROW_WORDS: u64 = ROW_BYTES as u64 / 8;
 
-/// Bits for each id: one absent id in 16 is looked for.
+/// Bits for each id: one absent id in 200 is looked for.
 const BITS_PER_ID: u64 = 16;
 
-/// Bits for a run with so many events.
+/// Bits for a run with so many events. The number is odd: filters of an even size were written by
+/// versions that set only the first bit of each id.
 pub(crate) fn bits(events: u64) -> u64 {
-    events.max(1) * BITS_PER_ID
+    (events.max(1) * BITS_PER_ID) | 1
 }
 
-/// The bit of an id in a filter of so many.
-pub(crate) fn bit(id_head: [u8; 8], bits: u64) -> u64 {
-    ((u128::from(u64::from_be_bytes(id_head)) * u128::from(bits)) >> 64) as u64
+/// The number of the word for a hash in a filter of so many bits, and its bits in that word.
+pub(crate) fn position(hash: [u8; 8], bits: u64) -> (u64, u64) {
+    let first = ((u128::from(u64::from_be_bytes(hash)) * u128::from(bits)) >> 64) as u64;
+    let others = hash[5..].iter().fold(0, |mask, byte| mask | 1 << (byte % 64));
+    (first / 64, 1 << (first % 64) | if bits % 2 == 1 { others } else { 0 })
 }
 
 fn row_key(run: u32, row: u64) -> [u8; 12] {
@@ -45,8 +47,8 @@ pub(crate) fn add(
 ) -> Result<(), heed::Error> {
     let mut current: Option<([u8; 12], [u8; ROW_BYTES])> = None;
     for id_head in id_heads {
-        let bit = bit(id_head, run.filter_bits);
-        let (key, at) = (row_key(run.id, bit / ROW_BITS), (bit % ROW_BITS) as usize);
+        let (word, mask) = position(id_head, run.filter_bits);
+        let (key, at) = (row_key(run.id, word / ROW_WORDS), (word % ROW_WORDS) as usize);
         if current.as_ref().is_none_or(|(of, _)| *of != key) {
             if let Some((key, row)) = &current {
                 tables.id_filters.put(txn, key, row)?;
@@ -55,7 +57,8 @@ pub(crate) fn add(
             current = Some((key, before.and_then(|row| row.try_into().ok()).unwrap_or([0; _])));
         }
         if let Some((_, row)) = &mut current {
-            row[at / 8] |= 1 << (at % 8);
+            let word = &mut row.as_chunks_mut().0[at];
+            *word = (u64::from_le_bytes(*word) | mask).to_le_bytes();
         }
     }
     match &current {
@@ -64,21 +67,36 @@ pub(crate) fn add(
     }
 }
 
-/// False if the run has no entry of this id.
-pub(crate) fn may_contain(
-    tables: &Tables,
-    txn: &RoTxn<'_>,
-    run: &DiskRun,
-    id: &EventId,
-) -> Result<bool, ReadError> {
-    if run.filter_bits == 0 {
-        return Ok(true);
+/// The filter of a run. Sorted ids share the look-ups of its rows.
+pub(crate) struct IdFilter<'t> {
+    tables: &'t Tables,
+    txn: &'t RoTxn<'t>,
+    run: &'t DiskRun,
+    /// The row that was read last, with its number.
+    row: Option<(u64, &'t [u8])>,
+}
+
+impl<'t> IdFilter<'t> {
+    pub(crate) fn new(tables: &'t Tables, txn: &'t RoTxn<'t>, run: &'t DiskRun) -> Self {
+        Self { tables, txn, run, row: None }
     }
-    let bit = bit(*id.0.first_chunk().expect("an id has 32 bytes"), run.filter_bits);
-    let (key, at) = (row_key(run.id, bit / ROW_BITS), (bit % ROW_BITS) as usize);
-    let Some(row) = tables.id_filters.get(txn, &key)? else { return Ok(false) };
-    let byte = row.get(at / 8).ok_or_else(|| tables.id_filters.damaged())?;
-    Ok(byte >> (at % 8) & 1 == 1)
+
+    /// False if the run has no entry of this id.
+    pub(crate) fn may_contain(&mut self, id_head: [u8; 8]) -> Result<bool, ReadError> {
+        if self.run.filter_bits == 0 {
+            return Ok(true);
+        }
+        let table = &self.tables.id_filters;
+        let (word, mask) = position(id_head, self.run.filter_bits);
+        let (number, at) = (word / ROW_WORDS, (word % ROW_WORDS) as usize);
+        let row = match self.row {
+            Some((last, row)) if last == number => row,
+            _ => table.get(self.txn, &row_key(self.run.id, number))?.unwrap_or(&[0; ROW_BYTES]),
+        };
+        self.row = Some((number, row));
+        let word = row.as_chunks().0.get(at).ok_or_else(|| table.damaged())?;
+        Ok(u64::from_le_bytes(*word) & mask == mask)
+    }
 }
 
 /// Deletes the filter of a run.
@@ -86,4 +104,40 @@ pub(crate) fn delete(tables: &Tables, txn: &mut RwTxn<'_>, run: u32) -> Result<(
     let (first, last) = (row_key(run, 0), row_key(run, u64::MAX));
     let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
     tables.id_filters.delete_range(txn, &range).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::options::Options;
+    use crate::tables::env::open_writable;
+
+    #[test]
+    fn filters_of_both_sorts_have_their_ids_and_few_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let (env, tables) = open_writable(dir.path(), &Options::default()).unwrap();
+        let mut txn = env.write_txn().unwrap();
+        let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+        let mut ids: Vec<[u8; 8]> = (0..2_000).map(|_| rng.random()).collect();
+        ids.sort_unstable();
+
+        let old = DiskRun { id: 1, filter_bits: 32_000, ..DiskRun::default() };
+        let mut row = [0; ROW_BYTES];
+        for id in &ids {
+            let bit = ((u128::from(u64::from_be_bytes(*id)) * 32_000) >> 64) as usize;
+            row[bit / 8] |= 1 << (bit % 8);
+        }
+        tables.id_filters.put(&mut txn, &row_key(1, 0), &row).unwrap();
+        let new = DiskRun { id: 2, filter_bits: bits(2_000), ..DiskRun::default() };
+        add(&tables, &mut txn, &new, ids.iter().copied()).unwrap();
+
+        for (run, wrong_max) in [(old, 700), (new, 80)] {
+            let mut filter = IdFilter::new(&tables, &txn, &run);
+            assert!(ids.iter().all(|id| filter.may_contain(*id).unwrap()));
+            let wrong = (0..10_000).filter(|_| filter.may_contain(rng.random()).unwrap()).count();
+            assert!(wrong < wrong_max, "{wrong} of 10,000");
+        }
+    }
 }

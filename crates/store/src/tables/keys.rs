@@ -244,6 +244,7 @@ impl KeyMaker {
         Self { hash_key }
     }
 
+    #[inline(always)]
     fn hashed(&self, family: Family, parts: &[&[u8]]) -> Prefix {
         use std::hash::Hasher;
         let mut hasher = SipHasher13::new_with_key(&self.hash_key);
@@ -294,7 +295,7 @@ impl KeyMaker {
         key
     }
 
-    /// Appends every index key of an event, each once, in no order.
+    /// Appends every index key of an event, in no order. A repeated tag repeats its key.
     pub(crate) fn push_index_keys(&self, event: EventRef<'_>, seq: Seq, out: &mut Vec<IndexKey>) {
         let (id, author, kind) = (event.id(), event.pubkey(), event.kind());
         let time = event.created_at();
@@ -309,18 +310,20 @@ impl KeyMaker {
             push(self.expires(), Timestamp(at.0.min(FIVE_BYTES_MAX)));
         }
         out.push(IndexKey::of_id(&id, seq));
-        let tags_start = out.len();
         for (letter, value) in event.letter_tags() {
             out.push(IndexKey::new(self.tag(letter, value), time, &id, seq));
         }
-        out[tags_start..].sort_unstable();
-        dedup_from(tags_start, out);
     }
 }
 
 pub(crate) const ADDRESS_KEY_BYTES: usize = 50;
 /// A key of the `deleted_address` table.
 pub(crate) type AddressKey = [u8; ADDRESS_KEY_BYTES];
+
+/// The bytes of an id that filters use, as [`IndexKey::id_head`].
+pub(crate) fn id_head(id: &EventId) -> [u8; 8] {
+    *id.0.first_chunk().expect("an id has 32 bytes")
+}
 
 /// Drops repeated elements from `start` on.
 pub(crate) fn dedup_from<T: Copy + PartialEq>(start: usize, keys: &mut Vec<T>) {

@@ -96,9 +96,11 @@ impl Admitter {
     ) -> Result<Admitted, WriteError> {
         self.begin()?;
         self.run(|draft, jobs| {
-            let arrivals = events.into_iter().map(|event| Arrival::new(event, now));
-            let outcomes =
-                arrivals.map(|arrival| draft.admit(arrival)).collect::<Result<_, _>>()?;
+            let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
+            let events = events.into_iter().zip(draft.snapshot.contains_each(&ids)?);
+            let outcomes = events
+                .map(|(event, is_stored)| draft.admit(Arrival::new(event, now), !is_stored))
+                .collect::<Result<_, _>>()?;
             jobs.begin(draft)?;
             Ok(outcomes)
         })
@@ -143,7 +145,7 @@ impl Admitter {
         let admitted = self.run(|draft, jobs| {
             for arrival in deferred {
                 let id = arrival.event.view().id();
-                ended.extend(draft.admit(arrival)?.map(|outcome| (id, outcome)));
+                ended.extend(draft.admit(arrival, false)?.map(|outcome| (id, outcome)));
             }
             draft.renew_allowance();
             has_expired = remove_expired(draft, &mut through, now, max)?;

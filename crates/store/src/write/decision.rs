@@ -8,8 +8,6 @@ use crate::error::ReadError;
 
 /// The questions that the decision asks the store, uncommitted changes included.
 pub(crate) trait Lookups {
-    fn is_stored(&self, id: &EventId) -> Result<bool, ReadError>;
-
     /// Whether one of `deleters`, which are sorted, asked for the deletion of this event.
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError>;
 
@@ -27,6 +25,7 @@ pub(crate) trait Lookups {
 pub(crate) fn decide(
     event: EventRef<'_>,
     address: Option<&Address>,
+    is_stored: bool,
     is_own_vanish: bool,
     now: Timestamp,
     store: &impl Lookups,
@@ -36,7 +35,7 @@ pub(crate) fn decide(
     if event.is_expired(now) {
         return Ok(Outcome::Expired);
     }
-    if store.is_stored(&event.id())? {
+    if is_stored {
         return Ok(Outcome::Duplicate);
     }
     let (author, mut all) = ([event.pubkey()], Vec::new());

@@ -80,8 +80,12 @@ impl<'a> Draft<'a> {
     }
 
     /// Decides about an event and carries the decision out. `None` if it is a deletion that has to
-    /// go on in a later draft.
-    pub(crate) fn admit(&mut self, arrival: Arrival) -> Result<Option<Outcome>, ReadError> {
+    /// go on in a later draft. `is_new` says that the snapshot is known not to have it.
+    pub(crate) fn admit(
+        &mut self,
+        arrival: Arrival,
+        is_new: bool,
+    ) -> Result<Option<Outcome>, ReadError> {
         let view = arrival.event.view();
         let is_deletion = view.kind() == Kind::DELETION;
         if is_deletion && self.is_spent() {
@@ -91,7 +95,9 @@ impl<'a> Draft<'a> {
         let (now, targets_done) = (arrival.at, arrival.targets_done);
         let address = view.address();
         let is_own_vanish = self.snapshot.inner.own_urls.are_called_by(view);
-        let outcome = decide(view, address.as_ref(), is_own_vanish, now, self)?;
+        let may_be_stored = !is_new || self.by_id.contains_key(&view.id());
+        let is_stored = may_be_stored && self.find_id(&view.id())?.is_some();
+        let outcome = decide(view, address.as_ref(), is_stored, is_own_vanish, now, self)?;
         // The effects of a deletion outlast it when its author vanishes. So one that comes too late
         // to be stored must have them too: the order of arrival must not matter.
         let deletes = is_deletion && matches!(outcome, Outcome::Stored | Outcome::Vanished);
@@ -398,10 +404,6 @@ fn removal_cost(event: EventRef<'_>) -> usize {
 }
 
 impl Lookups for Draft<'_> {
-    fn is_stored(&self, id: &EventId) -> Result<bool, ReadError> {
-        Ok(self.find_id(id)?.is_some())
-    }
-
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError> {
         let is_here = has_tombstone(&self.changes.tombstones, id, deleters);
         Ok(is_here || self.snapshot.is_tombstoned(id, deleters)?)

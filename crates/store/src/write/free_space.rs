@@ -17,7 +17,7 @@ pub(crate) struct FreeSpace {
     bytes: usize,
     /// Kept for deletions, which need new pages before they free old ones, and for the keys in the
     /// head.
-    reserve_bytes: usize,
+    pub(crate) reserve_bytes: usize,
     is_full: bool,
 }
 

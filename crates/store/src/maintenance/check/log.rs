@@ -102,7 +102,8 @@ impl Check<'_, '_> {
         let is_own_vanish = event.kind() == Kind::VANISH;
         let tombstones = TombstonesOnly(self.snapshot);
         let address = event.address();
-        let outcome = decide(event, address.as_ref(), is_own_vanish, Timestamp(0), &tombstones)?;
+        let outcome =
+            decide(event, address.as_ref(), false, is_own_vanish, Timestamp(0), &tombstones)?;
         if outcome != Outcome::Stored {
             self.add(Problem::Refused { seq, outcome });
         }
@@ -117,6 +118,8 @@ impl Check<'_, '_> {
     ) -> (Vec<IndexKey>, TimelineEntry) {
         let mut index = Vec::new();
         self.snapshot.inner.keys.push_index_keys(event, seq, &mut index);
+        index.sort_unstable();
+        index.dedup();
         (index, TimelineEntry::new(event.created_at(), &event.id(), seq))
     }
 
@@ -177,10 +180,6 @@ impl Check<'_, '_> {
 struct TombstonesOnly<'c, 's>(&'c Snapshot<'s>);
 
 impl Lookups for TombstonesOnly<'_, '_> {
-    fn is_stored(&self, _: &EventId) -> Result<bool, ReadError> {
-        Ok(false)
-    }
-
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError> {
         self.0.is_tombstoned(id, deleters)
     }
