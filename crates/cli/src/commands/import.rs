@@ -35,7 +35,7 @@ use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
 
 /// Chunks under way for each core: one in work, and one that comes next or waits for an earlier chunk. A
-/// chunk takes up to about 4 MiB with what is made of it.
+/// chunk takes up to about 12 MiB with what is made of it.
 const CHUNKS_PER_CORE: usize = 2;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
@@ -86,6 +86,7 @@ impl Import<'_> {
     /// Begins to read. A reader that waits for standard input ends with the process.
     fn read<T: Send + 'static>(
         &self,
+        chunk_bytes_max: usize,
         work: impl Fn(&Chunk) -> T + Send + Sync + 'static,
     ) -> io::Result<Results<T>> {
         let (sender, ordered) = mpsc::channel(cores() * CHUNKS_PER_CORE);
@@ -101,7 +102,7 @@ impl Import<'_> {
             for (file, path) in files.iter().enumerate() {
                 let input = input::open(path, &bar);
                 let read = input.and_then(|mut input| {
-                    lines::read(&mut *input, file, line_bytes_max, &mut pass_on)
+                    lines::read(&mut *input, file, line_bytes_max, chunk_bytes_max, &mut pass_on)
                 });
                 if let Err(error) = read {
                     pass_on(Chunk::unread(file, &error));

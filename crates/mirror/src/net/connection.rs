@@ -206,7 +206,7 @@ async fn read(
 }
 
 fn parse(text: &[u8], parser: &mut EventParser) -> Input {
-    let parsed = match std::str::from_utf8(text) {
+    let parsed = match simdutf8::basic::from_utf8(text) {
         Ok(text) => FromRelay::parse(text, parser),
         Err(_) => Err("a message is not UTF-8".to_owned()),
     };

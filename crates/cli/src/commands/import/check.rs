@@ -3,8 +3,9 @@
 use bip340_batch::Verifier;
 use serde_json::value::RawValue;
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, EventParser, EventRef, Outcome, Reason, Timestamp, Verified};
+use zeolite_proto::{Event, EventParser, EventRef, Outcome, Reason, Timestamp, Verified};
 use zeolite_session::{Publisher, SessionLimits, check_event};
+use zeolite_store::Store;
 
 use super::Import;
 use super::lines::Chunk;
@@ -83,7 +84,7 @@ fn parse_line(
     if text.len() > bytes_max {
         return Err(invalid(format!("event is longer than {bytes_max} bytes")));
     }
-    let text = std::str::from_utf8(text).map_err(|_| invalid("line is not UTF-8".into()))?;
+    let text = simdutf8::basic::from_utf8(text).map_err(|_| invalid("line is not UTF-8".into()))?;
     let event = parser.parse(text).map_err(|error| Outcome::refused(error.into()))?;
     if event.view().kind().is_ephemeral() {
         return Err(Outcome::Ephemeral);
@@ -97,15 +98,19 @@ fn parse_line(
 pub(super) fn verify(
     Checked { mut tally, events }: Checked<Event>,
     verifier: Option<&Verifier>,
-    is_stored: impl Fn(&EventId) -> bool,
+    store: &Store,
 ) -> Checked<Verified<Event>> {
     let Some(verifier) = verifier else {
         let trusted = |(place, event)| (place, Verified::trusted(event));
         return Checked { tally, events: events.into_iter().map(trusted).collect() };
     };
     let (mut places, mut unverified) = (Vec::new(), Vec::new());
+    let ids: Vec<_> = events.iter().map(|(_, event)| event.view().id()).collect();
+    let stored = store.snapshot().and_then(|snapshot| snapshot.contains_each(&ids));
+    // A store that cannot be read will say so when it admits.
+    let mut stored = stored.unwrap_or_default().into_iter();
     for (place, event) in events {
-        if is_stored(&event.view().id()) {
+        if stored.next() == Some(true) {
             tally.add(Outcome::Duplicate, place);
         } else {
             places.push(place);

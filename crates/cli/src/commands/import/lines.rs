@@ -9,11 +9,11 @@ use serde_json::value::RawValue;
 use super::tally::Place;
 
 /// Events in a chunk. A chunk is what one worker parses and verifies in one go, and what the
-/// admitter takes in one step: in a batch of 1,024 a signature takes a sixth less time than in one of 256.
-const CHUNK_EVENTS_MAX: usize = 2048;
+/// admitter takes in one step: signatures, index keys and commits all cost less in large batches.
+const CHUNK_EVENTS_MAX: usize = 4096;
 
-/// Bytes in a chunk, one more line aside: 700 events as on public relays.
-const CHUNK_BYTES_MAX: usize = 1536 << 10;
+/// Bytes in a chunk, one more line aside: 2,900 events as on public relays.
+const CHUNK_BYTES_MAX: usize = 6 << 20;
 
 /// An array ends the import if one of its events is larger: it must be parsed to find its end.
 const ARRAY_EVENT_BYTES_MAX: u64 = 16 << 20;
@@ -38,8 +38,8 @@ impl Chunk {
         self.lines.iter().map(|(place, range)| (*place, &self.text[range.clone()]))
     }
 
-    fn is_full(&self) -> bool {
-        self.lines.len() >= CHUNK_EVENTS_MAX || self.text.len() >= CHUNK_BYTES_MAX
+    fn is_full(&self, bytes_max: usize) -> bool {
+        self.lines.len() >= CHUNK_EVENTS_MAX || self.text.len() >= bytes_max.min(CHUNK_BYTES_MAX)
     }
 }
 
@@ -52,6 +52,7 @@ pub(crate) fn read(
     input: &mut dyn BufRead,
     file: usize,
     line_bytes_max: usize,
+    chunk_bytes_max: usize,
     sink: &mut dyn FnMut(Chunk) -> bool,
 ) -> io::Result<()> {
     let (place, chunk) = (Place { file, line: 1 }, Chunk::default());
@@ -61,8 +62,12 @@ pub(crate) fn read(
             Ok(true) => {}
             ended => break ended.map(drop),
         }
-        if reader.chunk.is_full() && !sink(std::mem::take(&mut reader.chunk)) {
-            return Ok(());
+        if reader.chunk.is_full(chunk_bytes_max) {
+            let bytes = reader.chunk.text.capacity();
+            if !sink(std::mem::take(&mut reader.chunk)) {
+                return Ok(());
+            }
+            reader.chunk.text.reserve_exact(bytes);
         }
     };
     if !reader.chunk.lines.is_empty() {
@@ -175,7 +180,8 @@ mod tests {
                 found.extend(chunk.lines().map(|(place, line)| (place.line, text(line))));
                 true
             };
-            let result = read(&mut input, 0, MAX, &mut sink).map_err(|error| error.to_string());
+            let result =
+                read(&mut input, 0, MAX, usize::MAX, &mut sink).map_err(|error| error.to_string());
             let found: Vec<_> = found.iter().map(|(line, text)| (*line, text.as_str())).collect();
             assert_eq!(found, expected, "{text:?} by {capacity}");
             let is_expected = |found: &String| error.is_some_and(|error| found.contains(error));
@@ -219,7 +225,7 @@ mod tests {
             chunks += 1;
             chunks < 3
         };
-        read(&mut text.as_bytes(), 0, MAX, &mut sink).expect("memory can be read");
+        read(&mut text.as_bytes(), 0, MAX, usize::MAX, &mut sink).expect("memory can be read");
         assert_eq!(chunks, 3);
     }
 }

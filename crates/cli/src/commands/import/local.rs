@@ -21,11 +21,11 @@ const VERIFIER_KEYS_MAX: usize = 65_536;
 
 /// Batches between admitter and committer; the admitter waits when it is full. A commit takes
 /// all that wait: at least 20 ms of work, and so longer than the wait for the disk.
-///
-/// The events between admission and commit are at most twice this and two more batches, 6 MiB. That
-/// is less than the eighth that a store of 64 MiB keeps free, so that a full store is noticed
-/// before a commit fails.
 const BATCHES_MAX: usize = 1;
+
+/// Twice [`BATCHES_MAX`] and two more batches can be between admission and commit. They take less than
+/// the store keeps free, so that a full store is noticed before a commit fails.
+const CHUNKS_PER_RESERVE: usize = 2 * BATCHES_MAX + 4;
 
 /// A batch, and what to count once it is on disk.
 type Commit = (PendingBatch, Tally);
@@ -42,13 +42,9 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
         false => None,
     };
     let gate = Gate::new(import, policy.map(|cell| Policy::clone(&cell.current())));
-    let mut results = import.read(move |chunk| {
-        // A store that cannot be read will say so when it admits.
-        let snapshot = store.snapshot();
-        let is_stored =
-            |id: &_| matches!(&snapshot, Ok(now) if matches!(now.by_id(id), Ok(Some(_))));
-        verify(parse(chunk, &gate), verifier.as_ref(), is_stored)
-    })?;
+    let chunk_bytes = store.reserve_bytes() / CHUNKS_PER_RESERVE;
+    let check = move |chunk: &_| verify(parse(chunk, &gate), verifier.as_ref(), &store);
+    let mut results = import.read(chunk_bytes, check)?;
 
     let (commits, inbox) = channel(BATCHES_MAX);
     let bar = bar.clone();

@@ -36,7 +36,7 @@ pub(super) async fn run(import: &Import<'_>, url: &str) -> anyhow::Result<Ended>
     let ca = import.args.ca.as_deref();
     let connector = Connector::new(RelayAddress::parse(url)?, ca, CONNECT_MAX)?;
     let gate = Gate::new(import, None);
-    let mut results = import.read(move |chunk| parse(chunk, &gate))?;
+    let mut results = import.read(usize::MAX, move |chunk| parse(chunk, &gate))?;
     let mut sender = EventSender {
         connection: Connection::new(connector, false),
         is_connected: false,
