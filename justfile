@@ -100,6 +100,18 @@ simulate-mirror SEEDS="3000":
 bench-store:
     cargo bench -p zeolite-store
 
+# What feeds cost; with the absolute path of a corpus, also over its events
+bench-live CORPUS="":
+    cargo bench -p zeolite-db -- {{CORPUS}}
+
+# The queries of `just bench-live CORPUS` on nostr-lmdb
+bench-live-nostr-lmdb CORPUS:
+    cargo run --release --manifest-path crates/db/compare/Cargo.toml -- {{CORPUS}}
+
+# Feeds against the naive store, in that many random worlds
+live-worlds SEEDS="10000":
+    ZEOLITE_SEEDS={{SEEDS}} cargo test -p zeolite-db --test db worlds
+
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm
 check-clients:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 14] = [
+const MAY_USE: [(&str, &[&str]); 16] = [
     ("proto", &["zeolite-filter-index"]),
     ("bip340-batch", &[]),
     ("filter-index", &[]),
@@ -55,11 +55,13 @@ const MAY_USE: [(&str, &[&str]); 14] = [
             "zeolite-relay",
         ],
     ),
+    ("live", &["zeolite-proto", "zeolite-filter-index"]),
+    ("db", &["zeolite-proto", "bip340-batch", "zeolite-store", "zeolite-mirror", "zeolite-live"]),
     ("loadgen", &["zeolite-proto", "zeolite-websocket"]),
     ("testkit", &[]),
 ];
 
-const PURE: [&str; 8] = [
+const PURE: [&str; 9] = [
     "proto",
     "bip340-batch",
     "filter-index",
@@ -68,6 +70,7 @@ const PURE: [&str; 8] = [
     "reconcile",
     "websocket",
     "policy",
+    "live",
 ];
 
 fn crates_dir() -> PathBuf {

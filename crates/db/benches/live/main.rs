@@ -1,0 +1,30 @@
+//! What feeds cost: `cargo bench -p zeolite-db` measures the machine alone. With `-- CORPUS`, the absolute
+//! path of a file of events, it also measures a database. All times are medians.
+#![allow(clippy::print_stdout, reason = "a benchmark reports")]
+#![allow(clippy::unwrap_used, reason = "a benchmark may stop at the first surprise")]
+
+mod database;
+mod machine;
+
+use std::time::{Duration, Instant};
+
+fn main() {
+    if let Some(corpus) = std::env::args().skip(1).find(|arg| !arg.starts_with('-')) {
+        database::opening(&corpus);
+        database::ingest(&corpus);
+    }
+    machine::changes();
+    machine::registration();
+}
+
+fn time(work: impl FnOnce()) -> Duration {
+    let start = Instant::now();
+    work();
+    start.elapsed()
+}
+
+fn median(times: impl IntoIterator<Item = Duration>) -> Duration {
+    let mut times: Vec<_> = times.into_iter().collect();
+    times.sort();
+    times[times.len() / 2]
+}

@@ -1,0 +1,92 @@
+//! An embedded Nostr database with feeds that keep themselves up to date.
+//!
+//! | to | use |
+//! |---|---|
+//! | store and read events | [`Db::insert`], [`Db::query`] |
+//! | show a list that stays correct | [`Db::live`] |
+//! | react to each change | [`Db::observe`] |
+//! | process each event, across restarts | [`Db::consumer`] |
+//! | get events from a relay | [`Db::sync`] |
+//!
+//! The async methods work with any executor. `docs/database.md` is the guide.
+//!
+//! # A feed
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> anyhow::Result<()> {
+//! # let (dir, mut factory) = (tempfile::tempdir()?, zeolite_testkit::Factory::new(1));
+//! # let follows: [zeolite_db::PubKey; 1] = [factory.pubkey(0).parse()?];
+//! # let note = factory.draft(0).content("hello").json();
+//! use zeolite_db::{Db, Filter};
+//!
+//! let db = Db::open(&dir)?;
+//! let feed = db.live(Filter::new().kinds([1, 6]).authors(&follows).limit(50))?;
+//! let mut rows = feed.events();
+//! db.insert(&note)?;
+//! if let Some(diff) = feed.changed().await {
+//!     diff.apply(&mut rows);
+//! }
+//! assert_eq!(rows[0].content(), "hello");
+//! # Ok(()) }
+//! ```
+//!
+//! # Notifications, also for events that came while the program was not reading
+//!
+//! ```
+//! # let (dir, mut factory) = (tempfile::tempdir()?, zeolite_testkit::Factory::new(1));
+//! # let me = factory.pubkey(0);
+//! # let reply = factory.draft(1).tag(&["p", &me]).content("I agree").json();
+//! use zeolite_db::{Db, Filter};
+//!
+//! let db = Db::open(&dir)?;
+//! db.insert(&reply)?;
+//! let mut mentions = db.consumer("notifications", Filter::new().tag('p', [me]))?;
+//! let event = mentions.poll()?.expect("the reply");
+//! assert_eq!(event.content(), "I agree");
+//! mentions.done(&event)?;
+//! # anyhow::Ok(())
+//! ```
+//!
+//! # A profile cache
+//!
+//! ```
+//! # let (dir, mut factory) = (tempfile::tempdir()?, zeolite_testkit::Factory::new(1));
+//! # let [old, new] = [(1, "Al"), (2, "Alice")].map(|(at, name)| factory.draft(0).kind(0).at(at).content(name).json());
+//! use zeolite_db::{Db, Filter};
+//!
+//! let db = Db::open(&dir)?;
+//! let profiles = db.observe(Filter::new().kinds([0]))?;
+//! let mut cache = std::collections::HashMap::new();
+//! db.insert(&old)?;
+//! db.insert(&new)?;
+//! while let Some(change) = profiles.poll()? {
+//!     change.removed().map(|old| cache.remove(&old.pubkey()));
+//!     change.added().map(|new| cache.insert(new.pubkey(), new.content().to_owned()));
+//! }
+//! assert!(cache.values().eq(["Alice"]));
+//! # anyhow::Ok(())
+//! ```
+
+#![forbid(unsafe_code)]
+
+mod consumer;
+mod db;
+mod error;
+mod limits;
+#[cfg(feature = "nostr-sdk")]
+mod nostr_sdk;
+mod options;
+mod subscriptions;
+mod sync;
+mod writer;
+
+pub use consumer::{Consumer, Delivery};
+pub use db::Db;
+pub use error::Error;
+pub use options::Options;
+pub use subscriptions::{Feed, Observer};
+pub use sync::SyncHandle;
+pub use zeolite_live::{Change, Diff, Edit};
+pub use zeolite_mirror::{Phase, Progress};
+pub use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, RemovalCause, Timestamp};
+pub use zeolite_store::Durability;

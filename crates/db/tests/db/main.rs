@@ -1,0 +1,61 @@
+//! The database as an application uses it.
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod consumers;
+mod feeds;
+mod nostr_sdk;
+mod storage;
+mod sync;
+mod worlds;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde_json::Value;
+use tempfile::TempDir;
+use zeolite_db::{Db, Durability, Event, Options, Timestamp};
+use zeolite_testkit::{Factory, id_of};
+
+fn options() -> Options {
+    Options { durability: Durability::Fast, ..Options::default() }
+}
+
+fn open_with(options: Options) -> (TempDir, Db) {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open_with(&dir, options).unwrap();
+    (dir, db)
+}
+
+fn open() -> (TempDir, Db) {
+    open_with(options())
+}
+
+/// Also returns a function that sets the clock.
+fn open_at(now: u64) -> (TempDir, Db, impl Fn(u64)) {
+    let time = Arc::new(AtomicU64::new(now));
+    let read = Arc::clone(&time);
+    let clock = Arc::new(move || Timestamp(read.load(Ordering::SeqCst)));
+    let (dir, db) = open_with(Options { clock, ..options() });
+    (dir, db, move |now| time.store(now, Ordering::SeqCst))
+}
+
+/// Notes of author 0 of factory 1.
+fn notes(times: std::ops::Range<u64>) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    times.map(|time| factory.note(0, time, "")).collect()
+}
+
+/// Their deletion.
+fn deletion(targets: &[Value]) -> Value {
+    let tags = targets.iter().map(|target| vec!["e".to_owned(), id_of(target)]).collect();
+    Factory::new(1).draft(0).kind(5).tags(tags).build()
+}
+
+fn insert(db: &Db, events: &[Value]) -> Vec<&'static str> {
+    let outcomes = db.insert_all(events.iter().map(Value::to_string)).unwrap();
+    outcomes.iter().map(|outcome| outcome.name()).collect()
+}
+
+fn times(events: &[Event]) -> Vec<u64> {
+    events.iter().map(|event| event.created_at().0).collect()
+}

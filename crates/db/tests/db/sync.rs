@@ -1,0 +1,62 @@
+//! Syncs with a relay that shares no code with this project.
+
+use nostr_relay_builder::prelude::{LocalRelay, RateLimit, RelayBuilder};
+use tokio::runtime::Runtime;
+use zeolite_db::{Db, Error, Filter, Options, PubKey};
+use zeolite_testkit::{Factory, WsClient, eventually};
+
+use crate::{deletion, insert, notes, open, open_with, options, times};
+
+/// A relay with notes of the times 100 to 199, and its URL.
+pub(crate) fn relay() -> (Runtime, LocalRelay, String) {
+    let runtime = Runtime::new().unwrap();
+    let rate_limit = RateLimit { notes_per_minute: u32::MAX, ..RateLimit::default() };
+    let relay = LocalRelay::new(RelayBuilder::default().rate_limit(rate_limit));
+    runtime.block_on(relay.run()).unwrap();
+    let url = runtime.block_on(relay.url()).to_string().trim_end_matches('/').to_owned();
+    WsClient::connect(&url).publish_all(&notes(100..200));
+    (runtime, relay, url)
+}
+
+#[test]
+fn feed_gets_its_limit_then_new_events_and_deletions() {
+    let ((_runtime, _relay, url), (dir, db)) = (relay(), open());
+    let author: PubKey = Factory::new(1).pubkey(0).parse().unwrap();
+    let feed = db.live(Filter::new().kinds([1]).authors([author]).limit(3)).unwrap();
+    let sync = db.sync(&url, feed.filters()).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    assert_eq!(times(&db.query(Filter::new()).unwrap()), [199, 198, 197]);
+    WsClient::connect(&url).publish_all(&[notes(200..201).remove(0), deletion(&notes(199..200))]);
+    eventually("the feed follows", || times(&feed.events()) == [200, 198, 197]);
+    drop((sync, db));
+    Db::open(&dir).expect("the sync has released the store");
+}
+
+#[test]
+fn only_missing_events_are_downloaded_and_none_is_uploaded() {
+    let ((_runtime, _relay, url), (_dir, db)) = (relay(), open());
+    insert(&db, &notes(90..160));
+    let sync = db.sync(&url, [Filter::new(), Filter::new().kinds([])]).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    let progress = sync.progress().remove(0);
+    assert_eq!((progress.method, progress.counts.need), (Some("negentropy"), 40));
+    assert_eq!((db.count(Filter::new()).unwrap(), progress.counts.sent), (110, 0));
+}
+
+#[test]
+fn sync_into_too_small_database_becomes_live() {
+    let (_runtime, _relay, url) = relay();
+    let (_dir, db) = open_with(Options { bytes_max: Some(5000), ..options() });
+    let sync = db.sync(&url, Filter::new()).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    let kept = times(&db.query(Filter::new()).unwrap());
+    assert!(kept.len() < 30 && kept[0] == 199, "{kept:?}");
+}
+
+#[test]
+fn bad_url_and_unreachable_relay_are_reported() {
+    let (_dir, db) = open();
+    assert!(matches!(db.sync("ftp://relay", Filter::new()), Err(Error::Sync { .. })));
+    let sync = db.sync("ws://127.0.0.1:1", [Filter::new(), Filter::new().limit(1)]).unwrap();
+    eventually("both report", || sync.progress().iter().all(|one| one.trouble.is_some()));
+}

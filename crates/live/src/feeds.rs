@@ -1,0 +1,199 @@
+//! Feeds: the newest matches of filters, kept equal to a fresh query.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use zeolite_proto::{Event, Filter, Timestamp};
+
+use crate::change::{Change, feed_order};
+use crate::subscribers::{SubscriberKey, Subscribers};
+
+/// All open feeds of a store, each with a value of the caller.
+///
+/// Methods read the store through `query`, which returns the matches of a filter up to its limit,
+/// newest first and then lowest id first. The store may be ahead of the changes that were applied:
+/// a change that a feed already shows has no effect. So a feed can be opened during a write.
+pub struct Feeds<T> {
+    feeds: Subscribers<Projection<T>>,
+    /// Feeds that have changed and are not yet refilled and reported.
+    changed: Vec<SubscriberKey>,
+}
+
+struct Projection<T> {
+    /// One for each filter, since each has its own limit.
+    windows: Box<[Window]>,
+    is_changed: bool,
+    value: T,
+}
+
+impl<T> Default for Feeds<T> {
+    fn default() -> Self {
+        Self { feeds: Subscribers::default(), changed: Vec::new() }
+    }
+}
+
+impl<T> Feeds<T> {
+    pub fn open<E>(
+        &mut self,
+        filters: Arc<[Filter]>,
+        value: T,
+        query: impl Fn(&Filter) -> Result<Vec<Event>, E>,
+    ) -> Result<SubscriberKey, E> {
+        let windows = filters.iter().map(Window::new).collect();
+        let mut feed = Projection { windows, is_changed: false, value };
+        feed.refill(&filters, &query)?;
+        Ok(self.feeds.insert(filters, feed))
+    }
+
+    pub fn close(&mut self, key: SubscriberKey) -> T {
+        self.changed.retain(|other| *other != key);
+        self.feeds.remove(key).value
+    }
+
+    /// The union of the filters' rows, each event once.
+    pub fn rows(&self, key: SubscriberKey) -> Vec<Event> {
+        let windows = &self.feeds.get(key).windows;
+        let rows = windows.iter().flat_map(|window| &window.rows);
+        let mut rows: Vec<_> = rows.map(|(_, event)| event.clone()).collect();
+        if windows.len() > 1 {
+            rows.sort_by(feed_order);
+            rows.dedup_by_key(|event| event.id());
+        }
+        rows
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.feeds.values().map(|feed| &feed.value)
+    }
+
+    /// Applies the changes of a write, refills the feeds that lost rows, and reports each feed that
+    /// may have changed once. If a query fails, the next call refills that feed again.
+    pub fn apply<E>(
+        &mut self,
+        changes: &[Change],
+        query: impl Fn(&Filter) -> Result<Vec<Event>, E>,
+        mut report: impl FnMut(&T),
+    ) -> Result<(), E> {
+        for change in changes {
+            // The new version comes first: if it pushes the old one out, nothing is refilled.
+            if let Some(new) = change.added().filter(|new| !new.kind().is_ephemeral()) {
+                self.edit(new, Window::insert);
+            }
+            if let Some(old) = change.removed() {
+                self.edit(old, Window::remove);
+            }
+        }
+        let mut result = Ok(());
+        self.changed.retain(|key| {
+            let (filters, feed) = self.feeds.get_mut(*key);
+            match feed.refill(filters, &query) {
+                Ok(()) => feed.is_changed = false,
+                Err(error) => result = Err(error),
+            }
+            report(&feed.value);
+            feed.is_changed
+        });
+        result
+    }
+
+    /// Makes the next [`Self::apply`] query all feeds again: the store has undone a write.
+    pub fn invalidate(&mut self) {
+        self.changed.clear();
+        for (key, feed) in self.feeds.iter_mut() {
+            for window in &mut feed.windows {
+                window.rows.clear();
+                window.is_complete = false;
+            }
+            feed.is_changed = true;
+            self.changed.push(key);
+        }
+    }
+
+    fn edit(&mut self, event: &Event, edit: impl Fn(&mut Window, &Event) -> bool) {
+        self.feeds.matching(event, |key, feed, at| {
+            if edit(&mut feed.windows[at], event) && !feed.is_changed {
+                feed.is_changed = true;
+                self.changed.push(key);
+            }
+        });
+    }
+}
+
+impl<T> Projection<T> {
+    fn refill<E>(
+        &mut self,
+        filters: &[Filter],
+        query: &impl Fn(&Filter) -> Result<Vec<Event>, E>,
+    ) -> Result<(), E> {
+        let mut windows = self.windows.iter_mut().zip(filters);
+        windows.try_for_each(|(window, filter)| window.refill(filter, query))
+    }
+}
+
+/// The first matches of one filter, without gaps.
+struct Window {
+    /// With `created_at`, so that a search reads few events.
+    rows: VecDeque<(Timestamp, Event)>,
+    limit: usize,
+    /// The store has no match after the last row.
+    is_complete: bool,
+}
+
+impl Window {
+    fn new(filter: &Filter) -> Self {
+        let limit = filter.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
+        Self { rows: VecDeque::new(), limit, is_complete: false }
+    }
+
+    fn search(&self, event: &Event) -> Result<usize, usize> {
+        let time = event.created_at();
+        let order = |(at, row): &(_, Event)| time.cmp(at).then_with(|| feed_order(row, event));
+        match self.rows.front() {
+            // Most events are the newest one.
+            Some(first) if order(first).is_gt() => Err(0),
+            _ => self.rows.binary_search_by(order),
+        }
+    }
+
+    /// Returns whether the rows changed.
+    fn insert(&mut self, event: &Event) -> bool {
+        let Err(at) = self.search(event) else { return false };
+        let is_full = self.rows.len() == self.limit;
+        self.is_complete &= !is_full;
+        // The store may have matches between the last row and this event.
+        if at == self.rows.len() && !self.is_complete {
+            return false;
+        }
+        if is_full {
+            self.rows.pop_back();
+        }
+        self.rows.insert(at, (event.created_at(), event.clone()));
+        true
+    }
+
+    /// Returns whether the rows changed.
+    fn remove(&mut self, event: &Event) -> bool {
+        self.search(event).is_ok_and(|at| self.rows.remove(at).is_some())
+    }
+
+    fn refill<E>(
+        &mut self,
+        filter: &Filter,
+        query: &impl Fn(&Filter) -> Result<Vec<Event>, E>,
+    ) -> Result<(), E> {
+        if self.is_complete || self.rows.len() == self.limit {
+            return Ok(());
+        }
+        // A filter cannot continue within a second, so the rows of the last one are read again.
+        let last = self.rows.back().map(|(time, _)| *time);
+        let kept = self.rows.partition_point(|(time, _)| Some(*time) > last);
+        let found = match last {
+            Some(last) => query(&filter.clone().until(last).limit((self.limit - kept) as u64))?,
+            None => query(filter)?,
+        };
+        self.rows.truncate(kept);
+        self.rows.extend(found.into_iter().map(|event| (event.created_at(), event)));
+        self.is_complete = self.rows.len() < self.limit;
+        Ok(())
+    }
+}
