@@ -17,7 +17,8 @@ use std::process::ExitCode;
 
 use crate::args::{Cli, Command, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
-use zeolite_relay::system::{crash, log};
+use zeolite_relay::system::crash;
+use zeolite_relay::system::log::Log;
 
 /// The result of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +90,7 @@ fn run(command: Option<Command>, resolved: Resolved) -> anyhow::Result<Exit> {
 }
 
 fn serve(config: Config) -> anyhow::Result<Exit> {
-    let _flushed_at_the_end = log::init(&config.log)?;
+    let _flushed_at_the_end = Log::start(&config)?;
     let db = config.db.display().to_string();
     tracing::info!(%db, "starting");
     let served = zeolite_relay::serve(config);

@@ -15,7 +15,8 @@ use zeolite_relay::config::Config;
 use zeolite_relay::jobs::mirrors::{MirroredStore, mirror};
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::server::Core;
-use zeolite_relay::system::{crash, log};
+use zeolite_relay::system::crash;
+use zeolite_relay::system::log::Log;
 
 use self::args::MirrorCli;
 use self::report::Reporter;
@@ -39,7 +40,8 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
     let start = Instant::now();
     // The reports say what matters, so the log is for warnings unless it is configured.
     let is_default = config.log == Config::default().log;
-    let _flushed_at_the_end = log::init(if is_default { "warn" } else { &config.log })?;
+    let log = if is_default { "warn" } else { &config.log }.to_owned();
+    let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
     let ca = cli.ca.as_deref();
 
     // Between two relays nothing is kept here: no store and none of its threads.

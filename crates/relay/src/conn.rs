@@ -4,6 +4,7 @@
 //! [`Conn`], which knows nothing of events, queries and subscriptions.
 
 pub(crate) mod clients;
+pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
 pub(crate) mod registry;
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 use crate::conn::clients::ClientInfo;
+use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, Login};
 use crate::conn::outbox::{Outbox, OutboxBounds};
 use crate::limits::{LOOKS_PER_S, PROVEN_SIGNATURES, SILENT_PINGS_MAX};
@@ -35,6 +37,7 @@ pub(crate) struct Conn {
     pub(crate) login: Login,
     pub(crate) outbox: Outbox,
     pub(crate) signatures: SignatureRecord,
+    pub(crate) usage: Usage,
     /// Notified when a query worker has finished a job of this connection.
     pub(crate) job_done: Notify,
     /// Bytes that were read and belong to no whole message yet.
@@ -59,6 +62,7 @@ impl Conn {
             login: Login::new(auth),
             outbox: Outbox::new(bounds),
             signatures: SignatureRecord::default(),
+            usage: Usage::default(),
             job_done: Notify::new(),
             unread_bytes: AtomicUsize::new(0),
             subscription_bytes: AtomicUsize::new(0),

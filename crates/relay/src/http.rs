@@ -28,6 +28,7 @@ use zeolite_session::LoginTerms;
 use zeolite_store::Store;
 
 use self::admin::Admin;
+use self::proxies::ProxyWarnings;
 use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
@@ -45,6 +46,7 @@ pub(crate) struct HttpState {
     /// `None` if the configuration names no administrator.
     admin: Option<Admin>,
     auth: Arc<AuthService>,
+    proxy_warnings: ProxyWarnings,
 }
 
 impl HttpState {
@@ -62,6 +64,7 @@ impl HttpState {
             mirrors,
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
+            proxy_warnings: ProxyWarnings::new(),
             config,
         })
     }
@@ -289,6 +292,7 @@ fn client_of_proxy(
     peer: IpAddr,
     headers: &HeaderMap,
 ) -> Result<Option<ClientInfo>, Box<Answer>> {
+    http.proxy_warnings.check(&http.config, peer, headers);
     if !http.config.clients.trusts(peer) {
         return Ok(None);
     }

@@ -55,6 +55,18 @@ pub(crate) const OVER_BUDGET_PAUSE_JITTER: f64 = 0.4;
 /// Refusals between two such pauses. A flood gets 256 a second, at 2 us each 0.05 % of a core.
 pub(crate) const OVER_BUDGET_AT_ONCE: u16 = 64;
 
+/// Seconds in which the next two limits apply, to ended connections and to refused events each.
+pub(crate) const LOG_PERIOD_S: u64 = 10;
+
+/// Lines about all clients: 50 a second of 250 bytes are 1 GB a day.
+pub(crate) const LOG_LINES_MAX: usize = 500;
+
+/// Lines about one address, so that its flood does not hide the lines of others.
+pub(crate) const LOG_LINES_OF_CLIENT_MAX: usize = 20;
+
+/// Characters of a logged text that may quote a client.
+pub(crate) const LOG_TEXT_CHARS_MAX: usize = 160;
+
 // Events on their way into the store. A cost of 1 is one index key, about a microsecond in memory
 // and on the way to disk.
 

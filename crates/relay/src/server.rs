@@ -20,16 +20,16 @@ use self::threads::Threads;
 use crate::config::Config;
 use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
-use crate::data_dir;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{AdmitterIn, Ingest};
-use crate::limits::{RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
+use crate::limits::{LOG_PERIOD_S, RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::QueryScheduler;
 use crate::query::reconcile::Reconciliations;
 use crate::system::crash;
+use crate::{conn, data_dir};
 
 pub struct Core {
     /// `None` once it was stopped.
@@ -177,6 +177,9 @@ fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static 
             app.metrics.run_upkeep();
             if store.must_reopen() {
                 failed.cancel();
+            }
+            if seconds.is_multiple_of(LOG_PERIOD_S) {
+                conn::log::end_period();
             }
             if seconds.is_multiple_of(RETURN_MEMORY_S) {
                 _ = tokio::task::spawn_blocking(return_memory).await;

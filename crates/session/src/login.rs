@@ -88,7 +88,7 @@ impl Logins {
         }
     }
 
-    /// Checks everything but the signature (NIP-42).
+    /// Checks everything but the URL and the signature (NIP-42).
     pub(crate) fn check(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
         if event.kind() != Kind::AUTH {
             return Err(Reason::invalid("an AUTH message holds an event of kind 22242"));
@@ -100,13 +100,17 @@ impl Logins {
         if !values(event, b"challenge").any(|value| value == challenge) {
             return Err(Reason::invalid("the challenge is not the one of this connection"));
         }
-        if !values(event, b"relay").any(|url| self.is_own(&url)) {
-            let names = self.terms.own_urls.join(" or ");
-            return Err(Reason::invalid(format!(
-                "the relay tag does not name this relay, {names}"
-            )));
-        }
         Ok(())
+    }
+
+    /// The error has the URL that the login names instead.
+    pub(crate) fn check_url(&self, event: EventRef<'_>) -> Result<(), (Reason, String)> {
+        if values(event, b"relay").any(|url| self.is_own(&url)) {
+            return Ok(());
+        }
+        let names = self.terms.own_urls.join(" or ");
+        let reason = Reason::invalid(format!("the relay tag does not name this relay, {names}"));
+        Err((reason, values(event, b"relay").next().unwrap_or_default()))
     }
 
     pub(crate) fn add(&mut self, key: PubKey) -> Result<&Arc<Viewer>, Reason> {

@@ -47,9 +47,12 @@ pub enum Effect {
     /// [`Effect::Demand`] if the prefix is `auth-required`.
     Refuse {
         reply: Vec<u8>,
-        /// For counters.
-        prefix: Prefix,
+        /// For counters and the log.
+        reason: Reason,
     },
+    /// Send this JSON text, the refusal of a login that is right except for the relay's URL. That is
+    /// usually a mistake in the configuration.
+    WrongLoginUrl { reply: Vec<u8>, url: String },
     /// Check the signature of this event and store it or pass it on; then answer its `OK`.
     Ingest(Event),
     /// Answer with stored events and `EOSE`, then with live ones, until [`Effect::Unsubscribe`].
@@ -176,9 +179,13 @@ impl Session {
 
     /// NIP-42: an AUTH is answered like an EVENT, and one that fails changes nothing.
     fn handle_auth(&mut self, now: Timestamp, event: Event) {
-        match self.logins.check(event.view(), now) {
-            Ok(()) => self.push(Effect::CheckLogin(event)),
-            Err(reason) => self.reply(&RelayMsg::Ok(&event.view().id().to_string(), Err(reason))),
+        let refusal = |reason| encode(&RelayMsg::Ok(&event.view().id().to_string(), Err(reason)));
+        if let Err(reason) = self.logins.check(event.view(), now) {
+            self.push(Effect::Reply(refusal(reason)));
+        } else if let Err((reason, url)) = self.logins.check_url(event.view()) {
+            self.push(Effect::WrongLoginUrl { reply: refusal(reason), url });
+        } else {
+            self.push(Effect::CheckLogin(event));
         }
     }
 
@@ -317,9 +324,8 @@ impl Session {
     }
 
     fn refuse_event(&mut self, id: &str, reason: Reason) {
-        let prefix = reason.prefix;
-        let reply = encode(&RelayMsg::Ok(id, Err(reason)));
-        self.push(Effect::Refuse { reply, prefix });
+        let reply = encode(&RelayMsg::Ok(id, Err(reason.clone())));
+        self.push(Effect::Refuse { reply, reason });
     }
 
     fn unsubscribe(&mut self, sub: &str) {

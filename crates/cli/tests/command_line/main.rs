@@ -13,6 +13,7 @@ mod delete;
 mod failing_disk;
 mod import;
 mod limits;
+mod logs;
 mod remote;
 mod retention;
 mod round_trip;

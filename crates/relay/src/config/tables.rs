@@ -20,8 +20,12 @@ settings! { pub struct Config {
         parsed("an IP address and a port, \"127.0.0.1:7447\" or \"[::]:7447\"");
     /// The store's directory; made when it is missing.
     db: PathBuf = "./zeolite-data", path();
-    /// Which log lines are written to standard error.
+    /// Which log lines are written.
     log: String = "info", log();
+    /// A file that takes the log instead of standard error; it can be rotated at any time.
+    log_file: Option<PathBuf>, optional(path());
+    /// Whether a log line is text or a JSON object.
+    log_format: LogFormat = "text", one_of(&[("text", LogFormat::Text), ("json", LogFormat::Json)]);
     tables {
         relay: RelayConfig;
         server: ServerConfig;
@@ -42,6 +46,12 @@ settings! { pub struct Config {
         retention: Vec<RetentionRule>;
     }
 } }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    Text,
+    Json,
+}
 
 settings! { pub struct RelayConfig {
     /// The relay's name for users (NIP-11).

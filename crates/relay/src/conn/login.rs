@@ -1,7 +1,7 @@
 //! Logins (NIP-42): the challenge of each connection, and what its client may read.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 
 use arc_swap::ArcSwap;
 use bip340_batch::Verifier;
@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use zeolite_proto::{Event, Filter, PrivateKinds, Recipients, RelayMsg, Viewer};
 use zeolite_session::{Challenge, LoginTerms, Logins};
 
+use crate::conn::log::shorten;
 use crate::conn::{Conn, ConnId};
 use crate::system::random_bytes;
 
@@ -21,6 +22,7 @@ pub(crate) struct AuthService {
     anonymous: Arc<Viewer>,
     secret: [u8; 16],
     verifier: Verifier,
+    wrong_url_warning: Once,
 }
 
 impl AuthService {
@@ -31,6 +33,7 @@ impl AuthService {
             anonymous: Arc::new(Viewer::anonymous(private_kinds)),
             secret: random_bytes(),
             verifier: Verifier::new(KEYS_REMEMBERED),
+            wrong_url_warning: Once::new(),
         })
     }
 
@@ -97,6 +100,17 @@ impl Conn {
         if terms.required || terms.prompted {
             self.challenge();
         }
+    }
+
+    pub(crate) fn warn_of_login_url(&self, url: &str) {
+        self.login.auth.wrong_url_warning.call_once(|| {
+            tracing::warn!(
+                client = %self.client.address,
+                url = shorten(url),
+                expected = self.login.auth.terms.own_urls.join(" or "),
+                "a login failed because of its URL; if that is this relay's, add it to relay.urls"
+            );
+        });
     }
 
     /// Refuses something until the client has logged in. The challenge goes first.

@@ -147,6 +147,7 @@ struct State {
     is_writer_idle: bool,
     /// Whether the socket took something since the last look.
     was_sent: bool,
+    sent_bytes: u64,
     does_reader_wait: bool,
     do_jobs_wait: bool,
     does_lag_wait: bool,
@@ -204,6 +205,7 @@ impl State {
         let socket = self.socket.as_ref().filter(|_| self.is_writer_idle);
         let sent = socket.and_then(|socket| socket.try_write(&self.pending).ok()).unwrap_or(0);
         self.was_sent |= sent > 0;
+        self.sent_bytes += sent as u64;
         if sent == self.pending.len() {
             // An idle connection holds no buffer.
             self.pending = Vec::new();
@@ -266,6 +268,10 @@ impl Outbox {
 
     pub(crate) fn ping(&self) {
         self.add_reply(|out| push_frame(out, Opcode::Ping, &[]));
+    }
+
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.state.lock().sent_bytes
     }
 
     pub(crate) fn take_was_sent(&self) -> bool {
@@ -518,6 +524,7 @@ impl Outbox {
     pub(crate) fn written(&self, bytes: usize) -> Drained {
         let mut state = self.state.lock();
         state.was_sent = true;
+        state.sent_bytes += bytes as u64;
         state.taken_bytes -= bytes;
         if state.taken_bytes == 0 {
             state.taken_reply_bytes = 0;

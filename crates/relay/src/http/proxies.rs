@@ -1,25 +1,70 @@
 //! The address of a client behind trusted proxies.
 
 use std::net::IpAddr;
+use std::sync::Once;
 
 use hyper::header::HeaderMap;
 
-use crate::config::ClientsConfig;
+use crate::config::{ClientsConfig, Config};
+
+/// Headers that proxies add to a request.
+const PROXY_HEADERS: [&str; 5] =
+    ["x-forwarded-for", "x-forwarded-proto", "x-real-ip", "forwarded", "via"];
+
+/// Warns once of each setting that does not fit the proxy in front of the relay.
+pub(super) struct ProxyWarnings {
+    no_urls: Once,
+    not_trusted: Once,
+    no_address: Once,
+}
+
+impl ProxyWarnings {
+    pub(super) fn new() -> Self {
+        Self { no_urls: Once::new(), not_trusted: Once::new(), no_address: Once::new() }
+    }
+
+    pub(super) fn check(&self, config: &Config, peer: IpAddr, headers: &HeaderMap) {
+        let Config { clients, relay, .. } = config;
+        let warn = |once: &Once, text: &str| once.call_once(|| tracing::warn!(%peer, "{text}"));
+        let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+            || headers.contains_key(&clients.address_header);
+        if is_proxied && relay.urls.is_empty() {
+            let text = "clients arrive through a proxy and relay.urls is not set: logins will \
+                        fail; set it to the public URL";
+            warn(&self.no_urls, text);
+        }
+        if is_proxied && !clients.trusts(peer) {
+            let text = "clients arrive through a proxy that is not in clients.trusted_proxies: \
+                        they share its address in limits, bans and logs; add it if it is yours";
+            warn(&self.not_trusted, text);
+        }
+        if clients.trusts(peer) && clients.entries(headers).next().and_then(address).is_none() {
+            let text = "a trusted proxy sent no client address; make it set the header that \
+                        clients.address_header names";
+            warn(&self.no_address, text);
+        }
+    }
+}
 
 impl ClientsConfig {
     /// The client's address: `peer`, unless that is a trusted proxy that names another. Each proxy
     /// appends its own peer, so the list is read from its end up to the first address that is no
     /// trusted proxy. The client itself may have written what is before that.
     pub(super) fn client_behind(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
-        let lists = headers.get_all(&self.address_header).iter().rev();
         let mut client = peer;
-        for entry in lists.flat_map(|list| list.to_str().unwrap_or_default().rsplit(',')) {
-            match address(entry.trim()) {
+        for entry in self.entries(headers) {
+            match address(entry) {
                 Some(address) if self.trusts(client) => client = address,
                 _ => break,
             }
         }
         client
+    }
+
+    /// The entries of the address header, last first.
+    fn entries<'a>(&self, headers: &'a HeaderMap) -> impl Iterator<Item = &'a str> {
+        let lists = headers.get_all(&self.address_header).iter().rev();
+        lists.flat_map(|list| list.to_str().unwrap_or_default().rsplit(',')).map(str::trim)
     }
 
     pub(super) fn trusts(&self, address: IpAddr) -> bool {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_policy::PluginSource;
-use zeolite_proto::{EventId, Outcome, PubKey, RelayMsg};
+use zeolite_proto::{EventId, Kind, Outcome, PubKey, Reason, RelayMsg};
 
 use super::queue::InFlight;
 use crate::conn::{Conn, ConnId, SignatureRecord};
 
 pub(super) struct Origin {
     pub(super) id: EventId,
+    /// For the log.
+    pub(super) author_and_kind: (PubKey, Kind),
     pub(super) source: Source,
     /// Once the event has left the queue.
     pub(super) in_flight: Option<Arc<InFlight>>,
@@ -149,8 +151,13 @@ impl Answer {
                     Outcome::Duplicate if is_hidden => Outcome::Stored,
                     outcome => outcome,
                 };
+                let log = |reason: &_| conn.log_refusal(reason, || Some(origin.author_and_kind));
+                if outcome == Outcome::ShadowBlocked {
+                    log(&Reason::blocked("dropped silently by the policy program"));
+                }
+                let ok = outcome.to_ok().inspect_err(log);
                 let id = origin.id.to_string();
-                conn.outbox.ingest_ended(cost_bytes, &RelayMsg::Ok(&id, outcome.to_ok()));
+                conn.outbox.ingest_ended(cost_bytes, &RelayMsg::Ok(&id, ok));
             }
             Source::Mirror(batch, at) => batch.outcomes.lock()[at] = outcome,
         }

@@ -115,7 +115,12 @@ impl Submission {
         let view = event.view();
         let index_keys = EVENT_COST + view.letter_tags().count();
         let store_cost = index_keys + event.record_bytes() / RECORD_BYTES_PER_COST;
-        let origin = Origin { id: view.id(), source, in_flight: None };
+        let origin = Origin {
+            id: view.id(),
+            author_and_kind: (view.pubkey(), view.kind()),
+            source,
+            in_flight: None,
+        };
         Self { origin, event, store_cost }
     }
 

@@ -88,7 +88,7 @@ impl MirrorStatus {
             metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
         });
         async move {
-            let mut last = Phase::default();
+            let (mut last, mut has_warned) = (Phase::default(), false);
             loop {
                 let progress = self.progress.borrow_and_update().clone();
                 let is_connected = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
@@ -101,6 +101,14 @@ impl MirrorStatus {
                 for (counter, (_, count)) in events.iter().zip(progress.counts.outcomes()) {
                     counter.absolute(count);
                 }
+                if let (Phase::Connecting, Some(reason)) = (progress.phase, &progress.trouble)
+                    && !has_warned
+                {
+                    let what = "a mirror cannot reach its upstream and keeps trying";
+                    tracing::warn!(mirror = %self.settings.name, reason, "{what}");
+                    has_warned = true;
+                }
+                has_warned &= progress.phase != Phase::Live;
                 if progress.phase != last {
                     last = progress.phase;
                     let trouble = progress.trouble.as_deref().unwrap_or("none");

@@ -1,21 +1,28 @@
-//! The log on standard error. It never stops or delays the relay: a thread writes the lines, and
-//! those that cannot be written (full disk, closed pipe, stuck reader) are dropped and counted.
+//! The log, on standard error or in a file. It never stops or delays the relay: a thread writes the
+//! lines, and those that cannot be written (full disk, closed pipe, stuck reader) are dropped and
+//! counted.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::sync::OnceLock;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use tracing::callsite::Identifier;
 use tracing::{Event, Level, Metadata, Subscriber};
-use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::FilterExt;
 use tracing_subscriber::layer::{self, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer, fmt};
+use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
+
+use crate::config::{Config, LogFormat};
 
 /// Lines that wait for the writing thread: about a megabyte.
 const WAITING_LINES_MAX: usize = 8_192;
@@ -23,21 +30,60 @@ const WAITING_LINES_MAX: usize = 8_192;
 /// How often one place in the code may report an error.
 const ERROR_PERIOD: Duration = Duration::from_secs(60);
 
-/// Lines that standard error did not take.
+/// Lines that could not be written.
 static FAILED_LINES: AtomicU64 = AtomicU64::new(0);
 /// Lines that found the queue full.
 static DROPPED_LINES: OnceLock<ErrorCounter> = OnceLock::new();
 
-/// Starts the log. Dropping the guard writes what still waits.
-pub fn init(directives: &str) -> anyhow::Result<WorkerGuard> {
-    let filter = EnvFilter::try_new(directives).context("the log directives are not usable")?;
-    let builder = NonBlockingBuilder::default().buffered_lines_limit(WAITING_LINES_MAX);
-    let (writer, guard) = builder.finish(CountingStderr);
-    let _first_call_counts = DROPPED_LINES.set(writer.error_counter());
-    let lines = fmt::layer().with_writer(writer).with_ansi(io::stderr().is_terminal());
-    let filter = filter.and(RepeatedErrors::default());
-    tracing_subscriber::registry().with(lines.with_filter(filter)).init();
-    Ok(guard)
+type Formatter = Box<dyn Layer<Registry> + Send + Sync>;
+
+/// The log of this process. Dropping it writes the lines that still wait.
+pub struct Log {
+    filter: reload::Handle<EnvFilter, Registry>,
+    formatter: reload::Handle<Formatter, Registry>,
+    file: Arc<ArcSwapOption<PathBuf>>,
+    writer: NonBlocking,
+    _flushes: WorkerGuard,
+}
+
+impl Log {
+    pub fn start(config: &Config) -> anyhow::Result<Self> {
+        Self::check(config)?;
+        let file = Arc::default();
+        let builder = NonBlockingBuilder::default().buffered_lines_limit(WAITING_LINES_MAX);
+        let (writer, guard) = builder.finish(Output { file: Arc::clone(&file) });
+        let _first_call_counts = DROPPED_LINES.set(writer.error_counter());
+        let (levels, filter) = reload::Layer::new(EnvFilter::default());
+        let (lines, formatter) = reload::Layer::new(layer::Identity::new().boxed());
+        let lines = lines.with_filter(levels.and(RepeatedErrors::default()));
+        tracing_subscriber::registry().with(lines).init();
+        let log = Self { filter, formatter, file, writer, _flushes: guard };
+        log.configure(config);
+        Ok(log)
+    }
+
+    /// Fails if `log_file` cannot be written.
+    pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
+        let Some(path) = &config.log_file else { return Ok(()) };
+        open(path).map(drop).with_context(|| format!("cannot write log_file {}", path.display()))
+    }
+
+    pub(crate) fn configure(&self, config: &Config) {
+        self.file.store(config.log_file.clone().map(Arc::new));
+        let has_colours = config.log_file.is_none() && io::stderr().is_terminal();
+        let lines = fmt::layer().with_writer(self.writer.clone());
+        let lines = match config.log_format {
+            LogFormat::Text => lines.with_ansi(has_colours).boxed(),
+            LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        };
+        self.formatter.reload(lines).expect("the subscriber is global");
+        self.filter.reload(EnvFilter::new(&config.log)).expect("the subscriber is global");
+    }
+}
+
+/// Other users may not read the file, since it has the addresses of clients.
+fn open(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).mode(0o640).open(path)
 }
 
 pub fn lost_lines() -> u64 {
@@ -45,11 +91,18 @@ pub fn lost_lines() -> u64 {
     FAILED_LINES.load(Ordering::Relaxed) + dropped as u64
 }
 
-struct CountingStderr;
+/// Opens the file for each line, so that rotation needs no signal and loses nothing.
+struct Output {
+    file: Arc<ArcSwapOption<PathBuf>>,
+}
 
-impl Write for CountingStderr {
+impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if io::stderr().write_all(line).is_err() {
+        let written = match self.file.load_full() {
+            Some(path) => open(&path).and_then(|mut file| file.write_all(line)),
+            None => io::stderr().write_all(line),
+        };
+        if written.is_err() {
             FAILED_LINES.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())

@@ -92,7 +92,9 @@ pub(crate) fn check(rule: &str, limits: &SessionLimits, steps: &[Step], expected
 /// Replies as they are; everything else by name, with the number of the subscription.
 fn in_words(effect: &Effect) -> String {
     match effect {
-        Effect::Reply(json) | Effect::Refuse { reply: json, .. } => {
+        Effect::Reply(json)
+        | Effect::Refuse { reply: json, .. }
+        | Effect::WrongLoginUrl { reply: json, .. } => {
             String::from_utf8(json.clone()).expect("replies are UTF-8")
         }
         Effect::Demand(json) => format!("demand {}", String::from_utf8_lossy(json)),

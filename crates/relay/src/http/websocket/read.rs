@@ -14,7 +14,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Instant, sleep, timeout};
 use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
-use zeolite_proto::{Blame, Event, Filter, Prefix, Reason, RelayMsg, SubId};
+use zeolite_proto::{
+    Blame, ClientMsg, Event, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
+};
 use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, Session, SubKey};
 use zeolite_websocket::{Decoder, FrameError, Message, Role};
@@ -199,6 +201,7 @@ impl<'a> ConnReader<'a> {
         self.conn.mark_alive();
         let unread_bytes = self.decoder.buffered_bytes() + bytes.len();
         self.conn.unread_bytes.store(unread_bytes, Ordering::Relaxed);
+        self.conn.usage.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.app.metrics.received_bytes.increment(bytes.len() as u64);
         if let Some(wait) = self.limiter().charge_bytes(bytes.len()) {
             Box::pin(sleep(wait)).await;
@@ -262,7 +265,8 @@ impl<'a> ConnReader<'a> {
         }
         self.session.handle(now, input);
         while let Some(effect) = self.session.poll() {
-            self.apply(effect).await?;
+            self.count_usage(&effect);
+            self.apply(effect, input).await?;
         }
         Ok(())
     }
@@ -274,22 +278,30 @@ impl<'a> ConnReader<'a> {
         if !self.limiter().limits_events() {
             return false;
         }
-        let text = match input {
-            Input::Text(text) => Ok(text),
-            Input::Binary(bytes) => std::str::from_utf8(bytes),
-            _ => return false,
-        };
-        let Some(text) = text.ok().filter(|text| is_event(text)) else { return false };
+        let Some(text) = text_of(input).filter(|text| is_event(text)) else { return false };
         self.state.is_event_paid = self.limiter().pay_event();
         if self.state.is_event_paid {
             return false;
         }
         let Blame::Event(id) = Blame::find(text) else { return false };
-        self.refuse(&id, too_fast());
+        self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
+        self.refuse(&id, too_fast(), input);
         true
     }
 
-    async fn apply(&mut self, effect: Effect) -> Result<(), End> {
+    fn count_usage(&self, effect: &Effect) {
+        let usage = &self.conn.usage;
+        let counter = match effect {
+            Effect::Ingest(_) | Effect::Refuse { .. } => &usage.events,
+            Effect::Query { .. } | Effect::Count { .. } | Effect::Reconcile { .. } => {
+                &usage.queries
+            }
+            _ => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    async fn apply(&mut self, effect: Effect, input: Input<'_>) -> Result<(), End> {
         match effect {
             Effect::Reply(json) => {
                 // It is answered in any case, but a client that cannot pay for it has to wait.
@@ -300,14 +312,20 @@ impl<'a> ConnReader<'a> {
                 self.limiter().pay_query(1);
                 self.conn.require_login(&reply);
             }
+            Effect::WrongLoginUrl { reply, url } => {
+                self.limiter().pay_query(1);
+                self.conn.warn_of_login_url(&url);
+                self.conn.outbox.reply_json(&reply);
+            }
             Effect::CheckLogin(event) => self.check_login(event),
             Effect::LoggedIn(viewer) => {
                 self.app.metrics.logins.increment(1);
                 self.conn.login.set_viewer(viewer);
             }
-            Effect::Refuse { reply, prefix } => {
-                self.app.metrics.refused(prefix);
-                match prefix {
+            Effect::Refuse { reply, reason } => {
+                self.conn.log_refusal(&reason, || author_and_kind(input));
+                self.app.metrics.refused(reason.prefix);
+                match reason.prefix {
                     Prefix::AuthRequired => self.conn.require_login(&reply),
                     _ => self.conn.outbox.reply_json(&reply),
                 }
@@ -319,7 +337,7 @@ impl<'a> ConnReader<'a> {
                     false => Err(too_fast()),
                 };
                 if let Err(reason) = judged {
-                    self.refuse(&event.view().id().to_string(), reason);
+                    self.refuse(&event.view().id().to_string(), reason, input);
                 } else if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
                     self.app.ingest.submit(self.batch);
                 }
@@ -363,7 +381,8 @@ impl<'a> ConnReader<'a> {
         }
     }
 
-    fn refuse(&self, id: &str, reason: Reason) {
+    fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
+        self.conn.log_refusal(&reason, || author_and_kind(input));
         self.app.metrics.refused(reason.prefix);
         self.conn.outbox.reply(&RelayMsg::Ok(id, Err(reason)));
     }
@@ -428,6 +447,22 @@ impl Drop for ConnReader<'_> {
     fn drop(&mut self) {
         self.app.metrics.subscriptions.decrement(self.subscriptions.len() as f64);
         self.reconciliations.iter().for_each(|one| one.end());
+    }
+}
+
+fn text_of(input: Input<'_>) -> Option<&str> {
+    match input {
+        Input::Text(text) => Some(text),
+        Input::Binary(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    }
+}
+
+/// Parses a refused message for the log.
+fn author_and_kind(input: Input<'_>) -> Option<(PubKey, Kind)> {
+    match ClientMsg::parse(text_of(input)?, &mut EventParser::new()) {
+        Ok(ClientMsg::Event(event)) => Some((event.view().pubkey(), event.view().kind())),
+        _ => None,
     }
 }
 
