@@ -58,6 +58,9 @@ pub enum Command {
         /// Seconds without any progress after which a row ends
         #[arg(long, value_name = "S", global = true, default_value_t = 20)]
         silence_s: u64,
+        /// Offer permessage-deflate, as browsers do; only the relay's messages are compressed
+        #[arg(long, global = true)]
+        compression: bool,
         #[command(subcommand)]
         scenario: Scenario,
     },

@@ -25,9 +25,9 @@ const FINDINGS: u8 = 3;
 pub fn main(cli: Cli) -> ExitCode {
     let result = match cli.command {
         Command::Corpus(command) => run_corpus(command).map(|()| ExitCode::SUCCESS),
-        Command::Run { url, pid, silence_s, scenario } => {
+        Command::Run { url, pid, silence_s, compression, scenario } => {
             let target = Target::new(&url, pid, Duration::from_secs(silence_s));
-            target.and_then(|target| run(&target, &scenario))
+            target.and_then(|target| run(&target.with_compression(compression), &scenario))
         }
         Command::NullServer { listen } => {
             raise_descriptor_limit();

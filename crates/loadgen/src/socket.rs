@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{sleep_until, timeout};
 use zeolite_proto::{Event, EventId};
-use zeolite_websocket::{Decoder, Message as Frame, Opcode, Role, push_masked};
+use zeolite_websocket::{Decoder, Inflater, Message as Frame, Opcode, Role, push_masked};
 
 use crate::message::Message;
 
@@ -40,6 +40,7 @@ pub struct Target {
     pub pid: Option<u32>,
     /// How long an answer may pause before a row ends.
     pub silence: Duration,
+    compression: bool,
     host: String,
     path: String,
     address: SocketAddr,
@@ -53,7 +54,12 @@ impl Target {
         let mut addresses = host.to_socket_addrs().with_context(|| host.to_owned())?;
         let address = addresses.next().context("the host has no address")?;
         let (url, host, path) = (url.to_owned(), host.to_owned(), path.to_owned());
-        Ok(Self { url, pid, silence, host, path, address })
+        Ok(Self { url, pid, silence, compression: false, host, path, address })
+    }
+
+    /// Sets whether connections offer `permessage-deflate`.
+    pub fn with_compression(self, compression: bool) -> Self {
+        Self { compression, ..self }
     }
 
     pub(crate) fn without_pid(&self) -> Self {
@@ -76,6 +82,7 @@ pub(crate) struct Socket {
     read: OwnedReadHalf,
     sender: Sender,
     decoder: Decoder,
+    inflater: Option<Inflater>,
     silence: Duration,
     requests: u64,
     /// The bytes that a slow reader reads in a second.
@@ -104,8 +111,13 @@ impl Socket {
         };
         let mut stream = socket.connect(target.address).await?;
         stream.set_nodelay(true)?;
+        let offer = if target.compression {
+            "Sec-WebSocket-Extensions: permessage-deflate\r\n"
+        } else {
+            ""
+        };
         let request = format!(
-            "GET /{} HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+            "GET /{} HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n{offer}\
              Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n",
             target.path, target.host
         );
@@ -118,8 +130,10 @@ impl Socket {
             ensure!(stream.read_buf(&mut answer).await? > 0, "the relay hung up");
         };
         // Messages that no driver asked for, such as AUTH challenges, are ignored.
-        let mut decoder = Decoder::new(Role::Client, MESSAGE_BYTES_MAX);
-        decoder.decode(&mut answer[end..], |_| {})?;
+        let mut decoder =
+            Decoder::new(Role::Client, MESSAGE_BYTES_MAX).with_compression(target.compression);
+        let mut inflater = target.compression.then(Inflater::default);
+        decode(&mut decoder, &mut inflater, &mut answer[end..], |_| {})?;
         let line = String::from_utf8_lossy(&answer);
         let line = line.lines().next().unwrap_or_default();
         ensure!(line.starts_with("HTTP/1.1 101"), "the upgrade was refused: {line:?}");
@@ -128,6 +142,7 @@ impl Socket {
             read,
             sender: Sender(Arc::new((write, Mutex::default()))),
             decoder,
+            inflater,
             silence: target.silence,
             requests: 0,
             bytes_per_s: None,
@@ -145,7 +160,7 @@ impl Socket {
         &mut self,
         mut on: impl FnMut(Message<'_>, Instant),
     ) -> anyhow::Result<usize> {
-        let Self { read, sender, decoder, .. } = self;
+        let Self { read, sender, decoder, inflater, .. } = self;
         std::future::poll_fn(|context| {
             BUFFER.with_borrow_mut(|buffer| {
                 let mut buffer = ReadBuf::new(buffer);
@@ -153,7 +168,7 @@ impl Socket {
                 let (now, bytes) = (Instant::now(), buffer.filled_mut());
                 let length = bytes.len();
                 let mut end = if length > 0 { Ok(length) } else { Err("the relay hung up".into()) };
-                decoder.decode(bytes, |frame| match frame {
+                decode(decoder, inflater, bytes, |frame| match frame {
                     Frame::Text(text) => on(Message::parse(text), now),
                     Frame::Ping(payload) => {
                         push_masked(&mut sender.waiting(), Opcode::Pong, payload);
@@ -164,7 +179,7 @@ impl Socket {
                     Frame::Close(code, _) => {
                         end = Err(format!("the relay closed with code {code}"))
                     }
-                    Frame::Binary(_) | Frame::Pong => {}
+                    Frame::Binary(_) | Frame::Compressed { .. } | Frame::Pong => {}
                 })?;
                 Poll::Ready(end.map_err(anyhow::Error::msg))
             })
@@ -245,6 +260,24 @@ impl Socket {
     pub(crate) async fn close(&mut self) -> io::Result<()> {
         self.sender.send(&format!(r#"["CLOSE","{}"]"#, self.requests)).await
     }
+}
+
+/// Gives the messages in `bytes` to `each`, compressed ones as text.
+fn decode(
+    decoder: &mut Decoder,
+    inflater: &mut Option<Inflater>,
+    bytes: &mut [u8],
+    mut each: impl FnMut(Frame<'_>),
+) -> anyhow::Result<()> {
+    let mut inflated = Ok(());
+    decoder.decode(bytes, |frame| match (frame, &mut *inflater) {
+        (Frame::Compressed { payload, .. }, Some(inflater)) => {
+            let text = inflater.inflate(payload, MESSAGE_BYTES_MAX);
+            inflated = inflated.and(text.map(|text| each(Frame::Text(&text))));
+        }
+        _ => each(frame),
+    })?;
+    Ok(inflated?)
 }
 
 /// The writing half of a connection. Tasks and threads may share it: whole frames pass one buffer.

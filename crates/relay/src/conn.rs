@@ -10,15 +10,16 @@ pub(crate) mod outbox;
 pub(crate) mod registry;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
+use zeolite_websocket::Compression;
 
 use crate::conn::clients::ClientInfo;
 use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, Login};
-use crate::conn::outbox::{Outbox, OutboxBounds};
+use crate::conn::outbox::{Outbox, OutboxBounds, SubscriptionToken};
 use crate::limits::{LOOKS_PER_S, PROVEN_SIGNATURES, SILENT_PINGS_MAX};
 
 /// A connection of this process. A number is never used twice.
@@ -36,6 +37,8 @@ pub(crate) struct Conn {
     pub(crate) client: ClientInfo,
     pub(crate) login: Login,
     pub(crate) outbox: Outbox,
+    /// Set before the first frame, if the handshake agreed on it.
+    pub(crate) compression: OnceLock<Compression>,
     pub(crate) signatures: SignatureRecord,
     pub(crate) usage: Usage,
     /// Notified when a query worker has finished a job of this connection.
@@ -61,6 +64,7 @@ impl Conn {
             client,
             login: Login::new(auth),
             outbox: Outbox::new(bounds),
+            compression: OnceLock::new(),
             signatures: SignatureRecord::default(),
             usage: Usage::default(),
             job_done: Notify::new(),
@@ -76,6 +80,17 @@ impl Conn {
         self.unread_bytes.load(Ordering::Relaxed)
             + self.subscription_bytes.load(Ordering::Relaxed)
             + self.outbox.memory_bytes()
+    }
+
+    /// Compresses text frames if the client wants that, and adds them as [`Outbox::results`] does.
+    pub(crate) fn results(&self, token: &SubscriptionToken, frames: &mut Vec<u8>) -> bool {
+        if let Some(mut compression) = self.compression.get().copied() {
+            // If a private event shared a window with an attacker's event, the size of the traffic
+            // would show what both have in common (as in the CRIME attack).
+            compression.context_takeover &= self.login.viewer().is_anonymous();
+            compression.compress_frames(frames);
+        }
+        self.outbox.results(token, frames)
     }
 
     /// The client sent something, or reads.

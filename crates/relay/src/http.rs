@@ -26,6 +26,7 @@ use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
 use zeolite_session::LoginTerms;
 use zeolite_store::Store;
+use zeolite_websocket::Compression;
 
 use self::admin::Admin;
 use self::proxies::ProxyWarnings;
@@ -196,10 +197,13 @@ async fn serve(
         Ok(Err(error)) => return tracing::debug!(%error, "http failed"),
         Err(_) => return tracing::debug!("http took too long"),
     }
-    if let Some(Upgrade { socket, client }) = upgrading.into_inner()
+    if let Some(Upgrade { socket, client, compression }) = upgrading.into_inner()
         && let Some((socket, early)) = upgraded(socket).await
     {
         let conn = app.registry.register(client.unwrap_or(peer), &http.auth);
+        if let Some(compression) = compression {
+            conn.compression.get_or_init(|| compression);
+        }
         tokio::spawn(websocket::run(app, guard, conn, socket, early));
     }
 }
@@ -208,6 +212,7 @@ struct Upgrade {
     socket: UpgradeFut,
     /// If a proxy asked for it.
     client: Option<ClientInfo>,
+    compression: Option<Compression>,
 }
 
 /// The socket itself, and what was read of it beyond the request: a copy, since even an empty view
@@ -255,7 +260,6 @@ fn answer(
     }
 }
 
-/// Accepts a WebSocket, and no extension: the frame reader knows none.
 fn start_upgrade(
     app: &AppState,
     http: &HttpState,
@@ -276,9 +280,11 @@ fn start_upgrade(
             return *refusal;
         }
     };
-    match upgrade(request) {
-        Ok((answer, socket)) => {
-            *upgrading.lock() = Some(Upgrade { socket, client });
+    match upgrade(&mut *request) {
+        Ok((mut answer, socket)) => {
+            let negotiate = || websocket::negotiate(request.headers(), answer.headers_mut());
+            let compression = http.config.server.compression.then(negotiate).flatten();
+            *upgrading.lock() = Some(Upgrade { socket, client, compression });
             answer.map(|_| Full::default())
         }
         Err(_) => text(StatusCode::BAD_REQUEST, "not a WebSocket handshake\n"),

@@ -19,6 +19,9 @@ pub(crate) const READ_BYTES: usize = 8 << 10;
 /// the runtime by itself would allow a hundred reads.
 pub(crate) const READ_TURN_BYTES: usize = 64 << 10;
 
+/// A compressed message counts at least this much towards such a turn, for setting up its decoder.
+pub(crate) const INFLATE_COST_BYTES_MIN: usize = 256;
+
 /// How long a client may take for a message, however short it is: a few lost packets.
 pub(crate) const MESSAGE_TIME_MIN: Duration = Duration::from_secs(15);
 

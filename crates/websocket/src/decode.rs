@@ -2,17 +2,14 @@
 
 use std::mem;
 
-use crate::encode::apply_mask;
-use crate::{CONTROL_BYTES_MAX, FIN, MASKED};
+use crate::encode::{Opcode, apply_mask, push_frame, push_masked};
+use crate::{COMPRESSED, CONTROL_BYTES_MAX, FIN, MASKED, NO_CODE};
 
-/// The bits of a frame's first byte that are for extensions, of which there are none.
+/// The bits of a frame's first byte that are for extensions.
 const RESERVED: u8 = 0x70;
 
 /// Set in the opcodes of close, ping and pong.
 const CONTROL: u8 = 0x08;
-
-/// The code of a close frame that has none (RFC 6455, 7.4.1).
-const NO_CODE: u16 = 1005;
 
 /// The side of the connection that reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +26,11 @@ pub enum Message<'a> {
     /// Text, not yet known to be UTF-8.
     Text(&'a [u8]),
     Binary(&'a [u8]),
+    /// To be given to an [`Inflater`](crate::Inflater). Only [`Decoder::with_compression`] has it.
+    Compressed {
+        is_text: bool,
+        payload: &'a [u8],
+    },
     /// To be answered by a pong with the same payload.
     Ping(&'a [u8]),
     Pong,
@@ -45,19 +47,47 @@ pub enum FrameError {
     Malformed(&'static str),
 }
 
+/// The code and the reason of a close frame to send (RFC 6455, 7.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Close(pub u16, pub &'static str);
+
+impl Close {
+    pub const NOT_UTF8: Self = Self(1007, "text is not UTF-8");
+
+    /// The answer to the peer's close frame.
+    pub fn answer(code: u16, reason: &[u8]) -> Self {
+        match code {
+            _ if str::from_utf8(reason).is_err() => Self::NOT_UTF8,
+            1000..=1003 | NO_CODE | 1007..=1014 | 3000..=4999 => Self(code, ""),
+            _ => Self(1002, "unknown close code"),
+        }
+    }
+}
+
+impl From<FrameError> for Close {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::TooLong(_) => Self(1009, "message is too large"),
+            FrameError::Malformed(rule) => Self(1002, rule),
+        }
+    }
+}
+
 /// Takes messages out of what was read.
 #[derive(Debug)]
 pub struct Decoder {
     role: Role,
+    has_compression: bool,
     message_bytes_max: usize,
     /// The beginning of a frame that the last read cut.
     cut_frame: Vec<u8>,
-    /// The fragments so far of a message, and whether it is text.
-    fragments: Option<(bool, Vec<u8>)>,
+    /// The fragments so far of a message, and the opcode of the first.
+    fragments: Option<(u8, Vec<u8>)>,
 }
 
 struct Head {
     is_last: bool,
+    /// Includes [`COMPRESSED`].
     opcode: u8,
     key: Option<[u8; 4]>,
     bytes: usize,
@@ -68,12 +98,42 @@ impl Decoder {
     /// A decoder at the beginning of a frame. Longer messages are an error, as soon as their length
     /// is known.
     pub fn new(role: Role, message_bytes_max: usize) -> Self {
-        Self { role, message_bytes_max, cut_frame: Vec::new(), fragments: None }
+        Self {
+            role,
+            has_compression: false,
+            message_bytes_max,
+            cut_frame: Vec::new(),
+            fragments: None,
+        }
+    }
+
+    /// Sets whether the peer may send compressed messages.
+    pub fn with_compression(self, has_compression: bool) -> Self {
+        Self { has_compression, ..self }
+    }
+
+    pub fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max
     }
 
     /// Bytes of a message whose end has not come.
     pub fn buffered_bytes(&self) -> usize {
         self.cut_frame.len() + self.fragments.as_ref().map_or(0, |(_, bytes)| bytes.len())
+    }
+
+    /// Bytes that bring a new decoder into the state of this one.
+    pub fn unread(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if let Some((opcode, payload)) = &self.fragments {
+            match self.role {
+                Role::Client => push_frame(&mut bytes, Opcode::Binary, &[payload]),
+                Role::Server => push_masked(&mut bytes, Opcode::Binary, payload),
+            }
+            // Without `FIN`.
+            bytes[0] = *opcode;
+        }
+        bytes.extend_from_slice(&self.cut_frame);
+        bytes
     }
 
     /// Takes what one read brought, and gives every message that ends in it to `each`. The bytes are
@@ -128,7 +188,9 @@ impl Decoder {
             }
             taken = start + head.payload;
             match head.opcode {
-                opcode @ 0..=2 => self.data(opcode, head.is_last, payload, each)?,
+                opcode if opcode & CONTROL == 0 => {
+                    self.data(opcode, head.is_last, payload, each)?
+                }
                 opcode => each(control(opcode, payload)?),
             }
         }
@@ -141,8 +203,9 @@ impl Decoder {
         let (is_last, opcode) = (first & FIN != 0, first & 0x0f);
         let is_masked = second & MASKED != 0;
         let short = second & !MASKED;
+        let allowed = if self.has_compression && matches!(opcode, 1 | 2) { COMPRESSED } else { 0 };
         let broken_rule = match (self.role, opcode) {
-            _ if first & RESERVED != 0 => Some("reserved bits are set"),
+            _ if first & RESERVED & !allowed != 0 => Some("reserved bits are set"),
             (Role::Client, _) if is_masked => Some("a server's frames are not masked"),
             (Role::Server, _) if !is_masked => Some("a client's frames are masked"),
             (_, 3..=7 | 11..) => Some("unknown opcode"),
@@ -170,6 +233,7 @@ impl Decoder {
         if payload > self.message_bytes_max {
             return Err(FrameError::TooLong(self.message_bytes_max));
         }
+        let opcode = opcode | first & COMPRESSED;
         if !is_masked {
             return Ok(Some(Head { is_last, opcode, key: None, bytes, payload }));
         }
@@ -185,33 +249,37 @@ impl Decoder {
         payload: &[u8],
         each: &mut impl FnMut(Message<'_>),
     ) -> Result<(), FrameError> {
-        let (is_text, mut whole) = match (opcode, self.fragments.take()) {
+        let (opcode, mut whole) = match (opcode, self.fragments.take()) {
             (0, Some(fragments)) => fragments,
             (0, None) => return Err(FrameError::Malformed("a continuation without a start")),
             (_, Some(_)) => {
                 return Err(FrameError::Malformed("a new message before the end of the last"));
             }
             (_, None) if is_last => {
-                each(message(opcode == 1, payload));
+                each(message(opcode, payload));
                 return Ok(());
             }
-            (_, None) => (opcode == 1, Vec::new()),
+            (_, None) => (opcode, Vec::new()),
         };
         if whole.len() + payload.len() > self.message_bytes_max {
             return Err(FrameError::TooLong(self.message_bytes_max));
         }
         whole.extend_from_slice(payload);
         if is_last {
-            each(message(is_text, &whole));
+            each(message(opcode, &whole));
         } else {
-            self.fragments = Some((is_text, whole));
+            self.fragments = Some((opcode, whole));
         }
         Ok(())
     }
 }
 
-fn message(is_text: bool, payload: &[u8]) -> Message<'_> {
-    if is_text { Message::Text(payload) } else { Message::Binary(payload) }
+fn message(opcode: u8, payload: &[u8]) -> Message<'_> {
+    match opcode {
+        1 => Message::Text(payload),
+        2 => Message::Binary(payload),
+        _ => Message::Compressed { is_text: opcode == 1 | COMPRESSED, payload },
+    }
 }
 
 fn control(opcode: u8, payload: &[u8]) -> Result<Message<'_>, FrameError> {
@@ -229,7 +297,6 @@ fn control(opcode: u8, payload: &[u8]) -> Result<Message<'_>, FrameError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Opcode, push_frame, push_masked};
 
     /// Decodes `bytes` as two reads that are cut at every place, and as one byte at a time.
     fn check(role: Role, bytes: &[u8], expected: Result<&[&str], FrameError>) {
@@ -266,6 +333,20 @@ mod tests {
         }
         let masked = b"\x81\x82\x01\x02\x03\x04`\x60\x89\x80\x01\x02\x03\x04";
         check(Role::Server, masked, Ok(&["Text([97, 98])", "Ping([])"]));
+    }
+
+    #[test]
+    fn new_decoder_continues_from_unread_bytes() {
+        let frames = b"\x41\x81\0\0\0\0a\x00\x81\0\0\0\0b\x80\x81\x01\0\0\0b";
+        let expected = Message::Compressed { is_text: true, payload: b"abc" };
+        for cut in 0..frames.len() {
+            let [mut old, mut new] =
+                [(); 2].map(|()| Decoder::new(Role::Server, 3).with_compression(true));
+            old.decode(&mut frames[..cut].to_vec(), |_| {}).unwrap();
+            let (mut rest, mut found) = ([&old.unread(), &frames[cut..]].concat(), Vec::new());
+            new.decode(&mut rest, |message| found.push(message == expected)).unwrap();
+            assert_eq!(found, [true], "cut at {cut}");
+        }
     }
 
     #[test]

@@ -2,11 +2,15 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
-use crate::{CONTROL_BYTES_MAX, FIN, MASKED};
+use crate::{COMPRESSED, CONTROL_BYTES_MAX, FIN, MASKED, NO_CODE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
 pub enum Opcode {
     Text = 1,
+    /// Text whose payload the caller has compressed.
+    CompressedText = 1 | COMPRESSED,
+    Binary = 2,
     Close = 8,
     Ping = 9,
     /// Repeats the payload of a ping.
@@ -42,16 +46,11 @@ pub fn push_text(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + head_bytes].copy_from_slice(&head[..head_bytes]);
 }
 
-/// Appends the head of a server's text frame whose payload has this many bytes.
-pub fn push_text_head(out: &mut Vec<u8>, payload: usize) {
-    push_head(out, Opcode::Text, payload);
-}
-
 /// Appends a server's frame. The payload is `parts`, one after the other.
 ///
 /// # Panics
 ///
-/// If the frame is not text and its payload is longer than [`CONTROL_BYTES_MAX`].
+/// If the payload of a control frame is longer than [`CONTROL_BYTES_MAX`].
 pub fn push_frame(out: &mut Vec<u8>, opcode: Opcode, parts: &[&[u8]]) {
     let payload = parts.iter().map(|part| part.len()).sum();
     out.reserve(HEAD_BYTES_MAX + payload);
@@ -61,8 +60,11 @@ pub fn push_frame(out: &mut Vec<u8>, opcode: Opcode, parts: &[&[u8]]) {
     }
 }
 
-/// Appends a server's close frame. A reason that does not fit is cut.
+/// Appends a server's close frame. A reason that does not fit is cut. 1005 stands for no code.
 pub fn push_close(out: &mut Vec<u8>, code: u16, reason: &str) {
+    if code == NO_CODE {
+        return push_frame(out, Opcode::Close, &[]);
+    }
     let reason = &reason[..reason.floor_char_boundary(CONTROL_BYTES_MAX - 2)];
     push_frame(out, Opcode::Close, &[&code.to_be_bytes(), reason.as_bytes()]);
 }
@@ -71,7 +73,7 @@ pub fn push_close(out: &mut Vec<u8>, code: u16, reason: &str) {
 ///
 /// # Panics
 ///
-/// If the frame is not text and its payload is longer than [`CONTROL_BYTES_MAX`].
+/// If the payload of a control frame is longer than [`CONTROL_BYTES_MAX`].
 pub fn push_masked(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8]) {
     let start = out.len();
     out.reserve(HEAD_BYTES_MAX + KEY_BYTES + payload.len());
@@ -84,14 +86,15 @@ pub fn push_masked(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8]) {
     apply_mask(&mut out[start..], key);
 }
 
-fn push_head(out: &mut Vec<u8>, opcode: Opcode, payload: usize) {
+/// Appends the head of a server's frame whose payload has this many bytes.
+pub fn push_head(out: &mut Vec<u8>, opcode: Opcode, payload: usize) {
     let (head, head_bytes) = head(opcode, payload);
     out.extend_from_slice(&head[..head_bytes]);
 }
 
 /// The head of an unmasked frame, and how many of its bytes are in use.
 fn head(opcode: Opcode, payload: usize) -> ([u8; HEAD_BYTES_MAX], usize) {
-    let is_control = opcode != Opcode::Text;
+    let is_control = matches!(opcode, Opcode::Close | Opcode::Ping | Opcode::Pong);
     assert!(!is_control || payload <= CONTROL_BYTES_MAX, "peers refuse longer control frames");
     let mut head = [0; HEAD_BYTES_MAX];
     head[0] = FIN | opcode as u8;

@@ -2,15 +2,25 @@
 //!
 //! The encoder appends whole frames to a buffer of the caller, so that many leave in one write.
 //! The [`Decoder`] gives all messages of one read where they lie in the read's buffer.
+//! [`Compression`] adds the extension `permessage-deflate`.
 
+mod compression;
 mod decode;
+mod deflate;
 mod encode;
 
-pub use decode::{Decoder, FrameError, Message, Role};
-pub use encode::{Opcode, push_close, push_frame, push_masked, push_text, push_text_head};
+pub use compression::{Compression, Inflater, compress_suffix, prefix_header};
+pub use decode::{Close, Decoder, FrameError, Message, Role};
+pub use encode::{Opcode, push_close, push_frame, push_head, push_masked, push_text};
 
 /// The bit of a frame's first byte that ends a message.
 const FIN: u8 = 0x80;
+
+/// The bit of a frame's first byte that begins a compressed message (RFC 7692, 6).
+const COMPRESSED: u8 = 0x40;
+
+/// The code of a close frame that has none (RFC 6455, 7.4.1).
+const NO_CODE: u16 = 1005;
 
 /// The bit of a frame's second byte that announces a masking key.
 const MASKED: u8 = 0x80;

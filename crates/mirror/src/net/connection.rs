@@ -191,7 +191,7 @@ async fn read(
                 let reason = plain(&String::from_utf8_lossy(reason));
                 closed = Some(format!("closed by the upstream: {code} {reason}"));
             }
-            Message::Binary(_) | Message::Pong => {}
+            Message::Binary(_) | Message::Compressed { .. } | Message::Pong => {}
         });
         if !batch.is_empty() && events.send(batch).await.is_err() {
             return "nobody reads any more".to_owned();

@@ -75,6 +75,8 @@ settings! { pub struct ServerConfig {
     handshake_s_max: u64 = 10, integer(1, 600);
     /// Seconds without traffic after which a client is pinged; silent for 4 times that: closed.
     ping_s: u16 = 25, integer(5, 3600);
+    /// Whether events are compressed for clients that offer it (permessage-deflate).
+    compression: bool = true, switch();
     /// Memory for all clients together; above it, the clients that use most are closed.
     client_memory_bytes_max: usize = "1 GiB", size("1 MiB", "1 TiB");
     /// Threads that serve sockets.

@@ -13,7 +13,7 @@
 //!
 //! So the memory of a connection is bounded by [`OutboxBounds`] and one frame of each kind, and by
 //! less where there are many connections. A large live event is not copied: all outboxes share its
-//! JSON.
+//! bytes.
 //!
 //! Waking an idle writer for a frame costs as much as writing the frame. So the fan-out hands a
 //! live event to the socket itself if nothing waits and the event has few receivers. What the
@@ -35,7 +35,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::Notify;
 use zeolite_proto::{Event, RelayMsg};
 use zeolite_session::SubKey;
-use zeolite_websocket::{Opcode, push_close, push_frame, push_text, push_text_head};
+use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
 use crate::limits::{INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES};
 
@@ -124,8 +124,32 @@ enum Closing {
     FrameTaken,
 }
 
-/// Events whose JSON belongs into a buffer of frames, each with its place there.
-type SharedEvents = Vec<(usize, Event)>;
+/// The bytes of a large live event, which outboxes share.
+#[derive(Clone)]
+pub(crate) enum SharedEvent {
+    Json(Event),
+    Compressed(Arc<[u8]>),
+}
+
+impl SharedEvent {
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Json(event) => event.json(),
+            Self::Compressed(bytes) => bytes,
+        }
+    }
+
+    /// Its memory, divided by the number of holders.
+    fn shared_bytes(&self) -> usize {
+        match self {
+            Self::Json(event) => event.shared_bytes(),
+            Self::Compressed(bytes) => bytes.len() / Arc::strong_count(bytes),
+        }
+    }
+}
+
+/// Events that belong into a buffer of frames, each with its place there.
+type SharedEvents = Vec<(usize, SharedEvent)>;
 
 #[derive(Default)]
 struct State {
@@ -163,13 +187,13 @@ pub(crate) struct Outbox {
     reader_may_go_on: Notify,
 }
 
-fn json_bytes(events: &SharedEvents) -> usize {
-    events.iter().map(|(_, event)| event.json().len()).sum()
+fn event_bytes(events: &SharedEvents) -> usize {
+    events.iter().map(|(_, event)| event.bytes().len()).sum()
 }
 
 impl State {
     fn waiting_bytes(&self) -> usize {
-        self.pending.len() + json_bytes(&self.pending_events) + self.taken_bytes
+        self.pending.len() + event_bytes(&self.pending_events) + self.taken_bytes
     }
 
     fn is_low(&self, bounds: &OutboxBounds) -> bool {
@@ -297,9 +321,15 @@ impl Outbox {
     }
 
     /// Offers a live event as the parts of one message. `at_once`: the socket may be tried now.
-    pub(crate) fn live(&self, token: &SubscriptionToken, parts: &[&[u8]], at_once: bool) -> Offer {
+    pub(crate) fn live(
+        &self,
+        token: &SubscriptionToken,
+        opcode: Opcode,
+        parts: &[&[u8]],
+        at_once: bool,
+    ) -> Offer {
         self.offer(token, |state| {
-            push_frame(&mut state.pending, Opcode::Text, parts);
+            push_frame(&mut state.pending, opcode, parts);
             match if at_once { state.send() } else { 0 } {
                 0 => Offer::Queued,
                 sent => Offer::Sent(sent),
@@ -307,18 +337,20 @@ impl Outbox {
         })
     }
 
-    /// Offers a large live event as `head`, its JSON and `]`, without a copy of the JSON.
+    /// Offers a large live event between `before` and `after`, without a copy of it.
     pub(crate) fn live_shared(
         &self,
         token: &SubscriptionToken,
-        head: &[u8],
-        event: &Event,
+        opcode: Opcode,
+        before: &[u8],
+        event: SharedEvent,
+        after: &[u8],
     ) -> Offer {
         self.offer(token, |State { pending, pending_events, .. }| {
-            push_text_head(pending, head.len() + event.json().len() + 1);
-            pending.extend_from_slice(head);
-            pending_events.push((pending.len(), event.clone()));
-            pending.push(b']');
+            push_head(pending, opcode, before.len() + event.bytes().len() + after.len());
+            pending.extend_from_slice(before);
+            pending_events.push((pending.len(), event));
+            pending.extend_from_slice(after);
             Offer::Queued
         })
     }
@@ -379,10 +411,7 @@ impl Outbox {
     pub(crate) fn close(&self, code: u16, reason: &str) {
         self.change(|state| {
             if state.is_open() {
-                match code {
-                    1005 => push_frame(&mut state.pending, Opcode::Close, &[]),
-                    code => push_close(&mut state.pending, code, reason),
-                }
+                push_close(&mut state.pending, code, reason);
                 state.closing = Closing::Asked;
             }
         });
@@ -509,14 +538,14 @@ impl Outbox {
         }
         mem::swap(&mut state.pending, frames);
         state.taken_events = mem::take(&mut state.pending_events);
-        state.taken_bytes = frames.len() + json_bytes(&state.taken_events);
+        state.taken_bytes = frames.len() + event_bytes(&state.taken_events);
         state.taken_capacity = frames.capacity();
         state.taken_reply_bytes = mem::take(&mut state.reply_bytes);
         Taken::Frames
     }
 
-    /// The events whose JSON belongs into the frames that were taken, each with its place there.
-    pub(crate) fn taken_events(&self) -> Vec<(usize, Event)> {
+    /// The events that belong into the frames that were taken, each with its place there.
+    pub(crate) fn taken_events(&self) -> SharedEvents {
         self.state.lock().taken_events.clone()
     }
 

@@ -7,9 +7,11 @@ mod read;
 use std::io;
 use std::sync::Arc;
 
+use hyper::header::{HeaderMap, SEC_WEBSOCKET_EXTENSIONS};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::time::{Instant, timeout};
+use zeolite_websocket::Compression;
 
 use crate::conn::Conn;
 use crate::conn::outbox::{Drained, Taken};
@@ -17,6 +19,14 @@ use crate::conn::registry::ConnectionGuard;
 use crate::limits::{CLOSE_LINGER_MAX, WRITE_STALL_MAX};
 use crate::live::fanout::FanoutIn;
 use crate::server::AppState;
+
+/// Accepts a client's offer of compression, and adds the header that says so to `answer`.
+pub(super) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
+    let mut offers = request.get_all(SEC_WEBSOCKET_EXTENSIONS).iter();
+    let compression = offers.find_map(|offer| Compression::negotiate(offer.to_str().ok()?))?;
+    answer.insert(SEC_WEBSOCKET_EXTENSIONS, compression.response_header().try_into().ok()?);
+    Some(compression)
+}
 
 /// Serves one socket until it ends. `early` is what HTTP had read beyond the request.
 pub(super) async fn run(
@@ -78,7 +88,7 @@ async fn write_frames(
     let mut start = 0;
     for (place, event) in conn.outbox.taken_events() {
         write_all(app, conn, socket, &frames[start..place]).await?;
-        write_all(app, conn, socket, event.json()).await?;
+        write_all(app, conn, socket, event.bytes()).await?;
         start = place;
     }
     write_all(app, conn, socket, &frames[start..]).await

@@ -38,7 +38,7 @@ use crate::conn::ConnId;
 use crate::conn::outbox::Offer;
 use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, TICK_CHANGES_MAX, TICK_LOOKS_MAX};
 use crate::live::recent::{RecentEphemerals, RecentEvent, RecentEvents};
-use crate::live::subscription::Subscription;
+use crate::live::subscription::{Broadcast, Subscription};
 
 /// Messages to the fan-out thread. If its inbox is full the sender waits, which is short: the
 /// fan-out itself never waits.
@@ -293,6 +293,7 @@ impl Fanout {
         let view = event.view();
         let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
+        let broadcast = Broadcast::new(event);
         self.events += 1;
         let Self { index, slots, work, events, bounds, stats, now, at_once_left, .. } = self;
         index.candidates(&view, |&slot| {
@@ -317,7 +318,7 @@ impl Fanout {
                     // The socket takes further copies together.
                     let at_once = *at_once_left > 0 && !work.was_offered;
                     work.was_offered = true;
-                    let offer = live.subscription.offer(event, at_once);
+                    let offer = live.subscription.offer_broadcast(&broadcast, at_once);
                     if offer != Offer::Full {
                         work.steps_left = work.steps_left.saturating_sub(OFFER_STEPS);
                     }

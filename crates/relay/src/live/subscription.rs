@@ -1,14 +1,16 @@
 //! One open `REQ`. Query workers send it stored events, the fan-out live ones.
 
+use std::cell::OnceCell;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use zeolite_proto::{Event, Filter, Reason, RelayMsg, SubId, TagValue};
 use zeolite_session::SubKey;
+use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 
 use crate::conn::Conn;
-use crate::conn::outbox::{Offer, SubscriptionToken};
+use crate::conn::outbox::{Offer, SharedEvent, SubscriptionToken};
 use crate::limits::SHARED_EVENT_BYTES_MIN;
 
 /// Memory beside the filters: this type, and the entries of session, fan-out and index.
@@ -16,6 +18,25 @@ const SUBSCRIPTION_BYTES: usize = 700;
 
 /// Memory of an entry of a filter's lists in the filter index.
 const INDEXED_ENTRY_BYTES: usize = 70;
+
+/// A new event on its way to all subscribers. It is compressed once, when the first one needs that.
+pub(crate) struct Broadcast<'a> {
+    event: &'a Event,
+    compressed: OnceCell<Option<Arc<[u8]>>>,
+}
+
+impl<'a> Broadcast<'a> {
+    pub(crate) fn new(event: &'a Event) -> Self {
+        Self { event, compressed: OnceCell::new() }
+    }
+
+    /// The event and the `]` that ends its message, if the client accepts them compressed.
+    fn compressed_for(&self, conn: &Conn) -> Option<&Arc<[u8]>> {
+        let json = self.event.json();
+        conn.compression.get().filter(|agreed| agreed.allows_suffix(json.len()))?;
+        self.compressed.get_or_init(|| compress_suffix(&[json, b"]"]).map(Arc::from)).as_ref()
+    }
+}
 
 pub(crate) struct Subscription {
     pub(crate) conn: Arc<Conn>,
@@ -50,17 +71,38 @@ impl Subscription {
 
     /// Adds encoded frames of stored events. False if it has ended.
     pub(crate) fn results(&self, frames: &mut Vec<u8>) -> bool {
-        self.conn.outbox.results(&self.token, frames)
+        self.conn.results(&self.token, frames)
     }
 
     /// Offers a live event that it wants and its client may read. `at_once`: there is time to hand
     /// it to the socket.
+    pub(crate) fn offer_broadcast(&self, broadcast: &Broadcast<'_>, at_once: bool) -> Offer {
+        let Self { conn, token, head, .. } = self;
+        let Some(suffix) = broadcast.compressed_for(conn) else {
+            return self.offer(broadcast.event, at_once);
+        };
+        let (opcode, header) = (Opcode::CompressedText, prefix_header(head));
+        if suffix.len() >= SHARED_EVENT_BYTES_MIN {
+            let event = SharedEvent::Compressed(Arc::clone(suffix));
+            return conn.outbox.live_shared(
+                token,
+                opcode,
+                &[&header[..], head].concat(),
+                event,
+                b"",
+            );
+        }
+        conn.outbox.live(token, opcode, &[&header, head, suffix], at_once)
+    }
+
+    /// The same without compression, which the fan-out does not repeat for a client that catches up.
     pub(crate) fn offer(&self, event: &Event, at_once: bool) -> Offer {
         let (outbox, json) = (&self.conn.outbox, event.json());
         if json.len() >= SHARED_EVENT_BYTES_MIN {
-            return outbox.live_shared(&self.token, &self.head, event);
+            let event = SharedEvent::Json(event.clone());
+            return outbox.live_shared(&self.token, Opcode::Text, &self.head, event, b"]");
         }
-        outbox.live(&self.token, &[&self.head, json, b"]"], at_once)
+        outbox.live(&self.token, Opcode::Text, &[&self.head, json, b"]"], at_once)
     }
 
     /// Ends it when the client has closed it.

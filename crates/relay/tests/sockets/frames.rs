@@ -12,15 +12,15 @@ use crate::support::{TestRelay, relay};
 
 const MASK: [u8; 4] = [0xa5, 0x5a, 0x0f, 0xf0];
 
-const TEXT: u8 = 1;
-const CONTINUATION: u8 = 0;
+pub(crate) const TEXT: u8 = 1;
+pub(crate) const CONTINUATION: u8 = 0;
 const BINARY: u8 = 2;
-const CLOSE: u8 = 8;
-const PING: u8 = 9;
+pub(crate) const CLOSE: u8 = 8;
+pub(crate) const PING: u8 = 9;
 const PONG: u8 = 10;
 
 /// A masked frame.
-fn frame(fin: bool, opcode: u8, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(fin: bool, opcode: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = vec![u8::from(fin) << 7 | opcode];
     match payload.len() {
         short @ 0..=125 => frame.push(0x80 | short as u8),
@@ -38,11 +38,11 @@ fn frame(fin: bool, opcode: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The next frame of the relay: opcode and payload.
-fn read(socket: &mut TcpStream) -> (u8, Vec<u8>) {
+/// The next frame of the relay: its opcode with the bits of extensions, and its payload.
+pub(crate) fn read(socket: &mut TcpStream) -> (u8, Vec<u8>) {
     let mut head = [0; 2];
     socket.read_exact(&mut head).unwrap();
-    assert_eq!(head[0] & 0xf0, 0x80, "whole, without extensions");
+    assert_eq!(head[0] & 0x80, 0x80, "whole");
     assert_eq!(head[1] & 0x80, 0, "unmasked");
     let length = match head[1] {
         126 => {
@@ -59,7 +59,7 @@ fn read(socket: &mut TcpStream) -> (u8, Vec<u8>) {
     };
     let mut payload = vec![0; length];
     socket.read_exact(&mut payload).unwrap();
-    (head[0] & 0x0f, payload)
+    (head[0] & 0x7f, payload)
 }
 
 fn read_json(socket: &mut TcpStream) -> Value {

@@ -65,8 +65,8 @@ fn websocket_is_accepted_on_the_root_without_extensions() {
     };
     let deflate = "Sec-WebSocket-Extensions: permessage-deflate\r\n";
     let accepted = ask("/", &[upgrade, key, version, deflate]);
-    check(&accepted, "101", &[]);
-    assert!(!accepted.to_lowercase().contains("extensions"), "{accepted}");
+    let agreed = "sec-websocket-extensions: permessage-deflate; client_no_context_takeover";
+    check(&accepted, "101", &[agreed]);
     check(&ask("/other", &[upgrade, key, version]), "404", &[]);
     check(&ask("/", &[upgrade, version]), "400", &[]);
     let old = ask("/", &[upgrade, key, "Sec-WebSocket-Version: 8\r\n"]);

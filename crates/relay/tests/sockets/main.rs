@@ -7,6 +7,7 @@ mod admin;
 mod archive;
 mod basic;
 mod clients;
+mod compression;
 mod document;
 mod frames;
 mod hidden;

@@ -28,14 +28,14 @@ fn nothing_is_added_after_the_end_of_a_subscription() {
     let (outbox, ended) = outbox();
     let other = SubscriptionToken::default();
     outbox.end(&ended);
-    assert_eq!(outbox.live(&ended, &[b"live"], false), Offer::Gone);
+    assert_eq!(outbox.live(&ended, Opcode::Text, &[b"live"], false), Offer::Gone);
     assert!(!outbox.results(&ended, &mut b"stored".to_vec()));
     let closed = RelayMsg::Closed("s", Reason::error("x"));
     outbox.end_with(&ended, Some(SubKey(1)), &closed);
-    assert_eq!(outbox.live(&other, &[b"a", b"b"], false), Offer::Queued);
+    assert_eq!(outbox.live(&other, Opcode::Text, &[b"a", b"b"], false), Offer::Queued);
     assert_eq!(take(&outbox), b"\x81\x02ab");
     outbox.end_with(&other, Some(SubKey(2)), &closed);
-    assert_eq!(outbox.live(&other, &[b"c"], false), Offer::Gone);
+    assert_eq!(outbox.live(&other, Opcode::Text, &[b"c"], false), Offer::Gone);
     assert_eq!(outbox.take_ended(), [SubKey(2)]);
     assert!(take(&outbox).ends_with(br#"["CLOSED","s","error: x"]"#));
 }
@@ -56,12 +56,16 @@ fn jobs_wait_from_high_to_low_water() {
 #[test]
 fn full_outbox_refuses_live_events_until_it_drains() {
     let (outbox, token) = outbox();
-    assert_eq!(outbox.live(&token, &[&[b'x'; 210]], false), Offer::Queued);
-    assert_eq!(outbox.live(&token, &[b"y"], false), Offer::Full);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[&[b'x'; 210]], false), Offer::Queued);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], false), Offer::Full);
     let bytes = take(&outbox).len();
-    assert_eq!(outbox.live(&token, &[b"y"], false), Offer::Full, "taken is not written");
+    assert_eq!(
+        outbox.live(&token, Opcode::Text, &[b"y"], false),
+        Offer::Full,
+        "taken is not written"
+    );
     assert_eq!(outbox.written(bytes), Drained { jobs: false, lag: true });
-    assert_eq!(outbox.live(&token, &[b"y"], false), Offer::Queued);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], false), Offer::Queued);
 }
 
 #[test]
@@ -106,7 +110,7 @@ fn first_close_frame_is_the_last_frame() {
     outbox.close(1001, "bye");
     outbox.close(1009, "again");
     outbox.reply_json(b"late");
-    assert_eq!(outbox.live(&token, &[b"late"], false), Offer::Gone);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"late"], false), Offer::Gone);
     assert_eq!(take(&outbox), b"\x81\x01r\x88\x05\x03\xe9bye");
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Closed);
     assert!(outbox.has_reader_room(), "nobody waits for a closed connection");
@@ -128,19 +132,27 @@ pub(crate) async fn connect(outbox: &Outbox) -> TcpStream {
 async fn live_event_goes_to_the_socket_at_once_if_the_writer_is_idle() {
     let outbox = Outbox::new(OutboxBounds::new(1 << 20));
     let (mut far, token) = (connect(&outbox).await, SubscriptionToken::default());
-    assert_eq!(outbox.live(&token, &[b"a"], true), Offer::Sent(3));
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"a"], true), Offer::Sent(3));
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Nothing);
-    assert_eq!(outbox.live(&token, &[b"b"], false), Offer::Queued);
-    assert_eq!(outbox.live(&token, &[b"c"], true), Offer::Queued, "behind what waits");
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"b"], false), Offer::Queued);
+    assert_eq!(
+        outbox.live(&token, Opcode::Text, &[b"c"], true),
+        Offer::Queued,
+        "behind what waits"
+    );
     assert_eq!(take(&outbox), b"\x81\x01b\x81\x01c");
-    assert_eq!(outbox.live(&token, &[b"d"], true), Offer::Queued, "behind what is being written");
+    assert_eq!(
+        outbox.live(&token, Opcode::Text, &[b"d"], true),
+        Offer::Queued,
+        "behind what is being written"
+    );
     assert_eq!(take(&outbox), b"\x81\x01d");
     let mut read = [0; 3];
     far.read_exact(&mut read).await.unwrap();
     assert_eq!(&read, b"\x81\x01a");
     outbox.set_socket(None);
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Nothing);
-    assert_eq!(outbox.live(&token, &[b"e"], true), Offer::Queued, "without a socket");
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"e"], true), Offer::Queued, "without a socket");
 }
 
 #[tokio::test]
@@ -151,7 +163,7 @@ async fn writer_gets_what_a_full_socket_does_not_take() {
     let rest = loop {
         let text = format!("{:060000}", expected.len());
         push_frame(&mut expected, Opcode::Text, &[text.as_bytes()]);
-        match outbox.live(&token, &[text.as_bytes()], true) {
+        match outbox.live(&token, Opcode::Text, &[text.as_bytes()], true) {
             Offer::Sent(bytes) => sent += bytes,
             offer => assert_eq!(offer, Offer::Queued),
         }

@@ -19,13 +19,14 @@ use zeolite_proto::{
 };
 use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, Session, SubKey};
-use zeolite_websocket::{Decoder, FrameError, Message, Role};
+use zeolite_websocket::{Close, Decoder, Inflater, Message, Role};
 
 use super::rate_limiter::{LimiterState, RateLimiter};
 use crate::conn::Conn;
 use crate::ingest::SubmissionBatch;
 use crate::limits::{
-    CLOSE_DRAIN_BYTES_MAX, MESSAGE_BYTES_PER_S_MIN, MESSAGE_TIME_MIN, READ_BYTES, READ_TURN_BYTES,
+    CLOSE_DRAIN_BYTES_MAX, INFLATE_COST_BYTES_MIN, MESSAGE_BYTES_PER_S_MIN, MESSAGE_TIME_MIN,
+    READ_BYTES, READ_TURN_BYTES,
 };
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
@@ -44,7 +45,11 @@ enum End {
     Closing,
 }
 
-const NOT_UTF8: End = End::Close(1007, "text is not UTF-8");
+impl From<Close> for End {
+    fn from(Close(code, reason): Close) -> Self {
+        Self::Close(code, reason)
+    }
+}
 
 /// Reads until the connection ends. `early` is what HTTP had read beyond the request.
 pub(super) async fn run(
@@ -117,7 +122,8 @@ impl<'a> ConnReader<'a> {
     fn new(app: &'a AppState, conn: &'a Arc<Conn>, batch: &'a SubmissionBatch) -> Self {
         Self {
             session: Session::new(Arc::clone(&app.session), conn.login.logins(conn.id)),
-            decoder: Decoder::new(Role::Server, app.session.message_bytes_max),
+            decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
+                .with_compression(conn.compression.get().is_some()),
             read_bytes: READ_BYTES,
             message_time: Duration::ZERO,
             state: LimiterState::default(),
@@ -209,21 +215,32 @@ impl<'a> ConnReader<'a> {
         let (mut messages, mut close) = (Vec::new(), None);
         let outbox = &self.conn.outbox;
         let decoded = self.decoder.decode(bytes, |message| match message {
-            Message::Text(text) => messages.push((true, text.to_vec())),
-            Message::Binary(bytes) => messages.push((false, bytes.to_vec())),
+            Message::Text(text) => messages.push((true, false, text.to_vec())),
+            Message::Binary(bytes) => messages.push((false, false, bytes.to_vec())),
+            Message::Compressed { is_text, payload } => {
+                messages.push((is_text, true, payload.to_vec()))
+            }
             Message::Ping(payload) => outbox.pong(payload),
             Message::Pong => {}
-            Message::Close(code, reason) => {
-                close = close.take().or(Some(answer_close(code, reason)))
-            }
+            Message::Close(code, reason) => close = close.or(Some(Close::answer(code, reason))),
         });
         if !messages.is_empty() || self.decoder.buffered_bytes() == 0 {
             self.message_time = Duration::ZERO;
         }
-        for (is_text, message) in messages {
+        let mut inflated_bytes = 0;
+        for (is_text, is_compressed, mut message) in messages {
             self.room().await?;
+            if is_compressed {
+                // A few bytes can inflate to much work, so other connections get their turns in between.
+                if inflated_bytes >= READ_TURN_BYTES {
+                    inflated_bytes = 0;
+                    tokio::task::yield_now().await;
+                }
+                message = self.inflate(&message, unread_bytes).await?;
+                inflated_bytes += message.len().max(INFLATE_COST_BYTES_MIN);
+            }
             if is_text {
-                let text = String::from_utf8(message).map_err(|_| NOT_UTF8)?;
+                let text = String::from_utf8(message).map_err(|_| Close::NOT_UTF8)?;
                 self.message(Input::Text(&text)).await?;
             } else {
                 self.message(Input::Binary(&message)).await?;
@@ -234,12 +251,21 @@ impl<'a> ConnReader<'a> {
         }
         self.room().await?;
         self.conn.unread_bytes.store(self.decoder.buffered_bytes(), Ordering::Relaxed);
-        match (close, decoded) {
-            (Some(end), _) => Err(end),
-            (None, Err(FrameError::TooLong(_))) => Err(End::Close(1009, "message is too large")),
-            (None, Err(FrameError::Malformed(rule))) => Err(End::Close(1002, rule)),
-            (None, Ok(())) => Ok(()),
+        match close.or(decoded.err().map(Close::from)) {
+            Some(close) => Err(close.into()),
+            None => Ok(()),
         }
+    }
+
+    /// Decompresses a message. The limits for size, memory and rate apply to the result.
+    async fn inflate(&mut self, payload: &[u8], unread_bytes: usize) -> Result<Vec<u8>, Close> {
+        let message = Inflater::default().inflate(payload, self.decoder.message_bytes_max())?;
+        self.conn.unread_bytes.store(unread_bytes + message.capacity(), Ordering::Relaxed);
+        if let Some(wait) = self.limiter().charge_bytes(message.len().saturating_sub(payload.len()))
+        {
+            Box::pin(sleep(wait)).await;
+        }
+        Ok(message)
     }
 
     /// Waits until the client has read enough replies, and enough of its events are answered.
@@ -476,15 +502,6 @@ fn is_event(text: &str) -> bool {
 /// whole message: neither a fragment nor a byte starts it again.
 fn message_time_max(bytes: usize) -> Duration {
     MESSAGE_TIME_MIN + Duration::from_millis(bytes as u64 * 1000 / MESSAGE_BYTES_PER_S_MIN)
-}
-
-/// RFC 6455, 7.4.
-fn answer_close(code: u16, reason: &[u8]) -> End {
-    match code {
-        _ if std::str::from_utf8(reason).is_err() => NOT_UTF8,
-        1000..=1003 | 1005 | 1007..=1014 | 3000..=4999 => End::Close(code, ""),
-        _ => End::Close(1002, "unknown close code"),
-    }
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ impl ReconcileJob {
         all.metrics.reconcile_items.increment(listed_ids(answer));
         let message = RelayMsg::NegMsg(sub, answer);
         push_text(&mut context.frames, |out| message.encode(out));
-        conn.outbox.results(token, &mut context.frames);
+        conn.results(token, &mut context.frames);
     }
 
     fn fail(&self, failure: Failure) {

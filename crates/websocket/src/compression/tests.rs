@@ -1,0 +1,121 @@
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+
+#[test]
+fn first_valid_offer_is_accepted() {
+    for (parameters, response) in [
+        ("", Some("")),
+        ("; client_max_window_bits", Some("")),
+        (";client_max_window_bits=9 ; client_no_context_takeover", Some("")),
+        ("; server_no_context_takeover", Some("; server_no_context_takeover")),
+        ("; server_max_window_bits=\"8\"", Some("; server_max_window_bits=8")),
+        ("; unknown, other, permessage-deflate", Some("")),
+        ("; unknown", None),
+        ("-2", None),
+        ("; server_max_window_bits", None),
+        ("; server_max_window_bits=09", None),
+        ("; client_max_window_bits=16", None),
+        ("; server_no_context_takeover=1", None),
+        ("; client_max_window_bits; client_max_window_bits", None),
+    ] {
+        let agreed = Compression::negotiate(&format!("{NAME}{parameters}"));
+        let expected = response.map(|rest| format!("{NAME}; client_no_context_takeover{rest}"));
+        assert_eq!(agreed.map(Compression::response_header), expected, "{parameters}");
+    }
+}
+
+/// RFC 7692, 7.2.3: one block, a reference to the last message, a stored, a final and two blocks.
+#[test]
+fn examples_of_the_rfc_are_inflated() {
+    let mut inflater = Inflater::default();
+    for payload in [
+        &b"\xf2\x48\xcd\xc9\xc9\x07\x00"[..],
+        b"\xf2\x00\x11\x00\x00",
+        b"\x00\x05\x00\xfa\xffHello\x00",
+        b"\xf3\x48\xcd\xc9\xc9\x07\x00\x00",
+        b"\xf2\x48\x05\x00\x00\x00\xff\xff\xca\xc9\xc9\x07\x00",
+    ] {
+        assert_eq!(inflater.inflate(payload, 5).unwrap(), b"Hello", "{payload:x?}");
+    }
+    assert_eq!(inflater.inflate(&[0], 5).unwrap(), b"");
+}
+
+#[test]
+fn inflating_is_bounded_in_size_and_blocks() {
+    let inflate =
+        |payload: &[u8], max| Inflater::default().inflate(payload, max).map(|text| text.len());
+    let bomb = compress_suffix(&[&vec![b' '; 100_000]]).unwrap();
+    assert_eq!(inflate(&bomb, 100_000), Ok(100_000));
+    assert_eq!(inflate(&bomb, 99_999), Err(FrameError::TooLong(99_999)));
+    let empty_blocks = prefix_header(b"").repeat(2 * BLOCKS_MAX);
+    assert_eq!(
+        inflate(&empty_blocks, 10),
+        Err(FrameError::Malformed("too many compressed blocks"))
+    );
+}
+
+/// Compresses `texts` together, checks that a client gets them back, and returns the bytes sent.
+fn round_trip(compression: Compression, texts: &[Vec<u8>]) -> usize {
+    let mut frames = Vec::new();
+    texts.iter().for_each(|text| push_frame(&mut frames, Opcode::Text, &[text]));
+    compression.compress_frames(&mut frames);
+    let (mut inflater, mut received) = (Inflater::default(), Vec::new());
+    let mut decoder = Decoder::new(Role::Client, usize::MAX).with_compression(true);
+    let decoded = decoder.decode(&mut frames, |message| {
+        if !compression.context_takeover {
+            inflater = Inflater::default();
+        }
+        received.push(match message {
+            Message::Text(text) => text.to_vec(),
+            Message::Compressed { is_text: true, payload } => {
+                inflater.inflate(payload, usize::MAX).unwrap()
+            }
+            other => panic!("{other:?}"),
+        });
+    });
+    assert!(decoded.is_ok() && received == texts);
+    frames.len()
+}
+
+#[test]
+fn references_reach_exactly_as_far_as_the_window() {
+    let quoted: Vec<u8> = (b'"'..=230).collect();
+    for bits in 8..=WINDOW_BITS_MAX {
+        let compression = Compression { context_takeover: true, window_bits: Some(bits) };
+        let [near, far] = [1 << bits, (1 << bits) + 1].map(|distance| {
+            let gap = vec![0; distance - quoted.len()];
+            round_trip(compression, &[[&quoted[..], &gap, &quoted].concat()])
+        });
+        assert!(near + 100 < far, "{bits} bits: {near} and {far} bytes");
+    }
+}
+
+/// Messages made of a few pieces, so that they repeat themselves and each other.
+fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let piece = prop_oneof![
+        vec(any::<u8>(), 0..600),
+        "\"[0-9a-f]{0,300}".prop_map(String::into_bytes),
+        ("[a \"]{1,9}", 0..900_usize).prop_map(|(word, times)| word.repeat(times).into_bytes()),
+    ];
+    (vec(piece, 8), vec(vec(0..8_usize, 0..8), 1..12)).prop_map(|(pieces, texts)| {
+        texts.iter().map(|text| text.iter().flat_map(|at| pieces[*at].clone()).collect()).collect()
+    })
+}
+
+proptest! {
+    #[test]
+    fn frames_survive_compression(texts in texts(), context_takeover: bool, bits in 8..=15_u8) {
+        round_trip(Compression { context_takeover, window_bits: Some(bits) }, &texts);
+    }
+
+    #[test]
+    fn suffix_follows_any_prefix(prefix: Vec<u8>, texts in texts()) {
+        let text = [texts.concat(), vec![b' '; 1000]].concat();
+        let suffix = compress_suffix(&[&text]).unwrap();
+        let payload = [&prefix_header(&prefix)[..], &prefix, &suffix].concat();
+        let inflated = Inflater::default().inflate(&payload, usize::MAX);
+        prop_assert_eq!(inflated, Ok([prefix, text].concat()));
+    }
+}
