@@ -2,15 +2,16 @@
 
 pub mod args;
 mod report;
-mod status_page;
 
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use zeolite_mirror::{Connector, Settings, Target};
+use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::jobs::mirrors::{MirroredStore, mirror};
 use zeolite_relay::metrics::Metrics;
@@ -20,7 +21,6 @@ use zeolite_relay::system::log::Log;
 
 use self::args::MirrorCli;
 use self::report::Reporter;
-use self::status_page::StatusPage;
 use crate::commands::{Exit, FAILED, configure, finish, in_use, terminal};
 
 const HELD: &str = "the store is held by another process; if that is a zeolite-relay, add the upstream to its \
@@ -68,9 +68,11 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
     runtime.spawn(status.clone().watch(metrics));
     runtime.spawn(reporter.clone().watch());
     if let Some(address) = cli.listen {
-        let core = core.as_ref().map(|core| (Arc::clone(core.app()), core.store().clone()));
-        let page = StatusPage { status, metrics: Arc::clone(metrics), core };
-        runtime.spawn(runtime.block_on(page.bind(address))?);
+        let listener = runtime.block_on(TcpListener::bind(address));
+        let listener = listener.with_context(|| format!("listen on {address}"))?;
+        let address = listener.local_addr().context("read the listening address")?;
+        tracing::info!(%address, "serving /metrics and /health");
+        runtime.spawn(Monitor::new(metrics, core.as_ref(), Some(status)).serve(listener));
     }
     let failed = core.as_ref().map(|core| core.failed.clone()).unwrap_or_default();
     let summary = runtime.block_on(failed.run_until_cancelled(mirror.run(stop.clone())));

@@ -2,6 +2,7 @@
 //! monitors.
 
 mod admin;
+mod monitor;
 mod nip11;
 mod proxies;
 mod websocket;
@@ -25,10 +26,10 @@ use tokio::time::timeout;
 use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
 use zeolite_session::LoginTerms;
-use zeolite_store::Store;
 use zeolite_websocket::Compression;
 
 use self::admin::Admin;
+pub use self::monitor::Monitor;
 use self::proxies::ProxyWarnings;
 use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
@@ -42,7 +43,7 @@ type Answer = Response<Full<Bytes>>;
 
 pub(crate) struct HttpState {
     config: Config,
-    store: Store,
+    monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
     /// `None` if the configuration names no administrator.
     admin: Option<Admin>,
@@ -61,7 +62,7 @@ impl HttpState {
         let admin = Admin::start(&config, own_urls.clone(), core)?;
         let terms = LoginTerms { own_urls, ..config.auth.clone() };
         Ok(Self {
-            store: core.store().clone(),
+            monitor: Monitor::of_relay(core),
             mirrors,
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
@@ -248,14 +249,10 @@ fn answer(
                 }
             })
         }
-        (&Method::GET, "/metrics") => {
-            page("text/plain; version=0.0.4", app.render_metrics().into())
-        }
-        (&Method::GET | &Method::HEAD, "/health") => match http.store.refuses_because() {
-            None => text(StatusCode::OK, "ok\n"),
-            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
-        },
-        (_, "/" | "/metrics" | "/health") => empty(StatusCode::METHOD_NOT_ALLOWED),
+        (_, "/") => empty(StatusCode::METHOD_NOT_ALLOWED),
+        (_, "/metrics") => monitor::refusal(&http.config, peer, request.headers())
+            .unwrap_or_else(|| http.monitor.answer(request)),
+        (_, "/health") => http.monitor.answer(request),
         _ => text(StatusCode::NOT_FOUND, "nothing here; the relay is at /\n"),
     }
 }

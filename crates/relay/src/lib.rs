@@ -26,6 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
+pub use crate::http::Monitor;
 use crate::http::{HttpState, accept};
 use crate::jobs::mirrors;
 use crate::limits::LOOKS_PER_S;
@@ -101,6 +102,12 @@ pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
         .block_on(TcpListener::bind(config.listen))
         .with_context(|| format!("listen on {}", config.listen))?;
     let addr = listener.local_addr().context("read the listening address")?;
+    if let Some(addr) = config.metrics.listen {
+        let listener = core.runtime().block_on(TcpListener::bind(addr));
+        let listener = listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
+        tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
+        core.spawn(Monitor::of_relay(&core).serve(listener));
+    }
     let mirrors = config.mirror.iter().map(|settings| mirrors::start(&core, settings));
     let mirrors = mirrors.collect::<Result<_, _>>()?;
     let watch = watch_clients(Arc::clone(core.app()), &config);

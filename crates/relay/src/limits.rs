@@ -12,6 +12,17 @@ pub(crate) const HTTP_BUFFER_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) const ADMIN_BODY_BYTES_MAX: usize = 1 << 20;
 
+/// Open sockets on `metrics.listen`. Each carries one request.
+pub(crate) const MONITOR_CONNECTIONS_MAX: usize = 16;
+pub(crate) const MONITOR_REQUEST_MAX: Duration = Duration::from_secs(10);
+
+/// The plots on the page show three minutes.
+pub(crate) const ACTIVITY_SAMPLES: usize = 90;
+pub(crate) const ACTIVITY_SAMPLE_S: u64 = 2;
+
+/// The latency of a sample is the median of its first events: 64 kB.
+pub(crate) const ACTIVITY_LATENCIES_MAX: usize = 4096;
+
 /// Bytes of one read from a socket: most clients send less.
 pub(crate) const READ_BYTES: usize = 8 << 10;
 

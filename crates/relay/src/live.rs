@@ -23,8 +23,17 @@ pub(crate) fn run(
     start_replay: impl Fn(Replay),
     metrics: &Metrics,
 ) {
-    let mut handle = |message, is_last| {
+    let mut handle = |mut message, is_last| {
+        let receipts = match &mut message {
+            FanoutIn::Admitted(_, receipts) | FanoutIn::Ephemeral { receipts, .. } => {
+                std::mem::take(receipts)
+            }
+            _ => Vec::new(),
+        };
         fanout.handle(message, is_last);
+        if !receipts.is_empty() {
+            metrics.delivered(&receipts, &fanout.private_kinds);
+        }
         fanout.replays.drain(..).for_each(&start_replay);
         newest.send_if_modified(|seq| std::mem::replace(seq, fanout.cursor()) != fanout.cursor());
         count(std::mem::take(&mut fanout.stats), metrics);
@@ -41,13 +50,18 @@ pub(crate) fn run(
 }
 
 fn count(stats: FanoutStats, metrics: &Metrics) {
-    let FanoutStats { delivered, sent_bytes, lagged, held_back, ended, ephemeral_dropped } = stats;
+    let FanoutStats { delivered, sent_bytes, lagged, held_back, ended, ephemeral_dropped, lag } =
+        stats;
     metrics.sent_bytes.increment(sent_bytes);
     metrics.live.delivered.increment(delivered);
     metrics.live.lagged.increment(lagged);
     metrics.live.held_back.increment(held_back);
     metrics.live.ended.increment(ended);
     metrics.live.ephemeral_dropped.increment(ephemeral_dropped);
+    if let Some(lag) = lag {
+        metrics.lagging_subscriptions.set(lag.subscriptions as f64);
+        metrics.lag_events.set(lag.events as f64);
+    }
 }
 
 /// The next event. `others` receives the messages before it, and is next if there is no event. So
@@ -56,7 +70,7 @@ fn next(inbox: &mut mpsc::Receiver<FanoutIn>, others: &mut VecDeque<FanoutIn>) -
     while others.len() < FANOUT_INBOX_MESSAGES
         && let Ok(message) = inbox.try_recv()
     {
-        if matches!(message, FanoutIn::Admitted(_) | FanoutIn::Ephemeral { .. }) {
+        if matches!(message, FanoutIn::Admitted(..) | FanoutIn::Ephemeral { .. }) {
             return Some(message);
         }
         others.push_back(message);
@@ -73,13 +87,13 @@ mod tests {
     fn events_overtake_disconnects() {
         let (sender, mut inbox) = mpsc::channel(9);
         let mut others = VecDeque::new();
-        let events = FanoutIn::Admitted([].into());
+        let events = FanoutIn::Admitted([].into(), Vec::new());
         for message in [FanoutIn::Disconnect(ConnId(1)), FanoutIn::Disconnect(ConnId(2)), events] {
             sender.try_send(message).unwrap();
         }
         drop(sender);
         let order = std::iter::from_fn(|| next(&mut inbox, &mut others));
         let order: Vec<_> = order.map(|message| format!("{message:?}")).collect();
-        assert_eq!(order, ["Admitted([])", "Disconnect(ConnId(1))", "Disconnect(ConnId(2))"]);
+        assert_eq!(order, ["Admitted([], [])", "Disconnect(ConnId(1))", "Disconnect(ConnId(2))"]);
     }
 }

@@ -1,35 +1,35 @@
 //! The metrics at `/metrics`, in Prometheus' text format.
 //!
 //! The table below declares each series once: its help text, field, type and name. A test compares
-//! the table with `docs/operations.md`. All series exist from the start, with labels from a fixed
+//! the table with `docs/monitoring.md`. All series exist from the start, with labels from a fixed
 //! set, so no client can create one.
 
-use std::time::Duration;
+pub(crate) mod activity;
+mod process;
+
+use std::time::Instant;
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
-use zeolite_proto::{Outcome, Prefix};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
+use zeolite_proto::{Kind, KindClass, Outcome, Prefix, PrivateKinds};
 
-use crate::system::log;
+use self::activity::{Activity, Receipt};
+use crate::system::{clock, log};
 
 macro_rules! series {
     ($($(#[doc = $help:literal])+ $field:ident: $series:ty = $name:literal,)+) => {
         /// The relay's series, which all of its parts share.
         pub struct Metrics {
             recorder: PrometheusRecorder,
+            pub(crate) started: Instant,
+            pub(crate) activity: Activity,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
         }
 
-        /// Series of their own, so that several relays can live in one process.
-        impl Default for Metrics {
-            fn default() -> Self {
-                let builder = PrometheusBuilder::new().set_bucket_duration(QUANTILE_WINDOW);
-                let recorder = builder.expect("the window is not zero").build_recorder();
-                for (name, help) in TABLE {
-                    // The recorder keeps one description for a name, whatever its type.
-                    recorder.describe_counter((*name).into(), None, help.trim_start().into());
-                }
-                Self { $($field: Series::new(&recorder, $name),)+ recorder }
+        impl Metrics {
+            fn register(recorder: PrometheusRecorder) -> Self {
+                let (started, activity) = (Instant::now(), Activity::default());
+                Self { $($field: Series::new(&recorder, $name),)+ recorder, started, activity }
             }
         }
 
@@ -39,6 +39,16 @@ macro_rules! series {
 }
 
 series! {
+    /// always 1. By `version`
+    build_info: Configured = "zeolite_build_info",
+    /// when the relay started, in seconds since 1970
+    start_time: Gauge = "process_start_time_seconds",
+    /// processor time of all threads
+    cpu_seconds: Gauge = "process_cpu_seconds_total",
+    /// open files and sockets
+    open_fds: Gauge = "process_open_fds",
+    /// the limit on open files and sockets
+    max_fds: Gauge = "process_max_fds",
     /// events that came over sockets, whatever became of them
     events_received: Counter = "zeolite_events_received_total",
     /// what became of events, counted when the publisher gets its answer. By `verdict`: `stored`,
@@ -47,14 +57,33 @@ series! {
     /// (dropped by the policy program, which the publisher does not learn), `full` (the store has
     /// no room), `failed` (the store failed)
     events: EventCounters = "zeolite_events_total",
+    /// new events. By `class` of their kind (NIP-01): `regular`, `replaceable`, `addressable`,
+    /// `ephemeral`
+    events_accepted: ClassCounters = "zeolite_events_accepted_total",
+    /// refused events. By `reason`, the prefix in their `OK`: `invalid`, `blocked`, `restricted`,
+    /// `rate_limited`, `auth_required`, `pow`, `duplicate` (a newer version is stored), `error`,
+    /// `other`
+    events_refused: RefusalCounters = "zeolite_events_refused_total",
+    /// time from the receipt of a client's event to its `OK`, with the commit. Without events that
+    /// are refused before their signature is verified
+    publish_seconds: Histogram = "zeolite_publish_seconds",
+    /// time from the receipt of a client's new event until it is in the socket or outbox of every
+    /// subscriber that does not lag
+    delivery_seconds: Histogram = "zeolite_delivery_seconds",
+    /// time from a `REQ` to its `EOSE`, with waits for a client that reads slowly
+    query_seconds: Histogram = "zeolite_query_seconds",
     /// open WebSocket connections
     connections: Gauge = "zeolite_connections",
-    /// sockets beyond `server.connections_max`
+    /// the limit on connections: `server.connections_max`, or what the limit on open files allows
+    connections_max: Gauge = "zeolite_connections_max",
+    /// connections that were refused: beyond a limit, or from a blocked address
     connections_refused: Counter = "zeolite_connections_refused_total",
     /// log lines that standard error did not take in time, or at all
     log_lines_lost: Counter = "zeolite_log_lines_lost_total",
     /// memory that clients take, which `server.client_memory_bytes_max` bounds
     client_memory_bytes: Gauge = "zeolite_client_memory_bytes",
+    /// memory for messages that wait for the sockets of clients
+    outbox_bytes: Gauge = "zeolite_outbox_bytes",
     /// clients that were closed because of the memory that they took
     clients_shed: Counter = "zeolite_clients_shed_total",
     /// keys that clients logged in with
@@ -63,6 +92,11 @@ series! {
     subscriptions: Gauge = "zeolite_subscriptions",
     /// open subscriptions that have got their `EOSE`
     live_subscriptions: Gauge = "zeolite_live_subscriptions",
+    /// subscriptions that wait for their client to read
+    lagging_subscriptions: Gauge = "zeolite_lagging_subscriptions",
+    /// events that were stored since the slowest subscription fell behind, which
+    /// `live.lag_events_max` bounds
+    lag_events: Gauge = "zeolite_lag_events",
     /// bytes of WebSocket frames from clients
     received_bytes: Counter = "zeolite_received_bytes_total",
     /// bytes of WebSocket frames to clients
@@ -70,7 +104,7 @@ series! {
     /// reads of the store for clients. By `kind`: `query` (REQ), `count`, `replay` (what a
     /// subscription missed), `reconcile` (messages of NIP-77)
     jobs: JobCounters = "zeolite_jobs_total",
-    /// how long one slice of such a read took; others wait meanwhile
+    /// how long one slice of a read of the store took; others wait meanwhile
     query_slice_seconds: Histogram = "zeolite_query_slice_seconds",
     /// what clients wanted beyond what one address may spend (`clients.*`). By `what`: `events` and
     /// `queries` that were refused, times that reading paused for `bytes`
@@ -84,9 +118,15 @@ series! {
     commit_seconds: Histogram = "zeolite_commit_seconds",
     /// how many events a commit held
     commit_events: Histogram = "zeolite_commit_events",
-    /// what stored events take, about
+    /// 1 while the store accepts events, 0 while it is full or its disk fails
+    store_writable: Gauge = "zeolite_store_writable",
+    /// size of the store's file, with free pages
+    store_file_bytes: Gauge = "zeolite_store_file_bytes",
+    /// size to which the store's file can grow: `store.map_bytes`, or less if the disk ends before
+    store_capacity_bytes: Gauge = "zeolite_store_capacity_bytes",
+    /// approximate size of the stored events
     stored_bytes: Gauge = "zeolite_stored_bytes",
-    /// what those of them take that retention never removes, at its last pass; 0 without
+    /// size of the events that retention never removes, at its last pass; 0 without
     /// `store.events_bytes_max`, which bounds the rest
     exempt_bytes: Gauge = "zeolite_exempt_bytes",
     /// events in the archive of what was replaced or deleted
@@ -110,7 +150,7 @@ series! {
     reconcile_set_bytes: Gauge = "zeolite_reconcile_set_bytes",
     /// ids listed in answers of reconciliations
     reconcile_items: Counter = "zeolite_reconcile_items_total",
-    /// how long one such answer took, once its set was there
+    /// how long one answer of a reconciliation took, once its set was there
     reconcile_seconds: Histogram = "zeolite_reconcile_seconds",
     /// reconciliations that the relay ended. By `reason`: `too_many` (more events than
     /// `negentropy.items_max`), `memory` (`negentropy.memory_bytes_max` is used up), `unsettled`
@@ -136,8 +176,29 @@ series! {
     mirror_events: Configured = "zeolite_mirror_events_total",
 }
 
-/// Samples older than this leave the quantiles.
-const QUANTILE_WINDOW: Duration = Duration::from_secs(60);
+const SECONDS_BUCKETS: [f64; 16] = [
+    1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+];
+
+const EVENTS_BUCKETS: [f64; 8] = [0.0, 1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
+
+/// The series are not global, so that several relays can live in one process.
+impl Default for Metrics {
+    fn default() -> Self {
+        let builder = PrometheusBuilder::new().set_buckets(&SECONDS_BUCKETS).and_then(|builder| {
+            builder.set_buckets_for_metric(Matcher::Suffix("_events".into()), &EVENTS_BUCKETS)
+        });
+        let recorder = builder.expect("there are buckets").build_recorder();
+        for (name, help) in TABLE {
+            // The recorder keeps one description for a name, whatever its type.
+            recorder.describe_counter((*name).into(), None, help.trim_start().into());
+        }
+        let metrics = Self::register(recorder);
+        metrics.gauge(&metrics.build_info, &[("version", env!("CARGO_PKG_VERSION"))]).set(1.0);
+        metrics.start_time.set(clock::now().0 as f64);
+        metrics
+    }
+}
 
 const METADATA: Metadata<'static> =
     Metadata::new("zeolite_relay", Level::INFO, Some(module_path!()));
@@ -199,6 +260,9 @@ macro_rules! counters {
 
 counters!(EventCounters by "verdict": stored, ephemeral, duplicate, superseded, deleted, expired,
     invalid, rejected, shadowed, full, failed);
+counters!(ClassCounters by "class": regular, replaceable, addressable, ephemeral);
+counters!(RefusalCounters by "reason": invalid, blocked, restricted, rate_limited, auth_required,
+    pow, duplicate, error, other);
 counters!(JobCounters by "kind": query, count, replay, reconcile);
 counters!(OverBudgetCounters by "what": events, queries, bytes);
 counters!(LiveCounters by "outcome": delivered, lagged, held_back, ended, ephemeral_dropped);
@@ -214,7 +278,54 @@ impl Metrics {
         self.recorder.register_gauge(&name.key(labels), &METADATA)
     }
 
-    pub(crate) fn outcome(&self, outcome: &Outcome) -> &Counter {
+    /// Counts an event that has passed the ingest queue and is answered at `now`.
+    pub(crate) fn answered(&self, receipt: Receipt, outcome: &Outcome, now: Instant) {
+        self.outcome(outcome).increment(1);
+        if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
+            self.class(receipt.kind).increment(1);
+        } else if let Err(reason) = outcome.clone().to_ok() {
+            self.refusal(reason.prefix).increment(1);
+        }
+        if let Some(at) = receipt.at {
+            self.publish_seconds.record(now - at);
+        }
+    }
+
+    /// Counts new events that the fan-out has just delivered.
+    pub(crate) fn delivered(&self, receipts: &[Receipt], private_kinds: &PrivateKinds) {
+        let now = Instant::now();
+        for at in receipts.iter().filter_map(|receipt| receipt.at) {
+            self.delivery_seconds.record(now - at);
+        }
+        self.activity.count(receipts, private_kinds, now);
+    }
+
+    fn class(&self, kind: Kind) -> &Counter {
+        let counters = &self.events_accepted;
+        match kind.class() {
+            KindClass::Regular => &counters.regular,
+            KindClass::Replaceable => &counters.replaceable,
+            KindClass::Addressable => &counters.addressable,
+            KindClass::Ephemeral => &counters.ephemeral,
+        }
+    }
+
+    fn refusal(&self, prefix: Prefix) -> &Counter {
+        let counters = &self.events_refused;
+        match prefix {
+            Prefix::Invalid => &counters.invalid,
+            Prefix::Blocked => &counters.blocked,
+            Prefix::Restricted => &counters.restricted,
+            Prefix::RateLimited => &counters.rate_limited,
+            Prefix::AuthRequired => &counters.auth_required,
+            Prefix::Pow => &counters.pow,
+            Prefix::Duplicate => &counters.duplicate,
+            Prefix::Error => &counters.error,
+            Prefix::Mute | Prefix::Unsupported | Prefix::Closed => &counters.other,
+        }
+    }
+
+    fn outcome(&self, outcome: &Outcome) -> &Counter {
         let counters = &self.events;
         match outcome {
             Outcome::Stored => &counters.stored,
@@ -234,18 +345,18 @@ impl Metrics {
     /// Counts an event that the session refused.
     pub(crate) fn refused(&self, prefix: Prefix) {
         self.events_received.increment(1);
+        self.refusal(prefix).increment(1);
         match prefix {
             Prefix::Invalid => self.events.invalid.increment(1),
             _ => self.events.rejected.increment(1),
         }
     }
 
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         self.log_lines_lost.absolute(log::lost_lines());
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        self.memory_private_bytes.set(status_bytes(&status, "RssAnon:"));
-        self.memory_file_bytes.set(status_bytes(&status, "RssFile:"));
-        self.recorder.handle().render()
+        process::measure(self);
+        // The recorder's counters are integers, so processor time is kept in a gauge.
+        self.recorder.handle().render().replace("_total gauge\n", "_total counter\n")
     }
 
     /// Aggregates the samples of histograms. To be called from time to time, else they pile up.
@@ -254,32 +365,30 @@ impl Metrics {
     }
 }
 
-/// The size behind a name in `/proc/self/status`, which has it in kB; 0 if the system does not say.
-fn status_bytes(status: &str, name: &str) -> f64 {
-    let size = status.lines().find_map(|line| line.strip_prefix(name));
-    let kilobytes = size.and_then(|size| size.trim().strip_suffix(" kB")?.parse().ok());
-    1024.0 * kilobytes.unwrap_or(0.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_from_the_status() {
-        let status = "VmRSS:\t  300 kB\nRssAnon:\t  100 kB\nRssFile:\t  200 kB\n";
-        let found = ["RssAnon:", "RssFile:", "RssShmem:"].map(|name| status_bytes(status, name));
-        assert_eq!(found, [102_400.0, 204_800.0, 0.0]);
-        let rendered = Metrics::default().render();
-        assert!(rendered.contains("\nzeolite_memory_private_bytes "), "{rendered}");
-        assert!(!rendered.contains("\nzeolite_memory_private_bytes 0\n"), "{rendered}");
+    fn dashboard_and_alerts_use_only_series_that_exist() {
+        for file in [
+            include_str!("../../../scripts/deploy/monitoring/dashboard.json"),
+            include_str!("../../../scripts/deploy/monitoring/alerts.yml"),
+        ] {
+            let words = file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let used =
+                words.filter(|word| word.starts_with("zeolite_") || word.starts_with("process_"));
+            for used in used.map(|word| word.trim_end_matches("_bucket")) {
+                assert!(TABLE.iter().any(|(name, _)| *name == used), "there is no {used}");
+            }
+        }
     }
 
     #[test]
-    fn operations_page_describes_every_series() {
+    fn monitoring_page_describes_every_series() {
         let rows: String =
             TABLE.iter().map(|(name, help)| format!("| `{name}` |{help} |\n")).collect();
-        let page = include_str!("../../../docs/operations.md");
-        assert!(page.contains(&rows), "docs/operations.md lacks this table:\n{rows}");
+        let page = include_str!("../../../docs/monitoring.md");
+        assert!(page.contains(&rows), "docs/monitoring.md lacks this table:\n{rows}");
     }
 }

@@ -57,6 +57,9 @@ pub(crate) fn work(
         if let JobStatus::Done(message) = &mut status
             && let Some(message) = message.take()
         {
+            if let Job::Query(query) = &job {
+                metrics.query_seconds.record(query.received.elapsed());
+            }
             // Without a fan-out thread the relay is stopping.
             let _stopping = fanout.blocking_send(message);
         }

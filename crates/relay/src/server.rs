@@ -22,7 +22,7 @@ use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{AdmitterIn, Ingest};
-use crate::limits::{LOG_PERIOD_S, RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
+use crate::limits::{ACTIVITY_SAMPLE_S, LOG_PERIOD_S, RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
@@ -147,12 +147,6 @@ pub struct AppState {
 }
 
 impl AppState {
-    pub fn render_metrics(&self) -> String {
-        self.metrics.connections.set(self.registry.len() as f64);
-        self.metrics.reconcile_set_bytes.set(self.reconciliations.memory_bytes() as f64);
-        self.metrics.render()
-    }
-
     /// Waits while the inbox is full.
     pub(crate) async fn tell_fanout(&self, message: FanoutIn) {
         // Without a fan-out thread the relay is stopping.
@@ -175,6 +169,9 @@ fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static 
             app.reconciliations.end_idle(Instant::now());
             app.clients.sweep();
             app.metrics.run_upkeep();
+            if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {
+                app.metrics.activity.take_sample(app.registry.len());
+            }
             if store.must_reopen() {
                 failed.cancel();
             }

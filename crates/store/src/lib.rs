@@ -199,6 +199,16 @@ impl Store {
         &self.0.dir
     }
 
+    /// The size of the store's file, with free pages.
+    pub fn file_bytes(&self) -> usize {
+        write::free_space::file_bytes(&self.0)
+    }
+
+    /// The size to which the file can grow, within `map_bytes` and the disk.
+    pub fn capacity_bytes(&self) -> usize {
+        write::free_space::capacity(&self.0)
+    }
+
     pub fn options(&self) -> &Options {
         &self.0.options
     }

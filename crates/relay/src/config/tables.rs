@@ -36,6 +36,7 @@ settings! { pub struct Config {
         negentropy: NegentropyConfig;
         clients: ClientsConfig;
         admin: AdminConfig;
+        metrics: MetricsConfig;
         auth: LoginTerms;
         policy: Rules;
         // Their names differ.
@@ -178,6 +179,11 @@ settings! { pub struct ClientsConfig {
 settings! { pub struct AdminConfig {
     /// Keys that may administrate over HTTP (NIP-86); empty: it is not offered.
     pubkeys: BTreeSet<PubKey>, list(pubkey());
+} }
+
+settings! { pub struct MetricsConfig {
+    /// A separate address for /metrics and /health; the relay's address then refuses /metrics.
+    listen: Option<SocketAddr>, optional(parsed("an IP address and a port, \"127.0.0.1:7448\""));
 } }
 
 fn log() -> Form<String> {

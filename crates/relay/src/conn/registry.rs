@@ -81,6 +81,10 @@ impl Registry {
         }
     }
 
+    pub(crate) fn connections_max(&self) -> usize {
+        self.connections_max
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.conns.lock().len()
     }
@@ -140,7 +144,7 @@ impl Registry {
         }
     }
 
-    fn select(&self, is_meant: impl Fn(ConnId) -> bool) -> Vec<Arc<Conn>> {
+    pub(crate) fn select(&self, is_meant: impl Fn(ConnId) -> bool) -> Vec<Arc<Conn>> {
         let conns = self.conns.lock();
         conns.iter().filter(|(id, _)| is_meant(**id)).map(|(_, conn)| Arc::clone(conn)).collect()
     }

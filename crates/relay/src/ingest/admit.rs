@@ -21,6 +21,7 @@ use crate::data_dir::policy::PolicyState;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
+use crate::metrics::activity::Receipt;
 use crate::system::clock;
 
 /// Messages to the admitter thread. If its inbox is full the verifiers wait, then the ingest queue
@@ -94,7 +95,7 @@ struct Batch {
     /// The duplicates among `origins`, by place and id, with the count of deletions when they were
     /// found.
     known: Vec<(usize, EventId, u64)>,
-    ephemeral: Vec<Event>,
+    ephemeral: Vec<(Event, Receipt)>,
 }
 
 impl AdmitterThread {
@@ -164,12 +165,13 @@ impl AdmitterThread {
     }
 
     fn admit(&mut self, mut batch: Batch) {
-        for event in mem::take(&mut batch.ephemeral) {
+        for (event, receipt) in mem::take(&mut batch.ephemeral) {
             let number = self.ephemerals.count_one();
             let _nobody_follows = self.ephemeral_feed.send(event.clone());
-            let _stopping = self.fanout.blocking_send(FanoutIn::Ephemeral { number, event });
+            let message = FanoutIn::Ephemeral { number, event, receipts: vec![receipt] };
+            let _stopping = self.fanout.blocking_send(message);
         }
-        let (pending, outcomes) = self.admit_stored(mem::take(&mut batch.events));
+        let (pending, outcomes) = self.admit_stored(&mut batch);
         self.recheck_known(&mut batch);
         let mut outcomes = outcomes.into_iter();
         let mut answers = Vec::with_capacity(batch.origins.len());
@@ -184,10 +186,8 @@ impl AdmitterThread {
         self.commit(pending, answers, None);
     }
 
-    fn admit_stored(
-        &mut self,
-        events: Vec<Verified<Event>>,
-    ) -> (Option<PendingBatch>, Vec<Option<Outcome>>) {
+    fn admit_stored(&mut self, batch: &mut Batch) -> (Option<PendingBatch>, Vec<Option<Outcome>>) {
+        let events = mem::take(&mut batch.events);
         let count = events.len();
         if count == 0 {
             return (None, Vec::new());
@@ -197,7 +197,7 @@ impl AdmitterThread {
         let has_deletions = events.iter().any(deletes);
         match self.admitter.admit(events, clock::steady()) {
             Ok(admitted) => {
-                self.publish(&admitted, has_deletions);
+                self.publish(&admitted, batch.receipts(&admitted), has_deletions);
                 (Some(admitted.pending), admitted.outcomes)
             }
             Err(error) => {
@@ -207,7 +207,7 @@ impl AdmitterThread {
         }
     }
 
-    fn publish(&mut self, admitted: &Admitted, has_deletions: bool) {
+    fn publish(&mut self, admitted: &Admitted, receipts: Vec<Receipt>, has_deletions: bool) {
         self.notice_rollback();
         if has_deletions {
             // After the admission, so that a verifier that reads the new count also sees the
@@ -216,7 +216,7 @@ impl AdmitterThread {
         }
         if !admitted.stored.is_empty() {
             let stored = Arc::clone(&admitted.stored);
-            let _stopping = self.fanout.blocking_send(FanoutIn::Admitted(stored));
+            let _stopping = self.fanout.blocking_send(FanoutIn::Admitted(stored, receipts));
         }
     }
 
@@ -256,7 +256,7 @@ impl AdmitterThread {
             match self.admitter.remove(&mut seqs) {
                 Ok(admitted) => {
                     // A known event may be gone, as after a deletion.
-                    self.publish(&admitted, true);
+                    self.publish(&admitted, Vec::new(), true);
                     let is_done = seqs.is_empty();
                     self.commit(Some(admitted.pending), Vec::new(), is_done.then(|| done.clone()));
                     if !is_done {
@@ -289,7 +289,7 @@ impl AdmitterThread {
             Some(Answer { origin: origins.remove(at), outcome: outcome.clone() })
         });
         let answers = answers.collect();
-        self.publish(&admitted, has_deletions);
+        self.publish(&admitted, Vec::new(), has_deletions);
         let (done, written) = bounded(1);
         self.commit(Some(admitted.pending), answers, Some(done));
         self.removals.written = Some(written);
@@ -304,6 +304,14 @@ fn log(error: &WriteError, what: &str) {
 }
 
 impl Batch {
+    /// The receipts of the events that were stored.
+    fn receipts(&self, admitted: &Admitted) -> Vec<Receipt> {
+        let offered = self.origins.iter().filter(|(_, outcome)| outcome.is_none());
+        let outcomes = offered.zip(&admitted.outcomes);
+        let stored = outcomes.filter(|(_, outcome)| matches!(outcome, Some(Outcome::Stored)));
+        stored.map(|((origin, _), _)| origin.receipt).collect()
+    }
+
     fn add(&mut self, slice: CheckedSlice, moderation: &Moderation, known: &mut RecentIds) {
         for (origin, checked) in slice.events {
             let outcome = match checked {
@@ -321,7 +329,7 @@ impl Batch {
                     let is_known = known.contains(&origin.id);
                     if !is_known {
                         known.insert(&origin.id, 0);
-                        self.ephemeral.push(event.into_inner());
+                        self.ephemeral.push((event.into_inner(), origin.receipt));
                     }
                     Some(if is_known { Outcome::Duplicate } else { Outcome::Ephemeral })
                 }

@@ -49,8 +49,9 @@ pub(crate) fn commit(
             // The channel has room, or the receiver is gone.
             let _ = done.try_send(());
         }
+        let now = Instant::now();
         for answer in answers {
-            send(answer, is_failing, metrics);
+            send(answer, is_failing, metrics, now);
         }
     }
 }
@@ -92,10 +93,10 @@ fn commit_all(
 }
 
 /// After a failure even a known event is not confirmed: it may have been in the lost batch.
-fn send(mut answer: Answer, is_failing: bool, metrics: &Metrics) {
+fn send(mut answer: Answer, is_failing: bool, metrics: &Metrics, now: Instant) {
     if is_failing && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate) {
         answer.outcome = Outcome::Failed;
     }
-    metrics.outcome(&answer.outcome).increment(1);
+    metrics.answered(answer.origin.receipt, &answer.outcome, now);
     answer.send();
 }

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_policy::PluginSource;
-use zeolite_proto::{EventId, Kind, Outcome, PubKey, Reason, RelayMsg};
+use zeolite_proto::{EventId, Outcome, PubKey, Reason, RelayMsg};
 
 use super::queue::InFlight;
 use crate::conn::{Conn, ConnId, SignatureRecord};
+use crate::metrics::activity::Receipt;
 
 pub(super) struct Origin {
     pub(super) id: EventId,
     /// For the log.
-    pub(super) author_and_kind: (PubKey, Kind),
+    pub(super) author: PubKey,
+    pub(super) receipt: Receipt,
     pub(super) source: Source,
     /// Once the event has left the queue.
     pub(super) in_flight: Option<Arc<InFlight>>,
@@ -151,7 +153,9 @@ impl Answer {
                     Outcome::Duplicate if is_hidden => Outcome::Stored,
                     outcome => outcome,
                 };
-                let log = |reason: &_| conn.log_refusal(reason, || Some(origin.author_and_kind));
+                let log = |reason: &_| {
+                    conn.log_refusal(reason, || Some((origin.author, origin.receipt.kind)))
+                };
                 if outcome == Outcome::ShadowBlocked {
                     log(&Reason::blocked("dropped silently by the policy program"));
                 }

@@ -1,6 +1,7 @@
 //! The queue between the readers of connections and the verifiers.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -14,6 +15,7 @@ use crate::limits::{
     UNPROVEN_COST, VERIFY_SLICE_COST_MAX, VERIFY_SLICE_EVENTS_MAX, VERIFY_SLICE_EVENTS_SHARED,
 };
 use crate::metrics::Metrics;
+use crate::metrics::activity::Receipt;
 
 /// The publishers' end of the queue. One permit for each event covers its way from the parser to
 /// its `OK`.
@@ -44,6 +46,7 @@ impl Ingest {
     /// slows the client down. The only event of a connection does not wait: it takes the same
     /// memory here and in the queue, and in the queue it gets its turn.
     pub(crate) async fn accept(&self, conn: &Arc<Conn>, event: Event) -> Submission {
+        let received = Instant::now();
         self.metrics.events_received.increment(1);
         let cost_bytes = event.record_bytes().clamp(self.cost_bytes_min, INGEST_BYTES_MAX);
         let is_first = conn.outbox.ingest_began(cost_bytes);
@@ -53,7 +56,8 @@ impl Ingest {
         };
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
-        Submission::new(Source::Client { conn, cost_bytes, is_hidden, _permit: permit }, event)
+        let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
+        Submission::new(source, event, Some(received))
     }
 
     /// Queues events of a mirror, once there is room for them. The outcomes come when all are on
@@ -71,10 +75,9 @@ impl Ingest {
         let permit = acquire(&self.permits, cost_bytes).await;
         let upstream = Arc::clone(upstream);
         let (batch, outcomes) = MirrorBatch::new(events.len(), is_trusted, upstream, permit);
-        let submissions = events
-            .into_iter()
-            .enumerate()
-            .map(|(at, event)| Submission::new(Source::Mirror(Arc::clone(&batch), at), event));
+        let submissions = events.into_iter().enumerate().map(|(at, event)| {
+            Submission::new(Source::Mirror(Arc::clone(&batch), at), event, None)
+        });
         self.queue.push(submissions.collect());
         outcomes
     }
@@ -111,16 +114,13 @@ pub(crate) struct Submission {
 }
 
 impl Submission {
-    fn new(source: Source, event: Event) -> Self {
+    fn new(source: Source, event: Event, received: Option<Instant>) -> Self {
         let view = event.view();
         let index_keys = EVENT_COST + view.letter_tags().count();
         let store_cost = index_keys + event.record_bytes() / RECORD_BYTES_PER_COST;
-        let origin = Origin {
-            id: view.id(),
-            author_and_kind: (view.pubkey(), view.kind()),
-            source,
-            in_flight: None,
-        };
+        let receipt = Receipt { kind: view.kind(), at: received };
+        let origin =
+            Origin { id: view.id(), author: view.pubkey(), receipt, source, in_flight: None };
         Self { origin, event, store_cost }
     }
 
@@ -285,7 +285,7 @@ pub(super) mod tests {
         let submission = |at: usize| {
             let event = factory.draft(0).at(at as u64).tags(tags.clone()).build().to_string();
             let event = EventParser::new().parse(&event).expect("an event");
-            Submission::new(Source::for_tests(conn), event)
+            Submission::new(Source::for_tests(conn), event, None)
         };
         (0..events).map(submission).collect()
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics::Gauge;
 use tokio::sync::watch;
 use zeolite_mirror::{
     Connector, Counts, Direction, LoginSigner, Mirror, Phase, Progress, Settings, Target,
@@ -60,6 +61,16 @@ fn signer(path: &Path) -> anyhow::Result<LoginSigner> {
     Ok(Arc::new(move |relay_url, challenge| key.sign_login(relay_url, challenge)))
 }
 
+/// A series cannot be removed. So the gauges of a mirror that a reload removes become NaN, which
+/// fires no alert.
+struct MirrorGauges([Gauge; 4]);
+
+impl Drop for MirrorGauges {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|gauge| gauge.set(f64::NAN));
+    }
+}
+
 impl MirrorStatus {
     /// One line for people.
     pub fn line(&self) -> String {
@@ -74,7 +85,7 @@ impl MirrorStatus {
         format!("{direction} {}: {phase}{trouble}", self.settings.url)
     }
 
-    /// Keeps the metrics up to date, and logs each new phase, until the mirror is gone. The series of
+    /// Keeps the metrics up to date, and logs each new phase, until it is dropped. The series of
     /// the metrics exist from this call on.
     pub fn watch(mut self, metrics: &Metrics) -> impl Future<Output = ()> + Send + use<> {
         let mirror = ("mirror", &*self.settings.name);
@@ -87,8 +98,11 @@ impl MirrorStatus {
         let events = Counts::default().outcomes().map(|(outcome, _)| {
             metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
         });
+        let gauges = MirrorGauges([connected, live, waiting_down, waiting_up]);
         async move {
             let (mut last, mut has_warned) = (Phase::default(), false);
+            let [connected, live, waiting_down, waiting_up] = &gauges.0;
+            let mut counted = Counts::default();
             loop {
                 let progress = self.progress.borrow_and_update().clone();
                 let is_connected = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
@@ -96,11 +110,14 @@ impl MirrorStatus {
                 live.set(f64::from(progress.phase == Phase::Live));
                 waiting_down.set(progress.need_waiting as f64);
                 waiting_up.set(progress.have_waiting as f64);
-                connections.absolute(progress.counts.connections);
-                rounds.absolute(progress.counts.rounds);
-                for (counter, (_, count)) in events.iter().zip(progress.counts.outcomes()) {
-                    counter.absolute(count);
+                // Differences, since the counters outlive the mirror at a reload.
+                connections.increment(progress.counts.connections - counted.connections);
+                rounds.increment(progress.counts.rounds - counted.rounds);
+                let outcomes = progress.counts.outcomes().into_iter().zip(counted.outcomes());
+                for (counter, ((_, count), (_, before))) in events.iter().zip(outcomes) {
+                    counter.increment(count.saturating_sub(before));
                 }
+                counted.clone_from(&progress.counts);
                 if let (Phase::Connecting, Some(reason)) = (progress.phase, &progress.trouble)
                     && !has_warned
                 {
@@ -118,7 +135,8 @@ impl MirrorStatus {
                     );
                 }
                 if self.progress.changed().await.is_err() {
-                    return;
+                    // The mirror has failed for good, which its gauges must continue to show.
+                    return std::future::pending().await;
                 }
             }
         }

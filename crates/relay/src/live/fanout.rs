@@ -39,15 +39,16 @@ use crate::conn::outbox::Offer;
 use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, TICK_CHANGES_MAX, TICK_LOOKS_MAX};
 use crate::live::recent::{RecentEphemerals, RecentEvent, RecentEvents};
 use crate::live::subscription::{Broadcast, Subscription};
+use crate::metrics::activity::Receipt;
 
 /// Messages to the fan-out thread. If its inbox is full the sender waits, which is short: the
 /// fan-out itself never waits.
 #[derive(Debug)]
 pub(crate) enum FanoutIn {
-    /// From the admitter, in the order of their `Seq`.
-    Admitted(Arc<[(Seq, Event)]>),
+    /// From the admitter, in the order of their `Seq`. Receipts are for the metrics.
+    Admitted(Arc<[(Seq, Event)]>, Vec<Receipt>),
     /// From the admitter. Ephemeral events are numbered in their order.
-    Ephemeral { number: u64, event: Event },
+    Ephemeral { number: u64, event: Event, receipts: Vec<Receipt> },
     /// From the admitter: a commit failed, and events after this one are lost.
     RolledBack(Seq),
     /// From a query worker: a subscription was given everything up to `stored_seq`, and `EOSE`.
@@ -105,6 +106,15 @@ pub(crate) struct FanoutStats {
     pub(crate) held_back: u64,
     pub(crate) ended: u64,
     pub(crate) ephemeral_dropped: u64,
+    /// Set when ticks have looked at all subscriptions.
+    pub(crate) lag: Option<Lag>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Lag {
+    pub(crate) subscriptions: usize,
+    /// How far the slowest of them is behind the cursor.
+    pub(crate) events: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -179,7 +189,7 @@ pub(crate) struct Fanout {
     /// For the caller to take.
     pub(crate) stats: FanoutStats,
     bounds: FanoutBounds,
-    private_kinds: Arc<PrivateKinds>,
+    pub(crate) private_kinds: Arc<PrivateKinds>,
     now: Duration,
     cursor: Seq,
     index: FilterIndex<Slot>,
@@ -194,6 +204,8 @@ pub(crate) struct Fanout {
     ephemerals: RecentEphemerals,
     /// Where the next tick begins to look.
     next_look: usize,
+    /// Of the subscriptions before `next_look`.
+    lag: Lag,
     /// How many deliveries of this message may still go to sockets at once.
     at_once_left: usize,
     /// How many bytes of events may still be matched for this message, for subscriptions that catch
@@ -220,6 +232,7 @@ impl Fanout {
             recent: RecentEvents::new(cursor),
             ephemerals: RecentEphemerals::default(),
             next_look: 0,
+            lag: Lag::default(),
             at_once_left: 0,
             walk_left: 0,
         }
@@ -238,7 +251,7 @@ impl Fanout {
         self.at_once_left = if is_last { self.bounds.at_once_max } else { 0 };
         self.walk_left = self.bounds.recent_bytes_max;
         match input {
-            FanoutIn::Admitted(events) => {
+            FanoutIn::Admitted(events, _) => {
                 if events.len() > AT_ONCE_EVENTS_MAX {
                     self.at_once_left = 0;
                 }
@@ -246,7 +259,7 @@ impl Fanout {
                     self.admitted(*seq, event);
                 }
             }
-            FanoutIn::Ephemeral { number, event } => {
+            FanoutIn::Ephemeral { number, event, .. } => {
                 self.offer_to_all(&event, Order::Ephemeral(number));
                 self.ephemerals.push(number, event);
             }
@@ -430,6 +443,7 @@ impl Fanout {
         for _ in 0..self.slots.len().min(TICK_LOOKS_MAX) {
             let at = self.next_look % self.slots.len();
             self.next_look = at + 1;
+            self.measure_lag(at);
             let lag_max = self.bounds.lag_max;
             match self.slots[at].as_ref().map(|live| live.phase) {
                 Some(Phase::Lagging { stored_seq, since })
@@ -444,6 +458,18 @@ impl Fanout {
             if changes_left == 0 {
                 return;
             }
+        }
+    }
+
+    fn measure_lag(&mut self, at: usize) {
+        let phase = self.slots[at].as_ref().map(|live| live.phase);
+        if let Some(Phase::Lagging { stored_seq, .. }) = phase {
+            self.lag.subscriptions += 1;
+            self.lag.events = self.lag.events.max(self.cursor.0.saturating_sub(stored_seq.0));
+        }
+        if at + 1 == self.slots.len() {
+            self.stats.lag = Some(std::mem::take(&mut self.lag));
+            self.next_look = 0;
         }
     }
 

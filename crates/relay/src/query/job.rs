@@ -1,6 +1,7 @@
 //! The jobs of query workers: the stored events for a `REQ`, a `COUNT`, and a replay of the log.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, SubId, Timestamp, Viewer};
 use zeolite_session::{NegKey, SubKey};
@@ -39,6 +40,7 @@ pub(crate) enum Job {
 
 /// The stored events for a `REQ`, then `EOSE`, then the attach to the live feed.
 pub(crate) struct Query {
+    pub(super) received: Instant,
     subscription: Arc<Subscription>,
     /// A login while it runs does not change it.
     viewer: Arc<Viewer>,
@@ -60,7 +62,8 @@ pub(crate) struct Count {
 impl Job {
     pub(crate) fn query(subscription: Arc<Subscription>, ephemeral_seq: u64) -> Self {
         let viewer = subscription.conn.login.viewer();
-        Self::Query(Query { subscription, viewer, ephemeral_seq, scan: None })
+        let received = Instant::now();
+        Self::Query(Query { received, subscription, viewer, ephemeral_seq, scan: None })
     }
 
     pub(crate) fn count(conn: &Arc<Conn>, sub: SubId, filters: Arc<[Filter]>) -> Self {
@@ -104,7 +107,7 @@ impl Query {
         context: &mut QueryContext,
         now: Timestamp,
     ) -> Result<JobStatus, ReadError> {
-        let Self { subscription, viewer, ephemeral_seq, scan } = self;
+        let Self { subscription, viewer, ephemeral_seq, scan, .. } = self;
         let QueryContext { store, options, eose_hint, budget, frames } = context;
         let filters = &subscription.filters;
         let scan = scan.get_or_insert_with(|| Scan::new(store, filters, *options, viewer));

@@ -255,7 +255,7 @@ impl<'r> Simulation<'r> {
     fn hand_over(&mut self) {
         let Some(admitted) = self.admitted.take() else { return };
         if !admitted.stored.is_empty() {
-            self.inbox.push_back(FanoutIn::Admitted(admitted.stored));
+            self.inbox.push_back(FanoutIn::Admitted(admitted.stored, Vec::new()));
         }
         self.pending.push_back(admitted.pending);
     }
@@ -429,7 +429,7 @@ impl<'r> Simulation<'r> {
         let id = event["id"].as_str().expect("an id").to_owned();
         self.history.ephemeral.insert(id, self.history.ephemeral.len() + 1);
         let number = self.ephemerals.count_one();
-        self.inbox.push_back(FanoutIn::Ephemeral { number, event: parsed });
+        self.inbox.push_back(FanoutIn::Ephemeral { number, event: parsed, receipts: Vec::new() });
     }
 
     fn expire(&mut self) {

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, eventually, exchange};
+use zeolite_testkit::{Factory, eventually, exchange, now};
 
 use crate::support::{TIME, relay};
 
@@ -39,6 +39,7 @@ fn every_path_answers() {
     check(&relay.get("/", "Accept: text/html\r\n"), "200", &["<h1>Test &lt;relay&gt;</h1>"]);
     check(&relay.get("/health", ""), "200", &["ok"]);
     check(&relay.get("/metrics", ""), "200", &["zeolite_events_received_total 0"]);
+    check(&relay.get("/metrics", "X-Forwarded-For: 10.0.0.1\r\n"), "403", &["metrics.listen"]);
     check(&relay.get("/elsewhere", ""), "404", &[]);
     let post = "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
     check(&relay.http(post), "405", &[]);
@@ -49,6 +50,7 @@ fn health_is_503_if_the_store_is_full() {
     // Less than what is kept free for deletions.
     let relay = relay(|config| config.store.map_bytes = 2 << 20);
     check(&relay.get("/health", ""), "503", &["the store is full"]);
+    assert_eq!(relay.metric("zeolite_store_writable"), 0);
 }
 
 /// RFC 6455, 4.2.
@@ -123,5 +125,37 @@ fn events_are_counted_by_what_became_of_them() {
         let series = format!("zeolite_events_total{{verdict=\"{verdict}\"}}");
         assert_eq!(relay.metric(&series), count, "{verdict}");
     }
-    assert_eq!(relay.metric("zeolite_connections"), 1);
+    client.publish(&factory.draft(0).kind(20_000).at(now()).build());
+    client.query("a", &json!({}));
+    for (series, count) in [
+        ("connections", 1),
+        (r#"events_accepted_total{class="regular"}"#, 1),
+        (r#"events_accepted_total{class="replaceable"}"#, 1),
+        (r#"events_accepted_total{class="ephemeral"}"#, 1),
+        (r#"events_refused_total{reason="invalid"}"#, 2),
+        (r#"events_refused_total{reason="duplicate"}"#, 1),
+        (r#"events_refused_total{reason="auth_required"}"#, 1),
+        (r#"publish_seconds_bucket{le="+Inf"}"#, 6),
+        (r#"delivery_seconds_bucket{le="+Inf"}"#, 3),
+        (r#"query_seconds_bucket{le="+Inf"}"#, 1),
+    ] {
+        relay.await_metric(&format!("zeolite_{series}"), count);
+    }
+}
+
+#[test]
+fn process_and_store_are_measured() {
+    let relay = relay(|_| {});
+    let version = concat!("zeolite_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1");
+    check(&relay.get("/metrics", ""), "200", &[version, "TYPE process_cpu_seconds_total counter"]);
+    for (series, range) in [
+        ("process_start_time_seconds", TIME..=now()),
+        ("process_open_fds", 5..=relay.metric("process_max_fds")),
+        ("zeolite_memory_private_bytes", 1 << 20..=1 << 36),
+        ("zeolite_store_file_bytes", 4096..=1 << 20),
+        ("zeolite_store_capacity_bytes", 1 << 20..=1 << 30),
+        ("zeolite_store_writable", 1..=1),
+    ] {
+        assert!(range.contains(&relay.metric(series)), "{series}");
+    }
 }

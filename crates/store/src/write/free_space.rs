@@ -85,10 +85,13 @@ fn used_bytes(inner: &Inner, txn: &RoTxn<'_>) -> Result<usize, heed::Error> {
 }
 
 /// Bytes up to which the file can grow: the whole map, or what the disk has room for.
-fn capacity(inner: &Inner) -> usize {
-    let file_bytes = (inner.env.info().last_page_number + 1) * PAGE_BYTES;
+pub(crate) fn capacity(inner: &Inner) -> usize {
     let free = free_on_disk(&inner.dir).unwrap_or(usize::MAX);
-    inner.options.map_bytes.min(free.saturating_add(file_bytes))
+    inner.options.map_bytes.min(free.saturating_add(file_bytes(inner)))
+}
+
+pub(crate) fn file_bytes(inner: &Inner) -> usize {
+    (inner.env.info().last_page_number + 1) * PAGE_BYTES
 }
 
 /// How many entries a commit may merge. The pages that it takes them from cannot be used before the

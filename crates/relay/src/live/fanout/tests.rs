@@ -56,13 +56,13 @@ impl Fixture {
     fn admit(&mut self, kind: u16) {
         self.last += 1;
         let event = self.event(kind, &self.last.to_string());
-        self.handle(FanoutIn::Admitted([(Seq(self.last), event)].into()));
+        self.handle(FanoutIn::Admitted([(Seq(self.last), event)].into(), Vec::new()));
     }
 
     /// Counts an ephemeral event, which the fan-out gets later.
     fn publish(&mut self, kind: u16, content: &str) -> FanoutIn {
         let number = self.ephemerals.count_one();
-        FanoutIn::Ephemeral { number, event: self.event(kind, content) }
+        FanoutIn::Ephemeral { number, event: self.event(kind, content), receipts: Vec::new() }
     }
 
     fn publish_now(&mut self, kind: u16, content: &str) {
@@ -285,7 +285,7 @@ async fn few_deliveries_go_to_sockets_at_once() {
         let seqs = fixture.last + 1..=fixture.last + events;
         fixture.last += events;
         let batch = seqs.map(|seq| (Seq(seq), fixture.event(1, "x"))).collect();
-        fixture.fanout.handle(FanoutIn::Admitted(batch), is_last);
+        fixture.fanout.handle(FanoutIn::Admitted(batch, Vec::new()), is_last);
         let stats = std::mem::take(&mut fixture.fanout.stats);
         assert_eq!(stats.delivered, 6 * events);
         assert_eq!(stats.sent_bytes, (at_once * frame_bytes) as u64, "{events} events, {is_last}");
@@ -293,5 +293,20 @@ async fn few_deliveries_go_to_sockets_at_once() {
         for conn in fixture.conns.values() {
             while !conn.read_messages().is_empty() {}
         }
+    }
+}
+
+#[test]
+fn lag_is_measured_at_each_tick() {
+    let mut fixture = Fixture::new();
+    let _subscriptions = [1, 2, 3].map(|conn| fixture.attach(conn, 1, 0));
+    for conn in [1, 2, 2] {
+        fixture.set_full(conn, true);
+        fixture.admit(1);
+    }
+    for (leaving, subscriptions, events) in [(3, 2, 3), (1, 1, 2), (2, 0, 0)] {
+        fixture.handle(FanoutIn::Disconnect(ConnId(leaving)));
+        fixture.handle(FanoutIn::Tick(Duration::ZERO));
+        assert_eq!(fixture.fanout.stats.lag, Some(Lag { subscriptions, events }));
     }
 }

@@ -1,0 +1,147 @@
+//! `/metrics` and `/health`: on the relay's address, on `metrics.listen`, and for `zeolite-mirror`.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::block_in_place;
+use tokio::time::{sleep, timeout};
+use zeolite_store::Store;
+
+use super::{ACCEPT_PAUSE, Answer, empty, page, text};
+use crate::config::Config;
+use crate::jobs::mirrors::MirrorStatus;
+use crate::limits::{HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX};
+use crate::metrics::Metrics;
+use crate::server::{AppState, Core};
+
+#[derive(Clone)]
+pub struct Monitor {
+    metrics: Arc<Metrics>,
+    /// `None` for a mirror between two relays.
+    core: Option<(Arc<AppState>, Store)>,
+    /// The one mirror of `zeolite-mirror`. `/health` shows its state.
+    mirror: Option<MirrorStatus>,
+}
+
+impl Monitor {
+    pub(crate) fn of_relay(core: &Core) -> Self {
+        Self::new(&core.app().metrics, Some(core), None)
+    }
+
+    pub fn new(metrics: &Arc<Metrics>, core: Option<&Core>, mirror: Option<MirrorStatus>) -> Self {
+        let core = core.map(|core| (Arc::clone(core.app()), core.store().clone()));
+        Self { metrics: Arc::clone(metrics), core, mirror }
+    }
+
+    /// Answers on a separate address for ever. Its sockets do not count as clients, so a relay that
+    /// is full can still be monitored.
+    pub async fn serve(self, listener: TcpListener) {
+        let permits = Arc::new(Semaphore::new(MONITOR_CONNECTIONS_MAX));
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+            let Ok((socket, _)) = listener.accept().await else {
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let monitor = self.clone();
+            tokio::spawn(async move {
+                monitor.serve_socket(socket).await;
+                drop(permit);
+            });
+        }
+    }
+
+    async fn serve_socket(&self, socket: TcpStream) {
+        let service =
+            service_fn(|request| async move { Ok::<_, Infallible>(self.answer(&request)) });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .max_buf_size(HTTP_BUFFER_BYTES_MAX)
+            .serve_connection(TokioIo::new(socket), service);
+        _ = timeout(MONITOR_REQUEST_MAX, connection).await;
+    }
+
+    pub(super) fn answer(&self, request: &Request<Incoming>) -> Answer {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        match request.uri().path() {
+            "/metrics" if is_read => {
+                // It visits every connection and every open file.
+                let metrics = block_in_place(|| self.render());
+                page("text/plain; version=0.0.4; charset=utf-8", metrics.into())
+            }
+            "/health" if is_read => self.health(),
+            "/metrics" | "/health" => empty(StatusCode::METHOD_NOT_ALLOWED),
+            _ => text(StatusCode::NOT_FOUND, "this address serves /metrics and /health\n"),
+        }
+    }
+
+    fn health(&self) -> Answer {
+        let fault = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
+        match (fault, &self.mirror) {
+            (Some(fault), _) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
+            (None, Some(mirror)) => text(StatusCode::OK, mirror.line() + "\n"),
+            (None, None) => text(StatusCode::OK, "ok\n"),
+        }
+    }
+
+    /// Sets the gauges that are measured only on request.
+    fn render(&self) -> String {
+        let metrics = &self.metrics;
+        if let Some((app, store)) = &self.core {
+            metrics.connections.set(app.registry.len() as f64);
+            metrics.connections_max.set(app.registry.connections_max() as f64);
+            let conns = app.registry.select(|_| true);
+            let outboxes = conns.iter().map(|conn| conn.outbox.memory_bytes());
+            metrics.outbox_bytes.set(outboxes.sum::<usize>() as f64);
+            metrics.reconcile_set_bytes.set(app.reconciliations.memory_bytes() as f64);
+            metrics.store_writable.set(f64::from(store.refuses_because().is_none()));
+            metrics.store_file_bytes.set(store.file_bytes() as f64);
+            metrics.store_capacity_bytes.set(store.capacity_bytes() as f64);
+        }
+        metrics.render()
+    }
+}
+
+/// Refuses `/metrics` on the relay's public address, unless the request comes directly from this
+/// machine or a private network: the metrics also count private events.
+pub(super) fn refusal(config: &Config, peer: IpAddr, headers: &HeaderMap) -> Option<Answer> {
+    let is_private = match peer.to_canonical() {
+        IpAddr::V4(peer) => peer.is_loopback() || peer.is_private(),
+        IpAddr::V6(peer) => peer.is_loopback() || peer.is_unique_local(),
+    };
+    let of_proxies =
+        ["forwarded", "x-forwarded-for", "x-real-ip", config.clients.address_header.as_str()];
+    let why = if config.metrics.listen.is_some() {
+        "metrics are served at the address in metrics.listen\n"
+    } else if !is_private || of_proxies.iter().any(|name| headers.contains_key(*name)) {
+        "metrics are not public: ask from a private network without a proxy, or set metrics.listen\n"
+    } else {
+        return None;
+    };
+    Some(text(StatusCode::FORBIDDEN, why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_are_refused_to_public_addresses() {
+        let is_refused = |peer: &str| {
+            refusal(&Config::default(), peer.parse().unwrap(), &HeaderMap::new()).is_some()
+        };
+        for peer in ["127.0.0.1", "::1", "172.17.0.1", "::ffff:10.0.0.1", "fd00::1"] {
+            assert!(!is_refused(peer), "{peer}");
+        }
+        for peer in ["192.0.2.1", "::ffff:192.0.2.1", "2001:db8::1"] {
+            assert!(is_refused(peer), "{peer}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Memory, processor time and open files of this process. They are 0 on systems without `/proc`.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::Metrics;
+
+/// The unit of times in `/proc` (`USER_HZ`).
+const TICKS_PER_S: f64 = 100.0;
+
+pub(super) fn measure(metrics: &Metrics) {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    metrics.memory_private_bytes.set(status_bytes(&status, "RssAnon:"));
+    metrics.memory_file_bytes.set(status_bytes(&status, "RssFile:"));
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    metrics.cpu_seconds.set(cpu_seconds(&stat));
+    metrics.open_fds.set(fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as f64);
+    metrics.max_fds.set(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as f64);
+}
+
+/// The size behind a name in `/proc/self/status`, which has it in kB.
+fn status_bytes(status: &str, name: &str) -> f64 {
+    let size = status.lines().find_map(|line| line.strip_prefix(name));
+    let kilobytes = size.and_then(|size| size.trim().strip_suffix(" kB")?.parse().ok());
+    1024.0 * kilobytes.unwrap_or(0.0)
+}
+
+/// The sum of fields 14 and 15 in `/proc/self/stat`. Field 2, the program's name, may hold spaces.
+fn cpu_seconds(stat: &str) -> f64 {
+    let (_, from_field_3) = stat.rsplit_once(") ").unwrap_or_default();
+    let times = from_field_3.split(' ').skip(14 - 3).take(2);
+    times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() as f64 / TICKS_PER_S
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_and_processor_time_are_parsed() {
+        let status = "VmRSS:\t  300 kB\nRssAnon:\t  100 kB\nRssFile:\t  200 kB\n";
+        let found = ["RssAnon:", "RssFile:", "RssShmem:"].map(|name| status_bytes(status, name));
+        assert_eq!(found, [102_400.0, 204_800.0, 0.0]);
+        let stat = "1 (a) b) S 4 5 6 7 8 9 10 11 12 13 1400 150 16 17";
+        assert_eq!([stat, ""].map(cpu_seconds), [15.5, 0.0]);
+    }
+}

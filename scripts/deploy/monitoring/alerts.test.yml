@@ -1,0 +1,57 @@
+# promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+tests:
+  - name: no alert fires for a healthy relay with short faults
+    interval: 1m
+    input_series:
+      - { series: 'up{job="zeolite"}', values: 1x400 }
+      - { series: 'zeolite_store_writable', values: 1x400 }
+      - { series: 'zeolite_store_file_bytes', values: 50x400 }
+      - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
+      - { series: 'process_start_time_seconds{job="zeolite"}', values: 1x380 2x20 }
+      - { series: 'zeolite_connections', values: 50x400 }
+      - { series: 'zeolite_connections_max', values: 100x400 }
+      - { series: 'zeolite_clients_shed_total', values: 7x400 }
+      - { series: 'zeolite_policy_faults_total', values: 0x388 1x12 }
+      - { series: 'zeolite_mirror_connected', values: 1x385 0x15 }
+      - { series: 'zeolite_mirror_live', values: 1x300 0x100 }
+      - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0+9x400 }
+      - { series: 'zeolite_publish_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_publish_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="0.1"}', values: 0+9x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="0.1"}', values: 0+9x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 390m
+        exp_samples: []
+  - name: every alert fires for a broken relay
+    interval: 1m
+    input_series:
+      - { series: 'up{job="zeolite"}', values: 0x400 }
+      - { series: 'zeolite_store_writable', values: 0x400 }
+      - { series: 'zeolite_store_file_bytes', values: 95x400 }
+      - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
+      - { series: 'process_start_time_seconds{job="zeolite"}', values: 1+1x400 }
+      - { series: 'zeolite_connections', values: 95x400 }
+      - { series: 'zeolite_connections_max', values: 100x400 }
+      - { series: 'zeolite_clients_shed_total', values: 0+1x400 }
+      - { series: 'zeolite_policy_faults_total', values: 0+1x400 }
+      - { series: 'zeolite_mirror_connected', values: 0x400 }
+      - { series: 'zeolite_mirror_live', values: 0x400 }
+      - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0x400 }
+      - { series: 'zeolite_publish_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_publish_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="0.1"}', values: 0x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_delivery_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="0.1"}', values: 0x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="5"}', values: 0+9x400 }
+      - { series: 'zeolite_query_seconds_bucket{le="+Inf"}', values: 0+9x400 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 390m
+        exp_samples: [{ value: 12 }]

@@ -1,0 +1,98 @@
+# Alert rules for Prometheus. See docs/monitoring.md.
+groups:
+  - name: zeolite
+    rules:
+      - alert: ZeoliteDown
+        expr: up{job="zeolite"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer"
+          description: Read the log of the relay. If it runs, check metrics.listen.
+
+      - alert: ZeoliteStoreNotWritable
+        # A mirror between two relays has no store.
+        expr: zeolite_store_writable == 0 and zeolite_store_file_bytes > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} stores no events"
+          description: The store is full or its disk fails. /health has the reason.
+
+      - alert: ZeoliteStoreNearlyFull
+        expr: zeolite_store_file_bytes / zeolite_store_capacity_bytes > 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has less than 10 % of room to grow"
+          description: Enlarge the disk or store.map_bytes, or set store.events_bytes_max and run compact.
+
+      - alert: ZeoliteRestarting
+        expr: changes(process_start_time_seconds{job="zeolite"}[30m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} restarts again and again"
+          description: Read the log of the relay, and that of the system for a lack of memory.
+
+      - alert: ZeoliteConnectionsNearLimit
+        expr: zeolite_connections / zeolite_connections_max > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} will soon refuse connections"
+          description: Raise server.connections_max and the limit on open files, or set clients.connections_max.
+
+      - alert: ZeoliteClientsShed
+        expr: increase(zeolite_clients_shed_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} closes clients for lack of memory"
+          description: Raise server.client_memory_bytes_max, or block the addresses that use most.
+
+      - alert: ZeolitePublishingSlow
+        expr: histogram_quantile(0.9, rate(zeolite_publish_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes over a second to answer events"
+          description: Look at zeolite_commit_seconds (the disk), zeolite_policy_seconds and the processor time.
+
+      - alert: ZeoliteDeliverySlow
+        expr: histogram_quantile(0.9, rate(zeolite_delivery_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes over 250 ms to deliver events"
+          description: Look at the processor time and zeolite_policy_seconds. Limit floods with clients.events_per_s.
+
+      - alert: ZeoliteQueriesSlow
+        expr: histogram_quantile(0.5, rate(zeolite_query_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} takes over a second for most queries"
+          description: If zeolite_query_slice_seconds is high, add memory for the file cache. Else set clients.queries_per_s.
+
+      - alert: ZeolitePolicyProgramFailing
+        expr: increase(zeolite_policy_faults_total[5m]) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a failing policy program ({{ $labels.fault }})"
+          description: Events are refused meanwhile, unless policy.plugin_fail is "open". The log has the reason.
+
+      - alert: ZeoliteMirrorDisconnected
+        expr: zeolite_mirror_connected == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not connected to {{ $labels.mirror }}"
+          description: The log has the reason. The mirror catches up when the upstream is back.
+
+      - alert: ZeoliteMirrorBehind
+        expr: zeolite_mirror_live == 0
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has not caught up with {{ $labels.mirror }}"
+          description: The first copy of a large relay can take this long. Check that zeolite_mirror_events_total rises.

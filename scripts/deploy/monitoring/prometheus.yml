@@ -1,0 +1,13 @@
+# Prometheus for one relay with metrics.listen = "127.0.0.1:7448". See docs/monitoring.md.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files:
+  - alerts.yml
+
+scrape_configs:
+  # The alerts select by this name.
+  - job_name: zeolite
+    static_configs:
+      - targets: ["127.0.0.1:7448"]
