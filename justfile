@@ -115,3 +115,7 @@ live-worlds SEEDS="10000":
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm
 check-clients:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay
+
+# The relay's page in headless Chromium; needs Node and npm
+check-page:
+    cargo build && scripts/page/run.sh

@@ -23,6 +23,8 @@ pub enum FollowUp {
     Answer(Value),
     /// Answer with the reported events (kind 1984) that no administrator has decided on.
     ListReports,
+    ListTopAuthors,
+    ListTopClients,
     RemoveEvent(EventId),
     RemoveAuthor(PubKey),
     Disconnect(Network),
@@ -40,7 +42,7 @@ const fn method(
 }
 
 /// Every method, in the order of the NIP.
-pub static METHODS: [Method; 20] = [
+pub static METHODS: [Method; 23] = [
     method("supportedmethods", "", |_, _| {
         Ok(Answer(METHODS[1..].iter().map(|method| json!(method.name)).collect()))
     }),
@@ -105,6 +107,7 @@ pub static METHODS: [Method; 20] = [
         Ok(Done)
     }),
     method("listallowedkinds", "", |state, _| Ok(Answer(json!(state.allowed_kinds)))),
+    method("listdisallowedkinds", "", |state, _| Ok(Answer(json!(state.disallowed_kinds)))),
     method("blockip", "RANGE [REASON]", |state, params| {
         let network = params.network()?;
         state.blocked_networks.insert(network, params.reason());
@@ -115,6 +118,8 @@ pub static METHODS: [Method; 20] = [
         Ok(Done)
     }),
     method("listblockedips", "", |state, _| Ok(list("ip", &state.blocked_networks))),
+    method("listtopauthors", "", |_, _| Ok(FollowUp::ListTopAuthors)),
+    method("listtopclients", "", |_, _| Ok(FollowUp::ListTopClients)),
 ];
 
 /// Carries out a request's body. An error is a text for the administrator, and changes nothing.

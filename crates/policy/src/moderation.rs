@@ -30,8 +30,8 @@ pub struct Moderation {
     /// Reported events that may stay, so that they are not listed again.
     #[serde(with = "entries")]
     pub(crate) allowed_events: Reasons<EventId>,
-    pub(crate) allowed_kinds: BTreeSet<u16>,
-    pub(crate) disallowed_kinds: BTreeSet<u16>,
+    pub allowed_kinds: BTreeSet<u16>,
+    pub disallowed_kinds: BTreeSet<u16>,
     #[serde(with = "entries")]
     pub(crate) blocked_networks: Reasons<Network>,
     /// Earlier versions kept roles (NIP-43).

@@ -15,6 +15,15 @@ pub fn decode_bech32(prefix: &str, text: &str) -> Option<[u8; 32]> {
     bytes.try_into().ok().filter(|_| has_prefix)
 }
 
+impl PubKey {
+    pub fn to_npub(self) -> String {
+        let mut npub = String::new();
+        bech32::encode_to_fmt::<Bech32, _>(&mut npub, Hrp::parse_unchecked("npub"), &self.0)
+            .expect("32 bytes are not too long");
+        npub
+    }
+}
+
 /// Reads lower-case hex, or `npub1...`.
 impl FromStr for PubKey {
     type Err = HexError;
@@ -56,6 +65,7 @@ mod tests {
         for text in [HEX, NPUB, &NPUB.to_uppercase()] {
             assert_eq!(text.parse(), key, "{text}");
         }
+        assert_eq!(key.unwrap().to_npub(), NPUB);
         let mistyped = NPUB.replace('v', "w");
         for text in ["", &HEX[1..], &HEX.to_uppercase(), &NPUB[..60], &mistyped] {
             assert!(text.parse::<PubKey>().is_err(), "{text}");

@@ -18,7 +18,7 @@ pub use resolve::load;
 pub use tables::*;
 
 /// The tables of which a file can have several, as `[[mirror]]`.
-const ARRAYS: [&str; 3] = ["mirror", "kind", "retention"];
+const ARRAYS: [&str; 4] = ["mirror", "kind", "retention", "fee"];
 
 /// The first of each pair may not be above the second.
 const BOUNDED: [(&str, &str); 8] = [
@@ -79,7 +79,7 @@ impl Resolved {
             // Otherwise events that are dated far ahead would outlive all others.
             faults.push(format!("{}: {one} needs {other}", self.source(&[one, other])));
         }
-        let Config { mirror, kind, retention, .. } = &mut self.config;
+        let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
             let (earlier, later) = mirror.split_at_mut(at);
             ("mirror", at, later[0].complete(earlier))
@@ -90,7 +90,8 @@ impl Resolved {
             ("kind", at, is_first.then_some(()).ok_or_else(twice))
         });
         let rules = retention.iter().enumerate().map(|(at, rule)| ("retention", at, rule.check()));
-        for (array, at, checked) in mirrors.chain(kinds).chain(rules) {
+        let fees = fee.iter().enumerate().map(|(at, fee)| ("fee", at, fee.check()));
+        for (array, at, checked) in mirrors.chain(kinds).chain(rules).chain(fees) {
             if let Err(why) = checked {
                 let table = format!("{array}.{at}");
                 faults.push(format!("{}: {table}: {why}", self.sources[&table]));
@@ -117,6 +118,7 @@ impl Config {
             mirror: vec![Default::default(); entries("mirror")],
             kind: vec![KindRule::default(); entries("kind")],
             retention: vec![RetentionRule::default(); entries("retention")],
+            fee: vec![Fee::default(); entries("fee")],
             ..Self::default()
         }
     }

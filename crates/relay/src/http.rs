@@ -4,6 +4,7 @@
 mod admin;
 mod monitor;
 mod nip11;
+mod page;
 mod proxies;
 mod websocket;
 
@@ -236,18 +237,14 @@ fn answer(
         (&Method::GET, "/") if is_upgrade => start_upgrade(app, http, peer, request, upgrading),
         (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "the relay is at /\n"),
         (&Method::OPTIONS, "/") => with_cors(empty(StatusCode::NO_CONTENT)),
-        (&Method::GET | &Method::HEAD, "/") => {
+        (&Method::GET | &Method::HEAD, "/") if wants_document(request.headers()) => {
             let policy = app.policy.current();
             let texts = http.relay_texts(&policy.moderation);
-            with_cors(match wants_document(request.headers()) {
-                true => {
-                    let document = nip11::document(&http.config, &texts, &policy.rules);
-                    page(nip11::MEDIA_TYPE, document.into())
-                }
-                false => {
-                    page("text/html; charset=utf-8", landing_page(&texts, &http.mirrors).into())
-                }
-            })
+            let document = nip11::document(&http.config, &texts, &policy.rules);
+            with_close(with_cors(content(nip11::MEDIA_TYPE, document.into())))
+        }
+        (&Method::GET | &Method::HEAD, "/") => {
+            with_close(with_cors(page::answer(app, http, request)))
         }
         (_, "/") => empty(StatusCode::METHOD_NOT_ALLOWED),
         (_, "/metrics") => monitor::refusal(&http.config, peer, request.headers())
@@ -334,9 +331,9 @@ async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answ
     let Ok(Some((status, body))) = done.await else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
     };
-    let mut answer = page("application/json", body.into());
+    let mut answer = content("application/json", body.into());
     *answer.status_mut() = status;
-    with_cors(answer)
+    with_close(with_cors(answer))
 }
 
 fn wants_document(headers: &HeaderMap) -> bool {
@@ -344,42 +341,11 @@ fn wants_document(headers: &HeaderMap) -> bool {
     accepts.any(|accept| accept.to_str().is_ok_and(nip11::is_accepted))
 }
 
-fn landing_page(texts: &RelayConfig, mirrors: &[MirrorStatus]) -> String {
-    let name = escape(texts.name.as_deref().unwrap_or("A Nostr relay"));
-    let mut page = format!(
-        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width\">\n<title>{name}</title>\n\
-         <style>body{{font:1.1rem/1.5 system-ui,sans-serif;max-width:36rem;margin:4rem auto;\
-         padding:0 1rem}}</style>\n<h1>{name}</h1>\n"
-    );
-    for paragraph in texts.description.iter().flat_map(|text| text.split("\n\n")) {
-        page.push_str(&format!("<p>{}</p>\n", escape(paragraph)));
-    }
-    page.push_str(
-        "<p>This is a <a href=\"https://nostr.com\">Nostr</a> relay. It speaks WebSocket at this \
-         same address: add it to your client as <code>ws://</code> or <code>wss://</code> and the \
-         host name in the address bar.</p>\n",
-    );
-    if let Some(contact) = &texts.contact {
-        page.push_str(&format!("<p>Contact: {}</p>\n", escape(contact)));
-    }
-    page.push_str(&format!(
-        "<p><small>zeolite {}. What it supports: this address with <code>Accept: {}</code>.\
-         </small></p>\n",
-        env!("CARGO_PKG_VERSION"),
-        nip11::MEDIA_TYPE,
-    ));
-    if !mirrors.is_empty() {
-        let item = |mirror: &MirrorStatus| format!("<li>{}</li>\n", escape(&mirror.line()));
-        let items: String = mirrors.iter().map(item).collect();
-        page.push_str(&format!("<p><small>Mirrors:</small></p>\n<ul>\n{items}</ul>\n"));
-    }
-    page
-}
-
-fn escape(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('"', "&quot;");
-    text.replace('<', "&lt;").replace('>', "&gt;")
+/// A socket ends `server.handshake_s_max` after it was opened. A browser that reused it could lose
+/// the answer to a signed request, which it cannot repeat.
+fn with_close(mut answer: Answer) -> Answer {
+    answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    answer
 }
 
 /// NIP-11: pages of any site may read the document.
@@ -395,14 +361,14 @@ fn with_cors(mut answer: Answer) -> Answer {
     answer
 }
 
-fn page(media_type: &'static str, body: Bytes) -> Answer {
+fn content(media_type: &'static str, body: Bytes) -> Answer {
     let mut answer = Response::new(Full::new(body));
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
     answer
 }
 
 fn text(status: StatusCode, text: impl Into<Bytes>) -> Answer {
-    let mut answer = page("text/plain; charset=utf-8", text.into());
+    let mut answer = content("text/plain; charset=utf-8", text.into());
     *answer.status_mut() = status;
     answer
 }

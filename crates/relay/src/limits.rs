@@ -237,6 +237,13 @@ pub(crate) const NEG_MESSAGES_WAITING_MAX: usize = 4;
 /// One connection may use this fraction of the memory for built sets.
 pub(crate) const NEG_SHARE_OF_CONNECTION: usize = 4;
 
+/// Events that are read to find the authors who store most; fewer if the disk is slow.
+pub(crate) const USAGE_EVENTS_MAX: usize = 100_000;
+pub(crate) const USAGE_READ_MAX: Duration = Duration::from_secs(2);
+
+/// Authors or addresses that are listed as using most.
+pub(crate) const USAGE_ENTRIES_MAX: usize = 20;
+
 /// Reports that are read for the list of events that need moderation, newest first: about 20 ms.
 pub(crate) const REPORTS_READ_MAX: u64 = 5_000;
 

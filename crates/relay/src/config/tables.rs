@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use hyper::header::HeaderName;
 use zeolite_policy::{KindRule, Network, RetentionRule, Rules};
 use zeolite_proto::limits::SEQ_MAX;
-use zeolite_proto::{PubKey, normalise_relay_url};
+use zeolite_proto::{Kind, PubKey, normalise_relay_url};
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::*;
 use zeolite_store::Durability;
@@ -45,6 +45,7 @@ settings! { pub struct Config {
         kind: Vec<KindRule>;
         // The first that matches an event decides.
         retention: Vec<RetentionRule>;
+        fee: Vec<Fee>;
     }
 } }
 
@@ -64,10 +65,52 @@ settings! { pub struct RelayConfig {
     /// The operator's public key (NIP-11).
     pubkey: Option<PubKey>, optional(pubkey());
     /// A square picture (NIP-11).
-    icon: Option<String>, optional(text_if("an http or https URL", |url| is_url(url, "http")));
+    icon: Option<String>, optional(web_url());
+    /// A wide picture (NIP-11).
+    banner: Option<String>, optional(web_url());
+    /// A page with the terms of service (NIP-11).
+    terms_of_service: Option<String>, optional(web_url());
+    /// A page on which users pay the fees (NIP-11).
+    payments_url: Option<String>, optional(web_url());
     /// URLs of this relay, for logins (NIP-42) and requests to vanish (NIP-62).
     urls: Vec<String>, list(text_if("a ws or wss URL", |url| is_url(url, "ws")));
+    /// Whether the page shows live figures and mirrors; never with auth.required.
+    show_activity: bool = true, switch();
 } }
+
+settings! { pub struct Fee {
+    /// What is paid for. The relay only announces fees (NIP-11); it collects none.
+    purpose: FeePurpose = "admission", one_of(&[("admission", FeePurpose::Admission),
+        ("subscription", FeePurpose::Subscription), ("publication", FeePurpose::Publication)]);
+    /// The price.
+    amount: u64, positive().required();
+    /// The unit of the price.
+    unit: String = "msats", parsed("a text");
+    /// Seconds that a subscription lasts.
+    period_s: Option<u64>, optional(positive());
+    /// Kinds whose publication has this price; empty: all.
+    kinds: BTreeSet<Kind>, list(kind());
+} }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FeePurpose {
+    Admission,
+    Subscription,
+    Publication,
+}
+
+impl Fee {
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.period_s.is_some() != (self.purpose == FeePurpose::Subscription) {
+            return Err("period_s and purpose = \"subscription\" need each other".to_owned());
+        }
+        if !self.kinds.is_empty() && self.purpose != FeePurpose::Publication {
+            return Err("kinds needs purpose = \"publication\"".to_owned());
+        }
+        Ok(())
+    }
+}
 
 settings! { pub struct ServerConfig {
     /// Open sockets; further ones are refused.
@@ -190,6 +233,10 @@ fn log() -> Form<String> {
     let accepts = "a level (error, warn, info, debug, trace), or directives such as \
                    \"warn,zeolite_relay=debug\"";
     text_if(accepts, |text| tracing_subscriber::EnvFilter::builder().parse(text).is_ok())
+}
+
+fn web_url() -> Form<String> {
+    text_if("an http or https URL", |url| is_url(url, "http"))
 }
 
 fn is_url(text: &str, scheme: &str) -> bool {

@@ -93,6 +93,8 @@ fn errors_are_explained() {
         (&mirror("filter = '{\"kind\":[1]}'"), "3: mirror.0.filter is not usable: "),
         (&mirror("filter = { kinds = [1] }"), "3: mirror.0.filter must be "),
         (&mirror("since = 5\nuntil = 4"), "1: mirror.0: the filter matches nothing"),
+        ("[[fee]]\namount = 1\npurpose = 'subscription'", "1: fee.0: period_s and purpose"),
+        ("[[fee]]\namount = 1\nkinds = [1]", "1: fee.0: kinds needs purpose"),
         ("[[retention]]", "1: retention.0: it says nothing"),
         ("[[retention]]\nkinds = [\"9-1\"]", "2: retention.0.kinds must be a list"),
     ] {

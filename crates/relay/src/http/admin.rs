@@ -2,6 +2,7 @@
 
 mod auth;
 mod removal;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,6 +76,10 @@ impl Admin {
                 return undecided_reports(&self.store, &moderation)
                     .map_err(|error| error.to_string());
             }
+            FollowUp::ListTopAuthors => {
+                return usage::top_authors(&self.store).map_err(|error| error.to_string());
+            }
+            FollowUp::ListTopClients => return Ok(usage::top_clients(&self.app.registry)),
             FollowUp::RemoveEvent(id) => self.remover.remove(ArchivePart::Event(id)),
             FollowUp::RemoveAuthor(author) => self.remover.remove(ArchivePart::Author(author)),
             FollowUp::Disconnect(network) => {

@@ -15,7 +15,7 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use zeolite_store::Store;
 
-use super::{ACCEPT_PAUSE, Answer, empty, page, text};
+use super::{ACCEPT_PAUSE, Answer, content, empty, text};
 use crate::config::Config;
 use crate::jobs::mirrors::MirrorStatus;
 use crate::limits::{HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX};
@@ -74,7 +74,7 @@ impl Monitor {
             "/metrics" if is_read => {
                 // It visits every connection and every open file.
                 let metrics = block_in_place(|| self.render());
-                page("text/plain; version=0.0.4; charset=utf-8", metrics.into())
+                content("text/plain; version=0.0.4; charset=utf-8", metrics.into())
             }
             "/health" if is_read => self.health(),
             "/metrics" | "/health" => empty(StatusCode::METHOD_NOT_ALLOWED),

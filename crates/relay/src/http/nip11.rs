@@ -1,16 +1,18 @@
 //! The information document of NIP-11, derived from the running configuration.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use zeolite_policy::Rules;
 use zeolite_proto::Kind;
 use zeolite_proto::limits::SUB_ID_CHARS_MAX;
 
-use crate::config::{Config, RelayConfig};
+use crate::config::{Config, Fee, FeePurpose, RelayConfig};
 
 /// NIPs that are supported with every configuration.
 const SUPPORTED_NIPS: [u16; 9] = [1, 2, 9, 11, 40, 42, 45, 62, 70];
 
-fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
+pub(super) fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
     let is_private = |kind: Kind| config.auth.private_kinds.contains(&kind);
     let optional = [
         (4, is_private(Kind::DIRECT_MESSAGE)),
@@ -40,7 +42,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "max_content_length": limits.content_chars_max,
         "min_pow_difficulty": Some(rules.work_bits_min).filter(|bits| *bits > 0),
         "auth_required": config.auth.required,
-        "payment_required": false,
+        "payment_required": config.fee.iter().any(|fee| fee.purpose != FeePurpose::Publication),
         "restricted_writes": rules.restricts_writes(),
         "created_at_lower_limit": limits.created_at_past_s_max,
         "created_at_upper_limit": limits.created_at_future_s_max,
@@ -49,6 +51,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
     let document = json!({
         "name": relay.name,
         "description": relay.description,
+        "banner": relay.banner,
         "icon": relay.icon,
         "pubkey": relay.pubkey.map(|key| key.to_string()),
         "contact": relay.contact,
@@ -56,8 +59,21 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "software": env!("CARGO_PKG_REPOSITORY"),
         "version": env!("CARGO_PKG_VERSION"),
         "limitation": without_nulls(limitation),
+        "terms_of_service": relay.terms_of_service,
+        "payments_url": relay.payments_url,
+        "fees": Some(fees(&config.fee)).filter(|fees| !fees.is_empty()),
     });
     without_nulls(document).to_string()
+}
+
+fn fees(fees: &[Fee]) -> BTreeMap<FeePurpose, Vec<Value>> {
+    let mut by_purpose: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for Fee { purpose, amount, unit, period_s, kinds } in fees {
+        let kinds = Some(kinds).filter(|kinds| !kinds.is_empty());
+        let fee = json!({ "amount": amount, "unit": unit, "period": period_s, "kinds": kinds });
+        by_purpose.entry(*purpose).or_default().push(without_nulls(fee));
+    }
+    by_purpose
 }
 
 fn without_nulls(object: Value) -> Value {

@@ -72,17 +72,20 @@ impl Drop for MirrorGauges {
 }
 
 impl MirrorStatus {
-    /// One line for people.
-    pub fn line(&self) -> String {
-        let progress = self.progress.borrow();
-        let direction = match self.settings.dir {
+    pub(crate) fn direction(&self) -> &'static str {
+        match self.settings.dir {
             Direction::Down => "from",
             Direction::Up => "to",
             Direction::Both => "from and to",
-        };
+        }
+    }
+
+    /// One line for the operator.
+    pub fn line(&self) -> String {
+        let progress = self.progress.borrow();
         let trouble = progress.trouble.as_deref().map(|why| format!(" ({why})"));
         let (phase, trouble) = (progress.phase.name(), trouble.unwrap_or_default());
-        format!("{direction} {}: {phase}{trouble}", self.settings.url)
+        format!("{} {}: {phase}{trouble}", self.direction(), self.settings.url)
     }
 
     /// Keeps the metrics up to date, and logs each new phase, until it is dropped. The series of

@@ -113,12 +113,31 @@ fn bans_act_at_once_and_after_a_restart_until_they_are_lifted() {
 }
 
 #[test]
+fn top_authors_are_ranked_by_size_and_clients_are_summed_by_address() {
+    let relay = relay(configure);
+    let (mut factory, mut clients) = (Factory::new(1), [relay.client(), relay.client()]);
+    for (author, kind, bytes) in [(0, 1, 1), (0, 1, 2), (1, 1, 5_000), (2, 1059, 9_000)] {
+        let event = factory.draft(author).kind(kind).content(&"x".repeat(bytes)).build();
+        clients[author % 2].publish(&event);
+    }
+    clients[0].query("a", &json!({}));
+    let list = |method, members: &[&str]| -> Value {
+        let pick = |entry: &Value| Value::from_iter(members.iter().map(|name| entry[name].clone()));
+        command(&relay, method, json!([])).as_array().unwrap().iter().map(pick).collect()
+    };
+    let authors = list("listtopauthors", &["pubkey", "events"]);
+    assert_eq!(authors, json!([[factory.pubkey(1), 1], [factory.pubkey(0), 2]]));
+    let addresses = list("listtopclients", &["ip", "connections", "events", "queries"]);
+    assert_eq!(addresses, json!([["127.0.0.1", 2, 4, 1]]));
+}
+
+#[test]
 fn document_and_page_show_a_new_name_at_once() {
     let relay = relay(configure);
     command(&relay, "changerelayname", json!(["A <new> name"]));
     assert_eq!(relay.document()["name"], "A <new> name");
     let page = relay.get("/", "");
-    assert!(page.contains("<h1>A &lt;new&gt; name</h1>"), "{page}");
+    assert!(page.contains("<h1>A &#60;new&#62; name</h1>"), "{page}");
 }
 
 #[test]

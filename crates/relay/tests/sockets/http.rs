@@ -36,7 +36,7 @@ fn every_path_answers() {
     assert_eq!(body["limitation"]["max_message_length"], 512 * 1024);
     let preflight = "OPTIONS / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     check(&relay.http(preflight), "204", &cors);
-    check(&relay.get("/", "Accept: text/html\r\n"), "200", &["<h1>Test &lt;relay&gt;</h1>"]);
+    check(&relay.get("/", "Accept: text/html\r\n"), "200", &["<h1>Test &#60;relay&#62;</h1>"]);
     check(&relay.get("/health", ""), "200", &["ok"]);
     check(&relay.get("/metrics", ""), "200", &["zeolite_events_received_total 0"]);
     check(&relay.get("/metrics", "X-Forwarded-For: 10.0.0.1\r\n"), "403", &["metrics.listen"]);

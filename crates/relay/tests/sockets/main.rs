@@ -15,6 +15,7 @@ mod hll;
 mod http;
 mod independent_client;
 mod oracle;
+mod page;
 mod plugin;
 mod privacy;
 mod reconcile;

@@ -1,0 +1,193 @@
+//! The page for browsers: one document, made of the files in `crates/relay/templates`.
+
+mod activity;
+mod terms;
+
+use std::sync::LazyLock;
+
+use askama::Template;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::{Request, Uri};
+use sha2::{Digest, Sha256};
+
+use self::activity::ActivityView;
+use self::terms::Term;
+use super::{Answer, HttpState, content, nip11};
+use crate::config::{Config, RelayConfig};
+use crate::server::AppState;
+
+const STYLE: &str = include_str!("../../templates/style.css");
+
+const SCRIPT: &str = concat!(
+    include_str!("../../templates/nostr.js"),
+    include_str!("../../templates/elements.js"),
+    include_str!("../../templates/visitor.js"),
+    include_str!("../../templates/admin.js"),
+);
+
+static DEFAULT_ICON: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "data:image/svg+xml;base64,{}",
+        STANDARD.encode(include_str!("../../templates/icon.svg"))
+    )
+});
+
+/// The page shows the events of strangers where administrators sign requests. So browsers run only
+/// this script, let it turn no text into markup, and let no other site embed the page.
+static SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
+    // Browsers hash the text with Unix line ends, whatever the checkout has.
+    let hash = |text: &str| STANDARD.encode(Sha256::digest(text.replace("\r\n", "\n")));
+    let [script, style] = [SCRIPT, STYLE].map(hash);
+    format!(
+        "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'"
+    )
+});
+
+#[derive(Template)]
+#[template(path = "page.html")]
+struct Page<'a> {
+    config: &'a Config,
+    name: &'a str,
+    description: &'a str,
+    icon: &'a str,
+    url: String,
+    terms: Vec<Term>,
+    /// Texts and targets.
+    links: Vec<(String, String)>,
+    nips: Vec<String>,
+    activity: ActivityView,
+}
+
+/// The page, or for `/?activity` its live figures as JSON.
+pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer {
+    let activity = ActivityView::new(&http.config, &app.metrics, &http.mirrors);
+    let mut answer = if request.uri().query() == Some("activity") {
+        content("application/json", serde_json::json!(activity).to_string().into())
+    } else {
+        document(app, http, request.headers(), activity)
+    };
+    for (name, value) in [
+        (header::CACHE_CONTROL, "no-store"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::X_DNS_PREFETCH_CONTROL, "off"),
+    ] {
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    answer
+}
+
+fn document(
+    app: &AppState,
+    http: &HttpState,
+    headers: &HeaderMap,
+    activity: ActivityView,
+) -> Answer {
+    let (config, policy) = (&http.config, app.policy.current());
+    let texts = http.relay_texts(&policy.moderation);
+    let icon = texts.icon.as_deref().and_then(|icon| Some((icon, origin(icon)?)));
+    let (icon, icon_origin) = icon.unwrap_or_else(|| (&DEFAULT_ICON, "data:".to_owned()));
+    let nips = nip11::supported_nips(config, &policy.rules);
+    let page = Page {
+        config,
+        name: texts.name.as_deref().unwrap_or("zeolite"),
+        description: texts.description.as_deref().unwrap_or_default(),
+        icon,
+        url: relay_url(config, headers),
+        terms: terms::describe(config, &policy),
+        links: links(&texts),
+        nips: nips.iter().map(|nip| format!("{nip:02}")).collect(),
+        activity,
+    };
+    let mut answer = content("text/html; charset=utf-8", page.to_string().into());
+    let security_policy = format!("{}; img-src {icon_origin}", *SECURITY_POLICY);
+    let security_policy = security_policy.try_into().expect("an origin is printable ASCII");
+    answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, security_policy);
+    answer
+}
+
+/// Scheme, host and port of an http or https URL, if they are safe to put into the security policy.
+fn origin(url: &str) -> Option<String> {
+    let url: Uri = url.parse().ok()?;
+    let (scheme, host) = (url.scheme_str()?, url.authority()?.as_str());
+    let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:".contains(c));
+    (is_plain && matches!(scheme, "http" | "https")).then(|| format!("{scheme}://{host}"))
+}
+
+/// The configured URL with the host of the request, else the first one, else the URL of the request.
+fn relay_url(config: &Config, headers: &HeaderMap) -> String {
+    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+    let host = header("host").map_or_else(|| config.listen.to_string(), str::to_owned);
+    let urls = &config.relay.urls;
+    let configured = urls.iter().find(|url| url.split('/').nth(2) == Some(&host)).or(urls.first());
+    let is_secure = header("x-forwarded-proto") == Some("https");
+    let scheme = if is_secure { "wss" } else { "ws" };
+    configured.cloned().unwrap_or_else(|| format!("{scheme}://{host}"))
+}
+
+fn links(texts: &RelayConfig) -> Vec<(String, String)> {
+    let contact = texts.contact.clone();
+    let npub = texts.pubkey.map(|key| key.to_npub());
+    let links = [
+        contact.map(|uri| (uri.trim_start_matches("mailto:").to_owned(), uri)),
+        npub.map(|npub| (format!("{}…{}", &npub[..12], &npub[57..]), format!("nostr:{npub}"))),
+        texts.terms_of_service.clone().map(|url| ("Terms of service".to_owned(), url)),
+        texts.payments_url.clone().map(|url| ("Payments".to_owned(), url)),
+    ];
+    links.into_iter().flatten().collect()
+}
+
+/// "1 day", "1,000 days".
+fn plural(count: u64, unit: &str) -> String {
+    format!("{} {unit}{}", with_commas(count), if count == 1 { "" } else { "s" })
+}
+
+fn with_commas(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", with_commas(number / 1000), number % 1000),
+    }
+}
+
+/// Rounded down, in the largest unit that fits exactly once or at least twice.
+fn duration(seconds: u64) -> String {
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
+    let unit = units.into_iter().find(|(length, _)| seconds == *length || seconds >= 2 * length);
+    let (length, name) = unit.unwrap_or((1, "second"));
+    plural(seconds / length, name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn icon_cannot_change_the_security_policy() {
+        assert_eq!(origin("https://a.example:8/i.png;b").unwrap(), "https://a.example:8");
+        for url in ["https://a;sandbox/", "https://*/", "https://a b/", "javascript://a/", "/i.png"]
+        {
+            assert_eq!(origin(url), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn url_is_configured_or_that_of_the_request() {
+        let configured = ["wss://a.example", "ws://b.onion/"];
+        for (urls, host, scheme, expected) in [
+            (&configured[..], "b.onion", "http", "ws://b.onion/"),
+            (&configured, "localhost", "http", "wss://a.example"),
+            (&[], "localhost:7447", "http", "ws://localhost:7447"),
+            (&[], "c.example", "https", "wss://c.example"),
+        ] {
+            let mut config = Config::default();
+            config.relay.urls = urls.iter().map(ToString::to_string).collect();
+            let request =
+                Request::get("/").header("host", host).header("x-forwarded-proto", scheme);
+            assert_eq!(relay_url(&config, request.headers_ref().unwrap()), expected);
+        }
+    }
+}

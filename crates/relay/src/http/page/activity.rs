@@ -1,0 +1,123 @@
+//! The live figures of the page, formatted and plotted.
+
+use serde::Serialize;
+use zeolite_mirror::Phase;
+
+use super::{duration, with_commas};
+use crate::config::Config;
+use crate::jobs::mirrors::MirrorStatus;
+use crate::limits::ACTIVITY_SAMPLES;
+use crate::metrics::Metrics;
+use crate::metrics::activity::Sample;
+
+#[derive(Serialize)]
+pub(super) struct ActivityView {
+    pub(super) uptime: String,
+    pub(super) figures: Vec<Figure>,
+    pub(super) mirrors: Vec<MirrorView>,
+}
+
+impl ActivityView {
+    pub(super) fn new(config: &Config, metrics: &Metrics, mirrors: &[MirrorStatus]) -> Self {
+        let uptime = duration(metrics.started.elapsed().as_secs());
+        // If reading needs a login, no event is public.
+        if config.auth.required || !config.relay.show_activity {
+            return Self { uptime, figures: Vec::new(), mirrors: Vec::new() };
+        }
+        let samples = metrics.activity.samples();
+        let figure = |title, unit, value: fn(&Sample) -> Option<f64>| {
+            Figure::new(title, unit, &samples.iter().map(value).collect::<Vec<_>>())
+        };
+        let mut figures = vec![
+            figure("New events", "/s", |sample| Some(sample.events_per_s)),
+            figure("Connections", "", |sample| Some(sample.connections as f64)),
+            figure("Median delivery", " ms", |sample| Some(sample.latency?.as_secs_f64() * 1e3)),
+        ];
+        if !mirrors.is_empty() {
+            figures.push(figure("From mirrors", "/s", |sample| Some(sample.mirrored_per_s)));
+        }
+        Self { uptime, figures, mirrors: mirrors.iter().map(MirrorView::new).collect() }
+    }
+}
+
+#[derive(Serialize)]
+pub(super) struct Figure {
+    pub(super) title: &'static str,
+    /// The newest value.
+    pub(super) value: String,
+    pub(super) peak: String,
+    /// An SVG path in a square of 100, with the present at the right and the peak at the top.
+    pub(super) plot: String,
+}
+
+impl Figure {
+    /// `values` has one for each sample, oldest first.
+    fn new(title: &'static str, unit: &str, values: &[Option<f64>]) -> Self {
+        let Some(newest) = values.iter().flatten().next_back() else {
+            let (value, peak) = ("–".to_owned(), "no data yet".to_owned());
+            return Self { title, value, peak, plot: String::new() };
+        };
+        let peak = values.iter().flatten().copied().fold(0.0, f64::max);
+        let points = values.iter().rev().enumerate().filter_map(|(age, value)| {
+            let x = 100.0 - 100.0 * age as f64 / (ACTIVITY_SAMPLES - 1) as f64;
+            let y = 100.0 - 100.0 * (*value)? / peak.max(f64::EPSILON);
+            Some(format!("{x:.1},{y:.0} "))
+        });
+        Self {
+            title,
+            value: format!("{}{unit}", rounded(*newest)),
+            peak: format!("peak {}{unit}", rounded(peak)),
+            // `h0` draws a single point as a dot.
+            plot: format!("M{}h0", points.collect::<String>()),
+        }
+    }
+}
+
+fn rounded(value: f64) -> String {
+    match value {
+        ..1.0 => ((value * 100.0).round() / 100.0).to_string(),
+        1.0..10.0 => ((value * 10.0).round() / 10.0).to_string(),
+        _ => with_commas(value.round() as u64),
+    }
+}
+
+/// Name and state only. The URL may hold a secret, an upstream may repeat it in an error, and the
+/// counts include private events.
+#[derive(Serialize)]
+pub(super) struct MirrorView {
+    pub(super) state: &'static str,
+    pub(super) text: String,
+}
+
+impl MirrorView {
+    fn new(mirror: &MirrorStatus) -> Self {
+        let state = match mirror.progress.borrow().phase {
+            Phase::Connecting => "connecting",
+            Phase::Tail | Phase::Deletions | Phase::CatchUp => "catching up",
+            Phase::Live => "live",
+            Phase::Finished => "stopped",
+        };
+        let text = format!("Mirror {} {}: {state}", mirror.direction(), mirror.settings.name);
+        Self { state, text }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figure_has_newest_value_peak_and_plot() {
+        for (values, expected) in [
+            (&[None][..], ["–", "no data yet", ""]),
+            (&[Some(0.0)], ["0/s", "peak 0/s", "M100.0,100 h0"]),
+            (
+                &[Some(12_004.4), Some(0.126), None],
+                ["0.13/s", "peak 12,004/s", "M98.9,100 97.8,0 h0"],
+            ),
+        ] {
+            let Figure { value, peak, plot, .. } = Figure::new("", "/s", values);
+            assert_eq!([value, peak, plot], expected);
+        }
+    }
+}

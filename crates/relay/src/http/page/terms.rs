@@ -1,0 +1,114 @@
+//! The rules in force, in sentences for visitors. They name no keys.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use zeolite_policy::{Policy, Retention, RetentionRule};
+use zeolite_proto::Kind;
+
+use super::{duration, plural, with_commas};
+use crate::config::{Config, Fee, FeePurpose};
+
+pub(super) struct Term {
+    pub(super) title: &'static str,
+    pub(super) lines: Vec<String>,
+}
+
+pub(super) fn describe(config: &Config, policy: &Policy) -> Vec<Term> {
+    let terms = [
+        Term { title: "Who may write", lines: writing(config, policy) },
+        Term { title: "Who may read", lines: reading(config) },
+        Term { title: "How long events are kept", lines: keeping(config, &policy.rules.retention) },
+        Term { title: "Fees", lines: config.fee.iter().map(fee).collect() },
+    ];
+    terms.into_iter().filter(|term| !term.lines.is_empty()).collect()
+}
+
+fn writing(config: &Config, Policy { rules, moderation, .. }: &Policy) -> Vec<String> {
+    let join = |configured: &BTreeSet<Kind>, decided: &BTreeSet<u16>| -> BTreeSet<u16> {
+        configured.iter().map(|kind| kind.0).chain(decided.iter().copied()).collect()
+    };
+    let denied = join(&rules.kinds_denied, &moderation.disallowed_kinds);
+    let allowed = &join(&rules.kinds, &moderation.allowed_kinds) - &denied;
+    let who = if rules.authors_only { "Members" } else { "Everyone" };
+    let bits = rules.work_bits_min;
+    applying([
+        (true, &format!("{who}{}.", login(config))),
+        (!rules.kinds.is_empty(), &format!("Accepted: {}.", kinds(&allowed))),
+        (rules.kinds.is_empty() && !denied.is_empty(), &format!("Refused: {}.", kinds(&denied))),
+        (bits > 0, &format!("Events need {bits} bits of proof of work.")),
+        (bits == 0 && rules.asks_for_work(), "Some kinds need proof of work."),
+        (rules.plugin.is_some(), "The operator's filter may refuse events."),
+    ])
+}
+
+fn reading(config: &Config) -> Vec<String> {
+    let private = &config.auth.private_kinds;
+    let readers = match config.auth.privileged_pubkeys.is_empty() {
+        true => "their authors and recipients",
+        false => "their authors, their recipients, and keys that the operator has chosen",
+    };
+    applying([
+        (true, &format!("Everyone{}.", login(config))),
+        (private.is_empty(), "This includes encrypted messages."),
+        (!private.is_empty(), &format!("Private events ({}): only {readers}.", kinds(private))),
+    ])
+}
+
+fn keeping(config: &Config, retention: &Retention) -> Vec<String> {
+    let rest = match (retention.rules.is_empty(), retention.bytes_max) {
+        (true, None) => "No time limit.",
+        (true, Some(_)) => "Until space runs out; the oldest are removed first.",
+        (false, None) => "Others: no time limit.",
+        (false, Some(_)) => "If space runs out, the oldest events are removed early.",
+    };
+    let archived = retention.archive_age_s_max.map(|age| format!(" for {}", duration(age)));
+    let archive = format!(
+        "Deleted and replaced events stay in the operator's archive{}.",
+        archived.unwrap_or_default()
+    );
+    let rules = retention.rules.iter().map(retention_rule);
+    rules.chain(applying([(true, rest), (config.store.archive, &archive)])).collect()
+}
+
+fn retention_rule(rule: &RetentionRule) -> String {
+    let is_for_some = !rule.authors.is_empty() || !rule.except_authors.is_empty();
+    let which = applying([
+        (!rule.kinds.is_empty(), &format!(" of {}", kinds(&rule.kinds))),
+        (rule.kinds.is_empty() && rule.age_s_max.is_some(), " other than profiles and lists"),
+        (is_for_some, " by some authors"),
+        (!rule.except_kinds.is_empty(), &format!(", except {}", kinds(&rule.except_kinds))),
+    ]);
+    let time = rule.age_s_max.map_or_else(|| "no time limit".to_owned(), duration);
+    format!("Events{}: {time}.", which.concat())
+}
+
+fn fee(fee: &Fee) -> String {
+    let price = match &*fee.unit {
+        "msats" if fee.amount.is_multiple_of(1000) => plural(fee.amount / 1000, "sat"),
+        unit => format!("{} {unit}", with_commas(fee.amount)),
+    };
+    match (fee.purpose, fee.period_s) {
+        (_, Some(period_s)) => format!("{price} for {}.", duration(period_s)),
+        (FeePurpose::Admission, _) => format!("{price} once."),
+        _ if fee.kinds.is_empty() => format!("{price} for each event."),
+        _ => format!("{price} for each event of {}.", kinds(&fee.kinds)),
+    }
+}
+
+/// The texts whose condition holds.
+fn applying<const N: usize>(texts: [(bool, &str); N]) -> Vec<String> {
+    texts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+fn login(config: &Config) -> &'static str {
+    if config.auth.required { ", after logging in" } else { "" }
+}
+
+fn kinds(kinds: impl IntoIterator<Item: Display>) -> String {
+    match &*kinds.into_iter().map(|kind| kind.to_string()).collect::<Vec<_>>() {
+        [] => "no kind".to_owned(),
+        [one] => format!("kind {one}"),
+        several => format!("kinds {}", several.join(", ")),
+    }
+}

@@ -1,0 +1,259 @@
+// Administration (NIP-86). There is no session: the extension signs each request, and may ask each
+// time. So a view requests only what it shows.
+
+const ROWS_AT_ONCE = 50
+const REPORTS_READ_MAX = 500
+
+/** Each function returns the elements of its view. */
+const VIEWS = { Reports: reportsView, Usage: usageView, Members: membersView, Lists: listsView, Names: namesView }
+
+/** The methods of each list, and what its entries are. */
+const LISTS = {
+  'Banned authors': { list: 'listbannedpubkeys', add: 'banpubkey', remove: ['Unban', 'unbanpubkey'], entry: 'Public key' },
+  'Allowed authors': { list: 'listallowedpubkeys', add: 'allowpubkey', remove: ['Remove', 'unallowpubkey'], entry: 'Public key' },
+  'Banned events': { list: 'listbannedevents', add: 'banevent', remove: ['Unban', 'allowevent'], entry: 'Event id' },
+  'Blocked addresses': { list: 'listblockedips', add: 'blockip', remove: ['Unblock', 'unblockip'], entry: 'Address or range' },
+  'Allowed kinds': { list: 'listallowedkinds', add: 'allowkind', remove: ['Disallow', 'disallowkind'], entry: 'Kind' },
+  'Disallowed kinds': { list: 'listdisallowedkinds', add: 'disallowkind', remove: ['Allow', 'allowkind'], entry: 'Kind' },
+}
+
+/** The methods that need a confirmation. */
+const WARNINGS = {
+  banpubkey: ['Ban this author?', 'All events of this author are deleted. Lifting the ban does not bring them back.'],
+  banevent: ['Ban this event?', 'The event is deleted. Lifting the ban does not bring it back.'],
+  blockip: ['Block this address?', 'Its connections are closed. If it is your address or that of your proxy, this page is blocked too.'],
+}
+
+let openList = Object.keys(LISTS)[0]
+let viewCount = 0
+
+/** Runs a task, and shows its error or the text that it returns. */
+async function attempt(task) {
+  const line = $('admin-status')
+  showStatus(line, 'Waiting for the extension and the relay…')
+  try {
+    showStatus(line, (await task()) ?? '')
+  } catch (error) {
+    // Extensions also throw texts.
+    showStatus(line, new Error(error?.message ?? error))
+    line.scrollIntoView({ block: 'nearest' })
+  }
+}
+
+async function showView(name) {
+  const number = ++viewCount
+  const content = await VIEWS[name]()
+  // Another view was chosen meanwhile.
+  if (number !== viewCount) return
+  const hadFocus = $('view').contains(document.activeElement)
+  for (const tab of $('views').children) tab.setAttribute('aria-pressed', tab.textContent === name)
+  $('view').replaceChildren(...content.flat())
+  if (hadFocus) ($('view').querySelector('select') ?? $('view')).focus({ preventScroll: true })
+}
+
+/** Resolves to the reason that was entered, or to null if the dialog was cancelled. */
+function askConfirmation(method, target) {
+  const [title, text] = WARNINGS[method]
+  const dialog = $('confirm')
+  $('confirm-title').textContent = title
+  $('confirm-text').textContent = text
+  $('confirm-target').textContent = method === 'banpubkey' && isHex32(target) ? toBech32('npub', target) : target
+  $('confirm-reason').value = dialog.returnValue = ''
+  dialog.showModal()
+  return new Promise(resolve => {
+    dialog.onclose = () => resolve(dialog.returnValue === 'yes' ? $('confirm-reason').value : null)
+  })
+}
+
+/** Calls a method that changes a list. Returns false if the administrator cancelled. */
+async function decide(method, target) {
+  const reason = WARNINGS[method] ? await askConfirmation(method, target) : ''
+  return reason !== null && manage(method, target, reason)
+}
+
+// Parts of views
+
+/** A button in a row of a list. After the decision, a note takes the place of the row's content. */
+function decisionButton(text, method, target) {
+  const onclick = () => attempt(async () => {
+    if (!(await decide(method, target))) return
+    const note = Object.assign(element('p.muted', `${text}: done.`), { tabIndex: -1 })
+    node.closest('li').replaceChildren(note)
+    note.focus()
+  })
+  const node = button(text, onclick, WARNINGS[method] && 'danger')
+  return node
+}
+
+const banButtons = ({ id, pubkey }) => [decisionButton('Ban event', 'banevent', id), pubkey && decisionButton('Ban author', 'banpubkey', pubkey)]
+
+function authorButtons(pubkey) {
+  const showEvents = () => {
+    runFilter(`{"authors": ["${toBech32('npub', pubkey)}"], "limit": 20}`)
+    $('filter').focus()
+  }
+  return [button('Show events', showEvents), decisionButton('Ban author', 'banpubkey', pubkey)]
+}
+
+const entryRow = (subject, detail, buttons) => element('li.entry', element('div', subject, element('div', element('small', detail))), buttons)
+
+/** A list that shows more of its entries on request. `row` builds the element for one. */
+function rows(entries, emptyText, row) {
+  if (!entries.length) return element('ul.list', element('li.muted', emptyText))
+  const list = element('ul.list')
+  const showMore = () => {
+    list.append(...entries.slice(list.children.length, list.children.length + ROWS_AT_ONCE).map(row))
+    more.hidden = list.children.length === entries.length
+  }
+  const more = element('div.row', button('Show more', showMore))
+  showMore()
+  return element('div', list, more)
+}
+
+/** A form with one field. `submit` gets its value. */
+function fieldForm(label, action, submit, input = element('input')) {
+  const form = element('form.row', element('label.field', label, input), element('button', action))
+  form.onsubmit = event => {
+    event.preventDefault()
+    attempt(() => submit(input.value.trim()))
+  }
+  return form
+}
+
+function formatBytes(bytes) {
+  const power = Math.min(4, Math.floor(Math.log10(bytes || 1) / 3))
+  return `${Number((bytes / 1000 ** power).toPrecision(3))} ${['B', 'kB', 'MB', 'GB', 'TB'][power]}`
+}
+
+// Views
+
+async function readWithLogin(filter) {
+  try {
+    return await storedEvents(filter)
+  } catch (error) {
+    if (!error.message.startsWith('auth-required:')) throw error
+    await authenticate()
+    return storedEvents(filter)
+  }
+}
+
+/** NIP-56. A report names an event, or only an author. */
+async function reportsView() {
+  const undecided = await manage('listeventsneedingmoderation')
+  const shown = undecided.slice(0, REPORTS_READ_MAX)
+  const events = shown.length ? await readWithLogin({ ids: shown.map(({ id }) => id) }) : []
+  const reports = await readWithLogin({ kinds: [1984], limit: REPORTS_READ_MAX })
+  const eventRow = ({ id, reason }) => {
+    const event = events.find(event => event.id === id)
+    const own = reports.filter(report => findTag(report, 'e')?.[1] === id)
+    return element('li',
+      element('p.report', 'Reported: ', element('bdi', reason || 'no reason given')),
+      event ? eventArticle(event) : element('p', 'You may not read this event: ', element('code', id)),
+      own.length && folded(plural(own.length, 'report'), () => rows(own, '', report => element('li', eventArticle(report)))),
+      element('div.row', decisionButton('Keep event', 'allowevent', id), banButtons(event ?? { id })),
+    )
+  }
+  const accused = report => findTag(report, 'p')?.[1]
+  const aboutAuthors = reports.filter(report => !findTag(report, 'e') && isHex32(accused(report)))
+  const banned = new Set(aboutAuthors.length ? (await manage('listbannedpubkeys')).map(({ pubkey }) => pubkey) : [])
+  const authorRow = report => {
+    const reason = [findTag(report, 'p')[2], report.content].filter(Boolean).join(': ')
+    const detail = ['By ', person(report.pubkey), element('div', shorten(reason, 200))]
+    return entryRow(person(accused(report)), detail, authorButtons(accused(report)))
+  }
+  return [
+    element('h3', `Reported events (${undecided.length})`),
+    rows(shown, 'No event waits for a decision.', eventRow),
+    element('h3', 'Reported authors'),
+    rows(aboutAuthors.filter(report => !banned.has(accused(report))), 'No recent reports.', authorRow),
+  ]
+}
+
+async function usageView() {
+  const authors = await manage('listtopauthors')
+  const clients = await manage('listtopclients')
+  const authorRow = ({ pubkey, events, bytes }) =>
+    entryRow(person(pubkey), `${plural(events, 'event')} · ${formatBytes(bytes)}`, authorButtons(pubkey))
+  const clientRow = ({ ip, connections, events, queries, bytes }) => {
+    const detail = [plural(connections, 'connection'), plural(events, 'event'), plural(queries, 'query', 'queries'), formatBytes(bytes)]
+    return entryRow(element('code', ip), detail.join(' · '), decisionButton('Block address', 'blockip', ip))
+  }
+  return [
+    element('h3', 'Authors'),
+    element('p.muted', 'By size, among the events that arrived last.'),
+    rows(authors, 'No events are stored.', authorRow),
+    element('h3', 'Addresses'),
+    element('p.muted', 'By the traffic of their open connections.'),
+    rows(clients, 'Nobody is connected.', clientRow),
+  ]
+}
+
+async function membersView() {
+  const withPeople = reason => reason.split(/([0-9a-f]{64})/).map(part => (isHex32(part) ? person(part) : part))
+  const row = ({ pubkey, reason }) => entryRow(person(pubkey), withPeople(reason), authorButtons(pubkey))
+  const found = element('div')
+  const lookUp = async key => {
+    const members = key ? await manage('listmembers', key) : await manage('listmembers')
+    found.replaceChildren(rows(members, key ? 'This key is not a member.' : 'This relay has no members.', row))
+  }
+  await lookUp()
+  return [
+    fieldForm('Public key', 'Look up', lookUp),
+    element('p.muted', 'Up to 1,000 members are listed. To add one, allow the author under Lists.'),
+    found,
+  ]
+}
+
+async function listsView() {
+  const { list, add, remove, entry } = LISTS[openList]
+  const select = element('select', Object.keys(LISTS).map(name => element('option', name)))
+  const name = (select.value = openList)
+  select.onchange = async () => {
+    openList = select.value
+    await attempt(() => showView('Lists'))
+    // If that failed, the form below still belongs to this list.
+    select.value = name
+  }
+  const addEntry = async text => {
+    const target = entry === 'Kind' && /^\d+$/.test(text) ? Number(text) : text
+    if (!(await decide(add, target))) return
+    openList = name
+    await showView('Lists')
+    return 'Added.'
+  }
+  const row = item => {
+    const target = item.pubkey ?? item.id ?? item.ip ?? item
+    const subject = item.pubkey ? person(target) : element('code', String(target))
+    return entryRow(subject, item.reason ?? KIND_NAMES[target], decisionButton(...remove, target))
+  }
+  return [
+    element('label.field', 'List', select),
+    fieldForm(entry, 'Add', addEntry, Object.assign(element('input'), { required: true })),
+    rows(await manage(list), 'This list is empty. Entries of the configuration file are not shown.', row),
+  ]
+}
+
+async function namesView() {
+  const information = await (await fetch(HTTP_URL, { headers: { Accept: 'application/nostr+json' } })).json()
+  const form = (label, member, tag) => {
+    const save = async text => {
+      await manage(`changerelay${member}`, text)
+      return 'Saved. Reload the page to see it.'
+    }
+    return fieldForm(label, 'Save', save, Object.assign(element(tag), { value: information[member] ?? '' }))
+  }
+  return [form('Name', 'name', 'input'), form('Description', 'description', 'textarea'), form('URL of the icon', 'icon', 'input')]
+}
+
+async function logIn() {
+  await manage('supportedmethods')
+  $('views').replaceChildren(...Object.keys(VIEWS).map(name => button(name, () => attempt(() => showView(name)))))
+  $('views').hidden = false
+  $('login').textContent = 'Log out'
+  $('login').onclick = () => location.reload()
+  resultButtons = banButtons
+  if (stopQuery) runQuery()
+  await showView('Reports')
+}
+
+if ($('login')) $('login').onclick = () => attempt(logIn)

@@ -1,0 +1,92 @@
+//! The text and the figures of the page. `scripts/page` tests it in a browser.
+
+use serde_json::{Value, json};
+use zeolite_relay::config::{self, Config};
+use zeolite_testkit::{Factory, eventually, now};
+
+use crate::support::{TestRelay, pubkey, relay};
+
+fn relay_with(settings: &str) -> TestRelay {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, settings).unwrap();
+    let read = config::load(Some(file.path()), &[], &[]).unwrap().config;
+    relay(|config| *config = Config { listen: config.listen, db: config.db.clone(), ..read })
+}
+
+fn activity(relay: &TestRelay) -> Value {
+    let answer = relay.get("/?activity", "");
+    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+#[track_caller]
+fn check_page(relay: &TestRelay, parts: &[&str]) {
+    let page = relay.get("/", "");
+    for part in parts {
+        assert!(page.contains(part), "no {part:?} in {page}");
+    }
+}
+
+#[test]
+fn rules_are_described_in_sentences() {
+    let retention = format!(
+        "retention = [{{ authors = ['{}'] }}, {{ kinds = [7], age_s_max = 604800 }}]",
+        pubkey(0)
+    );
+    for (settings, sentences) in [
+        ("", &["Everyone.", "No time limit.", "(kinds 4, 1059, 21059): only their authors"][..]),
+        ("policy.authors_only = true\nauth.required = true", &["Members, after logging in."]),
+        ("policy = { kinds = [1, 7], kinds_denied = [7] }", &["Accepted: kind 1."]),
+        ("policy = { kinds_denied = [7], work_bits_min = 9 }", &["Refused: kind 7.", "9 bits"]),
+        ("store = { archive = true, events_bytes_max = '1 GiB' }", &["archive.", "space runs"]),
+        (&retention, &["Events by some authors: no time limit.", "Events of kind 7: 7 days."]),
+    ] {
+        check_page(&relay_with(settings), sentences);
+    }
+}
+
+#[test]
+fn links_and_fees_are_in_document_and_page() {
+    let relay = relay_with(
+        "relay.icon = 'https://pictures.example/icon.png'
+         relay.banner = 'https://a.example/banner'
+         relay.terms_of_service = 'https://a.example/terms_of_service'
+         relay.payments_url = 'https://a.example/payments_url'
+         fee = [{ purpose = 'admission', amount = 1000000 },
+                { purpose = 'subscription', amount = 5, unit = 'EUR', period_s = 2592000 },
+                { purpose = 'publication', amount = 100, kinds = [4] }]",
+    );
+    let document = relay.document();
+    for member in ["banner", "terms_of_service", "payments_url"] {
+        assert_eq!(document[member], format!("https://a.example/{member}"));
+    }
+    let fees = json!({
+        "admission": [{ "amount": 1_000_000, "unit": "msats" }],
+        "subscription": [{ "amount": 5, "unit": "EUR", "period": 2_592_000 }],
+        "publication": [{ "amount": 100, "unit": "msats", "kinds": [4] }],
+    });
+    assert_eq!(document["fees"], fees);
+    assert_eq!(document["limitation"]["payment_required"], true);
+    check_page(&relay, &["1,000 sats once", "5 EUR for 30 days", "msats for each event of kind 4"]);
+    check_page(&relay, &["/terms_of_service\">", "; img-src https://pictures.example\r\n"]);
+}
+
+#[test]
+fn figures_count_only_public_events() {
+    let relay = relay(|_| {});
+    let (mut client, mut factory) = (relay.client(), Factory::new(1));
+    let recipient = factory.pubkey(1);
+    let events = [4, 1059, 21_059, 1]
+        .map(|kind| factory.draft(0).kind(kind).at(now()).tag(&["p", &recipient]).build());
+    events.iter().for_each(|event| client.publish(event));
+    eventually("there is a latency", || activity(&relay)["figures"][2]["plot"] != "");
+    assert_eq!(activity(&relay)["figures"][0]["peak"], "peak 0.5/s");
+}
+
+#[test]
+fn figures_are_hidden_if_switched_off_or_reading_needs_a_login() {
+    for setting in ["relay.show_activity = false", "auth.required = true"] {
+        let activity =
+            activity(&relay_with(&format!("{setting}\n[[mirror]]\nurl = 'ws://127.0.0.1:1'")));
+        assert_eq!([&activity["figures"], &activity["mirrors"]], [&json!([]); 2], "{setting}");
+    }
+}

@@ -1,0 +1,198 @@
+// The relay's page in headless Chromium. Start it with run.sh.
+
+import assert from 'node:assert/strict'
+import { after, test } from 'node:test'
+import { browser, checkAccessible, newUser, startRelay, visit } from './support.mjs'
+
+const [admin, alice, spammer] = [newUser(), newUser(), newUser()]
+const ADMIN = `admin.pubkeys = ["${admin.npub}"]\n`
+const profile = alice.event(0, JSON.stringify({ name: 'Alice', about: 'Grows tomatoes.' }))
+const note = alice.event(1, 'The seeds have arrived: https://seeds.example/list.')
+const spam = spammer.event(1, `Free coins for nostr:${alice.npub}`)
+const reportOf = (event, reason = 'spam') => alice.event(1984, reason, ['e', event.id, reason], ['p', event.pubkey])
+
+after(() => browser.close())
+
+async function query(page, filter) {
+  await page.getByLabel('Filter').fill(filter)
+  await page.keyboard.press('Enter')
+}
+
+test('without JavaScript, address, rules and figures are shown, and no control', async t => {
+  const relay = await startRelay(t, `${ADMIN}relay.contact = "mailto:ops@relay.example"`)
+  await visit(relay, { javaScriptEnabled: false }, async ({ page, see }) => {
+    for (const text of [relay.url, 'Who may write', 'No time limit.', 'Connections', 'running for']) await see(text)
+    assert.equal(await page.getByRole('link', { name: 'ops@' }).getAttribute('href'), 'mailto:ops@relay.example')
+    assert.equal(await page.locator('button:visible, input:visible').count(), 0)
+  })
+})
+
+test('console shows profiles, notes and errors; results and figures follow live', async t => {
+  const relay = await startRelay(t)
+  await relay.publish(profile, note, spam)
+  await visit(relay, {}, async ({ page, click, see }) => {
+    await click('Profiles')
+    await see('Grows tomatoes.')
+    await click('Notes')
+    await see('Free coins for @Alice')
+    await query(page, '{"kinds":')
+    await see('This is not a filter')
+    await query(page, '{"kinds": "one"}')
+    await see('invalid:')
+    await query(page, `{"kinds": [1], "authors": ["${alice.npub}"]}`)
+    await see('1 event.')
+    assert.equal(await page.locator('#results a').getAttribute('href'), 'https://seeds.example/list')
+    assert.equal(await page.locator('#results .person').getAttribute('title'), alice.npub)
+    await page.getByLabel('Follow live').check()
+    await see('New ones appear')
+    await relay.publish(alice.event(1, 'A live note'))
+    await see('A live note', '#results > :first-child')
+    await see('peak 2', 'figure:has-text("Connections")')
+    await see(/\d ms/, 'figure:has-text("delivery")')
+    await relay.stop()
+    await see('The connection to the relay was lost')
+    await see('These figures are old')
+  })
+})
+
+test('a recipient logs in to read a private event, and is no administrator', async t => {
+  const relay = await startRelay(t, ADMIN)
+  await relay.publish(spammer.event(1059, 'secret', ['p', alice.pubkey]))
+  await visit(relay, { signer: alice }, async ({ page, click, see }) => {
+    await query(page, '{"kinds": [1059]}')
+    await click('Log in to read')
+    await see('Gift wrap', '#results')
+    await click('Log in')
+    await see("no administrator's")
+    await page.evaluate('delete window.nostr')
+    await click('Log in')
+    await see('No signing extension')
+  })
+})
+
+test('with the keyboard alone, the address is copied and a reported author is banned', async t => {
+  const relay = await startRelay(t, ADMIN)
+  await relay.publish(spam, reportOf(spam))
+  await visit(relay, { signer: admin, permissions: ['clipboard-read', 'clipboard-write'] }, async ({ page, see }) => {
+    const focused = () => page.evaluate('document.activeElement.textContent')
+    const press = async (text, key = 'Tab') => {
+      await see(new RegExp(`^${text}$`))
+      for (let stops = 0; (await focused()) !== text; stops++) {
+        assert.ok(stops < 50, `${text} is not reached`)
+        await page.keyboard.press(key)
+      }
+      await page.keyboard.press('Enter')
+    }
+    await press('Copy')
+    await see('Copied')
+    assert.equal(await page.evaluate('navigator.clipboard.readText()'), relay.url)
+    await press('Log in')
+    await press('Ban author')
+    await see(spammer.npub, 'dialog')
+    await checkAccessible(page)
+    await page.keyboard.press('Escape')
+    await page.locator('#admin-status:empty').waitFor({ state: 'attached' })
+    await relay.publish(spammer.event(1, 'not banned yet'))
+    await press('Ban author')
+    await press('Confirm', 'Shift+Tab')
+    await see('Ban author: done.')
+    assert.equal(await focused(), 'Ban author: done.')
+    await assert.rejects(relay.publish(spam), /blocked:/)
+  })
+})
+
+test('an administrator decides on reports, sees usage, and edits lists and names', async t => {
+  const relay = await startRelay(t, ADMIN)
+  await relay.publish(profile, note, spam, reportOf(note))
+  await visit(relay, { signer: admin }, async ({ page, click, see }) => {
+    await click('Log in')
+    await click('Keep event')
+    await see('Keep event: done.')
+    await click('Reports')
+    await see('No event waits')
+    await click('Usage')
+    await see('3 events', '#view li:has-text("Alice")')
+    await see('2 connections · 4 events', '#view li:has-text("127.0.0.1")')
+    await click('Lists')
+    for (const [list, label, entry, undo, refused] of [
+      ['Banned events', 'Event id', spam.id, 'Unban', spam],
+      ['Banned authors', 'Public key', spammer.npub, 'Unban', spammer.event(1, 'more')],
+      ['Blocked addresses', 'Address or range', '192.0.2.0/24', 'Unblock'],
+      ['Disallowed kinds', 'Kind', '0', 'Allow', profile],
+    ]) {
+      await page.getByRole('combobox').selectOption(list)
+      await page.getByLabel(label, { exact: true }).fill(entry)
+      await click('Add')
+      if (label !== 'Kind') await click('Confirm')
+      await see(entry.slice(0, 12), '#view li')
+      if (refused) await assert.rejects(relay.publish(refused), /blocked:/)
+      await click(undo)
+      await see(`${undo}: done.`)
+      if (refused) await relay.publish(refused)
+    }
+    await checkAccessible(page)
+    await click('Names')
+    await page.getByLabel('Name').fill('Gärtner')
+    await click('Save')
+    await see('Saved.')
+    await checkAccessible(page)
+    await click('Log out')
+    await see('Gärtner', 'h1')
+  })
+})
+
+test('hostile events and names stay text, also without the security policy', async t => {
+  const evil = `"'><img class=evil src=//evil.example></script></title><a class=evil> javascript:alert(1) https://a.example/"onclick="x`
+  const relay = await startRelay(t, `${ADMIN}relay.name = '''${evil}'''\nrelay.description = '''${evil}'''`)
+  const events = [
+    spammer.event(0, JSON.stringify({ name: evil, about: evil, website: 'javascript:alert(1)', picture: 'https://evil.example/' })),
+    ...['null', '{', '{"name": {"toString": 1}, "about": [1]}'].map(content => newUser().event(0, content)),
+    ...[1, 7, 9999].map(kind => spammer.event(kind, evil, ['alt', evil])),
+    spammer.event(1, evil, ['content-warning', evil]),
+    spammer.event(1, `nostr:npub1${'b'.repeat(58)} ${'W'.repeat(5000)}`),
+    spammer.event(30023, evil, ['d', evil], ['title', evil], ['summary']),
+    ...[['p', evil], ['p'], ['e', evil], ['p', spammer.pubkey, evil]].map(tag => spammer.event(1984, evil, tag)),
+  ]
+  await relay.publish(...events, reportOf(events[0], evil))
+  await visit(relay, { signer: admin, bypassCSP: true }, async ({ page, click, see }) => {
+    await click('Log in')
+    await see('<img class=evil', '#view .person')
+    await click('Everything')
+    await see(`${events.length + 1} events.`)
+    await page.locator('details').evaluateAll(all => all.forEach(details => (details.open = true)))
+    await see('<img class=evil', '#view pre')
+    assert.equal(await page.title(), evil)
+    assert.equal(await page.locator('.evil, main img, [onclick], a:not([href^="https://"])').count(), 0)
+  })
+  await visit(relay, {}, async ({ page, faults }) => {
+    await assert.rejects(page.evaluate('document.body.innerHTML = "<b>"'), /TrustedHTML/)
+    // A script that got past the escaping of the relay.
+    await page.route(relay.http, async route => {
+      const response = await route.fetch()
+      await route.fulfill({ response, body: `${await response.text()}<script>document.title = 'ran'</script>` })
+    })
+    await page.reload()
+    assert.equal(await page.title(), evil)
+    assert.match(faults.splice(0).join(), /script-src/)
+  })
+})
+
+test('light and dark, on phone and desktop, pass the accessibility checks', async t => {
+  const relay = await startRelay(t, `${ADMIN}[[mirror]]\nurl = "ws://127.0.0.1:1"`)
+  await relay.publish(profile, note, spam, reportOf(spam), spammer.event(1, 'W'.repeat(100)))
+  await visit(relay, { signer: admin }, async ({ page, click, see }) => {
+    await click('Log in')
+    await see('Free coins', '#view')
+    await click('Notes')
+    await see('Alice', '#results')
+    for (const [screen, width] of Object.entries({ phone: 320, desktop: 1280 })) {
+      for (const colorScheme of ['light', 'dark']) {
+        await page.setViewportSize({ width, height: 800 })
+        await page.emulateMedia({ colorScheme })
+        await checkAccessible(page)
+        const path = `${process.env.SCREENSHOTS}/${screen}-${colorScheme}.png`
+        if (process.env.SCREENSHOTS) await page.screenshot({ path, fullPage: true, caret: 'initial' })
+      }
+    }
+  })
+})

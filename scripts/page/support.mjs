@@ -1,0 +1,102 @@
+// Relays, users and browser tabs for page.test.mjs.
+
+import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import axe from 'axe-core'
+import { npubEncode } from 'nostr-tools/nip19'
+import { finalizeEvent, generateSecretKey, getPublicKey } from 'nostr-tools/pure'
+import { chromium } from 'playwright-core'
+import WebSocket from 'ws'
+
+export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ['--disable-gpu'] })
+
+export function newUser() {
+  const secret = generateSecretKey()
+  const pubkey = getPublicKey(secret)
+  const sign = draft => finalizeEvent(draft, secret)
+  const event = (kind, content, ...tags) => sign({ kind, content, tags, created_at: Math.floor(Date.now() / 1000) })
+  return { pubkey, npub: npubEncode(pubkey), sign, event }
+}
+
+/** Starts a relay with an empty store, for the time of the test `t`. */
+export async function startRelay(t, config = '') {
+  const dir = mkdtempSync(join(tmpdir(), 'zeolite-page-'))
+  const file = join(dir, 'relay.toml')
+  writeFileSync(file, config)
+  const child = spawn(process.env.RELAY, ['--listen', '127.0.0.1:0', '--db', join(dir, 'db'), '--config', file])
+  const ended = once(child, 'close')
+  const stop = () => {
+    child.kill('SIGKILL')
+    return ended
+  }
+  t.after(() => stop().then(() => rmSync(dir, { recursive: true })))
+  const url = await new Promise((resolve, reject) => {
+    let log = ''
+    ended.then(() => reject(new Error(`the relay ended:\n${log}`)), reject)
+    createInterface({ input: child.stderr }).on('line', line => {
+      log += `${line}\n`
+      const listening = line.match(/listening on (ws:\S+)/)
+      if (listening) resolve(listening[1])
+    })
+  })
+  const socket = new WebSocket(url).on('error', () => {})
+  await once(socket, 'open')
+  return {
+    url,
+    http: url.replace('ws', 'http'),
+    stop,
+    reload(config) {
+      writeFileSync(file, config)
+      child.kill('SIGHUP')
+    },
+    /** Fails with the reason if an event is refused. */
+    async publish(...events) {
+      for (const event of events) {
+        socket.send(JSON.stringify(['EVENT', event]))
+        const [, , isAccepted, reason] = JSON.parse((await once(socket, 'message'))[0])
+        assert.ok(isAccepted, reason)
+      }
+    },
+  }
+}
+
+/**
+ * Opens the page, with a signing extension if there is a `signer`, and runs `steps`. Fails if the page throws,
+ * violates its security policy, or sends a request to another host.
+ */
+export async function visit(relay, { signer, ...options }, steps) {
+  const page = await browser.newPage(options)
+  const faults = []
+  page.on('pageerror', error => faults.push(error.stack))
+  page.on('console', message => /Content.Security.Policy/.test(message.text()) && faults.push(message.text()))
+  page.on('request', request => request.url().startsWith(relay.http) || faults.push(request.url()))
+  if (signer) {
+    await page.exposeFunction('signEvent', signer.sign)
+    await page.addInitScript('window.nostr = { signEvent }')
+  }
+  try {
+    await page.goto(relay.http)
+    await steps({
+      page,
+      faults,
+      click: name => page.getByRole('button', { name, exact: true }).first().click(),
+      see: (text, within = 'body') => page.locator(within).getByText(text).first().waitFor(),
+    })
+  } finally {
+    await page.close()
+    assert.deepEqual(faults, [])
+  }
+}
+
+/** Fails if axe finds a fault, or if the page is wider than the screen. */
+export async function checkAccessible(page) {
+  if (!(await page.evaluate('"axe" in window'))) await page.evaluate(axe.source)
+  const violations = await page.evaluate('axe.run({ resultTypes: ["violations"] }).then(found => found.violations)')
+  assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`), [])
+  assert.ok(await page.evaluate('document.documentElement.scrollWidth <= innerWidth'), 'the page scrolls sideways')
+}
