@@ -3,10 +3,12 @@
 //   npm install --prefix scripts/clients
 //   node scripts/clients/run.mjs target/debug/zeolite-relay [CLIENT..]
 //
+// CLIENT can also be a browser on PATH: chromium, firefox, firefox-esr.
 // Starts the relay on a free port with an empty store. Prints a line for each step; the exit status is 1 if one failed.
 
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
+import { randomBytes } from 'node:crypto'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -50,8 +52,8 @@ const ids = events => events.map(event => event.id).sort()
 
 async function check(name, url, writer) {
   const me = newUser()
-  const { open } = await import(`./${name}.mjs`)
-  const client = await step(name, 'connects', () => open(url, me))
+  const { open } = await import(/chrom|firefox/.test(name) ? './browser.mjs' : `./${name}.mjs`)
+  const client = await step(name, 'connects', () => open(url, me, name))
   if (!client) return
   const publish = client.publish ?? writer.publish
   const mine = { kinds: [1], authors: [me.pubkey] }
@@ -74,6 +76,20 @@ async function check(name, url, writer) {
     })
   }
   if (client.count) await step(name, 'counts', async () => assert.equal(await client.count(mine), 4))
+  if (client.follow) {
+    await step(name, 'gets large events, live and stored', async () => {
+      const filter = { kinds: [1111], authors: [me.pubkey] }
+      const keys = Array.from({ length: 900 }, () => ['p', randomBytes(32).toString('hex')])
+      const events = [3, 200, 210, 900].map(n => me.sign({ kind: 1111, tags: keys.slice(0, n) }))
+      let arrived
+      await client.follow(filter, event => arrived(event.tags))
+      for (const event of events) {
+        const [tags] = await Promise.all([new Promise(resolve => { arrived = resolve }), writer.publish(event)])
+        assert.deepEqual(tags, event.tags)
+      }
+      assert.deepEqual(ids(await client.query(filter)), ids(events))
+    })
+  }
   if (client.canLogIn) {
     await step(name, 'logs in and reads a gift wrap', async () => {
       const wrap = newUser().sign({ kind: 1059, tags: [['p', me.pubkey]] })

@@ -92,6 +92,14 @@ fn references_reach_exactly_as_far_as_the_window() {
     }
 }
 
+/// Without a limit, the rarest byte would get a word of 18 bits.
+#[test]
+fn skewed_frequencies_survive_compression() {
+    let text = (0..18).flat_map(|byte| vec![byte; 1 << byte]).collect();
+    let bytes = round_trip(Compression::negotiate(NAME).unwrap(), &[text]);
+    assert!(bytes < 66_000, "two bits for each of 262,143 bytes, not {bytes} bytes");
+}
+
 /// Messages made of a few pieces, so that they repeat themselves and each other.
 fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let piece = prop_oneof![
