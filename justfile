@@ -20,6 +20,10 @@ power-cuts SEEDS="1000":
 ci:
     bash .ci/run
 
+# Archives and Debian packages in target/dist: `just release`, `just release amd64 arm64`; see docs/install.md
+release *ARCHS:
+    scripts/deploy/release.sh {{ARCHS}}
+
 # Relays against each other
 # ------------------------
 # strfry takes part when it is on PATH or in STRFRY_BIN.
@@ -96,6 +100,14 @@ fuzz-costs:
 simulate-mirror SEEDS="3000":
     ZEOLITE_SEEDS={{SEEDS}} cargo test --release -p zeolite-mirror --test simulation
 
+# Size and time of compressed events, beside zlib-rs
+bench-deflate:
+    cargo bench -p zeolite-websocket
+
+# The Autobahn test suite against the WebSocket codec; needs jq and wstest (`pip install autobahntestsuite`, Python 2.7)
+autobahn CASES="*":
+    cargo build -p zeolite-websocket --example echo && scripts/clients/autobahn.sh target/debug/examples/echo '{{CASES}}'
+
 # The store with 1M events: append, size, reopen, look-ups, scans
 bench-store:
     cargo bench -p zeolite-store
@@ -112,10 +124,10 @@ bench-live-nostr-lmdb CORPUS:
 live-worlds SEEDS="10000":
     ZEOLITE_SEEDS={{SEEDS}} cargo test -p zeolite-db --test db worlds
 
-# Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm
-check-clients:
-    cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay
-
 # The relay's page in headless Chromium; needs Node and npm
 check-page:
     cargo build && scripts/page/run.sh
+
+# Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm. Browsers: `just check-clients chromium firefox`
+check-clients *CLIENTS:
+    cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay {{CLIENTS}}

@@ -107,6 +107,11 @@ pub enum Command {
         #[arg(long)]
         example: bool,
     },
+    /// Write man pages, and completions for bash, fish and zsh, for this program and zeolite-mirror
+    Manuals {
+        /// Directory for shared data, such as /usr/local/share or ~/.local/share
+        dir: PathBuf,
+    },
 }
 
 const IMPORT_HELP: &str = "\

@@ -7,6 +7,7 @@ mod delete;
 mod export;
 mod filters;
 mod import;
+mod manuals;
 mod retention;
 mod stats;
 mod store;
@@ -77,6 +78,7 @@ fn run(command: Option<Command>, resolved: Resolved) -> anyhow::Result<Exit> {
         Some(Command::Scan(args)) => export::scan(&args, config),
         Some(Command::Delete(args)) => delete::run(&args, config),
         Some(Command::Retention(args)) => retention::run(&args, config),
+        Some(Command::Manuals { dir }) => manuals::run(&dir),
         Some(Command::Stats) => stats::run(config),
         Some(Command::Check) => check::run(config),
         Some(Command::Compact(args)) => backup::compact(&args, config),

@@ -84,7 +84,7 @@ fn flag(setting: &str) -> String {
     setting.trim_end_matches("_s").replace('_', "-")
 }
 
-fn command() -> clap::Command {
+pub(crate) fn command() -> clap::Command {
     let mut defaults = Settings::default();
     let settings = defaults.settings("").into_iter().filter(|setting| !setting.is_required);
     let args = settings.map(|Setting { name, help, accepts, default, .. }| {

@@ -51,3 +51,19 @@ fn wrong_settings_are_refused() {
     }
     assert!(!dir.path("zeolite-data").exists());
 }
+
+#[test]
+fn manuals_cover_commands_and_generated_flags() {
+    let dir = test_dir();
+    dir.ok("manuals share");
+    for (file, flag) in [
+        ("man/man1/zeolite-relay-export.1", "salvage"),
+        ("man/man1/zeolite-mirror.1", "audit"),
+        ("bash-completion/completions/zeolite-relay.bash", "--salvage"),
+        ("fish/vendor_completions.d/zeolite-mirror.fish", "audit"),
+        ("zsh/site-functions/_zeolite-relay", "--salvage"),
+    ] {
+        let text = std::fs::read_to_string(dir.path("share").join(file)).unwrap();
+        assert!(text.contains(flag), "no {flag} in {file}");
+    }
+}

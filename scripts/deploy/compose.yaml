@@ -1,0 +1,40 @@
+# The relay behind Caddy, which gets its certificate by itself. In the unpacked release archive:
+#
+#   echo DOMAIN=relay.example > .env
+#   docker compose up -d
+
+services:
+  relay:
+    build:
+      context: .
+      dockerfile: Containerfile
+    image: zeolite
+    restart: unless-stopped
+    # `zeolite-relay config --example` explains all settings. Each has a variable.
+    environment:
+      ZEOLITE_RELAY_URLS: wss://${DOMAIN:?write DOMAIN=relay.example into .env}
+      # The subnet below.
+      ZEOLITE_CLIENTS_TRUSTED_PROXIES: 172.30.74.0/24
+    volumes:
+      - events:/data
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: [no-new-privileges]
+
+  caddy:
+    image: caddy:2
+    restart: unless-stopped
+    command: caddy reverse-proxy --from ${DOMAIN} --to relay:7447
+    ports: ["80:80", "443:443"]
+    volumes:
+      - certificates:/data
+
+networks:
+  default:
+    ipam:
+      config:
+        - subnet: 172.30.74.0/24
+
+volumes:
+  events:
+  certificates:

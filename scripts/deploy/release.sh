@@ -1,0 +1,68 @@
+#!/usr/bin/env bash
+# Builds an archive and a Debian package for each architecture, in target/dist.
+#
+#   scripts/deploy/release.sh [amd64] [arm64]      default: that of this machine
+#
+# docs/install.md lists the tools that it needs.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+umask 022
+
+# The package's list of files in crates/cli/Cargo.toml names these paths.
+export CARGO_TARGET_DIR=target
+stage=target/stage/zeolite
+dist=target/dist
+# Files get the date of the commit, so that packing twice gives the same bytes.
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+
+fail() { echo "release.sh: $*" >&2; exit 1; }
+need() { command -v "$1" >/dev/null || fail "$1 is missing: $2"; }
+
+# The programs must start with the oldest glibc that the package accepts.
+check_glibc() {
+  local promised needed
+  promised=$(grep -oP 'libc6 \(>= \K[0-9.]+' crates/cli/Cargo.toml)
+  needed=$(readelf --version-info "$@" | grep -oP 'Name: GLIBC_\K[0-9.]+(?= +Flags: none)' | sort -V | tail -n 1)
+  printf '%s\n' "$needed" "$promised" | sort -VC ||
+    fail "the programs need glibc $needed, the package promises $promised: build on Debian 12, or change 'depends' in crates/cli/Cargo.toml"
+}
+
+release() {
+  local arch cpu
+  case $1 in
+    amd64 | x86_64) arch=amd64 cpu=x86_64 ;;
+    arm64 | aarch64) arch=arm64 cpu=aarch64 ;;
+    *) fail "unknown architecture $1: expected amd64 or arm64" ;;
+  esac
+  local target=$cpu-unknown-linux-gnu built=target/release tools='' cross=() emulator=()
+  if [ "$cpu" != "$(uname -m)" ]; then
+    built=target/$target/release
+    tools=$cpu-linux-gnu-
+    cross=(--target "$target" --config "target.$target.linker='${tools}gcc'")
+    emulator=("qemu-$cpu" -L "/usr/$cpu-linux-gnu")
+    need "${tools}gcc" "apt install gcc-${cpu/_/-}-linux-gnu libc6-dev-$arch-cross"
+    need "qemu-$cpu" "apt install qemu-user"
+  fi
+  cargo build --release --locked --workspace --bin zeolite-relay --bin zeolite-mirror "${cross[@]}"
+
+  rm -rf "$stage"
+  mkdir -p "$stage"/{bin,share/zeolite} "$dist"
+  cp "$built"/zeolite-{relay,mirror} scripts/deploy/zeolitectl "$stage/bin"
+  # Symbols stay, for readable backtraces.
+  "${tools}strip" --strip-debug "$stage"/bin/zeolite-*
+  check_glibc "$stage"/bin/zeolite-*
+  "${emulator[@]}" "$stage/bin/zeolite-relay" manuals "$stage/share"
+  cp -r scripts/policies scripts/deploy/monitoring "$stage/share/zeolite"
+  cp -r README.md CHANGELOG.md LICENSE-* docs scripts/deploy/{systemd,relay.toml,*.conf,Containerfile,compose.yaml} "$stage"
+
+  local version
+  version=$("${emulator[@]}" "$stage/bin/zeolite-mirror" --version | cut -d ' ' -f 2)
+  tar --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -C "$stage/.." \
+    -czf "$dist/zeolite-$version-linux-$arch.tar.gz" zeolite
+  cargo deb --quiet -p zeolite-cli --target "$target" --no-build --no-strip --output "$dist/"
+}
+
+need cargo-deb "cargo install cargo-deb"
+for name in "${@:-$(uname -m)}"; do release "$name"; done
+cd "$dist"
+sha256sum -- *.tar.gz *.deb | tee SHA256SUMS
