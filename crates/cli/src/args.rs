@@ -34,15 +34,16 @@ Examples:
   zeolite-relay scan '{\"kinds\":[0]}' --count           count profiles
   zeolite-relay delete '{\"authors\":[\"...\"]}' --dry-run  show what a deletion would remove
   zeolite-relay retention --dry-run                    show what the configured retention would remove
-  zeolite-relay admin banpubkey 3bf0...fa4 spam        ban an author on a running relay
+  zeolite-relay admin banpubkey npub1... spam          ban an author on a running relay
+  zeolite-relay reload --config zeolite.toml           apply a changed configuration
   zeolite-relay config --example > zeolite.toml        begin a configuration file
 
 Settings: flags win over environment variables (ZEOLITE_DB, ZEOLITE_LIMITS_FILTERS_MAX, ...), those
 over the file named by --config or ZEOLITE_CONFIG, and that over the defaults. `zeolite-relay config`
 shows every setting and where its value came from.
 
-While a relay uses the store, export, scan, stats, check and backup work; import, delete and compact
-name the process that holds it.
+While a relay uses the store, every command works except compact and retention. import, delete and
+admin go through that relay.
 
 Exit codes:
   0  done
@@ -77,7 +78,13 @@ pub struct ServeArgs {
 pub enum Command {
     /// Serve clients until SIGTERM or SIGINT (a second signal stops at once)
     Serve(ServeArgs),
-    /// Take events from files into the store, or send them to a running relay
+    /// Make the running relay read its configuration again, as SIGHUP does
+    #[command(after_long_help = RELOAD_HELP)]
+    Reload,
+    /// Replace the running relay by the program that is installed now, without closing connections
+    #[command(after_long_help = UPGRADE_HELP)]
+    Upgrade,
+    /// Take events from files into the store, also while a relay runs on it
     #[command(after_long_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Write events as NDJSON
@@ -113,6 +120,25 @@ pub enum Command {
         dir: PathBuf,
     },
 }
+
+const RELOAD_HELP: &str = "\
+The relay reads the file that it was started with. All changes apply, or none if one is wrong. Only
+listen and db need a restart. Connections stay open; mirrors and the policy program start again.
+
+Run this as the relay's user or as root. --config or --db only say where the relay's store is.
+
+Example:
+  zeolite-relay reload --config /etc/zeolite/relay.toml";
+
+const UPGRADE_HELP: &str = "\
+Install the new program at the path of the old one first. The relay runs its command line again, and
+passes its connections to the new process, with their logins and subscriptions. If the new program
+does not start, the old one continues and the exit code is 1.
+
+Run this as the relay's user or as root. --config or --db only say where the relay's store is.
+
+Example:
+  zeolite-relay upgrade --config /etc/zeolite/relay.toml";
 
 const IMPORT_HELP: &str = "\
 Each line holds one event. Plain text, zstd and gzip are recognised; a JSON array
@@ -169,12 +195,16 @@ fn admin_help() -> String {
 }
 
 const ADMIN_HELP: &str = "\
-The relay must name your public key in its setting admin.pubkeys. The secret key, 64 hex digits or
-nsec1..., is read from the file named by --key, which only you may read (chmod 600), or from the environment variable ZEOLITE_ADMIN_KEY; it signs the
-order and is sent nowhere. --url must be a URL that the relay calls its own (relay.urls).
+On the relay's machine, run this as the relay's user or as root, with its --config or --db. That
+needs no key.
 
-Example:
-  zeolite-relay admin --url wss://relay.example --key ./admin.key banpubkey 3bf0...fa4 'spam'";
+From elsewhere, --url must be one of the relay's relay.urls, and your public key one of its
+admin.pubkeys. The secret key, 64 hex digits or nsec1..., is read from the file named by --key, which
+only you may read (chmod 600), or from the variable ZEOLITE_ADMIN_KEY. It is sent nowhere.
+
+Examples:
+  zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam
+  zeolite-relay admin --url wss://relay.example --key ./admin.key listbannedpubkeys";
 
 #[derive(Args, Debug)]
 pub struct AdminArgs {
@@ -184,9 +214,9 @@ pub struct AdminArgs {
     /// Its parameters
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     pub params: Vec<String>,
-    /// The relay's ws:// or wss:// URL
-    #[arg(long, value_name = "URL", default_value = "ws://127.0.0.1:7447")]
-    pub url: String,
+    /// The ws:// or wss:// URL of a relay elsewhere [default: the relay that runs on the store]
+    #[arg(long, value_name = "URL")]
+    pub url: Option<String>,
     /// File that holds your secret key, in hex or as nsec1...; only you may read it
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,

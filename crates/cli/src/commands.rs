@@ -16,10 +16,13 @@ pub(crate) mod terminal;
 use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::Context;
+
 use crate::args::{Cli, Command, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
+use zeolite_relay::service::control::RunningRelay;
+use zeolite_relay::service::{self, Loader};
 use zeolite_relay::system::crash;
-use zeolite_relay::system::log::Log;
 
 /// The result of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,10 +52,11 @@ impl From<Exit> for ExitCode {
 
 pub fn main(cli: Cli) -> ExitCode {
     let Settings { db, config, set } = &cli.settings;
-    let resolved = cli.listen().map_err(anyhow::Error::msg).and_then(|listen| {
-        configure(config.as_deref(), set, &[("db", db.as_ref()), ("listen", listen)])
-    });
-    finish("zeolite-relay", resolved.map(|resolved| run(cli.command, resolved)))
+    let flags =
+        || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
+    let resolved = flags().and_then(|flags| configure(config.as_deref(), set, &flags));
+    let load = || config::load(config.as_deref(), set, &flags()?);
+    finish("zeolite-relay", resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
 }
 
 /// Prints the error of a program, if there is one: of its configuration, or of its work.
@@ -66,36 +70,46 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
     code
 }
 
-fn run(command: Option<Command>, resolved: Resolved) -> anyhow::Result<Exit> {
+fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
     // To be ended by a damaged page is a finding for who looks for damage.
     let is_check = matches!(command, Some(Command::Check));
     crash::explain(if is_check { FINDINGS } else { FAILED });
     let config = &resolved.config;
     match command {
-        None | Some(Command::Serve(_)) => serve(resolved.config),
-        Some(Command::Import(args)) => import::run(&args, config),
-        Some(Command::Export(args)) => export::run(&args, config),
-        Some(Command::Scan(args)) => export::scan(&args, config),
-        Some(Command::Delete(args)) => delete::run(&args, config),
-        Some(Command::Retention(args)) => retention::run(&args, config),
-        Some(Command::Manuals { dir }) => manuals::run(&dir),
+        None | Some(Command::Serve(_)) => serve(resolved, load),
+        Some(Command::Reload) => {
+            terminal::print(running_relay(config)?.reload()?).map(|()| Exit::Done)
+        }
+        Some(Command::Upgrade) => {
+            terminal::print(running_relay(config)?.upgrade()?).map(|()| Exit::Done)
+        }
+        Some(Command::Import(args)) => import::run(args, config),
+        Some(Command::Export(args)) => export::run(args, config),
+        Some(Command::Scan(args)) => export::scan(args, config),
+        Some(Command::Delete(args)) => delete::run(args, config),
+        Some(Command::Retention(args)) => retention::run(args, config),
+        Some(Command::Manuals { dir }) => manuals::run(dir),
         Some(Command::Stats) => stats::run(config),
         Some(Command::Check) => check::run(config),
-        Some(Command::Compact(args)) => backup::compact(&args, config),
-        Some(Command::Backup(args)) => backup::backup(&args, config),
-        Some(Command::Admin(args)) => admin::run(&args),
+        Some(Command::Compact(args)) => backup::compact(args, config),
+        Some(Command::Backup(args)) => backup::backup(args, config),
+        Some(Command::Admin(args)) => admin::run(args, config),
         Some(Command::Config { example }) => {
-            let text = if example { config::example() } else { resolved.to_toml() };
+            let text = if *example { config::example() } else { resolved.to_toml() };
             terminal::print(text.trim_end()).map(|()| Exit::Done)
         }
     }
 }
 
-fn serve(config: Config) -> anyhow::Result<Exit> {
-    let _flushed_at_the_end = Log::start(&config)?;
-    let db = config.db.display().to_string();
-    tracing::info!(%db, "starting");
-    let served = zeolite_relay::serve(config);
+fn running_relay(config: &Config) -> anyhow::Result<RunningRelay> {
+    RunningRelay::find(&config.db)?.with_context(|| {
+        let db = config.db.display();
+        format!("no relay runs on the store {db}; give the --config or --db that the relay has")
+    })
+}
+
+fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
+    let served = service::serve(resolved, load);
     let instead = "only one process can serve a store: stop that one, or use another --db";
     served.map(|()| Exit::Done).map_err(|error| in_use(error, instead))
 }

@@ -4,8 +4,10 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// The machine-readable word before the colon (NIP-01, NIP-42).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Prefix {
     /// The event is already here, or a newer version of it is.
     Duplicate,
@@ -49,7 +51,7 @@ impl Prefix {
 }
 
 /// A prefix and the text for humans behind it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub prefix: Prefix,
     pub text: Cow<'static, str>,
@@ -85,7 +87,7 @@ impl fmt::Display for Reason {
 }
 
 /// The decision of a store or a relay about an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Stored,
     /// It went to live subscribers. Events of its kind are never stored (NIP-01).

@@ -6,7 +6,9 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use zeolite_policy::{KindRule, Retention, RetentionRule, Rules};
@@ -14,6 +16,7 @@ use zeolite_proto::PrivateKinds;
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 
+pub(crate) use resolve::UPGRADE_VARIABLE;
 pub use resolve::load;
 pub use tables::*;
 
@@ -52,6 +55,24 @@ impl Resolved {
         })
     }
 
+    /// The keys whose values differ, except those of [`Config::keep_fixed`]. A table that was added or
+    /// removed is named once. Values are left out, since a mirror's URL may hold a secret.
+    pub(crate) fn changed_since<'a>(&'a self, old: &'a Self) -> Vec<&'a str> {
+        let keys = self.values.keys().chain(old.values.keys()).map(String::as_str);
+        let changed = keys.filter(|key| {
+            !["listen", "db"].contains(key) && self.values.get(*key) != old.values.get(*key)
+        });
+        let is_in_one = |table: &str| {
+            table.contains('.')
+                && self.sources.contains_key(table) != old.sources.contains_key(table)
+        };
+        let names = changed.map(|key| match key.rsplit_once('.') {
+            Some((table, _)) if is_in_one(table) => table,
+            _ => key,
+        });
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// Where the first of these stands that is not a default.
     fn source(&self, keys: &[&str]) -> &str {
         keys.iter().find_map(|key| self.sources.get(*key)).map_or("default", String::as_str)
@@ -78,6 +99,10 @@ impl Resolved {
         if self.number(one).is_some() && self.number(other).is_none() {
             // Otherwise events that are dated far ahead would outlive all others.
             faults.push(format!("{}: {one} needs {other}", self.source(&[one, other])));
+        }
+        let (one, other) = ("tls.certificate_file", "tls.key_file");
+        if self.values.contains_key(one) != self.values.contains_key(other) {
+            faults.push(format!("{}: set both {one} and {other}", self.source(&[one, other])));
         }
         let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
@@ -136,6 +161,15 @@ impl Config {
             out += &line(setting);
         }
         out
+    }
+
+    /// Sets the two settings that a running relay cannot change, and returns a warning for each that
+    /// differed.
+    pub(crate) fn keep_fixed(&mut self, listen: SocketAddr, db: &Path) -> Vec<String> {
+        let differs = [("listen", self.listen != listen), ("db", self.db != db)];
+        (self.listen, self.db) = (listen, db.into());
+        let changed = differs.into_iter().filter(|(_, differs)| *differs);
+        changed.map(|(key, _)| format!("the change of {key} needs a restart")).collect()
     }
 
     /// The rules for events, from `policy`, `[[kind]]`, `[[retention]]` and `store`.

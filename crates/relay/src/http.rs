@@ -6,6 +6,7 @@ mod monitor;
 mod nip11;
 mod page;
 mod proxies;
+pub(crate) mod tls;
 mod websocket;
 
 use std::convert::Infallible;
@@ -23,7 +24,9 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
 use zeolite_session::LoginTerms;
@@ -37,7 +40,10 @@ use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
 use crate::conn::registry::ConnectionGuard;
 use crate::jobs::mirrors::MirrorStatus;
-use crate::limits::{ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX};
+use crate::limits::{
+    ACCEPT_PAUSE, ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX, SUSPEND_HANDSHAKES_MAX,
+};
+use crate::server::suspend::{PendingInput, SuspendedConn};
 use crate::server::{AppState, Core};
 
 type Answer = Response<Full<Bytes>>;
@@ -46,8 +52,7 @@ pub(crate) struct HttpState {
     config: Config,
     monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
-    /// `None` if the configuration names no administrator.
-    admin: Option<Admin>,
+    admin: Admin,
     auth: Arc<AuthService>,
     proxy_warnings: ProxyWarnings,
 }
@@ -70,6 +75,13 @@ impl HttpState {
             proxy_warnings: ProxyWarnings::new(),
             config,
         })
+    }
+
+    /// Carries out a request of NIP-86 that came over the control socket.
+    pub(crate) fn administer(&self, request: &str) -> Result<serde_json::Value, String> {
+        let result = self.admin.carry_out(request.as_bytes())?;
+        tracing::info!(admin = %"local", %request, "administration");
+        Ok(result)
     }
 
     /// The texts of the configuration, with the changes of administrators.
@@ -104,18 +116,54 @@ fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
     names
 }
 
-/// The pause after an error, such as no free file descriptor.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
 const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
-/// Accepts sockets for ever. An error ends one socket, never the loop.
-pub(crate) async fn accept(listener: TcpListener, app: Arc<AppState>, http: Arc<HttpState>) {
+pub(crate) type Tls = (Arc<tls::Certificate>, tls::TlsTasks);
+
+/// Continues a suspended connection. Must be called within the runtime.
+pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: SuspendedConn) {
+    let socket = match TcpStream::from_std(suspended.socket) {
+        Ok(socket) => socket,
+        Err(error) => return tracing::error!(%error, "a connection could not be resumed"),
+    };
+    let (conn, input) = suspended.state.restore(app, &http.auth);
+    let guard = app.registry.guard_without_limit();
+    tokio::spawn(websocket::run(Arc::clone(app), guard, conn, socket, input.into()));
+}
+
+/// Accepts sockets until `stop`. An error ends one socket, never the loop. When this returns, no
+/// socket becomes a WebSocket any more.
+pub(crate) async fn accept(
+    listener: TcpListener,
+    tls: Option<Tls>,
+    app: Arc<AppState>,
+    http: Arc<HttpState>,
+    stop: CancellationToken,
+) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
+    let mut handshakes = JoinSet::new();
     loop {
-        match listener.accept().await {
-            Ok((socket, from)) => start_serving(socket, from.ip(), &app, &http),
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            Some(_) = handshakes.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
+            Ok((socket, from)) => {
+                if let Some((socket, guard, client)) =
+                    let_in(socket, from.ip(), tls.as_ref(), &app, &http)
+                {
+                    handshakes.spawn(serve(
+                        Arc::clone(&app),
+                        Arc::clone(&http),
+                        socket,
+                        guard,
+                        client,
+                    ));
+                }
+            }
             // The peer left before it was accepted.
             Err(error)
                 if matches!(
@@ -128,27 +176,36 @@ pub(crate) async fn accept(listener: TcpListener, app: Arc<AppState>, http: Arc<
             }
         }
     }
+    let finished = async { while handshakes.join_next().await.is_some() {} };
+    let _elapsed = timeout(SUSPEND_HANDSHAKES_MAX, finished).await;
+    handshakes.shutdown().await;
 }
 
-fn start_serving(socket: TcpStream, peer: IpAddr, app: &Arc<AppState>, http: &Arc<HttpState>) {
+/// Registers a new socket and starts its TLS. `None` if it is refused.
+fn let_in(
+    mut socket: TcpStream,
+    peer: IpAddr,
+    tls: Option<&Tls>,
+    app: &AppState,
+    http: &HttpState,
+) -> Option<(TcpStream, ConnectionGuard, ClientInfo)> {
     // Without it a CLOSE, which has no answer, holds back the next REQ for 40 ms.
-    if socket.set_nodelay(true).is_err() {
-        return;
-    }
-    if app.policy.current().moderation.is_address_blocked(peer) {
-        return app.metrics.connections_refused.increment(1);
-    }
-    match register(app, http, peer) {
-        Some((guard, client)) => {
-            let serve = serve(Arc::clone(app), Arc::clone(http), socket, guard, client);
-            tokio::spawn(serve);
-        }
-        None => {
-            app.metrics.connections_refused.increment(1);
+    socket.set_nodelay(true).ok()?;
+    let is_blocked = app.policy.current().moderation.is_address_blocked(peer);
+    let Some((guard, client)) = (!is_blocked).then(|| register(app, http, peer)).flatten() else {
+        app.metrics.connections_refused.increment(1);
+        if !is_blocked && tls.is_none() {
             // A new socket has room for this.
             let _best_effort = socket.try_write(FULL);
         }
+        return None;
+    };
+    if let Some((certificate, tasks)) = tls {
+        let handshake_max = Duration::from_secs(http.config.server.handshake_s_max);
+        let plain = tasks.terminate(socket, certificate, handshake_max);
+        socket = plain.inspect_err(|error| tracing::error!(%error, "TLS cannot start")).ok()?;
     }
+    Some((socket, guard, client))
 }
 
 /// `None` if the relay or this client has too many connections. A trusted proxy has no limit: its
@@ -181,10 +238,12 @@ async fn serve(
     let service = service_fn(|mut request| {
         let (app, http, upgrading) = (&app, &http, &upgrading);
         async move {
-            Ok::<_, Infallible>(match http.admin.is_some() && is_admin_request(&request) {
-                true => answer_admin(http, request).await,
-                false => answer(app, http, address, &mut request, upgrading),
-            })
+            Ok::<_, Infallible>(
+                match !http.config.admin.pubkeys.is_empty() && is_admin_request(&request) {
+                    true => answer_admin(http, request).await,
+                    false => answer(app, http, address, &mut request, upgrading),
+                },
+            )
         }
     });
     let handshake_max = Duration::from_secs(http.config.server.handshake_s_max);
@@ -206,7 +265,8 @@ async fn serve(
         if let Some(compression) = compression {
             conn.compression.get_or_init(|| compression);
         }
-        tokio::spawn(websocket::run(app, guard, conn, socket, early));
+        let input = PendingInput { requests: Vec::new(), unread: early.into() };
+        tokio::spawn(websocket::run(app, guard, conn, socket, input.into()));
     }
 }
 
@@ -325,10 +385,8 @@ async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answ
     };
     let state = Arc::clone(http);
     // It writes to the disk.
-    let done = tokio::task::spawn_blocking(move || {
-        state.admin.as_ref().map(|admin| admin.answer(token.as_deref(), &body))
-    });
-    let Ok(Some((status, body))) = done.await else {
+    let done = tokio::task::spawn_blocking(move || state.admin.answer(token.as_deref(), &body));
+    let Ok((status, body)) = done.await else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
     };
     let mut answer = content("application/json", body.into());

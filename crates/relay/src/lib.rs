@@ -1,7 +1,7 @@
 //! The relay server: sockets, threads and files around the crates that do no IO.
 //!
 //! [`start`] is the place to begin reading. `docs/architecture.md` shows the life of an event and
-//! of a subscription.
+//! of a subscription. [`service`] adds signals, reloads and upgrades.
 
 pub mod config;
 mod conn;
@@ -14,6 +14,7 @@ mod live;
 pub mod metrics;
 mod query;
 pub mod server;
+pub mod service;
 pub mod system;
 
 use std::net::SocketAddr;
@@ -23,66 +24,20 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 pub use crate::http::Monitor;
-use crate::http::{HttpState, accept};
+use crate::http::tls::{Certificate, TlsTasks};
+use crate::http::{HttpState, Tls, accept};
 use crate::jobs::mirrors;
-use crate::limits::LOOKS_PER_S;
-use crate::server::{AppState, Core};
+use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
+use crate::metrics::Metrics;
+use crate::server::suspend::SuspendedConn;
+use crate::server::{AppState, Core, OpenStore};
 use crate::system::raise_descriptor_limit;
-
-/// Runs a relay until SIGTERM or SIGINT, then stops it in order. A second signal ends the process
-/// at once.
-///
-/// # Errors
-///
-/// If the store or the address cannot be opened, or if one of the relay's threads panics.
-pub fn serve(mut config: Config) -> anyhow::Result<()> {
-    while !serve_until_stopped(&mut config)? {
-        tracing::warn!("the disk failed; opening the store again");
-    }
-    tracing::info!("stopped");
-    Ok(())
-}
-
-/// False if the store has to be opened again.
-fn serve_until_stopped(config: &mut Config) -> anyhow::Result<bool> {
-    let (addr, mut relay) = start(config.clone())?;
-    // Port 0 is drawn once.
-    config.listen = addr;
-    tracing::info!(%addr, "listening on ws://{addr}");
-    let failed = relay.failed.clone();
-    relay.runtime().spawn(ignore_hangups());
-    relay.runtime().block_on(async {
-        tokio::select! {
-            signalled = stop_signal() => signalled,
-            () = failed.cancelled() => Ok(()),
-        }
-    })?;
-    tracing::info!("stopping; a second signal stops at once");
-    relay.runtime().spawn(async {
-        if stop_signal().await.is_ok() {
-            std::process::exit(1);
-        }
-    });
-    let must_reopen = failed.is_cancelled() && relay.store().must_reopen();
-    relay.stop();
-    anyhow::ensure!(
-        must_reopen || !failed.is_cancelled(),
-        "a thread of the relay panicked; see the log"
-    );
-    Ok(!must_reopen)
-}
-
-async fn stop_signal() -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        interrupted = tokio::signal::ctrl_c() => interrupted.context("listen for SIGINT"),
-    }
-}
 
 /// SIGHUP ends a process that does not handle it.
 pub async fn ignore_hangups() {
@@ -95,26 +50,84 @@ pub async fn ignore_hangups() {
 /// Opens the store, starts every thread and listens. Port 0 takes any free one. Returns the address,
 /// and the relay, which runs until it is stopped or dropped.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
-    let connections_max = raise_descriptor_limit(config.server.connections_max);
-    let core = Core::start(&config, connections_max)?;
-    let listener = core
-        .runtime()
-        .block_on(TcpListener::bind(config.listen))
-        .with_context(|| format!("listen on {}", config.listen))?;
-    let addr = listener.local_addr().context("read the listening address")?;
-    if let Some(addr) = config.metrics.listen {
-        let listener = core.runtime().block_on(TcpListener::bind(addr));
-        let listener = listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
-        tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
-        core.spawn(Monitor::of_relay(&core).serve(listener));
+    let (listener, certificate) = (listen(config.listen)?, Certificate::load(&config.tls)?);
+    let mut relay = Relay::open(config, &listener, None, Arc::default())?;
+    let tasks = TlsTasks::new(relay.core.runtime().handle());
+    relay.serve(Vec::new(), certificate.zip(Some(tasks)));
+    Ok((listener.local_addr()?, relay.core))
+}
+
+fn listen(addr: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
+    let listener =
+        std::net::TcpListener::bind(addr).with_context(|| format!("listen on {addr}"))?;
+    rustix::net::listen(&listener, LISTEN_BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// A relay with one configuration. A reload replaces it.
+struct Relay {
+    http: Arc<HttpState>,
+    /// Until it serves.
+    listener: Option<TcpListener>,
+    /// The task that accepts sockets, and the token that ends it.
+    accepting: Option<(JoinHandle<()>, CancellationToken)>,
+    /// Dropped last: its threads end when nothing refers to them.
+    core: Core,
+}
+
+impl Relay {
+    /// Does everything that can fail, and nothing that clients notice.
+    fn open(
+        config: Config,
+        listener: &std::net::TcpListener,
+        store: Option<OpenStore>,
+        metrics: Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
+        let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
+        let core = Core::open(&config, connections_max, store, metrics)?;
+        let listener =
+            core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
+        let addr = listener.local_addr().context("read the listening address")?;
+        if let Some(addr) = config.metrics.listen {
+            let listener = core.runtime().block_on(TcpListener::bind(addr));
+            let listener =
+                listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
+            tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
+            core.spawn(Monitor::of_relay(&core).serve(listener));
+        }
+        let mirrors = config.mirror.iter().map(|settings| mirrors::start(&core, settings));
+        let mirrors = mirrors.collect::<Result<_, _>>()?;
+        core.spawn(watch_clients(Arc::clone(core.app()), &config));
+        let http = Arc::new(HttpState::new(config, addr, &core, mirrors)?);
+        Ok(Self { http, listener: Some(listener), accepting: None, core })
     }
-    let mirrors = config.mirror.iter().map(|settings| mirrors::start(&core, settings));
-    let mirrors = mirrors.collect::<Result<_, _>>()?;
-    let watch = watch_clients(Arc::clone(core.app()), &config);
-    let http = HttpState::new(config, addr, &core, mirrors)?;
-    core.spawn(accept(listener, Arc::clone(core.app()), Arc::new(http)));
-    core.spawn(watch);
-    Ok((addr, core))
+
+    /// Resumes these connections, and accepts new ones.
+    fn serve(&mut self, connections: Vec<SuspendedConn>, tls: Option<Tls>) {
+        let (core, listener) = (&self.core, self.listener.take().expect("it serves once"));
+        let _context = core.runtime().enter();
+        for suspended in connections {
+            http::resume(core.app(), &self.http, suspended);
+        }
+        if let Some((certificate, _)) = &tls {
+            core.spawn(Arc::clone(certificate).watch());
+        }
+        let (app, http, stop) =
+            (Arc::clone(core.app()), Arc::clone(&self.http), core.stopping().child_token());
+        self.accepting = Some((tokio::spawn(accept(listener, tls, app, http, stop.clone())), stop));
+        core.start_jobs();
+    }
+
+    /// New sockets wait in the listener's backlog from here on.
+    fn stop_accepting(self) -> Core {
+        if let Some((task, stop)) = self.accepting {
+            stop.cancel();
+            let _ended = self.core.runtime().block_on(task);
+        }
+        self.core
+    }
 }
 
 /// Pings idle clients, and bounds the memory of all.

@@ -7,6 +7,21 @@ use std::time::Duration;
 /// File descriptors for all but client sockets: the store, the runtime, the listener, logs.
 pub(crate) const DESCRIPTORS_RESERVED: u64 = 64;
 
+/// File descriptors of a client with TLS: its socket and a socket pair.
+pub(crate) const TLS_DESCRIPTORS: u64 = 3;
+
+/// The most that one TLS record holds.
+pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
+
+pub(crate) const CERTIFICATE_CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// New sockets that the system keeps until they are accepted, as during an upgrade. It is the most
+/// that Linux allows by default.
+pub(crate) const LISTEN_BACKLOG: i32 = 4096;
+
+/// The pause after an error of `accept`, such as no free file descriptor.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
 /// The buffer for one HTTP request: headers of browsers and proxies take 1 to 4 kB.
 pub(crate) const HTTP_BUFFER_BYTES_MAX: usize = 16 << 10;
 
@@ -255,6 +270,31 @@ pub(crate) const REPORTED_EVENTS_MAX: usize = 10;
 
 /// Different reasons that are shown for one event. NIP-56 knows seven.
 pub(crate) const REPORT_REASONS_MAX: usize = 10;
+
+// Reloads, upgrades and commands.
+
+/// How long sockets may take to finish HTTP before connections are suspended: three round trips
+/// around the world. New sockets wait meanwhile; open WebSockets are served.
+pub(crate) const SUSPEND_HANDSHAKES_MAX: Duration = Duration::from_secs(1);
+
+/// How long the events that were read may take then. Only a slow policy program or disk needs more
+/// than a moment.
+pub(crate) const SUSPEND_ANSWERS_MAX: Duration = Duration::from_secs(30);
+
+/// How long queries may take after that, while all clients wait. Usual ones take a few milliseconds.
+pub(crate) const SUSPEND_QUERIES_MAX: Duration = Duration::from_millis(250);
+
+/// The pause before the second attempt to return to the old configuration.
+pub(crate) const REOPEN_PAUSE: Duration = Duration::from_secs(3);
+
+/// How long a new program may take to read its configuration. Clients are served meanwhile.
+pub(crate) const UPGRADE_HELLO_MAX: Duration = Duration::from_secs(30);
+
+/// How long it may take to open the store. With other private kinds it reads all events.
+pub(crate) const UPGRADE_OPEN_MAX: Duration = Duration::from_secs(300);
+
+/// How long a command may pause within its request. Other commands and signals wait meanwhile.
+pub(crate) const CONTROL_REQUEST_MAX: Duration = Duration::from_secs(10);
 
 // Retention and time.
 

@@ -47,6 +47,7 @@ pub(crate) fn run(
             handle(other, false);
         }
     }
+    fanout.save_positions();
 }
 
 fn count(stats: FanoutStats, metrics: &Metrics) {

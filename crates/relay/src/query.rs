@@ -9,6 +9,7 @@ mod scheduler;
 
 use std::time::Instant;
 
+use zeolite_proto::{Filter, SubId};
 use zeolite_store::{ScanOptions, SliceBudget, Store};
 
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
@@ -41,6 +42,12 @@ impl QueryContext {
             frames: Vec::new(),
         }
     }
+}
+
+/// A `REQ` or `COUNT` as a client sends it.
+pub(crate) fn request_text(verb: &str, sub: &SubId, filters: &[Filter]) -> String {
+    let filters: String = filters.iter().map(|filter| format!(",{filter}")).collect();
+    format!("[\"{verb}\",{}{filters}]", serde_json::json!(sub.as_str()))
 }
 
 /// Runs jobs until the scheduler is closed.

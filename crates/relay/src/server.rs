@@ -1,6 +1,7 @@
 //! A relay without its sockets: the store, every thread, and the timers. A mirror that owns a store
 //! needs no more.
 
+pub(crate) mod suspend;
 mod threads;
 
 use std::sync::Arc;
@@ -8,14 +9,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use zeolite_proto::{Event, Seq};
 use zeolite_session::SessionLimits;
-use zeolite_store::Store;
+use zeolite_store::{Admitter, Committer, Store};
 
+use self::suspend::StoppedConn;
 use self::threads::Threads;
 use crate::config::Config;
 use crate::conn::clients::Clients;
@@ -31,9 +34,13 @@ use crate::query::reconcile::Reconciliations;
 use crate::system::crash;
 use crate::{conn, data_dir};
 
+pub(crate) type OpenStore = (Store, Admitter, Committer);
+
 pub struct Core {
     /// `None` once it was stopped.
     running: Option<(Runtime, Threads)>,
+    /// Cancelled by [`Core::start_jobs`].
+    pub(crate) serving: CancellationToken,
     /// Cancelled when it stops, and with it the tasks that [`Core::spawn`] runs.
     stopping: CancellationToken,
     /// Cancelled when a thread panics, or the store must be opened again.
@@ -42,7 +49,20 @@ pub struct Core {
 
 impl Core {
     pub fn start(config: &Config, connections_max: usize) -> anyhow::Result<Self> {
-        let opened = data_dir::open(&config.db, data_dir::store_options(config))
+        let core = Self::open(config, connections_max, None, Arc::default())?;
+        core.start_jobs();
+        Ok(core)
+    }
+
+    /// Starts all but the jobs. `store` is that of the core before a reload.
+    pub(crate) fn open(
+        config: &Config,
+        connections_max: usize,
+        store: Option<OpenStore>,
+        metrics: Arc<Metrics>,
+    ) -> anyhow::Result<Self> {
+        let opened = store
+            .map_or_else(|| data_dir::open(&config.db, data_dir::store_options(config)), Ok)
             .with_context(|| format!("open the store {}", config.db.display()))?;
         crash::leave_to_signal();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -51,12 +71,23 @@ impl Core {
         }
         let runtime = runtime.thread_name("socket").enable_all().build();
         let runtime = runtime.context("start the runtime")?;
-        let threads = threads::start(config, opened, connections_max)?;
+        let threads = threads::start(config, opened, metrics, connections_max)?;
         let (stopping, failed) = (CancellationToken::new(), threads.failed.clone());
         let timer = every_second(&threads);
-        let core = Self { running: Some((runtime, threads)), stopping, failed };
+        let core = Self {
+            running: Some((runtime, threads)),
+            serving: CancellationToken::new(),
+            stopping,
+            failed,
+        };
         core.spawn(timer);
         Ok(core)
+    }
+
+    /// Starts mirrors and retention, which change the store.
+    pub(crate) fn start_jobs(&self) {
+        self.serving.cancel();
+        let _keeps_all = self.running().1.start_retention.try_send(());
     }
 
     fn running(&self) -> &(Runtime, Threads) {
@@ -91,25 +122,33 @@ impl Core {
     /// Stops in order: answers what is under way, closes every connection, ends the threads. Takes
     /// at most `STOP_MAX`.
     pub fn stop(&mut self) {
-        let Some((runtime, threads)) = self.running.take() else { return };
+        let Some((runtime, Threads { app, .. })) = &self.running else { return };
         self.stopping.cancel();
-        let Threads { app, queue, store, admitter, handles, stop_retention, .. } = threads;
-        drop(stop_retention);
         // The timer needs the runtime around it when it is made.
-        let closed = async { tokio::time::timeout(STOP_MAX, close_connections(&app)).await };
+        let closed = async { tokio::time::timeout(STOP_MAX, close_connections(app)).await };
         if runtime.block_on(closed).is_err() {
             tracing::warn!("some clients did not finish in time");
         }
+        self.end_threads();
+    }
+
+    /// Returns the store, unless it has failed.
+    fn end_threads(&mut self) -> Option<OpenStore> {
+        let (runtime, threads) = self.running.take()?;
+        let Threads { app, queue, store, admitter, handles, writers, .. } = threads;
+        drop((threads.start_retention, threads.stop_retention));
         // This drops the connections, and with them and `app` the last senders to the threads.
         runtime.shutdown_timeout(Duration::from_millis(200));
         queue.close();
         app.scheduler.close();
-        drop((app, queue, admitter, store));
+        drop((app, queue, admitter));
         for handle in handles {
             if handle.join().is_err() {
                 tracing::error!("a thread had panicked");
             }
         }
+        let (admitter, committer) = (writers.0.try_recv().ok()?, writers.1.try_recv().ok()?);
+        store.refuses_because().is_none().then_some((store, admitter, committer))
     }
 }
 
@@ -140,7 +179,10 @@ pub struct AppState {
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     /// The newest event that was fanned out.
     pub(crate) newest: watch::Receiver<Seq>,
+    pub(crate) newest_at_start: Seq,
     pub(crate) registry: Registry,
+    /// Collects the connections while they are suspended.
+    pub(crate) stopped: Mutex<Vec<StoppedConn>>,
     pub(crate) clients: Clients,
     pub(crate) policy: Arc<PolicyState>,
     pub metrics: Arc<Metrics>,
@@ -186,7 +228,7 @@ fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static 
 }
 
 /// Returns free memory to the system. glibc's allocator keeps what clients left behind.
-fn return_memory() {
+pub(crate) fn return_memory() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "the standard library cannot ask the allocator for this")]
     // SAFETY: a call without conditions; glibc locks its own structures.

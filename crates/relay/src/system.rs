@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod crash;
 pub mod log;
+pub(crate) mod systemd;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -14,10 +15,10 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// Raises the soft limit on open files for this many sockets, as far as the hard limit allows. Returns
-/// for how many there is room: a relay with fewer sockets is better than none.
-pub(crate) fn raise_descriptor_limit(sockets: usize) -> usize {
-    let wanted = sockets as u64 + DESCRIPTORS_RESERVED;
+/// Raises the soft limit on open files for this many sockets with `files_each`, as far as the hard
+/// limit allows. Returns for how many there is room: a relay with fewer sockets is better than none.
+pub(crate) fn raise_descriptor_limit(sockets: usize, files_each: u64) -> usize {
+    let wanted = sockets as u64 * files_each + DESCRIPTORS_RESERVED;
     // `None`: no limit.
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current.is_none_or(|current| current >= wanted) {
@@ -28,7 +29,8 @@ pub(crate) fn raise_descriptor_limit(sockets: usize) -> usize {
         tracing::warn!(%error, "the limit on open files could not be raised");
         return sockets;
     }
-    let room = usize::try_from(allowed.saturating_sub(DESCRIPTORS_RESERVED)).unwrap_or(sockets);
+    let room = usize::try_from(allowed.saturating_sub(DESCRIPTORS_RESERVED) / files_each)
+        .unwrap_or(sockets);
     if room < sockets {
         let what = "the hard limit on open files allows fewer connections than configured";
         tracing::warn!(wanted = sockets, room, "{what}");

@@ -51,7 +51,7 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// `viewer` is the anonymous one.
+    /// `viewer` is the anonymous one, unless the connection is resumed.
     pub fn new(terms: Arc<LoginTerms>, challenge: Challenge, viewer: Arc<Viewer>) -> Self {
         Self { terms, challenge, viewer }
     }

@@ -25,7 +25,7 @@ pub enum Durability {
     Fast,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Options {
     pub durability: Durability,
     /// Address space for the store, rounded up to 64 KiB. The store cannot grow past it.
@@ -81,6 +81,12 @@ pub struct Exempt {
     pub rules: u64,
     /// The same event always gets the same answer.
     pub contains: Arc<dyn Fn(EventRef<'_>) -> bool + Send + Sync>,
+}
+
+impl PartialEq for Exempt {
+    fn eq(&self, other: &Self) -> bool {
+        self.rules == other.rules
+    }
 }
 
 impl fmt::Debug for Exempt {

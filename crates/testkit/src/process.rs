@@ -224,7 +224,7 @@ impl Drop for RelayProcess {
 
 /// The address in a line that says that a program listens.
 fn listening_address(line: &str) -> Option<SocketAddr> {
-    if !line.contains("listening on ws://") && !line.contains("serving /metrics") {
+    if !line.contains("listening on ws") && !line.contains("serving /metrics") {
         return None;
     }
     let address = &line[line.find("127.0.0.1:")?..];

@@ -1,4 +1,5 @@
-//! `admin`: gives an order to a running relay (NIP-86), signed with the operator's key (NIP-98).
+//! `admin`: gives an order to a running relay (NIP-86): over its control socket, or over HTTP and
+//! signed with the operator's key (NIP-98).
 
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use zeolite_mirror::{Connector, RelayAddress};
 use zeolite_policy::METHODS;
 use zeolite_proto::{EventId, Kind, PubKey};
 
-use super::{Exit, terminal};
+use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
+use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::secret_key::SecretKey;
 use zeolite_relay::system::clock;
 use zeolite_relay::system::random_bytes;
@@ -26,16 +28,20 @@ const HTTP_AUTH: Kind = Kind(27_235);
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-pub(crate) fn run(args: &AdminArgs) -> anyhow::Result<Exit> {
-    let address = RelayAddress::parse(&args.url)?;
+pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
+    let body = body(&args.method, &args.params).to_string();
+    let Some(url) = &args.url else {
+        let relay = running_relay(config).context("without --url, admin needs a local relay")?;
+        return print(relay.administer(body)?);
+    };
+    let address = RelayAddress::parse(url)?;
     let key = match &args.key {
         Some(path) => SecretKey::read_private(path)?,
         None => SecretKey::parse(&std::env::var(KEY_VARIABLE).with_context(|| {
             format!("no key: name its file with --key, or set {KEY_VARIABLE}")
         })?)?,
     };
-    let body = body(&args.method, &args.params).to_string();
-    let token = token(&key, &args.url, body.as_bytes());
+    let token = token(&key, url, body.as_bytes());
     let token = HeaderValue::from_str(&token).context("the token is base64")?;
     let connector = Connector::new(address, args.ca.as_deref(), ANSWER_MAX)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -76,7 +82,11 @@ fn report(address: &RelayAddress, status: StatusCode, answer: &[u8]) -> anyhow::
     if let Some(error) = answer["error"].as_str() {
         bail!("{address} refused: {error}");
     }
-    match answer["result"].take() {
+    print(answer["result"].take())
+}
+
+fn print(result: Value) -> anyhow::Result<Exit> {
+    match result {
         Value::Array(entries) => {
             terminal::print(entries.iter().map(Value::to_string).collect::<Vec<_>>().join("\n"))?;
         }

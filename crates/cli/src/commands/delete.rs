@@ -8,6 +8,7 @@ use super::store::{self, Walk, open_to_read, open_to_write};
 use super::{Exit, filters, terminal};
 use crate::args::DeleteArgs;
 use zeolite_relay::config::Config;
+use zeolite_relay::service::control::RunningRelay;
 
 pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     let filters = filters::parse(&args.filters)?;
@@ -21,10 +22,11 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         ));
         return Ok(Exit::Usage);
     }
-    let (store, mut writer) = if args.dry_run {
+    let relay = if args.dry_run { None } else { RunningRelay::find(&config.db)? };
+    let (store, mut writer) = if args.dry_run || relay.is_some() {
         (open_to_read(config)?, None)
     } else {
-        let instead = "stop it first: an operator's deletion needs the store to itself";
+        let instead = "stop it first";
         let (store, admitter, committer) = open_to_write(config, instead)?;
         (store, Some((admitter, committer)))
     };
@@ -38,13 +40,16 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         has_more = walk.slice(|seq, event| {
             match seq {
                 Some(seq) => seqs.push(seq),
-                None => archived.push(ArchivePart::Event(event.id())),
+                None => archived.push(event.id()),
             }
             *kinds.entry(event.kind().0).or_default() += 1;
             true
         })?;
         // Before the next slice begins, so that no transaction grows with the number of events.
-        if let Some((admitter, committer)) = &mut writer {
+        if let Some(relay) = &relay {
+            relay.delete(&seqs, &archived)?;
+        } else if let Some((admitter, committer)) = &mut writer {
+            let archived: Vec<_> = archived.into_iter().map(ArchivePart::Event).collect();
             store::remove(admitter, committer, seqs, &archived)?;
         }
     }

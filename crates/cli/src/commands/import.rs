@@ -3,6 +3,7 @@
 //! ```text
 //! file -> decompress -> cut -> [parse, check, verify] -> admit -> commit     (local)
 //!                              [parse, check]         -> socket -> OK        (remote)
+//!                              [parse, check]         -> control socket      (running)
 //! ```
 //!
 //! One thread reads. As many as there are cores work on chunks, whose results are taken in the order of
@@ -13,6 +14,7 @@ mod input;
 mod lines;
 mod local;
 mod remote;
+mod running;
 mod tally;
 mod window;
 
@@ -33,6 +35,7 @@ use self::tally::Tally;
 use super::{Exit, terminal};
 use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
+use zeolite_relay::service::control::RunningRelay;
 
 /// Chunks under way for each core: one in work, and one that comes next or waits for an earlier chunk. A
 /// chunk takes up to about 12 MiB with what is made of it.
@@ -51,7 +54,10 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     let ended = runtime.block_on(async {
         match &args.to {
             Some(url) => remote::run(&import, url).await,
-            None => local::run(&import).await,
+            None => match RunningRelay::find(&config.db)? {
+                Some(relay) => running::run(&import, &relay).await,
+                None => local::run(&import).await,
+            },
         }
     });
     import.bar.finish_and_clear();

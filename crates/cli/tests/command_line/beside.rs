@@ -1,12 +1,13 @@
 //! Commands while a relay runs, and what they say when they cannot.
 
+use serde_json::json;
 use zeolite_testkit::{CommandOutput, Factory};
 
 use crate::round_trip::history;
-use crate::support::{TIME, sorted, test_dir};
+use crate::support::{PUBLIC, TIME, sorted, test_dir};
 
-/// Commands that read work while a relay runs. Commands that write name the running process and the
-/// alternative, such as `import --to`.
+/// Commands that read work while a relay runs. Commands that need the store to themselves name the
+/// running process and the alternative.
 #[test]
 fn reading_works_beside_a_relay_and_writing_says_who_is_there() {
     let dir = test_dir();
@@ -30,12 +31,8 @@ fn reading_works_beside_a_relay_and_writing_says_who_is_there() {
     assert_eq!(sorted(dir.export("copy")), sorted(dir.export("store")));
     assert_eq!(dir.ok("check --db copy").count("problems"), 0);
 
-    for (line, advice) in [
-        ("import all.ndjson", "import --to"),
-        ("delete {} --all", "stop it first"),
-        ("compact out", "backup copies"),
-        ("serve --listen 127.0.0.1:0", "--db"),
-    ] {
+    for (line, advice) in [("compact out", "backup copies"), ("serve --listen 127.0.0.1:0", "--db")]
+    {
         let ran = dir.run(&format!("{line} --db store"));
         assert_eq!(ran.code, 1, "{line}");
         let holder = format!("in use by process {}", relay.pid());
@@ -80,6 +77,41 @@ fn import_to_relay_has_the_rules_of_import_to_store() {
     assert_eq!(refusals(&remote), refusals(&local));
     assert_eq!(refusals(&remote).len(), 3);
     assert_eq!(sorted(dir.export("remote")), sorted(dir.export("local")));
+
+    // The policy program, which would refuse everything, is not asked.
+    let _relay = dir.serve("running --set policy.plugin=false");
+    let running = dir.ok("import all.ndjson --db running");
+    let summary =
+        |ran: &CommandOutput| ran.stderr.trim_end().rsplit_once('\n').unwrap().0.to_owned();
+    assert_eq!(summary(&running), summary(&local));
+    assert_eq!(sorted(dir.export("running")), sorted(dir.export("local")));
+}
+
+/// The path of the store is longer than that of a socket may be.
+#[test]
+fn import_delete_and_admin_go_through_the_running_relay() {
+    let dir = test_dir();
+    let db = "x".repeat(if cfg!(target_os = "linux") { 120 } else { 1 });
+    let run = |line: &str| dir.ok(&format!("{line} --db {db}"));
+    let relay = dir.serve(&format!("{db} --set store.archive=true"));
+    let (mut factory, mut client) = (Factory::new(1), relay.client());
+    client.query("live", &json!({"kinds": [0, 1]}));
+    let events = [(1, 0), (0, 1), (0, 2)]
+        .map(|(kind, at)| factory.draft(0).kind(kind).at(TIME + at).build());
+    for event in &events {
+        dir.write("event.json", event.to_string());
+        run("import event.json").assert_counts(&[("read", 1), ("stored", 1)]);
+        client.expect(json!(["EVENT", "live", event]));
+    }
+    assert_eq!(run(r#"delete {"kinds":[1]}"#).count("events removed"), 1);
+    assert_eq!(client.query("rest", &json!({"kinds": [0, 1]})), events[2..]);
+    assert_eq!(run("delete {} --all --archived").count("events removed"), 1);
+    assert_eq!(run("export --archived").stdout, "");
+    run("admin banpubkey npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg");
+    assert_eq!(run("admin listbannedpubkeys").json()["pubkey"], PUBLIC);
+    drop(relay);
+    let ran = dir.run(&format!("admin listbannedpubkeys --db {db}"));
+    assert!(ran.code == 1 && ran.stderr.contains("no relay runs"), "{ran:?}");
 }
 
 /// The same JSON in one order of members.

@@ -49,7 +49,7 @@ fn sigterm_under_load_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// Lines that cannot be written are counted, and SIGHUP changes nothing.
+/// Lines that cannot be written are counted.
 #[test]
 fn neither_a_closed_log_nor_a_hangup_ends_the_relay() {
     let dir = test_dir();

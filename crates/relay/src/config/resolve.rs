@@ -16,9 +16,12 @@ const PREFIX: &str = "ZEOLITE_";
 
 const FILE_VARIABLE: &str = "ZEOLITE_CONFIG";
 
+/// Tells a process that an upgrade started it.
+pub(crate) const UPGRADE_VARIABLE: &str = "ZEOLITE_UPGRADE";
+
 /// Variables with our prefix that are no settings: the administrator's key, and the seeds of tests.
-const OTHER_VARIABLES: [&str; 4] =
-    ["ZEOLITE_ADMIN_KEY", FILE_VARIABLE, "ZEOLITE_SEED", "ZEOLITE_SEEDS"];
+const OTHER_VARIABLES: [&str; 5] =
+    ["ZEOLITE_ADMIN_KEY", FILE_VARIABLE, UPGRADE_VARIABLE, "ZEOLITE_SEED", "ZEOLITE_SEEDS"];
 
 /// Names of earlier versions, which are still accepted, and the present ones. `None`: it has no
 /// effect any more.

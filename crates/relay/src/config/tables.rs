@@ -29,6 +29,7 @@ settings! { pub struct Config {
     tables {
         relay: RelayConfig;
         server: ServerConfig;
+        tls: TlsConfig;
         store: StoreConfig;
         limits: SessionLimits;
         query: QueryConfig;
@@ -127,6 +128,13 @@ settings! { pub struct ServerConfig {
     worker_threads: Option<usize> = "auto", or("auto", integer(1, 1024));
     /// Events between sockets and store; publishers wait when it is full.
     ingest_events_max: usize = 8192, integer(1, 1_000_000);
+} }
+
+settings! { pub struct TlsConfig {
+    /// The certificate chain (PEM); with it `listen` speaks only TLS. Read again when it changes.
+    certificate_file: Option<PathBuf>, optional(path());
+    /// The private key of the certificate (PEM).
+    key_file: Option<PathBuf>, optional(path());
 } }
 
 settings! { pub struct StoreConfig {

@@ -59,6 +59,14 @@ impl Clients {
     /// Registers one more connection, unless its address has too many. Addresses beyond
     /// [`CLIENTS_MAX`] share one entry.
     pub(crate) fn register(&self, address: IpAddr) -> Option<ClientQuota> {
+        self.register_up_to(address, self.shared.limits.connections_max)
+    }
+
+    pub(crate) fn register_up_to(
+        &self,
+        address: IpAddr,
+        connections_max: Option<usize>,
+    ) -> Option<ClientQuota> {
         let group = client_group(address);
         let mut by_group = self.by_group.lock();
         let is_full = by_group.len() >= CLIENTS_MAX && !by_group.contains_key(&group);
@@ -66,7 +74,7 @@ impl Clients {
         let buckets = by_group.entry(group).or_default();
         // Each connection holds one reference, and the table another.
         let connections = Arc::strong_count(buckets) - 1;
-        (connections < self.shared.limits.connections_max.unwrap_or(usize::MAX)).then(|| {
+        (connections < connections_max.unwrap_or(usize::MAX)).then(|| {
             let (of_address, shared) = (Arc::clone(buckets), Arc::clone(&self.shared));
             ClientQuota { own: Buckets::default(), of_address, shared }
         })

@@ -5,12 +5,12 @@ use std::sync::{Arc, Once};
 
 use arc_swap::ArcSwap;
 use bip340_batch::Verifier;
-use sha2::{Digest, Sha256};
-use zeolite_proto::{Event, Filter, PrivateKinds, Recipients, RelayMsg, Viewer};
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{Event, Filter, PrivateKinds, PubKey, Recipients, RelayMsg, Viewer};
 use zeolite_session::{Challenge, LoginTerms, Logins};
 
+use crate::conn::Conn;
 use crate::conn::log::shorten;
-use crate::conn::{Conn, ConnId};
 use crate::system::random_bytes;
 
 /// Public keys whose points are remembered between logins.
@@ -20,7 +20,6 @@ const KEYS_REMEMBERED: usize = 1_024;
 pub(crate) struct AuthService {
     terms: Arc<LoginTerms>,
     anonymous: Arc<Viewer>,
-    secret: [u8; 16],
     verifier: Verifier,
     wrong_url_warning: Once,
 }
@@ -31,23 +30,23 @@ impl AuthService {
         Arc::new(Self {
             terms: Arc::new(terms),
             anonymous: Arc::new(Viewer::anonymous(private_kinds)),
-            secret: random_bytes(),
             verifier: Verifier::new(KEYS_REMEMBERED),
             wrong_url_warning: Once::new(),
         })
     }
+}
 
-    /// A hash of a secret and the connection's number, so that it cannot be guessed and need not be
-    /// stored.
-    fn challenge(&self, conn: ConnId) -> Challenge {
-        let digest = Sha256::new().chain_update(self.secret).chain_update(conn.0.to_be_bytes());
-        let digest: [u8; 32] = digest.finalize().into();
-        Challenge(*digest.first_chunk().expect("a digest has 32 bytes"))
-    }
+/// The logins of a suspended connection.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LoginState {
+    challenge: [u8; 16],
+    was_challenged: bool,
+    keys: Vec<[u8; 32]>,
 }
 
 pub(crate) struct Login {
     auth: Arc<AuthService>,
+    challenge: Challenge,
     was_challenged: AtomicBool,
     viewer: ArcSwap<Viewer>,
 }
@@ -56,15 +55,32 @@ impl Login {
     pub(super) fn new(auth: &Arc<AuthService>) -> Self {
         Self {
             auth: Arc::clone(auth),
+            challenge: Challenge(random_bytes()),
             was_challenged: AtomicBool::new(false),
             viewer: ArcSwap::new(Arc::clone(&auth.anonymous)),
         }
     }
 
     /// The part of the connection's session.
-    pub(crate) fn logins(&self, conn: ConnId) -> Logins {
-        let AuthService { terms, anonymous, .. } = &*self.auth;
-        Logins::new(Arc::clone(terms), self.auth.challenge(conn), Arc::clone(anonymous))
+    pub(crate) fn logins(&self) -> Logins {
+        Logins::new(Arc::clone(&self.auth.terms), self.challenge, self.viewer())
+    }
+
+    pub(crate) fn save(&self) -> LoginState {
+        LoginState {
+            challenge: self.challenge.0,
+            was_challenged: self.was_challenged.load(Ordering::Relaxed),
+            keys: self.viewer().logins().iter().map(|key| key.0).collect(),
+        }
+    }
+
+    /// The keys get the rights that the present configuration gives them.
+    pub(crate) fn restore(&mut self, state: LoginState) {
+        self.challenge = Challenge(state.challenge);
+        self.was_challenged = state.was_challenged.into();
+        for key in state.keys {
+            self.set_viewer(self.viewer().with_login(PubKey(key)).into());
+        }
     }
 
     pub(crate) fn is_signed(&self, login: &Event) -> bool {
@@ -88,8 +104,7 @@ impl Login {
 impl Conn {
     fn challenge(&self) {
         if !self.login.was_challenged.swap(true, Ordering::Relaxed) {
-            let challenge = self.login.auth.challenge(self.id);
-            self.outbox.reply(&RelayMsg::Auth(&challenge.to_string()));
+            self.outbox.reply(&RelayMsg::Auth(&self.login.challenge.to_string()));
         }
     }
 

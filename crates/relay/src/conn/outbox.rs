@@ -23,6 +23,7 @@
 //! [`SubscriptionToken`] is active. Ending it takes the same lock, so nothing of a closed or
 //! replaced `REQ` follows its end (NIP-01).
 
+mod suspend;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -37,6 +38,7 @@ use zeolite_proto::{Event, RelayMsg};
 use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
+use self::suspend::ReaderPhase;
 use crate::limits::{INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES};
 
 #[derive(Clone, Copy, Debug)]
@@ -168,6 +170,7 @@ struct State {
     taken_reply_bytes: usize,
     ingest_bytes: usize,
     closing: Closing,
+    reader: ReaderPhase,
     is_writer_idle: bool,
     /// Whether the socket took something since the last look.
     was_sent: bool,
@@ -213,6 +216,7 @@ impl State {
     fn may_reader_go_on(&self, bounds: &OutboxBounds) -> bool {
         let replies = self.reply_bytes + self.taken_reply_bytes;
         !self.is_open()
+            || self.reader != ReaderPhase::Running
             || (replies <= bounds.reply_bytes_max && self.ingest_bytes <= bounds.ingest_bytes_max)
     }
 

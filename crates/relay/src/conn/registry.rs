@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
@@ -26,6 +27,8 @@ pub(crate) struct Registry {
     conns: Mutex<HashMap<ConnId, Arc<Conn>, FxBuildHasher>>,
     unregistered: Notify,
     is_stopping: AtomicBool,
+    /// The last step of suspending connections.
+    pub(crate) stop_writers: CancellationToken,
 }
 
 pub(crate) struct ConnectionGuard {
@@ -43,20 +46,33 @@ impl Registry {
             conns: Mutex::default(),
             unregistered: Notify::new(),
             is_stopping: AtomicBool::new(false),
+            stop_writers: CancellationToken::new(),
         }
     }
 
     /// Counts one more socket until the guard is dropped, unless there are too many.
     pub(crate) fn guard(&self) -> Option<ConnectionGuard> {
-        let guard = ConnectionGuard { _socket: Arc::clone(&self.sockets) };
+        let guard = self.guard_without_limit();
         (Arc::strong_count(&self.sockets) - 1 <= self.connections_max).then_some(guard)
     }
 
+    pub(crate) fn guard_without_limit(&self) -> ConnectionGuard {
+        ConnectionGuard { _socket: Arc::clone(&self.sockets) }
+    }
+
     pub(crate) fn register(&self, client: ClientInfo, auth: &Arc<AuthService>) -> Arc<Conn> {
+        self.insert(self.new_conn(client, auth))
+    }
+
+    pub(crate) fn new_conn(&self, client: ClientInfo, auth: &Arc<AuthService>) -> Conn {
         let id = ConnId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        let conn = Arc::new(Conn::new(id, client, auth, Arc::clone(&self.outbox)));
+        Conn::new(id, client, auth, Arc::clone(&self.outbox))
+    }
+
+    pub(crate) fn insert(&self, conn: Conn) -> Arc<Conn> {
+        let conn = Arc::new(conn);
         conn.outbox.bound_waiting(self.waiting_bytes_max.load(Ordering::Relaxed));
-        self.conns.lock().insert(id, Arc::clone(&conn));
+        self.conns.lock().insert(conn.id, Arc::clone(&conn));
         conn
     }
 
@@ -73,6 +89,21 @@ impl Registry {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn suspend_readers(&self) {
+        for conn in self.select(|_| true) {
+            conn.outbox.suspend_reader();
+            conn.job_done.notify_one();
+        }
+    }
+
+    pub(crate) fn are_readers_stopped(&self) -> bool {
+        self.conns.lock().values().all(|conn| conn.outbox.is_reader_stopped())
+    }
+
+    pub(crate) fn are_all_closing(&self) -> bool {
+        self.conns.lock().values().all(|conn| conn.outbox.is_closing())
     }
 
     pub(crate) async fn empty(&self) {

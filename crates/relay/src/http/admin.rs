@@ -35,19 +35,16 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    /// Removes what is banned and still stored. `None` if the configuration names no administrator.
+    /// Removes what is banned and still stored.
     pub(super) fn start(
         config: &Config,
         own_urls: Vec<String>,
         core: &Core,
-    ) -> anyhow::Result<Option<Self>> {
+    ) -> anyhow::Result<Self> {
         let remover = Remover::start(core).context("start administration")?;
-        if config.admin.pubkeys.is_empty() {
-            return Ok(None);
-        }
         let auth = AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db);
         let (app, store) = (Arc::clone(core.app()), core.store().clone());
-        Ok(Some(Self { app, store, auth, remover }))
+        Ok(Self { app, store, auth, remover })
     }
 
     /// Carries out one request. Takes as long as a write to disk, or a short scan.
@@ -66,7 +63,7 @@ impl Admin {
         (status, answer.to_string())
     }
 
-    fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
+    pub(super) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
         let outcome = self.app.policy.change(|state| manage(state, body));
         match outcome.map_err(|error| format!("the decision was not written: {error}"))?? {
             FollowUp::Done | FollowUp::ChangeDocument => {}

@@ -19,6 +19,7 @@ use crate::conn::registry::ConnectionGuard;
 use crate::limits::{CLOSE_LINGER_MAX, WRITE_STALL_MAX};
 use crate::live::fanout::FanoutIn;
 use crate::server::AppState;
+use crate::server::suspend::{PendingInput, StoppedConn};
 
 /// Accepts a client's offer of compression, and adds the header that says so to `answer`.
 pub(super) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
@@ -28,32 +29,47 @@ pub(super) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<C
     Some(compression)
 }
 
-/// Serves one socket until it ends. `early` is what HTTP had read beyond the request.
+/// Serves one socket until it ends or is suspended.
 pub(super) async fn run(
     app: Arc<AppState>,
     _guard: ConnectionGuard,
     conn: Arc<Conn>,
     socket: TcpStream,
-    early: Box<[u8]>,
+    input: Box<PendingInput>,
 ) {
     tracing::debug!(conn = %conn.id, "connected");
     conn.greet();
     let (read_half, write_half) = socket.into_split();
     let write_half = Arc::new(write_half);
     conn.outbox.set_socket(Some(Arc::clone(&write_half)));
-    let reader = read::run(Arc::clone(&app), Arc::clone(&conn), read_half, early);
+    let reader = read::run(Arc::clone(&app), Arc::clone(&conn), read_half, input);
     let mut reader = tokio::spawn(reader);
-    let written = write(&app, &conn, write_half).await;
-    // This was the last reference, so the stream ends.
+    let mut frames = Vec::new();
+    let written = tokio::select! {
+        biased;
+        written = write(&app, &conn, &write_half, &mut frames) => written,
+        Ok(Some((read_half, reader))) = &mut reader => {
+            conn.outbox.set_socket(None);
+            let socket = Arc::into_inner(write_half).and_then(|half| half.reunite(read_half).ok());
+            if let Some(Ok(socket)) = socket.map(TcpStream::into_std) {
+                let conn = Arc::clone(&conn);
+                app.stopped.lock().push(StoppedConn { conn, socket, reader, frames });
+            }
+            return app.registry.unregister(conn.id);
+        }
+    };
+    // These were the last references, so the stream ends.
     conn.outbox.set_socket(None);
+    drop((write_half, frames));
     if let Err(error) = &written {
         tracing::debug!(conn = %conn.id, %error, "write failed");
         conn.outbox.abandon();
     }
     // The client may still answer the close frame.
-    if written.is_err() || timeout(CLOSE_LINGER_MAX, &mut reader).await.is_err() {
-        reader.abort();
+    if written.is_ok() && !reader.is_finished() {
+        let _elapsed = timeout(CLOSE_LINGER_MAX, &mut reader).await;
     }
+    reader.abort();
     app.scheduler.clear(conn.id);
     app.tell_fanout(FanoutIn::Disconnect(conn.id)).await;
     app.registry.unregister(conn.id);
@@ -61,17 +77,21 @@ pub(super) async fn run(
 }
 
 /// Writes until the outbox is closed. An idle connection holds no buffer.
-async fn write(app: &AppState, conn: &Conn, socket: Arc<OwnedWriteHalf>) -> io::Result<()> {
-    let mut frames = Vec::new();
+async fn write(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    frames: &mut Vec<u8>,
+) -> io::Result<()> {
     loop {
-        match conn.outbox.take(&mut frames) {
+        match conn.outbox.take(frames) {
             Taken::Frames => {
                 // Boxed, so that an idle connection does not hold its place.
-                Box::pin(write_frames(app, conn, &socket, &frames)).await?;
+                Box::pin(write_frames(app, conn, socket, frames)).await?;
                 frames.clear();
             }
             Taken::Nothing => {
-                frames = Vec::new();
+                *frames = Vec::new();
                 conn.outbox.filled().await;
             }
             Taken::Closed => return Ok(()),
@@ -159,14 +179,16 @@ mod tests {
     #[test]
     fn idle_connections_are_small() {
         fn of_writer<F>(
-            _: fn(Arc<AppState>, ConnectionGuard, Arc<Conn>, TcpStream, Box<[u8]>) -> F,
+            _: fn(Arc<AppState>, ConnectionGuard, Arc<Conn>, TcpStream, Box<PendingInput>) -> F,
         ) -> usize {
             size_of::<F>()
         }
-        fn of_reader<F>(_: fn(Arc<AppState>, Arc<Conn>, OwnedReadHalf, Box<[u8]>) -> F) -> usize {
+        fn of_reader<F>(
+            _: fn(Arc<AppState>, Arc<Conn>, OwnedReadHalf, Box<PendingInput>) -> F,
+        ) -> usize {
             size_of::<F>()
         }
         let bytes = of_writer(run) + of_reader(read::run) + size_of::<Conn>();
-        assert!(bytes <= 1700, "{bytes} bytes");
+        assert!(bytes <= 1900, "{bytes} bytes");
     }
 }

@@ -100,7 +100,7 @@ struct Batch {
 
 impl AdmitterThread {
     /// Runs until every sender is gone.
-    pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) {
+    pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) -> Admitter {
         let mut slices = Slices::default();
         loop {
             let batch = self.gather(&mut slices, inbox);
@@ -115,7 +115,7 @@ impl AdmitterThread {
                 select! {
                     recv(inbox) -> message => match message {
                         Ok(message) => self.take(message, &mut slices),
-                        Err(_) => return,
+                        Err(_) => return self.admitter,
                     },
                     recv(written.unwrap_or(&never())) -> _ => self.go_on_removing(),
                 }

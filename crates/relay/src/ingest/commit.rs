@@ -22,12 +22,12 @@ pub(crate) struct CommitterIn {
 
 /// Runs until the admitter is gone.
 pub(crate) fn commit(
-    mut committer: Committer,
+    committer: &mut Committer,
     inbox: &Receiver<CommitterIn>,
     metrics: &Arc<Metrics>,
 ) {
     let mut is_failing = false;
-    while let Some(first) = next(&mut committer, inbox, &mut is_failing) {
+    while let Some(first) = next(committer, inbox, &mut is_failing) {
         // After a failure one by one: what was admitted before it is lost, and the first batch that
         // can be committed shows where that ends.
         let more = if is_failing { 0 } else { usize::MAX };
@@ -40,7 +40,7 @@ pub(crate) fn commit(
             done.extend(message.done);
         }
         if !batches.is_empty() {
-            is_failing = commit_all(&mut committer, batches, metrics).is_err();
+            is_failing = commit_all(committer, batches, metrics).is_err();
         }
         if is_failing {
             done.clear();

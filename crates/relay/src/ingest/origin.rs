@@ -52,11 +52,17 @@ pub(super) enum SenderId {
 }
 
 pub(crate) struct Upstream {
+    /// Empty for an import.
     url: Arc<str>,
     signatures: SignatureRecord,
 }
 
 impl Upstream {
+    /// The `import` command, whose events come in batches like those of a mirror.
+    pub(crate) fn import() -> Self {
+        Self::new("")
+    }
+
     pub(crate) fn new(url: &str) -> Self {
         Self { url: url.into(), signatures: SignatureRecord::default() }
     }
@@ -110,6 +116,10 @@ impl Origin {
             Source::Client { conn, .. } => &conn.signatures,
             Source::Mirror(batch, _) => &batch.upstream.signatures,
         }
+    }
+
+    pub(super) fn is_import(&self) -> bool {
+        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.url.is_empty())
     }
 
     pub(super) fn plugin_source(&self) -> PluginSource<'_> {

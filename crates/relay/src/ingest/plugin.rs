@@ -115,13 +115,14 @@ impl PluginThread {
         deadline.saturating_sub(self.start.elapsed()).min(LOOK_EVERY)
     }
 
-    /// Asks about every valid event of a slice. Requests to vanish are always accepted (NIP-62).
+    /// Asks about every valid event of a slice. Requests to vanish (NIP-62) and the operator's
+    /// imports are always accepted.
     fn take(&mut self, slice: CheckedSlice) {
         let now = self.start.elapsed();
         let (number, first_token) = (slice.number, self.next_token);
         for (at, (origin, checked)) in slice.events.iter().enumerate() {
             let Checked::Valid(event) = checked else { continue };
-            if event.view().kind() == Kind::VANISH {
+            if event.view().kind() == Kind::VANISH || origin.is_import() {
                 continue;
             }
             let mut line = Vec::new();

@@ -25,14 +25,16 @@ pub struct MirrorStatus {
     pub progress: watch::Receiver<Progress>,
 }
 
-/// Starts a configured mirror. It ends with the core.
+/// Prepares a configured mirror. It runs while the core serves.
 pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
     let target = Target::Store(MirroredStore::new(core, settings));
     let (mirror, status) = mirror(settings.clone(), target, None)?;
     core.spawn(status.clone().watch(&core.app().metrics));
     let (name, stopping) = (settings.name.clone(), core.stopping().clone());
+    let serving = core.serving.clone();
     // Not `core.spawn`, which would drop the mirror instead of stopping it in order.
     core.runtime().spawn(async move {
+        serving.cancelled().await;
         let summary = mirror.run(stopping.clone()).await;
         if !stopping.is_cancelled() {
             tracing::error!(mirror = %name, end = %summary.end, "a mirror has ended");

@@ -246,6 +246,18 @@ impl Fanout {
         self.by_key.len()
     }
 
+    /// Records in each subscription where another fan-out has to resume it.
+    pub(crate) fn save_positions(self) {
+        for LiveSubscription { subscription, phase, .. } in self.slots.into_iter().flatten() {
+            subscription.set_position(match phase {
+                Phase::Live { stored_seq } => stored_seq.max(self.cursor),
+                Phase::Lagging { stored_seq, .. } | Phase::HeldBack { stored_seq } => stored_seq,
+                // Its query worker keeps the position.
+                Phase::Replaying => continue,
+            });
+        }
+    }
+
     /// `is_last`: no other message waits behind this one.
     pub(crate) fn handle(&mut self, input: FanoutIn, is_last: bool) {
         self.at_once_left = if is_last { self.bounds.at_once_max } else { 0 };
@@ -407,6 +419,7 @@ impl Fanout {
             Some(events)
         }) else {
             let subscription = Arc::clone(subscription);
+            subscription.set_position(stored_seq);
             self.replays.push(Replay { subscription, after: stored_seq, through: self.cursor });
             live.phase = Phase::Replaying;
             return;

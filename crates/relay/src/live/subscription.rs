@@ -5,7 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use zeolite_proto::{Event, Filter, Reason, RelayMsg, SubId, TagValue};
+use parking_lot::Mutex;
+use zeolite_proto::{Event, Filter, Reason, RelayMsg, Seq, SubId, TagValue};
 use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 
@@ -46,6 +47,7 @@ pub(crate) struct Subscription {
     /// The text before the event in each of its messages. `]` ends them.
     pub(crate) head: Box<[u8]>,
     token: SubscriptionToken,
+    position: Mutex<Option<Seq>>,
     /// Counted by its connection.
     memory_bytes: usize,
 }
@@ -61,12 +63,31 @@ impl Subscription {
         let memory_bytes = SUBSCRIPTION_BYTES + filters.iter().map(filter_bytes).sum::<usize>();
         conn.subscription_bytes.fetch_add(memory_bytes, Ordering::Relaxed);
         let token = SubscriptionToken::default();
-        Arc::new(Self { conn, key, sub, filters, head, token, memory_bytes })
+        Arc::new(Self {
+            conn,
+            key,
+            sub,
+            filters,
+            head,
+            token,
+            position: Mutex::default(),
+            memory_bytes,
+        })
     }
 
     /// False once it was closed, replaced or ended, or the connection closes.
     pub(crate) fn is_active(&self) -> bool {
         self.token.is_active() && !self.conn.outbox.is_closing()
+    }
+
+    /// The `Seq` up to which it has all events; `None` before its `EOSE`. Up to date only when the
+    /// fan-out and the query workers have ended.
+    pub(crate) fn position(&self) -> Option<Seq> {
+        *self.position.lock()
+    }
+
+    pub(crate) fn set_position(&self, seq: Seq) {
+        *self.position.lock() = Some(seq);
     }
 
     /// Adds encoded frames of stored events. False if it has ended.

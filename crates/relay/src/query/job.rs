@@ -8,8 +8,8 @@ use zeolite_session::{NegKey, SubKey};
 use zeolite_store::{Count as StoredCount, ReadError, Scan, ScanState, SliceBudget};
 use zeolite_websocket::push_text;
 
-use super::QueryContext;
 use super::reconcile::ReconcileJob;
+use super::{QueryContext, request_text};
 use crate::conn::Conn;
 use crate::live::fanout::{FanoutIn, Replay};
 use crate::live::subscription::Subscription;
@@ -69,6 +69,15 @@ impl Job {
     pub(crate) fn count(conn: &Arc<Conn>, sub: SubId, filters: Arc<[Filter]>) -> Self {
         let (conn, viewer) = (Arc::clone(conn), conn.login.viewer());
         Self::Count(Count { conn, sub, filters, viewer, stored: None })
+    }
+
+    /// The message that asks for this job again, unless the job belongs to a subscription.
+    pub(super) fn request(&self) -> Option<String> {
+        match self {
+            Self::Query(_) | Self::Replay(_) => None,
+            Self::Count(count) => Some(request_text("COUNT", &count.sub, &count.filters)),
+            Self::Reconcile(job) => job.request(),
+        }
     }
 
     pub(crate) fn owner(&self) -> JobOwner {
@@ -176,6 +185,7 @@ fn replay_slice(
     // The log can end before `through`: a failed commit took back what had been fanned out.
     let is_through = reached >= *through || reached == *after;
     *after = reached;
+    subscription.set_position(reached);
     if !is_through {
         return Ok(send_part(subscription, frames));
     }

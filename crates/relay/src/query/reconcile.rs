@@ -132,6 +132,11 @@ impl Reconciliation {
         self.token.is_active()
     }
 
+    /// A `NEG-OPEN` that opens it again, with an empty message.
+    pub(crate) fn request(&self) -> String {
+        serde_json::json!(["NEG-OPEN", self.sub.as_str(), self.filter, "61"]).to_string()
+    }
+
     /// Ends it when the client has closed it.
     pub(crate) fn end(&self) {
         self.conn.outbox.end(&self.token);

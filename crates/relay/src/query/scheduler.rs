@@ -65,7 +65,7 @@ impl QueryScheduler {
             JobOwner::Count => COUNTS_WAITING_MAX,
             JobOwner::Reconciliation(_) => NEG_MESSAGES_WAITING_MAX,
         };
-        while self.unfinished(conn.id, job.owner()) >= jobs_max {
+        while self.unfinished(conn.id, job.owner()) >= jobs_max && !conn.outbox.is_suspending() {
             conn.job_done.notified().await;
         }
         self.push(conn, job);
@@ -153,6 +153,17 @@ impl QueryScheduler {
             drop(state);
             self.filled.notify_one();
         }
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.state.lock().queues.is_empty()
+    }
+
+    /// The `COUNT` and `NEG-MSG` messages of a connection that wait for a worker.
+    pub(crate) fn unanswered(&self, conn: ConnId) -> Vec<String> {
+        let state = self.state.lock();
+        let jobs = state.queues.get(&conn).into_iter().flat_map(|queue| &queue.jobs);
+        jobs.filter_map(Job::request).collect()
     }
 
     pub(crate) fn close(&self) {

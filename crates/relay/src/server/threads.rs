@@ -26,13 +26,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bip340_batch::Verifier;
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
 use zeolite_store::{Admitter, Committer, Store};
 
-use super::AppState;
+use super::{AppState, OpenStore};
 use crate::config::Config;
 use crate::conn::clients::Clients;
 use crate::conn::outbox::OutboxBounds;
@@ -61,6 +61,9 @@ pub(super) struct Threads {
     pub(super) admitter: Sender<AdmitterIn>,
     pub(super) handles: Vec<JoinHandle<()>>,
     pub(super) clock: DeletionClock,
+    /// The two threads return these when they end.
+    pub(super) writers: (Receiver<Admitter>, Receiver<Committer>),
+    pub(super) start_retention: Sender<()>,
     /// To be dropped.
     pub(super) stop_retention: Sender<()>,
     /// Cancelled when one of the threads panics.
@@ -69,7 +72,8 @@ pub(super) struct Threads {
 
 pub(super) fn start(
     config: &Config,
-    (store, admitter, committer): (Store, Admitter, Committer),
+    (store, admitter, mut committer): OpenStore,
+    metrics: Arc<Metrics>,
     connections_max: usize,
 ) -> anyhow::Result<Threads> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -77,7 +81,6 @@ pub(super) fn start(
     let newest = store.snapshot().context("read the store")?.ceiling();
     let clock = DeletionClock::start(&store).context("read the store")?;
 
-    let metrics = Arc::new(Metrics::default());
     metrics.stored_bytes.set(committer.stored_bytes() as f64);
     metrics.archived_events.set(committer.archived_events() as f64);
     let policy = Arc::new(PolicyState::open(config.rules(), &config.db)?);
@@ -87,7 +90,10 @@ pub(super) fn start(
     let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
     let (set_newest, newest_seen) = watch::channel(newest);
+    let (start_retention, retention_started) = bounded(1);
     let (stop_retention, retention_stopped) = bounded(0);
+    let (return_admitter, returned_admitter) = bounded(1);
+    let (return_committer, returned_committer) = bounded(1);
 
     let ephemerals = EphemeralCount::default();
     let (ephemeral_feed, _) = broadcast::channel(EPHEMERALS_FOLLOWED_MAX);
@@ -101,6 +107,8 @@ pub(super) fn start(
         ephemerals: ephemerals.clone(),
         ephemeral_feed: ephemeral_feed.clone(),
         newest: newest_seen,
+        newest_at_start: newest,
+        stopped: Default::default(),
         clients: Clients::new(config.clients.clone()),
         registry: Registry::new(connections_max, OutboxBounds::new(config.live.outbox_bytes_max)),
         policy: Arc::clone(&policy),
@@ -132,6 +140,7 @@ pub(super) fn start(
         admitter: to_admitter.clone(),
         metrics: Arc::clone(&metrics),
         clock,
+        start: retention_started,
         dir: config.db.clone(),
         period: Duration::from_secs(config.store.retention_s),
         stop: retention_stopped,
@@ -173,10 +182,13 @@ pub(super) fn start(
         })?;
     }
     threads.start("retention", move || retention.run())?;
-    threads.start("admitter", move || admitter.run(&admitter_inbox))?;
+    threads.start("admitter", move || _ = return_admitter.send(admitter.run(&admitter_inbox)))?;
     threads.start("committer", {
         let metrics = Arc::clone(&metrics);
-        move || ingest::commit(committer, &committer_inbox, &metrics)
+        move || {
+            ingest::commit(&mut committer, &committer_inbox, &metrics);
+            _ = return_committer.send(committer);
+        }
     })?;
     threads.start("fanout", move || {
         let start_replay = |replay: Replay| {
@@ -187,8 +199,19 @@ pub(super) fn start(
         live::run(fanout, fanout_inbox, &set_newest, start_replay, &metrics)
     })?;
     let Spawner { handles, failed } = threads;
-    let admitter = to_admitter;
-    Ok(Threads { app, queue, store, admitter, handles, clock, stop_retention, failed })
+    let (admitter, writers) = (to_admitter, (returned_admitter, returned_committer));
+    Ok(Threads {
+        app,
+        queue,
+        store,
+        admitter,
+        handles,
+        writers,
+        clock,
+        start_retention,
+        stop_retention,
+        failed,
+    })
 }
 
 #[derive(Default)]

@@ -45,7 +45,7 @@ impl Client {
         let auth = AuthService::new(LoginTerms::default(), Arc::default());
         let info = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), quota: None };
         let conn = Arc::new(Conn::new(ConnId(id), info, &auth, bounds));
-        let logins = conn.login.logins(conn.id);
+        let logins = conn.login.logins();
         Self {
             conn,
             session: Session::new(Arc::new(SessionLimits::default()), logins),

@@ -1,5 +1,7 @@
 //! Reads a client's messages, and carries out what its session makes of them.
 
+mod suspend;
+
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::mem;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use rustc_hash::FxBuildHasher;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
 use zeolite_proto::{
     Blame, ClientMsg, Event, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
@@ -33,6 +35,7 @@ use crate::live::subscription::Subscription;
 use crate::query::reconcile::{ReconcileJob, Reconciliation};
 use crate::query::{Job, JobOwner};
 use crate::server::AppState;
+use crate::server::suspend::{PendingInput, StoppedReader};
 use crate::system::clock;
 
 /// Why the relay reads no further message.
@@ -43,6 +46,8 @@ enum End {
     Close(u16, &'static str),
     /// The relay closes the connection.
     Closing,
+    /// The connection is to be suspended. These frames were decoded and not handled.
+    Suspended(Vec<u8>),
 }
 
 impl From<Close> for End {
@@ -51,27 +56,43 @@ impl From<Close> for End {
     }
 }
 
-/// Reads until the connection ends. `early` is what HTTP had read beyond the request.
+/// Reads until the connection ends, or is suspended: then it returns what it holds.
 pub(super) async fn run(
     app: Arc<AppState>,
     conn: Arc<Conn>,
     mut socket: OwnedReadHalf,
-    early: Box<[u8]>,
-) {
-    let _closes = CloseOnDrop(Arc::clone(&conn));
+    input: Box<PendingInput>,
+) -> Option<(OwnedReadHalf, Box<StoppedReader>)> {
+    let closes = CloseOnDrop(&conn);
     let batch = SubmissionBatch::default();
     let mut reader = ConnReader::new(&app, &conn, &batch);
-    let end = reader.read_all(&mut socket, early).await;
-    drop(reader);
-    match end {
-        End::Gone => return conn.outbox.abandon(),
+    match reader.read_all(&mut socket, input).await {
+        End::Suspended(unhandled) => {
+            let stopped = Box::pin(reader.stop(unhandled)).await;
+            mem::forget(closes);
+            return Some((socket, stopped));
+        }
+        End::Gone => {
+            conn.outbox.abandon();
+            return None;
+        }
         End::Close(code, reason) => {
             tracing::debug!(conn = %conn.id, code, reason, "closing");
             conn.outbox.close(code, reason);
         }
         End::Closing => {}
     }
+    drop(reader);
     drain(&mut socket).await;
+    None
+}
+
+async fn readable(conn: &Conn, socket: &OwnedReadHalf) -> Result<(), End> {
+    tokio::select! {
+        biased;
+        ready = poll_fn(|cx| socket.as_ref().poll_read_ready(cx)) => ready.map_err(|_| End::Gone),
+        () = conn.outbox.suspending() => Err(End::Suspended(Vec::new())),
+    }
 }
 
 /// NIP-01.
@@ -80,9 +101,9 @@ fn too_fast() -> Reason {
 }
 
 /// Ends the writer however the reader ends, also by a panic.
-struct CloseOnDrop(Arc<Conn>);
+struct CloseOnDrop<'a>(&'a Conn);
 
-impl Drop for CloseOnDrop {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.outbox.close(1011, "internal error");
     }
@@ -121,7 +142,7 @@ struct ConnReader<'a> {
 impl<'a> ConnReader<'a> {
     fn new(app: &'a AppState, conn: &'a Arc<Conn>, batch: &'a SubmissionBatch) -> Self {
         Self {
-            session: Session::new(Arc::clone(&app.session), conn.login.logins(conn.id)),
+            session: Session::new(Arc::clone(&app.session), conn.login.logins()),
             decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
                 .with_compression(conn.compression.get().is_some()),
             read_bytes: READ_BYTES,
@@ -135,16 +156,19 @@ impl<'a> ConnReader<'a> {
         }
     }
 
-    async fn read_all(&mut self, socket: &mut OwnedReadHalf, mut early: Box<[u8]>) -> End {
+    async fn read_all(&mut self, socket: &mut OwnedReadHalf, mut input: Box<PendingInput>) -> End {
+        if let Err(end) = Box::pin(self.resume(mem::take(&mut input.requests))).await {
+            return end;
+        }
         loop {
-            if early.is_empty()
+            if input.unread.is_empty()
                 && let Err(end) = self.wait(socket).await
             {
                 return end;
             }
             let (app, batch) = (self.app, self.batch);
             // Boxed, so that a connection that waits for its client does not hold its place.
-            let mut reading = Box::pin(self.read_once(socket, mem::take(&mut early)));
+            let mut reading = Box::pin(self.read_once(socket, mem::take(&mut input.unread)));
             let read = poll_fn(move |cx| {
                 let polled = reading.as_mut().poll(cx);
                 // All is handled, or the reader waits for room or a permit.
@@ -155,9 +179,8 @@ impl<'a> ConnReader<'a> {
             if let Err(end) = read {
                 return end;
             }
-            // Boxed, here and below: a timer is large, and few connections need one.
             if let Some(pause) = self.state.pause(false) {
-                Box::pin(sleep(pause)).await;
+                self.pause(pause).await;
             }
         }
     }
@@ -166,21 +189,23 @@ impl<'a> ConnReader<'a> {
     /// meanwhile.
     async fn wait(&mut self, socket: &OwnedReadHalf) -> Result<(), End> {
         let bytes = self.decoder.buffered_bytes();
-        let readable = if bytes == 0 {
-            socket.readable().await
+        if bytes == 0 {
+            readable(self.conn, socket).await
         } else {
             let start = Instant::now();
             let left = message_time_max(bytes).saturating_sub(self.message_time);
-            let readable = Box::pin(timeout(left, socket.readable())).await;
+            let readable = Box::pin(timeout(left, readable(self.conn, socket))).await;
             self.message_time += start.elapsed();
             readable.map_err(|_| End::Close(1008, "the rest of a message did not come"))?
-        };
-        readable.map_err(|_| End::Gone)
+        }
     }
 
-    /// Reads once and handles what came. An idle connection holds no buffer.
-    async fn read_once(&mut self, socket: &mut OwnedReadHalf, early: Box<[u8]>) -> Result<(), End> {
-        let mut bytes = early.into_vec();
+    /// Handles `bytes`, or one read if it is empty. An idle connection holds no buffer.
+    async fn read_once(
+        &mut self,
+        socket: &mut OwnedReadHalf,
+        mut bytes: Vec<u8>,
+    ) -> Result<(), End> {
         if bytes.is_empty() {
             bytes.reserve_exact(self.read_bytes);
             let mut read = pin!(socket.read_buf(&mut bytes));
@@ -210,7 +235,7 @@ impl<'a> ConnReader<'a> {
         self.conn.usage.received_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.app.metrics.received_bytes.increment(bytes.len() as u64);
         if let Some(wait) = self.limiter().charge_bytes(bytes.len()) {
-            Box::pin(sleep(wait)).await;
+            self.pause(wait).await;
         }
         let (mut messages, mut close) = (Vec::new(), None);
         let outbox = &self.conn.outbox;
@@ -228,8 +253,14 @@ impl<'a> ConnReader<'a> {
             self.message_time = Duration::ZERO;
         }
         let mut inflated_bytes = 0;
-        for (is_text, is_compressed, mut message) in messages {
+        let (mut messages, close) =
+            (messages.into_iter(), close.or(decoded.err().map(Close::from)));
+        loop {
             self.room().await?;
+            if self.conn.outbox.is_suspending() {
+                return Err(End::Suspended(suspend::encode_unhandled(messages, close)));
+            }
+            let Some((is_text, is_compressed, mut message)) = messages.next() else { break };
             if is_compressed {
                 // A few bytes can inflate to much work, so other connections get their turns in between.
                 if inflated_bytes >= READ_TURN_BYTES {
@@ -246,12 +277,11 @@ impl<'a> ConnReader<'a> {
                 self.message(Input::Binary(&message)).await?;
             }
             if let Some(pause) = self.state.pause(true) {
-                Box::pin(sleep(pause)).await;
+                self.pause(pause).await;
             }
         }
-        self.room().await?;
         self.conn.unread_bytes.store(self.decoder.buffered_bytes(), Ordering::Relaxed);
-        match close.or(decoded.err().map(Close::from)) {
+        match close {
             Some(close) => Err(close.into()),
             None => Ok(()),
         }
@@ -263,7 +293,7 @@ impl<'a> ConnReader<'a> {
         self.conn.unread_bytes.store(unread_bytes + message.capacity(), Ordering::Relaxed);
         if let Some(wait) = self.limiter().charge_bytes(message.len().saturating_sub(payload.len()))
         {
-            Box::pin(sleep(wait)).await;
+            self.pause(wait).await;
         }
         Ok(message)
     }
@@ -413,11 +443,16 @@ impl<'a> ConnReader<'a> {
         self.conn.outbox.reply(&RelayMsg::Ok(id, Err(reason)));
     }
 
-    fn query(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) {
-        let is_paid = self.limiter().pay_query(query_cost(&filters));
+    fn subscribe(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) -> Arc<Subscription> {
         let subscription = Subscription::new(Arc::clone(self.conn), key, sub, filters);
         self.subscriptions.insert(key, Arc::clone(&subscription));
         self.app.metrics.subscriptions.increment(1.0);
+        subscription
+    }
+
+    fn query(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) {
+        let is_paid = self.limiter().pay_query(query_cost(&filters));
+        let subscription = self.subscribe(key, sub, filters);
         if !is_paid {
             return subscription.end_with(too_fast());
         }

@@ -28,6 +28,8 @@ pub(crate) struct RetentionThread {
     pub(crate) dir: PathBuf,
     /// From the end of a pass to the next one.
     pub(crate) period: Duration,
+    /// Gets a message when the relay begins to serve.
+    pub(crate) start: Receiver<()>,
     /// Disconnected when the relay stops.
     pub(crate) stop: Receiver<()>,
 }
@@ -35,7 +37,8 @@ pub(crate) struct RetentionThread {
 impl RetentionThread {
     pub(crate) fn run(self) {
         let retention = self.policy.current().rules.retention.clone();
-        if retention.keeps_all() {
+        // A configuration that is rolled back must have removed nothing.
+        if retention.keeps_all() || self.start.recv().is_err() {
             return;
         }
         // Events that came in while the floor rose may be below it, so the first search begins at

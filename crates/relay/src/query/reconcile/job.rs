@@ -64,6 +64,14 @@ impl ReconcileJob {
         self.reconciliation.key
     }
 
+    pub(crate) fn request(&self) -> Option<String> {
+        let (sub, message) =
+            (self.reconciliation.sub.as_str(), faster_hex::hex_string(&self.message));
+        self.reconciliation
+            .is_active()
+            .then(|| serde_json::json!(["NEG-MSG", sub, message]).to_string())
+    }
+
     /// Builds the set, or answers, for a slice of time.
     pub(crate) fn run(&mut self, context: &mut QueryContext, now: Timestamp) -> JobStatus {
         let reconciliation = Arc::clone(&self.reconciliation);

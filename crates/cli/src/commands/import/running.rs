@@ -1,0 +1,48 @@
+//! Import through the relay that runs on the store, with the rules of an import into the store.
+
+use anyhow::bail;
+use zeolite_policy::Policy;
+use zeolite_proto::{Event, Outcome};
+
+use super::check::{Checked, Gate, parse};
+use super::tally::Tally;
+use super::{Ended, Import, show};
+use zeolite_relay::data_dir::policy::PolicyState;
+use zeolite_relay::service::control::RunningRelay;
+
+/// About 1,000 events. Other commands wait for the relay to commit one such request.
+const CHUNK_BYTES: usize = 2 << 20;
+
+/// Sends events until the input ends, the user interrupts or the relay fails.
+pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Result<Ended> {
+    let Import { args, config, bar, .. } = import;
+    let policy = args.policy.then(|| PolicyState::open(config.rules(), &config.db)).transpose()?;
+    let gate = Gate::new(import, policy.map(|state| Policy::clone(&state.current())));
+    let mut results = import.read(CHUNK_BYTES, move |chunk| parse(chunk, &gate))?;
+    let (mut tally, mut result) = (Tally::default(), Ok(()));
+    while result.is_ok()
+        && let Some(checked) = results.next().await
+    {
+        result = send(relay, checked, args.no_verify, &mut tally);
+        show(tally.total(), bar);
+    }
+    Ok(Ended { tally, result })
+}
+
+fn send(
+    relay: &RunningRelay,
+    checked: Checked<Event>,
+    is_trusted: bool,
+    tally: &mut Tally,
+) -> anyhow::Result<()> {
+    tally.merge(checked.tally);
+    let (places, events): (Vec<_>, Vec<_>) = checked.events.into_iter().unzip();
+    for (place, outcome) in places.into_iter().zip(relay.import(&events, is_trusted)?) {
+        match outcome {
+            Outcome::Full => bail!("the store is full: raise store.map_bytes, or delete events"),
+            Outcome::Failed => bail!("the relay cannot write to the store; its log says why"),
+            outcome => tally.add(outcome, place),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,83 @@
+//! TLS without a proxy.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually};
+
+use crate::support::{TIME, test_dir};
+
+const TLS: &str = "db --set tls.certificate_file=chain.pem --set tls.key_file=key.pem";
+
+type TlsClient = WebSocket<StreamOwned<ClientConnection, TcpStream>>;
+
+/// Writes a new certificate. Returns its key, and settings for clients that trust only it.
+fn issue(dir: &TestDir) -> (String, Arc<ClientConfig>) {
+    let made = rcgen::generate_simple_self_signed(["localhost".into()]).expect("a certificate");
+    dir.write("chain.pem", made.cert.pem());
+    let mut roots = RootCertStore::empty();
+    roots.add(made.cert.der().clone()).expect("a certificate");
+    let config =
+        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let config = config.with_safe_default_protocol_versions().expect("ring has them");
+    (
+        made.signing_key.serialize_pem(),
+        config.with_root_certificates(roots).with_no_client_auth().into(),
+    )
+}
+
+fn connect(relay: &RelayProcess, trust: &Arc<ClientConfig>) -> Option<TlsClient> {
+    let session = ClientConnection::new(Arc::clone(trust), "localhost".try_into().ok()?).ok()?;
+    Some(tungstenite::client("wss://localhost", StreamOwned::new(session, relay.raw())).ok()?.0)
+}
+
+fn receive(client: &mut TlsClient) -> Value {
+    serde_json::from_slice(&client.read().expect("the relay answers").into_data()).expect("JSON")
+}
+
+fn ask(client: &mut TlsClient, message: Value) -> Value {
+    client.send(Message::text(message.to_string())).expect("the relay reads");
+    receive(client)
+}
+
+#[test]
+fn connections_continue_through_renewal_reload_and_upgrade() {
+    let dir = test_dir();
+    let (key, first) = issue(&dir);
+    dir.write("key.pem", key);
+    let relay = dir.serve(TLS);
+    let mut subscriber = connect(&relay, &first).unwrap();
+    assert_eq!(ask(&mut subscriber, json!(["REQ", "all", {"kinds": [1]}]))[0], "EOSE");
+
+    let (key, second) = issue(&dir);
+    eventually("the key does not fit", || relay.log().contains("is not the key of"));
+    assert!(connect(&relay, &first).is_some() && connect(&relay, &second).is_none());
+    dir.write("key.pem", key);
+    eventually("the new certificate is in use", || connect(&relay, &second).is_some());
+
+    for (at, command) in [(TIME, "reload --db db"), (TIME + 1, "upgrade --db db")] {
+        dir.ok(command);
+        let note = Factory::new(1).draft(0).at(at).padded_to(250_000).build();
+        assert_eq!(ask(&mut connect(&relay, &second).unwrap(), json!(["EVENT", note]))[2], true);
+        assert_eq!(receive(&mut subscriber)[2], note);
+    }
+    relay.signal("TERM");
+    assert!(subscriber.read().unwrap().is_close());
+}
+
+#[test]
+fn clients_that_do_not_speak_tls_are_closed() {
+    let dir = test_dir();
+    dir.write("key.pem", issue(&dir).0);
+    let relay = dir.serve(&format!("{TLS} --set server.handshake_s_max=1"));
+    for request in ["", "GET / HTTP/1.1\r\n\r\n"] {
+        let (mut socket, mut answer) = (relay.raw(), Vec::new());
+        socket.write_all(request.as_bytes()).unwrap();
+        socket.read_to_end(&mut answer).unwrap();
+        assert!(!answer.starts_with(b"HTTP"));
+    }
+}

@@ -1,0 +1,179 @@
+//! Stops a relay and keeps its connections, so that another relay can continue them.
+//!
+//! 1. Readers stop between two messages.
+//! 2. Events that were read are committed and answered. Queries get a moment to finish.
+//! 3. Writers stop, even within a frame, and the threads end.
+//! 4. Nothing changes any more. Each connection becomes its socket and a [`ConnState`].
+
+use std::net::{IpAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+use zeolite_proto::Timestamp;
+use zeolite_websocket::Compression;
+
+use super::{AppState, Core, OpenStore};
+use crate::conn::Conn;
+use crate::conn::clients::ClientInfo;
+use crate::conn::log::Usage;
+use crate::conn::login::{AuthService, LoginState};
+use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
+use crate::live::subscription::Subscription;
+use crate::query::reconcile::Reconciliation;
+use crate::query::{QueryScheduler, request_text};
+
+pub(crate) struct SuspendedConn {
+    pub(crate) socket: TcpStream,
+    pub(crate) state: ConnState,
+}
+
+/// In an upgrade another version of the program reads this: give new fields a default.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConnState {
+    address: IpAddr,
+    /// As an offer in the handshake.
+    compression: Option<String>,
+    login: LoginState,
+    since: u64,
+    events: u64,
+    queries: u64,
+    received_bytes: u64,
+    sent_bytes: u64,
+    /// Frames for the client, of which the first may be sent in part.
+    #[serde(with = "faster_hex")]
+    unsent: Vec<u8>,
+    pub(crate) input: PendingInput,
+}
+
+/// What a reader handles before it reads from its socket.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct PendingInput {
+    pub(crate) requests: Vec<OpenRequest>,
+    /// Frames from the client, of which the last may be cut.
+    #[serde(with = "faster_hex")]
+    pub(crate) unread: Vec<u8>,
+}
+
+/// A request that is not finished, as a client would send it. So the limits and rules of the relay
+/// that resumes it apply.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OpenRequest {
+    pub(crate) text: String,
+    /// For a `REQ` that has its `EOSE`: the `Seq` up to which it has all events.
+    pub(crate) position: Option<u64>,
+}
+
+/// What a reader holds when it stops.
+pub(crate) struct StoppedReader {
+    pub(crate) unread: Vec<u8>,
+    pub(crate) subscriptions: Vec<Arc<Subscription>>,
+    pub(crate) reconciliations: Vec<Arc<Reconciliation>>,
+}
+
+impl Drop for StoppedReader {
+    fn drop(&mut self) {
+        self.reconciliations.iter().for_each(|one| one.end());
+    }
+}
+
+/// A connection whose tasks have ended. Threads may still add to its outbox.
+pub(crate) struct StoppedConn {
+    pub(crate) conn: Arc<Conn>,
+    pub(crate) socket: TcpStream,
+    pub(crate) reader: Box<StoppedReader>,
+    /// The buffer that the writer had taken from the outbox.
+    pub(crate) frames: Vec<u8>,
+}
+
+impl Core {
+    /// Returns the connections, and the store unless it has failed.
+    pub(crate) fn suspend(&mut self) -> (Vec<SuspendedConn>, Option<OpenStore>) {
+        self.stopping.cancel();
+        let stopped = self.runtime().block_on(stop_connections(self.app()));
+        let scheduler = Arc::clone(&self.app().scheduler);
+        let store = self.end_threads();
+        (stopped.into_iter().filter_map(|conn| conn.save(&scheduler)).collect(), store)
+    }
+}
+
+async fn stop_connections(app: &AppState) -> Vec<StoppedConn> {
+    app.registry.suspend_readers();
+    let answered = async {
+        until(|| app.registry.are_readers_stopped()).await;
+        app.ingest.idle().await;
+    };
+    if timeout(SUSPEND_ANSWERS_MAX, answered).await.is_err() {
+        tracing::warn!("some events were not answered in time");
+    }
+    let _rest_begins_again = timeout(SUSPEND_QUERIES_MAX, until(|| app.scheduler.is_idle())).await;
+    app.registry.stop_writers.cancel();
+    if timeout(CLOSE_LINGER_MAX, until(|| app.registry.are_all_closing())).await.is_err() {
+        tracing::warn!("some connections did not stop in time and are closed");
+    }
+    std::mem::take(&mut app.stopped.lock())
+}
+
+/// Polls, so that connections need not report their state while the relay runs.
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+impl StoppedConn {
+    /// `None` if the relay has closed it meanwhile.
+    fn save(self, scheduler: &QueryScheduler) -> Option<SuspendedConn> {
+        let Self { conn, socket, mut reader, frames } = self;
+        let mut requests = Vec::new();
+        for open in reader.subscriptions.iter().filter(|one| one.is_active()) {
+            let text = request_text("REQ", &open.sub, &open.filters);
+            requests.push(OpenRequest { text, position: open.position().map(|seq| seq.0) });
+        }
+        let open = reader.reconciliations.iter().filter(|one| one.is_active());
+        let others = open.map(|one| one.request()).chain(scheduler.unanswered(conn.id));
+        requests.extend(others.map(|text| OpenRequest { text, position: None }));
+        let state = ConnState {
+            address: conn.client.address,
+            compression: conn.compression.get().map(|agreed| agreed.response_header()),
+            login: conn.login.save(),
+            since: conn.usage.since.0,
+            events: conn.usage.events.load(Ordering::Relaxed),
+            queries: conn.usage.queries.load(Ordering::Relaxed),
+            received_bytes: conn.usage.received_bytes.load(Ordering::Relaxed),
+            sent_bytes: conn.outbox.sent_bytes(),
+            unsent: conn.outbox.unsent(&frames),
+            input: PendingInput { requests, unread: std::mem::take(&mut reader.unread) },
+        };
+        (!conn.outbox.is_closing()).then_some(SuspendedConn { socket, state })
+    }
+}
+
+impl ConnState {
+    /// Registers the connection, even if the limits on connections are lower now.
+    pub(crate) fn restore(
+        self,
+        app: &AppState,
+        auth: &Arc<AuthService>,
+    ) -> (Arc<Conn>, PendingInput) {
+        let client = ClientInfo {
+            address: self.address,
+            quota: app.clients.register_up_to(self.address, None),
+        };
+        let mut conn = app.registry.new_conn(client, auth);
+        if let Some(compression) = self.compression.as_deref().and_then(Compression::negotiate) {
+            conn.compression = compression.into();
+        }
+        conn.login.restore(self.login);
+        conn.usage = Usage {
+            since: Timestamp(self.since),
+            events: self.events.into(),
+            queries: self.queries.into(),
+            received_bytes: self.received_bytes.into(),
+        };
+        conn.outbox.restore(self.unsent, self.sent_bytes);
+        (app.registry.insert(conn), self.input)
+    }
+}

@@ -1,0 +1,368 @@
+//! The relay as a process: signals, commands, reloads and upgrades.
+//!
+//! A reload and an upgrade work in the same way: suspend the connections, stop the [`Relay`], start
+//! another, and resume the connections in it. In an upgrade the other one is in a new process. If it
+//! does not start, this process starts one with the configuration that it had. Sockets stay open
+//! throughout, so clients notice only a pause.
+
+mod channel;
+pub mod control;
+mod handover;
+
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{self, SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use self::channel::Channel;
+use self::control::Request;
+use self::handover::{Handover, Predecessor, Successor};
+use crate::config::{Config, Resolved};
+use crate::data_dir::store_options;
+use crate::http::tls::{Certificate, TlsTasks};
+use crate::limits::REOPEN_PAUSE;
+use crate::metrics::Metrics;
+use crate::server::suspend::SuspendedConn;
+use crate::server::{OpenStore, return_memory};
+use crate::system::log::Log;
+use crate::system::systemd;
+use crate::{Relay, listen};
+
+/// Reads the configuration again.
+pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
+
+/// Runs a relay until SIGTERM or SIGINT, then stops it in order. A second signal ends the process
+/// at once.
+///
+/// # Errors
+///
+/// If the store or the address cannot be opened, or if one of the relay's threads panics.
+pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
+    let mut predecessor = Predecessor::find()?;
+    let service = Service::start(resolved, load, predecessor.as_mut());
+    if let (Err(error), Some(predecessor)) = (&service, &mut predecessor) {
+        predecessor.report_failure(error);
+    }
+    service?.run()
+}
+
+/// The parts of a process that outlive a reload.
+struct Service<'a> {
+    /// `None` while connections are suspended, and if no relay could be started afterwards.
+    relay: Option<Relay>,
+    /// Set by an upgrade.
+    successor: Option<Successor>,
+    resolved: Resolved,
+    load: Loader<'a>,
+    listener: TcpListener,
+    addr: SocketAddr,
+    /// `None` if the store's file system cannot hold a socket.
+    control: Option<UnixListener>,
+    certificate: Option<Arc<Certificate>>,
+    metrics: Arc<Metrics>,
+    stop: CancellationToken,
+    hangups: unix::Signal,
+    tls: TlsTasks,
+    /// For signals, commands and TLS.
+    runtime: Runtime,
+    log: Log,
+}
+
+enum Input {
+    Stop,
+    Hangup,
+    Command(Channel),
+    /// A thread has panicked, or the store must be opened again.
+    Failure,
+}
+
+impl<'a> Service<'a> {
+    fn start(
+        mut resolved: Resolved,
+        load: Loader<'a>,
+        mut predecessor: Option<&mut Predecessor>,
+    ) -> anyhow::Result<Self> {
+        let log = Log::start(&resolved.config)?;
+        let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
+        tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime =
+            runtime.thread_name("service").enable_all().build().context("start the runtime")?;
+        let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+        let certificate = Certificate::load(&resolved.config.tls)?;
+        let Handover { listener, control, connections } = match &mut predecessor {
+            Some(predecessor) => predecessor.take_over(&mut resolved.config)?,
+            None => Handover {
+                listener: listen(resolved.config.listen)?,
+                control: None,
+                connections: Vec::new(),
+            },
+        };
+        let mut service = Self {
+            relay: None,
+            successor: None,
+            addr: listener.local_addr().context("read the listening address")?,
+            metrics: Arc::default(),
+            stop: CancellationToken::new(),
+            tls: TlsTasks::new(runtime.handle()),
+            resolved,
+            load,
+            listener,
+            control,
+            certificate,
+            hangups,
+            runtime,
+            log,
+        };
+        let relay = service.open_again()?;
+        // Only the process that holds the store may replace the socket.
+        service.control = service.control.or_else(|| control::listen(&service.resolved.config.db));
+        stop_on_signal(&service.runtime, service.stop.clone())?;
+        match predecessor {
+            Some(predecessor) => predecessor.report_ready(service.stop.clone())?,
+            None => systemd::notify("READY=1"),
+        }
+        service.resume(relay, connections);
+        let (addr, scheme) =
+            (service.addr, if service.certificate.is_some() { "wss" } else { "ws" });
+        tracing::info!(%addr, "listening on {scheme}://{addr}");
+        Ok(service)
+    }
+
+    fn open(&self, config: &Config, store: Option<OpenStore>) -> anyhow::Result<Relay> {
+        Relay::open(config.clone(), &self.listener, store, Arc::clone(&self.metrics))
+    }
+
+    /// Opens a relay with the configuration in force.
+    fn open_again(&self) -> anyhow::Result<Relay> {
+        self.open(&self.resolved.config, None)
+    }
+
+    fn resume(&mut self, mut relay: Relay, connections: Vec<SuspendedConn>) {
+        relay.serve(
+            connections,
+            self.certificate.clone().map(|certificate| (certificate, self.tls.clone())),
+        );
+        self.relay = Some(relay);
+    }
+
+    fn suspend(&mut self) -> anyhow::Result<(Vec<SuspendedConn>, Option<OpenStore>, Instant)> {
+        let mut core = self.relay.take().context("the relay has stopped")?.stop_accepting();
+        let start = Instant::now();
+        let (connections, store) = core.suspend();
+        Ok((connections, store, start))
+    }
+
+    /// Resumes the connections with the configuration in force, and returns `error`.
+    fn roll_back(
+        &mut self,
+        connections: Vec<SuspendedConn>,
+        error: anyhow::Error,
+    ) -> anyhow::Error {
+        // A blocking task of the stopped relay may hold the store for another moment.
+        let retry = |_| {
+            std::thread::sleep(REOPEN_PAUSE);
+            self.open_again()
+        };
+        match self.open_again().or_else(retry) {
+            Ok(relay) => {
+                self.resume(relay, connections);
+                error
+            }
+            Err(again) => again.context(format!("{error:#}; and it cannot continue as before")),
+        }
+    }
+
+    fn run(mut self) -> anyhow::Result<()> {
+        while let Some(relay) = &self.relay {
+            let input = self.runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = self.stop.cancelled() => Input::Stop,
+                    () = relay.core.failed.cancelled() => Input::Failure,
+                    _ = self.hangups.recv() => Input::Hangup,
+                    channel = control::accept(self.control.as_ref()) => Input::Command(channel),
+                }
+            });
+            match input {
+                Input::Stop => {
+                    tracing::info!("stopping; a second signal stops at once");
+                    systemd::notify("STOPPING=1");
+                    control::remove(&self.resolved.config.db);
+                    drop(self.listener);
+                    self.relay = None;
+                    tracing::info!("stopped");
+                    return Ok(());
+                }
+                Input::Failure => {
+                    ensure!(
+                        relay.core.store().must_reopen(),
+                        "a thread of the relay panicked; see the log"
+                    );
+                    tracing::warn!("the disk failed; opening the store again");
+                    self.relay = None;
+                    self.resume(self.open_again()?, Vec::new());
+                }
+                Input::Hangup => _ = self.change("reload", Self::reload),
+                Input::Command(mut channel) => {
+                    let answer = channel.receive().and_then(|request| self.answer(request));
+                    let _may_have_left =
+                        channel.send(&answer.map_err(|error| format!("{error:#}")));
+                }
+            }
+        }
+        self.retire()
+    }
+
+    fn answer(&mut self, request: Request) -> anyhow::Result<serde_json::Value> {
+        let relay = self.relay.as_ref().context("the relay has stopped")?;
+        Ok(match request {
+            Request::Reload => json!(self.change("reload", Self::reload)?),
+            Request::Upgrade => json!(self.change("upgrade", Self::upgrade)?),
+            Request::Admin(body) => relay.http.administer(&body).map_err(anyhow::Error::msg)?,
+            Request::Import { events, is_trusted } => {
+                json!(control::import(&relay.core, &events, is_trusted)?)
+            }
+            Request::Delete { seqs, archived } => {
+                json!(control::delete(&relay.core, seqs, &archived)?)
+            }
+        })
+    }
+
+    /// Runs a reload or an upgrade, and logs its result.
+    fn change(
+        &mut self,
+        name: &str,
+        change: fn(&mut Self) -> anyhow::Result<String>,
+    ) -> anyhow::Result<String> {
+        let result = change(self).with_context(|| match self.relay {
+            Some(_) => format!("the {name} failed, and the relay runs as before"),
+            None => format!("the {name} failed, and the relay has stopped"),
+        });
+        match &result {
+            Ok(report) => report.lines().for_each(|line| tracing::info!("{line}")),
+            Err(error) => tracing::warn!("{error:#}"),
+        }
+        result
+    }
+
+    /// Returns a report for the operator.
+    fn reload(&mut self) -> anyhow::Result<String> {
+        let mut resolved = (self.load)()?;
+        let mut report = resolved.warnings.clone();
+        let old = &self.resolved.config;
+        report.extend(resolved.config.keep_fixed(old.listen, &old.db));
+        let certificate = Certificate::load(&resolved.config.tls)?;
+        Log::check(&resolved.config)?;
+        check_policy_program(&resolved.config)?;
+        let keeps_store = store_options(&resolved.config) == store_options(old);
+
+        let (connections, store, start) = self.suspend()?;
+        let relay = match self.open(&resolved.config, store.filter(|_| keeps_store)) {
+            Ok(relay) => relay,
+            Err(error) => return Err(self.roll_back(connections, error)),
+        };
+        let changed = resolved.changed_since(&self.resolved).join(", ");
+        let changed = if changed.is_empty() { "no setting" } else { &changed };
+        report
+            .push(format!("reloaded; changed: {changed}; {}", describe_pause(&connections, start)));
+        self.log.configure(&resolved.config);
+        (self.resolved, self.certificate) = (resolved, certificate);
+        self.resume(relay, connections);
+        Ok(report.join("\n"))
+    }
+
+    /// Returns a report for the operator.
+    fn upgrade(&mut self) -> anyhow::Result<String> {
+        let mut successor = Successor::start()?;
+        let (connections, store, start) = self.suspend()?;
+        drop(store);
+        let (config, control) = (&self.resolved.config, self.control.as_ref());
+        if let Err(error) = successor.hand_over(config, &self.listener, control, &connections) {
+            // This ends it, and so frees the store.
+            let error = successor.abort(error);
+            return Err(self.roll_back(connections, error));
+        }
+        let (version, pid) = (&successor.version, successor.process.id());
+        let report = format!(
+            "upgraded to version {version}, process {pid}; {}",
+            describe_pause(&connections, start)
+        );
+        self.successor = Some(successor);
+        Ok(report)
+    }
+
+    /// After an upgrade: carries the TLS of old connections until they end. Supervisors other than
+    /// systemd take the end of this process for the end of the relay, so for them it stays, and
+    /// passes signals on.
+    fn retire(mut self) -> anyhow::Result<()> {
+        let successor = self.successor.context("the relay could not start again; see the log")?;
+        drop((self.listener, self.control, self.metrics));
+        return_memory();
+        let mut process = successor.process;
+        let pid = Pid::from_child(&process);
+        if systemd::is_supervisor() {
+            // The signal came during the upgrade.
+            if self.stop.is_cancelled() {
+                kill_process(pid, Signal::TERM)?;
+            }
+            self.runtime.block_on(self.stop.run_until_cancelled(self.tls.ended()));
+            return Ok(());
+        }
+        let mut ended = self.runtime.spawn_blocking(move || process.wait());
+        let status = self.runtime.block_on(async {
+            loop {
+                tokio::select! {
+                    status = &mut ended => return status,
+                    _ = self.hangups.recv() => { _ = kill_process(pid, Signal::HUP) }
+                    () = self.stop.cancelled() => break,
+                }
+            }
+            successor.channel.close();
+            ended.await
+        })??;
+        ensure!(status.success(), "the upgraded relay ended with {status}");
+        Ok(())
+    }
+}
+
+fn describe_pause(connections: &[SuspendedConn], start: Instant) -> String {
+    format!("{} connections paused for {} ms", connections.len(), start.elapsed().as_millis())
+}
+
+/// A mistyped path would make a relay that worked refuse every event.
+fn check_policy_program(config: &Config) -> anyhow::Result<()> {
+    let Some(program) = config.policy.plugin.iter().flat_map(|command| command.split(' ')).next()
+    else {
+        return Ok(());
+    };
+    let is_path =
+        program.contains('/') && program.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
+    ensure!(!is_path || Path::new(program).is_file(), "policy.plugin: there is no file {program}");
+    Ok(())
+}
+
+/// The first SIGINT or SIGTERM cancels `stop`. A second one ends the process.
+fn stop_on_signal(runtime: &Runtime, stop: CancellationToken) -> anyhow::Result<()> {
+    let _context = runtime.enter();
+    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
+    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
+    runtime.spawn(async move {
+        let mut next = async || {
+            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
+        };
+        next().await;
+        stop.cancel();
+        next().await;
+        std::process::exit(1);
+    });
+    Ok(())
+}

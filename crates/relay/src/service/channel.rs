@@ -1,0 +1,86 @@
+//! Messages between two processes of one user, over a Unix socket: a length, then JSON. File
+//! descriptors can be sent between messages.
+
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::net::Shutdown;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const ENDED: &str = "the other process ended without an answer";
+
+pub(super) struct Channel(pub(super) UnixStream);
+
+impl Channel {
+    pub(super) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.0.set_read_timeout(Some(timeout))?;
+        self.0.set_write_timeout(Some(timeout))
+    }
+
+    pub(super) fn close(&self) {
+        let _may_be_closed = self.0.shutdown(Shutdown::Both);
+    }
+
+    pub(super) fn send(&mut self, message: &impl Serialize) -> anyhow::Result<()> {
+        let json = serde_json::to_vec(message)?;
+        self.0.write_all(&(json.len() as u64).to_be_bytes()).map_err(explain)?;
+        self.0.write_all(&json).map_err(explain)
+    }
+
+    pub(super) fn receive<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
+        let (mut length, mut json) = ([0; 8], Vec::new());
+        self.0.read_exact(&mut length).map_err(explain)?;
+        let length = u64::from_be_bytes(length);
+        json.try_reserve_exact(length.try_into()?)?;
+        (&self.0).take(length).read_to_end(&mut json).map_err(explain)?;
+        ensure!(json.len() as u64 == length, ENDED);
+        serde_json::from_slice(&json)
+            .context("unknown message; the versions of the programs may differ")
+    }
+
+    pub(super) fn send_descriptor(&mut self, descriptor: impl AsFd) -> anyhow::Result<()> {
+        let descriptors = [descriptor.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut rights = SendAncillaryBuffer::new(&mut space);
+        rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+        // A descriptor travels with a byte.
+        let send = || sendmsg(&self.0, &[IoSlice::new(&[0])], &mut rights, SendFlags::empty());
+        retry_on_intr(send).map(drop).map_err(|error| explain(error.into()))
+    }
+
+    pub(super) fn receive_descriptor(&mut self) -> anyhow::Result<OwnedFd> {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut rights = RecvAncillaryBuffer::new(&mut space);
+        retry_on_intr(|| {
+            recvmsg(&self.0, &mut [IoSliceMut::new(&mut [0])], &mut rights, RecvFlags::empty())
+        })?;
+        let descriptor = rights.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+            _ => None,
+        });
+        let descriptor = descriptor.context("a socket was not received")?;
+        // A policy program must not inherit it.
+        fcntl_setfd(&descriptor, FdFlags::CLOEXEC)?;
+        Ok(descriptor)
+    }
+}
+
+fn explain(error: io::Error) -> anyhow::Error {
+    match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
+            anyhow!(ENDED)
+        }
+        ErrorKind::WouldBlock => anyhow!("the other process did not answer in time"),
+        _ => error.into(),
+    }
+}

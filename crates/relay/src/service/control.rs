@@ -1,0 +1,185 @@
+//! The control socket in the store's directory, through which commands reach a running relay.
+//!
+//! Only the relay's user and root may use it; both can write the store anyway. A connection carries
+//! one request, and requests are answered one at a time. So a long import, which is many requests,
+//! continues through a reload or an upgrade.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
+use zeolite_store::ArchivePart;
+
+use super::channel::Channel;
+use crate::ingest::{AdmitterIn, Upstream};
+use crate::limits::{ACCEPT_PAUSE, CONTROL_REQUEST_MAX};
+use crate::server::Core;
+
+const FILE: &str = "control.sock";
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    Reload,
+    Upgrade,
+    /// A request of NIP-86.
+    Admin(String),
+    Import {
+        events: Vec<Box<RawValue>>,
+        is_trusted: bool,
+    },
+    Delete {
+        seqs: Vec<u64>,
+        archived: Vec<String>,
+    },
+}
+
+/// The relay that runs on a store, for commands in other processes.
+pub struct RunningRelay {
+    dir: PathBuf,
+}
+
+impl RunningRelay {
+    /// `None` if no relay runs on the store in `dir`.
+    pub fn find(dir: &Path) -> anyhow::Result<Option<Self>> {
+        use ErrorKind::{ConnectionRefused, NotADirectory, NotFound};
+        match with_path(dir, UnixStream::connect) {
+            Ok(_) => Ok(Some(Self { dir: dir.into() })),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | ConnectionRefused) => {
+                Ok(None)
+            }
+            Err(error) => Err(error).with_context(|| {
+                format!("cannot use {}; run this as the relay's user", dir.join(FILE).display())
+            }),
+        }
+    }
+
+    /// Returns a report for the operator.
+    pub fn reload(&self) -> anyhow::Result<String> {
+        self.ask(&Request::Reload)
+    }
+
+    /// Returns a report for the operator.
+    pub fn upgrade(&self) -> anyhow::Result<String> {
+        self.ask(&Request::Upgrade)
+    }
+
+    /// Returns the result of a request of NIP-86.
+    pub fn administer(&self, request: String) -> anyhow::Result<Value> {
+        self.ask(&Request::Admin(request))
+    }
+
+    /// Returns when the events are on disk or refused. The relay verifies signatures unless
+    /// `is_trusted`, and applies bans but no other rule.
+    pub fn import(&self, events: &[Event], is_trusted: bool) -> anyhow::Result<Vec<Outcome>> {
+        let events = events.iter().map(|event| serde_json::from_slice(event.json()));
+        self.ask(&Request::Import { events: events.collect::<Result<_, _>>()?, is_trusted })
+    }
+
+    /// Returns when these stored and archived events are gone from the disk.
+    pub fn delete(&self, seqs: &[Seq], archived: &[EventId]) -> anyhow::Result<()> {
+        let seqs = seqs.iter().map(|seq| seq.0).collect();
+        self.ask(&Request::Delete {
+            seqs,
+            archived: archived.iter().map(EventId::to_string).collect(),
+        })
+    }
+
+    fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
+        let socket = with_path(&self.dir, UnixStream::connect);
+        let mut channel = Channel(socket.context("the relay has stopped; run the command again")?);
+        channel.send(request)?;
+        channel.receive::<Result<T, String>>()?.map_err(anyhow::Error::msg)
+    }
+}
+
+/// The path of a socket may have about 100 bytes. Linux has a short name for an open directory.
+fn with_path<T>(dir: &Path, open: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    match open(dir.join(FILE)) {
+        Err(error) if error.kind() == ErrorKind::InvalidInput => {
+            let dir = File::open(dir)?;
+            open(format!("/proc/self/fd/{}/{FILE}", dir.as_raw_fd()).into())
+        }
+        opened => opened,
+    }
+}
+
+/// The caller must hold the store. A relay can serve without the socket, so an error is only logged.
+pub(super) fn listen(dir: &Path) -> Option<UnixListener> {
+    remove(dir);
+    let listener = with_path(dir, UnixListener::bind).and_then(|listener| {
+        fs::set_permissions(dir.join(FILE), Permissions::from_mode(0o600))?;
+        listener.set_nonblocking(true)?;
+        Ok(listener)
+    });
+    let what = "cannot be created: commands will not find this relay";
+    listener.inspect_err(|error| tracing::warn!(%error, "{FILE} {what}")).ok()
+}
+
+pub(super) fn remove(dir: &Path) {
+    let _there_is_none = fs::remove_file(dir.join(FILE));
+}
+
+/// Waits for an authorised command.
+pub(super) async fn accept(listener: Option<&UnixListener>) -> Channel {
+    let Some(listener) = listener else { return std::future::pending().await };
+    loop {
+        match try_accept(listener).await {
+            Ok(channel) => return channel,
+            Err(error) => tracing::error!(%error, "a command was not accepted"),
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+async fn try_accept(listener: &UnixListener) -> anyhow::Result<Channel> {
+    let (socket, _) = tokio::net::UnixListener::from_std(listener.try_clone()?)?.accept().await?;
+    // The socket exists for a moment before it has its mode.
+    let user = socket.peer_cred()?.uid();
+    ensure!(
+        [0, rustix::process::geteuid().as_raw()].contains(&user),
+        "user {user} is not the relay's"
+    );
+    let channel = Channel(socket.into_std()?);
+    channel.0.set_nonblocking(false)?;
+    channel.set_timeout(CONTROL_REQUEST_MAX)?;
+    Ok(channel)
+}
+
+/// The events take turns with those of clients, and reach live subscriptions.
+pub(super) fn import(
+    core: &Core,
+    events: &[Box<RawValue>],
+    is_trusted: bool,
+) -> anyhow::Result<Vec<Outcome>> {
+    let mut parser = EventParser::new();
+    let events = events.iter().map(|json| parser.parse(json.get())).collect::<Result<_, _>>()?;
+    let source = Arc::new(Upstream::import());
+    let outcomes =
+        async { core.app().ingest.submit_mirrored(events, is_trusted, &source).await.await };
+    let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
+    outcomes.and_then(Result::ok).context("the store takes no changes")
+}
+
+pub(super) fn delete(core: &Core, seqs: Vec<u64>, archived: &[String]) -> anyhow::Result<()> {
+    if !seqs.is_empty() {
+        tracing::info!(events = seqs.len(), "the delete command removes events");
+        let seqs = seqs.into_iter().map(Seq).collect();
+        AdmitterIn::send_and_wait(core.admitter(), |done| AdmitterIn::Remove { seqs, done })?;
+    }
+    if !archived.is_empty() {
+        let parts = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
+        let parts = parts.collect::<Result<_, _>>()?;
+        AdmitterIn::send_and_wait(core.admitter(), |done| AdmitterIn::WipeArchive { parts, done })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,199 @@
+//! The two sides of an upgrade. The old process starts the new one with a [`Channel`] as its
+//! standard input.
+//!
+//! ```text
+//! old process                                     new process
+//! serves                                          reads configuration and certificate
+//!                              <---- Hello ----
+//! suspends, closes the store
+//!                              ---- Offer, sockets, connections ---->
+//!                                                 opens the store, starts its threads
+//!                              <---- ready ----
+//! tells systemd                ----- go ------>
+//!                                                 serves
+//! ```
+//!
+//! The new process does not use a socket before "go". Until then the old one can end it and resume
+//! the connections itself.
+
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::{env, fs, thread};
+
+use anyhow::{Context, anyhow, ensure};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::channel::Channel;
+use super::check_policy_program;
+use crate::config::{Config, UPGRADE_VARIABLE};
+use crate::limits::{UPGRADE_HELLO_MAX, UPGRADE_OPEN_MAX};
+use crate::server::suspend::SuspendedConn;
+use crate::system::systemd;
+
+/// The version of these messages and of [`ConnState`](crate::server::suspend::ConnState). A new field
+/// with a default needs no new version.
+const PROTOCOL: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Hello {
+    protocol: u32,
+    version: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Offer {
+    listen: SocketAddr,
+    db: PathBuf,
+    has_control: bool,
+    connections: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Go {
+    /// The old process stays as the one that the supervisor watches. The relay stops when it closes
+    /// the channel, or is killed.
+    stays: bool,
+}
+
+/// The sockets with which a process begins to serve.
+pub(super) struct Handover {
+    pub(super) listener: TcpListener,
+    pub(super) control: Option<UnixListener>,
+    pub(super) connections: Vec<SuspendedConn>,
+}
+
+/// The new process, as the old one sees it.
+pub(super) struct Successor {
+    pub(super) process: Child,
+    pub(super) channel: Channel,
+    pub(super) version: String,
+}
+
+impl Successor {
+    /// Runs the command line of this process again, and waits until the program asks for the sockets.
+    pub(super) fn start() -> anyhow::Result<Self> {
+        // Not `current_exe`, which is the old file even if a link now names another.
+        let mut arguments = env::args_os();
+        let program = arguments.next().context("this program has no name")?;
+        let (ours, theirs) = UnixStream::pair()?;
+        let channel = Channel(ours);
+        channel.set_timeout(UPGRADE_HELLO_MAX)?;
+        let process = Command::new(&program)
+            .args(arguments)
+            .env(UPGRADE_VARIABLE, "1")
+            .stdin(OwnedFd::from(theirs))
+            // Signals of a terminal reach it through this process only.
+            .process_group(0)
+            .spawn()
+            .with_context(|| format!("cannot run {}", program.display()))?;
+        let mut successor = Self { process, channel, version: String::new() };
+        match successor.receive() {
+            Ok(Hello { protocol: PROTOCOL, version }) => Ok(Self { version, ..successor }),
+            Ok(Hello { version, .. }) => {
+                Err(successor.abort(anyhow!("version {version} needs a restart")))
+            }
+            Err(error) => Err(successor.abort(error)),
+        }
+    }
+
+    fn receive<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
+        self.channel.receive::<Result<T, String>>()?.map_err(anyhow::Error::msg)
+    }
+
+    /// After an error the sockets are untouched.
+    pub(super) fn hand_over(
+        &mut self,
+        config: &Config,
+        listener: &TcpListener,
+        control: Option<&UnixListener>,
+        connections: &[SuspendedConn],
+    ) -> anyhow::Result<()> {
+        let channel = &mut self.channel;
+        let (listen, db, has_control) = (config.listen, config.db.clone(), control.is_some());
+        channel.send(&Offer { listen, db, has_control, connections: connections.len() })?;
+        channel.send_descriptor(listener)?;
+        control.map(|control| channel.send_descriptor(control)).transpose()?;
+        for SuspendedConn { socket, state } in connections {
+            channel.send_descriptor(socket)?;
+            channel.send(state)?;
+        }
+        channel.set_timeout(UPGRADE_OPEN_MAX)?;
+        self.receive::<()>()?;
+        self.channel.send(&Go { stays: !systemd::is_supervisor() })?;
+        if systemd::is_supervisor() {
+            systemd::notify(&format!("MAINPID={}", self.process.id()));
+        }
+        Ok(())
+    }
+
+    /// Ends the process, and returns `error` with an explanation.
+    pub(super) fn abort(mut self, error: anyhow::Error) -> anyhow::Error {
+        let _may_have_ended = (self.process.kill(), self.process.wait());
+        error.context(
+            "the new program did not start (its messages are on the relay's standard error)",
+        )
+    }
+}
+
+/// The old process, as the new one sees it.
+pub(super) struct Predecessor(Channel);
+
+impl Predecessor {
+    /// `None` unless an upgrade started this process.
+    pub(super) fn find() -> anyhow::Result<Option<Self>> {
+        if env::var_os(UPGRADE_VARIABLE).is_none() {
+            return Ok(None);
+        }
+        let input = fs::File::from(io::stdin().as_fd().try_clone_to_owned()?);
+        ensure!(
+            input.metadata()?.file_type().is_socket(),
+            "{UPGRADE_VARIABLE} is for the relay's own use; unset it"
+        );
+        Ok(Some(Self(Channel(OwnedFd::from(input).into()))))
+    }
+
+    /// Clients wait from this call until [`Self::report_ready`].
+    pub(super) fn take_over(&mut self, config: &mut Config) -> anyhow::Result<Handover> {
+        check_policy_program(config)?;
+        let channel = &mut self.0;
+        let hello = Hello { protocol: PROTOCOL, version: env!("CARGO_PKG_VERSION").to_owned() };
+        channel.send(&Ok::<_, String>(hello))?;
+        let offer: Offer = channel.receive()?;
+        for warning in config.keep_fixed(offer.listen, &offer.db) {
+            tracing::warn!("{warning}");
+        }
+        let listener = channel.receive_descriptor()?.into();
+        let control = offer.has_control.then(|| channel.receive_descriptor()).transpose()?;
+        let mut connections = Vec::new();
+        for _ in 0..offer.connections {
+            let socket = channel.receive_descriptor()?.into();
+            connections.push(SuspendedConn { socket, state: channel.receive()? });
+        }
+        Ok(Handover { listener, control: control.map(Into::into), connections })
+    }
+
+    /// Returns when the sockets belong to this process.
+    pub(super) fn report_ready(&mut self, stop: CancellationToken) -> anyhow::Result<()> {
+        let mut socket = self.0.0.try_clone()?;
+        self.0.send(&Ok::<_, String>(()))?;
+        if self.0.receive::<Go>()?.stays {
+            thread::Builder::new().name("predecessor".into()).spawn(move || {
+                let _closed = socket.read_exact(&mut [0]);
+                stop.cancel();
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_failure(&mut self, error: &anyhow::Error) {
+        let _may_have_ended = self.0.send(&Err::<(), _>(format!("{error:#}")));
+    }
+}
