@@ -148,7 +148,8 @@ pub(super) fn resolve(
 fn hint(name: &str, settings: &[Setting<'_>]) -> String {
     let name = name.rsplit('.').next().unwrap_or(name);
     let ranked = settings.iter().map(|setting| (strsim::jaro(name, setting.name), setting));
-    match ranked.max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+    // Of equal ones the first: `listen` before `metrics.listen`.
+    match ranked.rev().max_by(|(one, _), (other, _)| one.total_cmp(other)) {
         Some((SIMILARITY_MIN.., meant)) => format!("; did you mean {}?", meant.key),
         _ => String::new(),
     }
