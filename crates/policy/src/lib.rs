@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! configuration -> Rules      --+
-//!                               +--> Policy::judge(event) -> accepted, or the reason for its OK
+//! contact lists -> Follows    --+--> Policy::judge(event) -> accepted, or the reason for its OK
 //! NIP-86        -> Moderation --+
 //! ```
 //!
@@ -13,6 +13,7 @@
 mod http_auth;
 mod limits;
 mod management;
+mod members;
 mod moderation;
 mod network;
 mod plugin;
@@ -23,6 +24,7 @@ mod rules;
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
 pub use management::{FollowUp, METHODS, Method, manage};
+pub use members::Follows;
 pub use moderation::Moderation;
 pub use network::Network;
 pub use plugin::{

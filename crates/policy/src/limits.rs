@@ -29,3 +29,9 @@ pub(crate) const RETENTION_SLACK_FRACTION: u64 = 16;
 /// The part of the size bound that must be free before events are taken again that are as old as
 /// those that were removed: a quarter, four times what a pass frees.
 pub(crate) const RETENTION_FLOOR_FRACTION: u64 = 4;
+
+/// Keys that are members because they are followed: a table of 2^19 entries of 37 bytes, 19 MB.
+pub(crate) const FOLLOWED_KEYS_MAX: usize = 400_000;
+
+/// Members in an answer to `listmembers`, of up to 250 bytes each.
+pub(crate) const LISTED_MEMBERS_MAX: usize = 1_000;

@@ -25,6 +25,8 @@ pub enum FollowUp {
     ListReports,
     ListTopAuthors,
     ListTopClients,
+    /// Answer with [`Policy::list_members`](crate::Policy::list_members).
+    ListMembers(Option<PubKey>),
     RemoveEvent(EventId),
     RemoveAuthor(PubKey),
     Disconnect(Network),
@@ -42,7 +44,7 @@ const fn method(
 }
 
 /// Every method, in the order of the NIP.
-pub static METHODS: [Method; 23] = [
+pub static METHODS: [Method; 24] = [
     method("supportedmethods", "", |_, _| {
         Ok(Answer(METHODS[1..].iter().map(|method| json!(method.name)).collect()))
     }),
@@ -120,6 +122,9 @@ pub static METHODS: [Method; 23] = [
     method("listblockedips", "", |state, _| Ok(list("ip", &state.blocked_networks))),
     method("listtopauthors", "", |_, _| Ok(FollowUp::ListTopAuthors)),
     method("listtopclients", "", |_, _| Ok(FollowUp::ListTopClients)),
+    method("listmembers", "[KEY]", |_, params| {
+        Ok(FollowUp::ListMembers(params.values.first().map(|_| params.pubkey()).transpose()?))
+    }),
 ];
 
 /// Carries out a request's body. An error is a text for the administrator, and changes nothing.

@@ -3,18 +3,27 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use zeolite_proto::{EventRef, Kind, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits};
+use zeolite_proto::{
+    EventRef, Kind, KindClass, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits,
+};
 use zeolite_settings::*;
 
+use crate::members::Follows;
 use crate::moderation::Moderation;
 use crate::plugin::FailMode;
 use crate::retention::Retention;
 
 settings! { pub struct Rules {
-    /// Only authors in policy.authors, or allowed by an administrator, may write.
+    /// Only members may write, and gift wraps must be addressed to one.
     authors_only: bool = false, switch();
-    /// Authors that may write where only some may.
+    /// Members, besides those that an administrator allows.
     authors: BTreeSet<PubKey>, list(pubkey());
+    /// These keys are members, and so is everybody in their stored contact lists.
+    follows_of: BTreeSet<PubKey>, list(pubkey());
+    /// With 2, the contact lists of the followed keys make members too.
+    follow_steps: u32 = 1, integer(1, 2);
+    /// Everybody may write events that tag a member: replies, zaps, wallet messages.
+    accept_mentions: bool = false, switch();
     /// Authors that may not write.
     authors_denied: BTreeSet<PubKey>, list(pubkey());
     /// The only kinds that are accepted; empty: all.
@@ -75,6 +84,7 @@ impl Rules {
 pub struct Policy {
     pub rules: Arc<Rules>,
     pub moderation: Arc<Moderation>,
+    pub follows: Arc<Follows>,
     /// Events up to this `created_at` were removed because the store was too large, and it still
     /// nearly is.
     pub floor: Option<Timestamp>,
@@ -84,7 +94,7 @@ impl Policy {
     /// Whether the relay accepts this event; called before its signature is checked.
     ///
     /// Requests to vanish are always accepted (NIP-62). Gift wraps have throw-away keys as authors,
-    /// so rules about authors do not apply to them (NIP-59).
+    /// so their recipients decide (NIP-59).
     pub fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
         if event.kind() == Kind::VANISH {
             return Ok(());
@@ -93,7 +103,7 @@ impl Policy {
             return Err(Reason::blocked("this event is banned here"));
         }
         self.judge_kind(event.kind())?;
-        self.judge_author(event.kind(), &event.pubkey())?;
+        self.judge_author(event)?;
         // Otherwise a mirror would fetch again with each sync what retention removes.
         if self.rules.retention.refuses(event, now, self.floor) {
             return Err(Reason::blocked("older than this relay keeps"));
@@ -120,23 +130,25 @@ impl Policy {
         }
     }
 
-    fn judge_author(&self, kind: Kind, author: &PubKey) -> Result<(), Reason> {
-        if kind.is_gift_wrap() {
-            return Ok(());
-        }
-        let Self { rules, moderation, .. } = self;
-        if rules.authors_denied.contains(author) || moderation.banned_pubkeys.contains_key(author) {
+    fn judge_author(&self, event: EventRef<'_>) -> Result<(), Reason> {
+        let (rules, kind, author) = (&self.rules, event.kind(), event.pubkey());
+        if !kind.is_gift_wrap() && self.is_denied(&author) {
             return Err(Reason::blocked("this author may not write here"));
         }
-        let is_allowed = !rules.authors_only
-            || rules.kinds_open.contains(&kind)
-            || rules.authors.contains(author)
-            || moderation.allowed_pubkeys.contains_key(author);
-        if is_allowed {
-            Ok(())
-        } else {
-            Err(Reason::new(Prefix::Restricted, "only some authors may write here"))
+        if !rules.authors_only || rules.kinds_open.contains(&kind) {
+            return Ok(());
         }
+        let is_member = self.membership(&author).is_some();
+        // Contact lists and mute lists tag members without addressing them.
+        let may_mention = rules.accept_mentions && kind.class() != KindClass::Replaceable;
+        let (is_allowed, text) = if kind.is_gift_wrap() {
+            (self.tags_member(event), "only gift wraps to members are taken here")
+        } else if may_mention {
+            (is_member || self.tags_member(event), "only events by or to members are taken here")
+        } else {
+            (is_member, "only members may write here")
+        };
+        if is_allowed { Ok(()) } else { Err(Reason::new(Prefix::Restricted, text)) }
     }
 }
 
@@ -233,15 +245,14 @@ mod tests {
     const RESTRICTED: Option<Prefix> = Some(Prefix::Restricted);
     const INVALID: Option<Prefix> = Some(Prefix::Invalid);
 
-    /// NIP-59, NIP-62, NIP-17: whoever may write, gift wraps, requests to vanish and open kinds
-    /// pass.
+    /// NIP-62, NIP-17: whoever may write, requests to vanish and open kinds pass.
     #[test]
     fn authors_are_told_apart() {
         let rules = || Rules {
             authors_only: true,
             authors: [author(1)].into(),
             authors_denied: [author(2)].into(),
-            kinds_open: [Kind(10_002)].into(),
+            kinds_open: [Kind(10_002), Kind::GIFT_WRAP].into(),
             ..Rules::default()
         };
         check(
@@ -256,7 +267,7 @@ mod tests {
                 (10_002, 2, BLOCKED),
                 (62, 2, None),
                 (1059, 2, None),
-                (21_059, 0, None),
+                (21_059, 0, RESTRICTED),
             ],
         );
     }

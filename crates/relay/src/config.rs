@@ -104,6 +104,19 @@ impl Resolved {
         if self.values.contains_key(one) != self.values.contains_key(other) {
             faults.push(format!("{}: set both {one} and {other}", self.source(&[one, other])));
         }
+        let Rules { authors_only, follows_of, accept_mentions, .. } = &self.config.policy;
+        for (one, is_set) in [
+            ("policy.follows_of", !follows_of.is_empty()),
+            ("policy.accept_mentions", *accept_mentions),
+        ] {
+            // Otherwise the relay would be open to all, unnoticed.
+            if is_set && !authors_only {
+                faults.push(format!(
+                    "{}: {one} needs policy.authors_only = true",
+                    self.source(&[one])
+                ));
+            }
+        }
         let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
             let (earlier, later) = mirror.split_at_mut(at);

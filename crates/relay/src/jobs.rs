@@ -1,4 +1,5 @@
-//! Background work: retention and mirrors.
+//! Background work: members, mirrors and retention.
 
+pub mod members;
 pub mod mirrors;
 pub mod retention;

@@ -309,6 +309,13 @@ pub(crate) const RETENTION_PAUSE_FACTOR_BUSY: u32 = 9;
 /// events and removes none costs a twentieth of a core.
 pub(crate) const RETENTION_REST_FACTOR: u32 = 20;
 
+/// The time between two checks of the contact lists that make members.
+pub(crate) const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
+
+/// The pause after members were computed, in multiples of the time that it took: a member who keeps
+/// changing a list costs a tenth of a core.
+pub(crate) const MEMBERS_REST_FACTOR: u32 = 9;
+
 /// A difference between system clock and monotonic clock that counts as a jump: more than leap
 /// seconds and gradual corrections.
 pub(crate) const CLOCK_JUMP_MIN: Duration = Duration::from_secs(60);

@@ -82,6 +82,7 @@ fn errors_are_explained() {
         ("server.connections_max = 0", "1: server.connections_max must be "),
         ("store.map_bytes = \"10 GB\"", "1: store.map_bytes must be a size from 1 MiB to 64 TiB"),
         ("policy.kinds = 70000", "1: policy.kinds must be "),
+        ("policy.accept_mentions = true", "1: policy.accept_mentions needs policy.authors_only"),
         (
             "store.events_bytes_max = \"1 GiB\"\nlimits.created_at_future_s_max = \"any\"",
             "1: store.events_bytes_max needs limits.created_at_future_s_max",

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use zeolite_policy::{Moderation, Policy, Rules};
+use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::Timestamp;
 
 use crate::data_dir::{read_file, replace_file, retention_floor};
@@ -33,6 +33,7 @@ impl PolicyState {
         let policy = Policy {
             rules: Arc::new(rules),
             moderation: Arc::new(moderation.unwrap_or_default()),
+            follows: Arc::default(),
             floor,
         };
         let current = ArcSwap::from_pointee(policy);
@@ -56,6 +57,12 @@ impl PolicyState {
             self.current.store(Arc::new(Policy { moderation, ..Policy::clone(&policy) }));
         }
         Ok(result)
+    }
+
+    pub(crate) fn set_follows(&self, follows: Follows) {
+        let _turn = self.changing.lock();
+        let (policy, follows) = (self.current.load(), Arc::new(follows));
+        self.current.store(Arc::new(Policy { follows, ..Policy::clone(&policy) }));
     }
 
     /// Sets the time up to which events are refused because the store was too large.

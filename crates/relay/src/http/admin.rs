@@ -77,6 +77,7 @@ impl Admin {
                 return usage::top_authors(&self.store).map_err(|error| error.to_string());
             }
             FollowUp::ListTopClients => return Ok(usage::top_clients(&self.app.registry)),
+            FollowUp::ListMembers(only) => return Ok(self.app.policy.current().list_members(only)),
             FollowUp::RemoveEvent(id) => self.remover.remove(ArchivePart::Event(id)),
             FollowUp::RemoveAuthor(author) => self.remover.remove(ArchivePart::Author(author)),
             FollowUp::Disconnect(network) => {

@@ -40,6 +40,7 @@ use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{self, AdmitterIn, AdmitterThread, Ingest, Queue, Removals, Verifiers};
+use crate::jobs::members::ContactLists;
 use crate::jobs::retention::{Cause, RetentionThread};
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_FOLLOWED_MAX,
@@ -84,6 +85,7 @@ pub(super) fn start(
     metrics.stored_bytes.set(committer.stored_bytes() as f64);
     metrics.archived_events.set(committer.archived_events() as f64);
     let policy = Arc::new(PolicyState::open(config.rules(), &config.db)?);
+    let contacts = ContactLists::load(&store, &policy).context("read the contact lists")?;
     let queue = Arc::new(Queue::new(cores));
     let scheduler = Arc::new(QueryScheduler::default());
     let (to_admitter, admitter_inbox) = bounded(ADMITTER_INBOX_SLICES);
@@ -143,7 +145,7 @@ pub(super) fn start(
         start: retention_started,
         dir: config.db.clone(),
         period: Duration::from_secs(config.store.retention_s),
-        stop: retention_stopped,
+        stop: retention_stopped.clone(),
     };
     // Every series exists from the start.
     let causes = (0..config.retention.len()).map(Cause::Rule);
@@ -180,6 +182,10 @@ pub(super) fn start(
         threads.start(format!("query-{at}"), move || {
             query::work(&scheduler, &fanout, context, &metrics)
         })?;
+    }
+    if !config.policy.follows_of.is_empty() {
+        let (store, policy) = (store.clone(), Arc::clone(&app.policy));
+        threads.start("members", move || contacts.watch(&store, &policy, &retention_stopped))?;
     }
     threads.start("retention", move || retention.run())?;
     threads.start("admitter", move || _ = return_admitter.send(admitter.run(&admitter_inbox)))?;

@@ -221,7 +221,7 @@ fn restricted_writes_are_as_documented() {
                 config.policy.authors = [pubkey(0)].into();
             },
             true,
-            [accepted, (false, "restricted: only some authors may write here")],
+            [accepted, (false, "restricted: only members may write here")],
         ),
         (
             |config| config.policy.authors_denied = [pubkey(1)].into(),

@@ -14,6 +14,7 @@ mod hidden;
 mod hll;
 mod http;
 mod independent_client;
+mod members;
 mod oracle;
 mod page;
 mod plugin;

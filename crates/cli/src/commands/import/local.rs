@@ -14,6 +14,7 @@ use super::tally::{Place, Tally};
 use super::{Ended, Import, show};
 use crate::commands::store::open_to_write;
 use zeolite_relay::data_dir::policy::PolicyState;
+use zeolite_relay::jobs::members::ContactLists;
 use zeolite_relay::system::clock::now;
 
 /// Public keys whose curve points are cached: most authors come again and again.
@@ -41,6 +42,9 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
         true => Some(PolicyState::open(config.rules(), &config.db)?),
         false => None,
     };
+    if let Some(policy) = &policy {
+        ContactLists::load(&store, policy).context("read the contact lists")?;
+    }
     let gate = Gate::new(import, policy.map(|cell| Policy::clone(&cell.current())));
     let chunk_bytes = store.reserve_bytes() / CHUNKS_PER_RESERVE;
     let check = move |chunk: &_| verify(parse(chunk, &gate), verifier.as_ref(), &store);

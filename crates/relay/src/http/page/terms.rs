@@ -34,6 +34,8 @@ fn writing(config: &Config, Policy { rules, moderation, .. }: &Policy) -> Vec<St
     let bits = rules.work_bits_min;
     applying([
         (true, &format!("{who}{}.", login(config))),
+        (!rules.follows_of.is_empty(), "You become a member when certain members follow you."),
+        (rules.accept_mentions, "Everyone may send replies, reactions and zaps to members."),
         (!rules.kinds.is_empty(), &format!("Accepted: {}.", kinds(&allowed))),
         (rules.kinds.is_empty() && !denied.is_empty(), &format!("Refused: {}.", kinds(&denied))),
         (bits > 0, &format!("Events need {bits} bits of proof of work.")),

@@ -1,0 +1,219 @@
+//! Who is a member and why: by a list, or because certain keys follow them (NIP-02).
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+
+use serde_json::{Value, json};
+use zeolite_proto::{EventRef, Filter, Kind, PubKey, TagStr};
+
+use crate::limits::{FOLLOWED_KEYS_MAX, LISTED_MEMBERS_MAX};
+use crate::rules::{Policy, Rules};
+
+const CONTACTS: Kind = Kind(3);
+
+/// The keys that `policy.follows_of` leads to.
+#[derive(Debug, Default)]
+pub struct Follows {
+    /// Each key with the position of one nearest follower in `followers`.
+    followed: HashMap<PubKey, u32>,
+    followers: Vec<PubKey>,
+    /// The authors whose contact lists count, whether they are stored or not.
+    sources: BTreeSet<PubKey>,
+}
+
+impl Follows {
+    /// `scan` passes the stored matches of a filter to its second argument.
+    pub fn collect<E>(
+        rules: &Rules,
+        mut scan: impl FnMut(Filter, &mut dyn FnMut(EventRef<'_>)) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let mut follows = Self::default();
+        for _ in 0..rules.follow_steps {
+            let Self { followed, sources, .. } = &mut follows;
+            let reached = rules.follows_of.iter().chain(followed.keys());
+            let new =
+                reached.filter(|key| !rules.authors_denied.contains(key) && sources.insert(**key));
+            scan(Filter::new().kinds([CONTACTS.0]).authors(new), &mut |list| follows.add(list))?;
+        }
+        Ok(follows)
+    }
+
+    fn add(&mut self, list: EventRef<'_>) {
+        let follower = self.followers.len() as u32;
+        self.followers.push(list.pubkey());
+        for key in tagged_keys(list) {
+            if !self.is_full() {
+                self.followed.entry(key).or_insert(follower);
+            }
+        }
+    }
+
+    /// Whether a new event may change who is followed.
+    pub fn depends_on(&self, event: EventRef<'_>) -> bool {
+        event.kind() == CONTACTS && self.sources.contains(&event.pubkey())
+    }
+
+    pub fn count(&self) -> usize {
+        self.followed.len()
+    }
+
+    /// Whether further keys were left out.
+    pub fn is_full(&self) -> bool {
+        self.count() == FOLLOWED_KEYS_MAX
+    }
+
+    fn follower(&self, key: &PubKey) -> Option<PubKey> {
+        self.followed.get(key).map(|at| self.followers[*at as usize])
+    }
+}
+
+/// Why a key is a member. The nearest reason is the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Membership {
+    Listed,
+    Allowed,
+    Root,
+    Followed { root: PubKey },
+    FollowedIndirectly { by: PubKey, root: PubKey },
+}
+
+impl fmt::Display for Membership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Listed => f.write_str("listed in policy.authors"),
+            Self::Allowed => f.write_str("allowed by an administrator"),
+            Self::Root => f.write_str("listed in policy.follows_of"),
+            Self::Followed { root } => write!(f, "followed by {root}"),
+            Self::FollowedIndirectly { by, root } => {
+                write!(f, "followed by {by}, who is followed by {root}")
+            }
+        }
+    }
+}
+
+impl Policy {
+    pub(crate) fn is_denied(&self, key: &PubKey) -> bool {
+        self.rules.authors_denied.contains(key) || self.moderation.banned_pubkeys.contains_key(key)
+    }
+
+    pub(crate) fn membership(&self, key: &PubKey) -> Option<Membership> {
+        let Self { rules, moderation, follows, .. } = self;
+        let membership = if rules.authors.contains(key) {
+            Membership::Listed
+        } else if moderation.allowed_pubkeys.contains_key(key) {
+            Membership::Allowed
+        } else if rules.follows_of.contains(key) {
+            Membership::Root
+        } else {
+            match follows.follower(key)? {
+                root if rules.follows_of.contains(&root) => Membership::Followed { root },
+                by => Membership::FollowedIndirectly { by, root: follows.follower(&by)? },
+            }
+        };
+        (!self.is_denied(key)).then_some(membership)
+    }
+
+    pub(crate) fn tags_member(&self, event: EventRef<'_>) -> bool {
+        tagged_keys(event).any(|key| self.membership(&key).is_some())
+    }
+
+    /// The answer to `listmembers`: the nearest members with their reasons, or only this one.
+    pub fn list_members(&self, only: Option<PubKey>) -> Value {
+        let Self { rules, moderation, follows, .. } = self;
+        let listed = rules.authors.iter().chain(moderation.allowed_pubkeys.keys());
+        let all = listed.chain(&rules.follows_of).chain(follows.followed.keys());
+        let mut nearest = BTreeSet::new();
+        for key in all.take_while(|_| only.is_none()).chain(&only) {
+            nearest.extend(self.membership(key).map(|membership| (membership, key)));
+            if nearest.len() > LISTED_MEMBERS_MAX {
+                nearest.pop_last();
+            }
+        }
+        nearest
+            .iter()
+            .map(|(why, key)| json!({ "pubkey": key, "reason": why.to_string() }))
+            .collect()
+    }
+}
+
+fn tagged_keys(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
+    event.letter_tags().filter_map(|tag| match tag {
+        (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{Event, EventParser, Timestamp};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    fn key(author: usize) -> PubKey {
+        Factory::unsigned(1).pubkey(author).parse().unwrap()
+    }
+
+    fn event(kind: u16, author: usize, tagged: impl IntoIterator<Item = PubKey>) -> Event {
+        let tags = tagged.into_iter().map(|key| json!(["p", key])).collect();
+        let json = Factory::unsigned(1).draft(author).kind(kind).tags(tags).json();
+        EventParser::new().parse(&json).unwrap()
+    }
+
+    /// Key 0 is the root, and 9 is denied.
+    fn policy(rules: Rules, lists: &[Event]) -> Policy {
+        let (follows_of, authors_denied) = ([key(0)].into(), [key(9)].into());
+        let rules = Rules { authors_only: true, follows_of, authors_denied, ..rules };
+        let follows = Follows::collect(&rules, |filter, found| {
+            lists.iter().map(Event::view).filter(|list| filter.matches(*list)).for_each(found);
+            Ok::<_, ()>(())
+        });
+        Policy { rules: rules.into(), follows: follows.unwrap().into(), ..Policy::default() }
+    }
+
+    #[test]
+    fn follows_reach_as_far_as_the_steps_and_not_through_denied_keys() {
+        let lists = [(1, [0, 2, 3]), (0, [1, 2, 9]), (3, [4; 3]), (9, [5; 3]), (6, [0, 6, 7])];
+        let lists = lists.map(|(author, followed)| event(3, author, followed.map(key)));
+        for (follow_steps, expected) in [(1, 0..3), (2, 0..4)] {
+            let policy = policy(Rules { follow_steps, ..Rules::default() }, &lists);
+            assert!((0..10).filter(|at| policy.membership(&key(*at)).is_some()).eq(expected));
+            assert_eq!(policy.membership(&key(2)), Some(Membership::Followed { root: key(0) }));
+        }
+    }
+
+    #[test]
+    fn strangers_may_write_only_to_members() {
+        // Kind, author, tagged keys; whether it is accepted without and with `accept_mentions`.
+        for (kind, author, tagged, expected) in [
+            (1, 5, [6, 1], [false, true]),
+            (9735, 5, [0, 0], [false, true]),
+            (23_194, 5, [1, 1], [false, true]),
+            (1, 5, [6, 9], [false, false]),
+            (1, 9, [0, 1], [false, false]),
+            (3, 5, [0, 1], [false, false]),
+            (1059, 5, [6, 1], [true, true]),
+            (1059, 5, [6, 9], [false, false]),
+            (21_059, 5, [6, 6], [false, false]),
+        ] {
+            let accepted = [false, true].map(|accept_mentions| {
+                let rules = Rules { accept_mentions, ..Rules::default() };
+                let policy = policy(rules, &[event(3, 0, [1, 9].map(key))]);
+                policy.judge(event(kind, author, tagged.map(key)).view(), Timestamp(0)).is_ok()
+            });
+            assert_eq!(accepted, expected, "kind {kind} by {author} to {tagged:?}");
+        }
+    }
+
+    #[test]
+    fn followed_keys_and_their_list_are_bounded_nearest_first() {
+        let many =
+            (0..FOLLOWED_KEYS_MAX).map(|at| PubKey::from_hex(&format!("{at:064x}")).unwrap());
+        let lists = [event(3, 1, many), event(3, 0, [key(1)])];
+        let policy = policy(Rules { follow_steps: 2, ..Rules::default() }, &lists);
+        assert_eq!(policy.follows.count(), FOLLOWED_KEYS_MAX);
+        let list = policy.list_members(None);
+        assert_eq!(list.as_array().unwrap().len(), LISTED_MEMBERS_MAX);
+        assert_eq!(json!([list[0]["pubkey"], list[1]["pubkey"]]), json!([key(0), key(1)]));
+    }
+}

@@ -1,0 +1,88 @@
+//! Keeps the members that `policy.follows_of` leads to equal to the stored contact lists.
+//!
+//! They are outdated if the log has a new list that counts, or if a list that was read is gone. The
+//! second check covers every cause: deletions, bans, expiry, retention and failed commits.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use zeolite_policy::Follows;
+use zeolite_proto::Seq;
+use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+
+use crate::data_dir::policy::PolicyState;
+use crate::limits::{MEMBERS_PERIOD, MEMBERS_REST_FACTOR};
+use crate::system::clock;
+
+/// The stored contact lists from which the members in force were computed.
+pub struct ContactLists {
+    seqs: Vec<Seq>,
+    /// The log has no other list that counts up to here.
+    checked: Seq,
+}
+
+impl ContactLists {
+    /// Computes the followed keys, and puts them in force.
+    pub fn load(store: &Store, policy: &PolicyState) -> Result<Self, ReadError> {
+        let (start, before) = (Instant::now(), Arc::clone(&policy.current()));
+        let (mut seqs, checked) = (Vec::new(), store.snapshot()?.ceiling());
+        let follows = Follows::collect(&before.rules, |filter, found| {
+            let mut scan = Scan::of_everything(store, &[filter]);
+            let state = scan.slice(clock::steady(), SliceBudget::UNLIMITED, &mut |seq, list| {
+                seqs.push(seq);
+                found(list);
+                true
+            });
+            state.map(drop)
+        })?;
+        let (keys, ms) = (follows.count(), start.elapsed().as_millis());
+        if keys != before.follows.count() {
+            tracing::info!(keys, lists = seqs.len(), ms, "members by policy.follows_of");
+            if follows.is_full() {
+                tracing::warn!("further followed keys are no members: lower policy.follow_steps");
+            }
+        }
+        policy.set_follows(follows);
+        Ok(Self { seqs, checked })
+    }
+
+    /// Runs until `stop` is disconnected.
+    pub(crate) fn watch(mut self, store: &Store, policy: &PolicyState, stop: &Receiver<()>) {
+        if self.seqs.is_empty() {
+            tracing::warn!(
+                "no contact list of policy.follows_of is stored: publish one to this relay"
+            );
+        }
+        let (mut rest, mut is_failing) = (Duration::ZERO, false);
+        while stop.recv_timeout(rest.max(MEMBERS_PERIOD)) == Err(RecvTimeoutError::Timeout) {
+            let start = Instant::now();
+            let updated = self.update(store, policy);
+            if !is_failing && let Err(error) = &updated {
+                tracing::error!(%error, "contact lists cannot be read; the members stay as they are");
+            }
+            (rest, is_failing) = (start.elapsed() * MEMBERS_REST_FACTOR, updated.is_err());
+        }
+    }
+
+    fn update(&mut self, store: &Store, policy: &PolicyState) -> Result<(), ReadError> {
+        let follows = Arc::clone(&policy.current().follows);
+        let (mut has_new, end) = (false, Seq(u64::MAX));
+        let checked =
+            store.read_log(self.checked, end, SliceBudget::UNLIMITED, &mut |_, event| {
+                has_new = follows.depends_on(event);
+                !has_new
+            })?;
+        if has_new || self.has_removed(store)? {
+            *self = Self::load(store, policy)?;
+        } else {
+            self.checked = checked;
+        }
+        Ok(())
+    }
+
+    fn has_removed(&self, store: &Store) -> Result<bool, ReadError> {
+        let snapshot = store.snapshot()?;
+        self.seqs.iter().try_fold(false, |any, seq| Ok(any || snapshot.get(*seq)?.is_none()))
+    }
+}
