@@ -284,8 +284,9 @@ pub(crate) const SUSPEND_ANSWERS_MAX: Duration = Duration::from_secs(30);
 /// How long queries may take after that, while all clients wait. Usual ones take a few milliseconds.
 pub(crate) const SUSPEND_QUERIES_MAX: Duration = Duration::from_millis(250);
 
-/// The pause before the second attempt to return to the old configuration.
-pub(crate) const REOPEN_PAUSE: Duration = Duration::from_secs(3);
+/// Attempts to return to the old configuration, and the pause between them: five seconds.
+pub(crate) const REOPEN_ATTEMPTS: u32 = 100;
+pub(crate) const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a new program may take to read its configuration. Clients are served meanwhile.
 pub(crate) const UPGRADE_HELLO_MAX: Duration = Duration::from_secs(30);

@@ -28,7 +28,7 @@ use self::handover::{Handover, Predecessor, Successor};
 use crate::config::{Config, Resolved};
 use crate::data_dir::store_options;
 use crate::http::tls::{Certificate, TlsTasks};
-use crate::limits::REOPEN_PAUSE;
+use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::metrics::Metrics;
 use crate::server::suspend::SuspendedConn;
 use crate::server::{OpenStore, return_memory};
@@ -167,12 +167,12 @@ impl<'a> Service<'a> {
         connections: Vec<SuspendedConn>,
         error: anyhow::Error,
     ) -> anyhow::Error {
-        // A blocking task of the stopped relay may hold the store for another moment.
+        // A killed process, or a task of the stopped relay, may hold the store for another moment.
         let retry = |_| {
             std::thread::sleep(REOPEN_PAUSE);
             self.open_again()
         };
-        match self.open_again().or_else(retry) {
+        match (1..REOPEN_ATTEMPTS).fold(self.open_again(), |opened, _| opened.or_else(retry)) {
             Ok(relay) => {
                 self.resume(relay, connections);
                 error
@@ -291,7 +291,7 @@ impl<'a> Service<'a> {
             let error = successor.abort(error);
             return Err(self.roll_back(connections, error));
         }
-        let (version, pid) = (&successor.version, successor.process.id());
+        let Successor { version, pid, .. } = &successor;
         let report = format!(
             "upgraded to version {version}, process {pid}; {}",
             describe_pause(&connections, start)
@@ -308,7 +308,8 @@ impl<'a> Service<'a> {
         drop((self.listener, self.control, self.metrics));
         return_memory();
         let mut process = successor.process;
-        let pid = Pid::from_child(&process);
+        let pid =
+            Pid::from_raw(successor.pid.cast_signed()).context("the new process has no id")?;
         if systemd::is_supervisor() {
             // The signal came during the upgrade.
             if self.stop.is_cancelled() {

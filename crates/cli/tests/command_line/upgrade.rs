@@ -16,6 +16,9 @@ use crate::support::{TIME, test_dir};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 
+/// With this configuration a new process fails when it has the sockets and the store.
+const FAILS_LATE: &str = "[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'no.key'";
+
 fn install(dir: &TestDir, program: &str) {
     symlink(program, dir.path("new")).expect("a link can be made");
     fs::rename(dir.path("new"), dir.path("installed")).expect("a link can be renamed");
@@ -168,8 +171,7 @@ fn old_process_continues_if_the_new_program_does_not_start() {
         ("/missing", "", "cannot run"),
         ("/bin/sh", "", "ended without an answer"),
         (PROGRAM, "unknown = 1", "did not start"),
-        // This one fails when it has the sockets and the store.
-        (PROGRAM, "[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'no.key'", "no.key"),
+        (PROGRAM, FAILS_LATE, "no.key"),
     ] {
         install(&dir, program);
         dir.write("a.toml", config);
@@ -201,8 +203,12 @@ fn systemd_is_told_the_new_process_and_the_old_one_ends() {
     let dir = test_dir();
     let systemd = UnixDatagram::bind(dir.path("notify")).unwrap();
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut command = dir.command("--listen 127.0.0.1:0 --db db");
+    dir.write("a.toml", "");
+    let mut command = dir.command("--listen 127.0.0.1:0 --db db --config a.toml");
     let mut relay = RelayProcess::start(command.env("NOTIFY_SOCKET", "notify"));
+    dir.write("a.toml", FAILS_LATE);
+    assert_eq!(dir.run("upgrade --db db").code, 1);
+    dir.write("a.toml", "");
     dir.ok("upgrade --db db");
     let (old, health) = (relay.wait(), relay.get("/health", ""));
     signal(writer_pid(&dir), "TERM");

@@ -27,6 +27,7 @@ use std::process::{Child, Command};
 use std::{env, fs, thread};
 
 use anyhow::{Context, anyhow, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -42,10 +43,15 @@ use crate::system::systemd;
 /// with a default needs no new version.
 const PROTOCOL: u32 = 1;
 
+/// A shell script that starts its arguments with its own standard input, and ends. systemd then adopts
+/// the process. It gives no time to stop to a main process that was not its child when it was named.
+const DETACH: &str = r#"exec 3<&0; "$0" "$@" <&3 3<&- &"#;
+
 #[derive(Serialize, Deserialize)]
 struct Hello {
     protocol: u32,
     version: String,
+    pid: u32,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -72,9 +78,11 @@ pub(super) struct Handover {
 
 /// The new process, as the old one sees it.
 pub(super) struct Successor {
+    /// Under systemd the shell that started it, else the process itself.
     pub(super) process: Child,
     pub(super) channel: Channel,
     pub(super) version: String,
+    pub(super) pid: u32,
 }
 
 impl Successor {
@@ -86,7 +94,12 @@ impl Successor {
         let (ours, theirs) = UnixStream::pair()?;
         let channel = Channel(ours);
         channel.set_timeout(UPGRADE_HELLO_MAX)?;
-        let process = Command::new(&program)
+        let mut command = Command::new(&program);
+        if systemd::is_supervisor() {
+            command = Command::new("/bin/sh");
+            command.args(["-c", DETACH]).arg(&program);
+        }
+        let mut process = command
             .args(arguments)
             .env(UPGRADE_VARIABLE, "1")
             .stdin(OwnedFd::from(theirs))
@@ -94,9 +107,16 @@ impl Successor {
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot run {}", program.display()))?;
-        let mut successor = Self { process, channel, version: String::new() };
+        // It holds the other end of the channel, which must close when the new process ends.
+        drop(command);
+        if systemd::is_supervisor() {
+            process.wait()?;
+        }
+        let mut successor = Self { process, channel, version: String::new(), pid: 0 };
         match successor.receive() {
-            Ok(Hello { protocol: PROTOCOL, version }) => Ok(Self { version, ..successor }),
+            Ok(Hello { protocol: PROTOCOL, version, pid }) => {
+                Ok(Self { version, pid, ..successor })
+            }
             Ok(Hello { version, .. }) => {
                 Err(successor.abort(anyhow!("version {version} needs a restart")))
             }
@@ -129,17 +149,16 @@ impl Successor {
         self.receive::<()>()?;
         self.channel.send(&Go { stays: !systemd::is_supervisor() })?;
         if systemd::is_supervisor() {
-            systemd::notify(&format!("MAINPID={}", self.process.id()));
+            systemd::notify(&format!("MAINPID={}", self.pid));
         }
         Ok(())
     }
 
     /// Ends the process, and returns `error` with an explanation.
     pub(super) fn abort(mut self, error: anyhow::Error) -> anyhow::Error {
-        let _may_have_ended = (self.process.kill(), self.process.wait());
-        error.context(
-            "the new program did not start (its messages are on the relay's standard error)",
-        )
+        let group = Pid::from_child(&self.process);
+        let _may_have_ended = (kill_process_group(group, Signal::KILL), self.process.wait());
+        error.context("the new program did not start (see the relay's standard error)")
     }
 }
 
@@ -164,7 +183,8 @@ impl Predecessor {
     pub(super) fn take_over(&mut self, config: &mut Config) -> anyhow::Result<Handover> {
         check_policy_program(config)?;
         let channel = &mut self.0;
-        let hello = Hello { protocol: PROTOCOL, version: env!("CARGO_PKG_VERSION").to_owned() };
+        let (version, pid) = (env!("CARGO_PKG_VERSION").to_owned(), std::process::id());
+        let hello = Hello { protocol: PROTOCOL, version, pid };
         channel.send(&Ok::<_, String>(hello))?;
         let offer: Offer = channel.receive()?;
         for warning in config.keep_fixed(offer.listen, &offer.db) {
