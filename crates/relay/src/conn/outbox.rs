@@ -23,7 +23,7 @@
 //! [`SubscriptionToken`] is active. Ending it takes the same lock, so nothing of a closed or
 //! replaced `REQ` follows its end (NIP-01).
 
-mod suspend;
+mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -38,7 +38,7 @@ use zeolite_proto::{Event, RelayMsg};
 use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
-use self::suspend::ReaderPhase;
+use self::tasks::ReaderPhase;
 use crate::limits::{INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES};
 
 #[derive(Clone, Copy, Debug)]
@@ -461,117 +461,5 @@ impl Outbox {
             state.closing = Closing::Asked;
         });
         self.reader_may_go_on.notify_one();
-    }
-}
-
-/// For the connection's reader.
-impl Outbox {
-    /// Waits until enough replies were written and enough events were answered for the next
-    /// message.
-    pub(crate) async fn reader_room(&self) {
-        while !self.has_reader_room() {
-            self.reader_may_go_on.notified().await;
-        }
-    }
-
-    fn has_reader_room(&self) -> bool {
-        let mut state = self.state.lock();
-        state.does_reader_wait = !state.may_reader_go_on(&self.bounds);
-        !state.does_reader_wait
-    }
-
-    pub(crate) fn is_closing(&self) -> bool {
-        !self.state.lock().is_open()
-    }
-
-    /// The subscriptions that the relay ended since the last call.
-    pub(crate) fn take_ended(&self) -> Vec<SubKey> {
-        mem::take(&mut self.state.lock().ended)
-    }
-
-    /// An event of this many bytes is under way. True if no other is.
-    pub(crate) fn ingest_began(&self, bytes: usize) -> bool {
-        let before = &mut self.state.lock().ingest_bytes;
-        *before += bytes;
-        *before == bytes
-    }
-
-    /// That event was answered, with this message.
-    pub(crate) fn ingest_ended(&self, bytes: usize, answer: &RelayMsg<'_>) {
-        let wake_reader = self.change(|state| {
-            state.push_reply(|out| push_text(out, |out| answer.encode(out)));
-            state.ingest_bytes -= bytes;
-            state.take_waiting_reader(&self.bounds)
-        });
-        if wake_reader {
-            self.reader_may_go_on.notify_one();
-        }
-    }
-}
-
-/// For the connection's writer.
-impl Outbox {
-    /// Sets what the writer writes to; `None` once it has ended.
-    pub(crate) fn set_socket(&self, socket: Option<Arc<OwnedWriteHalf>>) {
-        self.state.lock().socket = socket;
-    }
-
-    /// Waits until there may be something to take.
-    pub(crate) async fn filled(&self) {
-        self.filled.notified().await;
-    }
-
-    /// Swaps all that waits into `frames`, which must be empty.
-    pub(crate) fn take(&self, frames: &mut Vec<u8>) -> Taken {
-        debug_assert!(frames.is_empty(), "what was taken before must have been written");
-        let mut state = self.state.lock();
-        if state.closing == Closing::FrameTaken {
-            return Taken::Closed;
-        }
-        if state.closing == Closing::Asked {
-            state.closing = Closing::FrameTaken;
-        }
-        if state.pending.is_empty() {
-            // The buffer of an earlier burst may still be here.
-            state.pending = Vec::new();
-            state.taken_capacity = 0;
-            state.taken_events = Vec::new();
-            state.is_writer_idle = true;
-            let is_closed = state.closing == Closing::FrameTaken;
-            return if is_closed { Taken::Closed } else { Taken::Nothing };
-        }
-        mem::swap(&mut state.pending, frames);
-        state.taken_events = mem::take(&mut state.pending_events);
-        state.taken_bytes = frames.len() + event_bytes(&state.taken_events);
-        state.taken_capacity = frames.capacity();
-        state.taken_reply_bytes = mem::take(&mut state.reply_bytes);
-        Taken::Frames
-    }
-
-    /// The events that belong into the frames that were taken, each with its place there.
-    pub(crate) fn taken_events(&self) -> SharedEvents {
-        self.state.lock().taken_events.clone()
-    }
-
-    /// The socket took this many bytes of what was taken.
-    pub(crate) fn written(&self, bytes: usize) -> Drained {
-        let mut state = self.state.lock();
-        state.was_sent = true;
-        state.sent_bytes += bytes as u64;
-        state.taken_bytes -= bytes;
-        if state.taken_bytes == 0 {
-            state.taken_reply_bytes = 0;
-        }
-        let mut drained = Drained::default();
-        if state.is_low(&self.bounds) {
-            drained.jobs = mem::take(&mut state.do_jobs_wait);
-            drained.lag = mem::take(&mut state.does_lag_wait);
-        }
-        let wake_reader = state.take_waiting_reader(&self.bounds);
-        drop(state);
-        if wake_reader {
-            self.reader_may_go_on.notify_one();
-        }
-        drained
     }
 }

@@ -1,0 +1,183 @@
+//! The methods of the outbox for the two tasks of its connection.
+
+use std::mem;
+use std::sync::Arc;
+
+use tokio::net::tcp::OwnedWriteHalf;
+use zeolite_proto::RelayMsg;
+use zeolite_session::SubKey;
+use zeolite_websocket::push_text;
+
+use super::{Closing, Drained, Outbox, SharedEvents, Taken, event_bytes};
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ReaderPhase {
+    #[default]
+    Running,
+    AskedToStop,
+    Stopped,
+}
+
+/// For the connection's reader.
+impl Outbox {
+    /// Waits until enough replies were written and enough events were answered for the next
+    /// message.
+    pub(crate) async fn reader_room(&self) {
+        while !self.has_reader_room() {
+            self.reader_may_go_on.notified().await;
+        }
+    }
+
+    pub(super) fn has_reader_room(&self) -> bool {
+        let mut state = self.state.lock();
+        state.does_reader_wait = !state.may_reader_go_on(&self.bounds);
+        !state.does_reader_wait
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        !self.state.lock().is_open()
+    }
+
+    /// The subscriptions that the relay ended since the last call.
+    pub(crate) fn take_ended(&self) -> Vec<SubKey> {
+        mem::take(&mut self.state.lock().ended)
+    }
+
+    /// An event of this many bytes is under way. True if no other is.
+    pub(crate) fn ingest_began(&self, bytes: usize) -> bool {
+        let before = &mut self.state.lock().ingest_bytes;
+        *before += bytes;
+        *before == bytes
+    }
+
+    /// That event was answered, with this message.
+    pub(crate) fn ingest_ended(&self, bytes: usize, answer: &RelayMsg<'_>) {
+        let wake_reader = self.change(|state| {
+            state.push_reply(|out| push_text(out, |out| answer.encode(out)));
+            state.ingest_bytes -= bytes;
+            state.take_waiting_reader(&self.bounds)
+        });
+        if wake_reader {
+            self.reader_may_go_on.notify_one();
+        }
+    }
+}
+
+/// For the connection's writer.
+impl Outbox {
+    /// Sets what the writer writes to; `None` once it has ended.
+    pub(crate) fn set_socket(&self, socket: Option<Arc<OwnedWriteHalf>>) {
+        self.state.lock().socket = socket;
+    }
+
+    /// Waits until there may be something to take.
+    pub(crate) async fn filled(&self) {
+        self.filled.notified().await;
+    }
+
+    /// Swaps all that waits into `frames`, which must be empty.
+    pub(crate) fn take(&self, frames: &mut Vec<u8>) -> Taken {
+        debug_assert!(frames.is_empty(), "what was taken before must have been written");
+        let mut state = self.state.lock();
+        if state.closing == Closing::FrameTaken {
+            return Taken::Closed;
+        }
+        if state.closing == Closing::Asked {
+            state.closing = Closing::FrameTaken;
+        }
+        if state.pending.is_empty() {
+            // The buffer of an earlier burst may still be here.
+            state.pending = Vec::new();
+            state.taken_capacity = 0;
+            state.taken_events = Vec::new();
+            state.is_writer_idle = true;
+            let is_closed = state.closing == Closing::FrameTaken;
+            return if is_closed { Taken::Closed } else { Taken::Nothing };
+        }
+        mem::swap(&mut state.pending, frames);
+        state.taken_events = mem::take(&mut state.pending_events);
+        state.taken_bytes = frames.len() + event_bytes(&state.taken_events);
+        state.taken_capacity = frames.capacity();
+        state.taken_reply_bytes = mem::take(&mut state.reply_bytes);
+        Taken::Frames
+    }
+
+    /// The events that belong into the frames that were taken, each with its place there.
+    pub(crate) fn taken_events(&self) -> SharedEvents {
+        self.state.lock().taken_events.clone()
+    }
+
+    /// The socket took this many bytes of what was taken.
+    pub(crate) fn written(&self, bytes: usize) -> Drained {
+        let mut state = self.state.lock();
+        state.was_sent = true;
+        state.sent_bytes += bytes as u64;
+        state.taken_bytes -= bytes;
+        if state.taken_bytes == 0 {
+            state.taken_reply_bytes = 0;
+        }
+        let mut drained = Drained::default();
+        if state.is_low(&self.bounds) {
+            drained.jobs = mem::take(&mut state.do_jobs_wait);
+            drained.lag = mem::take(&mut state.does_lag_wait);
+        }
+        let wake_reader = state.take_waiting_reader(&self.bounds);
+        drop(state);
+        if wake_reader {
+            self.reader_may_go_on.notify_one();
+        }
+        drained
+    }
+}
+
+/// For suspending the connection; `server/suspend.rs` has the steps.
+impl Outbox {
+    /// Asks the reader to stop before its next message.
+    pub(crate) fn suspend_reader(&self) {
+        self.state.lock().reader = ReaderPhase::AskedToStop;
+        self.reader_may_go_on.notify_one();
+    }
+
+    pub(crate) fn is_suspending(&self) -> bool {
+        self.state.lock().reader != ReaderPhase::Running
+    }
+
+    /// For the reader: waits until it is asked to stop.
+    pub(crate) async fn suspending(&self) {
+        while !self.is_suspending() {
+            self.reader_may_go_on.notified().await;
+        }
+    }
+
+    pub(crate) fn mark_reader_stopped(&self) {
+        self.state.lock().reader = ReaderPhase::Stopped;
+    }
+
+    pub(crate) fn is_reader_stopped(&self) -> bool {
+        let state = self.state.lock();
+        state.reader == ReaderPhase::Stopped || !state.is_open()
+    }
+
+    /// The bytes that the socket has not taken. `frames` is the buffer of the stopped writer.
+    pub(crate) fn unsent(&self, frames: &[u8]) -> Vec<u8> {
+        let state = self.state.lock();
+        let mut bytes = Vec::new();
+        let taken = (state.taken_bytes > 0).then_some((frames, &state.taken_events));
+        for (frames, events) in taken.into_iter().chain([(&*state.pending, &state.pending_events)])
+        {
+            let mut start = 0;
+            for (place, event) in events {
+                bytes.extend_from_slice(&frames[start..*place]);
+                bytes.extend_from_slice(event.bytes());
+                start = *place;
+            }
+            bytes.extend_from_slice(&frames[start..]);
+        }
+        bytes.split_off(bytes.len() - state.waiting_bytes())
+    }
+
+    pub(crate) fn restore(&mut self, unsent: Vec<u8>, sent_bytes: u64) {
+        let state = self.state.get_mut();
+        (state.pending, state.sent_bytes) = (unsent, sent_bytes);
+    }
+}

@@ -1,0 +1,240 @@
+//! Gives a client's messages to its session, and carries out the effects.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
+use zeolite_proto::{
+    Blame, ClientMsg, Event, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
+};
+use zeolite_reconcile::Ranges;
+use zeolite_session::{Effect, Input, NegKey, SubKey};
+
+use super::{ConnReader, End};
+use crate::live::fanout::FanoutIn;
+use crate::live::subscription::Subscription;
+use crate::query::reconcile::ReconcileJob;
+use crate::query::{Job, JobOwner};
+use crate::system::clock;
+
+impl ConnReader<'_> {
+    pub(super) async fn message(&mut self, input: Input<'_>) -> Result<(), End> {
+        let now = clock::now();
+        for key in self.conn.outbox.take_ended() {
+            self.forget(key);
+            self.session.handle(now, Input::SubEnded(key));
+        }
+        for ended in self.reconciliations.extract_if(.., |one| !one.is_active()) {
+            self.session.handle(now, Input::NegEnded(ended.key));
+        }
+        if self.is_refused_unread(input) {
+            return Ok(());
+        }
+        self.session.handle(now, input);
+        while let Some(effect) = self.session.poll() {
+            self.count_usage(&effect);
+            self.apply(effect, input).await?;
+        }
+        Ok(())
+    }
+
+    /// Charges for an event before it is parsed and hashed, so that too many events cost the relay
+    /// little, and malformed ones cost the client as much as others.
+    fn is_refused_unread(&mut self, input: Input<'_>) -> bool {
+        self.state.is_event_paid = false;
+        if !self.limiter().limits_events() {
+            return false;
+        }
+        let Some(text) = text_of(input).filter(|text| is_event(text)) else { return false };
+        self.state.is_event_paid = self.limiter().pay_event();
+        if self.state.is_event_paid {
+            return false;
+        }
+        let Blame::Event(id) = Blame::find(text) else { return false };
+        self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
+        self.refuse(&id, too_fast(), input);
+        true
+    }
+
+    fn count_usage(&self, effect: &Effect) {
+        let usage = &self.conn.usage;
+        let counter = match effect {
+            Effect::Ingest(_) | Effect::Refuse { .. } => &usage.events,
+            Effect::Query { .. } | Effect::Count { .. } | Effect::Reconcile { .. } => {
+                &usage.queries
+            }
+            _ => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) async fn apply(&mut self, effect: Effect, input: Input<'_>) -> Result<(), End> {
+        match effect {
+            Effect::Reply(json) => {
+                // It is answered in any case, but a client that cannot pay for it has to wait.
+                self.limiter().pay_query(1);
+                self.conn.outbox.reply_json(&json);
+            }
+            Effect::Demand(reply) => {
+                self.limiter().pay_query(1);
+                self.conn.require_login(&reply);
+            }
+            Effect::WrongLoginUrl { reply, url } => {
+                self.limiter().pay_query(1);
+                self.conn.warn_of_login_url(&url);
+                self.conn.outbox.reply_json(&reply);
+            }
+            Effect::CheckLogin(event) => self.check_login(event),
+            Effect::LoggedIn(viewer) => {
+                self.app.metrics.logins.increment(1);
+                self.conn.login.set_viewer(viewer);
+            }
+            Effect::Refuse { reply, reason } => {
+                self.conn.log_refusal(&reason, || author_and_kind(input));
+                self.app.metrics.refused(reason.prefix);
+                match reason.prefix {
+                    Prefix::AuthRequired => self.conn.require_login(&reply),
+                    _ => self.conn.outbox.reply_json(&reply),
+                }
+            }
+            Effect::Ingest(event) => {
+                let is_paid = self.state.is_event_paid || self.limiter().pay_event();
+                let judged = match is_paid {
+                    true => self.app.policy.current().judge(event.view(), clock::steady()),
+                    false => Err(too_fast()),
+                };
+                if let Err(reason) = judged {
+                    self.refuse(&event.view().id().to_string(), reason, input);
+                } else if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
+                    self.app.ingest.submit(self.batch);
+                }
+            }
+            Effect::Query { key, sub, filters } => self.query(key, sub, filters),
+            Effect::Count { sub, filters } => self.count(sub, filters).await,
+            Effect::Unsubscribe(key) => self.unsubscribe(key).await,
+            Effect::Reconcile { key, sub, filter, message } => {
+                self.conn.offer_login(std::slice::from_ref(&*filter));
+                let opened = self.app.reconciliations.open(self.conn, key, sub, *filter);
+                self.reconciliations.push(opened);
+                self.reconcile(key, message, RECONCILE_COST).await;
+            }
+            Effect::ReconcileMore { key, message } => self.reconcile(key, message, 0).await,
+            Effect::ReconcileEnd(key) => self.end_reconciliation(key),
+            Effect::Close { code, reason } => {
+                self.conn.outbox.close(code, reason);
+                return Err(End::Closing);
+            }
+        }
+        Ok(())
+    }
+
+    /// A login costs what an event costs. Its signature takes a tenth of a millisecond of this
+    /// task.
+    fn check_login(&mut self, event: Event) {
+        if !self.limiter().pay_event() {
+            let id = event.view().id().to_string();
+            return self.conn.outbox.reply(&RelayMsg::Ok(&id, Err(too_fast())));
+        }
+        let (id, key) = (event.view().id(), event.view().pubkey());
+        let is_signed = self.conn.login.is_signed(&event);
+        self.session.handle(clock::now(), Input::LoginChecked { id, key, is_signed });
+    }
+
+    fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
+        self.conn.log_refusal(&reason, || author_and_kind(input));
+        self.app.metrics.refused(reason.prefix);
+        self.conn.outbox.reply(&RelayMsg::Ok(id, Err(reason)));
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        key: SubKey,
+        sub: SubId,
+        filters: Arc<[Filter]>,
+    ) -> Arc<Subscription> {
+        let subscription = Subscription::new(Arc::clone(self.conn), key, sub, filters);
+        self.subscriptions.insert(key, Arc::clone(&subscription));
+        self.app.metrics.subscriptions.increment(1.0);
+        subscription
+    }
+
+    fn query(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) {
+        let is_paid = self.limiter().pay_query(query_cost(&filters));
+        let subscription = self.subscribe(key, sub, filters);
+        if !is_paid {
+            return subscription.end_with(too_fast());
+        }
+        self.conn.offer_login(&subscription.filters);
+        self.app.metrics.jobs.query.increment(1);
+        let ephemeral_seq = self.app.ephemerals.get();
+        self.app.scheduler.push(self.conn, Job::query(subscription, ephemeral_seq));
+    }
+
+    async fn count(&mut self, sub: SubId, filters: Arc<[Filter]>) {
+        if !self.limiter().pay_query(count_cost(&filters)) {
+            return self.conn.outbox.reply(&RelayMsg::Closed(sub.as_str(), too_fast()));
+        }
+        self.app.metrics.jobs.count.increment(1);
+        let job = Job::count(self.conn, sub, filters);
+        self.app.scheduler.push_when_room(self.conn, job).await;
+    }
+
+    async fn unsubscribe(&mut self, key: SubKey) {
+        let Some(subscription) = self.forget(key) else { return };
+        subscription.end();
+        self.app.scheduler.cancel(self.conn.id, JobOwner::Subscription(key));
+        self.app.tell_fanout(FanoutIn::Detach(self.conn.id, key)).await;
+    }
+
+    /// Charges `cost` and the work that the message asks for.
+    async fn reconcile(&mut self, key: NegKey, message: Vec<u8>, cost: u64) {
+        let ranges = Ranges::new(&message).map_or(0, Iterator::count);
+        let is_paid = self.limiter().pay_query(cost + ranges_cost(ranges));
+        let Some(open) = self.reconciliations.iter().find(|one| one.key == key) else { return };
+        if !is_paid {
+            return open.end_with(too_fast(), None);
+        }
+        self.app.metrics.jobs.reconcile.increment(1);
+        let job = Job::Reconcile(ReconcileJob::new(Arc::clone(open), message));
+        self.app.scheduler.push_when_room(self.conn, job).await;
+    }
+
+    fn end_reconciliation(&mut self, key: NegKey) {
+        let Some(at) = self.reconciliations.iter().position(|one| one.key == key) else { return };
+        self.reconciliations.swap_remove(at).end();
+        self.app.scheduler.cancel(self.conn.id, JobOwner::Reconciliation(key));
+    }
+
+    fn forget(&mut self, key: SubKey) -> Option<Arc<Subscription>> {
+        let subscription = self.subscriptions.remove(&key)?;
+        self.app.metrics.subscriptions.decrement(1.0);
+        Some(subscription)
+    }
+}
+
+/// NIP-01.
+fn too_fast() -> Reason {
+    Reason::new(Prefix::RateLimited, "too much in too short a time; slow down")
+}
+
+fn text_of(input: Input<'_>) -> Option<&str> {
+    match input {
+        Input::Text(text) => Some(text),
+        Input::Binary(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    }
+}
+
+/// Parses a refused message for the log.
+fn author_and_kind(input: Input<'_>) -> Option<(PubKey, Kind)> {
+    match ClientMsg::parse(text_of(input)?, &mut EventParser::new()) {
+        Ok(ClientMsg::Event(event)) => Some((event.view().pubkey(), event.view().kind())),
+        _ => None,
+    }
+}
+
+/// Whether a message is an `EVENT`, as far as its beginning tells.
+fn is_event(text: &str) -> bool {
+    let elements = text.trim_start().strip_prefix('[');
+    elements.is_some_and(|elements| elements.trim_start().starts_with("\"EVENT\""))
+}
