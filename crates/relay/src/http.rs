@@ -108,10 +108,13 @@ fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
     if !urls.is_empty() {
         return urls;
     }
-    let mut names = vec![format!("ws://{addr}")];
+    let scheme = config.tls.scheme();
+    let mut names = vec![format!("{scheme}://{addr}")];
     if addr.ip().is_loopback() || addr.ip().is_unspecified() {
         let port = addr.port();
-        names.extend(["localhost", "127.0.0.1", "[::1]"].map(|host| format!("ws://{host}:{port}")));
+        names.extend(
+            ["localhost", "127.0.0.1", "[::1]"].map(|host| format!("{scheme}://{host}:{port}")),
+        );
     }
     names
 }

@@ -131,8 +131,7 @@ impl<'a> Service<'a> {
             None => systemd::notify("READY=1"),
         }
         service.resume(relay, connections);
-        let (addr, scheme) =
-            (service.addr, if service.certificate.is_some() { "wss" } else { "ws" });
+        let (addr, scheme) = (service.addr, service.resolved.config.tls.scheme());
         tracing::info!(%addr, "listening on {scheme}://{addr}");
         Ok(service)
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
 use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually};
 
-use crate::support::{TIME, test_dir};
+use crate::support::{PUBLIC, TIME, admin, test_dir};
 
 const TLS: &str = "db --set tls.certificate_file=chain.pem --set tls.key_file=key.pem";
 
@@ -49,7 +49,7 @@ fn connections_continue_through_renewal_reload_and_upgrade() {
     let dir = test_dir();
     let (key, first) = issue(&dir);
     dir.write("key.pem", key);
-    let relay = dir.serve(TLS);
+    let relay = dir.serve(&format!("{TLS} --set admin.pubkeys={PUBLIC}"));
     let mut subscriber = connect(&relay, &first).unwrap();
     assert_eq!(ask(&mut subscriber, json!(["REQ", "all", {"kinds": [1]}]))[0], "EOSE");
 
@@ -65,6 +65,8 @@ fn connections_continue_through_renewal_reload_and_upgrade() {
         assert_eq!(ask(&mut connect(&relay, &second).unwrap(), json!(["EVENT", note]))[2], true);
         assert_eq!(receive(&mut subscriber)[2], note);
     }
+    let url = format!("wss://localhost:{}", relay.addr.port());
+    assert_eq!(admin(&dir, &url, &["--ca", "chain.pem", "allowkind", "1"]).stdout, "done\n");
     relay.signal("TERM");
     assert!(subscriber.read().unwrap().is_close());
 }

@@ -137,6 +137,12 @@ settings! { pub struct TlsConfig {
     key_file: Option<PathBuf>, optional(path());
 } }
 
+impl TlsConfig {
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.key_file.is_some() { "wss" } else { "ws" }
+    }
+}
+
 settings! { pub struct StoreConfig {
     /// Whether a power cut loses nothing, the last commit, or may damage the store.
     durability: Durability = "durable", one_of(&[("durable", Durability::Durable),

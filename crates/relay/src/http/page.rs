@@ -124,8 +124,8 @@ fn relay_url(config: &Config, headers: &HeaderMap) -> String {
     let host = header("host").map_or_else(|| config.listen.to_string(), str::to_owned);
     let urls = &config.relay.urls;
     let configured = urls.iter().find(|url| url.split('/').nth(2) == Some(&host)).or(urls.first());
-    let is_secure = header("x-forwarded-proto") == Some("https") || config.tls.key_file.is_some();
-    let scheme = if is_secure { "wss" } else { "ws" };
+    let is_secure = header("x-forwarded-proto") == Some("https");
+    let scheme = if is_secure { "wss" } else { config.tls.scheme() };
     configured.cloned().unwrap_or_else(|| format!("{scheme}://{host}"))
 }
 
