@@ -1,5 +1,6 @@
 //! Parses, checks and verifies a chunk of events, by the rules for events from clients.
 
+use anyhow::Context;
 use bip340_batch::Verifier;
 use serde_json::value::RawValue;
 use zeolite_policy::Policy;
@@ -10,6 +11,9 @@ use zeolite_store::Store;
 use super::Import;
 use super::lines::Chunk;
 use super::tally::{Place, Tally};
+use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::policy::PolicyState;
+use zeolite_relay::jobs::members::ContactLists;
 use zeolite_relay::system::clock::now;
 
 /// Bytes of a message beside its event: `["EVENT","` and a subscription id of 64 characters.
@@ -43,6 +47,13 @@ impl Gate {
         check_event(&self.limits, event, now, self.publisher)?;
         self.policy.as_ref().map_or(Ok(()), |policy| policy.judge(event, now))
     }
+}
+
+/// The policy that a relay with this configuration and store would apply.
+pub(super) fn load_policy(config: &Config, store: &Store) -> anyhow::Result<Policy> {
+    let state = PolicyState::open(config.rules(), &config.db)?;
+    ContactLists::load(store, &state).context("read the contact lists")?;
+    Ok(Policy::clone(&state.current()))
 }
 
 /// How much of a line is read: one byte more than allowed shows that it is too long.

@@ -5,16 +5,13 @@ use bip340_batch::Verifier;
 use indicatif::ProgressBar;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::spawn_blocking;
-use zeolite_policy::Policy;
 use zeolite_proto::{Event, Outcome, Verified};
 use zeolite_store::{Admitter, Committer, PendingBatch};
 
-use super::check::{Checked, Gate, parse, verify};
+use super::check::{Checked, Gate, load_policy, parse, verify};
 use super::tally::{Place, Tally};
 use super::{Ended, Import, show};
 use crate::commands::store::open_to_write;
-use zeolite_relay::data_dir::policy::PolicyState;
-use zeolite_relay::jobs::members::ContactLists;
 use zeolite_relay::system::clock::now;
 
 /// Public keys whose curve points are cached: most authors come again and again.
@@ -38,14 +35,8 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     let instead = "stop it, or send through it with import --to ws://ADDRESS";
     let (store, mut admitter, committer) = open_to_write(config, instead)?;
     let verifier = (!args.no_verify).then(|| Verifier::new(VERIFIER_KEYS_MAX));
-    let policy = match args.policy {
-        true => Some(PolicyState::open(config.rules(), &config.db)?),
-        false => None,
-    };
-    if let Some(policy) = &policy {
-        ContactLists::load(&store, policy).context("read the contact lists")?;
-    }
-    let gate = Gate::new(import, policy.map(|cell| Policy::clone(&cell.current())));
+    let policy = args.policy.then(|| load_policy(config, &store)).transpose()?;
+    let gate = Gate::new(import, policy);
     let chunk_bytes = store.reserve_bytes() / CHUNKS_PER_RESERVE;
     let check = move |chunk: &_| verify(parse(chunk, &gate), verifier.as_ref(), &store);
     let mut results = import.read(chunk_bytes, check)?;

@@ -1,13 +1,12 @@
 //! Import through the relay that runs on the store, with the rules of an import into the store.
 
 use anyhow::bail;
-use zeolite_policy::Policy;
 use zeolite_proto::{Event, Outcome};
 
-use super::check::{Checked, Gate, parse};
+use super::check::{Checked, Gate, load_policy, parse};
 use super::tally::Tally;
 use super::{Ended, Import, show};
-use zeolite_relay::data_dir::policy::PolicyState;
+use zeolite_relay::data_dir::open_to_read;
 use zeolite_relay::service::control::RunningRelay;
 
 /// About 1,000 events. Other commands wait for the relay to commit one such request.
@@ -16,8 +15,8 @@ const CHUNK_BYTES: usize = 2 << 20;
 /// Sends events until the input ends, the user interrupts or the relay fails.
 pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Result<Ended> {
     let Import { args, config, bar, .. } = import;
-    let policy = args.policy.then(|| PolicyState::open(config.rules(), &config.db)).transpose()?;
-    let gate = Gate::new(import, policy.map(|state| Policy::clone(&state.current())));
+    let policy = args.policy.then(|| load_policy(config, &open_to_read(config)?)).transpose()?;
+    let gate = Gate::new(import, policy);
     let mut results = import.read(CHUNK_BYTES, move |chunk| parse(chunk, &gate))?;
     let (mut tally, mut result) = (Tally::default(), Ok(()));
     while result.is_ok()
