@@ -88,7 +88,7 @@ test('with the keyboard alone, the address is copied and a reported author is ba
     assert.equal(await page.evaluate('navigator.clipboard.readText()'), relay.url)
     await press('Log in')
     await press('Ban author')
-    await see(spammer.npub, 'dialog')
+    await see(spammer.npub.slice(0, 12), 'dialog')
     await checkAccessible(page)
     await page.keyboard.press('Escape')
     await page.locator('#admin-status:empty').waitFor({ state: 'attached' })
@@ -157,7 +157,7 @@ test('hostile events and names stay text, also without the security policy', asy
   await visit(relay, { signer: admin, bypassCSP: true }, async ({ page, click, see }) => {
     await click('Log in')
     await see('<img class=evil', '#view .person')
-    await click('Everything')
+    await click('All')
     await see(`${events.length + 1} events.`)
     await page.locator('details').evaluateAll(all => all.forEach(details => (details.open = true)))
     await see('<img class=evil', '#view pre')

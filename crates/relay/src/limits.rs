@@ -31,8 +31,8 @@ pub(crate) const ADMIN_BODY_BYTES_MAX: usize = 1 << 20;
 pub(crate) const MONITOR_CONNECTIONS_MAX: usize = 16;
 pub(crate) const MONITOR_REQUEST_MAX: Duration = Duration::from_secs(10);
 
-/// The plots on the page show three minutes.
-pub(crate) const ACTIVITY_SAMPLES: usize = 90;
+/// The plots on the page show two minutes.
+pub(crate) const ACTIVITY_SAMPLES: usize = 60;
 pub(crate) const ACTIVITY_SAMPLE_S: u64 = 2;
 
 /// The latency of a sample is the median of its first events: 64 kB.

@@ -54,10 +54,11 @@ async function showView(name) {
 /** Resolves to the reason that was entered, or to null if the dialog was cancelled. */
 function askConfirmation(method, target) {
   const [title, text] = WARNINGS[method]
+  const key = fromBech32(target) ?? target
   const dialog = $('confirm')
   $('confirm-title').textContent = title
   $('confirm-text').textContent = text
-  $('confirm-target').textContent = method === 'banpubkey' && isHex32(target) ? toBech32('npub', target) : target
+  $('confirm-target').replaceChildren(method === 'banpubkey' && isHex32(key) ? person(key) : element('code', target))
   $('confirm-reason').value = dialog.returnValue = ''
   dialog.showModal()
   return new Promise(resolve => {
@@ -158,7 +159,7 @@ async function reportsView() {
   const banned = new Set(aboutAuthors.length ? (await manage('listbannedpubkeys')).map(({ pubkey }) => pubkey) : [])
   const authorRow = report => {
     const reason = [findTag(report, 'p')[2], report.content].filter(Boolean).join(': ')
-    const detail = ['By ', person(report.pubkey), element('div', shorten(reason, 200))]
+    const detail = ['Reported by ', person(report.pubkey), element('div', shorten(reason, 200))]
     return entryRow(person(accused(report)), detail, authorButtons(accused(report)))
   }
   return [

@@ -113,7 +113,7 @@ mod tests {
             (&[Some(0.0)], ["0/s", "peak 0/s", "M100.0,100 h0"]),
             (
                 &[Some(12_004.4), Some(0.126), None],
-                ["0.13/s", "peak 12,004/s", "M98.9,100 97.8,0 h0"],
+                ["0.13/s", "peak 12,004/s", "M98.3,100 96.6,0 h0"],
             ),
         ] {
             let Figure { value, peak, plot, .. } = Figure::new("", "/s", values);
