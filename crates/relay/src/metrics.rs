@@ -114,7 +114,7 @@ series! {
     /// copies of it already), `ended` (closed as too slow), `ephemeral_dropped` (ephemeral events
     /// for subscriptions that lag or are held back, or that a busy mirror did not take)
     live: LiveCounters = "zeolite_live_total",
-    /// how long a commit took
+    /// how long a commit of new events took
     commit_seconds: Histogram = "zeolite_commit_seconds",
     /// how many events a commit held
     commit_events: Histogram = "zeolite_commit_events",
@@ -180,7 +180,7 @@ const SECONDS_BUCKETS: [f64; 16] = [
     1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-const EVENTS_BUCKETS: [f64; 8] = [0.0, 1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
+const EVENTS_BUCKETS: [f64; 7] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4096.0];
 
 /// The series are not global, so that several relays can live in one process.
 impl Default for Metrics {

@@ -85,8 +85,11 @@ fn commit_all(
     let events: usize = batches.iter().map(PendingBatch::events).sum();
     let start = Instant::now();
     committer.commit(batches)?;
-    metrics.commit_seconds.record(start.elapsed().as_secs_f64());
-    metrics.commit_events.record(events as f64);
+    // Expiry sends an empty batch every second, which would be the median on a quiet relay.
+    if events > 0 {
+        metrics.commit_seconds.record(start.elapsed().as_secs_f64());
+        metrics.commit_events.record(events as f64);
+    }
     metrics.stored_bytes.set(committer.stored_bytes() as f64);
     metrics.archived_events.set(committer.archived_events() as f64);
     Ok(())

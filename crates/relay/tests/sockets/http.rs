@@ -129,6 +129,7 @@ fn events_are_counted_by_what_became_of_them() {
     client.query("a", &json!({}));
     for (series, count) in [
         ("connections", 1),
+        ("commit_seconds_count", 2),
         (r#"events_accepted_total{class="regular"}"#, 1),
         (r#"events_accepted_total{class="replaceable"}"#, 1),
         (r#"events_accepted_total{class="ephemeral"}"#, 1),
