@@ -27,7 +27,7 @@ test('without JavaScript, address, rules and figures are shown, and no control',
   })
 })
 
-test('console shows profiles, notes and errors; results and figures follow live', async t => {
+test('console shows profiles, notes and errors; results and figures follow live, also through a reload', async t => {
   const relay = await startRelay(t)
   await relay.publish(profile, note, spam)
   await visit(relay, {}, async ({ page, click, see }) => {
@@ -45,10 +45,12 @@ test('console shows profiles, notes and errors; results and figures follow live'
     assert.equal(await page.locator('#results .person').getAttribute('title'), alice.npub)
     await page.getByLabel('Follow live').check()
     await see('New ones appear')
+    await relay.reload('[[mirror]]\nurl = "ws://127.0.0.1:1"')
     await relay.publish(alice.event(1, 'A live note'))
     await see('A live note', '#results > :first-child')
     await see('peak 2', 'figure:has-text("Connections")')
     await see(/\d ms/, 'figure:has-text("delivery")')
+    await see('Mirror from 127.0.0.1:1: connecting')
     await relay.stop()
     await see('The connection to the relay was lost')
     await see('These figures are old')
@@ -138,6 +140,22 @@ test('an administrator decides on reports, sees usage, and edits lists and names
     await checkAccessible(page)
     await click('Log out')
     await see('Gärtner', 'h1')
+  })
+})
+
+test('members are shown with the reason, also if reading needs a login', async t => {
+  const relay = await startRelay(t)
+  await relay.publish(profile, alice.event(3, '', ['p', admin.pubkey]))
+  await relay.reload(`${ADMIN}auth.required = true\npolicy = { authors_only = true, follows_of = ["${alice.npub}"] }`)
+  await visit(relay, { signer: admin }, async ({ page, click, see }) => {
+    await see('Members, after logging in.')
+    await click('Log in')
+    await see('No event waits')
+    await click('Members')
+    await see('followed by Alice')
+    await page.getByLabel('Public key').fill(spammer.npub)
+    await click('Look up')
+    await see('This key is not a member.')
   })
 })
 

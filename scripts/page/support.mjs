@@ -1,12 +1,13 @@
 // Relays, users and browser tabs for page.test.mjs.
 
 import assert from 'node:assert/strict'
-import { spawn } from 'node:child_process'
+import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { promisify } from 'node:util'
 import axe from 'axe-core'
 import { npubEncode } from 'nostr-tools/nip19'
 import { finalizeEvent, generateSecretKey, getPublicKey } from 'nostr-tools/pure'
@@ -52,7 +53,7 @@ export async function startRelay(t, config = '') {
     stop,
     reload(config) {
       writeFileSync(file, config)
-      child.kill('SIGHUP')
+      return promisify(execFile)(process.env.RELAY, ['reload', '--db', join(dir, 'db')])
     },
     /** Fails with the reason if an event is refused. */
     async publish(...events) {

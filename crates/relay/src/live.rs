@@ -23,6 +23,9 @@ pub(crate) fn run(
     start_replay: impl Fn(Replay),
     metrics: &Metrics,
 ) {
+    // The metrics outlive the fan-out at a reload.
+    metrics.lagging_subscriptions.set(0.0);
+    metrics.lag_events.set(0.0);
     let mut handle = |mut message, is_last| {
         let receipts = match &mut message {
             FanoutIn::Admitted(_, receipts) | FanoutIn::Ephemeral { receipts, .. } => {

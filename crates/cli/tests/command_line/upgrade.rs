@@ -1,6 +1,7 @@
 //! `upgrade`: a new process continues the connections, or the old one does.
 
 use std::io::Write;
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,7 +11,9 @@ use std::{fs, thread};
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket};
-use zeolite_testkit::{Factory, PATIENCE, RelayProcess, TestDir, WsClient, eventually, signal};
+use zeolite_testkit::{
+    Factory, PATIENCE, RelayEndpoint, RelayProcess, TestDir, WsClient, eventually, signal,
+};
 
 use crate::support::{TIME, test_dir};
 
@@ -217,5 +220,35 @@ fn systemd_is_told_the_new_process_and_the_old_one_ends() {
         let mut message = [0; 64];
         let length = systemd.recv(&mut message).unwrap();
         assert_eq!(&message[..length], expected.as_bytes());
+    }
+}
+
+#[test]
+fn metrics_address_and_page_continue_through_reload_and_upgrade() {
+    // No other test draws ports of this address.
+    let address = TcpListener::bind("127.0.0.99:0").unwrap().local_addr().unwrap();
+    let (dir, monitor) = (test_dir(), RelayEndpoint::new(address));
+    let relay = serve_installed(&dir);
+    let mut client = relay.client();
+    client.publish(&Factory::new(1).note(0, TIME, "x"));
+    client.query("a", &json!({}));
+    let mirror = "[[mirror]]\nurl = 'ws://127.0.0.1:1'\nname = 'm'";
+    for (command, name, mirror, events, connected) in [
+        ("reload", "one", mirror, 1, Some("0")),
+        ("reload", "two", "", 1, Some("NaN")),
+        ("upgrade", "three", "", 0, None),
+    ] {
+        dir.write(
+            "a.toml",
+            &format!("metrics.listen = '{address}'\nrelay.name = '{name}'\n{mirror}"),
+        );
+        dir.ok(&format!("{command} --db db"));
+        assert!(relay.get("/", "").contains(&format!("<h1>{name}</h1>")));
+        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 403"));
+        assert_eq!(monitor.metric("zeolite_events_received_total"), events, "{name}");
+        monitor.await_metric("zeolite_subscriptions", 1);
+        let (metrics, series) =
+            (monitor.get("/metrics", ""), "zeolite_mirror_connected{mirror=\"m\"} ");
+        assert_eq!(metrics.lines().find_map(|line| line.strip_prefix(series)), connected);
     }
 }
