@@ -89,7 +89,9 @@ impl Local {
     async fn run(self, mut mirror: Mirror<Self>, stop: CancellationToken) {
         let Some(since) = stop.run_until_cancelled(self.since(&mirror)).await else { return };
         mirror.settings.filter.since = since.max(mirror.settings.filter.since);
-        mirror.run(stop).await;
+        let progress = mirror.progress.clone();
+        let end = mirror.run(stop).await.end;
+        progress.send_modify(|progress| progress.trouble = Some(end.to_string()));
     }
 
     /// Turns the filter's limit into a time, since a mirror copies all matches. Tries until the relay
