@@ -5,7 +5,8 @@
 
 #![allow(clippy::print_stdout, reason = "a benchmark reports")]
 
-#[path = "../tests/support/mod.rs"]
+#[allow(dead_code, reason = "the tests use the rest")]
+#[path = "../tests/proto/support.rs"]
 mod support;
 
 use std::hint::black_box;

@@ -1,7 +1,5 @@
 //! Well-formed events from their canonical pieces, without any code of the crate under test.
 
-#![allow(dead_code, reason = "each test crate uses a part of this module")]
-
 use sha2::{Digest, Sha256};
 
 /// A public key; nothing in this crate looks at the curve.

@@ -1,9 +1,7 @@
 //! Events enter the archive, and leave it.
 
-mod test_store;
-
+use crate::test_store::{TestStore, archived_in};
 use serde_json::{Value, json};
-use test_store::{TestStore, archived_in};
 use zeolite_proto::{EventId, Outcome, PubKey, Seq};
 use zeolite_store::ArchiveCause::{Deleted, Replaced};
 use zeolite_store::{ArchiveCause, ArchivePart, Options, Store};

@@ -1,15 +1,10 @@
 //! Sets for reconciliation (NIP-77): what is in them, and what is not.
 
-mod test_store;
-
-#[path = "support/forge.rs"]
-mod forge;
-
-use forge::forged;
+use crate::forge::forged;
+use crate::test_store::TestStore;
+use crate::test_store::sets::{assert_sets, built, scanned, with_view, without_kinds};
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
-use test_store::TestStore;
-use test_store::sets::{assert_sets, built, scanned, with_view, without_kinds};
 use zeolite_proto::{EventId, Filter, Kind};
 use zeolite_reconcile::{Edge, Set};
 use zeolite_store::{Durability, Options, ReconcileSet, SetOptions, SliceBudget, Store};

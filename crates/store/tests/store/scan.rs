@@ -2,15 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-#[path = "support/forge.rs"]
-mod forge;
-
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use forge::forged;
+use crate::forge::forged;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};

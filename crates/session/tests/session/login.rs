@@ -1,11 +1,7 @@
 //! NIP-42 and what depends on it, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
+use crate::support::{CHALLENGE, NOW, Step, World, check, text};
 use serde_json::{Value, json};
-use support::{CHALLENGE, NOW, Step, World, check, text};
 use zeolite_session::SessionLimits;
 use zeolite_testkit::Factory;
 

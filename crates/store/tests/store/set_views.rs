@@ -1,14 +1,12 @@
 //! Views of the kept set while another thread writes: each is of one moment.
 
-mod test_store;
-
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::test_store::sets::with_view;
+use crate::test_store::verified;
 use serde_json::Value;
-use test_store::sets::with_view;
-use test_store::verified;
 use zeolite_proto::{EventId, Filter, Timestamp};
 use zeolite_reconcile::{Bound, Edge, Set, Sum};
 use zeolite_store::{Durability, Options, Store, open};

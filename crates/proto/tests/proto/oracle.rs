@@ -1,7 +1,5 @@
 //! This crate's reading of NIP-01 against the testkit's, over random events and filters.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
 use rand::RngExt;
 use serde_json::Value;
 use zeolite_proto::{EventParser, Filter};

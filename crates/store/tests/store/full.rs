@@ -1,9 +1,7 @@
 //! The map is full: new events are refused, all else continues.
 
-mod test_store;
-
+use crate::test_store::TestStore;
 use serde_json::{Value, json};
-use test_store::TestStore;
 use zeolite_proto::Outcome;
 use zeolite_store::{Durability, Options};
 use zeolite_testkit::Factory;

@@ -1,11 +1,7 @@
 //! EVENT: what is handed on and what is refused, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
+use crate::support::{NOW, World, spelled, text};
 use serde_json::{Value, json};
-use support::{NOW, World, spelled, text};
 use zeolite_proto::{EventParser, Timestamp};
 use zeolite_session::{Publisher, SessionLimits, check_event};
 use zeolite_testkit::{Factory, canonical_id};

@@ -1,9 +1,7 @@
 //! Opening a store: locks, formats and damaged files.
 
-mod test_store;
-
+use crate::test_store::{TestStore, all_of};
 use serde_json::json;
-use test_store::{TestStore, all_of};
 use zeolite_proto::{Outcome, Seq};
 use zeolite_store::{OpenError, Options, Store, open};
 use zeolite_testkit::Factory;

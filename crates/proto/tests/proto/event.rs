@@ -1,10 +1,6 @@
 //! NIP-01's rules for events, and the edge cases of JSON, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
-use support::{PUBKEY, event, id_of, spelled};
+use crate::support::{PUBKEY, event, id_of, spelled};
 use zeolite_proto::{Address, Event, EventError, EventParser, EventRef, Kind, TagStr, Timestamp};
 
 fn parse(json: &str) -> Result<Event, EventError> {

@@ -1,10 +1,6 @@
 //! NIP-77 as a session sees it: `NEG-OPEN`, `NEG-MSG`, `NEG-CLOSE`, and their refusals.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
-use support::{Step, World, check, text};
+use crate::support::{Step, World, check, text};
 use zeolite_session::SessionLimits;
 
 const UNKNOWN: &str = r#"["NEG-ERR","n","closed: no reconciliation is open under this id"]"#;

@@ -1,7 +1,5 @@
 //! One `check` that touches the session's API; everything else is data.
 
-#![allow(dead_code, reason = "each test crate uses a part of this module")]
-
 use std::sync::Arc;
 
 use serde_json::Value;

@@ -1,9 +1,7 @@
 //! Random workloads against the oracle: a store must show exactly what a list would.
 
-mod test_store;
-
+use crate::test_store::{TestStore, in_oracle_terms, sets::assert_sets, sorted_ids};
 use serde_json::Value;
-use test_store::{TestStore, in_oracle_terms, sets::assert_sets, sorted_ids};
 use zeolite_proto::Kind;
 use zeolite_store::{Durability, Options};
 use zeolite_testkit::{Factory, OracleStore, Scheduler, TestRng, Universe, run_seeds};

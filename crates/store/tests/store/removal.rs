@@ -1,9 +1,7 @@
 //! Removals that take their time, and what they leave behind.
 
-mod test_store;
-
+use crate::test_store::{TestStore, all_of};
 use serde_json::{Value, json};
-use test_store::{TestStore, all_of};
 use zeolite_proto::{EventId, Outcome, Seq};
 use zeolite_store::{Options, Store};
 use zeolite_testkit::{Factory, Universe};
@@ -115,7 +113,7 @@ fn large_deletion_is_stored_once_it_is_carried_out() {
     test.commit_all();
     let now = zeolite_proto::Timestamp(NOW);
     let admitted =
-        test.admitter().admit(vec![test_store::verified(&request)], now).expect("admission");
+        test.admitter().admit(vec![crate::test_store::verified(&request)], now).expect("admission");
     assert_eq!(admitted.outcomes, [None]);
     assert!(admitted.stored.is_empty() && !admitted.removed.is_empty());
     test.committer().commit(vec![admitted.pending]).expect("a commit");
@@ -245,7 +243,7 @@ fn a_batch_does_not_publish_what_it_removes() {
     let (v1, v2) = (factory.draft(0).kind(0).at(1).build(), factory.draft(0).kind(0).at(2).build());
     let mut test = small_store();
     let events = [note, v1, request.clone(), v2.clone()];
-    let batch = events.iter().map(test_store::verified).collect();
+    let batch = events.iter().map(crate::test_store::verified).collect();
     let admitted = test.admitter().admit(batch, zeolite_proto::Timestamp(NOW)).expect("admission");
     assert!(admitted.outcomes.iter().all(|outcome| *outcome == Some(Outcome::Stored)));
     let published: Vec<_> = admitted.stored.iter().map(|(_, event)| event.view().id()).collect();

@@ -1,13 +1,11 @@
 //! The walk from the oldest event on, and the sum of what events take.
 
-mod test_store;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::test_store::TestStore;
 use rand::RngExt;
 use serde_json::Value;
-use test_store::TestStore;
 use zeolite_proto::{Event, Outcome, Seq, Timestamp};
 use zeolite_store::{Exempt, OldestFirst, Options, SliceBudget, Store, event_bytes};
 use zeolite_testkit::{Factory, TestRng, run_seeds};
@@ -92,7 +90,7 @@ fn oldest_first_walk_and_byte_sums_match_the_model() {
         for _ in 0..6 {
             let mut fresh = notes(&mut factory, rng);
             fresh.append(&mut gone);
-            let events: Vec<_> = fresh.iter().map(test_store::event).collect();
+            let events: Vec<_> = fresh.iter().map(crate::test_store::event).collect();
             for (event, outcome) in events.iter().zip(test.admit(&fresh, NOW)) {
                 if outcome == Outcome::Stored {
                     let snapshot = test.store().snapshot().expect("a snapshot");

@@ -1,14 +1,10 @@
 //! No input may cause a panic, cost more than its size, or confuse the subscriptions.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::support::{Step, World, text};
 use proptest::prelude::*;
 use rand::RngExt;
-use support::{Step, World, text};
 use zeolite_session::{Session, SessionLimits};
 use zeolite_testkit::{Factory, Scheduler, run_seeds};
 

@@ -1,11 +1,7 @@
 //! Client messages, and whom a broken one is blamed on, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
+use crate::support::{event, id_of};
 use proptest::prelude::*;
-use support::{event, id_of};
 use zeolite_proto::{Blame, ClientMsg, EventParser, Filter, MsgError, SubId};
 
 fn parse(json: &str) -> Result<ClientMsg, MsgError> {

@@ -1,10 +1,6 @@
 //! NIP-01's rules for filters, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
-use support::{PUBKEY, event, id_of};
+use crate::support::{PUBKEY, event, id_of};
 use zeolite_proto::{EventParser, Filter, Matcher, Prefix, Reason};
 
 const OTHER: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";

@@ -1,11 +1,7 @@
 //! Relay messages as data: what a client makes of what relays write.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
+use crate::support::event;
 use proptest::prelude::*;
-use support::event;
 use zeolite_proto::{EoseHint, EventId, EventParser, FromRelay, Reason, RelayMsg, SubId};
 
 fn parse(json: &str) -> Result<FromRelay, String> {

@@ -1,10 +1,6 @@
 //! REQ, CLOSE, COUNT and what is no message, as data.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
-mod support;
-
-use support::{Step, check, text};
+use crate::support::{Step, check, text};
 use zeolite_session::SessionLimits;
 
 /// One row: rule, what the client sends, what comes of it.
@@ -210,7 +206,7 @@ fn filter_values_are_strict() {
         (r##"{"#t":["a"],"#t":["b"]}"##.into(), false),
         (r#"{"search":5}"#.into(), false),
     ] {
-        let mut world = support::World::new(SessionLimits::default());
+        let mut world = crate::support::World::new(SessionLimits::default());
         let effects = world.step(&text(format!("[\"REQ\",\"a\",{filter}]")));
         let [effect] = &effects[..] else { panic!("{filter}: {effects:?}") };
         if taken {

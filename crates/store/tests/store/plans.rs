@@ -2,14 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-#[path = "support/forge.rs"]
-mod forge;
-mod test_store;
-
 use std::cmp::Reverse;
 
-use forge::forged;
-use test_store::TestStore;
+use crate::forge::forged;
+use crate::test_store::TestStore;
 use zeolite_proto::{Event, EventRef, Filter, PubKey, Timestamp, Viewer};
 use zeolite_store::{
     Considered, Dimension, Explanation, Options, Scan, ScanOptions, ScanState, SliceBudget,

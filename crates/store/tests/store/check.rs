@@ -4,12 +4,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
-mod test_store;
-
+use crate::test_store::TestStore;
 use heed::types::Bytes;
 use heed::{Database, RoTxn, RwTxn};
 use serde_json::Value;
-use test_store::TestStore;
 use zeolite_proto::{EventRef, Filter, Seq, Timestamp, Viewer};
 use zeolite_reconcile::Set;
 use zeolite_store::{

@@ -1,9 +1,7 @@
 //! Small sets in every order and every cut into batches: the same store comes out.
 
-mod test_store;
-
+use crate::test_store::TestStore;
 use serde_json::{Value, json};
-use test_store::TestStore;
 use zeolite_store::{Durability, Options};
 use zeolite_testkit::{Factory, OracleStore, Universe};
 

@@ -1,0 +1,20 @@
+//! Tests of the store. Those that start processes, replace system calls or need the cores for
+//! themselves are programs beside this one.
+
+mod archive;
+mod check;
+mod copies;
+#[path = "../support/forge.rs"]
+mod forge;
+mod full;
+mod model;
+mod oldest_first;
+mod opening;
+mod orders;
+mod plans;
+mod removal;
+mod scan;
+mod set_views;
+mod sets;
+#[path = "../test_store/mod.rs"]
+mod test_store;
