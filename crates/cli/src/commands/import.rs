@@ -38,7 +38,7 @@ use zeolite_relay::config::Config;
 use zeolite_relay::service::control::RunningRelay;
 
 /// Chunks under way for each core: one in work, and one that comes next or waits for an earlier chunk. A
-/// chunk takes up to about 12 MiB with what is made of it.
+/// chunk takes up to about 8 MiB with what is made of it.
 const CHUNKS_PER_CORE: usize = 2;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {

@@ -12,8 +12,8 @@ use super::tally::Place;
 /// admitter takes in one step: signatures, index keys and commits all cost less in large batches.
 const CHUNK_EVENTS_MAX: usize = 4096;
 
-/// Bytes in a chunk, one more line aside: 2,900 events as on public relays.
-const CHUNK_BYTES_MAX: usize = 6 << 20;
+/// Bytes in a chunk, one more line aside: 1,900 events as on public relays.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 /// An array ends the import if one of its events is larger: it must be parsed to find its end.
 const ARRAY_EVENT_BYTES_MAX: u64 = 16 << 20;
