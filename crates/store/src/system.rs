@@ -66,3 +66,24 @@ pub(crate) fn free_on_disk(dir: &Path) -> Option<usize> {
 pub(crate) fn free_on_disk(_: &Path) -> Option<usize> {
     None
 }
+
+/// Asks the system to read these parts of the mapped file in the background. A writer has no
+/// read-ahead, and would wait for one page after the other.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
+pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
+    // SAFETY: a call without conditions.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let mut parts = parts.into_iter().map(<[u8]>::as_ptr_range).peekable();
+    while let Some(first) = parts.next() {
+        let (start, mut end) = (first.start.map_addr(|at| at - at % page), first.end.addr());
+        while let Some(next) = parts.next_if(|next| next.start.addr().wrapping_sub(end) < page) {
+            end = next.end.addr();
+        }
+        // SAFETY: this advice changes no memory, whatever the range.
+        unsafe { libc::madvise(start.cast_mut().cast(), end - start.addr(), libc::MADV_WILLNEED) };
+    }
+}
+
+#[cfg(not(unix))]
+pub(crate) fn prefetch<'a>(_: impl IntoIterator<Item = &'a [u8]>) {}

@@ -18,6 +18,7 @@ use super::meta::RUNS;
 use super::{Table, Tables};
 use crate::error::ReadError;
 use crate::limits::PAGE_BYTES;
+use crate::system;
 
 /// What fits on a page of LMDB beside its header.
 pub(crate) const BLOCK_BYTES: usize = PAGE_BYTES - 16;
@@ -229,6 +230,19 @@ fn put<T: RunEntry>(
     block: &[T],
 ) -> Result<(), heed::Error> {
     table.put(txn, BlockKey::new(run, &block[0]).as_bytes(), block.as_bytes())
+}
+
+/// Starts to read the blocks with the first entries of a run. LMDB finds a block without reading it.
+pub(crate) fn prefetch<T: RunEntry>(
+    tables: &Tables,
+    txn: &RoTxn<'_>,
+    run: u32,
+    entries: usize,
+) -> heed::Result<()> {
+    let rows = T::table(tables).prefix_iter(txn, &run.to_be_bytes())?;
+    let blocks = rows.map_while(Result::ok).map(|(_, block)| block);
+    system::prefetch(blocks.take(entries.div_ceil(entries_per_block::<T>())));
+    Ok(())
 }
 
 /// Takes the entries up to and including `last` out of a run. Returns their number.

@@ -11,10 +11,11 @@ use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::recovery::unfinished_vanishes;
-use crate::limits::{ARCHIVE_WIPE_KEYS, IDLE_MERGE_KEYS, STALE_READERS_COMMITS};
+use crate::limits::{ARCHIVE_WIPE_KEYS, IDLE_MERGE_KEYS, PAGE_BYTES, STALE_READERS_COMMITS};
 use crate::options::Durability;
 use crate::sums::change::Change;
 use crate::sums::table::SumsTable;
+use crate::system::prefetch;
 use crate::tables::env::WriterLock;
 use crate::tables::meta::{INDEXED_THROUGH, LAST_SEQ, Meta, put_seq};
 use crate::tables::removed::{self, Removed};
@@ -219,6 +220,9 @@ impl Committer {
         runs: &mut DiskRuns,
     ) -> Result<(), ReadError> {
         let inner = &self.inner;
+        // The size of a removed event depends on its tags, which fill many pages in a contact list.
+        let record = |event: &RemovedEvent| inner.tables.log.get(txn, &seq_key(event.seq)).ok()?;
+        prefetch(batch.removed.iter().filter_map(record).filter(|it| it.len() > PAGE_BYTES));
         let mut value = Vec::new();
         for (seq, event) in batch.events.iter() {
             inner.tables.append_event(txn, *seq, event.view(), &mut value)?;

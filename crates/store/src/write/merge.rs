@@ -18,7 +18,7 @@ use crate::options::Options;
 use crate::sums::change::Change;
 use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey, KeyMaker, TimelineEntry};
 use crate::tables::removed::Removed;
-use crate::tables::runs::{DiskRun, DiskRuns, Walk, append, take_through};
+use crate::tables::runs::{DiskRun, DiskRuns, Walk, append, prefetch, take_through};
 use crate::tables::{Tables, id_filter};
 
 pub(super) struct Merge {
@@ -195,6 +195,7 @@ impl Merge {
             &entries[entries.partition_point(|entry| Some(*entry) <= after)..]
         });
         let inputs = self.inputs.iter().copied();
+        inputs.clone().try_for_each(|input| prefetch::<T>(tables, txn, input, max))?;
         let mut walk = Walk::forward(tables, txn, T::LEAST..T::ABOVE_ALL, inputs, in_head)?;
         let mut entries = Vec::new();
         while written.taken < max {
