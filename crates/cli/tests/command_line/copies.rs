@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use zeolite_testkit::Factory;
+use zeolite_testkit::{CommandOutput, Factory};
 
 use crate::support::{PUBLIC, TIME, admin, test_dir};
 
@@ -18,6 +18,18 @@ fn assert_private(dir: &Path) {
         let path = entry.expect("an entry").path();
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
+}
+
+#[test]
+fn backup_works_with_little_address_space() {
+    let dir = test_dir();
+    dir.write_lines("note.ndjson", &[Factory::new(90).note(0, TIME, "here")]);
+    dir.ok("import note.ndjson --set store.map_bytes=1GiB");
+    let script = r#"ulimit -v 100000000; exec "$0" backup copy"#;
+    let mut shell = dir.command_of("sh", "-c");
+    let ran = CommandOutput::of(shell.args([script, env!("CARGO_BIN_EXE_zeolite-relay")]));
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(dir.export("copy").len(), 1);
 }
 
 /// A relay on the copy has the events and the bans of the original.

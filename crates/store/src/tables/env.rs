@@ -81,7 +81,9 @@ pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
-    let env = open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)?;
+    // Some systems have less address space than the default. With 0, LMDB maps as much as writers did.
+    let env = open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)
+        .or_else(|_| open_env(dir, 0, EnvFlags::READ_ONLY))?;
     let txn = env.read_txn()?;
     let databases = env
         .open_databases_and_commit(txn, |opener, txn| {
