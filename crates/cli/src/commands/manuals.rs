@@ -30,7 +30,13 @@ fn write(mut program: Command, share: &Path) -> io::Result<()> {
     clap_mangen::generate_to(program.clone(), folder("man/man1")?)?;
     let name = program.get_name().to_owned();
     for (shell, path) in COMPLETIONS {
-        generate_to(shell, &mut program, &name, folder(path)?)?;
+        let file = generate_to(shell, &mut program, &name, folder(path)?)?;
+        if shell == Shell::Bash {
+            // clap_complete 4.6 spells a hyphen in the program's name in two ways, and then completes
+            // nothing after a command.
+            let script = fs::read_to_string(&file)?;
+            fs::write(&file, script.replace("zeolite__subcmd__", "zeolite__"))?;
+        }
     }
     Ok(())
 }

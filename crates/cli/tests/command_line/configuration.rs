@@ -65,5 +65,9 @@ fn manuals_cover_commands_and_generated_flags() {
     ] {
         let text = std::fs::read_to_string(dir.path("share").join(file)).unwrap();
         assert!(text.contains(flag), "no {flag} in {file}");
+        let states = text.lines().filter_map(|line| line.trim().strip_prefix("cmd=\""));
+        for state in states.map(|state| state.trim_end_matches('"')) {
+            assert!(text.contains(&format!("{state})")), "{file} has no case for {state}");
+        }
     }
 }
