@@ -49,7 +49,7 @@ pub(crate) struct Conn {
     /// Seconds since the client sent anything.
     silent_s: AtomicU16,
     /// Seconds since anything was sent to it.
-    idle_s: AtomicU16,
+    pub(crate) idle_s: AtomicU16,
 }
 
 impl Conn {

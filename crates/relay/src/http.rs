@@ -268,7 +268,7 @@ async fn serve(
         if let Some(compression) = compression {
             conn.compression.get_or_init(|| compression);
         }
-        let input = PendingInput { requests: Vec::new(), unread: early.into() };
+        let input = PendingInput { unread: early.into(), ..PendingInput::default() };
         tokio::spawn(websocket::run(app, guard, conn, socket, input.into()));
     }
 }

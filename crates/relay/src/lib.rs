@@ -107,8 +107,10 @@ impl Relay {
     /// Resumes these connections, and accepts new ones.
     fn serve(&mut self, connections: Vec<SuspendedConn>, tls: Option<Tls>) {
         let (core, listener) = (&self.core, self.listener.take().expect("it serves once"));
+        let permits = core.runtime().block_on(core.app().ingest.idle());
         let _context = core.runtime().enter();
-        for suspended in connections {
+        for mut suspended in connections {
+            suspended.state.input.ingest_permits = Some(Arc::clone(&permits));
             http::resume(core.app(), &self.http, suspended);
         }
         if let Some((certificate, _)) = &tls {

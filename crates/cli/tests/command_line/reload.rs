@@ -61,6 +61,27 @@ fn mirrors_and_retention_start_and_a_new_store_needs_a_restart() {
     upstream.await_metric("zeolite_connections", 0);
 }
 
+/// One of these events is more than the fan-out keeps in memory.
+#[test]
+fn live_subscriptions_replay_nothing_if_events_wait_during_a_reload() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let requests: Vec<_> =
+        (0..500).map(|at| json!(["REQ", at.to_string(), {"kinds": [7]}])).collect();
+    let mut subscribers: Vec<_> = (0..20).map(|_| relay.client()).collect();
+    subscribers.iter_mut().for_each(|client| client.send_all(&requests));
+    relay.await_metric("zeolite_live_subscriptions", 10_000);
+    let (mut factory, mut publisher, mut at) = (Factory::new(1), relay.client(), TIME);
+    std::thread::scope(|scope| {
+        let reloads = scope.spawn(|| (0..5).for_each(|_| drop(dir.ok("reload --db db"))));
+        while !reloads.is_finished() {
+            at += 1;
+            publisher.publish(&factory.draft(0).at(at).content(&"é".repeat(140_000)).build());
+        }
+    });
+    assert_eq!(relay.metric("zeolite_jobs_total{kind=\"replay\"}"), 0);
+}
+
 #[test]
 fn one_mistake_changes_nothing() {
     let dir = test_dir();

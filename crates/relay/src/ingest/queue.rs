@@ -89,10 +89,10 @@ impl Ingest {
         }
     }
 
-    /// Waits until no event is under way. New events wait meanwhile.
-    pub(crate) async fn idle(&self) {
-        let _first = acquire(&self.first_permits, FIRST_PERMITS as usize).await;
-        let _others = acquire(&self.permits, INGEST_BYTES_MAX).await;
+    /// Waits until no event is under way. New events wait until the permits are dropped.
+    pub(crate) async fn idle(&self) -> Arc<[OwnedSemaphorePermit]> {
+        let first = acquire(&self.first_permits, FIRST_PERMITS as usize).await;
+        [first, acquire(&self.permits, INGEST_BYTES_MAX).await].into()
     }
 }
 

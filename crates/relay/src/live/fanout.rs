@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_filter_index::{FilterIndex, Handle};
 use zeolite_proto::{Event, Filter, Matcher, PrivateKinds, Reason, Recipients, Seq};
 use zeolite_session::SubKey;
@@ -66,6 +66,8 @@ pub(crate) enum FanoutIn {
     Detach(ConnId, SubKey),
     /// From a connection's writer: the connection is gone.
     Disconnect(ConnId),
+    /// From a resumed reader, behind its attaches: its share of the permits that hold events back.
+    Resumed(Arc<[OwnedSemaphorePermit]>),
     /// Once a second: the time since start.
     Tick(Duration),
 }
@@ -302,6 +304,7 @@ impl Fanout {
                 }
                 self.work.remove(&conn);
             }
+            FanoutIn::Resumed(permits) => drop(permits),
             FanoutIn::Tick(now) => self.tick(now),
         }
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 use zeolite_proto::Timestamp;
 use zeolite_websocket::Compression;
@@ -38,6 +39,8 @@ pub(crate) struct ConnState {
     compression: Option<String>,
     login: LoginState,
     since: u64,
+    #[serde(default)]
+    idle_s: u16,
     events: u64,
     queries: u64,
     received_bytes: u64,
@@ -52,6 +55,10 @@ pub(crate) struct ConnState {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct PendingInput {
     pub(crate) requests: Vec<OpenRequest>,
+    /// All permits of the ingest queue, shared by the resumed connections. If events came before the
+    /// subscriptions are attached, each of thousands would have to replay the log.
+    #[serde(skip)]
+    pub(crate) ingest_permits: Option<Arc<[OwnedSemaphorePermit]>>,
     /// Frames from the client, of which the last may be cut.
     #[serde(with = "faster_hex")]
     pub(crate) unread: Vec<u8>,
@@ -140,12 +147,17 @@ impl StoppedConn {
             compression: conn.compression.get().map(|agreed| agreed.response_header()),
             login: conn.login.save(),
             since: conn.usage.since.0,
+            idle_s: conn.idle_s.load(Ordering::Relaxed),
             events: conn.usage.events.load(Ordering::Relaxed),
             queries: conn.usage.queries.load(Ordering::Relaxed),
             received_bytes: conn.usage.received_bytes.load(Ordering::Relaxed),
             sent_bytes: conn.outbox.sent_bytes(),
             unsent: conn.outbox.unsent(&frames),
-            input: PendingInput { requests, unread: std::mem::take(&mut reader.unread) },
+            input: PendingInput {
+                requests,
+                ingest_permits: None,
+                unread: std::mem::take(&mut reader.unread),
+            },
         };
         (!conn.outbox.is_closing()).then_some(SuspendedConn { socket, state })
     }
@@ -166,6 +178,7 @@ impl ConnState {
         if let Some(compression) = self.compression.as_deref().and_then(Compression::negotiate) {
             conn.compression = compression.into();
         }
+        conn.idle_s = self.idle_s.into();
         conn.login.restore(self.login);
         conn.usage = Usage {
             since: Timestamp(self.since),

@@ -145,7 +145,7 @@ impl<'a> ConnReader<'a> {
     }
 
     async fn read_all(&mut self, socket: &mut OwnedReadHalf, mut input: Box<PendingInput>) -> End {
-        if let Err(end) = Box::pin(self.resume(mem::take(&mut input.requests))).await {
+        if let Err(end) = Box::pin(self.resume(&mut input)).await {
             return end;
         }
         loop {

@@ -11,7 +11,7 @@ use zeolite_websocket::{Close, Opcode, push_masked};
 use super::{ConnReader, End};
 use crate::live::fanout::FanoutIn;
 use crate::query::Job;
-use crate::server::suspend::{OpenRequest, StoppedReader};
+use crate::server::suspend::{OpenRequest, PendingInput, StoppedReader};
 use crate::system::clock;
 
 impl ConnReader<'_> {
@@ -32,8 +32,19 @@ impl ConnReader<'_> {
         })
     }
 
+    /// Live subscriptions come first. Other requests can wait for this client, and must not hold the
+    /// events of all clients back meanwhile.
+    pub(super) async fn resume(&mut self, input: &mut PendingInput) -> Result<(), End> {
+        let Some(permits) = input.ingest_permits.take() else { return Ok(()) };
+        let requests = mem::take(&mut input.requests).into_iter();
+        let (live, others) = requests.partition(|request| request.position.is_some());
+        self.reopen(live).await?;
+        self.app.tell_fanout(FanoutIn::Resumed(permits)).await;
+        self.reopen(others).await
+    }
+
     /// Opens requests again. The client has paid for them before.
-    pub(super) async fn resume(&mut self, requests: Vec<OpenRequest>) -> Result<(), End> {
+    async fn reopen(&mut self, requests: Vec<OpenRequest>) -> Result<(), End> {
         for OpenRequest { text, position } in requests {
             self.session.handle(clock::now(), Input::Text(&text));
             while let Some(effect) = self.session.poll() {
