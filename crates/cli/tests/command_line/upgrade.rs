@@ -240,7 +240,7 @@ fn metrics_address_and_page_continue_through_reload_and_upgrade() {
     ] {
         dir.write(
             "a.toml",
-            &format!("metrics.listen = '{address}'\nrelay.name = '{name}'\n{mirror}"),
+            format!("metrics.listen = '{address}'\nrelay.name = '{name}'\n{mirror}"),
         );
         dir.ok(&format!("{command} --db db"));
         assert!(relay.get("/", "").contains(&format!("<h1>{name}</h1>")));
