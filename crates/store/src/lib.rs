@@ -63,7 +63,9 @@ pub use self::scan::plan::{Considered, Dimension, Estimate, Explanation};
 pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
+pub use self::system::{create_private_dir, free_on_disk};
 pub use self::tables::env::DATA_FILE;
+pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
 pub use self::write::admitter::{Admitted, Admitter};
 pub use self::write::committer::Committer;
@@ -72,7 +74,6 @@ use self::deletion::OwnUrls;
 use self::error::Skipped;
 use self::head::HeadCell;
 use self::head::recovery::rebuild_head;
-use self::system::create_private_dir;
 use self::tables::Tables;
 use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyMaker;
@@ -193,6 +194,11 @@ impl Store {
     /// The space that a full store keeps free. Events between admission and commit must take less.
     pub fn reserve_bytes(&self) -> usize {
         self.0.free_space().reserve_bytes
+    }
+
+    /// A secret that only this store and its copies have.
+    pub fn id(&self) -> [u8; 16] {
+        self.0.keys.store_id()
     }
 
     pub fn dir(&self) -> &Path {

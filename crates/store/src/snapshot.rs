@@ -6,6 +6,7 @@
 //! that are in both are shown once.
 
 mod buckets;
+mod committed;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
 
@@ -161,6 +162,11 @@ impl<'s> Snapshot<'s> {
     /// The stored event with this id, if its checksum is right.
     pub fn verified_by_id(&self, id: &EventId) -> Result<Option<EventRef<'_>>, ReadError> {
         let Some((seq, _)) = self.by_id(id)? else { return Ok(None) };
+        self.verified(seq)
+    }
+
+    /// As [`Self::get`], if its checksum is right.
+    pub fn verified(&self, seq: Seq) -> Result<Option<EventRef<'_>>, ReadError> {
         let verified = self.stored(seq)?.map(Stored::verified).transpose();
         Ok(verified.unwrap_or_else(|damage| {
             self.skip_damaged(seq, damage);

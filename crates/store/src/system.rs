@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Creates a directory that only its owner may enter, if there is none: stores hold private events.
 /// On Windows it inherits the rights of its parent.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
@@ -46,7 +46,7 @@ pub(crate) fn try_lock(file: &File) -> Result<(), TryLockError> {
 /// say.
 #[cfg(unix)]
 #[allow(unsafe_code, reason = "the standard library does not tell")]
-pub(crate) fn free_on_disk(dir: &Path) -> Option<usize> {
+pub fn free_on_disk(dir: &Path) -> Option<usize> {
     use std::ffi::CString;
     use std::mem::MaybeUninit;
     use std::os::unix::ffi::OsStrExt;
@@ -63,7 +63,7 @@ pub(crate) fn free_on_disk(dir: &Path) -> Option<usize> {
 
 /// A full disk is noticed when a commit fails.
 #[cfg(not(unix))]
-pub(crate) fn free_on_disk(_: &Path) -> Option<usize> {
+pub fn free_on_disk(_: &Path) -> Option<usize> {
     None
 }
 

@@ -280,6 +280,11 @@ impl KeyMaker {
         self.hashed(Family::Address, &[&kind, &address.author.0, &address.d])
     }
 
+    /// Clients choose the other inputs of this hash, which are UTF-8.
+    pub(crate) fn store_id(&self) -> [u8; 16] {
+        SipHasher13Wide::new_with_key(&self.hash_key).hash(b"\xffstore id").as_bytes()
+    }
+
     pub(crate) fn expires(&self) -> Prefix {
         Prefix::new(Family::Expires, [0; 5])
     }

@@ -36,6 +36,30 @@ pub(crate) fn mark(tables: &Tables, txn: &mut RwTxn<'_>, seq: Seq) -> Result<(),
     Ok(tables.removed.put(txn, &row.to_be_bytes(), value)?)
 }
 
+/// Which of 8,192 consecutive seqs were removed.
+pub struct RemovedBlock<'t> {
+    pub number: u64,
+    /// Empty if all were.
+    pub(crate) bits: &'t [u8],
+}
+
+impl RemovedBlock<'_> {
+    pub fn number_of(seq: Seq) -> u64 {
+        position(seq).0
+    }
+
+    pub fn contains(&self, seq: Seq) -> bool {
+        let (row, byte, bit) = position(seq);
+        row == self.number && self.bits.get(byte).is_none_or(|bits| bits & bit != 0)
+    }
+
+    pub fn count(&self) -> u32 {
+        let kept =
+            self.bits.as_chunks().0.iter().map(|bits| u64::from_ne_bytes(*bits).count_zeros());
+        SEQS_PER_ROW as u32 - kept.sum::<u32>()
+    }
+}
+
 /// The removed events as a transaction has them.
 pub(crate) struct Removed<'t> {
     tables: &'t Tables,
@@ -50,7 +74,7 @@ impl<'t> Removed<'t> {
     }
 
     pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
-        let (row, byte, bit) = position(seq);
+        let row = RemovedBlock::number_of(seq);
         let bits = match self.rows.get(&row) {
             Some(bits) => *bits,
             None => {
@@ -59,7 +83,6 @@ impl<'t> Removed<'t> {
                 bits
             }
         };
-        // A row without bytes stands for removed events only.
-        Ok(bits.is_some_and(|bits| bits.get(byte).is_none_or(|bits| bits & bit != 0)))
+        Ok(bits.is_some_and(|bits| RemovedBlock { number: row, bits }.contains(seq)))
     }
 }

@@ -1,0 +1,49 @@
+//! What is on disk, without the head: for data that is derived from the store and kept beside it.
+//! A failed commit takes none of this back.
+
+use std::ops::Bound;
+
+use zeolite_proto::{EventRef, Seq};
+
+use super::Snapshot;
+use crate::error::ReadError;
+use crate::tables::log::Stored;
+use crate::tables::removed::RemovedBlock;
+use crate::tables::seq_key;
+
+impl Snapshot<'_> {
+    /// The seq of the newest committed event.
+    pub fn committed_seq(&self) -> Result<Seq, ReadError> {
+        Ok(self.meta()?.last_seq)
+    }
+
+    /// The committed events above `after`, in seq order. Not for clients: it includes events whose
+    /// removal is admitted and not committed.
+    pub fn committed_log(
+        &self,
+        after: Seq,
+    ) -> Result<impl Iterator<Item = Result<(Seq, EventRef<'_>), ReadError>>, ReadError> {
+        let (tables, low) = (&self.inner.tables, seq_key(after));
+        let entries =
+            tables.log.range(&self.txn, &(Bound::Excluded(&low[..]), Bound::Unbounded))?;
+        let events = entries.map(move |entry| {
+            let (key, value) = entry?;
+            let seq = tables.log.seq_of(key)?;
+            let event = tables.read_event(seq, value).and_then(Stored::verified);
+            Ok(event.map_err(|damage| self.skip_damaged(seq, damage)).ok().map(|one| (seq, one)))
+        });
+        Ok(events.filter_map(Result::transpose))
+    }
+
+    /// All committed removals, since the store was created.
+    pub fn removed_blocks(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<RemovedBlock<'_>, ReadError>>, ReadError> {
+        let table = &self.inner.tables.removed;
+        Ok(table.iter(&self.txn)?.map(move |entry| {
+            let (key, bits) = entry?;
+            let number = key.try_into().map(u64::from_be_bytes).map_err(|_| table.damaged())?;
+            Ok(RemovedBlock { number, bits })
+        }))
+    }
+}
