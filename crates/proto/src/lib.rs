@@ -39,7 +39,7 @@ pub use hll::{Hll, HllOffset};
 pub use ids::{EventId, HexError, PubKey, Seq, Signature, SubId, Timestamp, leading_zero_bits};
 pub use kind::{Kind, KindClass};
 pub use matcher::Matcher;
-pub use nip19::{decode_bech32, npubs_to_hex};
+pub use nip19::{decode_bech32, decode_bech32_tlv, npubs_to_hex};
 pub use outcome::{Outcome, Prefix, Reason, RemovalCause};
 pub use parse::{EventError, EventParser};
 pub use record::{Address, EventRef, RecordError, TagRef, TagStr};

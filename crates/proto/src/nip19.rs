@@ -9,10 +9,26 @@ use crate::ids::{EventId, HexError, PubKey};
 
 /// The 32 bytes behind a prefix such as `npub`; `None` for any other text, or a mistyped one.
 pub fn decode_bech32(prefix: &str, text: &str) -> Option<[u8; 32]> {
+    decode_bytes(prefix, text)?.try_into().ok()
+}
+
+/// The id in an `nevent`, or the key in an `nprofile`: the entry of type 0.
+pub fn decode_bech32_tlv(prefix: &str, text: &str) -> Option<[u8; 32]> {
+    let mut entries = &decode_bytes(prefix, text)?[..];
+    loop {
+        let ([entry_type, length], rest) = entries.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(usize::from(*length))?;
+        if *entry_type == 0 {
+            return value.try_into().ok();
+        }
+        entries = rest;
+    }
+}
+
+fn decode_bytes(prefix: &str, text: &str) -> Option<Vec<u8>> {
     let decoded = CheckedHrpstring::new::<Bech32>(text).ok()?;
-    let bytes: Vec<u8> = decoded.byte_iter().collect();
     let has_prefix = Hrp::parse(prefix).is_ok_and(|prefix| decoded.hrp() == prefix);
-    bytes.try_into().ok().filter(|_| has_prefix)
+    has_prefix.then(|| decoded.byte_iter().collect())
 }
 
 impl PubKey {
