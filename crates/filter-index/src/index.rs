@@ -127,6 +127,9 @@ impl<S> FilterIndex<S> {
         let has_any = |family: Family| self.filed[usize::from(family.0)] > 0;
         let letters = event.tags().filter(|(letter, _)| has_any(Family(*letter)));
         keys.extend(letters.map(|(letter, value)| self.keyer.key(Family(letter), value)));
+        if has_any(Family::WORD) {
+            keys.extend(event.words().map(|word| self.keyer.key(Family::WORD, word)));
+        }
         distinct(keys);
         if has_any(Family::ID) {
             keys.push(self.keyer.key(Family::ID, event.id()));

@@ -29,6 +29,11 @@ pub trait FilterLists {
     fn tags(&self) -> impl Iterator<Item = (u8, impl ExactSizeIterator<Item = impl Hash>)> {
         std::iter::empty::<(u8, std::iter::Empty<()>)>()
     }
+
+    /// A word that every matching event has (NIP-50): the rarest, if there are several.
+    fn word(&self) -> Option<impl Hash> {
+        None::<()>
+    }
 }
 
 /// The values of an event that filters can name.
@@ -44,6 +49,11 @@ pub trait EventValues {
 
     /// The letter and the first value of each tag whose name is a letter.
     fn tags(&self) -> impl Iterator<Item = (u8, impl Hash)>;
+
+    /// The words of its text. Called only while a filter is filed under a [word](FilterLists::word).
+    fn words(&self) -> impl Iterator<Item = impl Hash> {
+        std::iter::empty::<()>()
+    }
 }
 
 /// The kind of list that a key comes from: a tag letter, or one of the numbers below, which are no
@@ -58,6 +68,7 @@ impl Family {
     pub(crate) const AUTHOR: Self = Self(2);
     pub(crate) const AUTHOR_KIND: Self = Self(3);
     pub(crate) const KIND: Self = Self(4);
+    pub(crate) const WORD: Self = Self(5);
 }
 
 /// Different keys may have the same hash. That costs a look at a subscriber who does not want the
@@ -96,6 +107,8 @@ impl Keyer {
                 let kinds = filter.kinds().into_iter().flatten();
                 keys.extend(kinds.map(|kind| self.key(Family::AUTHOR_KIND, (&author, kind))));
             }
+        } else if let Some(word) = filter.word() {
+            keys.push(self.key(Family::WORD, word));
         } else if !self.push_rarest_tag(filter, postings, keys) {
             match filter.kinds() {
                 Some(kinds) => keys.extend(kinds.map(|kind| self.key(Family::KIND, kind))),

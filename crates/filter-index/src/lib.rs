@@ -44,9 +44,9 @@
 //! ```
 //!
 //! A filter is filed under one of its lists: its ids, else its pairs of author and kind, else its
-//! authors, else the values of one tag letter, else its kinds. An event that satisfies the filter
-//! has one of the values in that list, so the other lists need no entry. Filters without any list
-//! are found by every event. The other conditions are for the caller to check.
+//! authors, else a word of its search, else the values of one tag letter, else its kinds. An event
+//! that satisfies the filter has one of the values in that list, so the other lists need no entry.
+//! Filters without any list are found by every event. The caller checks the other conditions.
 
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
