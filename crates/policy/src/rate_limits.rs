@@ -89,9 +89,10 @@ pub fn ranges_cost(ranges: usize) -> u64 {
 }
 
 /// A filter with events or authors is served from short lists, one with tags from longer ones, and
-/// any other walks all events. Each value is looked up.
+/// any other walks all events. A search ranks all its matches. Each value is looked up.
 fn filter_cost(filter: &Filter) -> u64 {
     let walk = match filter {
+        Filter { search: Some(_), .. } => 10,
         Filter { limit: Some(0), .. } => 1,
         Filter { ids: Some(_), .. } | Filter { authors: Some(_), .. } => 1,
         Filter { tags, .. } if !tags.is_empty() => 2,

@@ -117,6 +117,11 @@ impl Resolved {
                 ));
             }
         }
+        if self.config.search.enabled && !cfg!(feature = "search") {
+            let source = self.source(&["search.enabled"]);
+            faults
+                .push(format!("{source}: search.enabled needs a build with the feature `search`"));
+        }
         let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
             let (earlier, later) = mirror.split_at_mut(at);
@@ -198,7 +203,11 @@ impl Config {
     pub(crate) fn session_limits(&self) -> SessionLimits {
         let NegentropyConfig { enabled, sessions_max, .. } = self.negentropy;
         let reconciliations_max = if enabled { sessions_max } else { 0 };
-        SessionLimits { reconciliations_max, ..self.limits.clone() }
+        SessionLimits {
+            reconciliations_max,
+            offers_search: self.search.enabled,
+            ..self.limits.clone()
+        }
     }
 
     pub fn private_kinds(&self) -> Arc<PrivateKinds> {

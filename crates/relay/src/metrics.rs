@@ -124,6 +124,10 @@ series! {
     store_file_bytes: Gauge = "zeolite_store_file_bytes",
     /// size to which the store's file can grow: `store.map_bytes`, or less if the disk ends before
     store_capacity_bytes: Gauge = "zeolite_store_capacity_bytes",
+    /// events in the search index
+    search_events: Gauge = "zeolite_search_events",
+    /// events that the search index has still to read; above 5,000 searches miss some
+    search_lag_events: Gauge = "zeolite_search_lag_events",
     /// approximate size of the stored events
     stored_bytes: Gauge = "zeolite_stored_bytes",
     /// size of the events that retention never removes, at its last pass; 0 without

@@ -22,6 +22,8 @@ use crate::system::clock;
 
 pub(crate) struct QueryContext {
     pub(crate) store: Store,
+    #[cfg(feature = "search")]
+    pub(crate) search: Option<std::sync::Arc<zeolite_search::SearchIndex>>,
     pub(crate) options: ScanOptions,
     /// Whether `EOSE` may have a third element (NIP-67). Nostrify 0.55 and nostr-fetch 0.17 wait
     /// for ever after one.
@@ -36,6 +38,8 @@ impl QueryContext {
         let QueryConfig { default_limit, max_limit, eose_hint, .. } = *config;
         Self {
             store: store.clone(),
+            #[cfg(feature = "search")]
+            search: None,
             options: ScanOptions { default_limit, max_limit },
             eose_hint,
             budget: SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX },

@@ -15,6 +15,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 use zeolite_proto::{Event, Seq};
+use zeolite_search::SearchKinds;
 use zeolite_session::SessionLimits;
 use zeolite_store::{Admitter, Committer, Store};
 
@@ -137,6 +138,8 @@ impl Core {
         let (runtime, threads) = self.running.take()?;
         let Threads { app, queue, store, admitter, handles, writers, .. } = threads;
         drop((threads.start_retention, threads.stop_retention));
+        #[cfg(feature = "search")]
+        app.search.iter().for_each(|index| index.close());
         // This drops the connections, and with them and `app` the last senders to the threads.
         runtime.shutdown_timeout(Duration::from_millis(200));
         queue.close();
@@ -173,6 +176,10 @@ pub struct AppState {
     pub(crate) ingest: Ingest,
     pub(crate) scheduler: Arc<QueryScheduler>,
     pub(crate) reconciliations: Arc<Reconciliations>,
+    pub(crate) search_kinds: Arc<SearchKinds>,
+    /// `None` if search is off.
+    #[cfg(feature = "search")]
+    pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
     /// Every ephemeral event, for mirrors that send them up.
@@ -189,6 +196,16 @@ pub struct AppState {
 }
 
 impl AppState {
+    /// The events in the search index, and those that it has still to read.
+    pub(crate) fn search_progress(&self) -> (u64, u64) {
+        #[cfg(feature = "search")]
+        if let Some(index) = &self.search {
+            let newest = *self.newest.borrow();
+            return (index.events(), newest.0.saturating_sub(index.indexed_through().0));
+        }
+        (0, 0)
+    }
+
     /// Waits while the inbox is full.
     pub(crate) async fn tell_fanout(&self, message: FanoutIn) {
         // Without a fan-out thread the relay is stopping.

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 16] = [
+const MAY_USE: [(&str, &[&str]); 17] = [
     ("proto", &["zeolite-filter-index"]),
     ("bip340-batch", &[]),
     ("filter-index", &[]),
@@ -17,6 +17,7 @@ const MAY_USE: [(&str, &[&str]); 16] = [
     ("policy", &["zeolite-proto", "zeolite-settings"]),
     ("session", &["zeolite-proto", "zeolite-settings"]),
     ("websocket", &[]),
+    ("search", &["zeolite-proto", "zeolite-filter-index", "zeolite-store"]),
     (
         "mirror",
         &[
@@ -36,6 +37,7 @@ const MAY_USE: [(&str, &[&str]); 16] = [
             "zeolite-reconcile",
             "zeolite-store",
             "zeolite-policy",
+            "zeolite-search",
             "zeolite-session",
             "zeolite-settings",
             "zeolite-mirror",

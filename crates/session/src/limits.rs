@@ -46,5 +46,7 @@ settings! { pub struct SessionLimits {
         /// a few windows of time at once. The filters' list entries are bounded by
         /// [`Self::filter_values_max`] again; sets that must be built are bounded by the relay.
         reconciliations_max: usize = 16;
+        /// Whether a `REQ` may have `search` (NIP-50).
+        offers_search: bool = false;
     }
 } }

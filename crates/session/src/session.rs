@@ -212,7 +212,7 @@ impl Session {
             .subscriptions
             .check_room("subscriptions", values, subscriptions_max, filter_values_max)
             .map_err(Reason::blocked)
-            .and_then(|()| self.check_filters(filters))
+            .and_then(|()| self.check_filters(filters, true))
             .and_then(|filters| self.logins.check_reach(&filters).map(|()| filters));
         match admitted {
             Ok(filters) => {
@@ -225,7 +225,7 @@ impl Session {
 
     /// A COUNT may have the id of a subscription, which continues (NIP-45).
     fn handle_count(&mut self, sub: SubId, filters: Vec<Filter>) {
-        let admitted = self.check_filters(filters).and_then(|filters| {
+        let admitted = self.check_filters(filters, false).and_then(|filters| {
             self.logins.check_reach(&filters)?;
             self.logins.check_counts(&filters).map(|()| filters)
         });
@@ -241,7 +241,7 @@ impl Session {
         let values = count_values(std::slice::from_ref(&filter));
         let admitted = self
             .check_neg_room(values)
-            .and_then(|()| self.check_filter(filter))
+            .and_then(|()| self.check_filter(filter, false))
             .and_then(|filter| {
                 self.logins.check_reach(std::slice::from_ref(&filter))?;
                 Ok((filter, decode_hex(hex)?))
@@ -289,21 +289,24 @@ impl Session {
             .map_err(|text| Reason::new(Prefix::Closed, text))
     }
 
-    fn check_filters(&self, filters: Vec<Filter>) -> Result<Arc<[Filter]>, Reason> {
+    fn check_filters(&self, filters: Vec<Filter>, is_req: bool) -> Result<Arc<[Filter]>, Reason> {
         let filters_max = self.limits.filters_max;
         if filters.len() > filters_max {
             return Err(Reason::invalid(format!("more than {filters_max} filters")));
         }
-        let filters = filters.into_iter().map(|filter| self.check_filter(filter));
+        let filters = filters.into_iter().map(|filter| self.check_filter(filter, is_req));
         filters.collect()
     }
 
-    fn check_filter(&self, mut filter: Filter) -> Result<Filter, Reason> {
+    fn check_filter(&self, mut filter: Filter, is_req: bool) -> Result<Filter, Reason> {
         // An empty search is none (NIP-50).
         filter.search.take_if(|search| search.trim().is_empty());
         match filter.search {
-            None => Ok(filter),
-            Some(_) => Err(Reason::unsupported("search is not offered")),
+            Some(_) if !self.limits.offers_search => {
+                Err(Reason::unsupported("search is not offered"))
+            }
+            Some(_) if !is_req => Err(Reason::unsupported("search works only in a REQ")),
+            _ => Ok(filter),
         }
     }
 

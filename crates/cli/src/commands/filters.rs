@@ -13,7 +13,7 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Vec<Filter>> {
     let filters: Vec<Filter> = arguments.iter().map(one).collect::<Result<_, _>>()?;
     anyhow::ensure!(
         filters.iter().all(|filter| filter.search.is_none()),
-        "unsupported: full-text search is not offered"
+        "unsupported: commands cannot search; send the filter to the running relay"
     );
     Ok(filters)
 }

@@ -16,7 +16,7 @@ fn assert_private(dir: &Path) {
     assert_eq!(mode(dir), 0o700, "{}", dir.display());
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
-        assert_eq!(mode(&path), 0o600, "{}", path.display());
+        assert_eq!(mode(&path), if path.is_dir() { 0o700 } else { 0o600 }, "{}", path.display());
     }
 }
 

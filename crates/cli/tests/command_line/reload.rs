@@ -121,3 +121,25 @@ fn revoked_privilege_hides_private_events_from_an_open_subscription() {
     relay.client().publish_all(&events);
     client.expect(json!(["EVENT", "all", events[1]]));
 }
+
+#[cfg(feature = "search")]
+#[test]
+fn search_subscription_continues_until_search_is_switched_off() {
+    let dir = test_dir();
+    dir.write("a.toml", "search.time_ms_max = 60000");
+    let relay = dir.serve("db --config a.toml");
+    let (mut factory, mut client, mut publisher) =
+        (Factory::new(1), relay.client(), relay.client());
+    let filter = json!({"search": "\"green tea\""});
+    client.query("tea", &filter);
+    for at in 1..=3 {
+        dir.ok("reload --db db");
+        let notes = ["tea green", "green tea"].map(|text| factory.note(at, TIME, text));
+        publisher.publish_all(&notes);
+        client.expect(json!(["EVENT", "tea", notes[1]]));
+        assert_eq!(relay.client().query("q", &filter).len(), at);
+    }
+    dir.write("a.toml", "search.enabled = false");
+    dir.ok("reload --db db");
+    client.expect(json!(["CLOSED", "tea", "unsupported: search is not offered"]));
+}

@@ -10,6 +10,7 @@ use hyper::header::HeaderName;
 use zeolite_policy::{KindRule, Network, RetentionRule, Rules};
 use zeolite_proto::limits::SEQ_MAX;
 use zeolite_proto::{Kind, PubKey, normalise_relay_url};
+use zeolite_search::default_kinds;
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::*;
 use zeolite_store::Durability;
@@ -35,6 +36,7 @@ settings! { pub struct Config {
         query: QueryConfig;
         live: LiveConfig;
         negentropy: NegentropyConfig;
+        search: SearchConfig;
         clients: ClientsConfig;
         admin: AdminConfig;
         metrics: MetricsConfig;
@@ -198,6 +200,15 @@ settings! { pub struct NegentropyConfig {
     memory_bytes_max: usize = "256 MiB", size("1 KiB", "1 TiB");
     /// Seconds without a message after which a reconciliation is closed.
     idle_s_max: u64 = 120, integer(1, 86_400);
+} }
+
+settings! { pub struct SearchConfig {
+    /// Whether clients may search (NIP-50); the index is in the store's folder `search`.
+    enabled: bool = cfg!(feature = "search"), switch();
+    /// Kinds whose text is searched, except private ones; a change rebuilds the index.
+    kinds: BTreeSet<Kind> = Vec::from_iter(default_kinds().into_iter().map(u32::from)), list(kind());
+    /// Milliseconds of work after which a search returns what it has found.
+    time_ms_max: u64 = 200, integer(10, 600_000);
 } }
 
 settings! { pub struct ClientsConfig {

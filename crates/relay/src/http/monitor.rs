@@ -104,6 +104,9 @@ impl Monitor {
             metrics.store_writable.set(f64::from(store.refuses_because().is_none()));
             metrics.store_file_bytes.set(store.file_bytes() as f64);
             metrics.store_capacity_bytes.set(store.capacity_bytes() as f64);
+            let (events, lag) = app.search_progress();
+            metrics.search_events.set(events as f64);
+            metrics.search_lag_events.set(lag as f64);
         }
         metrics.render()
     }

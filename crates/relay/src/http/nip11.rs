@@ -18,6 +18,7 @@ pub(super) fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
         (4, is_private(Kind::DIRECT_MESSAGE)),
         (13, rules.asks_for_work()),
         (17, is_private(Kind::GIFT_WRAP)),
+        (50, config.search.enabled),
         (59, is_private(Kind::GIFT_WRAP) && is_private(Kind::EPHEMERAL_GIFT_WRAP)),
         (67, config.query.eose_hint),
         (77, config.negentropy.enabled),

@@ -31,7 +31,8 @@ use std::time::Duration;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_filter_index::{FilterIndex, Handle};
-use zeolite_proto::{Event, Filter, Matcher, PrivateKinds, Reason, Recipients, Seq};
+use zeolite_proto::{Event, Matcher, PrivateKinds, Reason, Recipients, Seq};
+use zeolite_search::{Document, SearchKinds};
 use zeolite_session::SubKey;
 
 use crate::conn::ConnId;
@@ -171,9 +172,18 @@ struct EventWork {
 }
 
 impl EventWork {
-    /// Whether any of these filters wants the event; `None` if it takes too long to tell.
-    fn is_wanted(&mut self, matcher: &Matcher<'_>, filters: &[Filter]) -> Option<bool> {
-        for filter in filters {
+    /// Whether the subscription wants the event; `None` if it takes too long to tell.
+    fn is_wanted(
+        &mut self,
+        matcher: &Matcher<'_>,
+        document: &Document<'_>,
+        subscription: &Subscription,
+    ) -> Option<bool> {
+        if let Some(search) = &subscription.search {
+            self.steps_left = self.steps_left.checked_sub(search.steps(matcher, document))?;
+            return Some(search.matches_prepared(matcher, document));
+        }
+        for filter in subscription.filters.iter() {
             self.steps_left = self.steps_left.checked_sub(matcher.steps(filter))?;
             if matcher.satisfies(filter) {
                 return Some(true);
@@ -192,6 +202,7 @@ pub(crate) struct Fanout {
     pub(crate) stats: FanoutStats,
     bounds: FanoutBounds,
     pub(crate) private_kinds: Arc<PrivateKinds>,
+    pub(crate) search_kinds: Arc<SearchKinds>,
     now: Duration,
     cursor: Seq,
     index: FilterIndex<Slot>,
@@ -223,6 +234,7 @@ impl Fanout {
             stats: FanoutStats::default(),
             bounds,
             private_kinds,
+            search_kinds: Arc::default(),
             now: Duration::ZERO,
             cursor,
             index: FilterIndex::new(),
@@ -321,10 +333,11 @@ impl Fanout {
         let view = event.view();
         let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
+        let document = Document::new(view, &self.search_kinds);
         let broadcast = Broadcast::new(event);
         self.events += 1;
         let Self { index, slots, work, events, bounds, stats, now, at_once_left, .. } = self;
-        index.candidates(&view, |&slot| {
+        index.candidates(&document, |&slot| {
             let live = slots[slot as usize].as_mut().expect("the index names filled slots");
             if !live.is_due(order) {
                 return;
@@ -340,7 +353,7 @@ impl Fanout {
             {
                 return;
             }
-            let offer = match work.is_wanted(&matcher, &live.subscription.filters) {
+            let offer = match work.is_wanted(&matcher, &document, &live.subscription) {
                 Some(false) => return,
                 Some(true) if matches!(live.phase, Phase::Live { .. }) => {
                     // The socket takes further copies together.
@@ -380,7 +393,7 @@ impl Fanout {
         if !subscription.is_active() {
             return;
         }
-        let walks = subscription.filters.iter().map(|filter| 1 + filter.tags.len()).sum();
+        let walks = subscription.walks();
         for event in self.ephemerals.after(ephemeral_seq) {
             let offer = match self.walk_left.checked_sub(walks * event.record_bytes()) {
                 Some(left) => {
@@ -446,7 +459,10 @@ impl Fanout {
         }
         live.phase = Phase::Live { stored_seq };
         if live.handle.is_none() {
-            live.handle = Some(self.index.insert(&subscription.filters, slot));
+            live.handle = Some(match &subscription.search {
+                Some(search) => self.index.insert(&search.filter_lists(), slot),
+                None => self.index.insert(&subscription.filters, slot),
+            });
         }
     }
 
@@ -523,6 +539,5 @@ impl Fanout {
 fn is_for(private_kinds: &PrivateKinds, subscription: &Subscription, event: &Event) -> bool {
     let view = event.view();
     let may_read = || subscription.conn.login.may_read(event, &Recipients::new(view));
-    subscription.filters.iter().any(|filter| filter.matches(view))
-        && (!private_kinds.cover(view.kind()) || may_read())
+    subscription.matches(view) && (!private_kinds.cover(view.kind()) || may_read())
 }

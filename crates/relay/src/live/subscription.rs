@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use zeolite_proto::{Event, Filter, Reason, RelayMsg, Seq, SubId, TagValue};
+use zeolite_proto::{Event, EventRef, Filter, Reason, RelayMsg, Seq, SubId, TagValue};
+use zeolite_search::{SearchKinds, SearchRequest};
 use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 
@@ -44,6 +45,8 @@ pub(crate) struct Subscription {
     pub(crate) key: SubKey,
     pub(crate) sub: SubId,
     pub(crate) filters: Arc<[Filter]>,
+    /// Set if a filter has `search`. It then matches for all filters.
+    pub(crate) search: Option<Arc<SearchRequest>>,
     /// The text before the event in each of its messages. `]` ends them.
     pub(crate) head: Box<[u8]>,
     token: SubscriptionToken,
@@ -58,9 +61,13 @@ impl Subscription {
         key: SubKey,
         sub: SubId,
         filters: Arc<[Filter]>,
+        search_kinds: &Arc<SearchKinds>,
     ) -> Arc<Self> {
+        let search = SearchRequest::new(&filters, search_kinds).map(Arc::new);
         let head = sub.event_head();
-        let memory_bytes = SUBSCRIPTION_BYTES + filters.iter().map(filter_bytes).sum::<usize>();
+        let memory_bytes = SUBSCRIPTION_BYTES
+            + filters.iter().map(filter_bytes).sum::<usize>()
+            + search.as_deref().map_or(0, SearchRequest::memory_bytes);
         conn.subscription_bytes.fetch_add(memory_bytes, Ordering::Relaxed);
         let token = SubscriptionToken::default();
         Arc::new(Self {
@@ -68,11 +75,25 @@ impl Subscription {
             key,
             sub,
             filters,
+            search,
             head,
             token,
             position: Mutex::default(),
             memory_bytes,
         })
+    }
+
+    pub(crate) fn matches(&self, event: EventRef<'_>) -> bool {
+        match &self.search {
+            Some(search) => search.matches(event),
+            None => self.filters.iter().any(|filter| filter.matches(event)),
+        }
+    }
+
+    /// The bytes that [`Self::matches`] reads for a byte of an event, at most.
+    pub(crate) fn walks(&self) -> usize {
+        let of_filters: usize = self.filters.iter().map(|filter| 1 + filter.tags.len()).sum();
+        of_filters + self.search.as_deref().map_or(0, SearchRequest::walks)
     }
 
     /// False once it was closed, replaced or ended, or the connection closes.

@@ -1,9 +1,12 @@
 //! The jobs of query workers: the stored events for a `REQ`, a `COUNT`, and a replay of the log.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Instant;
 
 use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, SubId, Timestamp, Viewer};
+#[cfg(feature = "search")]
+use zeolite_search::SearchScan;
 use zeolite_session::{NegKey, SubKey};
 use zeolite_store::{Count as StoredCount, ReadError, Scan, ScanState, SliceBudget};
 use zeolite_websocket::push_text;
@@ -47,7 +50,13 @@ pub(crate) struct Query {
     /// The newest ephemeral event at its `REQ`.
     ephemeral_seq: u64,
     /// Made in the first slice: what is admitted before that is part of the stored events.
-    scan: Option<Scan>,
+    scan: Option<StoredScan>,
+}
+
+enum StoredScan {
+    Plain(Scan),
+    #[cfg(feature = "search")]
+    Search(Box<SearchScan>),
 }
 
 pub(crate) struct Count {
@@ -77,6 +86,14 @@ impl Job {
             Self::Query(_) | Self::Replay(_) => None,
             Self::Count(count) => Some(request_text("COUNT", &count.sub, &count.filters)),
             Self::Reconcile(job) => job.request(),
+        }
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        match self {
+            #[cfg(feature = "search")]
+            Self::Query(Query { scan: Some(StoredScan::Search(scan)), .. }) => scan.is_searching(),
+            _ => false,
         }
     }
 
@@ -111,21 +128,32 @@ impl Job {
 }
 
 impl Query {
-    fn slice(
-        &mut self,
-        context: &mut QueryContext,
-        now: Timestamp,
-    ) -> Result<JobStatus, ReadError> {
+    fn slice(&mut self, context: &mut QueryContext, now: Timestamp) -> anyhow::Result<JobStatus> {
         let Self { subscription, viewer, ephemeral_seq, scan, .. } = self;
-        let QueryContext { store, options, eose_hint, budget, frames } = context;
-        let filters = &subscription.filters;
-        let scan = scan.get_or_insert_with(|| Scan::new(store, filters, *options, viewer));
+        let QueryContext { store, options, eose_hint, budget, frames, .. } = context;
+        let scan = scan.get_or_insert_with(|| {
+            #[cfg(feature = "search")]
+            if let (Some(index), Some(request)) = (&context.search, &subscription.search) {
+                let scan = SearchScan::new(index, request, *options, viewer);
+                return StoredScan::Search(Box::new(scan));
+            }
+            StoredScan::Plain(Scan::new(store, &subscription.filters, *options, viewer))
+        });
         let slice_bytes = subscription.conn.outbox.slice_bytes();
-        let state = scan.slice(now, *budget, &mut |_, event| {
+        let sink = &mut |_, event: EventRef<'_>| {
             push_event(frames, subscription, event);
             frames.len() < slice_bytes
-        })?;
+        };
+        let (state, stored_seq) = match scan {
+            StoredScan::Plain(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+            #[cfg(feature = "search")]
+            StoredScan::Search(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+        };
         let ScanState::Done { complete } = state else {
+            // A parked search would keep old files of the index on the disk.
+            if subscription.search.is_some() && frames.is_empty() {
+                return Ok(JobStatus::More);
+            }
             return Ok(send_part(subscription, frames));
         };
         let hint = if complete && *eose_hint { EoseHint::Finish } else { EoseHint::None };
@@ -133,7 +161,7 @@ impl Query {
         push_text(frames, |out| eose.encode(out));
         let attach = subscription.results(frames).then(|| FanoutIn::Attach {
             subscription: Arc::clone(subscription),
-            stored_seq: scan.ceiling(),
+            stored_seq,
             ephemeral_seq: *ephemeral_seq,
         });
         Ok(JobStatus::Done(attach))
@@ -171,16 +199,17 @@ fn replay_slice(
     let QueryContext { store, budget, frames, .. } = context;
     let viewer = subscription.conn.login.viewer();
     let is_wanted = |event: EventRef<'_>| {
-        !event.is_expired(now)
-            && subscription.filters.iter().any(|filter| filter.matches(event))
-            && viewer.may_read(event)
+        !event.is_expired(now) && subscription.matches(event) && viewer.may_read(event)
     };
     let slice_bytes = subscription.conn.outbox.slice_bytes();
+    // The store looks at the clock too rarely for events that are tokenised.
+    let search_start = subscription.search.is_some().then(Instant::now);
     let reached = store.read_log(*after, *through, *budget, &mut |_, event| {
         if is_wanted(event) {
             push_event(frames, subscription, event);
         }
         frames.len() < slice_bytes
+            && search_start.is_none_or(|start| start.elapsed() < budget.time_max)
     })?;
     // The log can end before `through`: a failed commit took back what had been fanned out.
     let is_through = reached >= *through || reached == *after;
@@ -214,7 +243,7 @@ fn send_part(subscription: &Subscription, frames: &mut Vec<u8>) -> JobStatus {
 fn give_up(
     subscription: &Subscription,
     context: &mut QueryContext,
-    error: &ReadError,
+    error: &dyn Display,
 ) -> JobStatus {
     tracing::error!(%error, "query failed");
     context.frames.clear();

@@ -135,6 +135,8 @@ impl QueryScheduler {
         queue.phase = Phase::Ready;
         match status {
             JobStatus::Done(_) => conn.job_done.notify_one(),
+            // So a connection holds the memory of one search, not of one for each subscription.
+            JobStatus::More if job.is_searching() => queue.jobs.push_front(job),
             JobStatus::More => queue.jobs.push_back(job),
             JobStatus::Parked => {
                 queue.jobs.push_front(job);

@@ -18,6 +18,8 @@
 //!                               |       |                                   |
 //!                               +-------+---------> Outbox <----------------+
 //! ```
+//!
+//! The indexer has no channel: it reads the store, and query workers read its index.
 
 use std::io;
 use std::sync::Arc;
@@ -30,6 +32,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
+use zeolite_search::SearchKinds;
 use zeolite_store::{Admitter, Committer, Store};
 
 use super::{AppState, OpenStore};
@@ -97,6 +100,17 @@ pub(super) fn start(
     let (return_admitter, returned_admitter) = bounded(1);
     let (return_committer, returned_committer) = bounded(1);
 
+    let search_kinds = config.search.kinds.iter().copied();
+    let search_kinds = Arc::new(SearchKinds::new(search_kinds, config.private_kinds()));
+    // Without clients, as in `zeolite-mirror`, nobody searches.
+    #[cfg(feature = "search")]
+    let (search, indexer) = (config.search.enabled && connections_max > 0)
+        .then(|| {
+            let time_max = Duration::from_millis(config.search.time_ms_max);
+            zeolite_search::SearchIndex::open(&store, Arc::clone(&search_kinds), time_max)
+        })
+        .unzip();
+
     let ephemerals = EphemeralCount::default();
     let (ephemeral_feed, _) = broadcast::channel(EPHEMERALS_FOLLOWED_MAX);
     let events_max = config.server.ingest_events_max;
@@ -105,6 +119,9 @@ pub(super) fn start(
         ingest: Ingest::new(Arc::clone(&queue), events_max, Arc::clone(&metrics)),
         scheduler: Arc::clone(&scheduler),
         reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(&metrics)),
+        search_kinds: Arc::clone(&search_kinds),
+        #[cfg(feature = "search")]
+        search,
         fanout: to_fanout.clone(),
         ephemerals: ephemerals.clone(),
         ephemeral_feed: ephemeral_feed.clone(),
@@ -158,7 +175,8 @@ pub(super) fn start(
         steps_max: EVENT_STEPS_MAX,
         at_once_max: if cores > FEW_CORES { AT_ONCE_WRITES_MAX } else { usize::MAX },
     };
-    let fanout = Fanout::new(fanout_bounds, config.private_kinds(), newest);
+    let mut fanout = Fanout::new(fanout_bounds, config.private_kinds(), newest);
+    fanout.search_kinds = search_kinds;
 
     let mut threads = Spawner::default();
     let checked = match &config.policy.plugin {
@@ -179,6 +197,8 @@ pub(super) fn start(
     for at in 0..query_workers {
         let (scheduler, fanout) = (Arc::clone(&scheduler), to_fanout.clone());
         let (context, metrics) = (QueryContext::new(&config.query, &store), Arc::clone(&metrics));
+        #[cfg(feature = "search")]
+        let context = QueryContext { search: app.search.clone(), ..context };
         threads.start(format!("query-{at}"), move || {
             query::work(&scheduler, &fanout, context, &metrics)
         })?;
@@ -204,6 +224,15 @@ pub(super) fn start(
         };
         live::run(fanout, fanout_inbox, &set_newest, start_replay, &metrics)
     })?;
+    #[cfg(feature = "search")]
+    if let Some(indexer) = indexer {
+        threads.start("indexer", move || {
+            // Clients come first. On Linux this applies to the thread and to those that it starts.
+            #[cfg(target_os = "linux")]
+            let _keeps_its_priority = rustix::process::nice(10);
+            indexer.run(crate::system::clock::now);
+        })?;
+    }
     let Spawner { handles, failed } = threads;
     let (admitter, writers) = (to_admitter, (returned_admitter, returned_committer));
     Ok(Threads {

@@ -81,7 +81,7 @@ impl Client {
                 self.mark(&format!("open {request} {sub}"));
                 self.requests.insert(key, request);
                 let conn = Arc::clone(&self.conn);
-                let subscription = Subscription::new(conn, key, sub, filters);
+                let subscription = Subscription::new(conn, key, sub, filters, &Arc::default());
                 self.subscriptions.insert(key, Arc::clone(&subscription));
                 Some(Order::Query(subscription))
             }

@@ -31,10 +31,17 @@ fn replay(kinds: &[u16], private_kinds: PrivateKinds, through: u64) -> (Seq, usi
     let conn = Conn::for_tests(1);
     conn.login.set_viewer(Viewer::anonymous(Arc::new(private_kinds)).into());
     let sub = SubId::new("s").expect("an id");
-    let subscription =
-        Subscription::new(Arc::clone(&conn), SubKey(1), sub, [Filter::default()].into());
+    let subscription = Subscription::new(
+        Arc::clone(&conn),
+        SubKey(1),
+        sub,
+        [Filter::default()].into(),
+        &Arc::default(),
+    );
     let mut context = QueryContext {
         store,
+        #[cfg(feature = "search")]
+        search: None,
         options: ScanOptions::default(),
         eose_hint: false,
         budget: SliceBudget::UNLIMITED,

@@ -124,6 +124,8 @@ impl<'r> Simulation<'r> {
         let fanout = Fanout::new(fanout_bounds, Arc::default(), Seq::ZERO);
         let context = QueryContext {
             store: store.clone(),
+            #[cfg(feature = "search")]
+            search: None,
             options: scan_options,
             eose_hint: true,
             budget,

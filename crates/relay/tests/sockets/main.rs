@@ -21,6 +21,8 @@ mod plugin;
 mod privacy;
 mod reconcile;
 mod retention;
+#[cfg(feature = "search")]
+mod search;
 mod slow;
 mod stop;
 mod stored_then_live;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
-use zeolite_proto::{EventParser, SubId};
+use zeolite_proto::{EventParser, Filter, SubId};
 use zeolite_testkit::Factory;
 
 use super::*;
@@ -77,7 +77,7 @@ impl Fixture {
     fn subscription(&mut self, conn: u64, key: u64, filters: &[&str]) -> Arc<Subscription> {
         let filters = filters.iter().map(|json| Filter::from_json(json).unwrap()).collect();
         let sub = SubId::new(&key.to_string()).unwrap();
-        Subscription::new(self.conn(conn), SubKey(key), sub, filters)
+        Subscription::new(self.conn(conn), SubKey(key), sub, filters, &Arc::default())
     }
 
     /// Attaches a subscription to kind 1.

@@ -249,8 +249,15 @@ mod tests {
         let mut job = ReconcileJob::new(reconciliation, message.finish());
         let budget = SliceBudget { events_max: 1, time_max: Duration::ZERO };
         let options = ScanOptions::default();
-        let mut context =
-            QueryContext { store, options, eose_hint: false, budget, frames: Vec::new() };
+        let mut context = QueryContext {
+            store,
+            #[cfg(feature = "search")]
+            search: None,
+            options,
+            eose_hint: false,
+            budget,
+            frames: Vec::new(),
+        };
         let is_unfinished =
             |_: &u32| matches!(job.run(&mut context, Timestamp(0)), JobStatus::More);
         assert_eq!((0..).take_while(is_unfinished).count(), 4_000);

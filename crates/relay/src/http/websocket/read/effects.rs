@@ -152,7 +152,8 @@ impl ConnReader<'_> {
         sub: SubId,
         filters: Arc<[Filter]>,
     ) -> Arc<Subscription> {
-        let subscription = Subscription::new(Arc::clone(self.conn), key, sub, filters);
+        let subscription =
+            Subscription::new(Arc::clone(self.conn), key, sub, filters, &self.app.search_kinds);
         self.subscriptions.insert(key, Arc::clone(&subscription));
         self.app.metrics.subscriptions.increment(1.0);
         subscription

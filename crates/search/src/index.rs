@@ -1,0 +1,143 @@
+//! The index in the folder `search` of a store. It holds nothing that cannot be rebuilt from the log.
+//!
+//! | | modules |
+//! |---|---|
+//! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
+//! | writing | `indexer`: follows the log; `removals`; `followers` |
+//! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `rank`; `timer` |
+
+mod checkpoint;
+mod directory;
+mod followers;
+mod indexer;
+mod rank;
+mod removals;
+mod scan;
+mod schema;
+mod search;
+mod segment;
+mod timer;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use tantivy::TantivyError;
+use zeolite_proto::{Filter, Seq, Viewer};
+use zeolite_store::{ReadError, Scan, ScanOptions, Store};
+
+use self::followers::Followers;
+pub use self::indexer::Indexer;
+pub use self::scan::SearchScan;
+use self::schema::{KeyHasher, Segment};
+use crate::document::SearchKinds;
+
+#[derive(Debug, thiserror::Error)]
+pub enum IndexError {
+    #[error(transparent)]
+    Store(#[from] ReadError),
+    #[error(transparent)]
+    Tantivy(#[from] TantivyError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("{0}")]
+    Unusable(&'static str),
+}
+
+const DAMAGED: IndexError = IndexError::Unusable("a file is damaged");
+
+type Result<T, E = IndexError> = std::result::Result<T, E>;
+
+/// What searches read, and the [`Indexer`] updates.
+pub struct SearchIndex {
+    store: Store,
+    kinds: Arc<SearchKinds>,
+    keys: KeyHasher,
+    /// The work after which the search for one filter returns what it has.
+    time_max: Duration,
+    view: Mutex<View>,
+    /// Set by a search that failed. The indexer then verifies the files.
+    needs_check: AtomicBool,
+    is_closed: Arc<AtomicBool>,
+    /// Signals `is_closed`, under the lock of `view`.
+    closing: Condvar,
+}
+
+/// The index as of one commit.
+#[derive(Clone, Default)]
+struct View {
+    /// Newest first, so that a search that runs out of time has seen the new events.
+    segments: Arc<[Segment]>,
+    /// It has all events up to this one.
+    through: Seq,
+    followers: Arc<Followers>,
+}
+
+impl SearchIndex {
+    /// Maps the files that exist and writes nothing. Everything slow or fallible is left to the
+    /// indexer, which needs a thread.
+    pub fn open(
+        store: &Store,
+        kinds: Arc<SearchKinds>,
+        time_max: Duration,
+    ) -> (Arc<Self>, Indexer) {
+        let index = Arc::new(Self {
+            store: store.clone(),
+            kinds,
+            keys: KeyHasher::new(store),
+            time_max,
+            view: Mutex::default(),
+            needs_check: AtomicBool::new(false),
+            is_closed: Arc::default(),
+            closing: Condvar::new(),
+        });
+        (Arc::clone(&index), Indexer::new(index))
+    }
+
+    /// Makes [`Indexer::run`] return. A commit or merge that is under way is abandoned.
+    pub fn close(&self) {
+        let _lock = self.view.lock();
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.closing.notify_all();
+    }
+
+    /// The index has all events up to this one.
+    pub fn indexed_through(&self) -> Seq {
+        self.view.lock().through
+    }
+
+    /// The number of events in the index.
+    pub fn events(&self) -> u64 {
+        self.view().segments.iter().map(|segment| u64::from(segment.reader.num_docs())).sum()
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.store.dir().join("search")
+    }
+
+    fn view(&self) -> View {
+        self.view.lock().clone()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    fn sleep_unless_closed(&self, time: Duration) {
+        self.closing.wait_while_for(&mut self.view.lock(), |_| !self.is_closed(), time);
+    }
+
+    /// All scans for results and ranks are made here, so that private events have no part in them.
+    fn public_scan(&self, filter: Filter) -> Scan {
+        let viewer = Viewer::anonymous(Arc::clone(&self.kinds.private));
+        Scan::new(&self.store, &[filter], ScanOptions::default(), &viewer.into())
+    }
+}
+
+/// tantivy trusts its files, and may panic on a damaged one. That must not stop the relay.
+fn catch_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(DAMAGED))
+}

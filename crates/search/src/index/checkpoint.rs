@@ -1,0 +1,70 @@
+//! The payload of each commit: which store the index belongs to, and how far it is.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{EventRef, Seq};
+
+use super::followers::short_key;
+use super::schema::RULES_VERSION;
+use super::{IndexError, Result, SearchIndex, removals};
+use crate::limits::ANCHORS;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    store: [u8; 16],
+    rules_version: u32,
+    kinds: Vec<u16>,
+    /// The index has all events up to this `Seq`.
+    pub(super) through: u64,
+    /// Events that the store had ever removed. A restored backup may have them again.
+    pub(super) removed: u64,
+    /// `Seq` and beginning of the id of the last events. A restored backup gives these numbers to
+    /// other events.
+    anchors: VecDeque<(u64, u64)>,
+}
+
+impl Checkpoint {
+    pub(super) fn empty(index: &SearchIndex) -> Self {
+        Self {
+            store: index.store.id(),
+            rules_version: RULES_VERSION,
+            kinds: index.kinds.kinds.clone(),
+            through: 0,
+            removed: 0,
+            anchors: VecDeque::new(),
+        }
+    }
+
+    /// Fails unless an index with this payload can be continued.
+    pub(super) fn parse(payload: &str, index: &SearchIndex) -> Result<Self> {
+        let require = |holds: bool, why| holds.then_some(()).ok_or(IndexError::Unusable(why));
+        let found: Self = serde_json::from_str(payload)
+            .map_err(|_| IndexError::Unusable("it has no known checkpoint"))?;
+        require(found.rules_version == RULES_VERSION, "another version has written it")?;
+        require(found.store == index.store.id(), "it belongs to another store")?;
+        require(found.kinds == index.kinds.kinds, "the searched kinds have changed")?;
+        let snapshot = index.store.snapshot()?;
+        let is_ahead = found.through > snapshot.committed_seq()?.0
+            || found.removed > removals::total(&snapshot)?;
+        require(!is_ahead, "it is newer than the store")?;
+        for (seq, id) in &found.anchors {
+            if let Some(event) = snapshot.get(Seq(*seq))? {
+                require(short_key(&event.id().0) == *id, "the store has other events")?;
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) fn advance(&mut self, seq: Seq, event: EventRef<'_>) {
+        if self.anchors.len() >= ANCHORS {
+            self.anchors.pop_front();
+        }
+        self.anchors.push_back((seq.0, short_key(&event.id().0)));
+        self.through = seq.0;
+    }
+
+    pub(super) fn to_payload(&self) -> String {
+        serde_json::to_string(self).expect("numbers can be written")
+    }
+}

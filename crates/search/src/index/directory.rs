@@ -1,0 +1,135 @@
+//! The files of the index: tantivy's `MmapDirectory` with three changes.
+//!
+//! - Writes fail once the index is closed. There is no other way to end a merge, and a reload of the
+//!   relay cannot wait for one.
+//! - Writes fail when the disk is nearly full, so that the store keeps its reserve for deletions.
+//! - The list of files is read from the folder. tantivy would write and sync it for each new file,
+//!   on the disk for which commits of events wait.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tantivy::directory::error::{DeleteError, LockError, OpenReadError, OpenWriteError};
+use tantivy::directory::{
+    AntiCallToken, Directory, DirectoryLock, FileHandle, Lock, MmapDirectory, TerminatingWrite,
+    WatchCallback, WatchHandle, WritePtr,
+};
+use zeolite_store::free_on_disk;
+
+use super::SearchIndex;
+
+/// tantivy deletes the files in this list that it no longer needs.
+const FILE_LIST: &str = ".managed.json";
+
+/// Bytes that are written to a file between two checks.
+const CHECK_BYTES: usize = 64 << 10;
+
+#[derive(Clone, Debug)]
+pub(super) struct IndexDirectory {
+    files: MmapDirectory,
+    path: PathBuf,
+    is_closed: Arc<AtomicBool>,
+    free_bytes_min: usize,
+}
+
+impl IndexDirectory {
+    pub(super) fn open(index: &SearchIndex) -> tantivy::Result<Self> {
+        Ok(Self {
+            files: MmapDirectory::open(index.dir())?,
+            path: index.dir(),
+            is_closed: Arc::clone(&index.is_closed),
+            free_bytes_min: 2 * index.store.reserve_bytes(),
+        })
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the relay stops or reloads"));
+        }
+        if free_on_disk(&self.path).is_some_and(|free| free < self.free_bytes_min) {
+            return Err(io::Error::other("the disk is nearly full"));
+        }
+        Ok(())
+    }
+
+    fn list_files(&self) -> io::Result<Vec<u8>> {
+        let mut names = Vec::new();
+        for entry in self.path.read_dir()? {
+            names.extend(entry?.file_name().into_string());
+        }
+        names.retain(|name| !name.ends_with(".lock"));
+        Ok(serde_json::to_vec(&names)?)
+    }
+}
+
+impl Directory for IndexDirectory {
+    fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
+        self.check_writable().map_err(|error| OpenWriteError::wrap_io_error(error, path.into()))?;
+        let (file, directory) = (self.files.open_write(path)?, self.clone());
+        Ok(WritePtr::new(Box::new(CheckedFile { file, directory, unchecked_bytes: 0 })))
+    }
+
+    fn atomic_read(&self, path: &Path) -> Result<Vec<u8>, OpenReadError> {
+        if path != Path::new(FILE_LIST) {
+            return self.files.atomic_read(path);
+        }
+        self.list_files().map_err(|error| OpenReadError::wrap_io_error(error, path.into()))
+    }
+
+    fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
+        if path == Path::new(FILE_LIST) { Ok(()) } else { self.files.atomic_write(path, data) }
+    }
+
+    fn get_file_handle(&self, path: &Path) -> Result<Arc<dyn FileHandle>, OpenReadError> {
+        self.files.get_file_handle(path)
+    }
+
+    fn delete(&self, path: &Path) -> Result<(), DeleteError> {
+        self.files.delete(path)
+    }
+
+    fn exists(&self, path: &Path) -> Result<bool, OpenReadError> {
+        self.files.exists(path)
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.files.sync_directory()
+    }
+
+    fn acquire_lock(&self, lock: &Lock) -> Result<DirectoryLock, LockError> {
+        self.files.acquire_lock(lock)
+    }
+
+    fn watch(&self, callback: WatchCallback) -> tantivy::Result<WatchHandle> {
+        self.files.watch(callback)
+    }
+}
+
+struct CheckedFile {
+    file: WritePtr,
+    directory: IndexDirectory,
+    unchecked_bytes: usize,
+}
+
+impl Write for CheckedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.unchecked_bytes += bytes.len();
+        if self.unchecked_bytes >= CHECK_BYTES {
+            self.directory.check_writable()?;
+            self.unchecked_bytes = 0;
+        }
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl TerminatingWrite for CheckedFile {
+    fn terminate_ref(&mut self, token: AntiCallToken) -> io::Result<()> {
+        self.file.terminate_ref(token)
+    }
+}

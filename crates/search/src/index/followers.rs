@@ -1,0 +1,121 @@
+//! Counts the followers of each profile, from the follow lists in the store (NIP-02).
+//!
+//! All lists are counted again from time to time. Updating the counts would need the version that a
+//! new list has replaced, which is gone by then.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use zeolite_proto::{EventRef, Filter, TagStr, Timestamp};
+use zeolite_store::{Scan, ScanState, SliceBudget};
+
+use super::{Result, SearchIndex};
+use crate::limits::{COMMIT_PERIOD, RECOUNT_PAUSE_FACTOR, SLICE_EVENTS};
+
+pub(super) const FOLLOW_LIST: u16 = 3;
+
+/// The beginning of a key or id. Making another with the same beginning takes 2^64 tries.
+pub(super) fn short_key(key: &[u8; 32]) -> u64 {
+    u64::from_be_bytes(*key.first_chunk().expect("32 bytes"))
+}
+
+/// The short keys in a follow list.
+pub(super) fn followed_by(list: EventRef<'_>) -> impl Iterator<Item = u64> {
+    list.letter_tags().filter_map(move |tag| match tag {
+        (b'p', TagStr::Hex(key)) if *key != list.pubkey().0 => Some(short_key(key)),
+        _ => None,
+    })
+}
+
+/// By short key. Only keys with a profile have an entry, so lists of invented keys take no memory.
+#[derive(Default)]
+pub(super) struct Followers(HashMap<u64, Tally>);
+
+#[derive(Default)]
+struct Tally {
+    followers: u32,
+    /// A list that repeats a key counts once.
+    last_list: u32,
+}
+
+impl Followers {
+    pub(super) fn of(&self, person: u64) -> u32 {
+        self.0.get(&person).map_or(0, |tally| tally.followers)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct FollowerCounter {
+    /// The `Seq` and the number of removed events at which the last count began.
+    counted_at: (u64, u64),
+    not_before: Option<Instant>,
+    running: Option<Count>,
+}
+
+struct Count {
+    scan: Scan,
+    followers: Followers,
+    lists: u32,
+    spent: Duration,
+}
+
+impl FollowerCounter {
+    /// Counts for up to one commit period, if a count is due. True if it is unfinished.
+    pub(super) fn step(
+        &mut self,
+        index: &SearchIndex,
+        store_state: (u64, u64),
+        now: Timestamp,
+    ) -> Result<bool> {
+        let start = Instant::now();
+        let is_due = store_state != self.counted_at && self.not_before <= Some(start);
+        let mut count = match self.running.take() {
+            Some(count) => count,
+            None if is_due => {
+                self.counted_at = store_state;
+                Count::new(index)
+            }
+            None => return Ok(false),
+        };
+        while count.slice(now)? == ScanState::More {
+            if start.elapsed() >= COMMIT_PERIOD || index.is_closed() {
+                count.spent += start.elapsed();
+                self.running = Some(count);
+                return Ok(true);
+            }
+        }
+        count.followers.0.retain(|_, tally| tally.followers > 0);
+        count.followers.0.shrink_to_fit();
+        index.view.lock().followers = Arc::new(count.followers);
+        self.not_before = Some(start + (count.spent + start.elapsed()) * RECOUNT_PAUSE_FACTOR);
+        Ok(false)
+    }
+}
+
+impl Count {
+    fn new(index: &SearchIndex) -> Self {
+        let view = index.view();
+        let people = view.segments.iter().flat_map(|segment| segment.people.values.iter());
+        Self {
+            scan: index.public_scan(Filter::new().kinds([FOLLOW_LIST])),
+            followers: Followers(people.map(|person| (person, Tally::default())).collect()),
+            lists: 0,
+            spent: Duration::ZERO,
+        }
+    }
+
+    fn slice(&mut self, now: Timestamp) -> Result<ScanState> {
+        let budget = SliceBudget { events_max: SLICE_EVENTS, time_max: Duration::from_millis(10) };
+        Ok(self.scan.slice(now, budget, &mut |_, list| {
+            self.lists += 1;
+            for person in followed_by(list) {
+                if let Some(tally) = self.followers.0.get_mut(&person) {
+                    tally.followers += u32::from(tally.last_list != self.lists);
+                    tally.last_list = self.lists;
+                }
+            }
+            true
+        })?)
+    }
+}

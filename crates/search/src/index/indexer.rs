@@ -1,0 +1,255 @@
+//! Follows the log of the store and writes the index. No other thread waits for it.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+use std::{fs, io};
+
+use tantivy::indexer::{AddOperation, IndexWriterOptions, LogMergePolicy, SegmentWriter};
+use tantivy::{Index, IndexSettings, IndexWriter, ReloadPolicy, SegmentMeta, TantivyError};
+use zeolite_proto::{Seq, Timestamp};
+use zeolite_store::create_private_dir;
+
+use super::checkpoint::Checkpoint;
+use super::directory::IndexDirectory;
+use super::followers::FollowerCounter;
+use super::removals::{self, Removals};
+use super::schema::{Segment, register_tokenizer, schema};
+use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
+use crate::document::Document;
+use crate::limits::{
+    COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD, MERGED_DOCUMENTS_MAX, RETRY_PERIOD,
+    SLICE_EVENTS,
+};
+
+pub struct Indexer {
+    index: Arc<SearchIndex>,
+    /// `None` before the first event, and after a failure.
+    writer: Option<Writer>,
+}
+
+impl Indexer {
+    pub(super) fn new(index: Arc<SearchIndex>) -> Self {
+        let _first_step_reports_it = catch_panic(|| load(&index));
+        Self { index, writer: None }
+    }
+
+    /// Runs until the index is [closed](SearchIndex::close). After a failure it tries again, and
+    /// searches use the last commit meanwhile.
+    pub fn run(mut self, now: impl Fn() -> Timestamp) {
+        let mut was_failing = false;
+        while !self.index.is_closed() {
+            let start = Instant::now();
+            let stepped = self.step(now());
+            match &stepped {
+                Err(error) if !was_failing && !self.index.is_closed() => tracing::warn!(
+                    %error,
+                    dir = %self.index.dir().display(),
+                    "cannot write the search index, so searches may miss events; check free space \
+                     and permissions"
+                ),
+                Ok(_) if was_failing => tracing::info!("the search index is written again"),
+                _ => {}
+            }
+            was_failing = stepped.is_err();
+            let period = match stepped {
+                Ok(true) => continue,
+                Ok(false) => COMMIT_PERIOD,
+                Err(_) => RETRY_PERIOD,
+            };
+            self.index.sleep_unless_closed(period.saturating_sub(start.elapsed()));
+        }
+    }
+
+    /// Makes one commit, if the store has changed. True if more work is waiting.
+    pub fn step(&mut self, now: Timestamp) -> Result<bool> {
+        let needs_check = self.index.needs_check.swap(false, Ordering::Relaxed);
+        if needs_check || !self.index.dir().exists() {
+            self.close_writer();
+        }
+        let Self { index, writer } = self;
+        let stepped = catch_panic(|| match writer {
+            Some(writer) => writer.step(index, now),
+            None if index.store.snapshot()?.committed_seq()? == Seq::ZERO => Ok(false),
+            None => writer.insert(Writer::open(index)?).step(index, now),
+        });
+        stepped.inspect_err(|_| self.close_writer())
+    }
+
+    /// Waits for tantivy's threads, so that none of them writes beside the next writer.
+    fn close_writer(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            let _nothing_is_lost = writer.tantivy.wait_merging_threads();
+        }
+    }
+}
+
+impl Drop for Indexer {
+    fn drop(&mut self) {
+        self.index.close();
+        self.close_writer();
+    }
+}
+
+struct Writer {
+    tantivy: IndexWriter,
+    checkpoint: Checkpoint,
+    removals: Removals,
+    followers: FollowerCounter,
+}
+
+impl Writer {
+    /// Continues the index on disk, or replaces it.
+    fn open(index: &SearchIndex) -> Result<Self> {
+        let loaded = catch_panic(|| {
+            let (files, checkpoint) = load(index)?;
+            verify_checksums(index, &files)?;
+            Ok((files, checkpoint))
+        });
+        let (files, checkpoint) = match loaded {
+            Ok(loaded) => loaded,
+            Err(error) if index.is_closed() || matches!(error, IndexError::Store(_)) => {
+                return Err(error);
+            }
+            Err(reason) => (create(index, &reason)?, Checkpoint::empty(index)),
+        };
+        register_tokenizer(&files);
+        let options = IndexWriterOptions::builder().num_merge_threads(1).build();
+        let tantivy = files.writer_with_options(options)?;
+        let mut policy = LogMergePolicy::default();
+        policy.set_max_docs_before_merge(MERGED_DOCUMENTS_MAX);
+        // By default a quiet relay would rewrite 10,000 events after every seventh commit.
+        policy.set_min_layer_size(500);
+        policy.set_level_log_size(2.0);
+        policy.set_del_docs_ratio_before_merge(0.2);
+        tantivy.set_merge_policy(Box::new(policy));
+        // A file of an unfinished commit may have the name that the next one needs.
+        tantivy.garbage_collect_files().wait()?;
+        let (removals, followers) = Default::default();
+        Ok(Self { tantivy, checkpoint, removals, followers })
+    }
+
+    fn step(&mut self, index: &SearchIndex, now: Timestamp) -> Result<bool> {
+        let newest = index.store.snapshot()?.committed_seq()?;
+        let deletion = self.removals.find(index)?;
+        let has_changes = deletion.is_some() || self.checkpoint.through < newest.0;
+        if let Some(deletion) = deletion {
+            self.tantivy.delete_query(Box::new(deletion))?;
+        }
+        if let Some(segment) = self.write_segment(index, newest)? {
+            self.tantivy.add_segment(segment)?;
+        }
+        self.checkpoint.removed = removals::total(&index.store.snapshot()?)?;
+        if has_changes {
+            let mut commit = self.tantivy.prepare_commit()?;
+            commit.set_payload(&self.checkpoint.to_payload());
+            commit.commit()?;
+        }
+        let files = self.tantivy.index();
+        if has_changes || has_merged(index, files)? {
+            publish(index, files, &self.checkpoint)?;
+        }
+        self.tantivy.garbage_collect_files().wait()?;
+        let Checkpoint { through, removed, .. } = self.checkpoint;
+        Ok(through < newest.0 || self.followers.step(index, (through, removed), now)?)
+    }
+
+    /// Indexes the events after the checkpoint, and advances it. This thread does the work:
+    /// `IndexWriter::add_document` would queue 10,000 events of any size.
+    fn write_segment(&mut self, index: &SearchIndex, newest: Seq) -> Result<Option<SegmentMeta>> {
+        let (start, segment) = (Instant::now(), self.tantivy.new_segment());
+        let end = newest.0.min(self.checkpoint.through + COMMIT_EVENTS_MAX);
+        let mut writer = None;
+        let mut is_full = false;
+        while self.checkpoint.through < end && !is_full && start.elapsed() < COMMIT_PERIOD {
+            let snapshot = index.store.snapshot()?;
+            let mut events = snapshot.committed_log(Seq(self.checkpoint.through))?;
+            for _ in 0..SLICE_EVENTS {
+                check_open(index)?;
+                let Some((seq, event)) = events.next().transpose()? else {
+                    self.checkpoint.through = snapshot.committed_seq()?.0;
+                    break;
+                };
+                self.checkpoint.advance(seq, event);
+                let entry = index.keys.entry(seq, &Document::new(event, &index.kinds));
+                let Some(document) = entry else { continue };
+                let writer = match &mut writer {
+                    Some(writer) => writer,
+                    // The number only sets the first size of a hash table.
+                    None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
+                };
+                writer.add_document(AddOperation { opstamp: 0, document })?;
+                is_full = writer.mem_usage() >= COMMIT_BYTES_MAX;
+                if is_full {
+                    break;
+                }
+            }
+        }
+        let Some(writer) = writer else { return Ok(None) };
+        let meta = self.tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
+        writer.finalize()?;
+        Ok(Some(meta))
+    }
+}
+
+/// Opens the index on disk for searches, if it fits the store.
+fn load(index: &SearchIndex) -> Result<(Index, Checkpoint)> {
+    let files = Index::open(IndexDirectory::open(index)?)?;
+    let checkpoint = Checkpoint::parse(&files.load_metas()?.payload.unwrap_or_default(), index)?;
+    if files.schema() != schema() {
+        return Err(DAMAGED);
+    }
+    publish(index, &files, &checkpoint)?;
+    Ok((files, checkpoint))
+}
+
+/// Unlike `Index::validate_checksum` it can be interrupted, and notices missing files.
+fn verify_checksums(index: &SearchIndex, files: &Index) -> Result<()> {
+    for path in files.load_metas()?.list_segment_files() {
+        check_open(index)?;
+        let is_optional = path.extension().is_some_and(|end| end == "del" || end == "temp");
+        if is_optional && !index.dir().join(&path).exists() {
+            continue;
+        }
+        if !files.directory().validate_checksum(&path).map_err(TantivyError::from)? {
+            return Err(DAMAGED);
+        }
+    }
+    Ok(())
+}
+
+fn create(index: &SearchIndex, reason: &IndexError) -> Result<Index> {
+    *index.view.lock() = View::default();
+    if index.dir().exists() {
+        fs::remove_dir_all(index.dir())?;
+        tracing::info!(%reason, "rebuilding the search index");
+    }
+    create_private_dir(&index.dir())?;
+    let settings =
+        IndexSettings { docstore_compress_dedicated_thread: false, ..IndexSettings::default() };
+    Ok(Index::create(IndexDirectory::open(index)?, schema(), settings)?)
+}
+
+/// Makes searches use the last commit.
+fn publish(index: &SearchIndex, files: &Index, checkpoint: &Checkpoint) -> Result<()> {
+    let reader = files.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
+    let searcher = reader.searcher();
+    let segments = searcher.segment_readers().iter().map(Segment::open);
+    let mut segments = segments.collect::<Result<Vec<_>, _>>()?;
+    segments.sort_by_key(|segment| Reverse(segment.seqs.max_value()));
+    // The old files are unmapped after the lock is released.
+    let old = index.view();
+    let (segments, through) = (segments.into(), Seq(checkpoint.through));
+    *index.view.lock() = View { segments, through, followers: Arc::clone(&old.followers) };
+    Ok(())
+}
+
+fn has_merged(index: &SearchIndex, files: &Index) -> Result<bool> {
+    let current = files.searchable_segment_ids()?;
+    Ok(index.view().segments.iter().any(|old| !current.contains(&old.reader.segment_id())))
+}
+
+fn check_open(index: &SearchIndex) -> io::Result<()> {
+    if index.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+}

@@ -1,0 +1,201 @@
+//! The order of results. The same functions rank entries of the index and events of the store.
+
+use std::sync::Arc;
+
+use tantivy::Term;
+use tantivy::fieldnorm::FieldNormReader;
+use zeolite_proto::{Seq, Timestamp};
+
+use super::followers::{Followers, short_key};
+use super::schema::{Key, KeyHasher, TEXT};
+use super::timer::{Stage, Timer};
+use super::{Result, View};
+use crate::document::{Document, Fields};
+use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX};
+use crate::query::{Coverage, Query};
+use crate::text::Text;
+
+/// The usual parameters of BM25.
+const K1: f32 = 1.2;
+const B: f32 = 0.75;
+
+/// The terms of a typical note. A constant, so that nobody changes ranks by publishing long texts.
+const AVERAGE_TERMS: f32 = 40.0;
+
+/// A new note gains this share, and half of it at this age.
+const RECENCY_GAIN: f32 = 0.25;
+const RECENCY_HALF_S: f32 = 30.0 * 86_400.0;
+
+/// The share that a note gains each time that the number of people who responded doubles.
+const RESPONSE_GAIN: f32 = 0.1;
+
+/// The share that a note gains if the reader follows its author.
+const FOLLOW_GAIN: f32 = 0.5;
+
+/// Greater is better. The fields are compared in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) coverage: Coverage,
+    score: Score,
+    time: Timestamp,
+    pub(super) seq: Seq,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Score {
+    ByTime,
+    /// The bits of a positive `f32`, which have the same order.
+    Note(u32),
+    Person {
+        is_followed: bool,
+        followers: u32,
+        is_whole_name: bool,
+    },
+}
+
+impl Rank {
+    /// Whether it is better than any note with this text, however new.
+    pub(super) fn beats_text(&self, coverage: Coverage, bm25: f32) -> bool {
+        let Score::Note(score) = self.score else { return false };
+        (self.coverage, score) > (coverage, (bm25 * (1.0 + RECENCY_GAIN)).to_bits())
+    }
+}
+
+/// What a rank is computed from.
+pub(super) struct Signals {
+    pub(super) coverage: Coverage,
+    pub(super) bm25: f32,
+    pub(super) time: Timestamp,
+    pub(super) seq: Seq,
+    /// The short key of a profile.
+    pub(super) person: u64,
+    pub(super) is_whole_name: bool,
+}
+
+pub(super) struct Ranker<'a> {
+    pub(super) query: &'a Query,
+    /// All phrases together.
+    pub(super) whole_name: String,
+    /// The inverse document frequency of each phrase.
+    weights: Vec<f32>,
+    /// The short keys that the reader follows, sorted.
+    followed: Vec<u64>,
+    followers: Arc<Followers>,
+    now: Timestamp,
+}
+
+impl<'a> Ranker<'a> {
+    pub(super) fn new(
+        query: &'a Query,
+        view: &View,
+        mut followed: Vec<u64>,
+        now: Timestamp,
+    ) -> Self {
+        followed.sort_unstable();
+        let words: Vec<_> = query.phrases.iter().map(|phrase| phrase.as_str().trim()).collect();
+        let (weights, followers) = (vec![1.0; words.len()], Arc::clone(&view.followers));
+        Self { query, whole_name: words.join(" "), weights, followed, followers, now }
+    }
+
+    /// Weighs each phrase by its rarest term, and notes the rarest of all for live matching.
+    pub(super) async fn weigh(
+        &mut self,
+        view: &View,
+        keys: &KeyHasher,
+        timer: &mut Timer,
+    ) -> Result<()> {
+        let all: u64 = view.segments.iter().map(|one| u64::from(one.reader.max_doc())).sum();
+        let mut rarest = (all, None);
+        for (phrase, weight) in self.query.phrases.iter().zip(&mut self.weights) {
+            let mut events_min = all;
+            for PhraseTerm { text, term, .. } in phrase_terms(phrase, keys) {
+                let mut events = 0;
+                for segment in view.segments.iter() {
+                    let terms = segment.reader.inverted_index(term.field())?;
+                    events += u64::from(terms.doc_freq(&term)?);
+                }
+                events_min = events_min.min(events);
+                rarest = rarest.min((events, Some(text)));
+            }
+            *weight = (((all - events_min) as f32 + 0.5) / (events_min as f32 + 0.5)).ln_1p();
+            if !timer.allows(Stage::Index).await {
+                break;
+            }
+        }
+        if let (_, Some(term)) = rarest {
+            self.query.rarest_term.get_or_init(|| term.to_owned());
+        }
+        Ok(())
+    }
+
+    /// The part of one phrase in the score of a text of so many terms.
+    pub(super) fn bm25(&self, phrase: usize, occurrences: usize, terms: u32) -> f32 {
+        let occurrences = occurrences.min(OCCURRENCES_MAX) as f32;
+        let length = 1.0 - B + B / AVERAGE_TERMS * terms as f32;
+        self.weights[phrase] * occurrences / (occurrences + K1 * length)
+    }
+
+    pub(super) fn rank(&self, signals: &Signals) -> Rank {
+        let Signals { mut coverage, bm25, time, seq, person, is_whole_name } = *signals;
+        let score = if self.query.sorts_by_time {
+            coverage = coverage.min(Coverage::Full);
+            Score::ByTime
+        } else if self.query.is_for_people {
+            let (is_followed, followers) = (self.follows(person), self.followers.of(person));
+            Score::Person { is_followed, followers, is_whole_name }
+        } else {
+            let age_s = self.now.0.abs_diff(time.0) as f32;
+            Score::Note((bm25 * (1.0 + RECENCY_GAIN / (1.0 + age_s / RECENCY_HALF_S))).to_bits())
+        };
+        Rank { coverage, score, time, seq }
+    }
+
+    /// `None` if the event does not match the query.
+    pub(super) fn rank_event(&self, seq: Seq, document: &Document<'_>) -> Option<Rank> {
+        let coverage = self.query.coverage(document)?;
+        let (mut bm25, mut is_whole_name) = (0.0, false);
+        if let Some(Fields { text, titles }) = document.fields() {
+            // Like the index, round the length and count a single paired character once.
+            let terms = FieldNormReader::fieldnorm_to_id(text.terms().count() as u32);
+            let terms = FieldNormReader::id_to_fieldnorm(terms);
+            for (at, phrase) in self.query.phrases.iter().enumerate() {
+                let max = if phrase.phrase_terms().next().is_some() { usize::MAX } else { 1 };
+                bm25 += self.bm25(at, text.occurrences(phrase).min(max), terms);
+            }
+            is_whole_name = titles.iter().any(|name| name.as_str().trim() == self.whole_name);
+        }
+        let (time, person) = (document.event.created_at(), short_key(&document.event.pubkey().0));
+        Some(self.rank(&Signals { coverage, bm25, time, seq, person, is_whole_name }))
+    }
+
+    /// Raises the rank of a note to which so many people have responded.
+    pub(super) fn boost(&self, rank: &mut Rank, author: u64, responders: usize) {
+        let Score::Note(score) = &mut rank.score else { return };
+        let follow_gain = if self.follows(author) { FOLLOW_GAIN } else { 0.0 };
+        let gain = follow_gain + RESPONSE_GAIN * (1.0 + responders as f32).log2();
+        *score = (f32::from_bits(*score) * (1.0 + gain)).to_bits();
+    }
+
+    fn follows(&self, person: u64) -> bool {
+        self.followed.binary_search(&person).is_ok()
+    }
+}
+
+pub(super) struct PhraseTerm<'a> {
+    pub(super) position: u32,
+    pub(super) text: &'a str,
+    pub(super) term: Term,
+}
+
+/// The terms by which the index finds a phrase.
+pub(super) fn phrase_terms<'a>(phrase: &'a Text, keys: &KeyHasher) -> Vec<PhraseTerm<'a>> {
+    let mut terms = Vec::new();
+    for (position, text) in phrase.phrase_terms().take(CURSORS_MAX) {
+        terms.push(PhraseTerm { position, text, term: Term::from_field_text(TEXT, text) });
+    }
+    if terms.is_empty() {
+        let text = phrase.as_str().trim();
+        terms.push(PhraseTerm { position: 0, text, term: keys.term(Key::Character(text)) });
+    }
+    terms
+}

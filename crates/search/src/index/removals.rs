@@ -1,0 +1,101 @@
+//! Deletes removed events from the index, to free their space.
+//!
+//! The store keeps a bit for each removed event. Reading these, unlike messages from the admitter,
+//! also covers removals just before a crash and those of commands that run without the relay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tantivy::query::{
+    BitSetDocSet, ConstScorer, EnableScoring, Explanation, Query, Scorer, Weight,
+};
+use tantivy::{BitSet, DocId, DocSet, Score, SegmentReader, TERMINATED};
+use zeolite_proto::Seq;
+use zeolite_store::{RemovedBlock, Snapshot};
+
+use super::schema::{Key, KeyHasher, Segment};
+use super::{Result, SearchIndex};
+
+/// Events in one deletion: a few MB.
+const DELETION_EVENTS_MAX: usize = 200_000;
+
+/// The number of events that the store has ever removed.
+pub(super) fn total(snapshot: &Snapshot<'_>) -> Result<u64> {
+    snapshot.removed_blocks()?.map(|block| Ok(u64::from(block?.count()))).sum()
+}
+
+/// The number of removed events in each block, when it was last compared with the index.
+#[derive(Default)]
+pub(super) struct Removals(BTreeMap<u64, u32>);
+
+impl Removals {
+    /// Finds newly removed events. All that was read from the log must be in the view.
+    pub(super) fn find(&mut self, index: &SearchIndex) -> Result<Option<Deletion>> {
+        let (snapshot, view) = (index.store.snapshot()?, index.view());
+        let mut seqs = BTreeSet::new();
+        for block in snapshot.removed_blocks()? {
+            if seqs.len() >= DELETION_EVENTS_MAX || index.is_closed() {
+                break;
+            }
+            let block = block?;
+            let count = block.count();
+            if self.0.insert(block.number, count) == Some(count) {
+                continue;
+            }
+            for segment in view.segments.iter() {
+                let events = events_of_block(segment, &index.keys, block.number)?;
+                seqs.extend(events.iter().map(|(_, seq)| *seq).filter(|seq| block.contains(*seq)));
+            }
+        }
+        Ok((!seqs.is_empty()).then_some(Deletion { seqs, keys: index.keys }))
+    }
+}
+
+fn events_of_block(
+    segment: &Segment,
+    keys: &KeyHasher,
+    block: u64,
+) -> tantivy::Result<Vec<(DocId, Seq)>> {
+    let mut postings = segment.postings(&keys.term(Key::Block(block)), false)?;
+    let mut events = Vec::new();
+    while postings.doc() != TERMINATED {
+        let doc = postings.doc();
+        if !segment.reader.is_deleted(doc) {
+            events.extend(segment.seqs.first(doc).map(|seq| (doc, Seq(seq))));
+        }
+        postings.advance();
+    }
+    Ok(events)
+}
+
+/// Events as a query, which is the form in which tantivy deletes.
+#[derive(Clone, Debug)]
+pub(super) struct Deletion {
+    seqs: BTreeSet<Seq>,
+    keys: KeyHasher,
+}
+
+impl Query for Deletion {
+    fn weight(&self, _: EnableScoring<'_>) -> tantivy::Result<Box<dyn Weight>> {
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl Weight for Deletion {
+    fn scorer(&self, reader: &SegmentReader, score: Score) -> tantivy::Result<Box<dyn Scorer>> {
+        let segment = Segment::open(reader)?;
+        let blocks: BTreeSet<_> = self.seqs.iter().copied().map(RemovedBlock::number_of).collect();
+        let mut docs = BitSet::with_max_value(reader.max_doc());
+        for block in blocks {
+            for (doc, seq) in events_of_block(&segment, &self.keys, block)? {
+                if self.seqs.contains(&seq) {
+                    docs.insert(doc);
+                }
+            }
+        }
+        Ok(Box::new(ConstScorer::new(BitSetDocSet::from(docs), score)))
+    }
+
+    fn explain(&self, _: &SegmentReader, _: DocId) -> tantivy::Result<Explanation> {
+        Ok(Explanation::new("removed from the store", 1.0))
+    }
+}

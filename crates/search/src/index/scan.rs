@@ -1,0 +1,134 @@
+//! The stored events for a `REQ` with a search, in slices.
+
+use std::collections::HashSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+
+use zeolite_proto::{EventRef, Seq, Timestamp, Viewer};
+use zeolite_store::{Scan, ScanOptions, ScanState, SliceBudget};
+
+use super::search::Search;
+use super::{IndexError, Result, SearchIndex, catch_panic};
+use crate::limits::RESULTS_MAX;
+use crate::request::SearchRequest;
+
+/// Gives the matches of the filters without `search`, newest first, and then those of each search,
+/// best first. Each event comes once.
+pub struct SearchScan {
+    index: Arc<SearchIndex>,
+    request: Arc<SearchRequest>,
+    options: ScanOptions,
+    viewer: Arc<Viewer>,
+    /// For the filters without `search`. It sets the ceiling, also if there are none.
+    plain: Scan,
+    state: State,
+    next_filter: usize,
+    given: HashSet<Seq>,
+}
+
+enum State {
+    Plain,
+    Searching(Pin<Box<dyn Future<Output = Result<Vec<Seq>>> + Send>>),
+    Giving(std::vec::IntoIter<Seq>),
+}
+
+impl SearchScan {
+    pub fn new(
+        index: &Arc<SearchIndex>,
+        request: &Arc<SearchRequest>,
+        options: ScanOptions,
+        viewer: &Arc<Viewer>,
+    ) -> Self {
+        let plain = request.filters.iter().filter(|filter| filter.search.is_none());
+        let plain: Vec<_> = plain.cloned().collect();
+        Self {
+            index: Arc::clone(index),
+            request: Arc::clone(request),
+            options,
+            viewer: Arc::clone(viewer),
+            plain: Scan::new(&index.store, &plain, options, viewer),
+            state: State::Plain,
+            next_filter: 0,
+            given: HashSet::new(),
+        }
+    }
+
+    /// As [`Scan::ceiling`].
+    pub fn ceiling(&self) -> Seq {
+        self.plain.ceiling()
+    }
+
+    /// Whether it holds the state of a search, up to a few MB, until a later slice.
+    pub fn is_searching(&self) -> bool {
+        matches!(self.state, State::Searching(_))
+    }
+
+    /// As [`Scan::slice`]. The answer is never reported as complete.
+    pub fn slice(
+        &mut self,
+        now: Timestamp,
+        budget: SliceBudget,
+        sink: &mut dyn FnMut(Seq, EventRef<'_>) -> bool,
+    ) -> Result<ScanState> {
+        let mut give = |seq, event: EventRef<'_>| !self.given.insert(seq) || sink(seq, event);
+        match &mut self.state {
+            State::Plain => {
+                if self.plain.slice(now, budget, &mut give)? == ScanState::More {
+                    return Ok(ScanState::More);
+                }
+            }
+            State::Searching(search) => {
+                let context = &mut Context::from_waker(Waker::noop());
+                match catch_panic(|| Ok(search.as_mut().poll(context)?)) {
+                    Ok(Poll::Pending) => {}
+                    Ok(Poll::Ready(seqs)) => self.state = State::Giving(seqs.into_iter()),
+                    Err(error) => {
+                        let is_in_index = !matches!(error, IndexError::Store(_));
+                        self.index.needs_check.fetch_or(is_in_index, Ordering::Relaxed);
+                        return Err(error);
+                    }
+                }
+                return Ok(ScanState::More);
+            }
+            State::Giving(seqs) => {
+                // An event may have been removed since it was ranked.
+                let snapshot = self.index.store.snapshot()?;
+                for seq in seqs.by_ref().take(budget.events_max) {
+                    if let Some(event) = snapshot.verified(seq)?
+                        && !event.is_expired(now)
+                        && self.viewer.may_read(event)
+                        && !give(seq, event)
+                    {
+                        break;
+                    }
+                }
+                if seqs.len() > 0 {
+                    return Ok(ScanState::More);
+                }
+            }
+        }
+        let Some(search) = self.next_search(now) else {
+            return Ok(ScanState::Done { complete: false });
+        };
+        self.state = State::Searching(Box::pin(search.run(budget)));
+        Ok(ScanState::More)
+    }
+
+    fn next_search(&mut self, now: Timestamp) -> Option<Search> {
+        let mut filters = self.request.filters.iter().enumerate().skip(self.next_filter);
+        let (at, filter) = filters.find(|(_, filter)| filter.search.is_some())?;
+        self.next_filter = at + 1;
+        let limits = [filter.limit.or(self.options.default_limit), self.options.max_limit];
+        Some(Search {
+            index: Arc::clone(&self.index),
+            request: Arc::clone(&self.request),
+            filter: at,
+            viewer: Arc::clone(&self.viewer),
+            limit: limits.into_iter().flatten().fold(RESULTS_MAX as u64, u64::min) as usize,
+            ceiling: self.ceiling(),
+            now,
+        })
+    }
+}

@@ -1,0 +1,185 @@
+//! The fields of the index, and how an event fills them. No text is stored.
+
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
+use tantivy::columnar::Column;
+use tantivy::schema::{
+    FAST, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
+};
+use tantivy::tokenizer::{Token, TokenStream, Tokenizer};
+use tantivy::{Index, SegmentReader, TantivyDocument, Term};
+use zeolite_proto::{Kind, PubKey, Seq, TagStr};
+use zeolite_store::{RemovedBlock, Store};
+
+use super::followers::short_key;
+use crate::document::{Document, Fields};
+use crate::limits::PREFIX_CHARS_MAX;
+use crate::text::{Terms, Text};
+
+/// Raise it when the tokeniser, the layouts of kinds or this file change what is indexed. Indexes of
+/// another version are rebuilt.
+pub(super) const RULES_VERSION: u32 = 1;
+
+/// Terms with positions.
+pub(super) const TEXT: Field = Field::from_field_id(0);
+/// Hashes of [`Key`].
+const KEYS: Field = Field::from_field_id(1);
+const SEQ: Field = Field::from_field_id(2);
+const TIME: Field = Field::from_field_id(3);
+/// The [`short_key`] of the author, for profiles only.
+const PERSON: Field = Field::from_field_id(4);
+
+const TOKENIZER: &str = "terms";
+
+pub(super) fn schema() -> Schema {
+    let indexing = TextFieldIndexing::default()
+        .set_tokenizer(TOKENIZER)
+        .set_index_option(IndexRecordOption::WithFreqsAndPositions);
+    let mut builder = Schema::builder();
+    let fields = [
+        builder.add_text_field("text", TextOptions::default().set_indexing_options(indexing)),
+        builder.add_u64_field("keys", NumericOptions::default().set_indexed()),
+        builder.add_u64_field("seq", FAST),
+        builder.add_u64_field("time", FAST),
+        builder.add_u64_field("person", FAST),
+    ];
+    assert_eq!(fields, [TEXT, KEYS, SEQ, TIME, PERSON]);
+    builder.build()
+}
+
+/// A part of the index, with its columns opened.
+pub(super) struct Segment {
+    pub(super) reader: SegmentReader,
+    pub(super) seqs: Column<u64>,
+    pub(super) times: Column<u64>,
+    pub(super) people: Column<u64>,
+}
+
+impl Segment {
+    pub(super) fn open(reader: &SegmentReader) -> tantivy::Result<Self> {
+        let column = |field| -> tantivy::Result<_> {
+            let column = reader.fast_fields().column_opt(reader.schema().get_field_name(field))?;
+            Ok(column.unwrap_or_else(|| Column::build_empty_column(reader.max_doc())))
+        };
+        let (seqs, times, people) = (column(SEQ)?, column(TIME)?, column(PERSON)?);
+        Ok(Self { reader: reader.clone(), seqs, times, people })
+    }
+}
+
+/// Something that an event has or lacks.
+#[derive(Clone, Copy)]
+pub(super) enum Key<'a> {
+    Kind(Kind),
+    Author(&'a PubKey),
+    Tag(u8, TagStr<'a>),
+    /// A paired character in the text.
+    Character(&'a str),
+    /// The beginning of a term in a profile's name.
+    NamePrefix(&'a str),
+    WholeName(&'a str),
+    /// The number of its [`RemovedBlock`]. A key for each `Seq` would add a term for each event.
+    Block(u64),
+}
+
+/// The hash is keyed with a secret of the store, so that nobody can aim at a collision. One that
+/// happens costs a look at an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyHasher(SipHasher13);
+
+impl KeyHasher {
+    pub(super) fn new(store: &Store) -> Self {
+        Self(SipHasher13::new_with_key(&store.id()))
+    }
+
+    pub(super) fn term(&self, key: Key<'_>) -> Term {
+        Term::from_field_u64(KEYS, self.hash(key))
+    }
+
+    fn hash(&self, key: Key<'_>) -> u64 {
+        let (family, bytes): (u8, &[u8]) = match key {
+            Key::Kind(kind) => (0, &kind.0.to_be_bytes()),
+            Key::Author(author) => (1, &author.0),
+            Key::Character(character) => (2, character.as_bytes()),
+            Key::NamePrefix(prefix) => (3, prefix.as_bytes()),
+            Key::WholeName(name) => (4, name.as_bytes()),
+            Key::Block(number) => (5, &number.to_be_bytes()),
+            Key::Tag(letter, TagStr::Hex(value)) => (letter, value),
+            Key::Tag(letter, TagStr::Text(value)) => (letter, value),
+        };
+        let mut hasher = self.0;
+        hasher.write(bytes);
+        hasher.write_u8(family);
+        // Three bytes keep the dictionary of terms small.
+        hasher.finish() >> 40
+    }
+
+    /// `None` if the event's kind is not searched.
+    pub(super) fn entry(&self, seq: Seq, document: &Document<'_>) -> Option<TantivyDocument> {
+        let (event, Fields { text, titles }) = (document.event, document.fields()?);
+        let mut entry = TantivyDocument::new();
+        entry.add_text(TEXT, text.as_str());
+        entry.add_u64(SEQ, seq.0);
+        entry.add_u64(TIME, event.created_at().0);
+        let author = event.pubkey();
+        let block = RemovedBlock::number_of(seq);
+        let mut keys = vec![Key::Kind(event.kind()), Key::Author(&author), Key::Block(block)];
+        keys.extend(event.letter_tags().map(|(letter, value)| Key::Tag(letter, value)));
+        keys.extend(text.paired_characters().map(Key::Character));
+        if event.kind() == Kind::METADATA {
+            entry.add_u64(PERSON, short_key(&author.0));
+            keys.extend(titles.iter().map(|name| Key::WholeName(name.as_str().trim())));
+            let terms = titles.iter().flat_map(Text::terms);
+            keys.extend(terms.flat_map(|(_, term)| name_prefixes(term)));
+        }
+        let mut hashes: Vec<_> = keys.into_iter().map(|key| self.hash(key)).collect();
+        hashes.sort_unstable();
+        hashes.dedup();
+        hashes.into_iter().for_each(|hash| entry.add_u64(KEYS, hash));
+        Some(entry)
+    }
+}
+
+/// Shortest first.
+pub(super) fn name_prefixes(term: &str) -> impl Iterator<Item = Key<'_>> {
+    let characters = term.char_indices().take(PREFIX_CHARS_MAX);
+    characters.map(|(at, last)| Key::NamePrefix(&term[..at + last.len_utf8()]))
+}
+
+pub(super) fn register_tokenizer(index: &Index) {
+    index.tokenizers().register(TOKENIZER, TermTokenizer::default());
+}
+
+/// Passes the terms of a [`Text`] to tantivy.
+#[derive(Clone, Default)]
+struct TermTokenizer(Token);
+
+struct TermStream<'a> {
+    terms: Terms<'a>,
+    token: &'a mut Token,
+}
+
+impl Tokenizer for TermTokenizer {
+    type TokenStream<'a> = TermStream<'a>;
+
+    fn token_stream<'a>(&'a mut self, units: &'a str) -> TermStream<'a> {
+        TermStream { terms: Terms::new(units), token: &mut self.0 }
+    }
+}
+
+impl TokenStream for TermStream<'_> {
+    fn advance(&mut self) -> bool {
+        let Some((position, term)) = self.terms.next() else { return false };
+        self.token.position = position as usize;
+        term.clone_into(&mut self.token.text);
+        true
+    }
+
+    fn token(&self) -> &Token {
+        self.token
+    }
+
+    fn token_mut(&mut self) -> &mut Token {
+        self.token
+    }
+}

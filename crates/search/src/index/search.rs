@@ -1,0 +1,236 @@
+//! The search for one filter: the events that the index lacks, then the index, then the ranking by
+//! responses.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq, TagStr, Timestamp, Viewer};
+use zeolite_store::{ScanState, SliceBudget};
+
+use super::followers::{FOLLOW_LIST, followed_by, short_key};
+use super::rank::{Rank, Ranker};
+use super::segment::{Candidates, Pass};
+use super::timer::{Stage, Timer};
+use super::{Result, SearchIndex, View};
+use crate::document::Document;
+use crate::limits::{FEW_RESULTS, RERANKED_NOTES, RESPONSES_MAX, RESULTS_MAX, TAIL_EVENTS_MAX};
+use crate::query::{Coverage, Reference};
+use crate::request::SearchRequest;
+
+/// Replies, reactions and comments.
+const RESPONSE_KINDS: [u16; 3] = [1, 7, 1111];
+const ZAP_RECEIPT: u16 = 9735;
+
+pub(super) struct Search {
+    pub(super) index: Arc<SearchIndex>,
+    pub(super) request: Arc<SearchRequest>,
+    /// The position of its filter in the request.
+    pub(super) filter: usize,
+    pub(super) viewer: Arc<Viewer>,
+    pub(super) limit: usize,
+    /// Later events belong to the live feed.
+    pub(super) ceiling: Seq,
+    pub(super) now: Timestamp,
+}
+
+impl Search {
+    /// The results, best first. Each poll runs one slice.
+    pub(super) async fn run(self, slice: SliceBudget) -> Result<Vec<Seq>> {
+        let filter = &self.request.filters[self.filter];
+        let query = self.request.queries[self.filter].as_ref().expect("the filter has a search");
+        let (view, timer) = (self.index.view(), &mut Timer::start(slice, self.index.time_max));
+        let mut ranker = Ranker::new(query, &view, self.followed(timer).await?, self.now);
+        if !query.is_for_people {
+            ranker.weigh(&view, &self.index.keys, timer).await?;
+        }
+        if self.limit == 0 || filter.matches_nothing() {
+            return Ok(Vec::new());
+        }
+        let reranked = if query.is_for_people || query.sorts_by_time { 0 } else { RERANKED_NOTES };
+        let capacity = self.limit.max(reranked);
+        let mut hits = Hits { search: &self, filter, ranker, capacity, best: BTreeMap::new() };
+        let allows_partial = query.phrases.len() > 1 && !query.sorts_by_time;
+
+        if let Some(lookups) = self.lookups(filter, query.references.as_deref()) {
+            for lookup in lookups {
+                self.scan(lookup, timer, |seq, event| hits.offer(seq, event)).await?;
+            }
+        } else {
+            hits.read_tail(view.through, timer).await?;
+            if query.is_for_people && !query.phrases.is_empty() {
+                hits.read_index(&view, Pass::Names, timer).await?;
+            }
+            if hits.count(Coverage::Name) < capacity {
+                hits.read_index(&view, Pass::AllPhrases, timer).await?;
+            }
+            if allows_partial && hits.count(Coverage::Full) < FEW_RESULTS.min(self.limit) {
+                hits.truncate(2 * FEW_RESULTS);
+                hits.read_index(&view, Pass::AnyPhrase, timer).await?;
+            }
+        }
+        let full = hits.count(Coverage::Full);
+        hits.truncate(if allows_partial && full < FEW_RESULTS { full + FEW_RESULTS } else { full });
+
+        let mut ranks = Vec::with_capacity(hits.best.len());
+        while let Some((mut rank, (id, author))) = hits.best.pop_last() {
+            if ranks.len() < reranked {
+                let responders = self.responders(id, author, timer).await?;
+                hits.ranker.boost(&mut rank, short_key(&author.0), responders);
+            }
+            ranks.push(rank);
+        }
+        ranks.sort_unstable_by_key(|rank| Reverse(*rank));
+        Ok(ranks.iter().take(self.limit).map(|rank| rank.seq).collect())
+    }
+
+    /// Filters that find all candidates in the store, if the index is not needed.
+    fn lookups(&self, filter: &Filter, references: Option<&[Reference]>) -> Option<Vec<Filter>> {
+        let Some(references) = references else {
+            return filter.ids.as_ref().map(|ids| vec![Filter::new().ids(ids)]);
+        };
+        let lookups = references.iter().map(|reference| match reference {
+            Reference::Event(id) => Filter::new().ids([id]),
+            Reference::Profile(key) => Filter::new().authors([key]).kinds([0]),
+            Reference::Author(key) => filter.clone().authors([key]).limit(self.limit as u64),
+        });
+        Some(lookups.collect())
+    }
+
+    /// The short keys that the reader follows.
+    async fn followed(&self, timer: &mut Timer) -> Result<Vec<u64>> {
+        let mut followed = Vec::new();
+        if !self.viewer.is_anonymous() {
+            let lists = Filter::new().authors(self.viewer.logins()).kinds([FOLLOW_LIST]);
+            self.scan(lists, timer, |_, list| followed.extend(followed_by(list))).await?;
+        }
+        Ok(followed)
+    }
+
+    /// The number of other people who replied, reacted or zapped.
+    async fn responders(&self, id: EventId, author: PubKey, timer: &mut Timer) -> Result<usize> {
+        let mut people = BTreeSet::from([author]);
+        let responses = Filter::new().tag('e', [id]).limit(RESPONSES_MAX);
+        let counting = self.scan(responses, timer, |_, event| {
+            if RESPONSE_KINDS.contains(&event.kind().0) {
+                people.insert(event.pubkey());
+            } else if event.kind().0 == ZAP_RECEIPT {
+                // A wallet signs the receipt, and may name the sender (NIP-57).
+                people.insert(match event.tag_value(b"P") {
+                    Some(TagStr::Hex(sender)) => PubKey(*sender),
+                    _ => event.pubkey(),
+                });
+            }
+        });
+        counting.await?;
+        Ok(people.len() - 1)
+    }
+
+    /// Visits the public events that match, until the time is up.
+    async fn scan(
+        &self,
+        filter: Filter,
+        timer: &mut Timer,
+        mut visit: impl FnMut(Seq, EventRef<'_>),
+    ) -> Result<()> {
+        let (mut scan, mut state) = (self.index.public_scan(filter), ScanState::More);
+        while state == ScanState::More && timer.allows(Stage::Store).await {
+            state = scan.slice(self.now, timer.slice, &mut |seq, event| {
+                visit(seq, event);
+                !timer.is_slice_over()
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// The best events so far that were read from the store and match.
+struct Hits<'a> {
+    search: &'a Search,
+    filter: &'a Filter,
+    ranker: Ranker<'a>,
+    capacity: usize,
+    /// An event that is found twice has the same rank.
+    best: BTreeMap<Rank, (EventId, PubKey)>,
+}
+
+impl Hits<'_> {
+    fn offer(&mut self, seq: Seq, event: EventRef<'_>) {
+        let Search { index, ceiling, now, .. } = self.search;
+        if seq <= *ceiling
+            && !event.is_expired(*now)
+            && self.filter.matches(event)
+            && let Some(rank) = self.ranker.rank_event(seq, &Document::new(event, &index.kinds))
+        {
+            self.best.insert(rank, (event.id(), event.pubkey()));
+            self.truncate(self.capacity);
+        }
+    }
+
+    fn truncate(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        while self.best.len() > capacity {
+            self.best.pop_first();
+        }
+    }
+
+    /// The number of hits that match at least so well.
+    fn count(&self, coverage: Coverage) -> usize {
+        self.best.keys().filter(|rank| rank.coverage >= coverage).count()
+    }
+
+    /// Reads the events after `indexed`, newest first.
+    async fn read_tail(&mut self, indexed: Seq, timer: &mut Timer) -> Result<()> {
+        let ceiling = self.search.ceiling.0;
+        let mut seqs = indexed.0.max(ceiling.saturating_sub(TAIL_EVENTS_MAX)) + 1..=ceiling;
+        while !seqs.is_empty() && timer.allows(Stage::Tail).await {
+            self.read_slice(timer, |_| seqs.next_back().map(Seq))?;
+        }
+        Ok(())
+    }
+
+    /// Reads the best candidates of the index, and the next best if too many fail.
+    async fn read_index(&mut self, view: &View, pass: Pass, timer: &mut Timer) -> Result<()> {
+        let (mut capacity, mut below) = (self.capacity + FEW_RESULTS, None);
+        loop {
+            let mut candidates = Candidates::new(capacity, below);
+            for segment in view.segments.iter() {
+                if timer.allows(Stage::Index).await {
+                    let question = (self.filter, &self.ranker, &self.search.index.keys);
+                    segment.search(question, pass, &mut candidates, timer).await?;
+                }
+            }
+            below = candidates.threshold().copied();
+            let mut ranks = candidates.into_best_first().into_iter();
+            while ranks.len() > 0 && timer.allows(Stage::Store).await {
+                self.read_slice(timer, |hits| Some(ranks.find(|rank| hits.has_room(rank))?.seq))?;
+            }
+            if !below.is_some_and(|rank| self.has_room(&rank)) {
+                return Ok(());
+            }
+            capacity = RESULTS_MAX.min(4 * capacity);
+        }
+    }
+
+    fn has_room(&self, rank: &Rank) -> bool {
+        self.best.len() < self.capacity || self.best.keys().next() < Some(rank)
+    }
+
+    /// Offers events of the store until the slice is over.
+    fn read_slice(
+        &mut self,
+        timer: &Timer,
+        mut next: impl FnMut(&Self) -> Option<Seq>,
+    ) -> Result<()> {
+        let snapshot = self.search.index.store.snapshot()?;
+        while let Some(seq) = next(self) {
+            if let Some(event) = snapshot.verified(seq)? {
+                self.offer(seq, event);
+            }
+            if timer.is_slice_over() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}

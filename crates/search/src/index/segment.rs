@@ -1,0 +1,317 @@
+//! Finds the best candidates in one segment of the index.
+//!
+//! It reads postings directly. tantivy's queries cannot be paused between two matches, so a phrase
+//! of common words that never matches would hold a query worker for as long as it takes.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::ops::RangeInclusive;
+
+use tantivy::fieldnorm::FieldNormReader;
+use tantivy::postings::{Postings, SegmentPostings};
+use tantivy::query::BitSetDocSet;
+use tantivy::schema::IndexRecordOption;
+use tantivy::{BitSet, DocId, DocSet, TERMINATED, Term};
+use zeolite_proto::{Filter, Seq, Timestamp};
+
+use super::Result;
+use super::rank::{Rank, Ranker, Signals, phrase_terms};
+use super::schema::{Key, KeyHasher, Segment, TEXT, name_prefixes};
+use super::timer::{Stage, Timer};
+use crate::limits::{CURSORS_MAX, STEPS_PER_CHECK};
+use crate::query::Coverage;
+use crate::text::Text;
+
+/// Which events a pass over the index looks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    Names,
+    AllPhrases,
+    AnyPhrase,
+}
+
+/// The best ranks below a bound.
+pub(super) struct Candidates {
+    heap: BinaryHeap<Reverse<Rank>>,
+    capacity: usize,
+    below: Option<Rank>,
+}
+
+impl Candidates {
+    pub(super) fn new(capacity: usize, below: Option<Rank>) -> Self {
+        Self { heap: BinaryHeap::new(), capacity, below }
+    }
+
+    /// The worst one, if there is no room for more.
+    pub(super) fn threshold(&self) -> Option<&Rank> {
+        self.heap.peek().map(|worst| &worst.0).filter(|_| self.heap.len() == self.capacity)
+    }
+
+    fn offer(&mut self, rank: Rank) {
+        if self.below.is_none_or(|below| rank < below) && self.threshold() < Some(&rank) {
+            self.heap.push(Reverse(rank));
+            if self.heap.len() > self.capacity {
+                self.heap.pop();
+            }
+        }
+    }
+
+    pub(super) fn into_best_first(self) -> Vec<Rank> {
+        self.heap.into_sorted_vec().into_iter().map(|rank| rank.0).collect()
+    }
+}
+
+impl Segment {
+    pub(super) fn postings(
+        &self,
+        term: &Term,
+        with_positions: bool,
+    ) -> tantivy::Result<SegmentPostings> {
+        let detail = match (term.field() == TEXT, with_positions) {
+            (false, _) => IndexRecordOption::Basic,
+            (true, false) => IndexRecordOption::WithFreqs,
+            (true, true) => IndexRecordOption::WithFreqsAndPositions,
+        };
+        let postings = self.reader.inverted_index(term.field())?.read_postings(term, detail)?;
+        Ok(postings.unwrap_or_else(SegmentPostings::empty))
+    }
+
+    /// Offers the entries that may match, until the time is up.
+    pub(super) async fn search(
+        &self,
+        (filter, ranker, keys): (&Filter, &Ranker<'_>, &KeyHasher),
+        pass: Pass,
+        candidates: &mut Candidates,
+        timer: &mut Timer,
+    ) -> Result<()> {
+        let times = filter.since.unwrap_or_default().0..=filter.until.map_or(u64::MAX, |at| at.0);
+        if self.times.max_value() < *times.start() || self.times.min_value() > *times.end() {
+            return Ok(());
+        }
+        let mut walk = Walk::open(self, ranker, keys, pass, times)?;
+        if walk.skip() == TERMINATED {
+            return Ok(());
+        }
+        for list in key_lists(filter) {
+            walk.conditions.push(self.any_of(&list, keys, timer).await?);
+        }
+        while walk.doc < self.reader.max_doc() && timer.allows(Stage::Index).await {
+            walk.advance(candidates);
+        }
+        Ok(())
+    }
+
+    async fn any_of(&self, list: &[Key<'_>], keys: &KeyHasher, timer: &mut Timer) -> Result<AnyOf> {
+        if list.len() <= CURSORS_MAX {
+            let lists = list.iter().map(|key| self.postings(&keys.term(*key), false));
+            return Ok(AnyOf::Few(lists.collect::<Result<_, _>>()?));
+        }
+        let mut docs = BitSet::with_max_value(self.reader.max_doc());
+        for key in list {
+            let mut postings = self.postings(&keys.term(*key), false)?;
+            while postings.doc() != TERMINATED {
+                docs.insert(postings.doc());
+                postings.advance();
+            }
+            if !timer.allows(Stage::Index).await {
+                break;
+            }
+        }
+        Ok(AnyOf::Many(docs.into()))
+    }
+}
+
+/// The conditions of a filter. An event has one key of each list.
+fn key_lists(filter: &Filter) -> Vec<Vec<Key<'_>>> {
+    let authors = filter.authors.iter().map(|keys| keys.iter().map(Key::Author).collect());
+    let kinds = filter.kinds.iter().map(|kinds| kinds.iter().copied().map(Key::Kind).collect());
+    let tags = filter.tags.iter().flat_map(|tag| {
+        let lists = tag.values.chunks(if tag.all { 1 } else { usize::MAX });
+        lists.map(|values| values.iter().map(|value| Key::Tag(tag.letter, value.view())).collect())
+    });
+    authors.chain(tags).chain(kinds).take(CURSORS_MAX).collect()
+}
+
+struct Walk<'a> {
+    segment: &'a Segment,
+    ranker: &'a Ranker<'a>,
+    pass: Pass,
+    phrases: Vec<PhraseCursor>,
+    excluded: Vec<SegmentPostings>,
+    conditions: Vec<AnyOf>,
+    whole_name: SegmentPostings,
+    lengths: FieldNormReader,
+    times: RangeInclusive<u64>,
+    /// The next entry to look at.
+    doc: DocId,
+}
+
+impl<'a> Walk<'a> {
+    fn open(
+        segment: &'a Segment,
+        ranker: &'a Ranker<'a>,
+        keys: &KeyHasher,
+        pass: Pass,
+        times: RangeInclusive<u64>,
+    ) -> Result<Self> {
+        let of_key = |key| segment.postings(&keys.term(key), false);
+        let (mut phrases, mut excluded, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut whole_name = SegmentPostings::empty();
+        if pass == Pass::Names {
+            let terms = ranker.query.phrases.iter().flat_map(Text::terms).take(CURSORS_MAX);
+            for prefix in terms.filter_map(|(_, term)| name_prefixes(term).last()) {
+                conditions.push(AnyOf::Few(vec![of_key(prefix)?]));
+            }
+            whole_name = of_key(Key::WholeName(&ranker.whole_name))?;
+        } else {
+            for phrase in &ranker.query.phrases {
+                phrases.push(PhraseCursor::open(segment, phrase, keys)?);
+            }
+        }
+        // Phrases of several terms are excluded when the event is read.
+        for phrase in &ranker.query.excluded {
+            let term = Term::from_field_text(TEXT, phrase.as_str().trim());
+            excluded.push(segment.postings(&term, false)?);
+        }
+        let (lengths, doc) = (segment.reader.get_fieldnorms_reader(TEXT)?, 0);
+        Ok(Self {
+            segment,
+            ranker,
+            pass,
+            phrases,
+            excluded,
+            conditions,
+            whole_name,
+            lengths,
+            times,
+            doc,
+        })
+    }
+
+    /// Does a bounded amount of work.
+    fn advance(&mut self, candidates: &mut Candidates) {
+        let (mut steps, end) = (0, self.segment.reader.max_doc());
+        while steps < STEPS_PER_CHECK && self.doc < end {
+            steps += 1 + self.phrases.len();
+            let next = self.skip();
+            if next == self.doc
+                && let Some(rank) = self.rank(candidates.threshold(), &mut steps)
+            {
+                candidates.offer(rank);
+            }
+            self.doc = next.max(self.doc + 1);
+        }
+    }
+
+    /// The current entry if it has the terms and keys. Otherwise a later one, before which none has.
+    #[inline]
+    fn skip(&mut self) -> DocId {
+        let next = match self.pass {
+            Pass::AnyPhrase => {
+                self.phrases.iter_mut().map(|one| one.skip(self.doc)).min().unwrap_or(TERMINATED)
+            }
+            _ => self.phrases.iter_mut().fold(self.doc, |doc, phrase| phrase.skip(doc)),
+        };
+        if next != self.doc {
+            return next;
+        }
+        self.conditions.iter_mut().fold(next, |doc, condition| condition.seek(doc))
+    }
+
+    fn rank(&mut self, threshold: Option<&Rank>, steps: &mut usize) -> Option<Rank> {
+        let Self { segment, ranker, doc, .. } = *self;
+        let (mut found, mut bm25, terms) = (0, 0.0, self.lengths.fieldnorm(doc));
+        for (at, phrase) in self.phrases.iter_mut().enumerate() {
+            let occurrences = phrase.occurrences(doc, steps);
+            found += usize::from(occurrences > 0);
+            bm25 += ranker.bm25(at, occurrences, terms);
+        }
+        let coverage = match self.pass {
+            Pass::Names => Coverage::Name,
+            Pass::AllPhrases if found < self.phrases.len() => return None,
+            Pass::AllPhrases | Pass::AnyPhrase => ranker.query.coverage_of(found)?,
+        };
+        if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25))
+            || segment.reader.is_deleted(doc)
+            || self.excluded.iter_mut().any(|postings| seek(postings, doc) == doc)
+        {
+            return None;
+        }
+        Some(ranker.rank(&Signals {
+            coverage,
+            bm25,
+            time: Timestamp(segment.times.first(doc).filter(|time| self.times.contains(time))?),
+            seq: Seq(segment.seqs.first(doc)?),
+            person: if ranker.query.is_for_people { segment.people.first(doc)? } else { 0 },
+            is_whole_name: seek(&mut self.whole_name, doc) == doc,
+        }))
+    }
+}
+
+struct PhraseCursor {
+    /// Each term's position in the phrase, and its postings.
+    terms: Vec<(u32, SegmentPostings)>,
+    /// Buffers for positions.
+    starts: Vec<u32>,
+    positions: Vec<u32>,
+}
+
+impl PhraseCursor {
+    fn open(segment: &Segment, phrase: &Text, keys: &KeyHasher) -> Result<Self> {
+        let all = phrase_terms(phrase, keys);
+        let terms =
+            all.iter().map(|one| Ok((one.position, segment.postings(&one.term, all.len() > 1)?)));
+        Ok(Self { terms: terms.collect::<Result<_>>()?, starts: Vec::new(), positions: Vec::new() })
+    }
+
+    /// As [`Walk::skip`].
+    #[inline]
+    fn skip(&mut self, doc: DocId) -> DocId {
+        self.terms.iter_mut().fold(doc, |doc, (_, postings)| seek(postings, doc))
+    }
+
+    fn occurrences(&mut self, doc: DocId, steps: &mut usize) -> usize {
+        if self.skip(doc) != doc {
+            return 0;
+        }
+        let Self { terms, starts, positions } = self;
+        let ((_, first), others) = terms.split_first_mut().expect("a phrase has a term");
+        if others.is_empty() {
+            return first.term_freq() as usize;
+        }
+        first.positions(starts);
+        for (offset, postings) in others {
+            postings.positions(positions);
+            *steps += starts.len() + positions.len();
+            starts.retain(|start| positions.binary_search(&(start + *offset)).is_ok());
+        }
+        starts.len()
+    }
+}
+
+/// The entries that have one of some keys.
+enum AnyOf {
+    Few(Vec<SegmentPostings>),
+    Many(BitSetDocSet),
+}
+
+impl AnyOf {
+    fn seek(&mut self, doc: DocId) -> DocId {
+        match self {
+            Self::Few(lists) => {
+                lists.iter_mut().map(|one| seek(one, doc)).min().unwrap_or(TERMINATED)
+            }
+            Self::Many(docs) => seek(docs, doc),
+        }
+    }
+}
+
+/// `DocSet::seek` must not be called with an entry that it has passed.
+#[inline]
+fn seek(docs: &mut impl DocSet, doc: DocId) -> DocId {
+    match docs.doc() {
+        current if current >= doc => current,
+        _ if doc == TERMINATED => TERMINATED,
+        _ => docs.seek(doc),
+    }
+}

@@ -1,0 +1,69 @@
+//! Limits that operators do not set.
+
+use std::time::Duration;
+
+// Texts. A change here needs a new `RULES_VERSION`.
+
+/// Bytes of an event's text that are searched: about 10,000 words. It bounds the work of the fan-out.
+pub(crate) const TEXT_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of a title or name that are searched.
+pub(crate) const TITLE_BYTES_MAX: usize = 256;
+
+/// Longer words are cut. They are mostly keys and invoices, each of which is a new term.
+pub(crate) const WORD_CHARS_MAX: usize = 24;
+
+/// The longest prefix of a name that the index knows. Longer ones are compared with the event.
+pub(crate) const PREFIX_CHARS_MAX: usize = 15;
+
+// Queries.
+
+pub(crate) const QUERY_CHARS_MAX: usize = 256;
+pub(crate) const QUERY_WORDS_MAX: usize = 16;
+
+/// Occurrences of a phrase in one event that count. BM25 is at 93 % of its maximum by then.
+pub(crate) const OCCURRENCES_MAX: usize = 16;
+
+/// Results of one filter, even if the operator sets no limit. They are ranked in memory, 100 bytes each.
+pub(crate) const RESULTS_MAX: usize = 5_000;
+
+/// With fewer full matches than this, up to so many partial ones follow.
+pub(crate) const FEW_RESULTS: usize = 10;
+
+/// The best notes by text whose replies, reactions and zaps are counted, by one scan each.
+pub(crate) const RERANKED_NOTES: usize = 64;
+
+/// Events that such a scan reads.
+pub(crate) const RESPONSES_MAX: u64 = 32;
+
+/// The newest events that a search reads from the log if the index lacks them.
+pub(crate) const TAIL_EVENTS_MAX: u64 = 5_000;
+
+/// Lists of postings that are open for one phrase or condition, and conditions that the index checks.
+/// An open list takes 2 kB. Whatever is left out is checked on the event.
+pub(crate) const CURSORS_MAX: usize = 8;
+
+/// Postings and positions that are read between two looks at the clock.
+pub(crate) const STEPS_PER_CHECK: usize = 4_096;
+
+// Indexing.
+
+/// A commit follows after this time, this many events, or this much memory, whichever is first.
+pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
+pub(crate) const COMMIT_EVENTS_MAX: u64 = 50_000;
+pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
+
+/// Events that are read in one transaction of the store.
+pub(crate) const SLICE_EVENTS: usize = 256;
+
+/// The pause after the index could not be written.
+pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(30);
+
+/// Larger segments are not merged again: the memory of a merge grows with its documents.
+pub(crate) const MERGED_DOCUMENTS_MAX: usize = 1_000_000;
+
+/// The newest events by which an index recognises its store. Some may be removed later.
+pub(crate) const ANCHORS: usize = 32;
+
+/// After counting followers the indexer waits this many times as long, so it takes 1 % of a core.
+pub(crate) const RECOUNT_PAUSE_FACTOR: u32 = 100;

@@ -1,0 +1,106 @@
+//! The filters of a `REQ` with a search, and how new events are matched against them.
+
+use std::hash::Hash;
+use std::sync::Arc;
+
+use zeolite_filter_index::FilterLists;
+use zeolite_proto::{EventRef, Filter, Matcher};
+
+use crate::document::{Document, SearchKinds};
+use crate::limits::TEXT_BYTES_MAX;
+use crate::query::{Coverage, Query};
+use crate::text::Text;
+
+/// Bytes that are searched for a phrase in one [step](Matcher::steps).
+const BYTES_PER_STEP: usize = 64;
+
+/// Tokenising an event takes as long as this many walks over it.
+const TOKENISER_WALKS: usize = 4;
+
+/// Filters of which at least one has `search`.
+#[derive(Debug)]
+pub struct SearchRequest {
+    pub(crate) filters: Arc<[Filter]>,
+    /// One for each filter.
+    pub(crate) queries: Box<[Option<Query>]>,
+    pub(crate) kinds: Arc<SearchKinds>,
+}
+
+impl SearchRequest {
+    /// `None` if no filter has `search`.
+    pub fn new(filters: &Arc<[Filter]>, kinds: &Arc<SearchKinds>) -> Option<Self> {
+        filters.iter().any(|filter| filter.search.is_some()).then(|| Self {
+            filters: Arc::clone(filters),
+            queries: filters.iter().map(Query::parse).collect(),
+            kinds: Arc::clone(kinds),
+        })
+    }
+
+    /// Whether any filter matches. A search needs all of its words.
+    pub fn matches(&self, event: EventRef<'_>) -> bool {
+        self.matches_prepared(&Matcher::new(event), &Document::new(event, &self.kinds))
+    }
+
+    /// The same for an event that many requests are matched against.
+    pub fn matches_prepared(&self, matcher: &Matcher<'_>, document: &Document<'_>) -> bool {
+        let is_full = |query: &Query| query.coverage(document) >= Some(Coverage::Full);
+        let mut filters = self.filters.iter().zip(&self.queries);
+        filters
+            .any(|(filter, query)| matcher.satisfies(filter) && query.as_ref().is_none_or(is_full))
+    }
+
+    /// The cost of [`Self::matches_prepared`], as [`Matcher::steps`].
+    pub fn steps(&self, matcher: &Matcher<'_>, document: &Document<'_>) -> usize {
+        let of_phrase = document.event.record().len().min(TEXT_BYTES_MAX) / BYTES_PER_STEP;
+        let of_filters: usize = self.filters.iter().map(|filter| matcher.steps(filter)).sum();
+        of_filters + self.phrases().count() * of_phrase
+    }
+
+    /// How many times [`Self::matches`] reads the text of an event.
+    pub fn walks(&self) -> usize {
+        TOKENISER_WALKS + self.phrases().count()
+    }
+
+    /// Memory beside the filters.
+    pub fn memory_bytes(&self) -> usize {
+        let phrases = self.phrases().map(|phrase| size_of_val(phrase) + phrase.as_str().len());
+        size_of_val(&*self.queries) + 2 * phrases.sum::<usize>()
+    }
+
+    /// The filters for a filter index, in which events are looked up as [`Document`].
+    pub fn filter_lists(&self) -> Vec<impl FilterLists> {
+        let terms = self.queries.iter().map(|query| query.as_ref()?.required_term());
+        self.filters.iter().zip(terms).map(|(filter, term)| WithTerm { filter, term }).collect()
+    }
+
+    fn phrases(&self) -> impl Iterator<Item = &Text> {
+        self.queries.iter().flatten().flat_map(|query| query.phrases.iter().chain(&query.excluded))
+    }
+}
+
+struct WithTerm<'a> {
+    filter: &'a Filter,
+    term: Option<&'a str>,
+}
+
+impl FilterLists for WithTerm<'_> {
+    fn ids(&self) -> Option<impl ExactSizeIterator<Item = impl Hash>> {
+        FilterLists::ids(self.filter)
+    }
+
+    fn authors(&self) -> Option<impl ExactSizeIterator<Item = impl Hash>> {
+        FilterLists::authors(self.filter)
+    }
+
+    fn kinds(&self) -> Option<impl ExactSizeIterator<Item = impl Hash>> {
+        FilterLists::kinds(self.filter)
+    }
+
+    fn tags(&self) -> impl Iterator<Item = (u8, impl ExactSizeIterator<Item = impl Hash>)> {
+        FilterLists::tags(self.filter)
+    }
+
+    fn word(&self) -> Option<impl Hash> {
+        self.term
+    }
+}

@@ -1,0 +1,136 @@
+//! The order of results.
+
+use std::collections::BTreeSet;
+
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, TestRng, id_of};
+
+use crate::{TIME, World, ids, profile};
+
+fn follows(factory: &mut Factory, author: usize, others: &[usize]) -> Value {
+    let tags = others.iter().map(|other| json!(["p", factory.pubkey(*other)])).collect();
+    factory.draft(author).kind(3).tags(tags).build()
+}
+
+fn people(world: &World, text: &str) -> Vec<String> {
+    world.ask(&[json!({"kinds": [0], "search": text, "limit": 10})])
+}
+
+#[test]
+fn three_rarer_words_bring_a_note_into_the_first_ten() {
+    let (mut factory, mut rng) = (Factory::unsigned(1), TestRng::seed_from_u64(1));
+    let join = |words: &[u32]| words.iter().map(|word| format!("w{word} ")).collect::<String>();
+    let (mut events, mut cases) = (Vec::new(), Vec::new());
+    for at in 0..5_000 {
+        // Zipf's law: the frequency of a word falls with its number.
+        let length = rng.random_range(8..40);
+        let words: Vec<_> = (0..length).map(|_| 2_000_f64.powf(rng.random()) as u32).collect();
+        let note = factory.note(at % 100, TIME - rng.random_range(0..30_000_000), &join(&words));
+        let words = Vec::from_iter(BTreeSet::from_iter(words));
+        let rarer: Vec<_> = words[words.len() / 2..].sample(&mut rng, 3).copied().collect();
+        cases.push((join(&rarer), id_of(&note)));
+        for fan in (0..5).filter(|_| at % 17 == 0) {
+            events.push(factory.draft(fan).kind(7).tag(&["e", &id_of(&note)]).build());
+        }
+        events.push(note);
+    }
+    let mut world = World::with(&events);
+    world.catch_up();
+    let is_found =
+        |(text, id): &&(_, _)| world.ask(&[json!({"search": text, "limit": 10})]).contains(id);
+    let found = cases.iter().step_by(5).filter(is_found).count();
+    assert!(found >= 950, "{found} of 1,000");
+}
+
+#[test]
+fn three_letters_bring_a_followed_person_before_ten_impersonators() {
+    let (mut factory, mut events, mut cases) = (Factory::unsigned(1), Vec::new(), Vec::new());
+    let real: Vec<_> = (0..50).map(|at| 1 + 11 * at).collect();
+    for (at, &person) in (0_u8..).zip(&real) {
+        let start = format!("{}a{}", char::from(b'A' + at / 7), char::from(b'k' + at % 7));
+        let name = format!("{start}ina Smith");
+        events.push(profile(&mut factory, person, &name));
+        cases.push((start.clone(), id_of(&events[events.len() - 1])));
+        // They are newer, have more followers, and half of them are named just like the query.
+        let impersonators = Vec::from_iter(person + 1..=person + 10);
+        for &other in &impersonators {
+            events.push(profile(&mut factory, other, [&name, &start][other % 2]));
+            events.push(follows(&mut factory, other, &impersonators));
+        }
+    }
+    events.push(follows(&mut factory, 0, &real));
+    let mut world = World::with(&events);
+    world.catch_up();
+    assert!(cases.iter().all(|(start, id)| !people(&world, start).contains(id)));
+    world.login(&factory.pubkey(0));
+    assert!(cases.iter().all(|(start, id)| people(&world, start)[0] == *id));
+}
+
+#[test]
+fn people_are_ordered_by_followers_then_whole_name_then_other_text() {
+    let mut factory = Factory::unsigned(1);
+    let profiles = [
+        profile(&mut factory, 0, "Dr. Alice Wolfeschlegelsteinhausen"),
+        profile(&mut factory, 1, "Alina"),
+        profile(&mut factory, 2, "ALI"),
+        profile(&mut factory, 3, "Alí Baba"),
+        factory.draft(4).kind(0).content(r#"{"name":"田中太郎","about":"a fan of Ali"}"#).build(),
+        profile(&mut factory, 5, "Natalie"),
+    ];
+    let mut world = World::with(&profiles);
+    world.add(&[follows(&mut factory, 3, &[0, 1, 1, 1, 3, 4]), follows(&mut factory, 6, &[0, 4])]);
+    world.before_and_after_indexing(|world| {
+        for (text, expected) in
+            [("alice wolfeschlegelstein", 0), ("ali b", 3), ("田", 4), ("中太", 4)]
+        {
+            assert_eq!(people(world, text)[0], id_of(&profiles[expected]), "{text}");
+        }
+        assert!(people(world, "wolfeschlegelsteX").is_empty());
+    });
+    assert_eq!(people(&world, "ali"), ids(&profiles[..5]));
+}
+
+/// The second note of each pair is stored later, so it would win a tie.
+#[test]
+fn each_signal_raises_a_note() {
+    let mut factory = Factory::unsigned(1);
+    let titled = factory.draft(0).tag(&["subject", "title"]).build();
+    let mut pairs = vec![
+        ("short", [factory.note(0, TIME, "short"), factory.note(0, TIME, "short or not")]),
+        ("twice", [factory.note(0, TIME, "twice twice"), factory.note(0, TIME, "twice not")]),
+        ("title", [titled, factory.note(0, TIME, "title title")]),
+        ("new", [factory.note(0, TIME, "new and longer"), factory.note(0, TIME / 2, "new")]),
+        ("friend", [factory.note(2, TIME, "friend"), factory.note(0, TIME, "friend")]),
+    ];
+    let mut others = vec![follows(&mut factory, 3, &[2])];
+    for (word, kind) in [("reply", 1), ("reaction", 7), ("zap", 9735)] {
+        let notes = [0, 1].map(|author| factory.note(author, TIME, word));
+        // The author's own response does not count.
+        others.extend(
+            ids(&notes).iter().map(|id| factory.draft(1).kind(kind).tag(&["e", id]).build()),
+        );
+        pairs.push((word, notes));
+    }
+    let mut world = World::with(&others);
+    pairs.iter().for_each(|(_, notes)| world.add(notes));
+    world.login(&factory.pubkey(3));
+    world.before_and_after_indexing(|world| {
+        pairs.iter().for_each(|(word, notes)| assert_eq!(world.find(word), ids(notes), "{word}"));
+    });
+}
+
+#[test]
+fn partial_matches_follow_fewer_than_ten_full_ones() {
+    let mut factory = Factory::unsigned(1);
+    let mut notes =
+        |text, count| Vec::from_iter((0..count).map(|at| factory.note(at, TIME - at as u64, text)));
+    let (full, two, rare, common) =
+        (notes("a b c", 10), notes("a b", 2), notes("c", 1), notes("a", 90));
+    let mut world = World::with(&[&full[..9], &two, &rare, &common].concat());
+    world.catch_up();
+    assert_eq!(world.find("a b c"), ids(&[&full[..9], &two, &rare, &common[..7]].concat()));
+    world.add(&full[9..]);
+    assert_eq!(world.find("a b c"), ids(&full));
+}

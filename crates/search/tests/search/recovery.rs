@@ -1,0 +1,175 @@
+//! After a crash, damage or a restored backup, the answers are those of a fresh index.
+
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use serde_json::Value;
+use zeolite_proto::{Kind, Seq};
+use zeolite_search::{SearchIndex, SearchKinds};
+use zeolite_store::DATA_FILE;
+use zeolite_testkit::{Factory, PATIENCE, id_of};
+
+use crate::{TIME, World};
+
+const CHILD_DIR: &str = "ZEOLITE_TEST_SEARCH_DIR";
+
+/// Notes, and now and then the deletion of an earlier one.
+fn events(numbers: Range<u64>) -> Vec<Value> {
+    let mut factory = Factory::unsigned(1);
+    let note = |factory: &mut Factory, at: u64| {
+        factory.note(0, TIME - at, &format!("all w{} w{} 東京都", at % 7, at % 3))
+    };
+    let event = |at| {
+        if at % 10 < 9 {
+            return note(&mut factory, at);
+        }
+        let id = id_of(&note(&mut factory, at / 2));
+        factory.draft(0).kind(5).tag(&["e", &id]).build()
+    };
+    numbers.map(event).collect()
+}
+
+fn index_events(dir: &Path, numbers: Range<u64>) {
+    let mut world = World::open(dir);
+    world.add(&events(numbers));
+    world.catch_up();
+}
+
+fn answers(world: &mut World) -> (u64, [Vec<String>; 4]) {
+    world.catch_up();
+    let queries = ["w1", "\"w5 w2\"", "京都 -w0", "all w6 sort:recent"];
+    (world.index.events(), queries.map(|query| world.find(query)))
+}
+
+#[track_caller]
+fn check_equals_fresh_index(dir: &Path, case: &str) {
+    let found = answers(&mut World::open(dir));
+    fs::remove_dir_all(dir.join("search")).unwrap();
+    assert!(found.1.iter().all(|ids| !ids.is_empty()), "{case}");
+    assert!(found == answers(&mut World::open(dir)), "{case}");
+}
+
+fn file_with(dir: &Path, extension: &str) -> PathBuf {
+    let mut paths = dir.join("search").read_dir().unwrap().map(|entry| entry.unwrap().path());
+    paths.find(|path| path.extension().is_some_and(|found| found == extension)).unwrap()
+}
+
+/// Adds and indexes events, and prints how far the index is before each commit.
+#[allow(clippy::print_stdout, reason = "the parent reads it")]
+fn run_child(dir: &Path) {
+    let (mut world, start) = (World::open(dir), Instant::now());
+    while start.elapsed() < PATIENCE {
+        let next = world.store.snapshot().unwrap().ceiling().0;
+        world.add(&events(next..next + 10));
+        println!("\n{}", world.index.indexed_through().0);
+        world.catch_up();
+    }
+}
+
+#[test]
+fn index_killed_200_times_continues_and_equals_a_fresh_one() {
+    if let Some(dir) = env::var_os(CHILD_DIR) {
+        return run_child(dir.as_ref());
+    }
+    let (dir, mut indexed, mut commit_time) = (tempfile::tempdir().unwrap(), 0, Duration::ZERO);
+    for kill in 0..200 {
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(["index_killed_200_times", "--nocapture"]).env(CHILD_DIR, dir.path());
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut reports = lines.filter_map(|line| line.unwrap().parse::<u64>().ok());
+        let at_start = reports.next().unwrap();
+        assert!(at_start >= indexed, "kill {kill} has lost a commit");
+        // Every fifth child measures a commit. The kills are spread over that time.
+        if kill % 5 == 0 {
+            let start = Instant::now();
+            indexed = reports.next().unwrap();
+            commit_time = start.elapsed().min(Duration::from_millis(100));
+        }
+        thread::sleep(commit_time * (kill % 23) / 22);
+        child.kill().unwrap();
+        assert_eq!(child.wait().unwrap().code(), None, "the child has failed");
+    }
+    check_equals_fresh_index(dir.path(), "kills");
+}
+
+#[test]
+fn damaged_or_missing_file_leads_to_a_rebuild() {
+    for extension in ["json", "pos", "fast", "del"] {
+        for damage in ["truncated", "changed", "missing"] {
+            let dir = tempfile::tempdir().unwrap();
+            index_events(dir.path(), 0..40);
+            index_events(dir.path(), 40..50);
+            let path = file_with(dir.path(), extension);
+            let mut bytes = fs::read(&path).unwrap();
+            match damage {
+                "truncated" => fs::write(&path, &bytes[..bytes.len() / 2]).unwrap(),
+                "changed" => {
+                    bytes[..8].iter_mut().for_each(|byte| *byte ^= 0x55);
+                    fs::write(&path, bytes).unwrap();
+                }
+                _ => fs::remove_file(&path).unwrap(),
+            }
+            check_equals_fresh_index(dir.path(), &format!("{extension} {damage}"));
+        }
+    }
+}
+
+#[test]
+fn restored_store_leads_to_a_rebuild() {
+    for case in ["fewer events", "other events", "removal undone", "another store"] {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        index_events(dir, 0..40);
+        fs::copy(dir.join(DATA_FILE), dir.join("backup")).unwrap();
+        if case == "removal undone" {
+            let mut world = World::open(dir);
+            let removed = world.admitter.remove(&mut vec![Seq(2)]).unwrap();
+            world.committer.commit(vec![removed.pending]).unwrap();
+            world.catch_up();
+        } else {
+            index_events(dir, 40..49);
+        }
+        fs::rename(dir.join("backup"), dir.join(DATA_FILE)).unwrap();
+        if case == "another store" {
+            fs::remove_file(dir.join(DATA_FILE)).unwrap();
+        }
+        if case.contains("other") {
+            World::open(dir).add(&events(100..200));
+        }
+        assert_eq!(World::open(dir).index.indexed_through(), Seq::ZERO, "{case}");
+        check_equals_fresh_index(dir, case);
+    }
+}
+
+#[test]
+fn changed_kinds_lead_to_a_rebuild() {
+    let mut world = World::with(&events(0..40));
+    world.catch_up();
+    let kinds = Arc::new(SearchKinds::new([Kind::DELETION], Arc::default()));
+    (world.index, world.indexer) = SearchIndex::open(&world.store, kinds, Duration::MAX);
+    world.catch_up();
+    assert_eq!(world.index.events(), 4);
+}
+
+#[test]
+fn folder_that_is_deleted_or_unwritable_while_open_is_rebuilt() {
+    let mut world = World::with(&events(0..40));
+    let (expected, folder) = (answers(&mut world), world.store.dir().join("search"));
+    fs::remove_dir_all(&folder).unwrap();
+    assert!(answers(&mut world) == expected && folder.exists());
+
+    fs::remove_dir_all(&folder).unwrap();
+    fs::write(&folder, "not a folder").unwrap();
+    for _ in 0..2 {
+        assert!(world.indexer.step(world.now).is_err());
+        assert_eq!(world.find("w1"), expected.1[0]);
+    }
+    fs::remove_file(&folder).unwrap();
+    assert!(answers(&mut world) == expected);
+}

@@ -1,0 +1,66 @@
+//! Removed and private events are not found, and private ones change no rank.
+
+use serde_json::json;
+use zeolite_testkit::{Factory, id_of};
+
+use crate::{TIME, World, ids, profile};
+
+#[test]
+fn removed_events_are_hidden_at_once_and_deleted_by_the_next_commit() {
+    let mut factory = Factory::unsigned(1);
+    let kept = factory.note(0, TIME - 9, "word in the worst match");
+    let deleted = factory.note(0, TIME, "word");
+    let expiring =
+        factory.draft(0).content("word").tag(&["expiration", &(TIME + 1).to_string()]).build();
+    let mut events =
+        vec![kept.clone(), deleted.clone(), expiring, profile(&mut factory, 0, "word")];
+    events.extend((0..200).map(|at| factory.note(1, TIME - at, "word")));
+    let mut world = World::with(&events);
+    world.catch_up();
+    assert_eq!((world.find("word").len(), world.index.events()), (204, 204));
+
+    world.now.0 += 1;
+    world.add(&[
+        factory.draft(0).kind(5).tag(&["e", &id_of(&deleted)]).build(),
+        factory.draft(0).kind(0).at(TIME + 1).content("{}").build(),
+        factory.draft(1).kind(62).tag(&["relay", "ALL_RELAYS"]).build(),
+    ]);
+    world.before_and_after_indexing(|world| {
+        assert_eq!(world.ask(&[json!({"search": "word", "limit": 2})]), ids([&kept]));
+        assert!(events[1..5].iter().all(|event| world.find(&id_of(event)).is_empty()));
+    });
+    let expired = world.admitter.expire(world.now, 1_000).unwrap();
+    world.committer.commit(vec![expired.pending]).unwrap();
+    world.catch_up();
+    assert_eq!(world.index.events(), 2);
+}
+
+#[test]
+fn private_events_change_no_answer_even_for_their_author() {
+    let mut factory = Factory::unsigned(1);
+    let notes = [0, 1, 2].map(|author| factory.note(author, TIME, "word"));
+    let mut world = World::with(&notes);
+    world.add(&[factory.draft(3).kind(7).tag(&["e", &id_of(&notes[0])]).build()]);
+    // They would count as comments, or push the reaction out of the newest responses.
+    let private = Vec::from_iter((0..99).map(|at| {
+        let draft = factory.draft(at).kind([4, 1059, 1111][at % 3]).at(TIME + 1).content("word");
+        draft.tag(&["e", &id_of(&notes[at % 2])]).build()
+    }));
+    world.add(&private);
+    let key = factory.pubkey(0);
+    world.login(&key);
+    world.before_and_after_indexing(|world| {
+        assert_eq!(world.find("word"), ids([0, 2, 1].map(|at| &notes[at])));
+        for filter in [
+            json!({"search": "word", "kinds": [4]}),
+            json!({"search": "word", "ids": ids(&private)}),
+            json!({"search": id_of(&private[0])}),
+            json!({"search": key, "kinds": [4]}),
+        ] {
+            let request = crate::request(&[filter]);
+            assert!(world.run(&request).is_empty());
+            assert!(!request.matches(crate::parse(&private[0]).view()));
+        }
+    });
+    assert_eq!(world.index.events(), 3);
+}
