@@ -31,6 +31,13 @@ test('console shows profiles, notes and errors; results and figures follow live,
   const relay = await startRelay(t)
   await relay.publish(profile, note, spam)
   await visit(relay, {}, async ({ page, click, see }) => {
+    await page.getByRole('searchbox').fill('ali')
+    await click('Find people')
+    await see('Grows tomatoes.')
+    await page.getByRole('searchbox').fill('"SEEDS have"')
+    await page.keyboard.press('Enter')
+    await see('The seeds have arrived')
+    await see('1 event.')
     await click('Profiles')
     await see('Grows tomatoes.')
     await click('Notes')

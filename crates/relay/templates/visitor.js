@@ -133,6 +133,11 @@ $('query').onsubmit = event => {
   runQuery()
 }
 
+$('search')?.addEventListener('submit', event => {
+  event.preventDefault()
+  runFilter(`{"kinds": ${event.submitter.dataset.kinds}, "search": ${JSON.stringify($('words').value)}, "limit": 20}`)
+})
+
 $('follow').onchange = () => {
   if ($('follow').checked) return runQuery()
   stopQuery?.()
