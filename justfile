@@ -53,6 +53,10 @@ bench-generator: build-programs
 bench-plugin: build-programs
     target/release/zeolite-bench run ingest --engine-file bench-harness/more/zeolite-accept-all.toml --engine zeolite,zeolite-accept-all
 
+# Search in a million notes beside SQLite FTS5, and ingest with search on and off; needs python3
+bench-search *ARGS: build-programs
+    target/release/zeolite-bench run search ingest --engine-file bench-harness/more/zeolite-no-search.toml --engine zeolite,zeolite-no-search {{ARGS}}
+
 # All programs in one build: one after the other, they would build most dependencies twice
 build-programs:
     cargo build --release --workspace --bins

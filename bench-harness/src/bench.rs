@@ -91,6 +91,7 @@ impl<'a> Bench<'a> {
         let short = choice.events_short.filter(|_| self.short);
         let events = self.events.or(short).unwrap_or(choice.events);
         let CommonArgs { corpora, corpus: shape, .. } = self.args;
+        let shape = choice.shape.as_ref().unwrap_or(shape);
         fs::create_dir_all(corpora).context("cannot create the folder of corpora")?;
         let dir = corpora.canonicalize()?;
         let path = dir.join(format!("{shape}-{events}.ndjson"));

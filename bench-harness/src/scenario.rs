@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::engine::load_all;
 
 /// In the order of the report.
-const BUILT_IN: [&str; 14] = [
+const BUILT_IN: [&str; 15] = [
     include_str!("../scenarios/sync.toml"),
     include_str!("../scenarios/fanout-scaling.toml"),
     include_str!("../scenarios/fanout-broadcast.toml"),
@@ -16,6 +16,7 @@ const BUILT_IN: [&str; 14] = [
     include_str!("../scenarios/slow.toml"),
     include_str!("../scenarios/ingest.toml"),
     include_str!("../scenarios/query.toml"),
+    include_str!("../scenarios/search.toml"),
     include_str!("../scenarios/memory.toml"),
     include_str!("../scenarios/bulk-read.toml"),
     include_str!("../scenarios/transfer.toml"),
@@ -73,6 +74,8 @@ pub enum Kind {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CorpusChoice {
+    /// Instead of the one that `--corpus` names.
+    pub shape: Option<String>,
     pub events: u64,
     /// In the set `short`.
     pub events_short: Option<u64>,

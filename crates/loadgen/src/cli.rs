@@ -10,6 +10,7 @@ use crate::drivers::crash::Crash;
 use crate::drivers::ingest::Ingest;
 use crate::drivers::live::Live;
 use crate::drivers::query::Query;
+use crate::drivers::search::Search;
 use crate::drivers::sync::Sync;
 
 #[derive(Debug, Parser)]
@@ -80,6 +81,8 @@ pub enum Scenario {
     Ingest(Ingest),
     /// A table of filters, with answers worked out from the corpus
     Query(Query),
+    /// Full-text search (NIP-50): the cost of the index, notes, and people
+    Search(Search),
     /// Reconciliation by NIP-77, from sets that differ in known ways
     Sync(Sync),
     /// Publishing while the relay is killed and started again

@@ -41,6 +41,9 @@ pub enum Shape {
     /// Closer to a public relay: deletions, versions, expiry, ties, large events
     #[value(name = "network-v2")]
     Network,
+    /// For search: the notes of network-v2, reactions, and a profile for each author
+    #[value(name = "notes-v1")]
+    Notes,
 }
 
 /// Seconds that a generated corpus spans: 30 days, or one for each event.

@@ -8,6 +8,7 @@ pub(crate) mod ingest;
 pub(crate) mod live;
 mod publish;
 pub(crate) mod query;
+pub(crate) mod search;
 pub(crate) mod sync;
 
 use std::future::Future;

@@ -38,6 +38,8 @@ fn generated_corpora_never_change() {
     let classic = generate(&path, Shape::Classic, 2_000, SEED, |_| {}).unwrap();
     assert_eq!(classic.fingerprint, "c814b8c6a6e747dc");
     verify(&path).unwrap();
+    let notes = generate(&path, Shape::Notes, 2_000, SEED, |_| {}).unwrap();
+    assert_eq!(notes.fingerprint, "4b7eb56c20aa6bb1");
 
     let network = generate(&path, Shape::Network, 2_000, SEED, |_| {}).unwrap();
     let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson");

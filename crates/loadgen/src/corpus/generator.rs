@@ -1,4 +1,4 @@
-//! Generates corpora of both shapes: events that refer to one another, in corpus order.
+//! Generates corpora of all shapes: events that refer to one another, in corpus order.
 //!
 //! One thread composes the events, since later ones name earlier ones; all cores sign them.
 
@@ -80,6 +80,14 @@ const NETWORK: &[(Role, u16, u32)] = &[
     (Role::Handler, 31_990, 30),
 ];
 
+/// After the profiles. 1,200,000 events have 50,000 profiles and a million notes.
+const NOTES: &[(Role, u16, u32)] = &[
+    (Role::Note, 1, 4_700),
+    (Role::Reply, 1, 4_070),
+    (Role::Contacts, 3, 30),
+    (Role::Reaction, 7, 1_200),
+];
+
 #[derive(Clone, Debug)]
 struct EventPlan {
     role: Role,
@@ -129,6 +137,7 @@ impl Generator {
         let authors = match shape {
             Shape::Classic => (events / 20).clamp(1, 2_000),
             Shape::Network => (events / 20).max(5),
+            Shape::Notes => (events / 24).max(5),
         };
         let exponent = if shape == Shape::Classic { 0.9 } else { 0.8 };
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -266,6 +275,11 @@ impl Generator {
             }
             Shape::Classic => CLASSIC,
             Shape::Network => NETWORK,
+            Shape::Notes if self.composed < authors => {
+                let author = self.composed;
+                return EventPlan { role: Role::Profile, kind: 0, author, d: String::new() };
+            }
+            Shape::Notes => NOTES,
         };
         let (role, kind, _) = *mix.choose_weighted(&mut self.rng, |row| row.2).expect("weights");
         let is_replaceable = matches!(kind, 0 | 3 | 10_000..20_000 | 30_000..40_000);

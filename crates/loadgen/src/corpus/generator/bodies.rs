@@ -31,7 +31,7 @@ impl Generator {
         let length = self.notes.len();
         let (recent, window, viral) = match self.shape {
             Shape::Classic => (70, 200, 0),
-            Shape::Network => (55, 300, 30),
+            Shape::Network | Shape::Notes => (55, 300, 30),
         };
         let draw = self.rng.random_range(0..100);
         let place = if draw < recent {
@@ -97,12 +97,12 @@ impl Generator {
                 let mean = 1.5 * self.events as f64 / authors as f64;
                 ((mean * rng.random_range(0.3..1.7)) as usize).min(authors * 2 / 3)
             }
-            Shape::Network => {
+            Shape::Network | Shape::Notes => {
                 let last = draw_size((250.0, 1.9, 2_000.0), &mut rng) as f64;
                 ((last * (0.5 + 0.5 * progress)) as usize).min(authors / 2)
             }
         };
-        let has_names = self.shape == Shape::Network && rng.random_bool(0.25);
+        let has_names = self.shape != Shape::Classic && rng.random_bool(0.25);
         let mut followed = HashSet::from([author]);
         let mut tags = Vec::with_capacity(length);
         while tags.len() < length {
@@ -148,7 +148,7 @@ impl Generator {
             tag!["p", self.pubkey(root.1)],
             tag!["p", self.pubkey(parent.1)],
         ];
-        if self.shape == Shape::Network {
+        if self.shape != Shape::Classic {
             let has_crowd = self.rng.random_bool(0.004);
             let crowd = if has_crowd { draw_size((100.0, 1.0, 500.0), &mut self.rng) } else { 1 };
             for _ in 0..crowd {
