@@ -89,6 +89,7 @@ impl Jacobian {
     /// From (X : Y : Z), which means (X / Z, Y / Z). The identity is (0 : Y : 0)
     /// with Y != 0. `None` for anything else with Z = 0: (0 : 0 : 0) comes from a failed computation,
     /// and to take it for the identity would accept the whole batch.
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn from_homogeneous(x: &Fe, y: &Fe, z: &Fe) -> Option<Self> {
         if !z.is_zero() {
             return Some(Self { x: x.mul(z), y: y.mul(&z.square()), z: *z, identity: false });

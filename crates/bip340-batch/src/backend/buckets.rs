@@ -86,6 +86,7 @@ impl Buckets {
         self.starts.len() - 1
     }
 
+    #[cfg(target_arch = "x86_64")]
     pub(crate) fn len(&self, bucket: usize) -> u32 {
         self.starts[bucket + 1] - self.starts[bucket]
     }
