@@ -1,6 +1,6 @@
 //! The relay as a process: signals, commands, reloads and upgrades.
 //!
-//! A reload and an upgrade work in the same way: suspend the connections, stop the [`Relay`], start
+//! A reload and an upgrade work in the same way: suspend the connections, stop the relay, start
 //! another, and resume the connections in it. In an upgrade the other one is in a new process. If it
 //! does not start, this process starts one with the configuration that it had. Sockets stay open
 //! throughout, so clients notice only a pause.
