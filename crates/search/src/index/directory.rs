@@ -1,10 +1,12 @@
-//! The files of the index: tantivy's `MmapDirectory` with three changes.
+//! The files of the index: tantivy's `MmapDirectory` with four changes.
 //!
 //! - Writes fail once the index is closed. There is no other way to end a merge, and a reload of the
 //!   relay cannot wait for one.
 //! - Writes fail when the disk is nearly full, so that the store keeps its reserve for deletions.
 //! - The list of files is read from the folder. tantivy would write and sync it for each new file,
 //!   on the disk for which commits of events wait.
+//! - The writer takes no lock, since the store has one. A program that is being started would inherit
+//!   it for a moment, and make the next writer fail.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -13,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tantivy::directory::error::{DeleteError, LockError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
-    AntiCallToken, Directory, DirectoryLock, FileHandle, Lock, MmapDirectory, TerminatingWrite,
-    WatchCallback, WatchHandle, WritePtr,
+    AntiCallToken, Directory, DirectoryLock, FileHandle, INDEX_WRITER_LOCK, Lock, MmapDirectory,
+    TerminatingWrite, WatchCallback, WatchHandle, WritePtr,
 };
 use zeolite_store::free_on_disk;
 
@@ -99,7 +101,10 @@ impl Directory for IndexDirectory {
     }
 
     fn acquire_lock(&self, lock: &Lock) -> Result<DirectoryLock, LockError> {
-        self.files.acquire_lock(lock)
+        match lock.filepath == INDEX_WRITER_LOCK.filepath {
+            true => Ok(Box::new(()).into()),
+            false => self.files.acquire_lock(lock),
+        }
     }
 
     fn watch(&self, callback: WatchCallback) -> tantivy::Result<WatchHandle> {

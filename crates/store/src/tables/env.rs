@@ -24,7 +24,7 @@ pub(crate) type ReadTxn<'a> = RoTxn<'a, WithoutTls>;
 
 /// The right to write to a store, for as long as this lives.
 pub(crate) struct WriterLock {
-    _file: File,
+    file: File,
 }
 
 impl WriterLock {
@@ -46,7 +46,14 @@ impl WriterLock {
         }
         file.set_len(0).and_then(|()| file.rewind()).map_err(io)?;
         writeln!(file, "{}", std::process::id()).map_err(io)?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
+    }
+}
+
+impl Drop for WriterLock {
+    /// Closing is not enough: a program that another thread is starting has a copy of the descriptor.
+    fn drop(&mut self) {
+        let _closing_follows = self.file.unlock();
     }
 }
 
@@ -156,4 +163,19 @@ fn flags_of(durability: Durability) -> EnvFlags {
         Durability::Fast => EnvFlags::NO_SYNC,
     };
     flags | EnvFlags::NO_READ_AHEAD
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dropped_lock_is_free_while_a_copy_of_its_descriptor_is_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = WriterLock::take(dir.path()).unwrap();
+        let _copy = lock.file.try_clone().unwrap();
+        assert!(WriterLock::take(dir.path()).is_err());
+        drop(lock);
+        assert!(WriterLock::take(dir.path()).is_ok());
+    }
 }
