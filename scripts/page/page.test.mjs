@@ -141,7 +141,7 @@ test('an administrator decides on reports, sees usage, and edits lists and names
     }
     await checkAccessible(page)
     await click('Names')
-    await page.getByLabel('Name').fill('Gärtner')
+    await page.getByLabel('Name', { exact: true }).fill('Gärtner')
     await click('Save')
     await see('Saved.')
     await checkAccessible(page)
