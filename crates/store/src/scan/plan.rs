@@ -149,7 +149,9 @@ pub(crate) fn plan(
     let looks = estimates[best].map(|estimate| estimate.looks);
     let looks_before_doubt = looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR));
     let mut candidate = all.swap_remove(best);
-    candidate.expect(wanted as usize);
+    // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
+    // would cost a refill of twice the size.
+    candidate.expect((wanted * 1.1) as usize + 2);
     let reach = if candidate.is_wide() { reach } else { Timestamp(0) };
     let merge = Merge::new(candidate.cursors, reach);
     let (chosen, feed) = (candidate.dimension, Feed::Walks(merge));
