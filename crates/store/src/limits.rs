@@ -169,6 +169,10 @@ pub(crate) const COUNT_EXPIRED_MAX: usize = 16_384;
 /// back at first. A second attempt costs as much as a walk without this.
 pub(crate) const REACH_FACTOR: f64 = 2.0;
 
+/// How many times as dense as the chosen index a second one may be. Skipping so many entries takes
+/// about half as long as reading one event.
+pub(crate) const SECOND_INDEX_FACTOR: u64 = 32;
+
 /// Cost of opening one group: a seek in LMDB and one in every run of the head.
 pub(crate) const OPEN_NS: f64 = 1_500.0;
 

@@ -205,10 +205,11 @@ impl<'s> Snapshot<'s> {
         let mut keys = self.backward(*least..*below)?;
         let end = out.len() + max;
         while out.len() < end {
-            let Some(key) = keys.next().transpose()? else { return Ok(false) };
-            if key.seq() <= self.ceiling {
-                out.push(key);
+            let stretch = keys.next_stretch(end - out.len())?;
+            if stretch.is_empty() {
+                return Ok(false);
             }
+            out.extend(stretch.iter().rev().filter(|key| key.seq() <= self.ceiling));
         }
         Ok(true)
     }

@@ -58,6 +58,11 @@ impl Entry {
         Seq(self.0 as u64 & ((1 << SEQ_BITS) - 1))
     }
 
+    /// Greater than every entry of this group, and less than all before it.
+    pub(crate) fn start_of_group(self) -> Self {
+        Self(self.0 | ((1 << SEQ_BITS) - 1))
+    }
+
     /// Less than every entry of this group, and greater than all that follow.
     pub(crate) fn end_of_group(self) -> Self {
         Self(self.group() << SEQ_BITS)

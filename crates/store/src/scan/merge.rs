@@ -3,7 +3,7 @@
 //! Between slices a walk keeps a small buffer of entries and the position to go on from, and no
 //! transaction.
 
-use std::collections::BinaryHeap;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 
 use zeolite_proto::Timestamp;
 
@@ -76,6 +76,28 @@ impl Cursor {
         }
         // The planner may have read entries from before the window.
         Ok(self.buffer.pop_if(|entry| entry.time() >= window.oldest))
+    }
+
+    /// Skips to an entry of another walk. False if this walk does not have its event. Entries must
+    /// be passed in answer order.
+    pub(crate) fn skip_to(
+        &mut self,
+        entry: Entry,
+        snapshot: &Snapshot<'_>,
+        window: Window,
+    ) -> Result<bool, ReadError> {
+        let start = entry.start_of_group();
+        loop {
+            let not_newer = self.buffer.iter().rposition(|own| *own < start);
+            self.buffer.truncate(not_newer.map_or(0, |at| at + 1));
+            if !self.buffer.is_empty() || self.is_read_out(window) {
+                return Ok(self.buffer.last().is_some_and(|own| own.group() == entry.group()));
+            }
+            if let Position::Group { below, .. } = &mut self.position {
+                *below = start.min(*below);
+            }
+            self.refill(snapshot, window)?;
+        }
     }
 
     /// Reads the next entries if none are buffered: enough to estimate the density of the group.
@@ -175,7 +197,10 @@ impl Merge {
         if self.opened == self.cursors.len() {
             return Ok(false);
         }
-        self.advance(self.opened, snapshot, window)?;
+        let window = self.within_reach(window);
+        if let Some(entry) = self.cursors[self.opened].next(snapshot, window)? {
+            self.nexts.push((entry, self.opened));
+        }
         self.opened += 1;
         Ok(true)
     }
@@ -232,22 +257,16 @@ impl Merge {
     }
 
     fn pop(&mut self, snapshot: &Snapshot<'_>, window: Window) -> Result<Option<Entry>, ReadError> {
-        let Some((entry, index)) = self.nexts.pop() else { return Ok(None) };
-        self.advance(index, snapshot, window)?;
-        Ok(Some(entry))
+        let window = self.within_reach(window);
+        let Some(mut top) = self.nexts.peek_mut() else { return Ok(None) };
+        Ok(Some(match self.cursors[top.1].next(snapshot, window)? {
+            Some(next) => std::mem::replace(&mut top.0, next),
+            None => PeekMut::pop(top).0,
+        }))
     }
 
-    fn advance(
-        &mut self,
-        index: usize,
-        snapshot: &Snapshot<'_>,
-        window: Window,
-    ) -> Result<(), ReadError> {
-        let window = Window { oldest: window.oldest.max(self.reach), ..window };
-        if let Some(entry) = self.cursors[index].next(snapshot, window)? {
-            self.nexts.push((entry, index));
-        }
-        Ok(())
+    fn within_reach(&self, window: Window) -> Window {
+        Window { oldest: window.oldest.max(self.reach), ..window }
     }
 }
 

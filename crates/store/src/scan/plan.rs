@@ -7,6 +7,8 @@
 //!
 //! Densities change on the way back in time. A walk that has met several times the expected entries
 //! is planned again from where it stands.
+//!
+//! While most entries do not match, a second index tells which events need not be read.
 
 use std::fmt;
 
@@ -16,7 +18,8 @@ use super::merge::{Cursor, Feed, Merge, Window};
 use crate::error::ReadError;
 use crate::limits::{
     DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, OPEN_NS, PAIRS_MAX, PROBED_GROUPS_MAX,
-    PROBES_MAX, REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, UNLIMITED_PLANNED,
+    PROBES_MAX, REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR,
+    UNLIMITED_PLANNED,
 };
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{KeyMaker, Prefix};
@@ -66,6 +69,8 @@ pub struct Explanation {
     pub considered: Vec<Considered>,
     /// Entries looked at.
     pub looked: u64,
+    /// Those of them that a second index ruled out, so that their events were not read.
+    pub ruled_out: u64,
     /// Matches given.
     pub matched: u64,
 }
@@ -90,6 +95,9 @@ pub struct Estimate {
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "by {}: {} looked at, {} matched", self.chosen, self.looked, self.matched)?;
+        if self.ruled_out > 0 {
+            write!(f, ", {} ruled out by a second index", self.ruled_out)?;
+        }
         if self.replans > 0 {
             write!(f, ", planned again {} times", self.replans)?;
         }
@@ -112,6 +120,8 @@ pub(crate) struct Plan {
     pub(crate) chosen: Dimension,
     pub(crate) considered: Vec<Considered>,
     pub(crate) feed: Feed,
+    /// The groups of a second index, one of which has each match. Empty if none is worth reading.
+    pub(crate) second: Vec<Cursor>,
     /// Looks after which the choice is doubted; `None` if there was no choice.
     pub(crate) looks_before_doubt: Option<u64>,
 }
@@ -126,7 +136,7 @@ pub(crate) fn plan(
     if filter.matches_nothing() || window.oldest > window.below.time() {
         let feed = Feed::Walks(Merge::new(Vec::new(), Timestamp(0)));
         let (chosen, considered) = (Dimension::Nothing, Vec::new());
-        return Ok(Plan { chosen, considered, feed, looks_before_doubt: None });
+        return Ok(Plan { chosen, considered, feed, second: Vec::new(), looks_before_doubt: None });
     }
     let ids = filter.ids.as_deref().map(<[_]>::len);
     let wanted = limit.unwrap_or(UNLIMITED_PLANNED).clamp(1, UNLIMITED_PLANNED) as f64;
@@ -148,6 +158,8 @@ pub(crate) fn plan(
     }
     let looks = estimates[best].map(|estimate| estimate.looks);
     let looks_before_doubt = looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR));
+    let second = second_index(&all, &estimates, best);
+    let second = second.map(|at| std::mem::take(&mut all[at].cursors)).unwrap_or_default();
     let mut candidate = all.swap_remove(best);
     // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
     // would cost a refill of twice the size.
@@ -155,7 +167,18 @@ pub(crate) fn plan(
     let reach = if candidate.is_wide() { reach } else { Timestamp(0) };
     let merge = Merge::new(candidate.cursors, reach);
     let (chosen, feed) = (candidate.dimension, Feed::Walks(merge));
-    Ok(Plan { chosen, considered, feed, looks_before_doubt })
+    Ok(Plan { chosen, considered, feed, second, looks_before_doubt })
+}
+
+/// The least dense index that knows something about an event which the best one does not.
+fn second_index(all: &[Candidate], estimates: &[Option<Estimate>], best: usize) -> Option<usize> {
+    let is_tag = |at: usize| matches!(all[at].dimension, Dimension::Tag { .. });
+    let looks_max = estimates[best]?.looks.saturating_mul(SECOND_INDEX_FACTOR);
+    let others = (0..all.len()).filter(|at| *at != best && !all[*at].is_wide());
+    let others = others.filter(|at| all[*at].dimension != Dimension::Timeline);
+    let others = others.filter(|at| is_tag(*at) || is_tag(best));
+    let (looks, at) = others.filter_map(|at| Some((estimates[at]?.looks, at))).min()?;
+    (looks <= looks_max).then_some(at)
 }
 
 fn cost_by_ids(count: usize) -> u64 {
@@ -167,7 +190,7 @@ fn by_ids(count: usize, mut considered: Vec<Considered>) -> Plan {
     let one = Considered { dimension: Dimension::Ids, groups: count, estimate: Some(estimate) };
     considered.insert(0, one);
     let feed = Feed::Ids(0, Vec::new());
-    Plan { chosen: Dimension::Ids, considered, feed, looks_before_doubt: None }
+    Plan { chosen: Dimension::Ids, considered, feed, second: Vec::new(), looks_before_doubt: None }
 }
 
 fn considered((candidate, estimate): (&Candidate, &Option<Estimate>)) -> Considered {

@@ -59,6 +59,8 @@ struct Stream {
     viewer: Arc<Viewer>,
     window: Window,
     feed: Feed,
+    /// The groups of the plan's second index.
+    second: Vec<Cursor>,
     /// A match that was found in an earlier slice and not taken.
     put_back: Option<Entry>,
     /// How many more matches may be given; `None` is unlimited.
@@ -94,12 +96,20 @@ impl Stream {
             viewer: Arc::clone(viewer),
             window,
             feed: plan.feed,
+            second: plan.second,
             put_back: None,
             left,
             rest_of_second: limit.rest_of_second,
             is_cut: left == Some(0),
             doubt: plan.looks_before_doubt.map(|looks| (looks, looks)),
-            explanation: Explanation { chosen, considered, replans: 0, looked: 0, matched: 0 },
+            explanation: Explanation {
+                chosen,
+                considered,
+                replans: 0,
+                looked: 0,
+                ruled_out: 0,
+                matched: 0,
+            },
         })
     }
 
@@ -147,7 +157,9 @@ impl Stream {
                 return Ok(Found::Ended);
             };
             self.explanation.looked += 1;
-            if let Some(event) = self.look(snapshot, entry, now)? {
+            if self.is_ruled_out(snapshot, entry)? {
+                self.explanation.ruled_out += 1;
+            } else if let Some(event) = self.look(snapshot, entry, now)? {
                 return Ok(Found::Event(entry, event));
             }
             self.doubt(snapshot, entry)?;
@@ -155,6 +167,19 @@ impl Stream {
                 return Ok(Found::Paused);
             }
         }
+    }
+
+    /// Whether the second index lacks the event. It is read only while most entries do not match.
+    fn is_ruled_out(&mut self, snapshot: &Snapshot<'_>, entry: Entry) -> Result<bool, ReadError> {
+        if self.second.is_empty() || self.explanation.looked <= 2 * (self.explanation.matched + 1) {
+            return Ok(false);
+        }
+        for cursor in &mut self.second {
+            if cursor.skip_to(entry, snapshot, self.window)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Plans again, from `entry` on, if the walk has met far more entries than expected: the index
@@ -167,6 +192,7 @@ impl Stream {
         }
         let window = Window { below: entry.end_of_group(), ..self.window };
         let plan = plan(&self.filter, self.left, snapshot, window)?;
+        self.second = plan.second;
         if plan.chosen != self.explanation.chosen {
             self.window = window;
             self.feed = plan.feed;

@@ -405,6 +405,24 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         Ok(Some(next))
     }
 
+    /// The next entries of a walk backward that lie side by side in one run, lowest first: up to `max`,
+    /// and none only at the end. Runs mostly hold different times, so these are usually many.
+    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&'t [T], ReadError> {
+        let lasts = self.parts.iter().map(|part| part.entries.last()).zip(0..);
+        let Some((Some(_), at)) = lasts.clone().max() else { return Ok(&[]) };
+        let other = lasts.filter(|(_, other)| *other != at).filter_map(|(last, _)| last).max();
+        let entries = self.parts[at].entries;
+        let least = other.map_or(&self.range.start, |other| other.max(&self.range.start));
+        let count = entries.iter().rev().take(max).take_while(|entry| *entry >= least).count();
+        let (rest, stretch) = entries.split_at(entries.len() - count);
+        if count > 0 {
+            // The step takes the lowest entry from every run that has it.
+            self.parts[at].entries = &entries[..=rest.len()];
+            self.step()?;
+        }
+        Ok(stretch)
+    }
+
     /// Appends the next entries of a walk forward without bounds: about `max` from each run, and none
     /// only at the end. For many entries this is several times as fast as one by one.
     pub(crate) fn next_chunk(&mut self, max: usize, out: &mut Vec<T>) -> Result<(), ReadError> {
@@ -492,9 +510,14 @@ mod tests {
                 let slices = || [&memory[..]].into_iter();
                 let up = Walk::forward(&tables, &txn, range.clone(), ids.clone(), slices());
                 assert_eq!(up.unwrap().collect::<Result<Vec<_>, _>>().unwrap(), expected);
-                let down = Walk::backward(&tables, &txn, range, ids, slices());
+                let down = || Walk::backward(&tables, &txn, range.clone(), ids.clone(), slices());
                 expected.reverse();
-                assert_eq!(down.unwrap().collect::<Result<Vec<_>, _>>().unwrap(), expected);
+                assert_eq!(down().unwrap().collect::<Result<Vec<_>, _>>().unwrap(), expected);
+                let (mut walk, mut found) = (down().unwrap(), Vec::<IndexKey>::new());
+                while let stretch @ [_, ..] = walk.next_stretch(rng.random_range(1..9)).unwrap() {
+                    found.extend(stretch.iter().rev());
+                }
+                assert_eq!(found, expected);
             }
             txn.commit().unwrap();
         }

@@ -182,3 +182,26 @@ fn few_indexes_are_looked_at_for_a_filter_with_many_tags() {
     let plan = check(&store_of(&events), &events, &filter, 7);
     assert!(plan.considered.len() <= 5, "{plan}");
 }
+
+/// Author 1 writes much, and many mention the tag, but rarely both. Ids share their first four bytes
+/// in pairs, so some entries tie.
+#[test]
+fn second_index_saves_reading_events_that_do_not_match() {
+    let events: Vec<_> = (0..6_000_u64)
+        .map(|n| {
+            let mut id = [(n / 2) as u8; 32];
+            id[4..12].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+            let author = 1 + (n / 2 % 2) as u8;
+            let tag = if author == 2 || n % 37 == 0 { ["a", "b"][n as usize % 2] } else { "c" };
+            // Every run has events of all times.
+            forged(id, author, n / 8 * 7 % 750, 1, &[("t", tag)])
+        })
+        .collect();
+    let test = store_of(&events);
+    for rest in ["", r#","limit":20"#, r#","kinds":[1],"since":100,"until":600"#] {
+        let filter = format!(r##"{{"authors":["{}"],"#t":["a","b"]{rest}}}"##, hex(1));
+        let plan = check(&test, &events, &filter, 3);
+        assert!(plan.looked > 20 * plan.matched, "{plan}");
+        assert!(plan.looked - plan.ruled_out < 3 * plan.matched, "{plan}");
+    }
+}
