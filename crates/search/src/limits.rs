@@ -16,6 +16,10 @@ pub(crate) const WORD_CHARS_MAX: usize = 24;
 /// The longest prefix of a name that the index knows. Longer ones are compared with the event.
 pub(crate) const PREFIX_CHARS_MAX: usize = 15;
 
+/// The index keeps positions modulo this, in 4 bits instead of about 10. Two words that are not
+/// adjacent then pass as a phrase once in 16 times, until their event is read.
+pub(crate) const POSITIONS: u32 = 16;
+
 // Queries.
 
 pub(crate) const QUERY_CHARS_MAX: usize = 256;
@@ -45,6 +49,9 @@ pub(crate) const CURSORS_MAX: usize = 8;
 
 /// Postings and positions that are read between two looks at the clock.
 pub(crate) const STEPS_PER_CHECK: usize = 4_096;
+
+/// Consecutive entries for which the postings of each word are read in one go, a byte each.
+pub(crate) const WINDOW_ENTRIES: usize = 1_024;
 
 // Indexing.
 

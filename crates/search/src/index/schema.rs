@@ -14,14 +14,14 @@ use zeolite_store::{RemovedBlock, Store};
 
 use super::followers::short_key;
 use crate::document::{Document, Fields};
-use crate::limits::PREFIX_CHARS_MAX;
+use crate::limits::{POSITIONS, PREFIX_CHARS_MAX};
 use crate::text::{Terms, Text};
 
 /// Raise it when the tokeniser, the layouts of kinds or this file change what is indexed. Indexes of
 /// another version are rebuilt.
-pub(super) const RULES_VERSION: u32 = 1;
+pub(super) const RULES_VERSION: u32 = 2;
 
-/// Terms with positions.
+/// Terms with their positions modulo [`POSITIONS`].
 pub(super) const TEXT: Field = Field::from_field_id(0);
 /// Hashes of [`Key`].
 const KEYS: Field = Field::from_field_id(1);
@@ -155,7 +155,7 @@ pub(super) fn register_tokenizer(index: &Index) {
 struct TermTokenizer(Token);
 
 struct TermStream<'a> {
-    terms: Terms<'a>,
+    terms: std::vec::IntoIter<(u32, &'a str)>,
     token: &'a mut Token,
 }
 
@@ -163,7 +163,11 @@ impl Tokenizer for TermTokenizer {
     type TokenStream<'a> = TermStream<'a>;
 
     fn token_stream<'a>(&'a mut self, units: &'a str) -> TermStream<'a> {
-        TermStream { terms: Terms::new(units), token: &mut self.0 }
+        let mut terms = Vec::with_capacity(units.len() / 2);
+        terms.extend(Terms::new(units).map(|(at, term)| (at % POSITIONS, term)));
+        // tantivy needs rising positions.
+        terms.sort_unstable_by_key(|(at, _)| *at);
+        TermStream { terms: terms.into_iter(), token: &mut self.0 }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use tantivy::fieldnorm::FieldNormReader;
 use tantivy::postings::{Postings, SegmentPostings};
@@ -18,7 +18,7 @@ use super::Result;
 use super::rank::{Rank, Ranker, Signals, phrase_terms};
 use super::schema::{Key, KeyHasher, Segment, TEXT, name_prefixes};
 use super::timer::{Stage, Timer};
-use crate::limits::{CURSORS_MAX, STEPS_PER_CHECK};
+use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX, POSITIONS, STEPS_PER_CHECK, WINDOW_ENTRIES};
 use crate::query::Coverage;
 use crate::text::Text;
 
@@ -191,16 +191,39 @@ impl<'a> Walk<'a> {
     /// Does a bounded amount of work.
     fn advance(&mut self, candidates: &mut Candidates) {
         let (mut steps, end) = (0, self.segment.reader.max_doc());
+        // Positions take long to read, so phrases of several terms go entry by entry.
+        let has_only_words = self.phrases.iter().map(|one| one.terms.len()).max() == Some(1);
+        let window = if has_only_words { WINDOW_ENTRIES as DocId } else { 1 };
         while steps < STEPS_PER_CHECK && self.doc < end {
             steps += 1 + self.phrases.len();
             let next = self.skip();
-            if next == self.doc
-                && let Some(rank) = self.rank(candidates.threshold(), &mut steps)
-            {
-                candidates.offer(rank);
+            if next == self.doc {
+                self.doc = end.min(next + window);
+                steps += self.offer_window(next..self.doc, candidates);
+            } else {
+                self.doc = next;
             }
-            self.doc = next.max(self.doc + 1);
         }
+    }
+
+    /// Offers the matches among consecutive entries, and returns the steps that it took. Common words
+    /// are intersected several times as fast in bit sets as by seeking in turns.
+    fn offer_window(&mut self, docs: Range<DocId>, candidates: &mut Candidates) -> usize {
+        let steps = self.phrases.iter_mut().map(|phrase| phrase.read_window(docs.clone())).sum();
+        for word in 0..docs.len().div_ceil(64) {
+            let present = self.phrases.iter().map(|phrase| phrase.present[word]);
+            let combine = |a, b| if self.pass == Pass::AnyPhrase { a | b } else { a & b };
+            // Without phrases the window has one entry.
+            let mut matches: u64 = present.reduce(combine).unwrap_or(1);
+            while matches != 0 {
+                let offset = 64 * word + matches.trailing_zeros() as usize;
+                matches &= matches - 1;
+                if let Some(rank) = self.rank(docs.start, offset, candidates.threshold()) {
+                    candidates.offer(rank);
+                }
+            }
+        }
+        steps
     }
 
     /// The current entry if it has the terms and keys. Otherwise a later one, before which none has.
@@ -218,21 +241,21 @@ impl<'a> Walk<'a> {
         self.conditions.iter_mut().fold(next, |doc, condition| condition.seek(doc))
     }
 
-    fn rank(&mut self, threshold: Option<&Rank>, steps: &mut usize) -> Option<Rank> {
-        let Self { segment, ranker, doc, .. } = *self;
+    fn rank(&mut self, window: DocId, offset: usize, threshold: Option<&Rank>) -> Option<Rank> {
+        let (segment, ranker, doc) = (self.segment, self.ranker, window + offset as DocId);
         let (mut found, mut bm25, terms) = (0, 0.0, self.lengths.fieldnorm(doc));
-        for (at, phrase) in self.phrases.iter_mut().enumerate() {
-            let occurrences = phrase.occurrences(doc, steps);
+        for (at, phrase) in self.phrases.iter().enumerate() {
+            let occurrences = usize::from(phrase.occurrences[offset]);
             found += usize::from(occurrences > 0);
             bm25 += ranker.bm25(at, occurrences, terms);
         }
         let coverage = match self.pass {
             Pass::Names => Coverage::Name,
-            Pass::AllPhrases if found < self.phrases.len() => return None,
             Pass::AllPhrases | Pass::AnyPhrase => ranker.query.coverage_of(found)?,
         };
         if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25))
             || segment.reader.is_deleted(doc)
+            || self.conditions.iter_mut().any(|condition| condition.seek(doc) != doc)
             || self.excluded.iter_mut().any(|postings| seek(postings, doc) == doc)
         {
             return None;
@@ -251,6 +274,10 @@ impl<'a> Walk<'a> {
 struct PhraseCursor {
     /// Each term's position in the phrase, and its postings.
     terms: Vec<(u32, SegmentPostings)>,
+    /// For each entry of the last window, how often it has the phrase at most.
+    occurrences: [u8; WINDOW_ENTRIES],
+    /// A bit for each of those that is not zero.
+    present: [u64; WINDOW_ENTRIES / 64],
     /// Buffers for positions.
     starts: Vec<u32>,
     positions: Vec<u32>,
@@ -261,7 +288,13 @@ impl PhraseCursor {
         let all = phrase_terms(phrase, keys);
         let terms =
             all.iter().map(|one| Ok((one.position, segment.postings(&one.term, all.len() > 1)?)));
-        Ok(Self { terms: terms.collect::<Result<_>>()?, starts: Vec::new(), positions: Vec::new() })
+        Ok(Self {
+            terms: terms.collect::<Result<_>>()?,
+            occurrences: [0; _],
+            present: [0; _],
+            starts: Vec::new(),
+            positions: Vec::new(),
+        })
     }
 
     /// As [`Walk::skip`].
@@ -270,22 +303,33 @@ impl PhraseCursor {
         self.terms.iter_mut().fold(doc, |doc, (_, postings)| seek(postings, doc))
     }
 
-    fn occurrences(&mut self, doc: DocId, steps: &mut usize) -> usize {
-        if self.skip(doc) != doc {
-            return 0;
-        }
-        let Self { terms, starts, positions } = self;
+    /// Returns the steps that it took. A phrase of several terms reads only the first entry.
+    fn read_window(&mut self, docs: Range<DocId>) -> usize {
+        let (mut doc, mut steps) = (self.skip(docs.start), 0);
+        let Self { terms, occurrences, present, starts, positions } = self;
+        occurrences[..docs.len()].fill(0);
+        present.fill(0);
+        let mut record = |doc: DocId, count: usize| {
+            let offset = (doc - docs.start) as usize;
+            occurrences[offset] = count.min(OCCURRENCES_MAX) as u8;
+            present[offset / 64] |= u64::from(count > 0) << (offset % 64);
+        };
         let ((_, first), others) = terms.split_first_mut().expect("a phrase has a term");
         if others.is_empty() {
-            return first.term_freq() as usize;
+            while doc < docs.end {
+                record(doc, first.term_freq() as usize);
+                (doc, steps) = (first.advance(), steps + 1);
+            }
+        } else if doc == docs.start {
+            first.positions(starts);
+            for (offset, postings) in others {
+                postings.positions(positions);
+                steps += starts.len() + positions.len();
+                starts.retain(|at| positions.binary_search(&((at + *offset) % POSITIONS)).is_ok());
+            }
+            record(doc, starts.len());
         }
-        first.positions(starts);
-        for (offset, postings) in others {
-            postings.positions(positions);
-            *steps += starts.len() + positions.len();
-            starts.retain(|start| positions.binary_search(&(start + *offset)).is_ok());
-        }
-        starts.len()
+        steps
     }
 }
 

@@ -177,6 +177,38 @@ fn random_filters_find_what_a_naive_search_finds() {
     });
 }
 
+/// The index keeps positions modulo a small number.
+#[test]
+fn phrase_is_found_at_any_position_and_never_with_a_gap() {
+    let mut factory = Factory::unsigned(1);
+    let (mut notes, mut expected) = (Vec::new(), Vec::new());
+    for (before, gap) in (0..40).flat_map(|before| (0..40).map(move |gap| (before, gap))) {
+        let text = format!("{}green {}tea", "x ".repeat(before), "x ".repeat(gap));
+        notes.push(factory.note(0, TIME, &text));
+        expected.extend(ids(notes.last().filter(|_| gap == 0)));
+    }
+    World::with(&notes).before_and_after_indexing(|world| {
+        let found = world.ask(&[json!({"search": r#""green tea""#, "limit": 40})]);
+        assert_eq!(BTreeSet::from_iter(&found), BTreeSet::from_iter(&expected));
+    });
+}
+
+#[test]
+fn words_are_intersected_across_thousands_of_entries() {
+    let mut factory = Factory::unsigned(1);
+    let text = |n: u64| format!("a{} b{} c{}", n % 3, n % 7, n % 1_500);
+    let notes: Vec<_> = (0..4_000).map(|n| factory.note(0, TIME - n, &text(n))).collect();
+    let mut world = World::with(&notes);
+    world.catch_up();
+    for (words, first, step) in (0..21)
+        .map(|n| (format!("a{} b{}", n % 3, n % 7), n, 21))
+        .chain([("a1 c1".into(), 1, 1_500), ("c1499 a2".into(), 1_499, 1_500)])
+    {
+        let expected = ids(notes[first..].iter().step_by(step));
+        assert_eq!(world.find(&format!("{words} sort:recent")), expected, "{words}");
+    }
+}
+
 #[test]
 fn text_is_read_from_the_fields_of_each_kind() {
     let mut factory = Factory::unsigned(1);
