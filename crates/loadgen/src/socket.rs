@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpSocket;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep_until, timeout};
 use zeolite_proto::{Event, EventId};
 use zeolite_websocket::{Decoder, Inflater, Message as Frame, Opcode, Role, push_masked};
@@ -60,6 +60,16 @@ impl Target {
     /// Sets whether connections offer `permessage-deflate`.
     pub fn with_compression(self, compression: bool) -> Self {
         Self { compression, ..self }
+    }
+
+    /// A series without labels on the relay's `/metrics`; `None` if it has none of this name.
+    pub(crate) async fn metric(&self, name: &str) -> Option<f64> {
+        let mut stream = TcpStream::connect(self.address).await.ok()?;
+        let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", self.host);
+        stream.write_all(request.as_bytes()).await.ok()?;
+        let mut text = String::new();
+        timeout(CONNECT_MAX, stream.read_to_string(&mut text)).await.ok()?.ok()?;
+        text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
     pub(crate) fn without_pid(&self) -> Self {

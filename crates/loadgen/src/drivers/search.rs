@@ -20,7 +20,7 @@ use crate::socket::{Socket, Target};
 /// Notes from which the words are chosen.
 const SAMPLE_NOTES: usize = 20_000;
 
-/// A relay has indexed everything when it used at most one clock tick in so many samples in a row.
+/// A relay is idle when it used at most one clock tick in so many samples in a row.
 const IDLE_SAMPLES: u32 = 25;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
 
@@ -69,7 +69,7 @@ pub(crate) fn run(target: &Target, args: &Search, emit: &mut dyn FnMut(Report)) 
     }
 }
 
-/// Waits until the relay is idle, and reports what it has used since its start.
+/// Waits until the relay is idle and has indexed everything, and reports what it has used since its start.
 fn await_index(target: &Target, args: &Search, row: &mut Row) -> anyhow::Result<()> {
     let pid = target.pid.context("give --pid, to tell when the relay has indexed everything")?;
     let notes =
@@ -82,7 +82,11 @@ fn await_index(target: &Target, args: &Search, row: &mut Row) -> anyhow::Result<
         let before_s = std::mem::replace(&mut cpu_s, cost.user_s + cost.system_s);
         memory_max = memory_max.max(cost.anonymous_bytes);
         idle += 1;
-        if cpu_s - before_s > 1.5 / procfs::ticks_per_second() as f64 {
+        // An indexer that waits for the disk looks idle.
+        let lag = async { Ok(target.metric("zeolite_search_lag_events").await) };
+        if cpu_s - before_s > 1.5 / procfs::ticks_per_second() as f64
+            || (idle == IDLE_SAMPLES && block_on(lag)? > Some(0.0))
+        {
             (idle, busy_for) = (0, start.elapsed());
         }
     }
