@@ -116,6 +116,9 @@ pub(crate) const RESERVE_BYTES_MAX: usize = 256 << 20;
 /// The size of a page in LMDB's file where memory has pages of this size.
 pub(crate) const PAGE_BYTES: usize = 4_096;
 
+/// Bytes that a walk over the log reads at once, as much as Linux would.
+pub(crate) const READ_AHEAD_BYTES: usize = 128 << 10;
+
 /// Free pages that there must be for each block that a merge writes: one for the block, as many for
 /// the table of blocks, twice that because what a commit frees comes back two commits later, and as
 /// much again for what else is in the commit.

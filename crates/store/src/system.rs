@@ -2,7 +2,10 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
+
+use crate::limits::{PAGE_BYTES, READ_AHEAD_BYTES};
 
 /// Creates a directory that only its owner may enter, if there is none: stores hold private events.
 /// On Windows it inherits the rights of its parent.
@@ -69,21 +72,46 @@ pub fn free_on_disk(_: &Path) -> Option<usize> {
 
 /// Asks the system to read these parts of the mapped file in the background. A writer has no
 /// read-ahead, and would wait for one page after the other.
-#[cfg(unix)]
-#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
 pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
-    // SAFETY: a call without conditions.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     let mut parts = parts.into_iter().map(<[u8]>::as_ptr_range).peekable();
     while let Some(first) = parts.next() {
-        let (start, mut end) = (first.start.map_addr(|at| at - at % page), first.end.addr());
-        while let Some(next) = parts.next_if(|next| next.start.addr().wrapping_sub(end) < page) {
+        let mut end = first.end.addr();
+        while let Some(next) = parts.next_if(|it| it.start.addr().wrapping_sub(end) < PAGE_BYTES) {
             end = next.end.addr();
         }
-        // SAFETY: this advice changes no memory, whatever the range.
-        unsafe { libc::madvise(start.cast_mut().cast(), end - start.addr(), libc::MADV_WILLNEED) };
+        will_need(first.start.addr()..end);
     }
 }
 
+/// Read-ahead for a walk over a table, while its values follow each other in the file.
+#[derive(Default)]
+pub(crate) struct ReadAhead {
+    last_end: usize,
+    requested: Range<usize>,
+}
+
+impl ReadAhead {
+    pub(crate) fn before_reading(&mut self, value: &[u8]) {
+        let (start, end) = (value.as_ptr().addr(), value.as_ptr_range().end.addr());
+        let step = start.wrapping_sub(std::mem::replace(&mut self.last_end, end));
+        // LMDB fills a page from its end, so only a step to a later page is a step forward.
+        if step < READ_AHEAD_BYTES && !self.requested.contains(&end) {
+            self.requested = start..end + READ_AHEAD_BYTES;
+            will_need(self.requested.clone());
+        }
+    }
+}
+
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
+fn will_need(addresses: Range<usize>) {
+    // SAFETY: a call without conditions.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    let start = addresses.start - addresses.start % page;
+    let pointer = std::ptr::without_provenance_mut(start);
+    // SAFETY: this advice changes no memory, whatever the range.
+    unsafe { libc::madvise(pointer, addresses.end - start, libc::MADV_WILLNEED) };
+}
+
 #[cfg(not(unix))]
-pub(crate) fn prefetch<'a>(_: impl IntoIterator<Item = &'a [u8]>) {}
+fn will_need(_: Range<usize>) {}

@@ -7,6 +7,7 @@ use zeolite_proto::{EventRef, Seq};
 
 use super::Snapshot;
 use crate::error::ReadError;
+use crate::system::ReadAhead;
 use crate::tables::log::Stored;
 use crate::tables::removed::RemovedBlock;
 use crate::tables::seq_key;
@@ -26,8 +27,10 @@ impl Snapshot<'_> {
         let (tables, low) = (&self.inner.tables, seq_key(after));
         let entries =
             tables.log.range(&self.txn, &(Bound::Excluded(&low[..]), Bound::Unbounded))?;
+        let mut read_ahead = ReadAhead::default();
         let events = entries.map(move |entry| {
             let (key, value) = entry?;
+            read_ahead.before_reading(value);
             let seq = tables.log.seq_of(key)?;
             let event = tables.read_event(seq, value).and_then(Stored::verified);
             Ok(event.map_err(|damage| self.skip_damaged(seq, damage)).ok().map(|one| (seq, one)))
