@@ -34,6 +34,11 @@ pub const FLUSH_KEYS_MIN_DEFAULT: usize = 2_048;
 /// entry is written about five times in its life.
 pub(crate) const MERGED_PER_NEW_KEY: usize = 8;
 
+/// A run is merged with all smaller ones when they have more than this part of its size together. Under
+/// load that takes four equal runs instead of two: fewer writes, and more runs to read until it is quiet.
+pub(crate) const MERGE_PERCENT: u64 = 80;
+pub(crate) const MERGE_PERCENT_UNDER_LOAD: u64 = 250;
+
 /// All runs are merged into one when this share of their events was removed: half of them, or an
 /// eighth if the store is full.
 pub(crate) const REMOVED_SHARE: u64 = 2;
@@ -83,6 +88,9 @@ pub(crate) const RECOVERY_RUN_EVENTS: usize = 1 << 16;
 
 /// Entries that a commit merges while no client waits: 160 pages, one or two milliseconds.
 pub(crate) const IDLE_MERGE_KEYS: usize = 1 << 15;
+
+/// Entries that a commit writes while the store closes: 5 MB, so a full head takes 25 syncs.
+pub(crate) const FLUSH_ALL_KEYS: usize = 1 << 18;
 
 /// Entries that a drain writes in one commit, however full the head is, unless the commit brings so
 /// many new ones that the head would grow.

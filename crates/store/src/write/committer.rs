@@ -11,7 +11,9 @@ use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::recovery::unfinished_vanishes;
-use crate::limits::{ARCHIVE_WIPE_KEYS, IDLE_MERGE_KEYS, PAGE_BYTES, STALE_READERS_COMMITS};
+use crate::limits::{
+    ARCHIVE_WIPE_KEYS, FLUSH_ALL_KEYS, IDLE_MERGE_KEYS, PAGE_BYTES, STALE_READERS_COMMITS,
+};
 use crate::options::Durability;
 use crate::sums::change::Change;
 use crate::sums::table::SumsTable;
@@ -182,7 +184,9 @@ impl Committer {
         }
         let wiped =
             archive::wipe_slice(&inner.tables, &mut txn, entries_max.min(ARCHIVE_WIPE_KEYS))?;
-        self.has_more_to_do = flush || wiped > 0 || have_runs_changed;
+        // Some merges begin only while nobody waits.
+        self.has_more_to_do &= is_awaited;
+        self.has_more_to_do |= flush || wiped > 0 || have_runs_changed;
         done.free_space =
             FreeSpace::measure(&inner, &txn, &inner.head.load(), self.next_number - 1)?;
         if !done.is_worth_a_commit && wiped == 0 {
@@ -272,6 +276,7 @@ impl Committer {
         let Some(drain) = &mut self.drain else { return Ok(()) };
         let entries = match is_awaited {
             true => drain.slice_entries(self.head, HeadSize::of(&head), &inner.options),
+            false if flush => FLUSH_ALL_KEYS,
             false => IDLE_MERGE_KEYS,
         };
         drain.slice(&inner.tables, txn, &mut done.runs, entries.min(entries_max))?;
@@ -300,7 +305,7 @@ impl Committer {
     ) -> Result<(), ReadError> {
         let inner = &self.inner;
         let busy: Vec<_> = self.merges.iter().chain(&self.drain).collect();
-        let next = Merge::of_disk(&busy, &mut done.runs, inner.is_full());
+        let next = Merge::of_disk(&busy, &mut done.runs, inner.is_full(), is_awaited);
         self.merges.extend(next);
         let head = HeadSize::of(&inner.head.load());
         let before = std::mem::replace(&mut self.head, head);

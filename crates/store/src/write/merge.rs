@@ -13,7 +13,10 @@ use zeolite_proto::{Kind, Seq, Timestamp};
 use crate::error::ReadError;
 use crate::head::Head;
 use crate::head::run::{InRun, Run};
-use crate::limits::{FLUSH_KEYS_MAX, MERGED_PER_NEW_KEY, REMOVED_SHARE, REMOVED_SHARE_IF_FULL};
+use crate::limits::{
+    FLUSH_KEYS_MAX, MERGE_PERCENT, MERGE_PERCENT_UNDER_LOAD, MERGED_PER_NEW_KEY, REMOVED_SHARE,
+    REMOVED_SHARE_IF_FULL,
+};
 use crate::options::Options;
 use crate::sums::change::Change;
 use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey, KeyMaker, TimelineEntry};
@@ -73,22 +76,29 @@ impl Merge {
     }
 
     /// The next merge of runs on disk, if there is one to do: of all of them if many entries are of
-    /// removed events, else of the small ones, up to a run that is at least twice as large as they
-    /// are together. `busy` are the merges that go on.
-    pub(super) fn of_disk(busy: &[&Self], runs: &mut DiskRuns, is_full: bool) -> Option<Self> {
+    /// removed events, else of the largest run that is due and all smaller ones. `busy` are the merges
+    /// that go on.
+    pub(super) fn of_disk(
+        busy: &[&Self],
+        runs: &mut DiskRuns,
+        is_full: bool,
+        is_awaited: bool,
+    ) -> Option<Self> {
         let is_busy = |id: &u32| busy.iter().any(|m| m.output == *id || m.inputs.contains(id));
         let mut free: Vec<_> = runs.runs.iter().filter(|run| !is_busy(&run.id)).collect();
         free.sort_unstable_by_key(|run| run.index_keys);
         let share = if is_full { REMOVED_SHARE_IF_FULL } else { REMOVED_SHARE };
-        let mut total = 0;
-        let count = free.iter().take_while(|run| {
-            let is_small = total == 0 || run.index_keys < 2 * total;
-            total += run.index_keys;
-            is_small
-        });
+        let percent = if is_awaited { MERGE_PERCENT_UNDER_LOAD } else { MERGE_PERCENT };
+        let (mut smaller, mut due) = (0, None);
+        for (at, run) in free.iter().enumerate() {
+            if at > 0 && (smaller == 0 || 100 * smaller > percent * run.index_keys) {
+                due = Some(at + 1);
+            }
+            smaller += run.index_keys;
+        }
         let count = match busy.is_empty() && runs.removed * share > runs.timeline_entries() {
             true => free.len(),
-            false => Some(count.count()).filter(|count| *count > 1)?,
+            false => due?,
         };
         let removed = (count == runs.runs.len()).then_some(runs.removed);
         let inputs: Vec<_> = free[..count].iter().map(|run| run.id).collect();
@@ -310,28 +320,30 @@ mod tests {
         }
     }
 
-    /// However many drains there were, runs are few, and each entry was merged a few times only.
+    /// However many drains there were, runs are few, and each entry was merged a few times only. A tiny
+    /// first run is what a restart leaves.
     #[test]
     fn runs_on_disk_stay_few() {
-        let mut runs = DiskRuns::default();
-        let mut written = 0;
-        for drain in 1..=500_u64 {
-            let id = runs.ids().max().unwrap_or(0) + 1;
-            runs.runs.push(DiskRun {
-                id,
-                index_keys: 100,
-                timeline_entries: 10,
-                ..DiskRun::default()
-            });
-            while let Some(merge) = Merge::of_disk(&[], &mut runs, false) {
-                let inputs = |run: &DiskRun| merge.inputs.contains(&run.id);
-                let index_keys = runs.runs.iter().filter(|r| inputs(r)).map(|r| r.index_keys).sum();
-                runs.get_mut(merge.output).index_keys = index_keys;
-                runs.runs.retain(|run| !inputs(run));
-                written += index_keys;
+        for (first, is_awaited, runs_max, merges_max) in
+            [(100, false, 7, 6), (1, false, 7, 6), (100, true, 10, 4), (1, true, 10, 4)]
+        {
+            let (mut runs, mut written) = (DiskRuns::default(), 0);
+            for index_keys in [first].into_iter().chain([100; 499]) {
+                let id = runs.ids().max().unwrap_or(0) + 1;
+                runs.runs.push(DiskRun { id, index_keys, ..DiskRun::default() });
+                while let Some(merge) = Merge::of_disk(&[], &mut runs, false, is_awaited) {
+                    let inputs = runs.runs.extract_if(.., |run| merge.inputs.contains(&run.id));
+                    let index_keys = inputs.map(|run| run.index_keys).sum();
+                    runs.get_mut(merge.output).index_keys = index_keys;
+                    written += index_keys;
+                }
+                assert!(runs.runs.len() <= runs_max, "{runs:?}");
             }
-            assert!(runs.runs.len() <= 2 + drain.ilog2() as usize, "{runs:?}");
+            assert!(
+                written < merges_max * 50_000,
+                "each key was merged {} times",
+                written / 50_000
+            );
         }
-        assert!(written < 8 * 500 * 100, "each key was merged {} times", written / 50_000);
     }
 }
