@@ -15,6 +15,13 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
     bytes
 }
 
+/// Lets other threads run before this one and those that it starts. Only Linux has a priority for each
+/// thread.
+pub fn lower_thread_priority() {
+    #[cfg(target_os = "linux")]
+    let _keeps_its_priority = rustix::process::nice(10);
+}
+
 /// Raises the soft limit on open files for this many sockets with `files_each`, as far as the hard
 /// limit allows. Returns for how many there is room: a relay with fewer sockets is better than none.
 pub(crate) fn raise_descriptor_limit(sockets: usize, files_each: u64) -> usize {

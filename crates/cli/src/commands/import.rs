@@ -36,16 +36,20 @@ use super::{Exit, terminal};
 use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::RunningRelay;
+use zeolite_relay::system::lower_thread_priority;
 
-/// Chunks under way for each core: one in work, and one that comes next or waits for an earlier chunk. A
-/// chunk takes up to about 8 MiB with what is made of it.
-const CHUNKS_PER_CORE: usize = 2;
+/// Chunks under way for each core, so that it has work while a commit is slow. A chunk takes about
+/// 4 MiB while it waits, and twice that in work.
+const CHUNKS_PER_CORE: usize = 4;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     let start = Instant::now();
-    // The committer has a thread beside those that work on chunks.
-    let runtime =
-        Builder::new_multi_thread().enable_all().max_blocking_threads(cores() + 1).build()?;
+    // Reader, admitter and committer come first: all stages wait while one of them has no core.
+    let runtime = Builder::new_multi_thread()
+        .enable_all()
+        .max_blocking_threads(cores())
+        .on_thread_start(lower_thread_priority)
+        .build()?;
     let stop = terminal::stop_on_signal(&runtime)?;
     if args.files.iter().any(|path| path.as_os_str() == input::STDIN) && io::stdin().is_terminal() {
         terminal::say("reading events from standard input; end with Ctrl-D");

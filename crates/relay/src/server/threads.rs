@@ -227,9 +227,7 @@ pub(super) fn start(
     #[cfg(feature = "search")]
     if let Some(indexer) = indexer {
         threads.start("indexer", move || {
-            // Clients come first. On Linux this applies to the thread and to those that it starts.
-            #[cfg(target_os = "linux")]
-            let _keeps_its_priority = rustix::process::nice(10);
+            crate::system::lower_thread_priority();
             indexer.run(crate::system::clock::now);
         })?;
     }

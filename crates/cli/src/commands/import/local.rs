@@ -4,7 +4,6 @@ use anyhow::{Context, ensure};
 use bip340_batch::Verifier;
 use indicatif::ProgressBar;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::task::spawn_blocking;
 use zeolite_proto::{Event, Outcome, Verified};
 use zeolite_store::{Admitter, Committer, PendingBatch};
 
@@ -18,8 +17,8 @@ use zeolite_relay::system::clock::now;
 const VERIFIER_KEYS_MAX: usize = 65_536;
 
 /// Batches between admitter and committer; the admitter waits when it is full. A commit takes
-/// all that wait: at least 20 ms of work, and so longer than the wait for the disk.
-const BATCHES_MAX: usize = 1;
+/// all that wait, so a slow disk gets fewer syncs.
+const BATCHES_MAX: usize = 4;
 
 /// Twice [`BATCHES_MAX`] and two more batches can be between admission and commit. They take less than
 /// the store keeps free, so that a full store is noticed before a commit fails.
@@ -43,7 +42,7 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
 
     let (commits, inbox) = channel(BATCHES_MAX);
     let bar = bar.clone();
-    let committing = spawn_blocking(move || commit_all(committer, inbox, &bar));
+    let committing = std::thread::spawn(move || commit_all(committer, inbox, &bar));
     let mut admitted = Ok(());
     while admitted.is_ok()
         && let Some(checked) = results.next().await
@@ -54,7 +53,7 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
         admitted = finish_removals(&mut admitter, &commits).await;
     }
     drop(commits);
-    let (tally, committed) = committing.await.context("the committer panicked")?;
+    let (tally, committed) = committing.join().ok().context("the committer panicked")?;
     // A failed commit is the cause, a refused admission its consequence.
     Ok(Ended { tally, result: committed.and(admitted) })
 }
