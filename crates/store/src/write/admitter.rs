@@ -94,12 +94,21 @@ impl Admitter {
         events: Vec<Verified<Event>>,
         now: Timestamp,
     ) -> Result<Admitted, WriteError> {
+        self.admit_at(events, std::iter::repeat(now))
+    }
+
+    /// [`Self::admit`] with a time for each event: a replica decides as of the first admission.
+    pub fn admit_at(
+        &mut self,
+        events: Vec<Verified<Event>>,
+        times: impl Iterator<Item = Timestamp>,
+    ) -> Result<Admitted, WriteError> {
         self.begin()?;
         self.run(|draft, jobs| {
             let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
-            let events = events.into_iter().zip(draft.snapshot.contains_each(&ids)?);
+            let events = events.into_iter().zip(times).zip(draft.snapshot.contains_each(&ids)?);
             let outcomes = events
-                .map(|(event, is_stored)| draft.admit(Arrival::new(event, now), !is_stored))
+                .map(|((event, now), is_stored)| draft.admit(Arrival::new(event, now), !is_stored))
                 .collect::<Result<_, _>>()?;
             jobs.begin(draft)?;
             Ok(outcomes)
