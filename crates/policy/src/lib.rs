@@ -10,6 +10,7 @@
 
 #![forbid(unsafe_code)]
 
+mod decisions;
 mod http_auth;
 mod limits;
 mod management;
@@ -21,6 +22,7 @@ mod rate_limits;
 mod retention;
 mod rules;
 
+pub use decisions::Decision;
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
 pub use management::{FollowUp, METHODS, Method, manage};

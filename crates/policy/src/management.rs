@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeolite_proto::{EventId, PubKey};
 
+use crate::decisions::Decision;
 use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Moderation, Reasons};
 use crate::network::Network;
@@ -129,22 +130,60 @@ pub static METHODS: [Method; 24] = [
 
 /// Carries out a request's body. An error is a text for the administrator, and changes nothing.
 pub fn manage(state: &mut Moderation, body: &[u8]) -> Result<FollowUp, String> {
-    #[derive(Deserialize)]
-    struct Request {
-        method: String,
-        #[serde(default)]
-        params: Vec<Value>,
+    MethodCall::parse(body)?.run(state)
+}
+
+/// A request with a known method.
+pub(crate) struct MethodCall {
+    method: &'static Method,
+    values: Vec<Value>,
+}
+
+impl MethodCall {
+    pub(crate) fn parse(body: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Request {
+            method: String,
+            #[serde(default)]
+            params: Vec<Value>,
+        }
+        // Through a map, since serde would read a list as the members in their order.
+        let members: Result<Map<_, _>, _> = serde_json::from_slice(body);
+        let request = members.and_then(|members| serde_json::from_value(members.into()));
+        let Request { method, params } =
+            request.map_err(|_| r#"expected {"method": .., "params": [..]}"#)?;
+        Self::new(&method, params)
     }
-    // Through a map, since serde would read a list as the members in their order.
-    let members: Result<Map<_, _>, _> = serde_json::from_slice(body);
-    let request = members.and_then(|members| serde_json::from_value(members.into()));
-    let Request { method: name, params: values } =
-        request.map_err(|_| r#"expected {"method": .., "params": [..]}"#)?;
-    let Some(method) = METHODS.iter().find(|method| method.name == name) else {
-        let name = shortened(&name);
-        return Err(format!("unknown method {name:?}; supportedmethods lists those there are"));
-    };
-    (method.run)(state, &Params { method: method.name, values: &values })
+
+    pub(crate) fn new(name: &str, values: Vec<Value>) -> Result<Self, String> {
+        let Some(method) = METHODS.iter().find(|method| method.name == name) else {
+            let name = shortened(name);
+            return Err(format!("unknown method {name:?}; supportedmethods lists those there are"));
+        };
+        Ok(Self { method, values })
+    }
+
+    pub(crate) fn run(&self, state: &mut Moderation) -> Result<FollowUp, String> {
+        (self.method.run)(state, &self.params())
+    }
+
+    /// Without its time. `None` for methods that only read: they require no parameter.
+    pub(crate) fn to_decision(&self) -> Option<Decision> {
+        let params = self.params();
+        let (subject, text) = match self.method.params.split(' ').next()? {
+            "KEY" => (params.pubkey().ok()?.to_string(), params.reason()),
+            "ID" => (params.event().ok()?.to_string(), params.reason()),
+            "RANGE" => (params.network().ok()?.to_string(), params.reason()),
+            "KIND" => (params.kind().ok()?.to_string(), String::new()),
+            "TEXT" | "URL" => (String::new(), params.text().ok()?),
+            _ => return None,
+        };
+        Some(Decision { subject, at_ms: 0, method: self.method.name.into(), text })
+    }
+
+    fn params(&self) -> Params<'_> {
+        Params { method: self.method.name, values: &self.values }
+    }
 }
 
 /// The parameters of a request. Those beyond the method's are ignored.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeolite_proto::{EventId, PubKey};
 
+use crate::decisions::Decision;
 use crate::network::Network;
 
 /// Entries of a list, each with the reason that was given, or an empty text.
@@ -45,6 +46,9 @@ pub struct Moderation {
     pub relay_description: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay_icon: Option<String>,
+    /// In a cluster: the orders that led to all of the above.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub decisions: BTreeSet<Decision>,
 }
 
 impl Moderation {

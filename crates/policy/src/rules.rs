@@ -104,16 +104,21 @@ impl Policy {
         }
         self.judge_kind(event.kind())?;
         self.judge_author(event)?;
-        // Otherwise a mirror would fetch again with each sync what retention removes.
-        if self.rules.retention.refuses(event, now, self.floor) {
-            return Err(Reason::blocked("older than this relay keeps"));
-        }
+        self.judge_age(event, now)?;
         let rule = self.rules.of_kinds.iter().find(|rule| rule.kind == event.kind());
         if let Some(rule) = rule {
             rule.judge(event, now)?;
         }
         let of_kind = rule.and_then(|rule| rule.work_bits_min);
         judge_work(event, of_kind.unwrap_or(self.rules.work_bits_min))
+    }
+
+    /// Refuses what retention would remove. Otherwise a mirror would fetch it again with each sync.
+    pub fn judge_age(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
+        if event.kind() != Kind::VANISH && self.rules.retention.refuses(event, now, self.floor) {
+            return Err(Reason::blocked("older than this relay keeps"));
+        }
+        Ok(())
     }
 
     fn judge_kind(&self, kind: Kind) -> Result<(), Reason> {

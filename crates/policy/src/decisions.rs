@@ -1,0 +1,154 @@
+//! Orders of administrators, kept so that the nodes of a cluster can merge them.
+//!
+//! An order sets or clears entries about one subject, whatever was there. So nodes that apply the
+//! same orders about a subject by their time have the same lists, and of each method only the
+//! newest order matters.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::management::{FollowUp, MethodCall};
+use crate::moderation::{Moderation, Reasons};
+
+/// An order that changes the lists or the texts. The order of the fields is the order in which
+/// decisions are applied. Of two with the same time, a ban comes after a permission.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Decision {
+    /// A key, id, kind or range in its normal form; empty for the relay's texts.
+    pub(crate) subject: String,
+    /// Milliseconds since 1970; 0 if it is older than the cluster.
+    pub(crate) at_ms: u64,
+    pub(crate) method: String,
+    /// The reason, or the new text.
+    pub(crate) text: String,
+}
+
+impl Decision {
+    fn params(&self) -> Vec<Value> {
+        match self.subject.parse::<u16>() {
+            Ok(kind) if self.method.ends_with("kind") => vec![json!(kind)],
+            _ if self.subject.is_empty() => vec![json!(self.text)],
+            _ => vec![json!(self.subject), json!(self.text)],
+        }
+    }
+}
+
+impl Moderation {
+    /// Records an order that was carried out here. `None` if it only reads.
+    pub fn record(&mut self, body: &[u8], now_ms: u64) -> Option<Decision> {
+        let mut decision = MethodCall::parse(body).ok()?.to_decision()?;
+        // It overrides all that this node knows, even if another clock is ahead.
+        let newest = self.about(&decision.subject).pop();
+        decision.at_ms = newest.map_or(0, |it| it.at_ms.saturating_add(1)).max(now_ms);
+        self.keep_newest(&decision);
+        Some(decision)
+    }
+
+    /// Applies decisions of other nodes, which may come in any order and many times. A later
+    /// decision may have overridden a follow-up.
+    pub fn merge(&mut self, decisions: &[Decision]) -> Vec<FollowUp> {
+        let mut follow_ups = Vec::new();
+        for new in decisions {
+            if self.keep_newest(new) {
+                for known in self.about(&new.subject) {
+                    // A method of a later version is only passed on.
+                    let order = MethodCall::new(&known.method, known.params());
+                    follow_ups.extend(order.and_then(|order| order.run(self)));
+                }
+            }
+        }
+        follow_ups
+    }
+
+    /// Makes decisions of the entries that were added outside a cluster.
+    pub fn record_existing(&mut self) {
+        fn entries<K: ToString>(list: &Reasons<K>) -> Vec<(String, String)> {
+            list.iter().map(|(key, reason)| (key.to_string(), reason.clone())).collect()
+        }
+        let kind = |kind: &u16| (kind.to_string(), String::new());
+        let text = |text: &String| (String::new(), text.clone());
+        for (method, entries) in [
+            ("banpubkey", entries(&self.banned_pubkeys)),
+            ("allowpubkey", entries(&self.allowed_pubkeys)),
+            ("banevent", entries(&self.banned_events)),
+            ("allowevent", entries(&self.allowed_events)),
+            ("blockip", entries(&self.blocked_networks)),
+            ("allowkind", self.allowed_kinds.iter().map(kind).collect()),
+            ("disallowkind", self.disallowed_kinds.iter().map(kind).collect()),
+            ("changerelayname", self.relay_name.iter().map(text).collect()),
+            ("changerelaydescription", self.relay_description.iter().map(text).collect()),
+            ("changerelayicon", self.relay_icon.iter().map(text).collect()),
+        ] {
+            for (subject, text) in entries {
+                self.keep_newest(&Decision { subject, at_ms: 0, method: method.into(), text });
+            }
+        }
+    }
+
+    /// Oldest first.
+    fn about(&self, subject: &str) -> Vec<Decision> {
+        let first = Decision { subject: subject.into(), ..Decision::default() };
+        self.decisions.range(first..).take_while(|it| it.subject == subject).cloned().collect()
+    }
+
+    /// False if this decision, or a newer one of its method, is known.
+    fn keep_newest(&mut self, new: &Decision) -> bool {
+        if let Some(old) = self.about(&new.subject).iter().find(|it| it.method == new.method) {
+            if old >= new {
+                return false;
+            }
+            self.decisions.remove(old);
+        }
+        self.decisions.insert(new.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use rand::seq::SliceRandom;
+    use zeolite_testkit::{TestRng, run_seeds};
+
+    use super::*;
+    use crate::{METHODS, manage};
+
+    fn random_order(rng: &mut TestRng) -> Vec<u8> {
+        let (method, nth) = (&METHODS[rng.random_range(0..METHODS.len())], rng.random_range(0..2));
+        let first = match method.params.split(' ').next() {
+            Some("KIND") => json!(nth),
+            Some("RANGE") => json!(["10.0.0.1", "10.0.0.1/32"][nth]),
+            _ => json!(format!("{nth:064}")),
+        };
+        let params = json!([first, rng.random::<u8>().to_string()]);
+        json!({ "method": method.name, "params": params }).to_string().into()
+    }
+
+    #[test]
+    fn nodes_agree_whatever_their_clocks_and_the_order_of_merges() {
+        run_seeds("nodes_agree_whatever", 100, |rng| {
+            let mut nodes = vec![Moderation::default(); 3];
+            for node in &mut nodes {
+                (0..10).for_each(|_| _ = manage(node, &random_order(rng)).unwrap());
+                node.record_existing();
+            }
+            let pull = |nodes: &mut [Moderation], to: usize, from: usize, rng: &mut TestRng| {
+                let mut decisions: Vec<_> = nodes[from].decisions.iter().cloned().collect();
+                decisions.shuffle(rng);
+                nodes[to].merge(&decisions);
+            };
+            for _ in 0..40 {
+                let (at, order) = (rng.random_range(0..3), random_order(rng));
+                manage(&mut nodes[at], &order).unwrap();
+                nodes[at].record(&order, rng.random_range(1..20));
+                if rng.random_bool(0.2) {
+                    pull(&mut nodes, at, rng.random_range(0..3), rng);
+                }
+            }
+            for (to, from) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
+                pull(&mut nodes, to, from, rng);
+            }
+            let saved = Moderation::from_json(&nodes[0].to_json()).unwrap();
+            nodes.iter().for_each(|node| assert_eq!(*node, saved));
+        });
+    }
+}
