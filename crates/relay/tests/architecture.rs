@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 17] = [
+const MAY_USE: [(&str, &[&str]); 18] = [
     ("proto", &["zeolite-filter-index"]),
     ("bip340-batch", &[]),
     ("filter-index", &[]),
@@ -16,6 +16,7 @@ const MAY_USE: [(&str, &[&str]); 17] = [
     ("settings", &["zeolite-proto"]),
     ("policy", &["zeolite-proto", "zeolite-settings"]),
     ("session", &["zeolite-proto", "zeolite-settings"]),
+    ("cluster", &["zeolite-proto", "zeolite-settings"]),
     ("websocket", &[]),
     ("search", &["zeolite-proto", "zeolite-filter-index", "zeolite-store"]),
     (
@@ -41,6 +42,7 @@ const MAY_USE: [(&str, &[&str]); 17] = [
             "zeolite-session",
             "zeolite-settings",
             "zeolite-mirror",
+            "zeolite-cluster",
             "zeolite-websocket",
         ],
     ),

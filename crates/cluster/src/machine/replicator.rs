@@ -1,0 +1,187 @@
+//! Forms batches of admitted events, and repeats each until the stream acknowledges it.
+//!
+//! Each event has a ticket `T`, which comes back exactly once: from [`Replicator::acknowledge`], or
+//! from [`Replicator::take_lost`]. `now` is the time since the start.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use zeolite_proto::{Event, Timestamp};
+
+use crate::limits::{
+    ACK_WAIT_MAX, AWAY_AFTER, BATCH_BYTES_MAX, HEARTBEAT, IN_FLIGHT_MAX, QUEUE_BYTES_MAX,
+    RETRY_AFTER, SHORT_WAIT_MAX,
+};
+use crate::message::EventBatch;
+
+pub(crate) struct Replicator<T> {
+    stored: EventQueue<T>,
+    ephemeral: EventQueue<()>,
+    in_flight: VecDeque<SentBatch<T>>,
+    last_number: u64,
+    acknowledged_at: Option<Duration>,
+    wait_max: Duration,
+}
+
+struct SentBatch<T> {
+    number: u64,
+    batch: EventBatch,
+    tickets: Vec<T>,
+    /// When its first event was queued.
+    since: Duration,
+    retry_at: Duration,
+    is_acknowledged: bool,
+}
+
+impl<T> Default for Replicator<T> {
+    fn default() -> Self {
+        Self {
+            stored: EventQueue::new(),
+            ephemeral: EventQueue::new(),
+            in_flight: VecDeque::new(),
+            last_number: 0,
+            acknowledged_at: None,
+            wait_max: ACK_WAIT_MAX,
+        }
+    }
+}
+
+impl<T> Replicator<T> {
+    pub(crate) fn push(&mut self, now: Duration, admitted_at: Timestamp, event: Event, ticket: T) {
+        self.stored.push(QueuedEvent { since: now, admitted_at, event, ticket });
+    }
+
+    pub(crate) fn push_ephemeral(&mut self, now: Duration, admitted_at: Timestamp, event: Event) {
+        self.ephemeral.push(QueuedEvent { since: now, admitted_at, event, ticket: () });
+    }
+
+    /// The next message for the stream, with its number. An empty one tests an idle stream.
+    pub(crate) fn poll(
+        &mut self,
+        now: Duration,
+        event_bytes_max: usize,
+    ) -> Option<(u64, EventBatch)> {
+        let is_due = |sent: &&mut SentBatch<T>| !sent.is_acknowledged && sent.retry_at <= now;
+        if let Some(sent) = self.in_flight.iter_mut().find(is_due) {
+            sent.retry_at = now + RETRY_AFTER;
+            return Some((sent.number, sent.batch.clone()));
+        }
+        if self.in_flight.len() >= IN_FLIGHT_MAX {
+            return None;
+        }
+        let is_idle = self.in_flight.is_empty()
+            && self.acknowledged_at.is_none_or(|at| at + HEARTBEAT <= now);
+        let since = self.stored.entries.front().map(|entry| entry.since);
+        let since = since.or(is_idle.then_some(now))?;
+        let (batch, tickets) = self.stored.take_batch(event_bytes_max);
+        self.last_number += 1;
+        self.in_flight.push_back(SentBatch {
+            number: self.last_number,
+            batch: batch.clone(),
+            tickets,
+            since,
+            retry_at: now + RETRY_AFTER,
+            is_acknowledged: false,
+        });
+        Some((self.last_number, batch))
+    }
+
+    /// The next message of ephemeral events. It is sent once.
+    pub(crate) fn poll_ephemeral(&mut self, event_bytes_max: usize) -> Option<EventBatch> {
+        (!self.ephemeral.entries.is_empty()).then(|| self.ephemeral.take_batch(event_bytes_max).0)
+    }
+
+    /// Returns the tickets of events that are in the stream now, in the order of admission.
+    pub(crate) fn acknowledge(&mut self, now: Duration, number: u64) -> Vec<T> {
+        self.acknowledged_at = Some(now);
+        self.in_flight.iter_mut().for_each(|sent| sent.is_acknowledged |= sent.number == number);
+        let done = std::iter::from_fn(|| self.in_flight.pop_front_if(|sent| sent.is_acknowledged));
+        done.flat_map(|sent| sent.tickets).collect()
+    }
+
+    /// Returns the tickets of events that waited too long, found no room, or fit into no message.
+    pub(crate) fn take_lost(&mut self, now: Duration) -> Vec<T> {
+        self.ephemeral.take_lost(now, SHORT_WAIT_MAX);
+        let mut lost = Vec::new();
+        while let Some(sent) = self.in_flight.pop_front_if(|it| it.since + self.wait_max <= now) {
+            lost.extend(sent.tickets);
+        }
+        // One that waited behind a lost message is released by its next acknowledgement.
+        self.in_flight.iter_mut().take(1).for_each(|sent| sent.is_acknowledged = false);
+        lost.extend(self.stored.take_lost(now, self.wait_max));
+        lost
+    }
+
+    pub(crate) fn shorten_waits(&mut self) {
+        self.wait_max = SHORT_WAIT_MAX;
+    }
+
+    pub(crate) fn is_away(&self, now: Duration) -> bool {
+        self.acknowledged_at.unwrap_or_default() + AWAY_AFTER <= now
+    }
+
+    pub(crate) fn was_acknowledged(&self) -> bool {
+        self.acknowledged_at.is_some()
+    }
+}
+
+struct QueuedEvent<T> {
+    since: Duration,
+    admitted_at: Timestamp,
+    event: Event,
+    ticket: T,
+}
+
+struct EventQueue<T> {
+    entries: VecDeque<QueuedEvent<T>>,
+    bytes: usize,
+    lost: Vec<T>,
+}
+
+impl<T> EventQueue<T> {
+    fn new() -> Self {
+        Self { entries: VecDeque::new(), bytes: 0, lost: Vec::new() }
+    }
+
+    fn push(&mut self, entry: QueuedEvent<T>) {
+        if self.bytes >= QUEUE_BYTES_MAX {
+            return self.lost.push(entry.ticket);
+        }
+        self.bytes += entry.event.record_bytes();
+        self.entries.push_back(entry);
+    }
+
+    fn pop_if(
+        &mut self,
+        is_meant: impl FnOnce(&mut QueuedEvent<T>) -> bool,
+    ) -> Option<QueuedEvent<T>> {
+        let entry = self.entries.pop_front_if(is_meant)?;
+        self.bytes -= entry.event.record_bytes();
+        Some(entry)
+    }
+
+    fn take_batch(&mut self, event_bytes_max: usize) -> (EventBatch, Vec<T>) {
+        let (mut batch, mut tickets, mut bytes) = (EventBatch::default(), Vec::new(), 0);
+        while let Some(QueuedEvent { admitted_at, event, ticket, .. }) = self.pop_if(|next| {
+            let fits = bytes + next.event.json().len() < BATCH_BYTES_MAX;
+            batch.events.is_empty() || (fits && next.admitted_at == batch.admitted_at)
+        }) {
+            if event.json().len() > event_bytes_max {
+                self.lost.push(ticket);
+                continue;
+            }
+            bytes += event.json().len() + 1;
+            batch.admitted_at = admitted_at;
+            batch.events.push(event);
+            tickets.push(ticket);
+        }
+        (batch, tickets)
+    }
+
+    fn take_lost(&mut self, now: Duration, wait_max: Duration) -> Vec<T> {
+        while let Some(entry) = self.pop_if(|entry| entry.since + wait_max <= now) {
+            self.lost.push(entry.ticket);
+        }
+        std::mem::take(&mut self.lost)
+    }
+}

@@ -1,0 +1,80 @@
+//! The key-value bucket `cluster`.
+//!
+//! - `decisions.TAG`: decisions of administrators, so that they outlive the node that took them.
+//!   A value never changes, and the order does not matter.
+//! - `nodes.NAME`: version, health and position of each node, for the operator.
+
+use std::convert::Infallible;
+
+use async_nats::Client;
+use async_nats::jetstream::kv::{Config, Entry, Store};
+use futures_util::StreamExt;
+use serde_json::json;
+use tokio::time::{interval, timeout};
+
+use super::servers::context;
+use super::{LocalNode, NatsError, StreamWorker, unavailable};
+use crate::limits::{ANSWER_MAX, CHECK_EVERY, REPLICAS, STREAM_AGE_MAX};
+use crate::message::Tag;
+
+const BUCKET: &str = "cluster";
+
+const DECISIONS: &str = "decisions";
+
+async fn open(client: &Client) -> Result<Store, NatsError> {
+    let context = context(client);
+    if let Ok(bucket) = context.get_key_value(BUCKET).await {
+        return Ok(bucket);
+    }
+    let (bucket, max_age, num_replicas) = (BUCKET.into(), STREAM_AGE_MAX, REPLICAS);
+    let config = Config { bucket, max_age, num_replicas, ..Config::default() };
+    context.create_key_value(config).await.map_err(unavailable)
+}
+
+impl<T> StreamWorker<T> {
+    /// Returns when the servers have the value.
+    pub async fn put_decisions(&self, value: &[u8]) -> Result<(), NatsError> {
+        let client = self.client.get().filter(|_| !self.queue.is_away());
+        let client = client.ok_or_else(|| unavailable("the stream is away"))?;
+        let signed = self.servers.key.sign(DECISIONS.as_bytes(), value);
+        let key = format!("{DECISIONS}.{}", faster_hex::hex_string(&signed[..size_of::<Tag>()]));
+        let put = async { open(client).await?.put(key, signed.into()).await.map_err(unavailable) };
+        timeout(ANSWER_MAX, put).await.map_err(unavailable)?.map(|_revision| ())
+    }
+
+    pub(super) async fn follow_bucket(
+        &self,
+        client: &Client,
+        node: &impl LocalNode,
+    ) -> Result<Infallible, NatsError> {
+        let bucket = open(client).await?;
+        let entries = bucket.watch_with_history(format!("{DECISIONS}.*")).await;
+        let (mut entries, mut values) = (entries.map_err(unavailable)?, Vec::new());
+        let mut report = interval(CHECK_EVERY);
+        loop {
+            tokio::select! {
+                entry = entries.next() => {
+                    let entry = entry.ok_or_else(|| unavailable("the watch has ended"))?;
+                    let Entry { value, delta: remaining, .. } = entry.map_err(unavailable)?;
+                    let value = self.servers.key.verify(DECISIONS.as_bytes(), &value);
+                    values.extend(value.map(<[u8]>::to_vec));
+                    // All at once, so that a ban that was lifted since removes nothing.
+                    if remaining == 0 {
+                        node.merge_decisions(&values).await.map_err(unavailable)?;
+                        values.clear();
+                    }
+                }
+                _ = report.tick() => {
+                    let key = format!("nodes.{}", self.name);
+                    bucket.put(key, self.report().into()).await.map_err(unavailable)?;
+                }
+            }
+        }
+    }
+
+    fn report(&self) -> String {
+        let state = self.state.borrow();
+        let (version, health) = (env!("CARGO_PKG_VERSION"), state.fault().unwrap_or("ok"));
+        json!({ "version": version, "health": health, "sequence": state.sequence() }).to_string()
+    }
+}

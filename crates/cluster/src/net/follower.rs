@@ -1,0 +1,170 @@
+//! Reads the stream twice: by a plain subscription, which is fast, and by the node's durable consumer,
+//! which is complete. The second copy of a message is dropped before it is parsed.
+//!
+//! The node keeps its position beside its store, so that the two fit together after a restore. The
+//! consumer is created again whenever it stands elsewhere.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull};
+use async_nats::{Client, StatusCode, jetstream};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::servers::context;
+use super::{EVENTS, LIVE, LocalNode, NatsError, StreamWorker, next, retry, unavailable};
+use crate::limits::{
+    ANSWER_MAX, CLOCK_SKEW_S_MAX, FETCH_MESSAGES_MAX, SEEN_MESSAGES_MAX, STREAM_AGE_MAX, TICK,
+};
+use crate::message::{EventBatch, Tag};
+
+/// True when the events of a message are on disk.
+type Stored = Shared<BoxFuture<'static, bool>>;
+
+#[derive(Default)]
+struct SeenMessages {
+    by_tag: HashMap<Tag, Stored>,
+    oldest_first: VecDeque<Tag>,
+}
+
+pub(super) struct Follower<'a, T, N> {
+    worker: &'a StreamWorker<T>,
+    client: &'a Client,
+    node: &'a N,
+    seen: Mutex<SeenMessages>,
+}
+
+impl<'a, T, N: LocalNode> Follower<'a, T, N> {
+    pub(super) fn new(worker: &'a StreamWorker<T>, client: &'a Client, node: &'a N) -> Self {
+        Self { worker, client, node, seen: Mutex::default() }
+    }
+
+    pub(super) async fn run(&self) {
+        tokio::join!(
+            retry("subscribe", || self.subscribe(LIVE)),
+            retry("subscribe", || self.subscribe(EVENTS)),
+            retry("read the stream", || self.consume()),
+        );
+    }
+
+    async fn subscribe(&self, subject: &'static str) -> Result<Infallible, NatsError> {
+        let mut messages = self.client.subscribe(subject).await.map_err(unavailable)?;
+        loop {
+            self.submit(subject, &next(&mut messages).await?.payload).await;
+        }
+    }
+
+    /// `None` if the message has nothing to store.
+    async fn submit(&self, subject: &str, message: &[u8]) -> Option<Stored> {
+        let tag: Tag = *message.first_chunk()?;
+        let mut seen = self.seen.lock().await;
+        if let Some(stored) = seen.by_tag.get(&tag) {
+            return Some(stored.clone());
+        }
+        let Some(batch) = EventBatch::decode(&self.worker.servers.key, subject, message) else {
+            tracing::error!(subject, "dropped a message of another key or an unknown format");
+            return None;
+        };
+        let is_old = || batch.admitted_at.saturating_add(CLOCK_SKEW_S_MAX) < self.node.now();
+        if batch.events.is_empty() || (subject == LIVE && is_old()) {
+            return None;
+        }
+        let stored = self.node.submit(batch).await.boxed().shared();
+        if seen.oldest_first.len() == SEEN_MESSAGES_MAX
+            && let Some(oldest) = seen.oldest_first.pop_front()
+        {
+            seen.by_tag.remove(&oldest);
+        }
+        seen.oldest_first.push_back(tag);
+        seen.by_tag.insert(tag, stored.clone());
+        Some(stored)
+    }
+
+    /// Returns a consumer that continues at the node's position.
+    async fn open_consumer(&self) -> Result<PullConsumer, NatsError> {
+        let StreamWorker { servers, name, state, .. } = self.worker;
+        let (stream, id) = servers.open_stream(self.client).await?;
+        let info = stream.cached_info();
+        // During an election a replica may answer that lacks the newest messages.
+        if info.cluster.as_ref().is_none_or(|group| group.leader.is_none()) {
+            return Err(unavailable("the stream has no leader"));
+        }
+        let (first, last) = (info.state.first_sequence, info.state.last_sequence);
+        state.send_modify(|state| state.open_stream(&id, first, last));
+        let sequence = state.borrow().sequence();
+        if let Ok(consumer) = stream.get_consumer(name).await
+            && consumer.cached_info().delivered.stream_sequence == sequence
+        {
+            return Ok(consumer);
+        }
+        let _there_is_none = stream.delete_consumer(name).await;
+        let config = pull::Config {
+            durable_name: Some(name.clone()),
+            deliver_policy: DeliverPolicy::ByStartSequence { start_sequence: sequence + 1 },
+            ack_policy: AckPolicy::None,
+            // Otherwise each delivery would cost the servers a sync.
+            memory_storage: true,
+            inactive_threshold: STREAM_AGE_MAX,
+            ..pull::Config::default()
+        };
+        stream.create_consumer(config).await.map_err(unavailable)
+    }
+
+    async fn consume(&self) -> Result<Infallible, NatsError> {
+        let (consumer, state) = (self.open_consumer().await?, &self.worker.state);
+        let (context, inbox) = (context(self.client), self.client.new_inbox());
+        let mut messages = self.client.subscribe(inbox.clone()).await.map_err(unavailable)?;
+        let mut sequence = state.borrow().sequence();
+        loop {
+            let batch = FETCH_MESSAGES_MAX;
+            let request = pull::BatchConfig { batch, no_wait: true, ..Default::default() };
+            consumer.request_batch(request, inbox.clone().into()).await.map_err(unavailable)?;
+            let (mut submitted, mut is_drained) = (Vec::new(), false);
+            for _ in 0..batch {
+                let message = timeout(ANSWER_MAX, next(&mut messages)).await;
+                let message =
+                    message.map_err(|_| unavailable("the consumer does not answer"))??;
+                match message.status {
+                    None => {}
+                    Some(StatusCode::NOT_FOUND | StatusCode::TIMEOUT) => {
+                        is_drained = true;
+                        break;
+                    }
+                    Some(code) => return Err(unavailable(format!("the consumer answers {code}"))),
+                }
+                let message = jetstream::Message { message, context: context.clone() };
+                let info = message.info().map_err(unavailable)?;
+                if info.stream_sequence > sequence + 1 {
+                    // A later delivery may follow one that was lost. The first one cannot.
+                    if info.consumer_sequence > 1 || !submitted.is_empty() {
+                        self.advance(submitted, sequence).await?;
+                        return Err(unavailable("the consumer skipped messages"));
+                    }
+                    state.send_modify(|state| state.skip_to(info.stream_sequence - 1));
+                }
+                sequence = sequence.max(info.stream_sequence);
+                submitted.extend(self.submit(EVENTS, &message.payload).await);
+            }
+            self.advance(submitted, sequence).await?;
+            if is_drained {
+                *self.worker.drained_at.lock() = Some(Instant::now());
+                sleep(TICK).await;
+            }
+        }
+    }
+
+    /// Moves the position when these messages are on disk.
+    async fn advance(&self, submitted: Vec<Stored>, sequence: u64) -> Result<(), NatsError> {
+        for stored in submitted {
+            if !stored.await {
+                *self.seen.lock().await = SeenMessages::default();
+                return Err(unavailable("the store takes no events"));
+            }
+        }
+        self.worker.state.send_modify(|state| state.advance(sequence));
+        Ok(())
+    }
+}

@@ -1,0 +1,180 @@
+//! Connects to NATS, creates the stream, and checks that the servers can keep the promise of an
+//! `OK`.
+
+use std::collections::BTreeSet;
+
+use async_nats::jetstream::context::{CreateStreamError, CreateStreamErrorKind};
+use async_nats::jetstream::stream::{Config, StorageType, Stream};
+use async_nats::jetstream::{self, Context, ErrorCode};
+use async_nats::{Client, ConnectErrorKind, ConnectOptions, StatusCode};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::NatsError::{self, Misconfigured};
+use super::{EVENTS, next, unavailable};
+use crate::limits::{
+    ANSWER_MAX, BATCH_BYTES_MAX, FETCH_MESSAGES_MAX, HEARTBEAT, MESSAGE_OVERHEAD_BYTES, REPLICAS,
+    RETRY_AFTER, SERVER_REPORT_MAX, STREAM_AGE_MAX, SUBSCRIPTION_MESSAGES_MAX, TICK,
+};
+use crate::message::ClusterKey;
+use crate::settings::Settings;
+
+/// Each server answers this with its settings. The operator imports it from the system account.
+const SERVERS: &str = "servers";
+
+/// The context in which the stream's identity is signed.
+const STREAM_ID: &[u8] = b"stream";
+
+/// How to reach the NATS servers, and what they must offer.
+pub struct Servers {
+    pub settings: Settings,
+    pub key: ClusterKey,
+    /// The content of `cluster.nats_key_file`.
+    pub credentials: Option<String>,
+    /// The largest event that clients may send.
+    pub event_bytes_max: usize,
+}
+
+impl Servers {
+    /// Fails if servers answer and are not fit. A node must be able to start while they are away.
+    pub async fn check_at_start(&self) -> Result<(), NatsError> {
+        let check = async {
+            let client = self.connect("check").await?;
+            self.check_servers(&client, &BTreeSet::new()).await
+        };
+        match timeout(ANSWER_MAX, check).await {
+            Ok(Err(error @ Misconfigured(_))) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn connect(&self, name: &str) -> Result<Client, NatsError> {
+        let mut options = ConnectOptions::new()
+            .name(format!("zeolite {name}"))
+            .no_echo()
+            .ignore_discovered_servers()
+            .ping_interval(HEARTBEAT)
+            .connection_timeout(ANSWER_MAX)
+            .reconnect_delay_callback(|attempts| {
+                (TICK * attempts.saturating_sub(REPLICAS) as u32).min(RETRY_AFTER)
+            })
+            .client_capacity(FETCH_MESSAGES_MAX)
+            .subscription_capacity(SUBSCRIPTION_MESSAGES_MAX);
+        if let Some(ca) = &self.settings.ca_file {
+            options = options.add_root_certificates(ca.clone());
+        }
+        options = match self.credentials.as_deref().map(str::trim) {
+            None => options,
+            Some(seed) if seed.starts_with("SU") => options.nkey(seed.to_owned()),
+            Some(credentials) => options.credentials(credentials).map_err(|_| {
+                Misconfigured("cluster.nats_key_file holds no seed (SU...) or credentials".into())
+            })?,
+        };
+        options.connect(&self.settings.nats).await.map_err(|error| match error.kind() {
+            ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
+                Misconfigured("NATS refuses the login; check cluster.nats_key_file".into())
+            }
+            _ => unavailable(error),
+        })
+    }
+
+    /// Returns the stream and its identity. The first node creates it.
+    pub(super) async fn open_stream(&self, client: &Client) -> Result<(Stream, String), NatsError> {
+        let random = getrandom::u64().map_err(unavailable)?.to_be_bytes();
+        let config = Config {
+            name: EVENTS.into(),
+            subjects: vec![EVENTS.into()],
+            description: Some(faster_hex::hex_string(&self.key.sign(STREAM_ID, &random))),
+            num_replicas: REPLICAS,
+            max_age: STREAM_AGE_MAX,
+            max_bytes: self.settings.stream_bytes_max as i64,
+            ..Config::default()
+        };
+        let context = context(client);
+        let stream = match context.get_or_create_stream(config).await {
+            Err(error) if is_name_taken(&error) => {
+                context.get_stream(EVENTS).await.map_err(unavailable)?
+            }
+            stream => stream.map_err(unavailable)?,
+        };
+        let config = &stream.cached_info().config;
+        let id = config.description.clone().unwrap_or_default();
+        let mut signed = vec![0; id.len() / 2];
+        let is_hex = faster_hex::hex_decode(id.as_bytes(), &mut signed).is_ok();
+        // The other nodes would drop what this one publishes and acknowledges.
+        if !is_hex || self.key.verify(STREAM_ID, &signed).is_none() {
+            return Err(Misconfigured(format!(
+                "the stream {EVENTS:?} was not made with this cluster.key_file; use the key of \
+                 the other nodes, or delete the stream"
+            )));
+        }
+        if config.num_replicas < REPLICAS || config.storage != StorageType::File {
+            let why = format!("the stream {EVENTS:?} needs {REPLICAS} replicas in files");
+            return Err(Misconfigured(why));
+        }
+        Ok((stream, id))
+    }
+
+    pub(super) async fn check_stream(&self, client: &Client) -> Result<(), NatsError> {
+        let (stream, _) = self.open_stream(client).await?;
+        let group = stream.cached_info().cluster.clone().unwrap_or_default();
+        let holders = group.replicas.into_iter().map(|peer| peer.name).chain(group.leader);
+        self.check_servers(client, &holders.collect()).await
+    }
+
+    /// Checks every server that answers. Most `holders` of the stream, if known, must be among them.
+    async fn check_servers(
+        &self,
+        client: &Client,
+        holders: &BTreeSet<String>,
+    ) -> Result<(), NatsError> {
+        let inbox = client.new_inbox();
+        let mut reports = client.subscribe(inbox.clone()).await.map_err(unavailable)?;
+        client.publish_with_reply(SERVERS, inbox, "".into()).await.map_err(unavailable)?;
+        let (mut checked, mut wait) = (0, ANSWER_MAX);
+        while let Ok(report) = timeout(wait, next(&mut reports)).await {
+            let report = report?;
+            if report.status == Some(StatusCode::NO_RESPONDERS) {
+                return Err(Misconfigured(format!(
+                    "NATS does not show whether it syncs: import $SYS.REQ.SERVER.PING.VARZ as \
+                     {SERVERS:?} into this account, as docs/cluster.md shows"
+                )));
+            }
+            let report: Value = serde_json::from_slice(&report.payload).map_err(unavailable)?;
+            let name = report["server"]["name"].as_str().unwrap_or_default();
+            self.check_server(&report["data"])
+                .map_err(|why| Misconfigured(format!("the NATS server {name:?} {why}")))?;
+            checked += usize::from(holders.is_empty() || holders.contains(name));
+            if checked >= holders.len().max(REPLICAS) {
+                break;
+            }
+            wait = SERVER_REPORT_MAX;
+        }
+        let is_enough = checked > holders.len().max(REPLICAS) / 2;
+        is_enough.then_some(()).ok_or_else(|| unavailable("too few servers of the stream answer"))
+    }
+
+    fn check_server(&self, settings: &Value) -> Result<(), String> {
+        let jetstream = &settings["jetstream"]["config"];
+        if jetstream.is_object() && jetstream["sync_always"] != true {
+            let fix = "set `sync_interval: always` in its jetstream block";
+            return Err(format!("acknowledges before it syncs: {fix}"));
+        }
+        let needed = self.event_bytes_max.max(BATCH_BYTES_MAX) + MESSAGE_OVERHEAD_BYTES;
+        if settings["max_payload"].as_u64().unwrap_or_default() < needed as u64 {
+            return Err(format!("needs `max_payload: {needed}` for limits.message_bytes_max"));
+        }
+        Ok(())
+    }
+}
+
+/// Another node has just created the stream.
+fn is_name_taken(error: &CreateStreamError) -> bool {
+    matches!(error.kind(), CreateStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NAME_EXIST)
+}
+
+pub(super) fn context(client: &Client) -> Context {
+    let mut context = jetstream::new(client.clone());
+    context.set_timeout(ANSWER_MAX);
+    context
+}
