@@ -93,6 +93,9 @@ pub enum Command {
     /// Print the events that filters select, newest first
     Scan(ScanArgs),
     /// Remove the events that filters select; they may come back by import or from clients
+    ///
+    /// On a running node of a cluster the events are banned, which removes them from all nodes
+    /// and keeps them out until `admin allowevent`.
     Delete(DeleteArgs),
     /// Remove what the configured retention does not keep, or show what that is
     #[command(after_long_help = RETENTION_HELP)]

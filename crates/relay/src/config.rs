@@ -122,6 +122,12 @@ impl Resolved {
             faults
                 .push(format!("{source}: search.enabled needs a build with the feature `search`"));
         }
+        let cluster = &self.config.cluster;
+        let source = self.source(&["cluster", "cluster.node", "cluster.nodes", "cluster.nats"]);
+        faults.extend(cluster.check().err().map(|why| format!("{source}: {why}")));
+        if cluster.is_on() && !self.config.negentropy.enabled {
+            faults.push(format!("{source}: a cluster needs negentropy.enabled = true"));
+        }
         let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
             let (earlier, later) = mirror.split_at_mut(at);

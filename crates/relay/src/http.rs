@@ -39,7 +39,9 @@ use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
 use crate::conn::registry::ConnectionGuard;
+use crate::jobs::cluster::{self, Node};
 use crate::jobs::mirrors::MirrorStatus;
+use crate::jobs::removal::Remover;
 use crate::limits::{
     ACCEPT_PAUSE, ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX, SUSPEND_HANDSHAKES_MAX,
 };
@@ -52,7 +54,7 @@ pub(crate) struct HttpState {
     config: Config,
     monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
-    admin: Admin,
+    pub(crate) admin: Admin,
     auth: Arc<AuthService>,
     proxy_warnings: ProxyWarnings,
 }
@@ -63,18 +65,21 @@ impl HttpState {
         addr: SocketAddr,
         core: &Core,
         mirrors: Vec<MirrorStatus>,
-    ) -> anyhow::Result<Self> {
+        remover: Remover,
+        node: Option<Arc<Node>>,
+    ) -> Self {
         let own_urls = own_urls(&config, addr);
-        let admin = Admin::start(&config, own_urls.clone(), core)?;
-        let terms = LoginTerms { own_urls, ..config.auth.clone() };
-        Ok(Self {
-            monitor: Monitor::of_relay(core),
+        let admin = Admin::new(&config, own_urls.clone(), core, remover, node.clone());
+        let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
+        let terms = LoginTerms { own_urls, node: login, ..config.auth.clone() };
+        Self {
+            monitor: Monitor::of_relay(core, node),
             mirrors,
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
             proxy_warnings: ProxyWarnings::new(),
             config,
-        })
+        }
     }
 
     /// Carries out a request of NIP-86 that came over the control socket.
@@ -242,9 +247,12 @@ async fn serve(
         let (app, http, upgrading) = (&app, &http, &upgrading);
         async move {
             Ok::<_, Infallible>(
-                match !http.config.admin.pubkeys.is_empty() && is_admin_request(&request) {
-                    true => answer_admin(http, request).await,
-                    false => answer(app, http, address, &mut request, upgrading),
+                if !http.config.admin.pubkeys.is_empty() && is_admin_request(&request) {
+                    answer_admin(http, request).await
+                } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
+                    answer_node(http, request).await
+                } else {
+                    answer(app, http, address, &mut request, upgrading)
                 },
             )
         }
@@ -261,12 +269,15 @@ async fn serve(
         Ok(Err(error)) => return tracing::debug!(%error, "http failed"),
         Err(_) => return tracing::debug!("http took too long"),
     }
-    if let Some(Upgrade { socket, client, compression }) = upgrading.into_inner()
+    if let Some(Upgrade { socket, client, compression, claims_node }) = upgrading.into_inner()
         && let Some((socket, early)) = upgraded(socket).await
     {
         let conn = app.registry.register(client.unwrap_or(peer), &http.auth);
         if let Some(compression) = compression {
             conn.compression.get_or_init(|| compression);
+        }
+        if claims_node {
+            conn.greet_node();
         }
         let input = PendingInput { unread: early.into(), ..PendingInput::default() };
         tokio::spawn(websocket::run(app, guard, conn, socket, input.into()));
@@ -278,6 +289,7 @@ struct Upgrade {
     /// If a proxy asked for it.
     client: Option<ClientInfo>,
     compression: Option<Compression>,
+    claims_node: bool,
 }
 
 /// The socket itself, and what was read of it beyond the request: a copy, since even an empty view
@@ -341,7 +353,8 @@ fn start_upgrade(
         Ok((mut answer, socket)) => {
             let negotiate = || websocket::negotiate(request.headers(), answer.headers_mut());
             let compression = http.config.server.compression.then(negotiate).flatten();
-            *upgrading.lock() = Some(Upgrade { socket, client, compression });
+            let claims_node = request.uri().query() == Some(cluster::NODE_QUERY);
+            *upgrading.lock() = Some(Upgrade { socket, client, compression, claims_node });
             answer.map(|_| Full::default())
         }
         Err(_) => text(StatusCode::BAD_REQUEST, "not a WebSocket handshake\n"),
@@ -395,6 +408,23 @@ async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answ
     let mut answer = content("application/json", body.into());
     *answer.status_mut() = status;
     with_close(with_cors(answer))
+}
+
+async fn answer_node(http: &Arc<HttpState>, request: Request<Incoming>) -> Answer {
+    let refusal = || text(StatusCode::FORBIDDEN, "this is for the nodes of the cluster\n");
+    let token = request.headers().get(header::AUTHORIZATION);
+    if !http.admin.node.as_ref().zip(token).is_some_and(|(node, token)| node.accepts(token)) {
+        return refusal();
+    }
+    let Ok(body) = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n");
+    };
+    let state = Arc::clone(http);
+    match tokio::task::spawn_blocking(move || state.admin.answer_node(&body.to_bytes())).await {
+        Ok(Some(answer)) => content("application/octet-stream", answer.into()),
+        Ok(None) => refusal(),
+        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n"),
+    }
 }
 
 fn wants_document(headers: &HeaderMap) -> bool {

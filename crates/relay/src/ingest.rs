@@ -10,10 +10,12 @@ mod fair_queue;
 mod origin;
 pub(crate) mod plugin;
 mod queue;
+mod replicate;
 mod verify;
 
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals};
 pub(crate) use commit::commit;
 pub(crate) use origin::Upstream;
 pub(crate) use queue::{Ingest, Queue, SubmissionBatch};
+pub(crate) use replicate::{AnswerTicket, Replication};
 pub(crate) use verify::Verifiers;

@@ -32,7 +32,9 @@ use crate::config::Config;
 pub use crate::http::Monitor;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{HttpState, Tls, accept};
+use crate::jobs::cluster::{Identity, Node};
 use crate::jobs::mirrors;
+use crate::jobs::removal::Remover;
 use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
 use crate::metrics::Metrics;
 use crate::server::suspend::SuspendedConn;
@@ -79,14 +81,19 @@ struct Relay {
 impl Relay {
     /// Does everything that can fail, and nothing that clients notice.
     fn open(
-        config: Config,
+        mut config: Config,
         listener: &std::net::TcpListener,
         store: Option<OpenStore>,
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Self> {
         let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
         let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
+        let identity = Identity::load(&config)?;
+        config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let core = Core::open(&config, connections_max, store, metrics)?;
+        let remover = Remover::start(&core).context("start administration")?;
+        let node = identity.map(|identity| Node::start(&config, identity, &core, remover.clone()));
+        let node = node.transpose()?;
         let listener =
             core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
         let addr = listener.local_addr().context("read the listening address")?;
@@ -95,12 +102,12 @@ impl Relay {
             let listener =
                 listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
-            core.spawn(Monitor::of_relay(&core).serve(listener));
+            core.spawn(Monitor::of_relay(&core, node.clone()).serve(listener));
         }
         let mirrors = config.mirror.iter().map(|settings| mirrors::start(&core, settings));
         let mirrors = mirrors.collect::<Result<_, _>>()?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
-        let http = Arc::new(HttpState::new(config, addr, &core, mirrors)?);
+        let http = Arc::new(HttpState::new(config, addr, &core, mirrors, remover, node));
         Ok(Self { http, listener: Some(listener), accepting: None, core })
     }
 

@@ -335,3 +335,18 @@ pub(crate) const STOP_MAX: Duration = Duration::from_millis(4500);
 
 /// The part of it in which events that are under way are answered. In the rest connections close.
 pub(crate) const STOP_ANSWERS_MAX: Duration = Duration::from_millis(3000);
+
+// Cluster.
+
+/// How often a node saves its position in the stream. After a restart it reads that much again.
+pub(crate) const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
+
+/// The longest pause between failed comparisons with another node.
+pub(crate) const COMPARE_RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// Decisions in one message: 290 kB of those that `delete` makes.
+pub(crate) const DECISIONS_PAGE: usize = 2048;
+
+/// Banned events up to which `delete` works in a cluster. Each decision writes their file, which has
+/// 30 MB then.
+pub(crate) const BANNED_EVENTS_MAX: usize = 100_000;

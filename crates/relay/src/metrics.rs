@@ -178,6 +178,14 @@ series! {
     /// (`accepted`, `refused`), `ephemeral_dropped` (not sent, as the upstream was away or too
     /// slow)
     mirror_events: Configured = "zeolite_mirror_events_total",
+    /// 1 while this node of a cluster catches up or the stream is away; `/health` says which
+    cluster_not_ready: Gauge = "zeolite_cluster_not_ready",
+    /// other nodes that do not answer
+    cluster_unreachable: Gauge = "zeolite_cluster_unreachable_nodes",
+    /// new events that came from other nodes by a mirror, not by the stream
+    cluster_mirrored: Counter = "zeolite_cluster_mirrored_total",
+    /// events that are stored here and were answered with `error: not replicated yet`
+    cluster_unreplicated: Counter = "zeolite_cluster_unreplicated_total",
 }
 
 const SECONDS_BUCKETS: [f64; 16] = [

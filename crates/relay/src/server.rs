@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
+use zeolite_cluster::PublishQueue;
 use zeolite_proto::{Event, Seq};
 use zeolite_search::SearchKinds;
 use zeolite_session::SessionLimits;
@@ -25,7 +26,7 @@ use crate::config::Config;
 use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::{AdmitterIn, Ingest};
+use crate::ingest::{AdmitterIn, AnswerTicket, Ingest};
 use crate::limits::{ACTIVITY_SAMPLE_S, LOG_PERIOD_S, RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
@@ -184,6 +185,8 @@ pub struct AppState {
     pub(crate) ephemerals: EphemeralCount,
     /// Every ephemeral event, for mirrors that send them up.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
+    /// Events for the stream, in a cluster that has one.
+    pub(crate) publish_queue: Option<Arc<PublishQueue<AnswerTicket>>>,
     /// The newest event that was fanned out.
     pub(crate) newest: watch::Receiver<Seq>,
     pub(crate) newest_at_start: Seq,

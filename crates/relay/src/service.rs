@@ -28,6 +28,7 @@ use self::handover::{Handover, Predecessor, Successor};
 use crate::config::{Config, Resolved};
 use crate::data_dir::store_options;
 use crate::http::tls::{Certificate, TlsTasks};
+use crate::jobs::cluster::check_servers;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::metrics::Metrics;
 use crate::server::suspend::SuspendedConn;
@@ -98,6 +99,7 @@ impl<'a> Service<'a> {
             runtime.thread_name("service").enable_all().build().context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let certificate = Certificate::load(&resolved.config.tls)?;
+        check_servers(&resolved.config, &runtime)?;
         let Handover { listener, control, connections } = match &mut predecessor {
             Some(predecessor) => predecessor.take_over(&mut resolved.config)?,
             None => Handover {
@@ -231,6 +233,7 @@ impl<'a> Service<'a> {
                 json!(control::import(&relay.core, &events, is_trusted)?)
             }
             Request::Delete { seqs, archived } => {
+                relay.http.admin.ban_deleted(&seqs)?;
                 json!(control::delete(&relay.core, seqs, &archived)?)
             }
         })
@@ -262,6 +265,7 @@ impl<'a> Service<'a> {
         let certificate = Certificate::load(&resolved.config.tls)?;
         Log::check(&resolved.config)?;
         check_policy_program(&resolved.config)?;
+        check_servers(&resolved.config, &self.runtime)?;
         let keeps_store = store_options(&resolved.config) == store_options(old);
 
         let (connections, store, start) = self.suspend()?;

@@ -30,6 +30,8 @@ settings! { pub struct LoginTerms {
         /// URLs of this relay. A login that names another relay is refused: otherwise another
         /// relay could pass our challenge on to its own client, and log in here with the answer.
         own_urls: Vec<String> = Vec::new();
+        /// In a cluster: the key of the nodes, and the URL by which they name this one.
+        node: Option<(PubKey, String)> = None;
     }
 } }
 
@@ -105,7 +107,9 @@ impl Logins {
 
     /// The error has the URL that the login names instead.
     pub(crate) fn check_url(&self, event: EventRef<'_>) -> Result<(), (Reason, String)> {
-        if values(event, b"relay").any(|url| self.is_own(&url)) {
+        let node = self.terms.node.as_ref().filter(|(key, _)| *key == event.pubkey());
+        let is_own = |url: String| node.map_or_else(|| self.is_own(&url), |(_, own)| *own == url);
+        if values(event, b"relay").any(is_own) {
             return Ok(());
         }
         let names = self.terms.own_urls.join(" or ");

@@ -30,6 +30,12 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         let (store, admitter, committer) = open_to_write(config, instead)?;
         (store, Some((admitter, committer)))
     };
+    if config.cluster.is_on() && !args.archived && !args.dry_run {
+        terminal::say(match relay {
+            Some(_) => "the events are banned on all nodes; `admin allowevent` lifts a ban",
+            None => "this node is stopped, and the others will bring the events back to it",
+        });
+    }
     let mut walk = match args.archived {
         true => Walk::archived(&store, &filters)?,
         false => Walk::newest_first(&store, &filters),

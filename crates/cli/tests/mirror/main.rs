@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
+mod cluster;
 mod directions;
 mod ephemeral;
 mod fake_relay;

@@ -42,6 +42,7 @@ settings! { pub struct Config {
         metrics: MetricsConfig;
         auth: LoginTerms;
         policy: Rules;
+        cluster: zeolite_cluster::Settings;
         // Their names differ.
         mirror: Vec<zeolite_mirror::Settings>;
         // Their kinds differ.

@@ -41,6 +41,8 @@ impl AuthService {
 pub(crate) struct LoginState {
     challenge: [u8; 16],
     was_challenged: bool,
+    #[serde(default)]
+    claims_node: bool,
     keys: Vec<[u8; 32]>,
 }
 
@@ -48,6 +50,7 @@ pub(crate) struct Login {
     auth: Arc<AuthService>,
     challenge: Challenge,
     was_challenged: AtomicBool,
+    claims_node: AtomicBool,
     viewer: ArcSwap<Viewer>,
 }
 
@@ -57,6 +60,7 @@ impl Login {
             auth: Arc::clone(auth),
             challenge: Challenge(random_bytes()),
             was_challenged: AtomicBool::new(false),
+            claims_node: AtomicBool::new(false),
             viewer: ArcSwap::new(Arc::clone(&auth.anonymous)),
         }
     }
@@ -70,6 +74,7 @@ impl Login {
         LoginState {
             challenge: self.challenge.0,
             was_challenged: self.was_challenged.load(Ordering::Relaxed),
+            claims_node: self.claims_node(),
             keys: self.viewer().logins().iter().map(|key| key.0).collect(),
         }
     }
@@ -78,6 +83,7 @@ impl Login {
     pub(crate) fn restore(&mut self, state: LoginState) {
         self.challenge = Challenge(state.challenge);
         self.was_challenged = state.was_challenged.into();
+        self.claims_node = state.claims_node.into();
         for key in state.keys {
             self.set_viewer(self.viewer().with_login(PubKey(key)).into());
         }
@@ -90,6 +96,17 @@ impl Login {
 
     pub(crate) fn viewer(&self) -> Arc<Viewer> {
         self.viewer.load_full()
+    }
+
+    /// Whether the client says that it is another node. That alone gives it no rights.
+    pub(crate) fn claims_node(&self) -> bool {
+        self.claims_node.load(Ordering::Relaxed)
+    }
+
+    /// Whether the client has logged in as another node of the cluster.
+    pub(crate) fn is_node(&self) -> bool {
+        let node = self.auth.terms.node.as_ref();
+        node.is_some_and(|(key, _)| self.viewer.load().is_logged_in_as(key))
     }
 
     pub(crate) fn set_viewer(&self, viewer: Arc<Viewer>) {
@@ -115,6 +132,12 @@ impl Conn {
         if terms.required || terms.prompted {
             self.challenge();
         }
+    }
+
+    /// A node needs the challenge at once: a filter without kinds would not bring it.
+    pub(crate) fn greet_node(&self) {
+        self.login.claims_node.store(true, Ordering::Relaxed);
+        self.challenge();
     }
 
     pub(crate) fn warn_of_login_url(&self, url: &str) {

@@ -10,12 +10,13 @@ use anyhow::{Context, ensure};
 use k256::schnorr::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use zeolite_cluster::ClusterKey;
 use zeolite_proto::{EventId, Kind, PubKey, Timestamp, decode_bech32};
 
 use crate::system::clock;
 
-/// The longest file that may hold a key: 64 hex digits or `nsec1` and 58 letters, and blanks.
-const FILE_BYTES_MAX: u64 = 1 << 10;
+/// The longest file that may hold a key. Credentials for NATS have a few kB.
+const FILE_BYTES_MAX: u64 = 16 << 10;
 
 pub struct SecretKey(SigningKey);
 
@@ -33,13 +34,12 @@ impl SecretKey {
 
     /// Reads the key from a file, which must be readable by its owner only.
     pub fn read_private(path: &Path) -> anyhow::Result<Self> {
-        let shown = path.display();
-        let read = || format!("read the key from {shown}");
-        let file = File::open(path).with_context(read)?;
-        ensure_private(&file).with_context(read)?;
-        let mut text = String::new();
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text).with_context(read)?;
-        Self::parse(&text).with_context(read)
+        Self::parse(&read_private_file(path)?)
+            .with_context(|| format!("read the key from {}", path.display()))
+    }
+
+    pub(crate) fn cluster_key(&self) -> ClusterKey {
+        ClusterKey::new(&self.0.to_bytes())
     }
 
     pub fn pubkey(&self) -> PubKey {
@@ -68,6 +68,14 @@ impl SecretKey {
         let (id, event) = self.sign(Kind::AUTH, &tags, clock::now());
         (id, event.to_string())
     }
+}
+
+/// Reads a file with a secret, which must be readable by its owner only.
+pub(crate) fn read_private_file(path: &Path) -> anyhow::Result<String> {
+    let read = || format!("read the key from {}", path.display());
+    let file = File::open(path).with_context(read)?;
+    ensure_private(&file).with_context(read)?;
+    std::io::read_to_string(file.take(FILE_BYTES_MAX)).with_context(read)
 }
 
 fn ensure_private(file: &File) -> anyhow::Result<()> {

@@ -1,25 +1,25 @@
 //! Administration over HTTP (NIP-86), authorised by signed events (NIP-98).
 
 mod auth;
-mod removal;
 mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::ensure;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use zeolite_policy::{FollowUp, Moderation, manage};
-use zeolite_proto::{EventId, EventRef, Filter, Kind, TagRef, TagStr};
+use zeolite_proto::{EventId, EventRef, Filter, Kind, Seq, TagRef, TagStr};
 use zeolite_store::{ArchivePart, ReadError, Scan, ScanState, SliceBudget, Store};
 
 use self::auth::AdminAuth;
-use self::removal::Remover;
 use crate::config::Config;
+use crate::jobs::cluster::Node;
+use crate::jobs::removal::Remover;
 use crate::limits::{
-    REPORT_REASONS_MAX, REPORT_TAGS_READ_MAX, REPORTED_EVENTS_MAX, REPORTS_READ_MAX,
-    SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX,
+    BANNED_EVENTS_MAX, REPORT_REASONS_MAX, REPORT_TAGS_READ_MAX, REPORTED_EVENTS_MAX,
+    REPORTS_READ_MAX, SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX,
 };
 use crate::server::{AppState, Core};
 use crate::system::clock;
@@ -27,45 +27,94 @@ use crate::system::clock;
 /// The media type of requests (NIP-86).
 pub(super) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
 
-pub(super) struct Admin {
+pub(crate) struct Admin {
     app: Arc<AppState>,
     store: Store,
     auth: AdminAuth,
     remover: Remover,
+    pub(super) node: Option<Arc<Node>>,
 }
 
 impl Admin {
-    /// Removes what is banned and still stored.
-    pub(super) fn start(
+    pub(super) fn new(
         config: &Config,
         own_urls: Vec<String>,
         core: &Core,
-    ) -> anyhow::Result<Self> {
-        let remover = Remover::start(core).context("start administration")?;
+        remover: Remover,
+        node: Option<Arc<Node>>,
+    ) -> Self {
         let auth = AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db);
         let (app, store) = (Arc::clone(core.app()), core.store().clone());
-        Ok(Self { app, store, auth, remover })
+        Self { app, store, auth, remover, node }
     }
 
     /// Carries out one request. Takes as long as a write to disk, or a short scan.
     pub(super) fn answer(&self, token: Option<&str>, body: &[u8]) -> (StatusCode, String) {
-        let (status, answer) = match self.auth.check(token, body, clock::now()) {
-            Ok(admin) => match self.carry_out(body) {
-                Ok(result) => {
-                    let request = String::from_utf8_lossy(&body[..body.len().min(200)]);
-                    tracing::info!(%admin, %request, "administration");
-                    (StatusCode::OK, json!({ "result": result }))
-                }
-                Err(error) => (StatusCode::OK, json!({ "error": error })),
-            },
-            Err((status, why)) => (status, json!({ "error": why })),
-        };
+        let (status, answer) =
+            match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
+                Ok(admin) => match self.carry_out(body) {
+                    Ok(result) => {
+                        let request = String::from_utf8_lossy(&body[..body.len().min(200)]);
+                        tracing::info!(%admin, %request, "administration");
+                        (StatusCode::OK, json!({ "result": result }))
+                    }
+                    Err(error) => (StatusCode::OK, json!({ "error": error })),
+                },
+                Err((status, why)) => (status, json!({ "error": why })),
+            };
         (status, answer.to_string())
     }
 
+    /// `None` if the request is not from another node.
+    pub(super) fn answer_node(&self, request: &[u8]) -> Option<Vec<u8>> {
+        self.node
+            .as_ref()?
+            .answer(request, |signature, at| self.auth.take_for_node(signature, at, clock::now()))
+    }
+
+    /// In a cluster, bans the events that `delete` removes: other nodes would bring them back.
+    pub(crate) fn ban_deleted(&self, seqs: &[u64]) -> anyhow::Result<()> {
+        if self.node.is_none() || seqs.is_empty() {
+            return Ok(());
+        }
+        ensure!(
+            self.app.policy.current().moderation.banned_events.len() < BANNED_EVENTS_MAX,
+            "in a cluster, delete bans each event, and {BANNED_EVENTS_MAX} are banned; remove the \
+             rest with `admin banpubkey` or a [[retention]] rule"
+        );
+        let mut orders = Vec::new();
+        for seq in seqs {
+            if let Some(event) = self.store.snapshot()?.get(Seq(*seq))? {
+                let params = json!([event.id().to_string(), "deleted"]);
+                orders.push(json!({ "method": "banevent", "params": params }).to_string());
+            }
+        }
+        self.decide(&orders).map(|_| ()).map_err(anyhow::Error::msg)
+    }
+
+    /// Changes the lists, here and on other nodes. Returns the follow-up of the last order.
+    fn decide(&self, orders: &[impl AsRef<[u8]>]) -> Result<FollowUp, String> {
+        let mut decisions = Vec::new();
+        let outcome = self.app.policy.change(|state| {
+            // A store that was in a cluster may return to it.
+            let is_recorded = self.node.is_some() || !state.decisions.is_empty();
+            orders.iter().try_fold(FollowUp::Done, |_, order| {
+                let follow_up = manage(state, order.as_ref())?;
+                if is_recorded {
+                    decisions.extend(state.record(order.as_ref(), clock::now_ms()));
+                }
+                Ok(follow_up)
+            })
+        });
+        let outcome = outcome.map_err(|error| format!("the decision was not written: {error}"))?;
+        if let Some(node) = &self.node {
+            node.announce(&decisions);
+        }
+        outcome
+    }
+
     pub(super) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
-        let outcome = self.app.policy.change(|state| manage(state, body));
-        match outcome.map_err(|error| format!("the decision was not written: {error}"))?? {
+        match self.decide(&[body])? {
             FollowUp::Done | FollowUp::ChangeDocument => {}
             FollowUp::Answer(list) => return Ok(list),
             FollowUp::ListReports => {

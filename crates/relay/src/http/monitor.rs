@@ -17,6 +17,7 @@ use zeolite_store::Store;
 
 use super::{ACCEPT_PAUSE, Answer, content, empty, text};
 use crate::config::Config;
+use crate::jobs::cluster::Node;
 use crate::jobs::mirrors::MirrorStatus;
 use crate::limits::{HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX};
 use crate::metrics::Metrics;
@@ -29,16 +30,17 @@ pub struct Monitor {
     core: Option<(Arc<AppState>, Store)>,
     /// The one mirror of `zeolite-mirror`. `/health` shows its state.
     mirror: Option<MirrorStatus>,
+    node: Option<Arc<Node>>,
 }
 
 impl Monitor {
-    pub(crate) fn of_relay(core: &Core) -> Self {
-        Self::new(&core.app().metrics, Some(core), None)
+    pub(crate) fn of_relay(core: &Core, node: Option<Arc<Node>>) -> Self {
+        Self { node, ..Self::new(&core.app().metrics, Some(core), None) }
     }
 
     pub fn new(metrics: &Arc<Metrics>, core: Option<&Core>, mirror: Option<MirrorStatus>) -> Self {
         let core = core.map(|core| (Arc::clone(core.app()), core.store().clone()));
-        Self { metrics: Arc::clone(metrics), core, mirror }
+        Self { metrics: Arc::clone(metrics), core, mirror, node: None }
     }
 
     /// Answers on a separate address for ever. Its sockets do not count as clients, so a relay that
@@ -84,6 +86,7 @@ impl Monitor {
 
     fn health(&self) -> Answer {
         let fault = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
+        let fault = fault.or_else(|| Some(self.node.as_ref()?.fault()?.to_owned()));
         match (fault, &self.mirror) {
             (Some(fault), _) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
             (None, Some(mirror)) => text(StatusCode::OK, mirror.line() + "\n"),
@@ -108,6 +111,9 @@ impl Monitor {
             metrics.search_events.set(events as f64);
             metrics.search_lag_events.set(lag as f64);
         }
+        let node = self.node.as_deref();
+        metrics.cluster_not_ready.set(f64::from(node.and_then(Node::fault).is_some()));
+        metrics.cluster_unreachable.set(node.map_or(0, Node::unreachable_nodes) as f64);
         metrics.render()
     }
 }

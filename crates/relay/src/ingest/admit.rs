@@ -16,6 +16,7 @@ use zeolite_store::{Admitted, Admitter, ArchivePart, PendingBatch, WriteError};
 
 use super::commit::CommitterIn;
 use super::origin::{Answer, Origin};
+use super::replicate::Replication;
 use super::verify::{Checked, CheckedSlice, Verifiers};
 use crate::data_dir::policy::PolicyState;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
@@ -66,6 +67,8 @@ pub(crate) struct AdmitterThread {
     /// To the mirrors that send them up.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     pub(crate) committer: Sender<CommitterIn>,
+    /// In a cluster with a stream.
+    pub(crate) replication: Option<Replication>,
     pub(crate) start: Instant,
     pub(crate) removals: Removals,
     /// The count of deletions at the last failed commit: what was known before it may be lost.
@@ -95,7 +98,8 @@ struct Batch {
     /// The duplicates among `origins`, by place and id, with the count of deletions when they were
     /// found.
     known: Vec<(usize, EventId, u64)>,
-    ephemeral: Vec<(Event, Receipt)>,
+    /// With their places in `origins`.
+    ephemeral: Vec<(Event, usize)>,
 }
 
 impl AdmitterThread {
@@ -165,14 +169,25 @@ impl AdmitterThread {
     }
 
     fn admit(&mut self, mut batch: Batch) {
-        for (event, receipt) in mem::take(&mut batch.ephemeral) {
+        let now = clock::steady();
+        for (event, at) in mem::take(&mut batch.ephemeral) {
+            let (origin, _) = &batch.origins[at];
+            let (is_from_node, receipts) = (origin.is_from_node(), vec![origin.receipt]);
+            if let Some(replication) = self.replication.as_ref().filter(|_| !is_from_node) {
+                replication.publish_ephemeral(now, &event);
+            }
             let number = self.ephemerals.count_one();
             let _nobody_follows = self.ephemeral_feed.send(event.clone());
-            let message = FanoutIn::Ephemeral { number, event, receipts: vec![receipt] };
+            let message = FanoutIn::Ephemeral { number, event, is_from_node, receipts };
             let _stopping = self.fanout.blocking_send(message);
         }
-        let (pending, outcomes) = self.admit_stored(&mut batch);
+        let offered = self.replication.iter().flat_map(|_| &batch.events);
+        let offered = offered.map(|event| Event::clone(event)).collect();
+        let (pending, outcomes) = self.admit_stored(&mut batch, now);
         self.recheck_known(&mut batch);
+        if let Some(replication) = &self.replication {
+            replication.publish(now, &mut batch.origins, offered, &outcomes);
+        }
         let mut outcomes = outcomes.into_iter();
         let mut answers = Vec::with_capacity(batch.origins.len());
         for (origin, known) in batch.origins {
@@ -186,7 +201,11 @@ impl AdmitterThread {
         self.commit(pending, answers, None);
     }
 
-    fn admit_stored(&mut self, batch: &mut Batch) -> (Option<PendingBatch>, Vec<Option<Outcome>>) {
+    fn admit_stored(
+        &mut self,
+        batch: &mut Batch,
+        now: Timestamp,
+    ) -> (Option<PendingBatch>, Vec<Option<Outcome>>) {
         let events = mem::take(&mut batch.events);
         let count = events.len();
         if count == 0 {
@@ -195,8 +214,16 @@ impl AdmitterThread {
         let deletes =
             |event: &Verified<Event>| matches!(event.view().kind(), Kind::DELETION | Kind::VANISH);
         let has_deletions = events.iter().any(deletes);
-        match self.admitter.admit(events, clock::steady()) {
-            Ok(admitted) => {
+        let offered = batch.origins.iter().filter(|(_, outcome)| outcome.is_none());
+        let times = offered.map(|(origin, _)| origin.admitted_at().unwrap_or(now));
+        match self.admitter.admit_at(events, times.clone()) {
+            Ok(mut admitted) => {
+                // Events from the stream may have expired since. They replace older versions, as they
+                // did on the first node, but are not delivered.
+                if self.replication.is_some() && times.min() < Some(now) {
+                    let alive = admitted.stored.iter().filter(|(_, it)| !it.view().is_expired(now));
+                    admitted.stored = alive.cloned().collect();
+                }
                 self.publish(&admitted, batch.receipts(&admitted), has_deletions);
                 (Some(admitted.pending), admitted.outcomes)
             }
@@ -329,7 +356,7 @@ impl Batch {
                     let is_known = known.contains(&origin.id);
                     if !is_known {
                         known.insert(&origin.id, 0);
-                        self.ephemeral.push((event.into_inner(), origin.receipt));
+                        self.ephemeral.push((event.into_inner(), self.origins.len()));
                     }
                     Some(if is_known { Outcome::Duplicate } else { Outcome::Ephemeral })
                 }

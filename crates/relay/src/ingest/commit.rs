@@ -100,6 +100,9 @@ fn send(mut answer: Answer, is_failing: bool, metrics: &Metrics, now: Instant) {
     if is_failing && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate) {
         answer.outcome = Outcome::Failed;
     }
+    if let Some(held) = answer.origin.held.take() {
+        return held.set(answer);
+    }
     metrics.answered(answer.origin.receipt, &answer.outcome, now);
     answer.send();
 }

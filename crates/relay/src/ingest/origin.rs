@@ -5,9 +5,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_policy::PluginSource;
-use zeolite_proto::{EventId, Outcome, PubKey, Reason, RelayMsg};
+use zeolite_proto::{EventId, Outcome, PubKey, Reason, RelayMsg, Timestamp};
 
 use super::queue::InFlight;
+use super::replicate::HeldAnswer;
 use crate::conn::{Conn, ConnId, SignatureRecord};
 use crate::metrics::activity::Receipt;
 
@@ -19,6 +20,8 @@ pub(super) struct Origin {
     pub(super) source: Source,
     /// Once the event has left the queue.
     pub(super) in_flight: Option<Arc<InFlight>>,
+    /// If its answer waits for the stream of a cluster.
+    pub(super) held: Option<Arc<HeldAnswer>>,
 }
 
 pub(super) enum Source {
@@ -55,6 +58,8 @@ pub(crate) struct Upstream {
     /// Empty for an import.
     url: Arc<str>,
     signatures: SignatureRecord,
+    /// Another node of the cluster, or its stream.
+    pub(crate) is_node: bool,
 }
 
 impl Upstream {
@@ -64,7 +69,11 @@ impl Upstream {
     }
 
     pub(crate) fn new(url: &str) -> Self {
-        Self { url: url.into(), signatures: SignatureRecord::default() }
+        Self { url: url.into(), signatures: SignatureRecord::default(), is_node: false }
+    }
+
+    pub(crate) fn node(url: &str) -> Self {
+        Self { is_node: true, ..Self::new(url) }
     }
 }
 
@@ -76,6 +85,8 @@ pub(super) struct MirrorBatch {
     /// The operator trusts the upstream to have verified the signatures.
     is_trusted: bool,
     upstream: Arc<Upstream>,
+    /// When another node admitted the events.
+    admitted_at: Option<Timestamp>,
     /// For the whole batch, until it is answered.
     _permit: OwnedSemaphorePermit,
 }
@@ -85,13 +96,17 @@ impl MirrorBatch {
         events: usize,
         is_trusted: bool,
         upstream: Arc<Upstream>,
+        admitted_at: Option<Timestamp>,
         permit: OwnedSemaphorePermit,
     ) -> (Arc<Self>, oneshot::Receiver<Vec<Outcome>>) {
         let (done, waiting) = oneshot::channel();
         // Events without an answer were not stored.
         let outcomes = Mutex::new(vec![Outcome::Failed; events]);
         let done = Some(done);
-        (Arc::new(Self { outcomes, done, is_trusted, upstream, _permit: permit }), waiting)
+        (
+            Arc::new(Self { outcomes, done, is_trusted, upstream, admitted_at, _permit: permit }),
+            waiting,
+        )
     }
 }
 
@@ -120,6 +135,20 @@ impl Origin {
 
     pub(super) fn is_import(&self) -> bool {
         matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.url.is_empty())
+    }
+
+    pub(super) fn is_from_client(&self) -> bool {
+        matches!(self.source, Source::Client { .. })
+    }
+
+    pub(super) fn is_from_node(&self) -> bool {
+        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.is_node)
+    }
+
+    /// When another node admitted the event.
+    pub(super) fn admitted_at(&self) -> Option<Timestamp> {
+        let Source::Mirror(batch, _) = &self.source else { return None };
+        batch.admitted_at
     }
 
     pub(super) fn plugin_source(&self) -> PluginSource<'_> {

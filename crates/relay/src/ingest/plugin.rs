@@ -116,13 +116,13 @@ impl PluginThread {
     }
 
     /// Asks about every valid event of a slice. Requests to vanish (NIP-62) and the operator's
-    /// imports are always accepted.
+    /// imports are always accepted, and so are events that another node has accepted.
     fn take(&mut self, slice: CheckedSlice) {
         let now = self.start.elapsed();
         let (number, first_token) = (slice.number, self.next_token);
         for (at, (origin, checked)) in slice.events.iter().enumerate() {
             let Checked::Valid(event) = checked else { continue };
-            if event.view().kind() == Kind::VANISH || origin.is_import() {
+            if event.view().kind() == Kind::VANISH || origin.is_import() || origin.is_from_node() {
                 continue;
             }
             let mut line = Vec::new();

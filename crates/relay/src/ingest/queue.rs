@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use zeolite_proto::{Event, Outcome};
+use zeolite_proto::{Event, Outcome, Timestamp};
 
 use super::fair_queue::FairQueue;
 use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream};
@@ -68,13 +68,15 @@ impl Ingest {
         events: Vec<Event>,
         is_trusted: bool,
         upstream: &Arc<Upstream>,
+        admitted_at: Option<Timestamp>,
     ) -> oneshot::Receiver<Vec<Outcome>> {
         self.metrics.events_received.increment(events.len() as u64);
         let cost = |event: &Event| event.record_bytes().max(self.cost_bytes_min);
         let cost_bytes = events.iter().map(cost).sum::<usize>().min(INGEST_BYTES_MAX / 2);
         let permit = acquire(&self.permits, cost_bytes).await;
         let upstream = Arc::clone(upstream);
-        let (batch, outcomes) = MirrorBatch::new(events.len(), is_trusted, upstream, permit);
+        let (batch, outcomes) =
+            MirrorBatch::new(events.len(), is_trusted, upstream, admitted_at, permit);
         let submissions = events.into_iter().enumerate().map(|(at, event)| {
             Submission::new(Source::Mirror(Arc::clone(&batch), at), event, None)
         });
@@ -119,8 +121,14 @@ impl Submission {
         let index_keys = EVENT_COST + view.letter_tags().count();
         let store_cost = index_keys + event.record_bytes() / RECORD_BYTES_PER_COST;
         let receipt = Receipt { kind: view.kind(), at: received };
-        let origin =
-            Origin { id: view.id(), author: view.pubkey(), receipt, source, in_flight: None };
+        let origin = Origin {
+            id: view.id(),
+            author: view.pubkey(),
+            receipt,
+            source,
+            in_flight: None,
+            held: None,
+        };
         Self { origin, event, store_cost }
     }
 

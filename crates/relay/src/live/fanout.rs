@@ -49,7 +49,7 @@ pub(crate) enum FanoutIn {
     /// From the admitter, in the order of their `Seq`. Receipts are for the metrics.
     Admitted(Arc<[(Seq, Event)]>, Vec<Receipt>),
     /// From the admitter. Ephemeral events are numbered in their order.
-    Ephemeral { number: u64, event: Event, receipts: Vec<Receipt> },
+    Ephemeral { number: u64, event: Event, is_from_node: bool, receipts: Vec<Receipt> },
     /// From the admitter: a commit failed, and events after this one are lost.
     RolledBack(Seq),
     /// From a query worker: a subscription was given everything up to `stored_seq`, and `EOSE`.
@@ -149,7 +149,11 @@ impl LiveSubscription {
             Order::Stored(seq) => {
                 matches!(self.phase, Phase::Live { stored_seq } if stored_seq < seq)
             }
-            Order::Ephemeral(number) => self.ephemeral_seq < number,
+            // Each node gets it from the first. A second copy could come after a reload has forgotten it.
+            Order::Ephemeral { number, is_from_node } => {
+                self.ephemeral_seq < number
+                    && !(is_from_node && self.subscription.conn.login.claims_node())
+            }
         }
     }
 }
@@ -157,7 +161,7 @@ impl LiveSubscription {
 #[derive(Clone, Copy)]
 enum Order {
     Stored(Seq),
-    Ephemeral(u64),
+    Ephemeral { number: u64, is_from_node: bool },
 }
 
 /// The cost of the current event for one connection, over all its subscriptions.
@@ -285,8 +289,8 @@ impl Fanout {
                     self.admitted(*seq, event);
                 }
             }
-            FanoutIn::Ephemeral { number, event, .. } => {
-                self.offer_to_all(&event, Order::Ephemeral(number));
+            FanoutIn::Ephemeral { number, event, is_from_node, .. } => {
+                self.offer_to_all(&event, Order::Ephemeral { number, is_from_node });
                 self.ephemerals.push(number, event);
             }
             FanoutIn::RolledBack(durable) => self.recent.roll_back(durable),
@@ -375,7 +379,7 @@ impl Fanout {
                     stats.sent_bytes += bytes as u64;
                     *at_once_left -= 1;
                 }
-                (_, Order::Ephemeral(_)) => stats.ephemeral_dropped += 1,
+                (_, Order::Ephemeral { .. }) => stats.ephemeral_dropped += 1,
                 (Some(Offer::Gone), Order::Stored(_)) => {}
                 (Some(Offer::Full), Order::Stored(seq)) => {
                     stats.lagged += 1;
@@ -394,7 +398,8 @@ impl Fanout {
             return;
         }
         let walks = subscription.walks();
-        for event in self.ephemerals.after(ephemeral_seq) {
+        let is_client = !subscription.conn.login.claims_node();
+        for event in self.ephemerals.after(ephemeral_seq).filter(|_| is_client) {
             let offer = match self.walk_left.checked_sub(walks * event.record_bytes()) {
                 Some(left) => {
                     self.walk_left = left;

@@ -42,7 +42,9 @@ use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::plugin::PluginThread;
-use crate::ingest::{self, AdmitterIn, AdmitterThread, Ingest, Queue, Removals, Verifiers};
+use crate::ingest::{
+    self, AdmitterIn, AdmitterThread, Ingest, Queue, Removals, Replication, Verifiers,
+};
 use crate::jobs::members::ContactLists;
 use crate::jobs::retention::{Cause, RetentionThread};
 use crate::limits::{
@@ -125,6 +127,8 @@ pub(super) fn start(
         fanout: to_fanout.clone(),
         ephemerals: ephemerals.clone(),
         ephemeral_feed: ephemeral_feed.clone(),
+        // `zeolite-mirror` is no node, whatever its configuration says.
+        publish_queue: (config.cluster.has_stream() && connections_max > 0).then(Arc::default),
         newest: newest_seen,
         newest_at_start: newest,
         stopped: Default::default(),
@@ -148,6 +152,12 @@ pub(super) fn start(
         known_ephemerals: RecentIds::new(EPHEMERALS_KNOWN_MAX),
         ephemeral_feed,
         committer: to_committer,
+        replication: app.publish_queue.clone().map(|queue| Replication {
+            queue,
+            ok: config.cluster.ok,
+            store: store.clone(),
+            metrics: Arc::clone(&metrics),
+        }),
         start: Instant::now(),
         removals: Removals::default(),
         lost_at: 0,

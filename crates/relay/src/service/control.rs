@@ -165,7 +165,7 @@ pub(super) fn import(
     let events = events.iter().map(|json| parser.parse(json.get())).collect::<Result<_, _>>()?;
     let source = Arc::new(Upstream::import());
     let outcomes =
-        async { core.app().ingest.submit_mirrored(events, is_trusted, &source).await.await };
+        async { core.app().ingest.submit_mirrored(events, is_trusted, &source, None).await.await };
     let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
     outcomes.and_then(Result::ok).context("the store takes no changes")
 }

@@ -21,6 +21,11 @@ pub fn now() -> Timestamp {
     Timestamp(since_epoch.map_or(0, |elapsed| elapsed.as_secs()))
 }
 
+/// The same in milliseconds.
+pub(crate) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}
+
 /// The system clock, but a jump ahead counts only after `CLOCK_SETTLED`. To be called from time
 /// to time, so that jumps are noticed.
 pub fn steady() -> Timestamp {

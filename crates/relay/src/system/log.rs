@@ -77,7 +77,9 @@ impl Log {
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
         };
         self.formatter.reload(lines).expect("the subscriber is global");
-        self.filter.reload(EnvFilter::new(&config.log)).expect("the subscriber is global");
+        // The NATS client logs each attempt to connect, and at `trace` its login.
+        let levels = EnvFilter::new(format!("async_nats=error,{}", config.log));
+        self.filter.reload(levels).expect("the subscriber is global");
     }
 }
 

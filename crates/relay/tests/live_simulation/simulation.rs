@@ -431,7 +431,12 @@ impl<'r> Simulation<'r> {
         let id = event["id"].as_str().expect("an id").to_owned();
         self.history.ephemeral.insert(id, self.history.ephemeral.len() + 1);
         let number = self.ephemerals.count_one();
-        self.inbox.push_back(FanoutIn::Ephemeral { number, event: parsed, receipts: Vec::new() });
+        self.inbox.push_back(FanoutIn::Ephemeral {
+            number,
+            event: parsed,
+            is_from_node: false,
+            receipts: Vec::new(),
+        });
     }
 
     fn expire(&mut self) {

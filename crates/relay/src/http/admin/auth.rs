@@ -11,6 +11,7 @@ use zeolite_policy::{HTTP_AUTH_AGE_S_MAX, read_http_auth};
 use zeolite_proto::{PubKey, Timestamp};
 
 use crate::data_dir::{USED_REQUESTS_FILE as FILE, read_json, replace_file};
+use crate::jobs::cluster::Node;
 
 pub(super) struct AdminAuth {
     admins: BTreeSet<PubKey>,
@@ -50,12 +51,24 @@ impl AdminAuth {
         Ok(true)
     }
 
+    /// The same for a token that came to another node. One that has expired here may be forgotten.
+    pub(super) fn take_for_node(
+        &self,
+        signature: String,
+        at: Timestamp,
+        now: Timestamp,
+    ) -> anyhow::Result<bool> {
+        anyhow::ensure!(now.0.abs_diff(at.0) <= HTTP_AUTH_AGE_S_MAX, "the token has expired");
+        Ok(self.take(signature, at, now)?)
+    }
+
     /// The administrator who signed this request, or the status and text to refuse it with.
     pub(super) fn check(
         &self,
         token: Option<&str>,
         body: &[u8],
         now: Timestamp,
+        node: Option<&Node>,
     ) -> Result<PubKey, (StatusCode, String)> {
         let refused = |why: &str| Err((StatusCode::UNAUTHORIZED, why.to_owned()));
         let event = read_http_auth(token, body, &self.own_urls, now)
@@ -69,7 +82,12 @@ impl AdminAuth {
         if !self.verifier.verify(&admin.0, &event.view().id().0, &event.view().sig().0) {
             return refused("the authorisation's signature is wrong");
         }
-        match self.take(signature, at, now) {
+        let mut is_new = self.take(signature.clone(), at, now);
+        if let (Ok(true), Some(node)) = (&is_new, node) {
+            let claimed = node.claim(signature, at);
+            is_new = Ok(claimed.map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?);
+        }
+        match is_new {
             Ok(true) => Ok(admin),
             Ok(false) => refused(
                 "this request was carried out already; to repeat it, sign it again a second later",
@@ -112,7 +130,7 @@ mod tests {
             for status in [None, Some(StatusCode::UNAUTHORIZED)] {
                 // As after a restart.
                 let auth = AdminAuth::open(admins.clone(), own_urls.clone(), dir.path());
-                let checked = auth.check(Some(&token), b"{}", Timestamp(1_700_000_000));
+                let checked = auth.check(Some(&token), b"{}", Timestamp(1_700_000_000), None);
                 assert_eq!(checked.err().map(|(status, _)| status), status, "in round {round}");
             }
         }

@@ -298,7 +298,7 @@ impl<'a> ConnReader<'a> {
     fn limiter(&mut self) -> RateLimiter<'_> {
         RateLimiter {
             state: &mut self.state,
-            quota: self.conn.client.quota.as_ref(),
+            quota: self.conn.client.quota.as_ref().filter(|_| !self.conn.login.is_node()),
             counters: &self.app.metrics.over_budget,
         }
     }

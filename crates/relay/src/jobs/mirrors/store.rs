@@ -15,6 +15,7 @@ use crate::ingest::Upstream;
 use crate::server::{AppState, Core};
 use crate::system::clock;
 
+#[derive(Clone)]
 pub struct MirroredStore {
     app: Arc<AppState>,
     store: Store,
@@ -25,11 +26,42 @@ pub struct MirroredStore {
 
 impl MirroredStore {
     pub fn new(core: &Core, mirror: &Settings) -> Self {
-        Self {
-            app: Arc::clone(core.app()),
-            store: core.store().clone(),
-            upstream: Arc::new(Upstream::new(mirror.url.url())),
-            is_trusted: mirror.trust,
+        Self::with_upstream(core, Upstream::new(mirror.url.url()), mirror.trust)
+    }
+
+    pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
+        let (app, store) = (Arc::clone(core.app()), core.store().clone());
+        Self { app, store, upstream: Arc::new(upstream), is_trusted }
+    }
+
+    /// `admitted_at` is the time at which another node admitted the events.
+    pub(crate) async fn submit_at(
+        &self,
+        events: Vec<Event>,
+        admitted_at: Option<Timestamp>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+        let (limits, policy, now) = (&self.app.session, self.app.policy.current(), clock::now());
+        let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
+        let mut outcomes: Vec<_> = events
+            .iter()
+            .map(|event| match self.upstream.is_node {
+                true => check_replica(&policy, event).err(),
+                false => check(limits, &policy, event, now, publisher).err(),
+            })
+            .collect();
+        let accepted = events.into_iter().zip(&outcomes);
+        let accepted: Vec<_> =
+            accepted.filter(|(_, refused)| refused.is_none()).map(|(event, _)| event).collect();
+        let ingest = &self.app.ingest;
+        let answered =
+            ingest.submit_mirrored(accepted, self.is_trusted, &self.upstream, admitted_at).await;
+        async move {
+            // A batch that is never answered was not stored.
+            let mut answers = answered.await.unwrap_or_default().into_iter();
+            for outcome in outcomes.iter_mut().filter(|outcome| outcome.is_none()) {
+                *outcome = Some(answers.next().unwrap_or(Outcome::Failed));
+            }
+            outcomes.into_iter().flatten().collect()
         }
     }
 }
@@ -39,25 +71,7 @@ impl LocalStore for MirroredStore {
         &self,
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
-        let (limits, policy, now) = (&self.app.session, self.app.policy.current(), clock::now());
-        let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
-        let mut outcomes: Vec<_> = events
-            .iter()
-            .map(|event| check(limits, &policy, event, now, publisher).err())
-            .collect();
-        let accepted = events.into_iter().zip(&outcomes);
-        let accepted: Vec<_> =
-            accepted.filter(|(_, refused)| refused.is_none()).map(|(event, _)| event).collect();
-        let ingest = &self.app.ingest;
-        let answered = ingest.submit_mirrored(accepted, self.is_trusted, &self.upstream).await;
-        async move {
-            // A batch that is never answered was not stored.
-            let mut answers = answered.await.unwrap_or_default().into_iter();
-            for outcome in outcomes.iter_mut().filter(|outcome| outcome.is_none()) {
-                *outcome = Some(answers.next().unwrap_or(Outcome::Failed));
-            }
-            outcomes.into_iter().flatten().collect()
-        }
+        self.submit_at(events, None).await
     }
 
     fn fetch(&self, ids: &[EventId], bytes_max: usize) -> Result<Vec<Option<Event>>, String> {
@@ -91,6 +105,12 @@ impl LocalStore for MirroredStore {
         let feed = self.app.ephemeral_feed.subscribe();
         tokio::spawn(follow::ephemeral(feed, Arc::clone(&self.app), filter, events));
     }
+}
+
+/// Another node has applied the rules and acknowledged the event. It is refused only if it would be
+/// removed again: by retention, or by a ban, which the admitter checks.
+fn check_replica(policy: &Policy, event: &Event) -> Result<(), Outcome> {
+    policy.judge_age(event.view(), clock::steady()).map_err(Outcome::refused)
 }
 
 fn check(

@@ -62,7 +62,12 @@ impl Fixture {
     /// Counts an ephemeral event, which the fan-out gets later.
     fn publish(&mut self, kind: u16, content: &str) -> FanoutIn {
         let number = self.ephemerals.count_one();
-        FanoutIn::Ephemeral { number, event: self.event(kind, content), receipts: Vec::new() }
+        FanoutIn::Ephemeral {
+            number,
+            event: self.event(kind, content),
+            is_from_node: false,
+            receipts: Vec::new(),
+        }
     }
 
     fn publish_now(&mut self, kind: u16, content: &str) {

@@ -16,12 +16,13 @@ use crate::server::Core;
 
 /// Sends bans to one thread for all: there may be millions of events, and thousands of bans in a
 /// row.
-pub(super) struct Remover(Sender<ArchivePart>);
+#[derive(Clone)]
+pub(crate) struct Remover(Sender<ArchivePart>);
 
 impl Remover {
     /// Begins with what was banned before: the relay may have crashed between a ban and the
     /// removal.
-    pub(super) fn start(core: &Core) -> io::Result<Self> {
+    pub(crate) fn start(core: &Core) -> io::Result<Self> {
         let (bans, inbox) = unbounded();
         let remover = Self(bans);
         let moderation = Arc::clone(&core.app().policy.current().moderation);
@@ -35,12 +36,12 @@ impl Remover {
     }
 
     /// Events that are on their way are refused at admission.
-    pub(super) fn remove(&self, ban: ArchivePart) {
+    pub(crate) fn remove(&self, ban: ArchivePart) {
         let _stopping = self.0.send(ban);
     }
 }
 
-/// Bans whose archived events are removed at once.
+/// Bans whose events are removed at once.
 const BANS_AT_ONCE: usize = 1_000;
 
 struct Removal {
@@ -70,19 +71,22 @@ impl Removal {
             ArchivePart::Event(id) => moderation.banned_events.contains_key(id),
             ArchivePart::Author(key) => moderation.banned_pubkeys.contains_key(key),
         });
+        let mut events = Vec::new();
         for ban in &bans {
             match ban {
-                ArchivePart::Event(id) => self.event(id)?,
+                ArchivePart::Event(id) => events.extend(self.find(id)?),
                 ArchivePart::Author(author) => self.author(*author)?,
             }
+        }
+        if !events.is_empty() {
+            self.retire(events)?;
         }
         // After the removals: what was replaced or deleted until then is in the archive by now.
         self.wait_for(|done| AdmitterIn::WipeArchive { parts: bans, done })
     }
 
-    fn event(&self, id: &EventId) -> anyhow::Result<()> {
-        let found = self.store.snapshot()?.by_id(id)?.map(|(seq, _)| seq);
-        found.map_or(Ok(()), |seq| self.retire(vec![seq]))
+    fn find(&self, id: &EventId) -> anyhow::Result<Option<Seq>> {
+        Ok(self.store.snapshot()?.by_id(id)?.map(|(seq, _)| seq))
     }
 
     fn author(&self, author: PubKey) -> anyhow::Result<()> {

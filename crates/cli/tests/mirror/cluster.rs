@@ -1,0 +1,170 @@
+//! Three nodes as processes, with or without three NATS servers.
+//!
+//! Tests that need `nats-server` say that they are skipped if it is missing or too old. The recipes
+//! for long runs set variables that begin with `CLUSTER_`.
+
+mod load;
+mod mirrors;
+mod nats;
+mod stream;
+
+use std::fs::{self, Permissions};
+use std::net::TcpListener;
+use std::ops::Index;
+use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now};
+
+use self::nats::{Link, Nats};
+use crate::support::Ids;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+
+/// What clients call the cluster.
+const PUBLIC_URL: &str = "wss://relay.example";
+
+/// Below the ports that the system hands out, so it stays free while its process is down.
+fn free_port() -> u16 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let next =
+        || 10_000 + (std::process::id() * 200 + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
+    let mut ports = std::iter::repeat_with(|| next() as u16);
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("there is no end")
+}
+
+fn variable(name: &str) -> Option<usize> {
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
+}
+
+fn write_private(dir: &TestDir, name: &str, content: &str) {
+    dir.write(name, content);
+    fs::set_permissions(dir.path(name), Permissions::from_mode(0o600)).expect("it is ours");
+}
+
+fn test_dir() -> TestDir {
+    let other = std::env::var("CLUSTER_PROGRAM").map(|path| &*path.leak());
+    let dir = TestDir::new(other.unwrap_or(env!("CARGO_BIN_EXE_zeolite-relay")));
+    write_private(&dir, "key", KEY);
+    dir
+}
+
+struct Cluster {
+    nodes: [Option<RelayProcess>; 3],
+    ports: [u16; 3],
+    /// Of each node, beside the configuration that all share.
+    flags: [String; 3],
+    dir: TestDir,
+}
+
+impl Cluster {
+    /// `config` continues the table `[cluster]`.
+    fn new(nats: Option<&Nats>, config: &str) -> Self {
+        let (dir, ports) = (test_dir(), [(); 3].map(|()| free_port()));
+        let nodes = ports.map(|port| format!("ws://127.0.0.1:{port}"));
+        let nats = nats.map(Nats::urls).unwrap_or_default();
+        let cluster = format!("[cluster]\nnodes = {nodes:?}\nnats = {nats:?}\nkey_file = 'key'");
+        // Pings would keep a client waiting for ever.
+        let relay = format!("relay.urls = ['{PUBLIC_URL}']\nserver.ping_s = 3600");
+        dir.write("all.toml", format!("{relay}\n{cluster}\n{config}"));
+        Self { nodes: Default::default(), ports, flags: Default::default(), dir }
+    }
+
+    fn started(mut self) -> Self {
+        (0..3).for_each(|node| self.start(node));
+        (0..3).for_each(|node| self.await_health(node, "ok"));
+        self
+    }
+
+    /// Makes a node reach NATS through a link that can be cut.
+    fn link(&mut self, node: usize, nats: &Nats) -> Link {
+        let link = Link::to(nats.ports[node]);
+        self.flags[node] += &format!(" --set cluster.nats=nats://127.0.0.1:{}", link.port);
+        link
+    }
+
+    fn start(&mut self, node: usize) {
+        let (port, flags) = (self.ports[node], &self.flags[node]);
+        let line = format!("--config all.toml --listen 127.0.0.1:{port} --db {node} {flags}");
+        self.nodes[node] = Some(RelayProcess::start(&mut self.dir.command(&line)));
+    }
+
+    fn kill(&mut self, node: usize) {
+        self.nodes[node] = None;
+    }
+
+    /// Runs a command on the store of a node.
+    #[track_caller]
+    fn run(&self, node: usize, line: &str) -> String {
+        self.dir.ok(&format!("{line} --db {node}")).stdout
+    }
+
+    fn ids(&self, node: usize) -> Ids {
+        ids_of(&self.dir.ok(&format!("export --db {node}")).json_lines())
+    }
+
+    #[track_caller]
+    fn await_events<'a>(&self, node: usize, events: impl IntoIterator<Item = &'a Value>) {
+        let expected = ids_of(events);
+        eventually(&format!("node {node} has {expected:?}"), || self.ids(node) == expected);
+    }
+
+    #[track_caller]
+    fn await_health(&self, node: usize, text: &str) {
+        let status = if text == "ok" { "HTTP/1.1 200" } else { "HTTP/1.1 503" };
+        eventually(&format!("node {node} says {text}"), || {
+            let answer = self[node].get("/health", "");
+            answer.starts_with(status) && answer.trim_end().ends_with(text)
+        });
+    }
+
+    /// Publishes private, protected, ephemeral and large events on each node. Returns the stored ones.
+    fn assert_all_kinds_cross_once(&self) -> Vec<Value> {
+        let mut factory = Factory::new(7);
+        let reader = factory.pubkey(0);
+        let mut log_in = |node: usize| {
+            let mut client = self[node].client();
+            let login = factory.login(0, PUBLIC_URL, &client.challenge());
+            client.send(&json!(["AUTH", login]));
+            client.expect(json!(["OK", login["id"], true, ""]));
+            client
+        };
+        let (publishers, mut readers) = ([0, 1, 2].map(&mut log_in), [0, 1, 2].map(&mut log_in));
+        readers.iter_mut().for_each(|client| _ = client.query("all", &json!({})));
+        let mut all = Vec::new();
+        // A second copy would arrive among the events of the next round.
+        for (node, mut publisher) in publishers.into_iter().enumerate() {
+            let mut event = |kind, tag: &[&str], bytes| {
+                let content = format!("zeolite {}", node.to_string().repeat(bytes));
+                factory.draft(0).at(now()).kind(kind).tag(tag).content(&content).build()
+            };
+            let mut events = vec![event(1, &["-"], 1), event(1, &["t", "large"], 200_000)];
+            events.extend([4, 1059, 21_059, 20_001].map(|kind| event(kind, &["p", &reader], 1)));
+            events.iter().for_each(|event| publisher.publish(event));
+            for client in &mut readers {
+                let received: Vec<_> = events.iter().map(|_| client.recv()[2].take()).collect();
+                assert_eq!(ids_of(&received), ids_of(&events));
+            }
+            all.extend(events.into_iter().take(4));
+        }
+        all
+    }
+}
+
+impl Index<usize> for Cluster {
+    type Output = RelayProcess;
+
+    fn index(&self, node: usize) -> &RelayProcess {
+        self.nodes[node].as_ref().expect("the node runs")
+    }
+}
+
+impl Drop for Cluster {
+    #[allow(clippy::print_stderr, reason = "the report of a failed test")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.nodes.iter().flatten().for_each(|node| eprintln!("{}", node.log()));
+        }
+    }
+}

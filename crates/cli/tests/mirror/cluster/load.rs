@@ -1,0 +1,214 @@
+//! Kills and upgrades while each node has a publisher and a subscriber, and the latency between
+//! nodes.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, WsClient, eventually, id_of, now};
+
+use super::nats::Nats;
+use super::{Cluster, variable};
+use crate::support::Ids;
+
+#[derive(Default)]
+struct Tally {
+    acknowledged: Ids,
+    /// Answers other than `OK true`, and lost connections.
+    failed: usize,
+    longest_wait: Duration,
+    delivered: usize,
+    doubled: usize,
+}
+
+#[derive(Default)]
+struct Load {
+    tally: Mutex<Tally>,
+    is_over: AtomicBool,
+}
+
+impl Load {
+    /// Returns the publishers too. The subscribers end with their nodes.
+    fn start(cluster: &Cluster) -> (Arc<Self>, [JoinHandle<()>; 3]) {
+        let load = Arc::new(Self::default());
+        let spawn = |node: usize, work: fn(&Self, WsClient)| {
+            let (load, url) = (Arc::clone(&load), cluster[node].url.clone());
+            thread::spawn(move || {
+                while !load.is_over.load(Ordering::Relaxed) {
+                    match WsClient::try_connect(&url) {
+                        Ok(client) => work(&load, client),
+                        Err(_) => thread::sleep(Duration::from_millis(20)),
+                    }
+                }
+            })
+        };
+        (0..3).for_each(|node| _ = spawn(node, Self::subscribe));
+        let publishers = [0, 1, 2].map(|node| spawn(node, Self::publish));
+        (load, publishers)
+    }
+
+    fn tally(&self) -> MutexGuard<'_, Tally> {
+        self.tally.lock().expect("no thread failed")
+    }
+
+    fn publish(&self, mut client: WsClient) {
+        let mut factory = Factory::new(rand::random());
+        for nth in (0..).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
+            let kind = [1, 1, 1, 1059, 20_001][nth % 5];
+            let event = factory.draft(0).at(now()).kind(kind).content(&nth.to_string()).build();
+            let start = Instant::now();
+            let answer = client.try_publish(&event);
+            let mut tally = self.tally();
+            tally.longest_wait = tally.longest_wait.max(start.elapsed());
+            match answer {
+                Ok((true, _)) => tally.acknowledged.extend((kind < 20_000).then(|| id_of(&event))),
+                Ok((false, _)) => tally.failed += 1,
+                Err(_) => return tally.failed += 1,
+            }
+        }
+    }
+
+    fn subscribe(&self, mut client: WsClient) {
+        _ = client.socket.send(json!(["REQ", "all", {"limit": 100}]).to_string().into());
+        let mut seen = Ids::new();
+        while let Ok(message) = client.socket.read() {
+            let message: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
+            if message[0] == "EVENT" {
+                let mut tally = self.tally();
+                tally.delivered += 1;
+                tally.doubled += usize::from(!seen.insert(id_of(&message[2])));
+            }
+        }
+    }
+
+    fn await_progress(&self, events: usize) {
+        let goal = self.tally().acknowledged.len() + events;
+        eventually("events are acknowledged", || self.tally().acknowledged.len() >= goal);
+    }
+}
+
+#[test]
+fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
+    let Some(mut nats) = Nats::started() else { return };
+    let mut cluster = Cluster::new(Some(&nats), "").started();
+    let (load, publishers) = Load::start(&cluster);
+
+    for node in 0..3 {
+        load.await_progress(20);
+        cluster.run(node, "upgrade");
+        cluster.await_health(node, "ok");
+    }
+    load.await_progress(20);
+    assert_eq!(load.tally().failed, 0);
+    println!("rolling upgrade: the longest wait for an OK took {:?}", load.tally().longest_wait);
+    // An upgraded relay is no child of the test, and could not be killed.
+    (0..3).for_each(|node| cluster[node].signal("TERM"));
+    for node in 0..3 {
+        assert!(cluster.nodes[node].as_mut().unwrap().wait().success());
+        cluster.start(node);
+    }
+
+    // Processes 3 to 5 are NATS. An election takes seconds, so the short run spares them.
+    let (kills, processes) = variable("CLUSTER_KILLS").map_or((3, 3), |kills| (kills, 6));
+    let (mut rng, mut killed) = (rand::rng(), [0; 6]);
+    while killed.iter().sum::<usize>() < kills {
+        load.await_progress(rng.random_range(1..100));
+        let victims = (0..rng.random_range(1..=2)).map(|_| rng.random_range(0..processes));
+        let victims: BTreeSet<_> = victims.collect();
+        for &it in &victims {
+            if it < 3 {
+                cluster.kill(it)
+            } else {
+                nats.kill(it - 3)
+            }
+            killed[it] += 1;
+        }
+        thread::sleep(Duration::from_millis(rng.random_range(0..200)));
+        for &it in &victims {
+            if it < 3 { cluster.start(it) } else { nats.start(it - 3) }
+        }
+    }
+    load.is_over.store(true, Ordering::Relaxed);
+    publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
+
+    (0..3).for_each(|node| cluster.await_health(node, "ok"));
+    let export = |node: &str| BTreeSet::from_iter(cluster.dir.export(node));
+    eventually("all exports are equal", || {
+        let [first, second, third] = ["0", "1", "2"].map(export);
+        first == second && second == third
+    });
+    let Tally { acknowledged, delivered, doubled, .. } = &*load.tally();
+    let lost = acknowledged.difference(&cluster.ids(0)).count();
+    println!("kills of each node and server: {killed:?}");
+    println!(
+        "{} acknowledged, {lost} lost; {delivered} delivered, {doubled} doubled",
+        acknowledged.len()
+    );
+    assert!(lost == 0 && *doubled == 0 && *delivered > 0);
+}
+
+#[test]
+fn reloads_double_no_delivery_between_mirrors() {
+    let cluster = Cluster::new(None, "").started();
+    let (load, publishers) = Load::start(&cluster);
+    for node in (0..3).cycle().take(6) {
+        load.await_progress(20);
+        cluster.run(node, "reload");
+    }
+    load.is_over.store(true, Ordering::Relaxed);
+    publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
+    let acknowledged = load.tally().acknowledged.clone();
+    eventually("all have all", || (0..3).all(|node| cluster.ids(node) == acknowledged));
+    let Tally { failed, doubled, .. } = *load.tally();
+    assert_eq!((failed, doubled), (0, 0));
+}
+
+const CORPUS: &[u8] = include_bytes!("../../../../../corpus/network-v2-2k.ndjson.zst");
+
+/// One event is in flight. `just bench-cluster` shows the times.
+#[test]
+fn corpus_arrives_on_another_node() {
+    let count = variable("CLUSTER_EVENTS");
+    let corpus = String::from_utf8(zstd::decode_all(CORPUS).unwrap()).unwrap();
+    let events = corpus.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let public = events.filter(|event| event["kind"] != 4 && event["kind"] != 1059);
+    let events: Vec<_> = public.take(count.unwrap_or(50)).collect();
+    let measure = |name: &str, nats: Option<&Nats>| {
+        let cluster = Cluster::new(nats, "").started();
+        let (mut publisher, mut reader) = (cluster[0].client(), cluster[1].client());
+        reader.challenge();
+        reader.query("all", &json!({}));
+        let (sender, arrivals) = std::sync::mpsc::channel();
+        thread::spawn(move || {
+            while let Ok(message) = reader.socket.read() {
+                _ = message.is_text().then(|| sender.send((Instant::now(), message)));
+            }
+        });
+        let (mut oks, mut deliveries) = (Vec::new(), Vec::new());
+        for event in &events {
+            let start = Instant::now();
+            if publisher.try_publish(event).unwrap() == (true, String::new()) {
+                oks.push(start.elapsed());
+                let (at, message) = arrivals.recv().unwrap();
+                assert_eq!(
+                    serde_json::from_slice::<Value>(&message.into_data()).unwrap()[2],
+                    *event
+                );
+                deliveries.push(at - start);
+            }
+        }
+        for (what, mut times) in [("OK", oks), ("arrival", deliveries)] {
+            times.sort();
+            let [p50, p99] = [50, 99].map(|percent| times[times.len() * percent / 100]);
+            println!("{name}: {what} p50 {p50:.2?}, p99 {p99:.2?}, {} events", times.len());
+        }
+    };
+    measure("mirrors", None);
+    if let Some(nats) = count.and_then(|_| Nats::started()) {
+        measure("NATS", Some(&nats));
+    }
+}

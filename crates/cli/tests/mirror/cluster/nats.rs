@@ -1,0 +1,130 @@
+//! NATS servers as processes, and a link to them that can be cut.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::Value;
+use zeolite_testkit::{TestDir, eventually};
+
+use super::free_port;
+
+const PROGRAM: &str = "nats-server";
+
+/// The configuration of `just cluster nats`.
+pub(super) const CONFIG: &str = include_str!("../../../../../scripts/cluster/nats.conf");
+
+pub(super) struct Nats {
+    servers: [Option<Child>; 3],
+    pub(super) ports: [u16; 3],
+    routes: [String; 3],
+    pub(super) dir: TestDir,
+}
+
+impl Nats {
+    /// `None` if the program is missing, or too old for the configuration.
+    pub(super) fn new() -> Option<Self> {
+        let (dir, ports) = (TestDir::new(PROGRAM), [(); 3].map(|()| free_port()));
+        dir.write("probe.conf", "jetstream { sync_interval: always }");
+        if !dir.command("-t -c probe.conf").output().is_ok_and(|output| output.status.success()) {
+            let test = thread::current().name().unwrap_or_default().to_owned();
+            // Not `eprintln`, which Cargo hides for a test that passes.
+            _ = writeln!(io::stderr(), "SKIPPED: {test}: {PROGRAM} 2.10 or newer is not on PATH");
+            return None;
+        }
+        dir.write("nats.conf", CONFIG);
+        let routes = [(); 3].map(|()| format!("nats://127.0.0.1:{}", free_port()));
+        Some(Self { servers: Default::default(), ports, routes, dir })
+    }
+
+    pub(super) fn started() -> Option<Self> {
+        let mut nats = Self::new()?;
+        (0..3).for_each(|server| nats.start(server));
+        // A request of a node that comes too early costs seconds.
+        nats.ask("STREAM.NAMES", Duration::from_millis(100));
+        Some(nats)
+    }
+
+    pub(super) fn urls(&self) -> Vec<String> {
+        self.ports.iter().map(|port| format!("nats://127.0.0.1:{port}")).collect()
+    }
+
+    pub(super) fn start(&mut self, server: usize) {
+        let (port, route, all) = (self.ports[server], &self.routes[server], self.routes.join(","));
+        let mut command = self.dir.command(&format!(
+            "-c nats.conf -n {server} -p {port} -sd {server} --cluster {route} --routes {all}"
+        ));
+        self.servers[server] = Some(command.stderr(Stdio::null()).spawn().expect("it runs"));
+        eventually("NATS listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    }
+
+    pub(super) fn kill(&mut self, server: usize) {
+        if let Some(mut child) = self.servers[server].take() {
+            _ = child.kill();
+            _ = child.wait();
+        }
+    }
+
+    /// Asks JetStream until it succeeds.
+    pub(super) fn ask(&self, subject: &str, wait: Duration) {
+        let ask = || {
+            let mut socket = TcpStream::connect(("127.0.0.1", self.ports[0])).ok()?;
+            socket.set_read_timeout(Some(wait)).ok()?;
+            write!(socket, "CONNECT {{}}\r\nSUB r 1\r\nPUB $JS.API.{subject} r 0\r\n\r\n").ok()?;
+            let mut lines = BufReader::new(socket).lines().map_while(Result::ok);
+            lines.find_map(|line| serde_json::from_str(&line).ok())
+        };
+        eventually(subject, || ask().is_some_and(|answer: Value| answer["error"].is_null()));
+    }
+}
+
+impl Drop for Nats {
+    fn drop(&mut self) {
+        (0..3).for_each(|server| self.kill(server));
+    }
+}
+
+/// Passes connections on to a port.
+pub(super) struct Link {
+    pub(super) port: u16,
+    is_cut: Arc<AtomicBool>,
+}
+
+impl Link {
+    pub(super) fn to(target: u16) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = listener.local_addr().expect("it is bound").port();
+        let link = Self { port, is_cut: Arc::default() };
+        let is_cut = Arc::clone(&link.is_cut);
+        thread::spawn(move || {
+            for near in listener.incoming().flatten().map(Arc::new) {
+                let Ok(far) = TcpStream::connect(("127.0.0.1", target)).map(Arc::new) else {
+                    return;
+                };
+                for (from, to) in [(Arc::clone(&near), Arc::clone(&far)), (far, near)] {
+                    let is_cut = Arc::clone(&is_cut);
+                    thread::spawn(move || copy(&from, &to, &is_cut));
+                }
+            }
+        });
+        link
+    }
+
+    pub(super) fn set_cut(&self, is_cut: bool) {
+        self.is_cut.store(is_cut, Ordering::SeqCst);
+    }
+}
+
+fn copy(mut from: &TcpStream, mut to: &TcpStream, is_cut: &AtomicBool) {
+    _ = to.set_nodelay(true);
+    let mut buffer = [0; 1 << 14];
+    while let Ok(read @ 1..) = from.read(&mut buffer)
+        && !is_cut.load(Ordering::SeqCst)
+        && to.write_all(&buffer[..read]).is_ok()
+    {}
+    _ = to.shutdown(Shutdown::Both);
+}

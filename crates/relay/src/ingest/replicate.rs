@@ -1,0 +1,132 @@
+//! Passes admitted events to the stream of a cluster, and holds their answers until the stream has
+//! them.
+//!
+//! The local commit and the stream work at the same time. Both hold the [`HeldAnswer`] of an event,
+//! and the last to drop it sends it. So no failure or stop leaves an event without an answer.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use zeolite_cluster::{Acknowledge, PublishQueue, Ticket};
+use zeolite_proto::{Event, Kind, KindClass, Outcome, Reason, Timestamp};
+use zeolite_store::Store;
+
+use super::origin::{Answer, Origin};
+use crate::metrics::Metrics;
+
+pub(crate) struct Replication {
+    pub(crate) queue: Arc<PublishQueue<AnswerTicket>>,
+    pub(crate) ok: Acknowledge,
+    pub(crate) store: Store,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl Replication {
+    /// Takes the events of one admission. `offered` has those without an outcome in `origins`, and
+    /// `outcomes` what the store decided about them.
+    pub(super) fn publish(
+        &self,
+        admitted_at: Timestamp,
+        origins: &mut [(Origin, Option<Outcome>)],
+        offered: Vec<Event>,
+        outcomes: &[Option<Outcome>],
+    ) {
+        let (mut offered, mut events) = (offered.into_iter().zip(outcomes), Vec::new());
+        let is_away = self.queue.is_away();
+        for (origin, known) in origins {
+            let event = match known.is_none().then(|| offered.next()).flatten() {
+                _ if origin.is_from_node() || origin.receipt.kind.is_ephemeral() => continue,
+                Some((event, outcome)) if has_effect(&event, outcome.as_ref()) => Some(event),
+                // The first copy may never have reached the stream. This one's signature was not
+                // verified, so the stored one is published.
+                None if origin.is_from_client() && *known == Some(Outcome::Duplicate) => {
+                    self.stored(origin, known)
+                }
+                _ => continue,
+            };
+            let Some(event) = event else { continue };
+            // Mirrors and imports wait only so that they do not outrun the stream.
+            let waits =
+                if origin.is_from_client() { self.ok == Acknowledge::Stream } else { !is_away };
+            origin.held = waits.then(|| HeldAnswer::new(&self.metrics));
+            events.push((event, AnswerTicket(origin.held.clone())));
+        }
+        if !events.is_empty() {
+            self.queue.push(admitted_at, events);
+        }
+    }
+
+    pub(super) fn publish_ephemeral(&self, admitted_at: Timestamp, event: &Event) {
+        self.queue.push(admitted_at, vec![(event.clone(), AnswerTicket(None))]);
+    }
+
+    /// The stored copy of a duplicate. Corrects the outcome if there is none any more.
+    fn stored(&self, origin: &Origin, outcome: &mut Option<Outcome>) -> Option<Event> {
+        let stored = self
+            .store
+            .snapshot()
+            .and_then(|snapshot| Ok(snapshot.verified_by_id(&origin.id)?.map(Event::from_stored)));
+        let stored = stored.ok().flatten();
+        if stored.is_none() {
+            let is_regular = origin.receipt.kind.class() == KindClass::Regular;
+            *outcome = Some(if is_regular { Outcome::Failed } else { Outcome::Superseded });
+        }
+        stored
+    }
+}
+
+/// `None` is a deletion that is still being carried out. Two refused events change the store too: a
+/// deletion whose author has vanished, and a deleted version, which replaces older ones.
+fn has_effect(event: &Event, outcome: Option<&Outcome>) -> bool {
+    match outcome {
+        None | Some(Outcome::Stored | Outcome::Duplicate) => true,
+        Some(Outcome::Vanished) => event.kind() == Kind::DELETION,
+        Some(Outcome::Deleted) => event.view().address().is_some(),
+        Some(_) => false,
+    }
+}
+
+/// `None` if no answer waits for the event.
+pub(crate) struct AnswerTicket(Option<Arc<HeldAnswer>>);
+
+impl Ticket for AnswerTicket {
+    fn confirm(self) {
+        self.0.inspect(|held| held.is_replicated.store(true, Ordering::Relaxed));
+    }
+}
+
+pub(super) struct HeldAnswer {
+    /// Set after the commit.
+    answer: OnceLock<Answer>,
+    is_replicated: AtomicBool,
+    metrics: Arc<Metrics>,
+}
+
+impl HeldAnswer {
+    fn new(metrics: &Arc<Metrics>) -> Arc<Self> {
+        let metrics = Arc::clone(metrics);
+        Arc::new(Self { answer: OnceLock::new(), is_replicated: false.into(), metrics })
+    }
+
+    pub(super) fn set(&self, mut answer: Answer) {
+        // Other events must not wait for it.
+        answer.origin.in_flight = None;
+        self.answer.get_or_init(|| answer);
+    }
+}
+
+impl Drop for HeldAnswer {
+    fn drop(&mut self) {
+        let Some(mut answer) = self.answer.take() else { return };
+        self.metrics.answered(answer.origin.receipt, &answer.outcome, Instant::now());
+        if !*self.is_replicated.get_mut()
+            && answer.origin.is_from_client()
+            && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate)
+        {
+            self.metrics.cluster_unreplicated.increment(1);
+            answer.outcome = Outcome::refused(Reason::error("not replicated yet"));
+        }
+        answer.send();
+    }
+}

@@ -1,0 +1,221 @@
+//! This relay as a node of a cluster. `zeolite_cluster` decides; this module connects it to the
+//! store, the decisions of administrators and the other nodes.
+
+mod peer;
+mod requests;
+mod setup;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::{block_in_place, yield_now};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamWorker};
+use zeolite_policy::{Decision, FollowUp, Moderation};
+use zeolite_proto::{Outcome, PubKey, Timestamp};
+use zeolite_store::{ArchivePart, Store};
+
+pub(crate) use self::peer::NODE_QUERY;
+use self::peer::PeerNode;
+pub(crate) use self::requests::PATH;
+use self::setup::NodeCheckpoint;
+pub(crate) use self::setup::{Identity, check_servers};
+use super::mirrors::MirroredStore;
+use super::removal::Remover;
+use crate::config::Config;
+use crate::ingest::{AnswerTicket, Upstream};
+use crate::limits::CHECKPOINT_EVERY;
+use crate::server::{AppState, Core};
+use crate::system::{clock, random_bytes};
+
+pub(crate) struct Node {
+    /// As in `cluster.nodes`.
+    pub(crate) url: String,
+    /// The key with which nodes stream in (NIP-42).
+    pub(crate) pubkey: PubKey,
+    key: ClusterKey,
+    peers: Vec<PeerNode>,
+    state: watch::Sender<NodeState>,
+    stream: Option<Arc<StreamWorker<AnswerTicket>>>,
+    /// Takes the events of the stream.
+    follower: MirroredStore,
+    /// A hash of the decisions, with the state that it is of.
+    digest: Mutex<(Arc<Moderation>, String)>,
+    app: Arc<AppState>,
+    store: Store,
+    remover: Remover,
+    runtime: Handle,
+    stopping: CancellationToken,
+}
+
+impl Node {
+    /// Prepares the node. It runs while the core serves.
+    pub(crate) fn start(
+        config: &Config,
+        Identity { address, secret, servers }: Identity,
+        core: &Core,
+        remover: Remover,
+    ) -> anyhow::Result<Arc<Self>> {
+        let (settings, app, url) = (&config.cluster, core.app(), address.url());
+        let others = settings.nodes.iter().filter(|other| *other != url).enumerate();
+        let peers = others.map(|(at, url)| PeerNode::new(at, url, settings, &secret, core));
+        let peers = peers.collect::<anyhow::Result<Vec<_>>>()?;
+        app.policy.change(Moderation::record_existing)?;
+        let epoch = u64::from_ne_bytes(random_bytes());
+        let saved = NodeCheckpoint::load(core.store(), url)?;
+        let state =
+            watch::Sender::new(NodeState::new(peers.len(), servers.is_some(), epoch, saved));
+        let stream = servers.zip(app.publish_queue.clone());
+        let node = Arc::new(Self {
+            url: url.to_owned(),
+            pubkey: secret.pubkey(),
+            key: secret.cluster_key(),
+            peers,
+            stream: stream.map(|(servers, queue)| {
+                Arc::new(StreamWorker::new(servers, address.authority(), queue, state.clone()))
+            }),
+            state,
+            follower: MirroredStore::with_upstream(core, Upstream::node(url), settings.trust),
+            digest: Mutex::default(),
+            app: Arc::clone(app),
+            store: core.store().clone(),
+            remover,
+            runtime: core.runtime().handle().clone(),
+            stopping: core.stopping().clone(),
+        });
+        let (running, serving) = (Arc::clone(&node), core.serving.clone());
+        let audit_every = Duration::from_secs(settings.audit_s);
+        // Not `core.spawn`: it publishes until the last event is answered.
+        core.runtime().spawn(async move {
+            serving.cancelled().await;
+            running.run(audit_every).await;
+        });
+        Ok(node)
+    }
+
+    async fn run(self: Arc<Self>, audit_every: Duration) {
+        tracing::info!(node = self.url, others = self.peers.len(), "joining the cluster");
+        for at in 0..self.peers.len() {
+            self.spawn(|node| async move { node.peers[at].poll(&node).await });
+            self.spawn(|node| async move { node.peers[at].pull_events(&node).await });
+        }
+        self.spawn(|node| async move { node.report_health().await });
+        self.spawn(|node| async move { node.save_checkpoints().await });
+        self.spawn(|node| async move {
+            loop {
+                sleep(audit_every).await;
+                node.state.send_modify(NodeState::request_audit);
+            }
+        });
+        if let Some(stream) = &self.stream {
+            let (events, decisions) = (Arc::clone(stream), Arc::clone(stream));
+            self.spawn(|node| async move { events.follow_events(&*node).await });
+            self.spawn(|node| async move { decisions.follow_decisions(&*node).await });
+            stream.replicate(self.stopping.cancelled()).await;
+        }
+    }
+
+    fn spawn<F>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
+    }
+
+    /// Why new clients should go to another node.
+    pub(crate) fn fault(&self) -> Option<&'static str> {
+        self.state.borrow().fault()
+    }
+
+    pub(crate) fn unreachable_nodes(&self) -> usize {
+        self.peers.len() - self.reachable().count()
+    }
+
+    fn reachable(&self) -> impl Iterator<Item = &PeerNode> {
+        self.peers.iter().filter(|peer| !self.state.borrow().is_unreachable(peer.at))
+    }
+
+    async fn until(&self, holds: impl FnMut(&NodeState) -> bool) {
+        self.state.subscribe().wait_for(holds).await.expect("the node holds the sender");
+    }
+
+    async fn report_health(&self) {
+        let mut was_healthy = false;
+        loop {
+            let fault = self.fault();
+            match fault {
+                None => tracing::info!("this node is ready"),
+                Some(reason) if was_healthy => tracing::warn!(reason, "this node is not ready"),
+                Some(reason) => tracing::info!(reason, "this node is not ready"),
+            }
+            was_healthy = fault.is_none();
+            self.until(|state| state.fault() != fault).await;
+        }
+    }
+
+    /// An old checkpoint does no harm: messages are read again, and a gap is found again.
+    async fn save_checkpoints(&self) {
+        let mut saved = None;
+        loop {
+            let position = self.state.borrow().checkpoint();
+            if let Some(position) = position.clone().filter(|_| position != saved) {
+                match blocking(|| NodeCheckpoint::save(&self.store, &self.url, &position)).await {
+                    Ok(()) => saved = Some(position),
+                    Err(error) => tracing::error!("{error:#}"),
+                }
+            }
+            let change = self.until(|state| state.status().is_complete != position.is_some());
+            let _elapsed = timeout(CHECKPOINT_EVERY, change).await;
+        }
+    }
+
+    /// Applies decisions of other nodes. Writes to the disk.
+    fn merge(&self, decisions: &[Decision]) -> std::io::Result<()> {
+        let follow_ups = self.app.policy.change(|state| state.merge(decisions))?;
+        if !follow_ups.is_empty() {
+            tracing::info!("applied decisions of other nodes");
+        }
+        let moderation = Arc::clone(&self.app.policy.current().moderation);
+        let mut blocks = false;
+        for follow_up in follow_ups {
+            match follow_up {
+                FollowUp::RemoveEvent(id) => self.remover.remove(ArchivePart::Event(id)),
+                FollowUp::RemoveAuthor(author) => self.remover.remove(ArchivePart::Author(author)),
+                FollowUp::Disconnect(_) => blocks = true,
+                _ => {}
+            }
+        }
+        if blocks {
+            self.app.registry.close_where(|peer| moderation.is_address_blocked(peer), "blocked");
+        }
+        Ok(())
+    }
+}
+
+impl LocalNode for Node {
+    async fn submit(&self, batch: EventBatch) -> impl Future<Output = bool> + Send + 'static {
+        let outcomes = self.follower.submit_at(batch.events, Some(batch.admitted_at)).await;
+        async { !outcomes.await.iter().any(|it| matches!(it, Outcome::Full | Outcome::Failed)) }
+    }
+
+    async fn merge_decisions(&self, values: &[Vec<u8>]) -> std::io::Result<()> {
+        let lists = values.iter().flat_map(|json| serde_json::from_slice::<Vec<Decision>>(json));
+        let decisions: Vec<_> = lists.flatten().collect();
+        blocking(|| self.merge(&decisions)).await
+    }
+
+    fn now(&self) -> Timestamp {
+        clock::steady()
+    }
+}
+
+/// The runtime may end while `work` runs. The task must notice that before it uses a timer.
+async fn blocking<T>(work: impl FnOnce() -> T) -> T {
+    let result = block_in_place(work);
+    yield_now().await;
+    result
+}

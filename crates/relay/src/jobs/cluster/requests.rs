@@ -1,0 +1,186 @@
+//! Requests between nodes: JSON over HTTP, signed with the shared key.
+//!
+//! A request names its recipient and its time, and changes nothing when it is repeated. An answer is
+//! signed together with its request, so it cannot be used for another.
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use zeolite_cluster::NodeStatus;
+use zeolite_cluster::limits::CLOCK_SKEW_S_MAX;
+use zeolite_policy::Decision;
+use zeolite_proto::Timestamp;
+
+use super::Node;
+use super::peer::PeerNode;
+use crate::limits::DECISIONS_PAGE;
+use crate::system::{clock, random_bytes};
+
+pub(crate) const PATH: &str = "/cluster";
+
+/// The contexts in which the `Authorization` header and the body are signed.
+const ACCESS: &[u8] = b"access";
+const REQUEST: &[u8] = b"request";
+
+/// Nodes of other versions read these: give new fields a default.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum NodeRequest {
+    /// `is_first` since the sender started.
+    Status {
+        is_first: bool,
+    },
+    /// A page of all decisions.
+    Decisions {
+        skip: usize,
+    },
+    Merge(Vec<Decision>),
+    /// Marks an administrator's token as used (NIP-98). The answer says whether it was unused.
+    Claim {
+        signature: String,
+        created_at: u64,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StatusAnswer {
+    pub(super) status: NodeStatus,
+    pub(super) digest: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    from: String,
+    to: String,
+    at: u64,
+    nonce: u64,
+    request: NodeRequest,
+}
+
+impl Node {
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        peer: &PeerNode,
+        request: NodeRequest,
+    ) -> anyhow::Result<T> {
+        let (from, to) = (self.url.clone(), peer.url.clone());
+        let (at, nonce) = (clock::now().0, u64::from_ne_bytes(random_bytes()));
+        let envelope = serde_json::to_vec(&Envelope { from, to, at, nonce, request })?;
+        let request = self.key.sign(REQUEST, &envelope);
+        let token = HeaderValue::try_from(STANDARD.encode(self.key.sign(ACCESS, &[])))?;
+        let (status, answer) = peer.requests.order(token, request.clone().into()).await?;
+        ensure!(status != StatusCode::FORBIDDEN, "it has another cluster.key_file");
+        ensure!(status != StatusCode::NOT_FOUND, "it has no [cluster]");
+        ensure!(status == StatusCode::OK, "it answers {status}");
+        let answer = self.key.verify(&request, &answer).context("its answer is not signed")?;
+        serde_json::from_slice::<Result<T, String>>(answer)?.map_err(anyhow::Error::msg)
+    }
+
+    /// The answers of the nodes that give one.
+    async fn ask_all<T: DeserializeOwned>(&self, request: NodeRequest) -> Vec<T> {
+        let answers = join_all(self.reachable().map(|peer| self.ask(peer, request.clone()))).await;
+        answers.into_iter().flatten().collect()
+    }
+
+    /// Checks the `Authorization` header. It only spares reading the bodies of strangers.
+    pub(crate) fn accepts(&self, token: &HeaderValue) -> bool {
+        STANDARD.decode(token).is_ok_and(|token| self.key.verify(ACCESS, &token).is_some())
+    }
+
+    /// `None` if the request is not from a node. May write to the disk.
+    pub(crate) fn answer(
+        &self,
+        request: &[u8],
+        claim: impl FnOnce(String, Timestamp) -> anyhow::Result<bool>,
+    ) -> Option<Vec<u8>> {
+        let answer = self.carry_out(self.key.verify(REQUEST, request)?, claim);
+        let answer = json!(answer.map_err(|error| format!("{error:#}")));
+        Some(self.key.sign(request, answer.to_string().as_bytes()))
+    }
+
+    fn carry_out(
+        &self,
+        envelope: &[u8],
+        claim: impl FnOnce(String, Timestamp) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<Value> {
+        let Envelope { from, to, at, request, .. } = serde_json::from_slice(envelope)?;
+        ensure!(to == self.url, "it is the node {}; check cluster.node there", self.url);
+        let is_recent = at.abs_diff(clock::now().0) <= CLOCK_SKEW_S_MAX;
+        ensure!(is_recent, "the clocks differ by more than {CLOCK_SKEW_S_MAX} s");
+        // Otherwise the sender would be ready for clients, and nobody would pull their events.
+        let peer = self.peers.iter().find(|peer| peer.url == from);
+        let peer = peer.with_context(|| format!("its cluster.nodes lacks {from}"))?;
+        Ok(match request {
+            NodeRequest::Status { is_first } => {
+                if is_first {
+                    peer.is_back.notify_one();
+                }
+                let digest = self.digest();
+                json!(StatusAnswer { status: self.state.borrow().status(), digest })
+            }
+            NodeRequest::Decisions { skip } => {
+                let policy = self.app.policy.current();
+                let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
+                json!(page.collect::<Vec<_>>())
+            }
+            NodeRequest::Merge(decisions) => json!(self.merge(&decisions)?),
+            NodeRequest::Claim { signature, created_at } => {
+                json!(claim(signature, Timestamp(created_at))?)
+            }
+        })
+    }
+
+    pub(super) fn digest(&self) -> String {
+        let moderation = Arc::clone(&self.app.policy.current().moderation);
+        let mut cached = self.digest.lock();
+        if !Arc::ptr_eq(&cached.0, &moderation) {
+            let json = serde_json::to_vec(&moderation.decisions).expect("decisions become JSON");
+            *cached = (moderation, faster_hex::hex_string(&Sha256::digest(json)));
+        }
+        cached.1.clone()
+    }
+
+    /// Blocks until the bucket and the reachable nodes have these decisions. The other nodes pull
+    /// them later.
+    pub(crate) fn announce(&self, decisions: &[Decision]) {
+        for page in decisions.chunks(DECISIONS_PAGE) {
+            let put = async {
+                let json = json!(page).to_string();
+                if let Some(stream) = &self.stream
+                    && let Err(error) = stream.put_decisions(json.as_bytes()).await
+                {
+                    tracing::warn!(%error, "a decision did not reach the bucket");
+                }
+            };
+            let send = self.ask_all::<()>(NodeRequest::Merge(page.to_vec()));
+            self.block_on(async { tokio::join!(put, send) });
+        }
+    }
+
+    /// Blocks until most nodes have marked a token as used, this one included. Two majorities share
+    /// a node, so no token passes twice. False if it was used before.
+    pub(crate) fn claim(&self, signature: String, created_at: Timestamp) -> Result<bool, String> {
+        let request = NodeRequest::Claim { signature, created_at: created_at.0 };
+        let answers: Vec<bool> = self.block_on(self.ask_all(request)).unwrap_or_default();
+        let (answered, nodes) = (answers.len() + 1, self.peers.len() + 1);
+        if answered <= nodes / 2 {
+            return Err(format!(
+                "only {answered} of {nodes} nodes answer, too few to rule out a replay; run \
+                 `zeolite-relay admin` without --url on a node"
+            ));
+        }
+        Ok(!answers.contains(&false))
+    }
+
+    fn block_on<T>(&self, task: impl Future<Output = T>) -> Option<T> {
+        self.runtime.block_on(self.stopping.run_until_cancelled(task))
+    }
+}

@@ -1,0 +1,101 @@
+//! What a node reads at its start: which node it is, its keys, and where it stopped.
+
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Runtime;
+use zeolite_cluster::{Servers, Settings, StreamPosition};
+use zeolite_mirror::RelayAddress;
+use zeolite_store::Store;
+
+use crate::config::Config;
+use crate::data_dir::secret_key::{SecretKey, read_private_file};
+use crate::data_dir::{read_json, replace_file};
+
+pub(crate) struct Identity {
+    pub(super) address: RelayAddress,
+    pub(crate) secret: Arc<SecretKey>,
+    pub(super) servers: Option<Servers>,
+}
+
+impl Identity {
+    /// `None` without a cluster.
+    pub(crate) fn load(config: &Config) -> anyhow::Result<Option<Self>> {
+        let settings = &config.cluster;
+        let Some(key_file) = &settings.key_file else { return Ok(None) };
+        let secret = Arc::new(SecretKey::read_private(key_file).context("cluster.key_file")?);
+        let credentials = settings.nats_key_file.as_deref().map(read_private_file).transpose();
+        let servers = Servers {
+            settings: settings.clone(),
+            key: secret.cluster_key(),
+            credentials: credentials.context("cluster.nats_key_file")?,
+            event_bytes_max: config.limits.message_bytes_max,
+        };
+        let address = own_address(settings, config.listen)?;
+        Ok(Some(Self { address, secret, servers: settings.has_stream().then_some(servers) }))
+    }
+}
+
+/// Refuses NATS servers that could lose acknowledged events. It waits for them, so it comes before
+/// connections are suspended.
+pub(crate) fn check_servers(config: &Config, runtime: &Runtime) -> anyhow::Result<()> {
+    let Some(servers) = Identity::load(config)?.and_then(|it| it.servers) else { return Ok(()) };
+    Ok(runtime.block_on(servers.check_at_start())?)
+}
+
+fn own_address(settings: &Settings, listen: SocketAddr) -> anyhow::Result<RelayAddress> {
+    let is_own = |addr: SocketAddr| match listen.ip().is_unspecified() {
+        true => UdpSocket::bind((addr.ip(), 0)).is_ok(),
+        false => addr.ip() == listen.ip(),
+    };
+    let mut own = Vec::new();
+    for url in &settings.nodes {
+        let address = RelayAddress::parse(url).with_context(|| format!("cluster.nodes: {url}"))?;
+        let resolve = || (address.host(), 0).to_socket_addrs().into_iter().flatten();
+        let is_found = match &settings.node {
+            Some(node) => node == url,
+            None => address.port() == listen.port() && resolve().any(is_own),
+        };
+        own.extend(is_found.then_some(address));
+    }
+    match &own[..] {
+        [address] => Ok(address.clone()),
+        _ => bail!("cannot tell which of cluster.nodes listens on {listen}; set cluster.node"),
+    }
+}
+
+/// Says that a store has caught up with its cluster, and how far it has read the stream. `backup`
+/// leaves it out: a copy catches up again.
+#[derive(Serialize, Deserialize)]
+pub(super) struct NodeCheckpoint {
+    node: String,
+    store: [u8; 16],
+    /// The newest commit. A store that ends before it was replaced by an older copy.
+    seq: u64,
+    position: StreamPosition,
+}
+
+const FILE: &str = "cluster.json";
+
+impl NodeCheckpoint {
+    /// `None` if there is none that fits this node and store.
+    pub(super) fn load(store: &Store, node: &str) -> anyhow::Result<Option<StreamPosition>> {
+        let seq = store.snapshot()?.committed_seq()?.0;
+        let saved: Option<Self> = read_json(store.dir(), FILE).unwrap_or_default();
+        let saved = saved.filter(|it| it.node == node && it.store == store.id() && it.seq <= seq);
+        if saved.is_none() {
+            // It would fit again when the store has grown.
+            let _there_is_none = std::fs::remove_file(store.dir().join(FILE));
+        }
+        Ok(saved.map(|saved| saved.position))
+    }
+
+    pub(super) fn save(store: &Store, node: &str, position: &StreamPosition) -> anyhow::Result<()> {
+        let seq = store.snapshot()?.committed_seq()?.0;
+        let saved = Self { node: node.into(), store: store.id(), seq, position: position.clone() };
+        replace_file(store.dir(), FILE, &serde_json::to_string(&saved)?)
+            .with_context(|| format!("{FILE} cannot be written"))
+    }
+}
