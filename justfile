@@ -4,6 +4,10 @@
 serve:
     cargo run --release
 
+# Three nodes on this machine, behind HAProxy if it is installed; `just cluster nats` adds three NATS servers
+cluster *ARGS:
+    cargo build --release && scripts/cluster/local.sh {{ARGS}}
+
 # All tests
 test:
     cargo test --workspace
@@ -15,6 +19,10 @@ soak N="1000" *ARGS="--workspace":
 # Simulated power cuts and failing disks: ten cuts for each seed
 power-cuts SEEDS="1000":
     ZEOLITE_SEEDS={{SEEDS}} cargo test -p zeolite-store --test disk
+
+# A rolling upgrade of three nodes under load, then that many kills of nodes and NATS servers; needs nats-server
+cluster-kills KILLS="300":
+    CLUSTER_KILLS={{KILLS}} cargo test -p zeolite-cli --test mirror cluster::load::upgrades -- --nocapture
 
 # What CI runs: format, clippy, docs, tests
 ci:
@@ -115,6 +123,10 @@ autobahn CASES="*":
 # The store with 1M events: append, size, reopen, look-ups, scans
 bench-store:
     cargo bench -p zeolite-store
+
+# Time to the OK and to a subscriber on another node, with mirrors and with NATS; needs nats-server
+bench-cluster: build-programs
+    CLUSTER_EVENTS=2000 CLUSTER_PROGRAM="$PWD/target/release/zeolite-relay" cargo test -p zeolite-cli --test mirror cluster::load::corpus -- --nocapture
 
 # What feeds cost; with the absolute path of a corpus, also over its events
 bench-live CORPUS="":

@@ -15,6 +15,8 @@ tests:
       - { series: 'zeolite_policy_faults_total', values: 0x388 1x12 }
       - { series: 'zeolite_mirror_connected', values: 1x385 0x15 }
       - { series: 'zeolite_mirror_live', values: 1x300 0x100 }
+      - { series: 'zeolite_cluster_not_ready', values: 0x387 1x13 }
+      - { series: 'zeolite_cluster_unreachable_nodes', values: 0x387 1x13 }
       - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0+9x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="5"}', values: 0+9x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="+Inf"}', values: 0+9x400 }
@@ -42,6 +44,8 @@ tests:
       - { series: 'zeolite_policy_faults_total', values: 0+1x400 }
       - { series: 'zeolite_mirror_connected', values: 0x400 }
       - { series: 'zeolite_mirror_live', values: 0x400 }
+      - { series: 'zeolite_cluster_not_ready', values: 1x400 }
+      - { series: 'zeolite_cluster_unreachable_nodes', values: 1x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="5"}', values: 0+9x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="+Inf"}', values: 0+9x400 }
@@ -54,4 +58,4 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 12 }]
+        exp_samples: [{ value: 14 }]

@@ -96,3 +96,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not caught up with {{ $labels.mirror }}"
           description: The first copy of a large relay can take this long. Check that zeolite_mirror_events_total rises.
+
+      - alert: ZeoliteNodeNotReady
+        expr: zeolite_cluster_not_ready == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is behind its cluster, or the stream is away"
+          description: /health says which, and the log has the reason.
+
+      - alert: ZeoliteNodeUnreachable
+        expr: zeolite_cluster_unreachable_nodes > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not reach all other nodes"
+          description: The log names them, with the reason.
