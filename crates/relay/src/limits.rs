@@ -212,6 +212,9 @@ pub(crate) const OFFER_STEPS: usize = 32;
 /// ticks.
 pub(crate) const TICK_LOOKS_MAX: usize = 65_536;
 
+/// Bytes of events that the fan-out tokenises for live searches between two ticks: 500 usual notes.
+pub(crate) const TICK_TEXT_BYTES_MAX: usize = 256 << 10;
+
 /// Subscriptions ended or resumed in one tick, at 1 us each.
 pub(crate) const TICK_CHANGES_MAX: usize = 1_024;
 

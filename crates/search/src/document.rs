@@ -8,7 +8,7 @@ use serde_json::Value;
 use zeolite_filter_index::EventValues;
 use zeolite_proto::{EventRef, Kind, PrivateKinds, TagStr};
 
-use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX};
+use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX, UNITS_BYTES_MAX};
 use crate::text::Text;
 
 /// How many times the words of a title count.
@@ -86,7 +86,7 @@ impl SearchKinds {
 pub struct Document<'a> {
     pub(crate) event: EventRef<'a>,
     pub(crate) kinds: &'a SearchKinds,
-    fields: OnceCell<Fields>,
+    fields: OnceCell<Option<Fields>>,
 }
 
 pub(crate) struct Fields {
@@ -101,10 +101,19 @@ impl<'a> Document<'a> {
         Self { event, kinds, fields: OnceCell::new() }
     }
 
+    /// The same event, as if its kind were not searched.
+    pub fn without_text(self) -> Self {
+        Self { fields: None.into(), ..self }
+    }
+
+    pub fn has_searched_kind(&self) -> bool {
+        self.kinds.kinds.binary_search(&self.event.kind().0).is_ok()
+    }
+
     /// `None` if its kind is not searched.
     pub(crate) fn fields(&self) -> Option<&Fields> {
-        self.kinds.kinds.binary_search(&self.event.kind().0).ok()?;
-        Some(self.fields.get_or_init(|| Fields::read(self.event)))
+        let read = || self.has_searched_kind().then(|| Fields::read(self.event));
+        self.fields.get_or_init(read).as_ref()
     }
 }
 
@@ -137,7 +146,9 @@ impl Fields {
         for field in values(layout.texts).chain(content) {
             let field = cut(field, bytes_left);
             bytes_left -= field.len();
-            text.append(&Text::new(field));
+            if text.as_str().len() < UNITS_BYTES_MAX {
+                text.append(&Text::new(field));
+            }
         }
         Self { text, titles }
     }

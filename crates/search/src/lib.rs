@@ -25,4 +25,4 @@ mod text;
 pub use self::document::{Document, SearchKinds, default_kinds};
 #[cfg(feature = "index")]
 pub use self::index::{IndexError, Indexer, SearchIndex, SearchScan};
-pub use self::request::SearchRequest;
+pub use self::request::{SearchRequest, TOKENISER_WALKS};

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 // Texts. A change here needs a new `RULES_VERSION`.
 
-/// Bytes of an event's text that are searched: about 10,000 words. It bounds the work of the fan-out.
+/// Bytes of an event's text that are searched: about 10,000 words.
 pub(crate) const TEXT_BYTES_MAX: usize = 64 << 10;
+
+/// Bytes of a tokenised text from which the rest is left out. Japanese grows by a third; characters
+/// such as `㌖` would grow eightfold.
+pub(crate) const UNITS_BYTES_MAX: usize = TEXT_BYTES_MAX * 3 / 2;
 
 /// Bytes of a title or name that are searched.
 pub(crate) const TITLE_BYTES_MAX: usize = 256;

@@ -14,8 +14,8 @@ use crate::text::Text;
 /// Bytes that are searched for a phrase in one [step](Matcher::steps).
 const BYTES_PER_STEP: usize = 64;
 
-/// Tokenising an event takes as long as this many walks over it.
-const TOKENISER_WALKS: usize = 4;
+/// Tokenising an event takes as long as this many walks over it, for the worst texts.
+pub const TOKENISER_WALKS: usize = 16;
 
 /// Filters of which at least one has `search`.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use memchr::memmem;
 use unicode_normalization::char::{decompose_canonical, is_combining_mark};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfkc_quick};
 
-use crate::limits::{OCCURRENCES_MAX, WORD_CHARS_MAX};
+use crate::limits::{OCCURRENCES_MAX, UNITS_BYTES_MAX, WORD_CHARS_MAX};
 
 /// The unit between two fields, and between paired characters that were not adjacent.
 const BREAK: char = '|';
@@ -142,7 +142,12 @@ impl Tokeniser {
         } else {
             // These Arabic ligatures are whole phrases, and would make a text 11 times as long.
             let characters = text.chars().filter(|one| !matches!(one, '\u{fdfa}' | '\u{fdfb}'));
-            characters.nfkc().for_each(|character| self.push(character));
+            for character in characters.nfkc() {
+                if self.units.len() >= UNITS_BYTES_MAX {
+                    break;
+                }
+                self.push(character);
+            }
         }
         self.separate();
     }

@@ -21,24 +21,25 @@
 //! may have seen what the admitter has published and not handed over yet: then its subscription is
 //! ahead of the cursor.
 
+mod catch_up;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_filter_index::{FilterIndex, Handle};
-use zeolite_proto::{Event, Matcher, PrivateKinds, Reason, Recipients, Seq};
-use zeolite_search::{Document, SearchKinds};
+use zeolite_proto::{Event, Matcher, PrivateKinds, Recipients, Seq};
+use zeolite_search::{Document, SearchKinds, TOKENISER_WALKS};
 use zeolite_session::SubKey;
 
 use crate::conn::ConnId;
 use crate::conn::outbox::Offer;
-use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, TICK_CHANGES_MAX, TICK_LOOKS_MAX};
-use crate::live::recent::{RecentEphemerals, RecentEvent, RecentEvents};
+use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, TICK_TEXT_BYTES_MAX};
+use crate::live::recent::{RecentEphemerals, RecentEvents};
 use crate::live::subscription::{Broadcast, Subscription};
 use crate::metrics::activity::Receipt;
 
@@ -213,6 +214,8 @@ pub(crate) struct Fanout {
     slots: Vec<Option<LiveSubscription>>,
     free: Vec<Slot>,
     by_key: BTreeMap<(ConnId, SubKey), Slot>,
+    /// The subscriptions with a search that may be live.
+    searches: BTreeSet<Slot>,
     /// Of each connection that wanted an event.
     work: HashMap<ConnId, EventWork, FxBuildHasher>,
     /// Events since the start.
@@ -225,9 +228,11 @@ pub(crate) struct Fanout {
     lag: Lag,
     /// How many deliveries of this message may still go to sockets at once.
     at_once_left: usize,
-    /// How many bytes of events may still be matched for this message, for subscriptions that catch
-    /// up.
+    /// How many bytes of events may still be matched for this message, for searches and for
+    /// subscriptions that catch up.
     walk_left: usize,
+    /// How many bytes of events may still be tokenised before the next tick.
+    text_left: usize,
 }
 
 impl Fanout {
@@ -245,6 +250,7 @@ impl Fanout {
             slots: Vec::new(),
             free: Vec::new(),
             by_key: BTreeMap::new(),
+            searches: BTreeSet::new(),
             work: HashMap::default(),
             events: 0,
             recent: RecentEvents::new(cursor),
@@ -253,6 +259,7 @@ impl Fanout {
             lag: Lag::default(),
             at_once_left: 0,
             walk_left: 0,
+            text_left: TICK_TEXT_BYTES_MAX,
         }
     }
 
@@ -337,7 +344,9 @@ impl Fanout {
         let view = event.view();
         let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
+        let has_text = !self.searches.is_empty() && self.pay_for_text(event, order);
         let document = Document::new(view, &self.search_kinds);
+        let document = if has_text { document } else { document.without_text() };
         let broadcast = Broadcast::new(event);
         self.events += 1;
         let Self { index, slots, work, events, bounds, stats, now, at_once_left, .. } = self;
@@ -393,132 +402,27 @@ impl Fanout {
         });
     }
 
-    fn attach(&mut self, subscription: Arc<Subscription>, stored_seq: Seq, ephemeral_seq: u64) {
-        if !subscription.is_active() {
-            return;
+    /// Whether to tokenise an event. Texts can be stored a hundred times as fast as that, so beyond a
+    /// budget all searches are held back and left to the query workers.
+    fn pay_for_text(&mut self, event: &Event, order: Order) -> bool {
+        if !Document::new(event.view(), &self.search_kinds).has_searched_kind() {
+            return false;
         }
-        let walks = subscription.walks();
-        let is_client = !subscription.conn.login.claims_node();
-        for event in self.ephemerals.after(ephemeral_seq).filter(|_| is_client) {
-            let offer = match self.walk_left.checked_sub(walks * event.record_bytes()) {
-                Some(left) => {
-                    self.walk_left = left;
-                    if !is_for(&self.private_kinds, &subscription, event) {
-                        continue;
-                    }
-                    subscription.offer(event, false)
-                }
-                None => Offer::Full,
-            };
-            match offer {
-                Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
-                Offer::Full | Offer::Gone => self.stats.ephemeral_dropped += 1,
+        let bytes = event.record_bytes();
+        let walk_left = self.walk_left.checked_sub(TOKENISER_WALKS * bytes);
+        if let Some(left) = walk_left.zip(self.text_left.checked_sub(bytes)) {
+            (self.walk_left, self.text_left) = left;
+            return true;
+        }
+        let Order::Stored(seq) = order else { return false };
+        for slot in std::mem::take(&mut self.searches) {
+            let live = self.slots[slot as usize].as_mut().expect("a known slot is filled");
+            if let Phase::Live { stored_seq } = live.phase {
+                self.stats.held_back += 1;
+                live.phase = Phase::HeldBack { stored_seq: stored_seq.max(Seq(seq.0 - 1)) };
             }
         }
-        let key = (subscription.conn.id, subscription.key);
-        let phase = Phase::Replaying;
-        let live = LiveSubscription { subscription, walks, ephemeral_seq, phase, handle: None };
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            Slot::try_from(self.slots.len() - 1).expect("connections bound subscriptions")
-        });
-        self.slots[slot as usize] = Some(live);
-        assert_eq!(self.by_key.insert(key, slot), None, "a subscription attaches once");
-        self.catch_up(slot, stored_seq);
-    }
-
-    /// Brings a subscription that has everything up to `stored_seq` to the cursor, or as far as it
-    /// goes.
-    fn catch_up(&mut self, slot: Slot, stored_seq: Seq) {
-        if self.is_too_far(stored_seq) {
-            return self.end_too_slow(slot);
-        }
-        let live = self.slots[slot as usize].as_mut().expect("a known slot is filled");
-        let subscription = &live.subscription;
-        let Some(missed) = self.recent.after(stored_seq).and_then(|(bytes, events)| {
-            self.walk_left = self.walk_left.checked_sub(live.walks * bytes)?;
-            Some(events)
-        }) else {
-            let subscription = Arc::clone(subscription);
-            subscription.set_position(stored_seq);
-            self.replays.push(Replay { subscription, after: stored_seq, through: self.cursor });
-            live.phase = Phase::Replaying;
-            return;
-        };
-        for RecentEvent { seq, event, .. } in missed {
-            if is_for(&self.private_kinds, subscription, event) {
-                match subscription.offer(event, false) {
-                    Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
-                    Offer::Full => {
-                        self.stats.lagged += 1;
-                        let stored_seq = Seq(seq.0 - 1);
-                        live.phase = Phase::Lagging { stored_seq, since: self.now };
-                        return;
-                    }
-                    Offer::Gone => break,
-                }
-            }
-        }
-        if !subscription.is_active() {
-            return self.remove(slot);
-        }
-        live.phase = Phase::Live { stored_seq };
-        if live.handle.is_none() {
-            live.handle = Some(match &subscription.search {
-                Some(search) => self.index.insert(&search.filter_lists(), slot),
-                None => self.index.insert(&subscription.filters, slot),
-            });
-        }
-    }
-
-    /// Ends subscriptions that lag too far or too long, and resumes those that were held back. Of
-    /// very many it looks at a part, and at the next part a tick later.
-    fn tick(&mut self, now: Duration) {
-        self.now = now;
-        self.ephemerals.tick();
-        let mut changes_left = TICK_CHANGES_MAX;
-        for _ in 0..self.slots.len().min(TICK_LOOKS_MAX) {
-            let at = self.next_look % self.slots.len();
-            self.next_look = at + 1;
-            self.measure_lag(at);
-            let lag_max = self.bounds.lag_max;
-            match self.slots[at].as_ref().map(|live| live.phase) {
-                Some(Phase::Lagging { stored_seq, since })
-                    if self.is_too_far(stored_seq) || now.saturating_sub(since) > lag_max =>
-                {
-                    self.end_too_slow(at as Slot);
-                }
-                Some(Phase::HeldBack { stored_seq }) => self.catch_up(at as Slot, stored_seq),
-                _ => continue,
-            }
-            changes_left -= 1;
-            if changes_left == 0 {
-                return;
-            }
-        }
-    }
-
-    fn measure_lag(&mut self, at: usize) {
-        let phase = self.slots[at].as_ref().map(|live| live.phase);
-        if let Some(Phase::Lagging { stored_seq, .. }) = phase {
-            self.lag.subscriptions += 1;
-            self.lag.events = self.lag.events.max(self.cursor.0.saturating_sub(stored_seq.0));
-        }
-        if at + 1 == self.slots.len() {
-            self.stats.lag = Some(std::mem::take(&mut self.lag));
-            self.next_look = 0;
-        }
-    }
-
-    fn is_too_far(&self, stored_seq: Seq) -> bool {
-        self.cursor.0.saturating_sub(stored_seq.0) > self.bounds.lag_events_max
-    }
-
-    fn end_too_slow(&mut self, slot: Slot) {
-        self.stats.ended += 1;
-        let reason = "too slow: the client reads less than it subscribed to";
-        self.slot(slot).subscription.end_with(Reason::error(reason));
-        self.remove(slot);
+        false
     }
 
     fn slot(&self, slot: Slot) -> &LiveSubscription {
@@ -531,6 +435,7 @@ impl Fanout {
             self.index.remove(handle);
         }
         self.by_key.remove(&(live.subscription.conn.id, live.subscription.key));
+        self.searches.remove(&slot);
         self.free.push(slot);
     }
 
@@ -538,11 +443,4 @@ impl Fanout {
         let keys = (conn, SubKey(0))..=(conn, SubKey(u64::MAX));
         self.by_key.range(keys).map(|(_, &slot)| slot).collect()
     }
-}
-
-/// Whether to offer an event without the help of the index.
-fn is_for(private_kinds: &PrivateKinds, subscription: &Subscription, event: &Event) -> bool {
-    let view = event.view();
-    let may_read = || subscription.conn.login.may_read(event, &Recipients::new(view));
-    subscription.matches(view) && (!private_kinds.cover(view.kind()) || may_read())
 }

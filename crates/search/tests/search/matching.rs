@@ -194,6 +194,13 @@ fn phrase_is_found_at_any_position_and_never_with_a_gap() {
 }
 
 #[test]
+fn long_text_is_cut_only_if_it_expands() {
+    let mut factory = Factory::unsigned(1);
+    let notes = ["ｷ", "㌖"].map(|one| factory.note(0, TIME, &(one.repeat(21_000) + " end")));
+    assert_eq!(World::with(&notes).find("end"), ids(&notes[..1]));
+}
+
+#[test]
 fn words_are_intersected_across_thousands_of_entries() {
     let mut factory = Factory::unsigned(1);
     let text = |n: u64| format!("a{} b{} c{}", n % 3, n % 7, n % 1_500);

@@ -4,12 +4,13 @@
 use std::collections::HashMap;
 
 use serde_json::Value;
-use zeolite_proto::{EventParser, Filter, SubId};
+use zeolite_proto::{EventParser, Filter, Kind, SubId};
 use zeolite_testkit::Factory;
 
 use super::*;
 use crate::conn::Conn;
 use crate::conn::outbox::tests::connect;
+use crate::limits::{RECENT_BYTES_MAX, TICK_CHANGES_MAX};
 use crate::live::recent::EphemeralCount;
 
 const BOUNDS: FanoutBounds = FanoutBounds {
@@ -82,7 +83,7 @@ impl Fixture {
     fn subscription(&mut self, conn: u64, key: u64, filters: &[&str]) -> Arc<Subscription> {
         let filters = filters.iter().map(|json| Filter::from_json(json).unwrap()).collect();
         let sub = SubId::new(&key.to_string()).unwrap();
-        Subscription::new(self.conn(conn), SubKey(key), sub, filters, &Arc::default())
+        Subscription::new(self.conn(conn), SubKey(key), sub, filters, &self.fanout.search_kinds)
     }
 
     /// Attaches a subscription to kind 1.
@@ -184,6 +185,32 @@ fn copies_beyond_a_few_are_left_to_the_query_workers() {
     fixture.admit(1);
     assert_eq!(given(&mut fixture, 3) + given(&mut fixture, 1), live, "as many as before");
     assert_eq!(fixture.fanout.stats.held_back, 2 * (500 - live as u64));
+}
+
+/// One long text, or many in one second.
+#[test]
+fn searches_in_much_text_are_left_to_the_query_workers() {
+    for (words, notes, at_once) in [(5_000, 1, 0), (2_500, 30, 25)] {
+        let mut fixture = Fixture::new();
+        fixture.fanout.bounds =
+            FanoutBounds { recent_bytes_max: RECENT_BYTES_MAX, steps_max: usize::MAX, ..BOUNDS };
+        fixture.fanout.search_kinds = SearchKinds::new([Kind(1)], Arc::default()).into();
+        let search = fixture.subscription(1, 1, &[r#"{"search":"tea"}"#]);
+        fixture.attach_after(&search, 0, 0);
+        let other = fixture.attach(2, 1, 0);
+        let admit = |fixture: &mut Fixture, seq, words| {
+            let event = fixture.event(1, &"tea ".repeat(words));
+            fixture.handle(FanoutIn::Admitted([(Seq(seq), event)].into(), Vec::new()));
+            [&search, &other].map(|one| fixture.received(one).len() as u64)
+        };
+        for seq in 1..=notes {
+            assert_eq!(admit(&mut fixture, seq, words), [seq.min(at_once), seq]);
+        }
+        fixture.handle(FanoutIn::Tick(Duration::from_secs(1)));
+        assert_eq!(fixture.replays(), [(SubKey(1), at_once, notes)]);
+        fixture.handle(FanoutIn::Replayed { conn: ConnId(1), key: SubKey(1), reached: Seq(notes) });
+        assert_eq!(admit(&mut fixture, notes + 1, 2_500), [at_once + 1, notes + 1]);
+    }
 }
 
 #[test]

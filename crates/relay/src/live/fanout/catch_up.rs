@@ -1,0 +1,155 @@
+//! Brings new, lagging and held-back subscriptions up to the cursor, or ends them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use zeolite_proto::{Event, PrivateKinds, Reason, Recipients, Seq};
+
+use super::{Fanout, LiveSubscription, Phase, Replay, Slot};
+use crate::conn::outbox::Offer;
+use crate::limits::{TICK_CHANGES_MAX, TICK_LOOKS_MAX, TICK_TEXT_BYTES_MAX};
+use crate::live::recent::RecentEvent;
+use crate::live::subscription::Subscription;
+
+impl Fanout {
+    pub(super) fn attach(
+        &mut self,
+        subscription: Arc<Subscription>,
+        stored_seq: Seq,
+        ephemeral_seq: u64,
+    ) {
+        if !subscription.is_active() {
+            return;
+        }
+        let walks = subscription.walks();
+        let is_client = !subscription.conn.login.claims_node();
+        for event in self.ephemerals.after(ephemeral_seq).filter(|_| is_client) {
+            let offer = match self.walk_left.checked_sub(walks * event.record_bytes()) {
+                Some(left) => {
+                    self.walk_left = left;
+                    if !is_for(&self.private_kinds, &subscription, event) {
+                        continue;
+                    }
+                    subscription.offer(event, false)
+                }
+                None => Offer::Full,
+            };
+            match offer {
+                Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
+                Offer::Full | Offer::Gone => self.stats.ephemeral_dropped += 1,
+            }
+        }
+        let key = (subscription.conn.id, subscription.key);
+        let phase = Phase::Replaying;
+        let live = LiveSubscription { subscription, walks, ephemeral_seq, phase, handle: None };
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            Slot::try_from(self.slots.len() - 1).expect("connections bound subscriptions")
+        });
+        self.slots[slot as usize] = Some(live);
+        assert_eq!(self.by_key.insert(key, slot), None, "a subscription attaches once");
+        self.catch_up(slot, stored_seq);
+    }
+
+    /// Brings a subscription that has everything up to `stored_seq` to the cursor, or as far as it
+    /// goes.
+    pub(super) fn catch_up(&mut self, slot: Slot, stored_seq: Seq) {
+        if self.is_too_far(stored_seq) {
+            return self.end_too_slow(slot);
+        }
+        let live = self.slots[slot as usize].as_mut().expect("a known slot is filled");
+        let subscription = &live.subscription;
+        let Some(missed) = self.recent.after(stored_seq).and_then(|(bytes, events)| {
+            self.walk_left = self.walk_left.checked_sub(live.walks * bytes)?;
+            Some(events)
+        }) else {
+            let subscription = Arc::clone(subscription);
+            subscription.set_position(stored_seq);
+            self.replays.push(Replay { subscription, after: stored_seq, through: self.cursor });
+            live.phase = Phase::Replaying;
+            return;
+        };
+        for RecentEvent { seq, event, .. } in missed {
+            if is_for(&self.private_kinds, subscription, event) {
+                match subscription.offer(event, false) {
+                    Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
+                    Offer::Full => {
+                        self.stats.lagged += 1;
+                        let stored_seq = Seq(seq.0 - 1);
+                        live.phase = Phase::Lagging { stored_seq, since: self.now };
+                        return;
+                    }
+                    Offer::Gone => break,
+                }
+            }
+        }
+        if !subscription.is_active() {
+            return self.remove(slot);
+        }
+        live.phase = Phase::Live { stored_seq };
+        self.searches.extend(subscription.search.is_some().then_some(slot));
+        if live.handle.is_none() {
+            live.handle = Some(match &subscription.search {
+                Some(search) => self.index.insert(&search.filter_lists(), slot),
+                None => self.index.insert(&subscription.filters, slot),
+            });
+        }
+    }
+
+    /// Ends subscriptions that lag too far or too long, and resumes those that were held back. Of
+    /// very many it looks at a part, and at the next part a tick later.
+    pub(super) fn tick(&mut self, now: Duration) {
+        (self.now, self.text_left) = (now, TICK_TEXT_BYTES_MAX);
+        self.ephemerals.tick();
+        let mut changes_left = TICK_CHANGES_MAX;
+        for _ in 0..self.slots.len().min(TICK_LOOKS_MAX) {
+            let at = self.next_look % self.slots.len();
+            self.next_look = at + 1;
+            self.measure_lag(at);
+            let lag_max = self.bounds.lag_max;
+            match self.slots[at].as_ref().map(|live| live.phase) {
+                Some(Phase::Lagging { stored_seq, since })
+                    if self.is_too_far(stored_seq) || now.saturating_sub(since) > lag_max =>
+                {
+                    self.end_too_slow(at as Slot);
+                }
+                Some(Phase::HeldBack { stored_seq }) => self.catch_up(at as Slot, stored_seq),
+                _ => continue,
+            }
+            changes_left -= 1;
+            if changes_left == 0 {
+                return;
+            }
+        }
+    }
+
+    fn measure_lag(&mut self, at: usize) {
+        let phase = self.slots[at].as_ref().map(|live| live.phase);
+        if let Some(Phase::Lagging { stored_seq, .. }) = phase {
+            self.lag.subscriptions += 1;
+            self.lag.events = self.lag.events.max(self.cursor.0.saturating_sub(stored_seq.0));
+        }
+        if at + 1 == self.slots.len() {
+            self.stats.lag = Some(std::mem::take(&mut self.lag));
+            self.next_look = 0;
+        }
+    }
+
+    fn is_too_far(&self, stored_seq: Seq) -> bool {
+        self.cursor.0.saturating_sub(stored_seq.0) > self.bounds.lag_events_max
+    }
+
+    fn end_too_slow(&mut self, slot: Slot) {
+        self.stats.ended += 1;
+        let reason = "too slow: the client reads less than it subscribed to";
+        self.slot(slot).subscription.end_with(Reason::error(reason));
+        self.remove(slot);
+    }
+}
+
+/// Whether to offer an event without the help of the index.
+fn is_for(private_kinds: &PrivateKinds, subscription: &Subscription, event: &Event) -> bool {
+    let view = event.view();
+    let may_read = || subscription.conn.login.may_read(event, &Recipients::new(view));
+    subscription.matches(view) && (!private_kinds.cover(view.kind()) || may_read())
+}
