@@ -17,8 +17,8 @@ use zeolite_relay::system::clock::now;
 const VERIFIER_KEYS_MAX: usize = 65_536;
 
 /// Batches between admitter and committer; the admitter waits when it is full. A commit takes
-/// all that wait, so a slow disk gets fewer syncs.
-const BATCHES_MAX: usize = 4;
+/// all that wait, so a slow disk gets fewer syncs. Its memory grows with them.
+const BATCHES_MAX: usize = 2;
 
 /// Twice [`BATCHES_MAX`] and two more batches can be between admission and commit. They take less than
 /// the store keeps free, so that a full store is noticed before a commit fails.
