@@ -20,9 +20,12 @@ pub(crate) const WORD_CHARS_MAX: usize = 24;
 /// The longest prefix of a name that the index knows. Longer ones are compared with the event.
 pub(crate) const PREFIX_CHARS_MAX: usize = 15;
 
-/// The index keeps positions modulo this, in 4 bits instead of about 10. Two words that are not
-/// adjacent then pass as a phrase once in 16 times, until their event is read.
-pub(crate) const POSITIONS: u32 = 16;
+/// The index keeps the positions in short texts modulo this, in 4 bits instead of about 10. Two words
+/// that are not adjacent then pass as a phrase once in 16 times, until their event is read.
+pub(crate) const SHORT_POSITIONS: u32 = 16;
+
+/// Terms from which a text keeps exact positions, roughly: its common words would pass as any phrase.
+pub(crate) const LONG_TEXT_TERMS: u32 = 400;
 
 // Queries.
 

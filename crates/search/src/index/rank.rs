@@ -7,7 +7,7 @@ use tantivy::fieldnorm::FieldNormReader;
 use zeolite_proto::{Seq, Timestamp};
 
 use super::followers::{Followers, short_key};
-use super::schema::{Key, KeyHasher, TEXT};
+use super::schema::{Key, KeyHasher, Length};
 use super::timer::{Stage, Timer};
 use super::{Result, View};
 use crate::document::{Document, Fields};
@@ -108,11 +108,15 @@ impl<'a> Ranker<'a> {
         let mut rarest = (all, None);
         for (phrase, weight) in self.query.phrases.iter().zip(&mut self.weights) {
             let mut events_min = all;
-            for PhraseTerm { text, term, .. } in phrase_terms(phrase, keys) {
+            let [short, long] = Length::ALL.map(|length| phrase_terms(phrase, keys, length));
+            for (PhraseTerm { text, term, .. }, long) in short.into_iter().zip(long) {
                 let mut events = 0;
                 for segment in view.segments.iter() {
                     let terms = segment.reader.inverted_index(term.field())?;
                     events += u64::from(terms.doc_freq(&term)?);
+                    if long.term != term {
+                        events += u64::from(terms.doc_freq(&long.term)?);
+                    }
                 }
                 events_min = events_min.min(events);
                 rarest = rarest.min((events, Some(text)));
@@ -188,10 +192,14 @@ pub(super) struct PhraseTerm<'a> {
 }
 
 /// The terms by which the index finds a phrase.
-pub(super) fn phrase_terms<'a>(phrase: &'a Text, keys: &KeyHasher) -> Vec<PhraseTerm<'a>> {
+pub(super) fn phrase_terms<'a>(
+    phrase: &'a Text,
+    keys: &KeyHasher,
+    length: Length,
+) -> Vec<PhraseTerm<'a>> {
     let mut terms = Vec::new();
     for (position, text) in phrase.phrase_terms().take(CURSORS_MAX) {
-        terms.push(PhraseTerm { position, text, term: Term::from_field_text(TEXT, text) });
+        terms.push(PhraseTerm { position, text, term: length.term(text) });
     }
     if terms.is_empty() {
         let text = phrase.as_str().trim();

@@ -4,6 +4,7 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 use tantivy::columnar::Column;
+use tantivy::fieldnorm::FieldNormReader;
 use tantivy::schema::{
     FAST, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
 };
@@ -14,14 +15,14 @@ use zeolite_store::{RemovedBlock, Store};
 
 use super::followers::short_key;
 use crate::document::{Document, Fields};
-use crate::limits::{POSITIONS, PREFIX_CHARS_MAX};
+use crate::limits::{LONG_TEXT_TERMS, PREFIX_CHARS_MAX, SHORT_POSITIONS};
 use crate::text::{Terms, Text};
 
 /// Raise it when the tokeniser, the layouts of kinds or this file change what is indexed. Indexes of
 /// another version are rebuilt.
 pub(super) const RULES_VERSION: u32 = 2;
 
-/// Terms with their positions modulo [`POSITIONS`].
+/// Terms with positions, see [`Length`].
 pub(super) const TEXT: Field = Field::from_field_id(0);
 /// Hashes of [`Key`].
 const KEYS: Field = Field::from_field_id(1);
@@ -46,6 +47,36 @@ pub(super) fn schema() -> Schema {
     ];
     assert_eq!(fields, [TEXT, KEYS, SEQ, TIME, PERSON]);
     builder.build()
+}
+
+/// Short and long texts have separate terms. tantivy packs 128 positions with the bits of the largest,
+/// so one long text would enlarge those of many short ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Length {
+    Short,
+    Long,
+}
+
+impl Length {
+    pub(super) const ALL: [Self; 2] = [Self::Short, Self::Long];
+
+    /// The same for a number of terms that the index has rounded.
+    pub(super) fn of(terms: u32) -> Self {
+        let rounded = FieldNormReader::id_to_fieldnorm(FieldNormReader::fieldnorm_to_id(terms));
+        if rounded < LONG_TEXT_TERMS { Self::Short } else { Self::Long }
+    }
+
+    pub(super) fn term(self, text: &str) -> Term {
+        Term::from_field_text(TEXT, &[text, self.suffix()].concat())
+    }
+
+    pub(super) fn stored_position(self, position: u32) -> u32 {
+        if self == Self::Short { position % SHORT_POSITIONS } else { position }
+    }
+
+    fn suffix(self) -> &'static str {
+        if self == Self::Short { "" } else { "+" }
+    }
 }
 
 /// A part of the index, with its columns opened.
@@ -156,6 +187,7 @@ struct TermTokenizer(Token);
 
 struct TermStream<'a> {
     terms: std::vec::IntoIter<(u32, &'a str)>,
+    length: Length,
     token: &'a mut Token,
 }
 
@@ -164,10 +196,12 @@ impl Tokenizer for TermTokenizer {
 
     fn token_stream<'a>(&'a mut self, units: &'a str) -> TermStream<'a> {
         let mut terms = Vec::with_capacity(units.len() / 2);
-        terms.extend(Terms::new(units).map(|(at, term)| (at % POSITIONS, term)));
+        terms.extend(Terms::new(units));
+        let length = Length::of(terms.len() as u32);
+        terms.iter_mut().for_each(|(at, _)| *at = length.stored_position(*at));
         // tantivy needs rising positions.
         terms.sort_unstable_by_key(|(at, _)| *at);
-        TermStream { terms: terms.into_iter(), token: &mut self.0 }
+        TermStream { terms: terms.into_iter(), length, token: &mut self.0 }
     }
 }
 
@@ -176,6 +210,7 @@ impl TokenStream for TermStream<'_> {
         let Some((position, term)) = self.terms.next() else { return false };
         self.token.position = position as usize;
         term.clone_into(&mut self.token.text);
+        self.token.text += self.length.suffix();
         true
     }
 

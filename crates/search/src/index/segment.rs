@@ -16,9 +16,9 @@ use zeolite_proto::{Filter, Seq, Timestamp};
 
 use super::Result;
 use super::rank::{Rank, Ranker, Signals, phrase_terms};
-use super::schema::{Key, KeyHasher, Segment, TEXT, name_prefixes};
+use super::schema::{Key, KeyHasher, Length, Segment, TEXT, name_prefixes};
 use super::timer::{Stage, Timer};
-use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX, POSITIONS, STEPS_PER_CHECK, WINDOW_ENTRIES};
+use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX, STEPS_PER_CHECK, WINDOW_ENTRIES};
 use crate::query::Coverage;
 use crate::text::Text;
 
@@ -88,15 +88,17 @@ impl Segment {
         if self.times.max_value() < *times.start() || self.times.min_value() > *times.end() {
             return Ok(());
         }
-        let mut walk = Walk::open(self, ranker, keys, pass, times)?;
-        if walk.skip() == TERMINATED {
-            return Ok(());
-        }
-        for list in key_lists(filter) {
-            walk.conditions.push(self.any_of(&list, keys, timer).await?);
-        }
-        while walk.doc < self.reader.max_doc() && timer.allows(Stage::Index).await {
-            walk.advance(candidates);
+        for length in Length::ALL {
+            let mut walk = Walk::open(self, ranker, keys, pass, length, times.clone())?;
+            if walk.skip() == TERMINATED {
+                continue;
+            }
+            for list in key_lists(filter) {
+                walk.conditions.push(self.any_of(&list, keys, timer).await?);
+            }
+            while walk.doc < self.reader.max_doc() && timer.allows(Stage::Index).await {
+                walk.advance(candidates);
+            }
         }
         Ok(())
     }
@@ -136,6 +138,8 @@ struct Walk<'a> {
     segment: &'a Segment,
     ranker: &'a Ranker<'a>,
     pass: Pass,
+    /// It offers only texts of this length.
+    length: Length,
     phrases: Vec<PhraseCursor>,
     excluded: Vec<SegmentPostings>,
     conditions: Vec<AnyOf>,
@@ -152,6 +156,7 @@ impl<'a> Walk<'a> {
         ranker: &'a Ranker<'a>,
         keys: &KeyHasher,
         pass: Pass,
+        length: Length,
         times: RangeInclusive<u64>,
     ) -> Result<Self> {
         let of_key = |key| segment.postings(&keys.term(key), false);
@@ -165,12 +170,12 @@ impl<'a> Walk<'a> {
             whole_name = of_key(Key::WholeName(&ranker.whole_name))?;
         } else {
             for phrase in &ranker.query.phrases {
-                phrases.push(PhraseCursor::open(segment, phrase, keys)?);
+                phrases.push(PhraseCursor::open(segment, phrase, keys, length)?);
             }
         }
         // Phrases of several terms are excluded when the event is read.
         for phrase in &ranker.query.excluded {
-            let term = Term::from_field_text(TEXT, phrase.as_str().trim());
+            let term = length.term(phrase.as_str().trim());
             excluded.push(segment.postings(&term, false)?);
         }
         let (lengths, doc) = (segment.reader.get_fieldnorms_reader(TEXT)?, 0);
@@ -178,6 +183,7 @@ impl<'a> Walk<'a> {
             segment,
             ranker,
             pass,
+            length,
             phrases,
             excluded,
             conditions,
@@ -209,7 +215,11 @@ impl<'a> Walk<'a> {
     /// Offers the matches among consecutive entries, and returns the steps that it took. Common words
     /// are intersected several times as fast in bit sets as by seeking in turns.
     fn offer_window(&mut self, docs: Range<DocId>, candidates: &mut Candidates) -> usize {
-        let steps = self.phrases.iter_mut().map(|phrase| phrase.read_window(docs.clone())).sum();
+        let steps = self
+            .phrases
+            .iter_mut()
+            .map(|phrase| phrase.read_window(docs.clone(), self.length))
+            .sum();
         for word in 0..docs.len().div_ceil(64) {
             let present = self.phrases.iter().map(|phrase| phrase.present[word]);
             let combine = |a, b| if self.pass == Pass::AnyPhrase { a | b } else { a & b };
@@ -254,6 +264,7 @@ impl<'a> Walk<'a> {
             Pass::AllPhrases | Pass::AnyPhrase => ranker.query.coverage_of(found)?,
         };
         if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25))
+            || Length::of(terms) != self.length
             || segment.reader.is_deleted(doc)
             || self.conditions.iter_mut().any(|condition| condition.seek(doc) != doc)
             || self.excluded.iter_mut().any(|postings| seek(postings, doc) == doc)
@@ -284,8 +295,8 @@ struct PhraseCursor {
 }
 
 impl PhraseCursor {
-    fn open(segment: &Segment, phrase: &Text, keys: &KeyHasher) -> Result<Self> {
-        let all = phrase_terms(phrase, keys);
+    fn open(segment: &Segment, phrase: &Text, keys: &KeyHasher, length: Length) -> Result<Self> {
+        let all = phrase_terms(phrase, keys, length);
         let terms =
             all.iter().map(|one| Ok((one.position, segment.postings(&one.term, all.len() > 1)?)));
         Ok(Self {
@@ -304,7 +315,7 @@ impl PhraseCursor {
     }
 
     /// Returns the steps that it took. A phrase of several terms reads only the first entry.
-    fn read_window(&mut self, docs: Range<DocId>) -> usize {
+    fn read_window(&mut self, docs: Range<DocId>, length: Length) -> usize {
         let (mut doc, mut steps) = (self.skip(docs.start), 0);
         let Self { terms, occurrences, present, starts, positions } = self;
         occurrences[..docs.len()].fill(0);
@@ -325,7 +336,8 @@ impl PhraseCursor {
             for (offset, postings) in others {
                 postings.positions(positions);
                 steps += starts.len() + positions.len();
-                starts.retain(|at| positions.binary_search(&((at + *offset) % POSITIONS)).is_ok());
+                let position = |start| length.stored_position(start + *offset);
+                starts.retain(|start| positions.binary_search(&position(*start)).is_ok());
             }
             record(doc, starts.len());
         }

@@ -177,12 +177,14 @@ fn random_filters_find_what_a_naive_search_finds() {
     });
 }
 
-/// The index keeps positions modulo a small number.
+/// The index keeps the positions of short texts modulo a small number, and long texts apart.
 #[test]
 fn phrase_is_found_at_any_position_and_never_with_a_gap() {
     let mut factory = Factory::unsigned(1);
     let (mut notes, mut expected) = (Vec::new(), Vec::new());
-    for (before, gap) in (0..40).flat_map(|before| (0..40).map(move |gap| (before, gap))) {
+    for (before, gap) in
+        (0..20).chain(396..416).flat_map(|before| (0..34).map(move |gap| (before, gap)))
+    {
         let text = format!("{}green {}tea", "x ".repeat(before), "x ".repeat(gap));
         notes.push(factory.note(0, TIME, &text));
         expected.extend(ids(notes.last().filter(|_| gap == 0)));
