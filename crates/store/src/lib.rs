@@ -110,7 +110,20 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     options.private_kinds.dedup();
     create_private_dir(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
     let lock = Arc::new(WriterLock::take(dir)?);
-    let (env, tables) = open_writable(dir, &options)?;
+    let (env, tables) = match open_writable(dir, &options) {
+        Err(OpenError::Lmdb(heed::Error::Io(error)))
+            if error.kind() == std::io::ErrorKind::OutOfMemory
+                && options.map_bytes == limits::MAP_BYTES_DEFAULT =>
+        {
+            options.map_bytes = limits::MAP_BYTES_FALLBACK;
+            tracing::warn!(
+                "this system cannot map 1 TiB, so the store is limited to 64 GiB; set \
+                 store.map_bytes for another size"
+            );
+            open_writable(dir, &options)?
+        }
+        opened => opened?,
+    };
     sums::table::prepare(&env, &tables, &options)?;
     let own_urls = OwnUrls::new(&options.own_urls);
     let (store, meta) = Store::assemble(dir, env, tables, options, own_urls, false)?;

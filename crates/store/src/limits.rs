@@ -7,6 +7,9 @@ use std::time::Duration;
 /// process on x86-64 can address.
 pub const MAP_BYTES_DEFAULT: usize = 1 << 40;
 
+/// The size where that fails: a process on many arm64 boards can address only 512 GiB.
+pub(crate) const MAP_BYTES_FALLBACK: usize = 64 << 30;
+
 /// The map's size is a multiple of this: the largest page size of any system.
 pub(crate) const MAP_STEP_BYTES: usize = 64 << 10;
 

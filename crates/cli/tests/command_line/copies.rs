@@ -21,11 +21,10 @@ fn assert_private(dir: &Path) {
 }
 
 #[test]
-fn backup_works_with_little_address_space() {
+fn import_and_backup_work_with_little_address_space() {
     let dir = test_dir();
     dir.write_lines("note.ndjson", &[Factory::new(90).note(0, TIME, "here")]);
-    dir.ok("import note.ndjson --set store.map_bytes=1GiB");
-    let script = r#"ulimit -v 100000000; exec "$0" backup copy"#;
+    let script = r#"ulimit -v 100000000; "$0" import note.ndjson && "$0" backup copy"#;
     let mut shell = dir.command_of("sh", "-c");
     let ran = CommandOutput::of(shell.args([script, env!("CARGO_BIN_EXE_zeolite-relay")]));
     assert_eq!(ran.code, 0, "{ran:?}");
