@@ -38,9 +38,9 @@ use zeolite_relay::config::Config;
 use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::system::lower_thread_priority;
 
-/// Chunks under way for each core, so that it has work while a commit is slow. A chunk takes about
-/// 4 MiB while it waits, and twice that in work.
-const CHUNKS_PER_CORE: usize = 4;
+/// Chunks under way beside one for each core, so that the cores have work while a commit is slow. A
+/// chunk takes about 4 MiB while it waits, and twice that in work.
+const SPARE_CHUNKS: usize = 6;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     let start = Instant::now();
@@ -99,7 +99,7 @@ impl Import<'_> {
         chunk_bytes_max: usize,
         work: impl Fn(&Chunk) -> T + Send + Sync + 'static,
     ) -> io::Result<Results<T>> {
-        let (sender, ordered) = mpsc::channel(cores() * CHUNKS_PER_CORE);
+        let (sender, ordered) = mpsc::channel(cores() + SPARE_CHUNKS);
         let (work, runtime, bar) = (Arc::new(work), Handle::current(), self.bar.clone());
         let files = self.args.files.clone();
         let line_bytes_max = check::line_bytes_max(&self.config.limits);

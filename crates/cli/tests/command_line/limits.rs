@@ -20,7 +20,7 @@ fn start_import(dir: &TestDir) -> (Child, ChildStdin) {
     (child, stdin)
 }
 
-/// An import takes the same memory for 200 MB as for 20 MB.
+/// An import takes the same memory for 270 MB as for 90 MB, which fill all its queues.
 #[test]
 fn a_long_stream_takes_constant_memory() {
     let dir = test_dir();
@@ -31,7 +31,7 @@ fn a_long_stream_takes_constant_memory() {
         // Everything written was read, except for a pipe's buffer and the present chunks.
         peak_memory_bytes(child.id()).expect("it is running") >> 20
     };
-    let early = feed(35);
+    let early = feed(150);
     let late = feed(300);
     drop(stdin);
     assert!(child.wait().expect("it ends").success());
