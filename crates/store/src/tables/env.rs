@@ -11,7 +11,9 @@ use super::meta::{self, Meta};
 use super::upgrade::{OLD_NAMES, upgrade};
 use super::{NAMES, Tables};
 use crate::error::OpenError;
-use crate::limits::{MAP_BYTES_DEFAULT, MAP_STEP_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX};
+use crate::limits::{
+    MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX,
+};
 use crate::options::{Durability, Options};
 use crate::system::{private_file, try_lock};
 
@@ -88,9 +90,11 @@ pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
-    // Some systems have less address space than the default. With 0, LMDB maps as much as writers did.
+    // Some systems have less address space than the default. With 0, LMDB maps as much as writers did,
+    // or as they first tried to.
     let env = open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)
-        .or_else(|_| open_env(dir, 0, EnvFlags::READ_ONLY))?;
+        .or_else(|_| open_env(dir, 0, EnvFlags::READ_ONLY))
+        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, EnvFlags::READ_ONLY))?;
     let txn = env.read_txn()?;
     let databases = env
         .open_databases_and_commit(txn, |opener, txn| {
