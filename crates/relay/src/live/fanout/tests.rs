@@ -197,19 +197,19 @@ fn searches_in_much_text_are_left_to_the_query_workers() {
         fixture.fanout.search_kinds = SearchKinds::new([Kind(1)], Arc::default()).into();
         let search = fixture.subscription(1, 1, &[r#"{"search":"tea"}"#]);
         fixture.attach_after(&search, 0, 0);
-        let other = fixture.attach(2, 1, 0);
+        fixture.attach(2, 1, 0);
         let admit = |fixture: &mut Fixture, seq, words| {
             let event = fixture.event(1, &"tea ".repeat(words));
             fixture.handle(FanoutIn::Admitted([(Seq(seq), event)].into(), Vec::new()));
-            [&search, &other].map(|one| fixture.received(one).len() as u64)
+            std::mem::take(&mut fixture.fanout.stats.delivered)
         };
         for seq in 1..=notes {
-            assert_eq!(admit(&mut fixture, seq, words), [seq.min(at_once), seq]);
+            assert_eq!(admit(&mut fixture, seq, words), if seq <= at_once { 2 } else { 1 });
         }
         fixture.handle(FanoutIn::Tick(Duration::from_secs(1)));
         assert_eq!(fixture.replays(), [(SubKey(1), at_once, notes)]);
         fixture.handle(FanoutIn::Replayed { conn: ConnId(1), key: SubKey(1), reached: Seq(notes) });
-        assert_eq!(admit(&mut fixture, notes + 1, 2_500), [at_once + 1, notes + 1]);
+        assert_eq!(admit(&mut fixture, notes + 1, 2_500), 2);
     }
 }
 
