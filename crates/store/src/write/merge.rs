@@ -328,7 +328,8 @@ mod tests {
             [(100, false, 7, 6), (1, false, 7, 6), (100, true, 10, 4), (1, true, 10, 4)]
         {
             let (mut runs, mut written) = (DiskRuns::default(), 0);
-            for index_keys in [first].into_iter().chain([100; 499]) {
+            for drain in 1..=500_u64 {
+                let index_keys = if drain == 1 { first } else { 100 };
                 let id = runs.ids().max().unwrap_or(0) + 1;
                 runs.runs.push(DiskRun { id, index_keys, ..DiskRun::default() });
                 while let Some(merge) = Merge::of_disk(&[], &mut runs, false, is_awaited) {
@@ -338,6 +339,7 @@ mod tests {
                     written += index_keys;
                 }
                 assert!(runs.runs.len() <= runs_max, "{runs:?}");
+                assert!(is_awaited || runs.runs.len() <= 2 + drain.ilog2() as usize, "{runs:?}");
             }
             assert!(
                 written < merges_max * 50_000,
