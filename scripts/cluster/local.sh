@@ -19,7 +19,16 @@ fail() {
 [ -z "$*" ] || command -v nats-server >/dev/null || fail "nats-server is not on PATH: see docs/cluster.md"
 
 dir=$(mktemp -d)
-trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -r "$dir"' EXIT
+clean_up() {
+  # A child that is interrupted before it runs its program gets here too.
+  [ "$BASHPID" = $$ ] || return
+  trap '' INT TERM
+  kill $(jobs -p) 2>/dev/null || true
+  wait
+  rm -r "$dir"
+}
+trap clean_up EXIT
+trap exit INT TERM
 
 (umask 077; od -An -N32 -tx1 /dev/urandom | tr -d ' \n' > "$dir/cluster.key")
 cat > "$dir/relay.toml" <<END
