@@ -27,7 +27,7 @@ fn main() {
     println!("| batch | libsecp256k1 | portable | AVX-512 IFMA |\n|---:|---:|---:|---:|");
     for &len in lens {
         let mut columns = vec![libsecp256k1(&signed)];
-        let backends = [Backend::Portable, Backend::Ifma].into_iter();
+        let backends = Backend::ALL.into_iter();
         let backends = backends.filter(|backend| backend.is_available());
         columns.extend(backends.map(|backend| batches(&signed, len, backend)));
         let mut best = vec![f64::INFINITY; columns.len()];

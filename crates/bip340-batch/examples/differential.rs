@@ -55,7 +55,7 @@ fn main() {
 }
 
 fn verifiers() -> Vec<(String, Verifier)> {
-    let backends = [Backend::Portable, Backend::Ifma].into_iter().filter(|it| it.is_available());
+    let backends = Backend::ALL.into_iter().filter(|it| it.is_available());
     backends.map(|it| (format!("{it:?}"), Verifier::with_backend(2000, it))).collect()
 }
 

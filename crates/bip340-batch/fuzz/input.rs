@@ -26,7 +26,7 @@ const ITEMS_MAX: usize = 48;
 pub(crate) fn check(data: &[u8]) {
     let items = batch(data);
     let expected: Vec<bool> = items.iter().map(adversary::expected).collect();
-    for backend in [Backend::Portable, Backend::Ifma].into_iter().filter(|it| it.is_available()) {
+    for backend in Backend::ALL.into_iter().filter(|it| it.is_available()) {
         let answers = Verifier::with_backend(16, backend).verify_batch(&items);
         assert_eq!(answers, expected, "{backend:?}");
     }

@@ -1,9 +1,12 @@
-//! The arithmetic that takes nearly all the time of a batch, for two kinds of processors.
+//! The arithmetic that takes nearly all the time of a batch, for three kinds of processors.
 //!
-//! Both back ends use Pippenger's method: [`windows`] cuts the scalars into windows, [`buckets`]
+//! All back ends use Pippenger's method: [`windows`] cuts the scalars into windows, [`buckets`]
 //! sorts the points of each window by digit, and the back end sums them. [`portable`] is the plain
-//! one, against which the tests hold the other.
+//! one, against which the tests hold the others.
 
+#[cfg(target_arch = "x86_64")]
+#[allow(unsafe_code, reason = "vector instructions; see the module's justification")]
+mod avx2;
 mod buckets;
 #[cfg(target_arch = "x86_64")]
 #[allow(unsafe_code, reason = "vector instructions; see the module's justification")]
@@ -13,6 +16,7 @@ mod portable;
 pub(crate) mod test_cases;
 pub(crate) mod windows;
 
+use self::portable::{Plain, Portable};
 use crate::glv::Half;
 use crate::point::{Affine, Jacobian};
 
@@ -21,15 +25,20 @@ use crate::point::{Affine, Jacobian};
 pub enum Backend {
     /// Portable code. 6 to 10 ns a product.
     Portable,
+    /// Four products at once in AVX2 registers. Intel since 2013, AMD since 2015.
+    Avx2,
     /// Eight products at once in AVX-512 registers, by the 52-bit multiply-add instructions (IFMA).
     /// Intel since Ice Lake (2019), AMD since Zen 4 (2022).
     Ifma,
 }
 
 impl Backend {
+    /// From the slowest to the fastest.
+    pub const ALL: [Self; 3] = [Self::Portable, Self::Avx2, Self::Ifma];
+
     /// The fastest one that this processor has.
     pub fn best() -> Self {
-        if Self::Ifma.is_available() { Self::Ifma } else { Self::Portable }
+        Self::ALL.into_iter().rfind(|backend| backend.is_available()).unwrap_or(Self::Portable)
     }
 
     /// Whether this processor has it.
@@ -37,9 +46,11 @@ impl Backend {
         match self {
             Self::Portable => true,
             #[cfg(target_arch = "x86_64")]
+            Self::Avx2 => avx2::Avx2::new().is_some(),
+            #[cfg(target_arch = "x86_64")]
             Self::Ifma => ifma::Ifma::new().is_some(),
             #[cfg(not(target_arch = "x86_64"))]
-            Self::Ifma => false,
+            Self::Avx2 | Self::Ifma => false,
         }
     }
 
@@ -51,7 +62,13 @@ impl Backend {
         {
             return Box::new(ifma);
         }
-        Box::<portable::Portable>::default()
+        #[cfg(target_arch = "x86_64")]
+        if self == Self::Avx2
+            && let Some(avx2) = avx2::Avx2::new()
+        {
+            return Box::new(Portable::new(avx2));
+        }
+        Box::new(Portable::new(Plain::default()))
     }
 }
 

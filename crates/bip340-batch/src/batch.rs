@@ -173,7 +173,7 @@ mod tests {
 
     /// Verifies with every back end; returns how many single verifications each needed.
     fn count_singles(signed: &[SignedMessage], expected: &[bool]) -> Vec<usize> {
-        let backends = [Backend::Portable, Backend::Ifma].into_iter();
+        let backends = Backend::ALL.into_iter();
         backends
             .filter(|backend| backend.is_available())
             .map(|backend| {

@@ -6,8 +6,11 @@
 use std::hint::{cold_path, select_unpredictable};
 use std::ops::{Add, Neg, Sub};
 
+use k256::Secp256k1;
+use k256::elliptic_curve::hazmat::FieldArithmetic;
+
 /// 2^256 - p for the modulus p = 2^256 - 2^32 - 977. So 2^256 may be replaced by this.
-const GAP: u64 = 0x1_0000_03d1;
+pub(crate) const GAP: u64 = 0x1_0000_03d1;
 
 /// An element: four words of a number below 2^256, least significant first. Numbers below [`GAP`] have
 /// a second form, with p added.
@@ -25,6 +28,11 @@ impl Fe {
     /// From a number below 2^256.
     pub(crate) const fn from_words(words: [u64; 4]) -> Self {
         Self(words)
+    }
+
+    #[cfg(target_arch = "x86_64")]
+    pub(crate) fn unreduced_words(&self) -> &[u64; 4] {
+        &self.0
     }
 
     /// The words of the form below p.
@@ -80,6 +88,13 @@ impl Fe {
     #[inline]
     pub(crate) fn double(&self) -> Self {
         *self + *self
+    }
+
+    /// Without a branch, which would be mispredicted half of the time.
+    #[inline]
+    pub(crate) fn negate_if(&self, condition: bool) -> Self {
+        let negative = -*self;
+        Self(std::array::from_fn(|i| select_unpredictable(condition, negative.0[i], self.0[i])))
     }
 
     /// The sum with a number below 2^68.
@@ -199,14 +214,15 @@ pub(crate) fn from_words(words: &[u64; 4]) -> [u8; 32] {
     bytes
 }
 
-/// One over a value, by its power of p - 2; `None` for zero.
+/// One over a value; `None` for zero.
 pub(crate) fn invert(value: &Fe) -> Option<Fe> {
-    let base = &[*value];
-    let [power, x2] = common_power(base, square_and_mul);
-    // p - 2 ends with four zeros and the digits 1, 011, 01.
-    let power = square_and_mul(&power, 5, base);
-    let [inverse] = square_and_mul(&square_and_mul(&power, 3, &x2), 2, base);
-    (!value.is_zero()).then_some(inverse)
+    parse(&to_k256(value).invert_vartime().into_option()?.to_bytes().into())
+}
+
+type K256Fe = <Secp256k1 as FieldArithmetic>::FieldElement;
+
+fn to_k256(value: &Fe) -> K256Fe {
+    K256Fe::from_bytes(&bytes(value).into()).expect("below p")
 }
 
 /// The square root of each value that has one, and that of its negative for each that has none.
@@ -224,13 +240,6 @@ pub(crate) fn root_without_last_squares<T>(
     x: &T,
     square_and_mul: impl Fn(&T, usize, &T) -> T,
 ) -> T {
-    let [power, x2] = common_power(x, &square_and_mul);
-    square_and_mul(&power, 6, &x2)
-}
-
-/// x to the power of 223 ones, a zero and 22 ones, in binary, with which p - 2 and (p + 1) / 4 begin;
-/// and x^3.
-fn common_power<T>(x: &T, square_and_mul: impl Fn(&T, usize, &T) -> T) -> [T; 2] {
     let x2 = square_and_mul(x, 1, x);
     let x3 = square_and_mul(&x2, 1, x);
     let x6 = square_and_mul(&x3, 3, &x3);
@@ -242,7 +251,7 @@ fn common_power<T>(x: &T, square_and_mul: impl Fn(&T, usize, &T) -> T) -> [T; 2]
     let x176 = square_and_mul(&x88, 88, &x88);
     let x220 = square_and_mul(&x176, 44, &x44);
     let x223 = square_and_mul(&x220, 3, &x3);
-    [square_and_mul(&x223, 23, &x22), x2]
+    square_and_mul(&square_and_mul(&x223, 23, &x22), 6, &x2)
 }
 
 fn square_and_mul<const N: usize>(base: &[Fe; N], squares: usize, factor: &[Fe; N]) -> [Fe; N] {
@@ -257,19 +266,11 @@ fn square_and_mul<const N: usize>(base: &[Fe; N], squares: usize, factor: &[Fe; 
 
 #[cfg(test)]
 mod tests {
-    use k256::elliptic_curve::hazmat::FieldArithmetic;
-    use k256::{FieldBytes, Secp256k1};
     use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
     use crate::backend::test_cases::field_elements;
-
-    type Checked = <Secp256k1 as FieldArithmetic>::FieldElement;
-
-    fn checked(value: &Fe) -> Checked {
-        Option::from(Checked::from_bytes(&FieldBytes::from(bytes(value)))).expect("below p")
-    }
 
     /// Also of numbers from p to 2^256, of results of results, and where carries are longest.
     #[test]
@@ -281,7 +282,7 @@ mod tests {
         elements.extend(gaps.map(|gap| Fe([gap.wrapping_neg(), u64::MAX, u64::MAX, u64::MAX])));
         for round in 0..400_000 {
             let [a, b] = std::array::from_fn(|_| elements[rng.random_range(0..elements.len())]);
-            let [a_256, b_256] = [checked(&a), checked(&b)];
+            let [a_256, b_256] = [to_k256(&a), to_k256(&b)];
             for (name, result, expected) in [
                 ("a b", a.mul(&b), a_256.mul(&b_256)),
                 ("a^2", a.square(), a_256.square()),

@@ -60,8 +60,9 @@ impl Affine {
         Self::lift(x_bytes)
     }
 
-    pub(crate) fn negate(&self) -> Self {
-        Self { x: self.x, y: -self.y }
+    #[inline]
+    pub(crate) fn negate_if(&self, condition: bool) -> Self {
+        Self { x: self.x, y: self.y.negate_if(condition) }
     }
 
     /// Lambda times the point, for the lambda of [`crate::glv`]: one product instead of a ladder.
@@ -69,9 +70,9 @@ impl Affine {
         Self { x: self.x.mul(&glv::BETA), y: self.y }
     }
 
-    /// The sum with `other`, given the inverse of `other.x - self.x`.
-    pub(crate) fn add_with(&self, other: &Self, dx_inverse: &Fe) -> Self {
-        let slope = (other.y - self.y).mul(dx_inverse);
+    /// The sum with `other`, given the slope of the line through both.
+    #[inline(always)]
+    pub(crate) fn add_with(&self, other: &Self, slope: &Fe) -> Self {
         let x = slope.square() - self.x - other.x;
         let y = slope.mul(&(self.x - x)) - self.y;
         Self { x, y }
@@ -216,11 +217,11 @@ pub(crate) mod tests {
         let named = [
             (Jacobian::IDENTITY, ProjectivePoint::IDENTITY),
             (Jacobian::from(a), a_256),
-            (Jacobian::from(a.negate()), -a_256),
+            (Jacobian::from(a.negate_if(true)), -a_256),
             (Jacobian::from(b), b_256),
             (doubled, a_256.double()),
             (doubled.negate(), -a_256.double()),
-            (doubled.add_affine(&a.negate()), a_256),
+            (doubled.add_affine(&a.negate_if(true)), a_256),
             (doubled.add_affine(&b), a_256.double() + b_256),
         ];
         for (left, left_256) in &named {
@@ -229,7 +230,7 @@ pub(crate) mod tests {
             for (right, right_256) in &named {
                 assert_eq!(to_k256(&left.add(right)), left_256 + right_256);
             }
-            for (point, point_256) in [(a, a_256), (a.negate(), -a_256), (b, b_256)] {
+            for (point, point_256) in [(a, a_256), (a.negate_if(true), -a_256), (b, b_256)] {
                 assert_eq!(to_k256(&left.add_affine(&point)), *left_256 + point_256);
             }
         }

@@ -36,7 +36,7 @@ static ALLOCATOR: Counting = Counting;
 #[test]
 fn a_warm_batch_allocates_only_its_answers() {
     let items = adversary::plain(&mut ChaCha8Rng::seed_from_u64(1), 300);
-    for backend in [Backend::Portable, Backend::Ifma].into_iter().filter(|it| it.is_available()) {
+    for backend in Backend::ALL.into_iter().filter(|it| it.is_available()) {
         let verifier = Verifier::with_backend(1000, backend);
         for len in [300, 200, 50, 10] {
             verifier.verify_batch(&items[..len]);

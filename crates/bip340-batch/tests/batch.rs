@@ -10,7 +10,7 @@ use self::adversary::expected;
 
 /// Every back end of this processor, without a cache of keys and with one.
 fn verifiers() -> Vec<(String, Verifier)> {
-    let backends = [Backend::Portable, Backend::Ifma].into_iter().filter(|it| it.is_available());
+    let backends = Backend::ALL.into_iter().filter(|it| it.is_available());
     let with_caches = backends.flat_map(|backend| [(backend, 0), (backend, 1000)]);
     with_caches
         .map(|(backend, keys)| {

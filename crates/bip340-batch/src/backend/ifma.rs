@@ -21,7 +21,7 @@ mod window_sums;
 
 use self::bucket_sums::BucketSums;
 use super::buckets::{Buckets, SetAside};
-use super::portable::Portable;
+use super::portable::{Plain, Portable};
 use super::windows::Windows;
 use super::{Arithmetic, Term};
 use crate::point::{Affine, Jacobian};
@@ -95,7 +95,7 @@ impl Arithmetic for Ifma {
             _ => 13,
         };
         let sum = self.sum_in(terms, Windows::new(windows), GROUP_POINTS);
-        sum.unwrap_or_else(|| Portable::default().sum(terms))
+        sum.unwrap_or_else(|| Portable::new(Plain::default()).sum(terms))
     }
 }
 

@@ -1,4 +1,6 @@
-//! Batches in safe code, one product at a time. Additions of points share their divisions.
+//! Batches in safe code. Additions of points share their divisions.
+
+use std::ops::Range;
 
 use super::buckets::{Buckets, SetAside, sum_by_digit};
 use super::windows::Windows;
@@ -13,17 +15,56 @@ const ADDITIONS_MAX: usize = 2048;
 const GROUP_POINTS: usize = 6144;
 
 /// Square roots side by side.
-const ROOTS: usize = 4;
+pub(super) const ROOTS: usize = 8;
 
+/// The two loops that have nearly all products.
+pub(super) trait Operations: Send {
+    /// See [`field::roots`].
+    fn roots(&self, values: &[Fe; ROOTS]) -> [Fe; ROOTS];
+
+    /// Adds to the point at each index the one `distance` after it, whose x is another.
+    fn add_all(&mut self, points: &mut [Affine], indexes: &[usize], distance: usize);
+}
+
+/// One product at a time.
 #[derive(Default)]
-pub(crate) struct Portable {
+pub(super) struct Plain {
+    /// For each addition, the product of all differences of x before it.
+    products: Vec<Fe>,
+}
+
+impl Operations for Plain {
+    fn roots(&self, values: &[Fe; ROOTS]) -> [Fe; ROOTS] {
+        field::roots(values)
+    }
+
+    fn add_all(&mut self, points: &mut [Affine], indexes: &[usize], distance: usize) {
+        let mut product = Fe::ONE;
+        self.products.clear();
+        for &at in indexes {
+            self.products.push(product);
+            product = product.mul(&(points[at + distance].x - points[at].x));
+        }
+        let mut inverse = field::invert(&product).expect("no difference of x is zero");
+        for (&at, before) in indexes.iter().zip(&self.products).rev() {
+            let (left, right) = (&points[at], &points[at + distance]);
+            let slope = (right.y - left.y).mul(&inverse.mul(before));
+            inverse = inverse.mul(&(right.x - left.x));
+            points[at] = left.add_with(right, &slope);
+        }
+    }
+}
+
+pub(super) struct Portable<O> {
+    operations: O,
     buckets: Buckets,
     lists: Lists,
     set_aside: SetAside,
+    bucket_sums: Vec<Option<Affine>>,
     window_sums: Vec<Jacobian>,
 }
 
-impl Arithmetic for Portable {
+impl<O: Operations> Arithmetic for Portable<O> {
     fn lift(&mut self, xs: &[[u8; 32]], points: &mut Vec<Option<Affine>>) {
         points.clear();
         for xs in xs.chunks(ROOTS) {
@@ -32,7 +73,7 @@ impl Arithmetic for Portable {
                 // An x above p has no point, whatever the root.
                 *cube = field::parse(x).map_or(Fe::ONE, |x| curve(&x));
             }
-            let roots = field::roots(&cubes);
+            let roots = self.operations.roots(&cubes);
             points.extend(xs.iter().zip(&roots).map(|(x, root)| Affine::with_root(x, root)));
         }
     }
@@ -50,129 +91,148 @@ impl Arithmetic for Portable {
     }
 }
 
-impl Portable {
+impl<O: Operations> Portable<O> {
+    pub(super) fn new(operations: O) -> Self {
+        let (buckets, lists, set_aside, bucket_sums, window_sums) = Default::default();
+        Self { operations, buckets, lists, set_aside, bucket_sums, window_sums }
+    }
+
     fn sum_in(&mut self, terms: &[Term], windows: Windows, group_points: usize) -> Jacobian {
         self.buckets.start(terms, windows);
         self.set_aside.clear();
         self.window_sums.clear();
+        self.bucket_sums.clear();
         for group in windows.groups(terms.len(), group_points) {
             let first_bucket = group.start * windows.digits();
             self.buckets.fill(windows, group);
             self.lists.fill(terms, &self.buckets);
-            self.lists.reduce(first_bucket, &mut self.set_aside);
-            let Lists { lists, points, .. } = &self.lists;
-            self.window_sums.extend(lists.chunks(windows.digits()).map(|lists| {
-                sum_by_digit(lists, |sum, list| match list.len {
-                    0 => *sum,
-                    _ => sum.add_affine(&points[list.start]),
-                })
-            }));
+            self.lists.reduce(&mut self.operations, |list, point| {
+                self.set_aside.push(first_bucket + list, point)
+            });
+            self.bucket_sums.extend(self.lists.lists.iter().map(|list| self.lists.sum(list)));
         }
+        self.sum_windows(windows.digits());
         self.set_aside.add_to(windows, &mut self.window_sums);
         windows.combine(&self.window_sums)
     }
+
+    /// Sums d times bucket d for each window. The buckets form a table, with d = row * width + column.
+    /// Rows and columns are summed by the fast additions, so only a few sums need complete ones.
+    fn sum_windows(&mut self, digits: usize) {
+        let shift = digits.ilog2().div_ceil(2);
+        let width = 1 << shift;
+        let (columns, rows) = (width - 1, digits / width);
+        self.lists.clear();
+        for sums in self.bucket_sums.chunks(digits) {
+            for column in 0..columns {
+                self.lists.push(sums[column..].iter().step_by(width).flatten().copied());
+            }
+            for row in sums[columns..].chunks(width) {
+                self.lists.push(row.iter().flatten().copied());
+            }
+        }
+        self.lists.reduce(&mut self.operations, |list, point| {
+            let (window, at) = (list / (columns + rows), list % (columns + rows));
+            let digit = if at < columns { at + 1 } else { (at - columns + 1) * width };
+            self.set_aside.push(window * digits + digit - 1, point);
+        });
+        let add = |sum: &Jacobian, list: &List| {
+            self.lists.sum(list).map_or(*sum, |point| sum.add_affine(&point))
+        };
+        self.window_sums.extend(self.lists.lists.chunks(columns + rows).map(|lists| {
+            let (columns, rows) = lists.split_at(columns);
+            let of_rows = (0..shift).fold(sum_by_digit(rows, add), |sum, _| sum.double());
+            of_rows.add(&sum_by_digit(columns, add))
+        }));
+    }
 }
 
-/// Lists of points that are to be summed, one for each bucket.
+/// Lists of points that are to be summed.
 #[derive(Default)]
 struct Lists {
     points: Vec<Affine>,
     lists: Vec<List>,
-    additions: Vec<Addition>,
+    /// The points to which one is added in this round.
+    planned: Vec<usize>,
 }
 
-#[derive(Clone, Copy)]
-struct List {
-    start: usize,
-    len: usize,
-}
-
-/// A planned addition of a point and the one after it.
-struct Addition {
-    index: usize,
-    dx: Fe,
-    /// The product of all `dx` before this one.
-    before: Fe,
-}
+type List = Range<usize>;
 
 impl Lists {
-    fn fill(&mut self, terms: &[Term], buckets: &Buckets) {
+    fn clear(&mut self) {
         self.points.clear();
         self.lists.clear();
+    }
+
+    fn push(&mut self, points: impl Iterator<Item = Affine>) {
+        let start = self.points.len();
+        self.points.extend(points);
+        self.lists.push(start..self.points.len());
+    }
+
+    /// One list for each bucket.
+    fn fill(&mut self, terms: &[Term], buckets: &Buckets) {
+        self.clear();
         for bucket in 0..buckets.count() {
-            let (start, members) = (self.points.len(), buckets.members(bucket));
-            self.lists.push(List { start, len: members.len() });
-            self.points.extend(members.iter().map(|member| {
-                let point = &terms[member.index()].point;
-                if member.is_negative() { point.negate() } else { *point }
-            }));
+            self.push(
+                buckets
+                    .members(bucket)
+                    .iter()
+                    .map(|member| terms[member.index()].point.negate_if(member.is_negative())),
+            );
         }
     }
 
-    /// Sums each list into its first point. Neighbours are added in pairs, level by level.
-    fn reduce(&mut self, first_bucket: usize, set_aside: &mut SetAside) {
-        while self.lists.iter().any(|list| list.len > 1) {
-            self.add_pairs(first_bucket, set_aside);
-            for list in &mut self.lists {
-                let halved = list.len.div_ceil(2);
-                for index in 1..halved {
-                    self.points[list.start + index] = self.points[list.start + 2 * index];
-                }
-                list.len = halved;
-            }
-        }
+    /// The result of [`Self::reduce`].
+    fn sum(&self, list: &List) -> Option<Affine> {
+        self.points[list.clone()].first().copied()
     }
 
-    /// Adds to every other point of each list the one after it.
-    fn add_pairs(&mut self, first_bucket: usize, set_aside: &mut SetAside) {
-        let mut product = Fe::ONE;
-        for (bucket, list) in self.lists.iter().enumerate() {
-            for pair in 0..list.len / 2 {
-                let index = list.start + 2 * pair;
-                let [left, right] = [&self.points[index], &self.points[index + 1]];
-                let dx = right.x - left.x;
-                if dx.is_zero() {
-                    set_aside.push(first_bucket + bucket, *right);
-                    continue;
-                }
-                self.additions.push(Addition { index, dx, before: product });
-                product = product.mul(&dx);
-                if self.additions.len() == ADDITIONS_MAX {
-                    add_all(&mut self.points, &mut self.additions, &product);
-                    product = Fe::ONE;
+    /// Sums each list into its first point: neighbours in pairs, then their sums in pairs, and so on.
+    /// `set_aside` gets the points that cannot be added, with the numbers of their lists.
+    fn reduce(
+        &mut self,
+        operations: &mut impl Operations,
+        mut set_aside: impl FnMut(usize, Affine),
+    ) {
+        let longest = self.lists.iter().map(List::len).max().unwrap_or(0);
+        for level in 0..longest.next_power_of_two().ilog2() {
+            let distance = 1 << level;
+            self.planned.clear();
+            for (number, list) in self.lists.iter().enumerate() {
+                let mut at = list.start;
+                while at + distance < list.end {
+                    let other = &self.points[at + distance];
+                    match (other.x - self.points[at].x).is_zero() {
+                        true => set_aside(number, *other),
+                        false => self.planned.push(at),
+                    }
+                    at += 2 * distance;
                 }
             }
+            for indexes in self.planned.chunks(ADDITIONS_MAX) {
+                operations.add_all(&mut self.points, indexes, distance);
+            }
         }
-        add_all(&mut self.points, &mut self.additions, &product);
-    }
-}
-
-/// Performs the planned additions; `product` is that of all their `dx`.
-fn add_all(points: &mut [Affine], additions: &mut Vec<Addition>, product: &Fe) {
-    let mut inverse = field::invert(product).expect("no dx is zero");
-    for Addition { index, dx, before } in additions.drain(..).rev() {
-        let dx_inverse = inverse.mul(&before);
-        inverse = inverse.mul(&dx);
-        points[index] = points[index].add_with(&points[index + 1], &dx_inverse);
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::backend::test_cases::{check_lifting, check_sums};
 
-    #[test]
-    fn lifts_as_k256_does() {
-        check_lifting(&mut Portable::default());
-    }
-
-    #[test]
-    fn sums_are_k256s_with_every_count_and_grouping() {
-        let mut portable = Portable::default();
+    pub(in crate::backend) fn check_backend(operations: impl Operations) {
+        let mut portable = Portable::new(operations);
+        check_lifting(&mut portable);
         check_sums(GROUP_POINTS, |terms, windows, group_points| {
             let sum = portable.sum_in(terms, windows, group_points);
             (sum, portable.set_aside.len())
         });
+    }
+
+    #[test]
+    fn points_and_sums_are_k256s() {
+        check_backend(Plain::default());
     }
 }

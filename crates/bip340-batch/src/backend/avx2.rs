@@ -1,0 +1,134 @@
+//! Square roots and additions in AVX2 registers, four at once. All else is [portable](super::portable).
+//!
+//! JUSTIFICATION for `unsafe` in this module: there is no safe way to call a function that needs a
+//! processor feature which is detected at run time. Everything else here is safe code.
+
+mod field;
+
+use self::field::Fe4;
+use super::portable::{Operations, ROOTS};
+use crate::field::{Fe, invert, root_without_last_squares};
+use crate::point::Affine;
+
+/// That there is one proves that the processor has the feature.
+pub(super) struct Avx2 {
+    /// For each four additions, the product of all differences of x before them.
+    products: Vec<Fe4>,
+}
+
+impl Avx2 {
+    pub(super) fn new() -> Option<Self> {
+        is_x86_feature_detected!("avx2").then_some(Self { products: Vec::new() })
+    }
+}
+
+impl Operations for Avx2 {
+    fn roots(&self, values: &[Fe; ROOTS]) -> [Fe; ROOTS] {
+        // SAFETY: `self` exists, so `new` has found the feature.
+        unsafe { roots(values) }
+    }
+
+    fn add_all(&mut self, points: &mut [Affine], indexes: &[usize], distance: usize) {
+        // SAFETY: as above.
+        unsafe { add_all(points, indexes, distance, &mut self.products) }
+    }
+}
+
+#[target_feature(enable = "avx2")]
+fn roots([a, b, c, d, rest @ ..]: &[Fe; ROOTS]) -> [Fe; ROOTS] {
+    let values = [Fe4::load([a, b, c, d]), Fe4::load(rest.each_ref())];
+    let power = root_without_last_squares(&values, |base, count, factors| {
+        let powers = squares(base, count);
+        [0, 1].map(|at| powers[at].mul(&factors[at].factor()).carried())
+    });
+    let roots = squares(&power, 2).map(|roots| roots.store());
+    std::array::from_fn(|at| roots[at / 4][at % 4])
+}
+
+/// Two side by side, because each square waits for the one before.
+#[inline(never)]
+#[target_feature(enable = "avx2")]
+fn squares(base: &[Fe4; 2], count: usize) -> [Fe4; 2] {
+    let mut powers = *base;
+    for _ in 0..count {
+        for power in &mut powers {
+            *power = power.square().carried();
+        }
+    }
+    powers
+}
+
+#[target_feature(enable = "avx2")]
+fn add_all(points: &mut [Affine], indexes: &[usize], distance: usize, products: &mut Vec<Fe4>) {
+    let mut product = Fe4::load([&Fe::ONE; 4]);
+    products.clear();
+    for at in indexes.chunks(4).map(fill_lanes) {
+        let dx = Fe4::load(xs(&points[distance..], at)).minus(&Fe4::load(xs(points, at)));
+        products.push(product);
+        product = product.mul(&dx).carried();
+    }
+    let mut inverse = Fe4::load(invert_each(product.store()).each_ref());
+    for (at, before) in indexes.chunks(4).map(fill_lanes).zip(products).rev() {
+        let (x1, x2) = (Fe4::load(xs(points, at)), Fe4::load(xs(&points[distance..], at)));
+        let dx_inverse = inverse.mul(&before.factor()).carried();
+        let (y1, y2) = (Fe4::load(ys(points, at)), Fe4::load(ys(&points[distance..], at)));
+        let slope = dx_inverse.mul(&y2.minus(&y1)).carried();
+        inverse = inverse.mul(&x2.minus(&x1)).carried();
+        let x = slope.square().minus(&x1).minus(&x2).carried();
+        let y = slope.mul(&x1.minus(&x)).minus(&y1).carried();
+        let (x, y) = (x.store(), y.store());
+        for lane in 0..4 {
+            points[at[lane]] = Affine { x: x[lane], y: y[lane] };
+        }
+    }
+}
+
+/// Spare lanes repeat the last addition.
+#[inline]
+fn fill_lanes(indexes: &[usize]) -> [usize; 4] {
+    std::array::from_fn(|lane| indexes[lane.min(indexes.len() - 1)])
+}
+
+#[inline]
+fn xs(points: &[Affine], [a, b, c, d]: [usize; 4]) -> [&Fe; 4] {
+    [&points[a].x, &points[b].x, &points[c].x, &points[d].x]
+}
+
+#[inline]
+fn ys(points: &[Affine], [a, b, c, d]: [usize; 4]) -> [&Fe; 4] {
+    [&points[a].y, &points[b].y, &points[c].y, &points[d].y]
+}
+
+/// By one inversion.
+fn invert_each([a, b, c, d]: [Fe; 4]) -> [Fe; 4] {
+    let (ab, cd) = (a.mul(&b), c.mul(&d));
+    let all = invert(&ab.mul(&cd)).expect("no difference of x is zero");
+    let (of_ab, of_cd) = (all.mul(&cd), all.mul(&ab));
+    [of_ab.mul(&b), of_ab.mul(&a), of_cd.mul(&d), of_cd.mul(&c)]
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+    use crate::backend::portable::tests::check_backend;
+    use crate::backend::test_cases::field_elements;
+
+    #[test]
+    fn points_and_sums_are_k256s() {
+        Avx2::new().into_iter().for_each(check_backend);
+    }
+
+    /// Without this, wrong roots would only show in the time: k256 would compute them again.
+    #[test]
+    fn roots_need_no_correction() {
+        let Some(avx2) = Avx2::new() else { return };
+        let elements = field_elements(&mut rand_chacha::ChaCha8Rng::seed_from_u64(3), 200);
+        for chunk in elements.as_chunks().0 {
+            let values = chunk.map(|bytes| crate::field::parse(&bytes).expect("below p"));
+            let expected = crate::field::roots(&values).map(|root| root.words());
+            assert_eq!(avx2.roots(&values).map(|root| root.words()), expected);
+        }
+    }
+}
