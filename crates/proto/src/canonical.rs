@@ -136,19 +136,27 @@ fn push_escaped(text: &[u8], controls: Controls, out: &mut Vec<u8>) -> bool {
 }
 
 /// The first byte that cannot stand for itself in a JSON string.
-fn find_special(text: &[u8]) -> Option<usize> {
-    // Eight bytes at once: subtracting sets the high bit of the first byte that is below a bound.
-    let each = |byte: u8| u64::from_le_bytes([byte; 8]);
-    let below = |word: u64, bound: u8| word.wrapping_sub(each(bound)) & !word & each(0x80);
-    let (words, rest) = text.as_chunks();
-    for (at, word) in words.iter().copied().map(u64::from_le_bytes).enumerate() {
-        let found = below(word, 0x20) | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
-        if found != 0 {
-            return Some(8 * at + found.trailing_zeros() as usize / 8);
+#[inline]
+pub(crate) fn find_special(text: &[u8]) -> Option<usize> {
+    let is_special = |byte: &u8| (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\');
+    // The compiler looks at 16 bytes at once.
+    let (chunks, rest) = text.as_chunks::<16>();
+    for (at, chunk) in chunks.iter().enumerate() {
+        if chunk.iter().fold(false, |any, byte| any | is_special(byte)) {
+            return Some(16 * at + first_special(chunk));
         }
     }
-    let found = rest.iter().position(|byte| matches!(byte, ..0x20 | b'"' | b'\\'));
-    found.map(|at| 8 * words.len() + at)
+    rest.iter().position(is_special).map(|at| 16 * chunks.len() + at)
+}
+
+/// Without a branch: subtracting sets the high bit of the first byte that is below a bound.
+#[inline(never)]
+fn first_special(chunk: &[u8; 16]) -> usize {
+    let bytes = u128::from_le_bytes(*chunk);
+    let each = |byte: u8| u128::from_le_bytes([byte; 16]);
+    let below = |bytes: u128, bound: u8| bytes.wrapping_sub(each(bound)) & !bytes & each(0x80);
+    let found = below(bytes, 0x20) | below(bytes ^ each(b'"'), 1) | below(bytes ^ each(b'\\'), 1);
+    found.trailing_zeros() as usize / 8
 }
 
 fn push_decimal(out: &mut Vec<u8>, value: u64) {

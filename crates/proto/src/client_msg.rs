@@ -47,6 +47,10 @@ pub struct MsgError {
 impl ClientMsg {
     /// Parses one message. Elements after a complete command are ignored.
     pub fn parse(json: &str, events: &mut EventParser) -> Result<Self, MsgError> {
+        let event = json.strip_prefix("[\"EVENT\",").and_then(|rest| rest.strip_suffix(']'));
+        if let Some(event) = event.and_then(|event| events.parse_compact(event)) {
+            return Ok(Self::Event(event));
+        }
         let mut from = serde_json::Deserializer::from_str(json);
         let parsed = from.deserialize_seq(MessageVisitor(events));
         parsed.and_then(|msg| from.end().map(|()| msg)).map_err(|error| {

@@ -9,6 +9,7 @@ use serde::de::{Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::canonical::find_special;
 use crate::client_msg::required;
 use crate::event::Event;
 use crate::ids::EventId;
@@ -66,12 +67,22 @@ const COMPOSITE_BYTES_MAX: usize = 1024;
 impl FromRelay {
     /// The error says, for people, why the text is not a message that a client understands.
     pub fn parse(json: &str, events: &mut EventParser) -> Result<Self, String> {
+        if let Some(message) = Self::parse_compact_event(json, events) {
+            return Ok(message);
+        }
         let mut from = serde_json::Deserializer::from_str(json);
         let parsed = from.deserialize_seq(MessageVisitor(events));
         parsed.and_then(|message| from.end().map(|()| message)).map_err(|error| {
             let of_event = events.take_fault(&error).map(|fault| fault.to_string());
             of_event.unwrap_or_else(|| json::error_text(&error))
         })
+    }
+
+    fn parse_compact_event(json: &str, events: &mut EventParser) -> Option<Self> {
+        let rest = json.strip_prefix("[\"EVENT\",\"")?.strip_suffix(']')?;
+        let (sub, rest) = rest.split_at(find_special(rest.as_bytes())?);
+        let event = events.parse_compact(rest.strip_prefix("\",")?)?;
+        Some(Self::Event { sub: sub.into(), event })
     }
 }
 

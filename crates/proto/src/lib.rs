@@ -12,6 +12,7 @@
 
 mod canonical;
 mod client_msg;
+mod compact;
 mod event;
 mod filter;
 mod filter_parse;

@@ -6,13 +6,13 @@ use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
 
-use crate::canonical;
 use crate::event::Event;
 use crate::ids::decode_hex_into;
 use crate::json::{self, ReadStr};
 use crate::limits::CREATED_AT_MAX;
 use crate::outcome::Reason;
 use crate::record::{EventRef, RecordBuilder};
+use crate::{canonical, compact};
 
 /// Why a JSON text is not an event (NIP-01).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,12 +63,30 @@ impl EventParser {
 
     /// Parses one event and checks that its id is its hash. The signature is not looked at.
     pub fn parse(&mut self, json: &str) -> Result<Event, EventError> {
+        if let Some(event) = self.parse_compact(json) {
+            return Ok(event);
+        }
         let mut from = serde_json::Deserializer::from_str(json);
         let parsed =
             (&mut *self).deserialize(&mut from).and_then(|event| from.end().map(|()| event));
         parsed.map_err(|error| {
             self.take_fault(&error).unwrap_or_else(|| EventError::Json(json::error_text(&error)))
         })
+    }
+
+    /// `None` unless it is a valid event in the [usual form](compact).
+    pub(crate) fn parse_compact(&mut self, json: &str) -> Option<Event> {
+        let Buffers { builder, preimage } = &mut self.buffers;
+        let record = compact::read(json, builder, preimage).and_then(|()| builder.finish());
+        self.drop_large_buffers();
+        record.map(Event::from_checked)
+    }
+
+    fn drop_large_buffers(&mut self) {
+        let Buffers { builder, preimage } = &self.buffers;
+        if preimage.capacity().max(builder.capacity()) > SCRATCH_BYTES_MAX {
+            self.buffers = Buffers::default();
+        }
     }
 
     /// The typed reason for this error, if an event was at fault.
@@ -101,16 +119,14 @@ impl<'de> DeserializeSeed<'de> for &mut EventParser {
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Event, D::Error> {
         let read = from.deserialize_map(EventVisitor(&mut *self));
         let built = read.and_then(|()| self.build().map_err(|fault| self.fail(fault)));
-        let Buffers { builder, preimage } = &self.buffers;
-        if preimage.capacity().max(builder.capacity()) > SCRATCH_BYTES_MAX {
-            self.buffers = Buffers::default();
-        }
+        self.drop_large_buffers();
         built
     }
 }
 
+/// Those between id and signature are in the order of the preimage.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Member {
+pub(crate) enum Member {
     Id,
     Pubkey,
     CreatedAt,
@@ -122,20 +138,20 @@ enum Member {
 }
 
 impl Member {
-    const NAMES: [&'static str; 7] =
+    pub(crate) const NAMES: [&'static str; 7] =
         ["id", "pubkey", "created_at", "kind", "tags", "content", "sig"];
 
-    fn new(name: &str) -> Result<Self, String> {
-        Ok(match name {
-            "id" => Self::Id,
-            "pubkey" => Self::Pubkey,
-            "created_at" => Self::CreatedAt,
-            "kind" => Self::Kind,
-            "tags" => Self::Tags,
-            "content" => Self::Content,
-            "sig" => Self::Sig,
+    pub(crate) fn new(name: &[u8]) -> Self {
+        match name {
+            b"id" => Self::Id,
+            b"pubkey" => Self::Pubkey,
+            b"created_at" => Self::CreatedAt,
+            b"kind" => Self::Kind,
+            b"tags" => Self::Tags,
+            b"content" => Self::Content,
+            b"sig" => Self::Sig,
             _ => Self::Other,
-        })
+        }
     }
 }
 
@@ -151,7 +167,8 @@ impl<'de> Visitor<'de> for EventVisitor<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let Self(parser) = self;
         let mut seen = [false; Member::NAMES.len()];
-        while let Some(member) = map.next_key_seed(ReadStr("a member name", Member::new))? {
+        let name = ReadStr("a member name", |name: &str| Ok(Member::new(name.as_bytes())));
+        while let Some(member) = map.next_key_seed(name)? {
             if let Some(seen) = seen.get_mut(member as usize)
                 && std::mem::replace(seen, true)
             {

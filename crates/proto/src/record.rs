@@ -34,6 +34,9 @@ const TAGS_AT: usize = 143;
 
 const FLAG_EXPIRATION: u8 = 1;
 
+/// The varint before a string of one byte.
+const ONE_BYTE: u8 = 1 << 1;
+
 /// A view of an event over the bytes of its record, in memory or in a store.
 #[derive(Clone, Copy)]
 pub struct EventRef<'a> {
@@ -139,14 +142,11 @@ impl<'a> EventRef<'a> {
 
     /// The tags that filters can find: those with a one-letter name and a value (NIP-01).
     pub fn letter_tags(self) -> impl Iterator<Item = (u8, TagStr<'a>)> {
-        self.tags().filter_map(|tag| {
-            let mut strings = tag.strings();
-            match strings.next()? {
-                TagStr::Text([letter]) if letter.is_ascii_alphabetic() => {
-                    Some((*letter, strings.next()?))
-                }
-                _ => None,
+        self.tags().filter_map(|tag| match tag.strings {
+            [ONE_BYTE, letter, rest @ ..] if letter.is_ascii_alphabetic() => {
+                Some((*letter, TagStrings { rest }.next()?))
             }
+            _ => None,
         })
     }
 
@@ -238,6 +238,7 @@ pub struct Tags<'a> {
 impl<'a> Iterator for Tags<'a> {
     type Item = TagRef<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<TagRef<'a>> {
         let (len, rest) = split_varint(self.rest)?;
         let (strings, rest) = rest.split_at_checked(len)?;
@@ -273,6 +274,7 @@ pub struct TagStrings<'a> {
 impl<'a> Iterator for TagStrings<'a> {
     type Item = TagStr<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<TagStr<'a>> {
         let (head, rest) = split_varint(self.rest)?;
         let (bytes, rest) = rest.split_at_checked(head >> 1)?;
@@ -337,16 +339,25 @@ impl RecordBuilder {
             self.flags |= FLAG_EXPIRATION;
         }
         if let [letter] = text {
-            self.tags.extend_from_slice(&[1 << 1, *letter]);
+            self.push_letter(*letter);
         } else if let Ok(bytes) = decode_hex::<32>(text) {
-            push_varint(&mut self.tags, (32 << 1) | 1);
-            self.tags.extend_from_slice(&bytes);
+            self.push_hex(&bytes);
         } else {
             push_varint(&mut self.tags, text.len() << 1);
             self.tags.extend_from_slice(text);
         }
     }
 
+    pub(crate) fn push_letter(&mut self, letter: u8) {
+        self.tags.extend_from_slice(&[ONE_BYTE, letter]);
+    }
+
+    pub(crate) fn push_hex(&mut self, bytes: &[u8; 32]) {
+        self.tags.push((32 << 1) | 1);
+        self.tags.extend_from_slice(bytes);
+    }
+
+    #[inline]
     pub(crate) fn end_tag(&mut self) {
         let (start, length) = (self.tag_start, self.tags.len() - self.tag_start);
         if length < 0x80 {

@@ -1,0 +1,194 @@
+//! Reads events in the form that JSON libraries write: no blanks, no other members, and only the seven
+//! escapes of NIP-01.
+//!
+//! In this form the values are parts of the id's preimage as they stand, so it need not be written.
+//! Anything else, and every error, is left to [`parse`](crate::parse) and `serde_json`.
+
+use sha2::{Digest, Sha256};
+
+use crate::canonical::find_special;
+use crate::ids::{decode_hex, decode_hex_into};
+use crate::limits::CREATED_AT_MAX;
+use crate::parse::Member;
+use crate::record::RecordBuilder;
+
+/// Fills the builder if the text is such an event with the right id.
+pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
+    let mut reader = Reader { rest: json.as_bytes() };
+    let mut values = [None; Member::NAMES.len()];
+    for separator in *b"{,,,,,," {
+        reader.expect(separator)?;
+        let member = Member::new(reader.string(scratch)?);
+        reader.expect(b':')?;
+        let start = reader.rest;
+        match member {
+            Member::Id => reader.hex(&mut builder.id)?,
+            Member::Pubkey => reader.hex(&mut builder.pubkey)?,
+            Member::Sig => reader.hex(builder.sig.as_flattened_mut())?,
+            Member::CreatedAt => builder.created_at = reader.number(CREATED_AT_MAX)?,
+            Member::Kind => builder.kind = reader.number(u16::MAX.into())? as u16,
+            Member::Tags => reader.tags(builder, scratch)?,
+            Member::Content => reader.string(scratch)?.clone_into(&mut builder.content),
+            Member::Other => return None,
+        }
+        values[member as usize] = Some(&start[..start.len() - reader.rest.len()]);
+    }
+    // If a member stood there twice, another one is missing.
+    let ([Some(_), hashed @ .., Some(_)], b"}") = (values, reader.rest) else { return None };
+    let mut hash = Sha256::new_with_prefix("[0");
+    for value in hashed {
+        hash.update(",");
+        hash.update(value?);
+    }
+    (hash.chain_update("]").finalize()[..] == builder.id).then_some(())
+}
+
+struct Reader<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Reader<'a> {
+    fn expect(&mut self, byte: u8) -> Option<()> {
+        self.rest = self.rest.strip_prefix(&[byte])?;
+        Some(())
+    }
+
+    fn hex(&mut self, bytes: &mut [u8]) -> Option<()> {
+        self.expect(b'"')?;
+        decode_hex_into(self.rest.split_off(..2 * bytes.len())?, bytes).then_some(())?;
+        self.expect(b'"')
+    }
+
+    fn number(&mut self, max: u64) -> Option<u64> {
+        let length = self.rest.iter().position(|byte| !byte.is_ascii_digit())?;
+        let digits @ ([_] | [b'1'..=b'9', ..]) = self.rest.split_off(..length)? else {
+            return None;
+        };
+        digits.iter().try_fold(0, |value, digit| {
+            Some(10 * value + u64::from(digit - b'0')).filter(|value| *value <= max)
+        })
+    }
+
+    /// The unescaped text. It is copied only if it has escapes.
+    fn string<'s>(&mut self, scratch: &'s mut Vec<u8>) -> Option<&'s [u8]>
+    where
+        'a: 's,
+    {
+        self.expect(b'"')?;
+        scratch.clear();
+        loop {
+            let plain = self.rest.split_off(..find_special(self.rest)?)?;
+            let is_end = self.expect(b'"').is_some();
+            if is_end && scratch.is_empty() {
+                return Some(plain);
+            }
+            scratch.extend_from_slice(plain);
+            if is_end {
+                return Some(scratch);
+            }
+            self.expect(b'\\')?;
+            scratch.push(match self.rest.split_off_first()? {
+                byte @ (b'"' | b'\\') => *byte,
+                b'n' => b'\n',
+                b'r' => b'\r',
+                b't' => b'\t',
+                b'b' => 0x08,
+                b'f' => 0x0c,
+                _ => return None,
+            });
+        }
+    }
+
+    fn list(&mut self, mut element: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+        self.expect(b'[')?;
+        let mut has_more = !self.rest.starts_with(b"]");
+        while has_more {
+            element(self)?;
+            has_more = self.expect(b',').is_some();
+        }
+        self.expect(b']')
+    }
+
+    fn tags(&mut self, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
+        builder.start_tags();
+        self.list(|reader| {
+            builder.start_tag();
+            reader.list(|reader| reader.tag_string(builder, scratch))?;
+            builder.end_tag();
+            Some(())
+        })
+    }
+
+    /// Most are a letter or a key, whose end needs no search.
+    fn tag_string(&mut self, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
+        if let [b'"', letter @ b'a'..=b'z', b'"', rest @ ..] = self.rest {
+            builder.push_letter(*letter);
+            self.rest = rest;
+        } else if let Some(([b'"', digits @ .., b'"'], rest)) = self.rest.split_first_chunk::<66>()
+            && let Ok(bytes) = decode_hex(digits)
+        {
+            builder.push_hex(&bytes);
+            self.rest = rest;
+        } else {
+            builder.push_string(self.string(scratch)?);
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::EventParser;
+
+    /// An event whose id is the hash of these values as they are written, as a forger would make it.
+    fn event(values: &[String; 5]) -> String {
+        let id = faster_hex::hex_string(&Sha256::digest(format!("[0,{}]", values.join(","))));
+        let ([pubkey, time, kind, tags, content], sig) = (values, "5".repeat(128));
+        format!(
+            r#"{{"kind":{kind},"id":"{id}","content":{content},"tags":{tags},"sig":"{sig}","pubkey":{pubkey},"created_at":{time}}}"#
+        )
+    }
+
+    /// The text with something inserted, replaced or removed, at each place.
+    fn mutations(text: &str) -> impl Iterator<Item = String> {
+        let pieces =
+            "| |\"|\\|,|:|[|]|{|}|0|9|a|A|n|-|.0|e1|\n|\u{1}|\u{7f}|é|\\/|\\u0061|\\u000a|\\u0001";
+        let places = text.char_indices().flat_map(|(at, it)| [(at, at), (at, at + it.len_utf8())]);
+        places.chain([(text.len(), text.len())]).flat_map(move |(start, end)| {
+            pieces.split('|').map(move |piece| [&text[..start], piece, &text[end..]].concat())
+        })
+    }
+
+    #[test]
+    fn whatever_is_read_equals_the_result_of_the_general_parser() {
+        let (key, long) = ("c4".repeat(32), "x".repeat(130));
+        let values = [
+            format!(r#""{key}""#),
+            CREATED_AT_MAX.to_string(),
+            "65535".to_owned(),
+            format!(r#"[["p","{key}",""],[],["expiration","7"],["\"","{long}\n"]]"#),
+            r#""é\"\\\n\r\t\b\f/""#.to_owned(),
+        ];
+        let valid = event(&values);
+        let mut texts: Vec<_> = mutations(&valid).collect();
+        texts.push(valid.replace(&format!(r#""sig":"{}""#, "5".repeat(128)), r#""kind":65535"#));
+        for at in 0..values.len() {
+            texts.extend(mutations(&values[at]).map(|value| {
+                let mut values = values.clone();
+                values[at] = value;
+                event(&values)
+            }));
+        }
+        let (mut builder, mut count) = (RecordBuilder::default(), 0);
+        for text in texts {
+            if read(&text, &mut builder, &mut Vec::new()).is_some() {
+                // A leading blank is not compact.
+                let general = EventParser::new().parse(&format!(" {text}")).expect(&text);
+                assert_eq!(*builder.finish().unwrap(), *general.view().record(), "{text}");
+                count += 1;
+            }
+        }
+        assert!(count > 5_000, "only {count} were read");
+    }
+}
