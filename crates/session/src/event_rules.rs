@@ -50,7 +50,7 @@ fn check_kind(event: EventRef<'_>) -> Result<(), Reason> {
 
 fn check_size(limits: &SessionLimits, event: EventRef<'_>) -> Result<(), Reason> {
     let tags_max = limits.event_tags_max;
-    if event.tags().nth(tags_max).is_some() {
+    if event.record().len() > tags_max && event.tags().nth(tags_max).is_some() {
         return Err(Reason::invalid(format!("event has more than {tags_max} tags")));
     }
     let chars_max = limits.content_chars_max;
@@ -107,8 +107,7 @@ fn check_protection(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(),
 /// Whether the text is an event object with a tag whose name is `-` (NIP-70).
 fn embeds_protected(content: &[u8]) -> bool {
     // The name has two spellings in JSON; most reposts hold neither and are not parsed.
-    let may_have_name =
-        content.windows(3).any(|three| three == b"\"-\"") || content.contains(&b'\\');
+    let may_have_name = content.windows(3).any(|three| matches!(three, b"\"-\"" | b"\"\\u"));
     if !may_have_name {
         return false;
     }
