@@ -9,6 +9,7 @@ pub(crate) mod count;
 mod entry;
 mod merge;
 pub(crate) mod plan;
+mod second_index;
 mod stream;
 pub(crate) mod unfiltered;
 

@@ -38,9 +38,8 @@ impl Entry {
     }
 
     pub(crate) fn of_key(key: &IndexKey) -> Self {
-        let mut bytes = [0; 16];
-        bytes[2..].copy_from_slice(&key.0[PREFIX_BYTES..]);
-        Self(u128::from_be_bytes(bytes))
+        let [_, _, _, _, last @ ..] = key.0;
+        Self(u128::from_be_bytes(last) & ((1 << (TIME_BITS + ID_BITS + SEQ_BITS)) - 1))
     }
 
     pub(crate) fn key(self, prefix: Prefix) -> IndexKey {

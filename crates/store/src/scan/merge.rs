@@ -78,28 +78,6 @@ impl Cursor {
         Ok(self.buffer.pop_if(|entry| entry.time() >= window.oldest))
     }
 
-    /// Skips to an entry of another walk. False if this walk does not have its event. Entries must
-    /// be passed in answer order.
-    pub(crate) fn skip_to(
-        &mut self,
-        entry: Entry,
-        snapshot: &Snapshot<'_>,
-        window: Window,
-    ) -> Result<bool, ReadError> {
-        let start = entry.start_of_group();
-        loop {
-            let not_newer = self.buffer.iter().rposition(|own| *own < start);
-            self.buffer.truncate(not_newer.map_or(0, |at| at + 1));
-            if !self.buffer.is_empty() || self.is_read_out(window) {
-                return Ok(self.buffer.last().is_some_and(|own| own.group() == entry.group()));
-            }
-            if let Position::Group { below, .. } = &mut self.position {
-                *below = start.min(*below);
-            }
-            self.refill(snapshot, window)?;
-        }
-    }
-
     /// Reads the next entries if none are buffered: enough to estimate the density of the group.
     pub(crate) fn probe(
         &mut self,
@@ -233,6 +211,39 @@ impl Merge {
             Some(entry) => Ok(Some(entry)),
             None => self.next(snapshot, window),
         }
+    }
+
+    /// Appends up to `count` entries, as [`Self::next`] gives them.
+    pub(crate) fn next_many(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        window: Window,
+        count: usize,
+        out: &mut Vec<Entry>,
+    ) -> Result<(), ReadError> {
+        let (end, share) = (out.len() + count, count / self.cursors.len().max(1));
+        for cursor in &mut self.cursors {
+            cursor.refill_keys = cursor.refill_keys.max(share);
+        }
+        while out.len() < end
+            && let Some(entry) = self.next(snapshot, window)?
+        {
+            out.push(entry);
+            // A single walk needs no merging, up to the next tie.
+            if let ([cursor], true) = (&mut self.cursors[..], self.ties.is_empty())
+                && let Some(mut top) = self.nexts.peek_mut()
+            {
+                let mut last = top.0;
+                let buffered = cursor.buffer.iter().rev().take(end - out.len());
+                let before = out.len();
+                out.extend(buffered.map_while(|next| {
+                    (next.group() != last.group()).then(|| std::mem::replace(&mut last, *next))
+                }));
+                cursor.buffer.truncate(cursor.buffer.len() - (out.len() - before));
+                top.0 = last;
+            }
+        }
+        Ok(())
     }
 
     /// False if only a part of the entries was given that share time and four bytes of id.

@@ -10,6 +10,7 @@
 //!
 //! While most entries do not match, a second index tells which events need not be read.
 
+use std::cmp::Reverse;
 use std::fmt;
 
 use zeolite_proto::{Filter, Kind, PubKey, TagFilter, Timestamp};
@@ -121,7 +122,7 @@ pub(crate) struct Plan {
     pub(crate) considered: Vec<Considered>,
     pub(crate) feed: Feed,
     /// The groups of a second index, one of which has each match. Empty if none is worth reading.
-    pub(crate) second: Vec<Cursor>,
+    pub(crate) second: Vec<Prefix>,
     /// Looks after which the choice is doubted; `None` if there was no choice.
     pub(crate) looks_before_doubt: Option<u64>,
 }
@@ -159,7 +160,7 @@ pub(crate) fn plan(
     let looks = estimates[best].map(|estimate| estimate.looks);
     let looks_before_doubt = looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR));
     let second = second_index(&all, &estimates, best);
-    let second = second.map(|at| std::mem::take(&mut all[at].cursors)).unwrap_or_default();
+    let second = second.map(|at| std::mem::take(&mut all[at].prefixes)).unwrap_or_default();
     let mut candidate = all.swap_remove(best);
     // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
     // would cost a refill of twice the size.
@@ -225,16 +226,28 @@ fn estimates(
         }
     }
     // To open many groups may take longer than the whole answer from another index.
-    let is_worth_a_look = |wide: &&mut Candidate| wide.is_wide() && wide.open_ns() < best_ns;
-    for candidate in all.iter_mut().filter(is_worth_a_look) {
+    let mut wide: Vec<_> = all.iter_mut().filter(|candidate| candidate.is_wide()).collect();
+    wide.sort_by_key(|candidate| Reverse(candidate.cursors.len()));
+    while let Some(candidate) = wide.pop_if(|candidate| candidate.open_ns() < best_ns) {
         candidate.probe(snapshot, window)?;
+        let open_ns = candidate.open_ns();
+        // A sample costs less than reading from the next index, which it may rule out.
+        if wide.last().is_some_and(|next| next.open_ns() > open_ns + 4.0 * wanted * LOOK_NS) {
+            candidate.sampled_looks = sampled_looks(filter, wanted, candidate, snapshot)?;
+            best_ns =
+                candidate.sampled_looks.map_or(best_ns, |it| best_ns.min(open_ns + it * LOOK_NS));
+        }
     }
     let top = all.iter().filter_map(Candidate::newest_seen).max().unwrap_or(0);
     let densities: Vec<_> = all.iter().map(|candidate| candidate.density(top, window)).collect();
     // The answer reaches at least as far back as the least dense index needs for `wanted` entries.
     let probed =
         std::iter::zip(all.iter(), &densities).filter(|(candidate, _)| candidate.probed > 0);
-    let thinnest = probed.map(|(_, density)| density.per_second).fold(f64::MAX, f64::min);
+    let matches_per_second = probed.map(|(candidate, density)| {
+        let looks = candidate.sampled_looks.filter(|_| candidate.is_wide());
+        density.per_second * wanted / looks.unwrap_or(wanted)
+    });
+    let thinnest = matches_per_second.fold(f64::MAX, f64::min);
     let reach_s = (wanted / thinnest.max(1e-12)).min((top - window.oldest.0.min(top) + 1) as f64);
     let mut out = Vec::with_capacity(all.len());
     for (candidate, density) in std::iter::zip(all.iter(), densities) {
@@ -260,7 +273,8 @@ fn sampled_looks(
     snapshot: &Snapshot<'_>,
 ) -> Result<Option<f64>, ReadError> {
     let (mut looked, mut matched) = (0, 0);
-    let buffered = candidate.cursors.iter().flat_map(|cursor| cursor.buffered().iter().rev());
+    let each = SAMPLED_EVENTS_MAX / if candidate.is_wide() { PROBED_GROUPS_MAX } else { 1 };
+    let buffered = candidate.probed_cursors().flat_map(|it| it.buffered().iter().rev().take(each));
     for entry in buffered.take(SAMPLED_EVENTS_MAX) {
         looked += 1;
         let event = snapshot.event(*entry)?;
@@ -273,6 +287,8 @@ fn sampled_looks(
 /// Index groups that together hold every match of a filter.
 struct Candidate {
     dimension: Dimension,
+    /// None for the timeline.
+    prefixes: Vec<Prefix>,
     cursors: Vec<Cursor>,
     /// How many of the cursors were read from, spread evenly.
     probed: usize,
@@ -300,8 +316,8 @@ fn candidates(filter: &Filter, keys: &KeyMaker, window: Window) -> Vec<Candidate
         // Values that share a hash share a group, and it is walked once.
         prefixes.sort_unstable();
         prefixes.dedup();
-        let cursors = prefixes.into_iter().map(|prefix| Cursor::group(prefix, window));
-        all.push(Candidate::new(dimension, cursors.collect()));
+        let cursors = prefixes.iter().map(|prefix| Cursor::group(*prefix, window)).collect();
+        all.push(Candidate { prefixes, ..Candidate::new(dimension, cursors) });
     };
     let authors = filter.authors.as_deref();
     let kinds = filter.kinds.as_deref();
@@ -365,7 +381,7 @@ fn push_tag(keys: &KeyMaker, tag: &TagFilter, push: &mut impl FnMut(Dimension, V
 
 impl Candidate {
     fn new(dimension: Dimension, cursors: Vec<Cursor>) -> Self {
-        Self { dimension, cursors, probed: 0, sampled_looks: None }
+        Self { dimension, prefixes: Vec::new(), cursors, probed: 0, sampled_looks: None }
     }
 
     /// Whether it has more groups than the planner reads from.

@@ -10,9 +10,12 @@ use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp, Viewer};
 use super::entry::Entry;
 use super::merge::{Cursor, Feed, Merge, Window};
 use super::plan::{Explanation, plan};
+use super::second_index::retain_common;
 use crate::error::ReadError;
+use crate::limits::SECOND_INDEX_ENTRIES_MAX;
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
+use crate::tables::keys::Prefix;
 use crate::tables::log::Stored;
 
 /// How many matches one filter may give.
@@ -60,7 +63,9 @@ struct Stream {
     window: Window,
     feed: Feed,
     /// The groups of the plan's second index.
-    second: Vec<Cursor>,
+    second: Vec<Prefix>,
+    /// Entries from the feed that the second index did not rule out. The next one is the last.
+    candidates: Vec<Entry>,
     /// A match that was found in an earlier slice and not taken.
     put_back: Option<Entry>,
     /// How many more matches may be given; `None` is unlimited.
@@ -97,6 +102,7 @@ impl Stream {
             window,
             feed: plan.feed,
             second: plan.second,
+            candidates: Vec::new(),
             put_back: None,
             left,
             rest_of_second: limit.rest_of_second,
@@ -145,7 +151,9 @@ impl Stream {
                 return Ok(Found::Paused);
             }
             let Feed::Walks(merge) = &mut self.feed else { unreachable!("the feed is open") };
-            let next = merge.next(snapshot, self.window)?;
+            let candidate = self.candidates.pop();
+            let next =
+                if candidate.is_some() { candidate } else { merge.next(snapshot, self.window)? };
             if next.is_none() && merge.extend(self.window) {
                 continue;
             }
@@ -156,30 +164,40 @@ impl Stream {
                 }
                 return Ok(Found::Ended);
             };
-            self.explanation.looked += 1;
-            if self.is_ruled_out(snapshot, entry)? {
-                self.explanation.ruled_out += 1;
-            } else if let Some(event) = self.look(snapshot, entry, now)? {
+            self.explanation.looked += u64::from(candidate.is_none());
+            if let Some(event) = self.look(snapshot, entry, now)? {
                 return Ok(Found::Event(entry, event));
             }
-            self.doubt(snapshot, entry)?;
+            if candidate.is_none() {
+                let last = self.find_candidates(snapshot)?;
+                self.doubt(snapshot, last.unwrap_or(entry))?;
+                if last.is_some() && meter.is_late() {
+                    return Ok(Found::Paused);
+                }
+            }
             if meter.is_over() {
                 return Ok(Found::Paused);
             }
         }
     }
 
-    /// Whether the second index lacks the event. It is read only while most entries do not match.
-    fn is_ruled_out(&mut self, snapshot: &Snapshot<'_>, entry: Entry) -> Result<bool, ReadError> {
-        if self.second.is_empty() || self.explanation.looked <= 2 * (self.explanation.matched + 1) {
-            return Ok(false);
+    /// Compares the next entries with the second index, while most entries do not match. Returns the
+    /// last one that it took from the feed.
+    fn find_candidates(&mut self, snapshot: &Snapshot<'_>) -> Result<Option<Entry>, ReadError> {
+        let Explanation { looked, matched, ruled_out, .. } = &mut self.explanation;
+        let Feed::Walks(merge) = &mut self.feed else { return Ok(None) };
+        if self.second.is_empty() || *looked <= 2 * (*matched + 1) {
+            return Ok(None);
         }
-        for cursor in &mut self.second {
-            if cursor.skip_to(entry, snapshot, self.window)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let expected = self.left.unwrap_or(u64::MAX).saturating_mul(*looked / (*matched + 1));
+        let count = expected.min(SECOND_INDEX_ENTRIES_MAX as u64) as usize;
+        merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
+        let (taken, last) = (self.candidates.len(), self.candidates.last().copied());
+        retain_common(&mut self.candidates, &self.second, snapshot)?;
+        self.candidates.reverse();
+        *looked += taken as u64;
+        *ruled_out += (taken - self.candidates.len()) as u64;
+        Ok(last)
     }
 
     /// Plans again, from `entry` on, if the walk has met far more entries than expected: the index

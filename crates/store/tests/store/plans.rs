@@ -205,3 +205,20 @@ fn second_index_saves_reading_events_that_do_not_match() {
         assert!(plan.looked - plan.ruled_out < 3 * plan.matched, "{plan}");
     }
 }
+
+/// The author's events are spread evenly. The tag is rare among new events, and on 9,000 of one second.
+#[test]
+fn no_match_is_lost_where_the_second_index_is_too_dense() {
+    let events: Vec<_> = (0..9_200_u64)
+        .map(|n| {
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+            let author = if n < 200 && n % 4 == 0 { 1 } else { 2 };
+            let tag = if author == 2 || n % 40 == 0 { "a" } else { "b" };
+            forged(id, author, if n < 200 { n } else { 101 }, 1, &[("t", tag)])
+        })
+        .collect();
+    let filter = format!(r##"{{"authors":["{}"],"#t":["a"]}}"##, hex(1));
+    let plan = check(&store_of(&events), &events, &filter, 3);
+    assert_eq!((plan.chosen, plan.matched, plan.ruled_out), (Dimension::Authors, 5, 0), "{plan}");
+}
