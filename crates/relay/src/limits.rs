@@ -132,9 +132,9 @@ pub(crate) const VERIFY_SLICE_COST_MAX: usize = 8192;
 /// Events in a slice. Larger batches gain little: 3.8 us an event at 1,024, 3.4 us at 4,096.
 pub(crate) const VERIFY_SLICE_EVENTS_MAX: usize = 1024;
 
-/// Events in a slice while other verifiers could share the work: enough to gain from the batch (6
-/// us an event instead of 60), and the first `OK` waits for 1.4 ms at most.
-pub(crate) const VERIFY_SLICE_EVENTS_SHARED: usize = 64;
+/// Events in a slice while other verifiers could share the work. A signature costs a third less than
+/// in a batch of 64, and the first `OK` waits for 2 ms.
+pub(crate) const VERIFY_SLICE_EVENTS_SHARED: usize = 256;
 
 /// The cost of events that have left the queue and are not committed: 8,000 usual events, or 9 with
 /// 5,000 tags each. The next event to leave the queue waits for all of them.

@@ -107,56 +107,67 @@ impl<'s> Snapshot<'s> {
     /// The stored event with this id. Its checksum is not verified.
     pub fn by_id(&self, id: &EventId) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
         for run in self.head.runs.iter().rev() {
-            for key in run.keys_of_id(id) {
-                if let Some(event) = self.with_id(id, key)? {
-                    return Ok(Some((key.seq(), event)));
-                }
+            if let Some(found) = self.find_id(id, run.keys_of_id(id).iter().copied().map(Ok))? {
+                return Ok(Some(found));
             }
         }
-        let (lowest, highest) = IndexKey::range_of_id(id);
-        let tables = &self.inner.tables;
         for run in &self.runs.runs {
-            if !IdFilter::new(tables, &self.txn, run).may_contain(id_head(id))? {
-                continue;
-            }
-            let (range, run) = (lowest..highest, [run.id].into_iter());
-            for key in Walk::forward(tables, &self.txn, range, run, [].into_iter())? {
-                let key = key?;
-                if let Some(event) = self.with_id(id, &key)? {
-                    return Ok(Some((key.seq(), event)));
-                }
+            if IdFilter::new(&self.inner.tables, &self.txn, run).may_contain(id_head(id))?
+                && let Some(found) = self.find_id(id, self.keys_of_id(id, run.id)?)?
+            {
+                return Ok(Some(found));
             }
         }
         Ok(None)
     }
 
-    /// Whether each id is stored. For new events this is several times as fast as [`Self::by_id`],
-    /// since each filter is read once, in order.
-    pub fn contains_each(&self, ids: &[EventId]) -> Result<Vec<bool>, ReadError> {
-        let mut heads: Vec<_> = ids.iter().map(id_head).enumerate().collect();
-        heads.sort_unstable_by_key(|(_, head)| u64::from_be_bytes(*head));
-        let mut found = vec![false; ids.len()];
+    /// Whether each event is stored. For new events this is several times as fast as [`Self::by_id`]:
+    /// runs of older events are passed over, and the filters of the others are read once, in order.
+    pub fn contains_each<'e>(
+        &self,
+        events: impl Iterator<Item = EventRef<'e>>,
+    ) -> Result<Vec<bool>, ReadError> {
+        let mut events: Vec<_> = events.map(|it| (it.id(), it.created_at())).enumerate().collect();
+        events.sort_unstable_by_key(|(_, (id, _))| u64::from_be_bytes(id_head(id)));
+        let up_to = |newest| events.iter().filter(move |(_, (_, time))| *time <= newest);
+        let mut found = vec![false; events.len()];
         for run in &self.head.runs {
-            heads.iter().for_each(|(at, head)| found[*at] |= run.may_contain(*head));
+            for (at, (id, _)) in up_to(run.newest()) {
+                found[*at] = found[*at]
+                    || self.find_id(id, run.keys_of_id(id).iter().copied().map(Ok))?.is_some();
+            }
         }
         for run in &self.runs.runs {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
-            for (at, head) in &heads {
-                found[*at] = found[*at] || filter.may_contain(*head)?;
+            for (at, (id, _)) in up_to(run.newest) {
+                if !found[*at] && filter.may_contain(id_head(id))? {
+                    found[*at] = self.find_id(id, self.keys_of_id(id, run.id)?)?.is_some();
+                }
             }
-        }
-        for (id, found) in ids.iter().zip(&mut found) {
-            *found = *found && self.by_id(id)?.is_some();
         }
         Ok(found)
     }
 
-    /// The event that a key leads to, if it has this id.
-    fn with_id(&self, id: &EventId, key: &IndexKey) -> Result<Option<EventRef<'_>>, ReadError> {
-        if key.seq() > self.ceiling {
-            return Ok(None);
+    fn keys_of_id(&self, id: &EventId, run: u32) -> Result<Walk<'_, IndexKey>, ReadError> {
+        let ((lowest, highest), runs) = (IndexKey::range_of_id(id), [run].into_iter());
+        Walk::forward(&self.inner.tables, &self.txn, lowest..highest, runs, [].into_iter())
+    }
+
+    /// The event with this id among those that the keys lead to.
+    fn find_id(
+        &self,
+        id: &EventId,
+        keys: impl Iterator<Item = Result<IndexKey, ReadError>>,
+    ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
+        for key in keys {
+            let seq = key?.seq();
+            if seq <= self.ceiling
+                && let Some(event) = self.get(seq)?.filter(|event| event.id() == *id)
+            {
+                return Ok(Some((seq, event)));
+            }
         }
-        Ok(self.get(key.seq())?.filter(|event| event.id() == *id))
+        Ok(None)
     }
 
     /// The stored event with this id, if its checksum is right.

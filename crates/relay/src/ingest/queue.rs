@@ -168,6 +168,8 @@ pub(crate) struct Queue {
 struct State {
     submissions: FairQueue<SenderId, Submission>,
     in_flight_cost: usize,
+    /// Verifiers that work on a slice.
+    busy: usize,
     next_slice: u64,
     closed: bool,
 }
@@ -176,6 +178,13 @@ impl State {
     fn has_slice(&self) -> bool {
         let has_room = self.in_flight_cost < IN_FLIGHT_COST_MAX || self.submissions.has_new();
         has_room && !self.submissions.is_empty()
+    }
+
+    /// A few events wait for a busy verifier: they would be admitted after its slice in any case, and
+    /// signatures cost less in a larger batch.
+    fn needs_verifier(&self) -> bool {
+        let is_worth_it = self.busy == 0 || self.submissions.len() >= VERIFY_SLICE_EVENTS_SHARED;
+        self.has_slice() && (is_worth_it || self.closed)
     }
 
     /// Takes turns until there are enough events; possibly none, if all turns were first ones of
@@ -208,11 +217,11 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
         state.in_flight_cost -= self.cost;
-        let (has_slice, closed) = (state.has_slice(), state.closed);
+        let (needs_verifier, closed) = (state.needs_verifier(), state.closed);
         drop(state);
         if closed {
             self.queue.ready.notify_all();
-        } else if has_slice {
+        } else if needs_verifier {
             self.queue.ready.notify_one();
         }
     }
@@ -221,7 +230,7 @@ impl Drop for InFlight {
 impl Queue {
     pub(crate) fn new(verifiers: usize) -> Self {
         let submissions = FairQueue::new(TURN_COST);
-        let state = State { submissions, in_flight_cost: 0, next_slice: 0, closed: false };
+        let state = State { submissions, in_flight_cost: 0, busy: 0, next_slice: 0, closed: false };
         Self { state: Mutex::new(state), ready: Condvar::new(), verifiers }
     }
 
@@ -229,8 +238,18 @@ impl Queue {
     fn push(&self, submissions: Vec<Submission>) {
         let Some(first) = submissions.first() else { return };
         let sender = first.origin.sender();
-        self.state.lock().submissions.push(sender, submissions);
-        self.ready.notify_one();
+        let mut state = self.state.lock();
+        state.submissions.push(sender, submissions);
+        let needs_verifier = state.needs_verifier();
+        drop(state);
+        if needs_verifier {
+            self.ready.notify_one();
+        }
+    }
+
+    /// Reports that a slice was verified. [`Self::take`] must follow.
+    pub(super) fn verified(&self) {
+        self.state.lock().busy -= 1;
     }
 
     /// Waits for events and takes all, or a share if there are many; `None` once the queue is
@@ -238,7 +257,7 @@ impl Queue {
     pub(super) fn take(self: &Arc<Self>) -> Option<Slice> {
         let mut state = self.state.lock();
         let (submissions, cost) = loop {
-            if state.has_slice() {
+            if state.needs_verifier() {
                 let share = state.submissions.len().div_ceil(self.verifiers);
                 let events_max = share.clamp(VERIFY_SLICE_EVENTS_SHARED, VERIFY_SLICE_EVENTS_MAX);
                 let slice = state.take_slice(events_max);
@@ -253,7 +272,8 @@ impl Queue {
         };
         let number = state.next_slice;
         state.next_slice += 1;
-        let has_more = state.has_slice();
+        state.busy += 1;
+        let has_more = state.needs_verifier();
         drop(state);
         if has_more {
             self.ready.notify_one();
@@ -302,6 +322,27 @@ pub(super) mod tests {
         slice.submissions.iter().map(|submission| submission.origin.sender()).collect()
     }
 
+    fn verify_next(queue: &Arc<Queue>) -> Option<Slice> {
+        queue.take().inspect(|_| queue.verified())
+    }
+
+    #[test]
+    fn second_verifier_starts_only_for_many_events() {
+        let (queue, conn) = (Arc::new(Queue::new(2)), Conn::for_tests(1));
+        let needs_verifier_after = |events| {
+            queue.push(submissions(&conn, events, 0));
+            queue.state.lock().needs_verifier()
+        };
+        assert!(needs_verifier_after(1));
+        queue.take();
+        assert!(!needs_verifier_after(1));
+        queue.verified();
+        assert!(needs_verifier_after(0));
+        queue.take();
+        assert!(!needs_verifier_after(VERIFY_SLICE_EVENTS_SHARED - 1));
+        assert!(needs_verifier_after(1));
+    }
+
     /// The others have sent plain events, signed or not, or events with thousands of index keys.
     #[test]
     fn event_does_not_wait_behind_backlogs_of_others() {
@@ -313,10 +354,10 @@ pub(super) mod tests {
                 queue.push(submissions(&conn, if tags == 0 { 500 } else { 10 }, tags));
             }
             // All of them have had their first turn.
-            let _before = [queue.take(), queue.take()];
+            let _before = [verify_next(&queue), verify_next(&queue)];
             let bystander = Conn::for_tests(100);
             queue.push(submissions(&bystander, 1, 3));
-            let slice = queue.take().expect("events");
+            let slice = verify_next(&queue).expect("events");
             assert!(senders(&slice).contains(&SenderId::Client(bystander.id)), "{tags} tags");
         }
     }
@@ -329,7 +370,7 @@ pub(super) mod tests {
             let (queue, conn) = (Arc::new(Queue::new(1)), Conn::for_tests(1));
             (0..PROVEN_SIGNATURES).for_each(|_| conn.signatures.add(is_proven));
             queue.push(submissions(&conn, queued, tags));
-            let slice = queue.take().expect("events");
+            let slice = verify_next(&queue).expect("events");
             let times = slice.submissions.iter().map(|one| one.event.view().created_at().0);
             assert!(times.eq(0..slice.submissions.len() as u64), "in order");
             let events = slice.submissions.len();
@@ -344,13 +385,13 @@ pub(super) mod tests {
         let has_slice = || queue.state.lock().has_slice();
         let mut taken = Vec::new();
         while has_slice() {
-            taken.extend(queue.take());
+            taken.extend(verify_next(&queue));
         }
         let events: usize = taken.iter().map(|slice| slice.submissions.len()).sum();
         assert!((2..=30).contains(&events), "{events} events of 2,000 keys were handed out");
         let bystander = Conn::for_tests(100);
         queue.push(submissions(&bystander, 1, 3));
-        let slice = queue.take().expect("a first turn does not wait");
+        let slice = verify_next(&queue).expect("a first turn does not wait");
         assert_eq!(senders(&slice), [SenderId::Client(bystander.id)]);
         assert!(!has_slice());
         taken.pop();

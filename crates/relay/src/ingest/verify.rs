@@ -44,6 +44,7 @@ impl Verifiers {
             if next.send(AdmitterIn::Checked(self.check(slice))).is_err() {
                 return;
             }
+            self.queue.verified();
         }
     }
 
@@ -52,8 +53,8 @@ impl Verifiers {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
-        let ids: Vec<_> = slice.submissions.iter().map(|it| it.origin.id).collect();
-        let stored = self.store.snapshot().and_then(|snapshot| snapshot.contains_each(&ids));
+        let views = slice.submissions.iter().map(|it| it.event.view());
+        let stored = self.store.snapshot().and_then(|snapshot| snapshot.contains_each(views));
         // If the store cannot be read, the admitter will fail in the same way.
         let mut stored = stored.unwrap_or_default().into_iter();
         let now = clock::now();

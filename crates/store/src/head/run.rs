@@ -10,7 +10,7 @@ use crate::sums::{ItemKey, SumItem};
 use crate::tables::id_filter::{self, position};
 use crate::tables::keys::{
     Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, Prefix, TIMELINE_ENTRY_BYTES, TimelineEntry,
-    id_head,
+    count_below, id_head,
 };
 use crate::tables::runs::RunEntry;
 
@@ -100,26 +100,21 @@ impl Run {
             Filter::new(id_filter::bits(ids as u64), index[..ids].iter().map(IndexKey::id_head));
         let others = &index[ids..];
         let prefix_filter = (others.len() >= FILTERED_KEYS_MIN).then(|| {
-            let prefixes = others.chunk_by(|a, b| a.prefix() == b.prefix());
-            let hashes = prefixes.map(|keys| prefix_hash(keys[0].prefix()));
+            let hashes = others.iter().map(|key| prefix_hash(key.prefix()));
             Filter::new(others.len() as u64 * BITS_PER_KEY, hashes)
         });
         Self { last_seq, events: timeline.len(), index, timeline, ids, id_filter, prefix_filter }
     }
 
-    pub(crate) fn may_contain(&self, id_head: [u8; 8]) -> bool {
-        self.id_filter.may_contain(id_head)
-    }
-
     /// The index keys of this id; usually none.
     pub(crate) fn keys_of_id(&self, id: &EventId) -> &[IndexKey] {
-        if !self.may_contain(id_head(id)) {
+        if !self.id_filter.may_contain(id_head(id)) {
             return &[];
         }
         let (lowest, highest) = IndexKey::range_of_id(id);
         let ids = &self.index[..self.ids];
-        let from = &ids[ids.partition_point(|key| *key < lowest)..];
-        &from[..from.partition_point(|key| *key <= highest)]
+        let from = &ids[count_below(ids, &lowest)..];
+        &from[..from.iter().take_while(|key| **key <= highest).count()]
     }
 
     /// Appends an addition for each event that is not dead, in the order of the timeline.
@@ -199,7 +194,7 @@ fn sorted(keys: Vec<IndexKey>) -> Vec<IndexKey> {
 fn merge_sorted<T: Copy + Ord>(mut a: &[T], mut b: &[T]) -> Vec<T> {
     let mut merged = Vec::with_capacity(a.len() + b.len());
     while let ([first_a, rest_a @ ..], [first_b, rest_b @ ..]) = (a, b) {
-        if first_a <= first_b {
+        if first_a < first_b {
             merged.push(*first_a);
             a = rest_a;
         } else {
@@ -243,7 +238,6 @@ impl Filter {
 /// Nearly all prefixes are hashes already; this spreads kinds and families as well.
 fn prefix_hash(prefix: Prefix) -> [u8; 8] {
     const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mut bytes = [0; 8];
-    bytes[2..].copy_from_slice(&prefix.0);
-    u64::from_be_bytes(bytes).wrapping_mul(SPREAD).to_be_bytes()
+    let [a, b, c, d, e, f] = prefix.0;
+    u64::from_le_bytes([a, b, c, d, e, f, 0, 0]).wrapping_mul(SPREAD).to_be_bytes()
 }

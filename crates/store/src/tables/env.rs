@@ -1,11 +1,12 @@
 //! Opening the LMDB environment, and the lock that says who writes.
 
+use std::cmp::Ordering;
 use std::fs::{self, File, TryLockError};
 use std::io::{Read, Seek, Write};
 use std::path::Path;
 
 use heed::types::Bytes;
-use heed::{CommitOrAbort, EnvFlags, EnvOpenOptions, RoTxn, WithoutTls};
+use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, RoTxn, WithoutTls};
 
 use super::meta::{self, Meta};
 use super::upgrade::{OLD_NAMES, upgrade};
@@ -59,6 +60,20 @@ impl Drop for WriterLock {
     }
 }
 
+/// LMDB's own order, without a call of `memcmp` for each step of a search. A table keeps the comparator
+/// that it was once opened with.
+enum ByteOrder {}
+
+impl Comparator for ByteOrder {
+    #[inline]
+    fn compare(a: &[u8], b: &[u8]) -> Ordering {
+        match (a.first_chunk(), b.first_chunk()) {
+            (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b)),
+            _ => a.cmp(b),
+        }
+    }
+}
+
 /// Opens for writing. Creates tables that are missing.
 pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Tables), OpenError> {
     let env = open_env(dir, options.map_bytes, flags_of(options.durability))?;
@@ -71,6 +86,7 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
             let mut databases = Vec::with_capacity(NAMES.len());
             for name in NAMES {
                 databases.push(opener.create_database::<Bytes, Bytes>(txn, Some(name))?);
+                opener.database_options().key_comparator::<ByteOrder>().name(name).open(txn)?;
             }
             let databases: [_; NAMES.len()] = databases.try_into().expect("one for each name");
             let [.., meta] = &databases;

@@ -127,6 +127,13 @@ impl PartialOrd for IndexKey {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
+
+    /// By a subtraction, which has no branch.
+    #[inline]
+    fn lt(&self, other: &Self) -> bool {
+        let borrow = last_four(&self.0) < last_four(&other.0);
+        first_wide(&self.0).borrowing_sub(first_wide(&other.0), borrow).1
+    }
 }
 
 impl IndexKey {
@@ -159,6 +166,12 @@ impl IndexKey {
         let mut key = [0; INDEX_KEY_BYTES];
         key[0] = family as u8;
         Self(key)
+    }
+
+    /// The key of the same event in another group.
+    pub(crate) fn with_prefix(mut self, prefix: Prefix) -> Self {
+        self.0[..PREFIX_BYTES].copy_from_slice(&prefix.0);
+        self
     }
 
     /// Only for keys of [`Family::Kind`].
@@ -330,16 +343,18 @@ pub(crate) fn id_head(id: &EventId) -> [u8; 8] {
     *id.0.first_chunk().expect("an id has 32 bytes")
 }
 
-/// Drops repeated elements from `start` on.
-pub(crate) fn dedup_from<T: Copy + PartialEq>(start: usize, keys: &mut Vec<T>) {
-    let mut kept = start;
-    for at in start..keys.len() {
-        if at == start || keys[at] != keys[kept - 1] {
-            keys[kept] = keys[at];
-            kept += 1;
-        }
+/// As `partition_point`, by seven looks at a time. Runs are rarely in the processor's cache, and it
+/// waits for seven places as long as for one.
+pub(crate) fn count_below<T: Ord>(mut entries: &[T], bound: &T) -> usize {
+    let mut skipped = 0;
+    while entries.len() >= 16 {
+        let step = entries.len() / 8;
+        let parts = (1..8).filter(|part| entries[part * step] < *bound).count();
+        let end = if parts == 7 { entries.len() } else { (parts + 1) * step };
+        entries = &entries[parts * step..end];
+        skipped += parts * step;
     }
-    keys.truncate(kept);
+    skipped + entries.partition_point(|entry| entry < bound)
 }
 
 fn first_wide(bytes: &[u8]) -> u128 {
@@ -358,9 +373,7 @@ fn five_bytes(value: u64) -> [u8; 5] {
 }
 
 fn from_five_bytes(bytes: &[u8]) -> u64 {
-    let mut wide = [0; 8];
-    wide[3..].copy_from_slice(bytes);
-    u64::from_be_bytes(wide)
+    u64::from(bytes[0]) << 32 | u64::from(last_four(bytes))
 }
 
 #[cfg(test)]

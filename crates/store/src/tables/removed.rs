@@ -73,16 +73,20 @@ impl<'t> Removed<'t> {
         Self { tables, txn, rows: FxHashMap::default() }
     }
 
+    #[inline]
     pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
         let row = RemovedBlock::number_of(seq);
         let bits = match self.rows.get(&row) {
             Some(bits) => *bits,
-            None => {
-                let bits = self.tables.removed.get(self.txn, &row.to_be_bytes())?;
-                self.rows.insert(row, bits);
-                bits
-            }
+            None => self.read(row)?,
         };
         Ok(bits.is_some_and(|bits| RemovedBlock { number: row, bits }.contains(seq)))
+    }
+
+    #[cold]
+    fn read(&mut self, row: u64) -> Result<Option<&'t [u8]>, ReadError> {
+        let bits = self.tables.removed.get(self.txn, &row.to_be_bytes())?;
+        self.rows.insert(row, bits);
+        Ok(bits)
     }
 }

@@ -12,7 +12,7 @@ use zeolite_proto::{Seq, Timestamp};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::keys::{
-    Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry, dedup_from,
+    Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry, count_below,
 };
 use super::meta::RUNS;
 use super::{Table, Tables};
@@ -357,8 +357,8 @@ impl<'t, T: RunEntry> Walk<'t, T> {
     fn push(&mut self, entries: &'t [T], block: Option<(u32, T)>) {
         let Range { start, end } = &self.range;
         let entries = match self.is_backward {
-            true => &entries[..entries.partition_point(|entry| entry < end)],
-            false => &entries[entries.partition_point(|entry| entry < start)..],
+            true => &entries[..count_below(entries, end)],
+            false => &entries[count_below(entries, start)..],
         };
         let part = Part { entries, block };
         if self.next_of(&part).is_some_and(|next| self.range.contains(&next)) {
@@ -413,7 +413,11 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         let other = lasts.filter(|(_, other)| *other != at).filter_map(|(last, _)| last).max();
         let entries = self.parts[at].entries;
         let least = other.map_or(&self.range.start, |other| other.max(&self.range.start));
-        let count = entries.iter().rev().take(max).take_while(|entry| *entry >= least).count();
+        let wanted = &entries[entries.len().saturating_sub(max)..];
+        let count = match wanted.first() >= Some(least) {
+            true => wanted.len(),
+            false => wanted.iter().rev().take_while(|entry| *entry >= least).count(),
+        };
         let (rest, stretch) = entries.split_at(entries.len() - count);
         if count > 0 {
             // The step takes the lowest entry from every run that has it.
@@ -423,26 +427,36 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         Ok(stretch)
     }
 
-    /// Appends the next entries of a walk forward without bounds: about `max` from each run, and none
-    /// only at the end. For many entries this is several times as fast as one by one.
+    /// Appends the next `max` entries of a walk forward without bounds; fewer only at the end. For many
+    /// entries this is several times as fast as one by one.
     pub(crate) fn next_chunk(&mut self, max: usize, out: &mut Vec<T>) -> Result<(), ReadError> {
-        let last_of =
-            |part: &Part<'t, T>| part.entries[..part.entries.len().min(max)].last().copied();
-        let Some(through) = self.parts.iter().filter_map(last_of).min() else { return Ok(()) };
-        let start = out.len();
-        for at in 0..self.parts.len() {
-            let entries = self.parts[at].entries;
-            let (taken, rest) =
-                entries.split_at(entries.partition_point(|entry| *entry <= through));
-            out.extend_from_slice(taken);
-            self.parts[at].entries = rest;
-            if rest.is_empty() {
+        let end = out.len() + max;
+        // The next entry of each part, the lowest last.
+        let nexts =
+            self.parts.iter().zip(0..).filter_map(|(it, at)| Some((it.entries.first()?, at)));
+        let mut nexts: Vec<(&'t T, usize)> = nexts.collect();
+        nexts.sort_unstable_by(|a, b| b.cmp(a));
+        while out.len() < end
+            && let Some((_, at)) = nexts.pop()
+        {
+            let (entries, before) = (self.parts[at].entries, out.len());
+            let bound = nexts.last().map_or(T::ABOVE_ALL, |(next, _)| **next);
+            out.extend(entries.iter().take(end - before).take_while(|entry| **entry < bound));
+            // If none is below the bound, the other part has the same entry.
+            self.parts[at].entries = &entries[(out.len() - before).max(1)..];
+            if self.parts[at].entries.is_empty() {
                 self.load_next(at)?;
             }
+            if let Some(next) = self.parts[at].entries.first() {
+                let mut place = nexts.len();
+                nexts.push((next, at));
+                while place > 0 && *nexts[place - 1].0 < *next {
+                    nexts[place] = nexts[place - 1];
+                    place -= 1;
+                }
+                nexts[place] = (next, at);
+            }
         }
-        // The parts are sorted, so this only merges them.
-        out[start..].sort();
-        dedup_from(start, out);
         Ok(())
     }
 }
@@ -501,6 +515,14 @@ mod tests {
             let mut all: Vec<_> = runs.iter().flatten().chain(&memory).copied().collect();
             all.sort_unstable();
             all.dedup();
+            let (range, ids) = (IndexKey::LEAST..IndexKey::ABOVE_ALL, 0..runs.len() as u32);
+            let mut walk =
+                Walk::forward(&tables, &txn, range, ids, [&memory[..]].into_iter()).unwrap();
+            let mut found = Vec::new();
+            for _ in 0..all.len() {
+                walk.next_chunk(rng.random_range(1..9), &mut found).unwrap();
+            }
+            assert_eq!(found, all);
             for _ in 0..300 {
                 let (a, b) = (rng.random_range(0..5_100), rng.random_range(0..5_100));
                 let range = key(a.min(b))..key(a.max(b));

@@ -105,8 +105,8 @@ impl Admitter {
     ) -> Result<Admitted, WriteError> {
         self.begin()?;
         self.run(|draft, jobs| {
-            let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
-            let events = events.into_iter().zip(times).zip(draft.snapshot.contains_each(&ids)?);
+            let stored = draft.snapshot.contains_each(events.iter().map(|event| event.view()))?;
+            let events = events.into_iter().zip(times).zip(stored);
             let outcomes = events
                 .map(|((event, now), is_stored)| draft.admit(Arrival::new(event, now), !is_stored))
                 .collect::<Result<_, _>>()?;

@@ -15,13 +15,11 @@ pub(crate) trait Lookups {
 
     /// The time of the newest request to vanish by one of these keys, which are sorted.
     fn vanished_until(&self, keys: &[PubKey]) -> Result<Option<Timestamp>, ReadError>;
-
-    /// The stored version of this address, unless it has expired at `now`.
-    fn newest(&self, address: &Address, now: Timestamp) -> Result<Option<Version>, ReadError>;
 }
 
 /// [`Outcome::Stored`] means that the event is to be stored. `address` is the event's;
-/// `is_own_vanish` says that it is a request to vanish that this store obeys.
+/// `is_own_vanish` says that it is a request to vanish that this store obeys. `newest` finds the stored
+/// version of an address, unless it has expired.
 pub(crate) fn decide(
     event: EventRef<'_>,
     address: Option<&Address>,
@@ -29,6 +27,7 @@ pub(crate) fn decide(
     is_own_vanish: bool,
     now: Timestamp,
     store: &impl Lookups,
+    newest: impl FnOnce(&Address) -> Result<Option<Version>, ReadError>,
 ) -> Result<Outcome, ReadError> {
     // First of all: an expired event has no effect, and whether an earlier copy of it was already
     // removed must make no difference.
@@ -62,7 +61,6 @@ pub(crate) fn decide(
     if store.address_tombstone(address)?.is_some_and(|tombstone| tombstone.covers(&version)) {
         return Ok(Outcome::Deleted);
     }
-    let newest = store.newest(address, now)?;
-    let is_superseded = newest.is_some_and(|newest| newest.is_newer_than(&version));
+    let is_superseded = newest(address)?.is_some_and(|newest| newest.is_newer_than(&version));
     Ok(if is_superseded { Outcome::Superseded } else { Outcome::Stored })
 }

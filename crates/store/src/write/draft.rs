@@ -97,7 +97,13 @@ impl<'a> Draft<'a> {
         let is_own_vanish = self.snapshot.inner.own_urls.are_called_by(view);
         let may_be_stored = !is_new || self.by_id.contains_key(&view.id());
         let is_stored = may_be_stored && self.find_id(&view.id())?.is_some();
-        let outcome = decide(view, address.as_ref(), is_stored, is_own_vanish, now, self)?;
+        let mut replaced = None;
+        let newest = |address: &Address| {
+            let Some((location, event)) = self.find_address(address)? else { return Ok(None) };
+            replaced = Some(location);
+            Ok((!event.is_expired(now)).then(|| Version::of(event)))
+        };
+        let outcome = decide(view, address.as_ref(), is_stored, is_own_vanish, now, self, newest)?;
         // The effects of a deletion outlast it when its author vanishes. So one that comes too late
         // to be stored must have them too: the order of arrival must not matter.
         let deletes = is_deletion && matches!(outcome, Outcome::Stored | Outcome::Vanished);
@@ -113,9 +119,7 @@ impl<'a> Draft<'a> {
         }
         match (&outcome, address) {
             (Outcome::Stored, address) => {
-                if let Some(address) = &address
-                    && let Some((location, _)) = self.find_address(address)?
-                {
+                if let Some(location) = replaced {
                     self.remove(location, RemovalCause::Replaced);
                 }
                 if is_own_vanish {
@@ -420,10 +424,5 @@ impl Lookups for Draft<'_> {
     fn vanished_until(&self, keys: &[PubKey]) -> Result<Option<Timestamp>, ReadError> {
         let here = newest_vanish(&self.changes.vanished, keys);
         Ok(here.max(self.snapshot.vanished_until(keys)?))
-    }
-
-    fn newest(&self, address: &Address, now: Timestamp) -> Result<Option<Version>, ReadError> {
-        let found = self.find_address(address)?.filter(|(_, event)| !event.is_expired(now));
-        Ok(found.map(|(_, event)| Version::of(event)))
     }
 }

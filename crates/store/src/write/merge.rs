@@ -246,7 +246,7 @@ struct Written<T> {
 /// The limit for the entries for which memory is reserved at once.
 const ENTRIES_RESERVED_MAX: usize = 1 << 16;
 
-/// Entries of each run that are merged in one go: 20 kB, which stay in the cache.
+/// Entries that are merged in one go: 20 kB, which stay in the cache.
 const MERGED_AT_ONCE: usize = 1_024;
 
 /// True when the head is full enough for a drain to begin. The larger the runs, the less often are

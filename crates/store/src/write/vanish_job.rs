@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use zeolite_proto::{PubKey, RemovalCause, TagStr, Timestamp};
+use zeolite_proto::{Kind, PubKey, RemovalCause, TagStr, Timestamp};
 
 use super::draft::Draft;
 use crate::deletion::{Vanish, is_vanished};
 use crate::error::ReadError;
 use crate::limits::{REFILL_KEYS_MAX, VANISH_SLICE_KEYS, VANISH_WALK_COST};
-use crate::tables::keys::{IndexKey, KeyMaker};
+use crate::snapshot::Snapshot;
+use crate::tables::keys::{Family, IndexKey, KeyMaker};
 
 struct Job {
     vanish: Vanish,
@@ -37,14 +38,18 @@ impl Job {
             }
             keys.clear();
             let least = below.prefix().bottom(Timestamp(0));
-            let max = REFILL_KEYS_MAX.min(*looks_left);
+            let is_mention = Family::of(below) == Some(Family::Tag);
+            let cost = if is_mention { VANISH_WALK_COST } else { 1 };
+            let max = REFILL_KEYS_MAX.min(looks_left.div_ceil(cost));
             let has_more = snapshot.index_below(below, &least, max, &mut keys)?;
-            *looks_left = looks_left.saturating_sub(keys.len().max(VANISH_WALK_COST));
+            *looks_left = looks_left.saturating_sub((cost * keys.len()).max(VANISH_WALK_COST));
             for key in &keys {
                 if draft.is_spent() {
                     return Ok(false);
                 }
-                remove_vanished(self.vanish, key, draft)?;
+                if !is_mention || is_gift_wrap(key, snapshot)? {
+                    remove_vanished(self.vanish, key, draft)?;
+                }
                 *below = *key;
             }
             if !has_more {
@@ -53,6 +58,13 @@ impl Job {
         }
         Ok(true)
     }
+}
+
+/// By the index of kinds. Most mentions are in other events, and each would be a read from the disk.
+fn is_gift_wrap(key: &IndexKey, snapshot: &Snapshot<'_>) -> Result<bool, ReadError> {
+    let prefix = snapshot.inner.keys.kind(Kind::GIFT_WRAP);
+    let wanted = key.with_prefix(prefix);
+    Ok(snapshot.forward(wanted..prefix.above(key.time()))?.next().transpose()? == Some(wanted))
 }
 
 fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Result<(), ReadError> {

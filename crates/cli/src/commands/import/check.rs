@@ -116,8 +116,8 @@ pub(super) fn verify(
         return Checked { tally, events: events.into_iter().map(trusted).collect() };
     };
     let (mut places, mut unverified) = (Vec::new(), Vec::new());
-    let ids: Vec<_> = events.iter().map(|(_, event)| event.view().id()).collect();
-    let stored = store.snapshot().and_then(|snapshot| snapshot.contains_each(&ids));
+    let views = events.iter().map(|(_, event)| event.view());
+    let stored = store.snapshot().and_then(|snapshot| snapshot.contains_each(views));
     // A store that cannot be read will say so when it admits.
     let mut stored = stored.unwrap_or_default().into_iter();
     for (place, event) in events {

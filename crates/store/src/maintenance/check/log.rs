@@ -4,7 +4,7 @@ use siphasher::sip128::SipHasher13;
 use zeolite_proto::{Address, EventId, EventRef, Kind, Outcome, PubKey, Seq, Timestamp};
 
 use super::{Check, Problem};
-use crate::deletion::{AddressTombstone, Version};
+use crate::deletion::AddressTombstone;
 use crate::error::{Damage, ReadError};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Family, IndexKey, TimelineEntry};
@@ -102,8 +102,15 @@ impl Check<'_, '_> {
         let is_own_vanish = event.kind() == Kind::VANISH;
         let tombstones = TombstonesOnly(self.snapshot);
         let address = event.address();
-        let outcome =
-            decide(event, address.as_ref(), false, is_own_vanish, Timestamp(0), &tombstones)?;
+        let outcome = decide(
+            event,
+            address.as_ref(),
+            false,
+            is_own_vanish,
+            Timestamp(0),
+            &tombstones,
+            |_| Ok(None),
+        )?;
         if outcome != Outcome::Stored {
             self.add(Problem::Refused { seq, outcome });
         }
@@ -190,9 +197,5 @@ impl Lookups for TombstonesOnly<'_, '_> {
 
     fn vanished_until(&self, keys: &[PubKey]) -> Result<Option<Timestamp>, ReadError> {
         self.0.vanished_until(keys)
-    }
-
-    fn newest(&self, _: &Address, _: Timestamp) -> Result<Option<Version>, ReadError> {
-        Ok(None)
     }
 }
