@@ -67,6 +67,10 @@ pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_EVENTS_MAX: u64 = 50_000;
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
 
+/// While more events than this are stored, as in a first sync, indexing waits. In spite of its low
+/// priority it would take a quarter of the processor time.
+pub(crate) const BULK_EVENTS_PER_S: f64 = 10_000.0;
+
 /// Events that are read in one transaction of the store.
 pub(crate) const SLICE_EVENTS: usize = 256;
 

@@ -19,8 +19,8 @@ use super::schema::{Segment, register_tokenizer, schema};
 use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
 use crate::document::Document;
 use crate::limits::{
-    COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD, MERGED_DOCUMENTS_MAX, RETRY_PERIOD,
-    SLICE_EVENTS,
+    BULK_EVENTS_PER_S, COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD, MERGED_DOCUMENTS_MAX,
+    RETRY_PERIOD, SLICE_EVENTS,
 };
 
 pub struct Indexer {
@@ -39,8 +39,14 @@ impl Indexer {
     /// searches use the last commit meanwhile.
     pub fn run(mut self, now: impl Fn() -> Timestamp) {
         let mut was_failing = false;
+        let mut growth = Growth::default();
         while !self.index.is_closed() {
             let start = Instant::now();
+            let newest = self.index.store.snapshot().map(|snapshot| snapshot.ceiling());
+            if newest.is_ok_and(|newest| growth.is_bulk_load(newest, start)) {
+                self.index.sleep_unless_closed(COMMIT_PERIOD);
+                continue;
+            }
             let stepped = self.step(now());
             match &stepped {
                 Err(error) if !was_failing && !self.index.is_closed() => tracing::warn!(
@@ -89,6 +95,21 @@ impl Drop for Indexer {
     fn drop(&mut self) {
         self.index.close();
         self.close_writer();
+    }
+}
+
+/// Measures how fast the log grows.
+#[derive(Default)]
+struct Growth {
+    last: Option<(Seq, Instant)>,
+}
+
+impl Growth {
+    fn is_bulk_load(&mut self, newest: Seq, now: Instant) -> bool {
+        self.last.replace((newest, now)).is_some_and(|(seq, time)| {
+            let seconds = (now - time).as_secs_f64().max(0.5);
+            newest.0.saturating_sub(seq.0) as f64 > BULK_EVENTS_PER_S * seconds
+        })
     }
 }
 
@@ -252,4 +273,26 @@ fn has_merged(index: &SearchIndex, files: &Index) -> Result<bool> {
 
 fn check_open(index: &SearchIndex) -> io::Result<()> {
     if index.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn bulk_load_lasts_while_the_log_grows_fast() {
+        let (mut growth, start) = (Growth::default(), Instant::now());
+        for (ms, seq, expected) in [
+            (0, 900_000, false),
+            (1, 900_500, false),
+            (2_000, 930_000, true),
+            (4_000, 990_000, true),
+            (6_000, 995_000, false),
+        ] {
+            let now = start + Duration::from_millis(ms);
+            assert_eq!(growth.is_bulk_load(Seq(seq), now), expected, "at {ms} ms");
+        }
+    }
 }
