@@ -101,7 +101,7 @@ pub enum CorpusCommand {
         /// Where the randomness comes from
         #[arg(long, value_name = "N", default_value_t = SEED)]
         seed: u64,
-        /// File to write
+        /// File to write; compressed if its name ends with .zst
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },

@@ -9,7 +9,7 @@ mod text;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, BufWriter, Lines, Write};
+use std::io::{BufRead, BufReader, BufWriter, Lines, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -60,7 +60,7 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<u64>,
     pub events: u64,
-    /// Bytes of the file.
+    /// Bytes of the lines, not compressed.
     pub bytes: u64,
     /// Over all ids in corpus order.
     pub fingerprint: String,
@@ -182,6 +182,10 @@ fn place(event: &Event) -> (Timestamp, EventId) {
     (event.view().created_at(), event.view().id())
 }
 
+fn is_compressed(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "zst")
+}
+
 /// Writes the events, then the manifest: a file without one is no corpus.
 fn write(
     path: &Path,
@@ -191,11 +195,16 @@ fn write(
 ) -> anyhow::Result<Manifest> {
     let file = File::create(path).with_context(|| path.display().to_string())?;
     let mut file = BufWriter::with_capacity(1 << 20, file);
+    let mut encoder = None;
+    let out: &mut dyn Write = match is_compressed(path) {
+        true => encoder.insert(zstd::Encoder::new(&mut file, 1)?),
+        false => &mut file,
+    };
     let mut fingerprint = Fingerprint::default();
     let mut effective = EffectiveBuilder::new(Timestamp(manifest.effective.now));
     for event in events {
-        file.write_all(event.json())?;
-        file.write_all(b"\n")?;
+        out.write_all(event.json())?;
+        out.write_all(b"\n")?;
         manifest.events += 1;
         manifest.bytes += event.json().len() as u64 + 1;
         *manifest.kinds.entry(event.view().kind().0).or_default() += 1;
@@ -203,6 +212,7 @@ fn write(
         effective.add(event.view());
         progress(manifest.events);
     }
+    encoder.map(zstd::Encoder::finish).transpose()?;
     file.flush()?;
     let held = effective.finish().held;
     manifest.fingerprint = fingerprint.finish();
@@ -217,7 +227,7 @@ fn write(
 pub struct Stored {
     path: PathBuf,
     manifest: Manifest,
-    lines: Lines<BufReader<File>>,
+    lines: Lines<BufReader<Box<dyn Read>>>,
     parser: EventParser,
     fingerprint: Option<Fingerprint>,
 }
@@ -225,6 +235,10 @@ pub struct Stored {
 impl Stored {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let file = File::open(path).with_context(|| path.display().to_string())?;
+        let file: Box<dyn Read> = match is_compressed(path) {
+            true => Box::new(zstd::Decoder::new(file)?),
+            false => Box::new(file),
+        };
         Ok(Self {
             path: path.to_owned(),
             manifest: Manifest::beside(path)?,

@@ -48,9 +48,7 @@ impl Corpus {
         events.iter().for_each(|event| builder.add(event.view()));
         let mut set = builder.finish();
         for event in events.iter().map(|event| event.view()) {
-            // Relays may keep these for those whom they concern.
-            let is_private = matches!(event.kind(), Kind::DIRECT_MESSAGE | Kind::GIFT_WRAP);
-            if is_private && set.fates[&event.id()] == Fate::Held {
+            if is_private(event.kind()) && set.fates[&event.id()] == Fate::Held {
                 set.fates.insert(event.id(), Fate::MayBeMissing);
             }
         }
@@ -62,6 +60,11 @@ impl Corpus {
     fn fate(&self, event: &Event) -> Fate {
         self.set.fates[&event.view().id()]
     }
+}
+
+/// Relays may keep these for those whom they concern.
+fn is_private(kind: Kind) -> bool {
+    matches!(kind, Kind::DIRECT_MESSAGE | Kind::GIFT_WRAP)
 }
 
 /// Which of these events the relay does not give.

@@ -50,6 +50,16 @@ fn generated_corpora_never_change() {
 }
 
 #[test]
+fn corpus_is_compressed_if_its_name_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("corpus.ndjson.zst");
+    let manifest = generate(&path, Shape::Classic, 100, SEED, |_| {}).unwrap();
+    let lines = zstd::decode_all(fs::File::open(&path).unwrap()).unwrap();
+    assert_eq!(lines.len() as u64, manifest.bytes);
+    assert_eq!(verify(&path).unwrap(), manifest);
+}
+
+#[test]
 fn corpora_are_whole_and_in_order_at_any_size() {
     let is_in_order = |events: &[Event]| {
         let places = events.iter().map(|event| (event.view().created_at(), event.view().id()));

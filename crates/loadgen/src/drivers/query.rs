@@ -1,23 +1,22 @@
 //! `query`: filters as clients ask them, checked against answers that are worked out from the corpus.
 
+mod expected;
 mod questions;
 
 use std::cell::RefCell;
-use std::cmp::Reverse;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::Context;
 use clap::Args;
 use futures_util::future::try_join_all;
-use rustc_hash::{FxHashMap, FxHashSet};
 use tokio::time::timeout;
-use zeolite_proto::{Event, EventId, EventParser, Filter, Timestamp};
+use zeolite_proto::{EventId, EventParser, Filter};
 
+use self::expected::StoredEvents;
 use self::questions::questions;
 use super::publish::{Answers, closed_loop};
-use super::{Corpus, block_on, note_authors, notes};
-use crate::corpus::Fate;
+use super::{block_on, note_authors, notes};
 use crate::message::Message;
 use crate::report::Report;
 use crate::row::{Recorder, Row};
@@ -66,60 +65,6 @@ pub(crate) fn run(target: &Target, args: &Query, emit: &mut dyn FnMut(Report)) {
         row.param("events", args.visible_events);
         let outcome = block_on(visible(target, args.visible_events, &mut row));
         emit(row.close(outcome));
-    }
-}
-
-/// The events of a corpus that a relay may hold, newest first.
-struct StoredEvents {
-    /// Whether every relay must hold the event and show it to anyone, or only may.
-    events: Vec<(Event, bool)>,
-}
-
-impl StoredEvents {
-    fn read(path: &Path) -> anyhow::Result<Self> {
-        let corpus = Corpus::read(path, usize::MAX)?;
-        let mut events: Vec<_> = corpus
-            .events
-            .iter()
-            .filter(|event| corpus.fate(event) != Fate::Gone)
-            .map(|event| (event.clone(), corpus.fate(event) == Fate::Held))
-            .collect();
-        events.sort_by_key(|(event, _)| (Reverse(event.view().created_at()), event.view().id()));
-        Ok(Self { events })
-    }
-
-    /// The time, the id, and whether it must be there, of everything that matches; newest first.
-    fn matching(&self, filter: &Filter) -> Vec<(Timestamp, EventId, bool)> {
-        let views = self.events.iter().map(|(event, is_certain)| (event.view(), *is_certain));
-        views
-            .filter(|(event, _)| filter.matches(*event))
-            .map(|(event, is_certain)| (event.created_at(), event.id(), is_certain))
-            .collect()
-    }
-
-    /// Verifies an answer: the newest `limit` matches, each once, newest first. Which events come of the
-    /// second where the limit cuts is left to the relay.
-    fn check(&self, filter: &Filter, found: &[EventId], row: &mut Row) {
-        let got: FxHashSet<_> = found.iter().copied().collect();
-        let mut matching = self.matching(filter);
-        matching.retain(|(_, id, is_certain)| *is_certain || got.contains(id));
-        let limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
-        let length = matching.len().min(limit);
-        let cut = if matching.len() > limit { matching[length - 1].0 } else { Timestamp(0) };
-        let may: FxHashMap<_, _> = matching
-            .iter()
-            .filter(|(time, ..)| *time >= cut)
-            .map(|(time, id, _)| (*id, time))
-            .collect();
-        let newer = matching.iter().filter(|(time, id, _)| *time > cut && !got.contains(id));
-        let missing: Vec<_> = newer.map(|(_, id, _)| *id).collect();
-        let unexpected: Vec<_> = found.iter().filter(|id| !may.contains_key(id)).copied().collect();
-        let times: Vec<_> = found.iter().filter_map(|id| may.get(id)).collect();
-        row.check("events", length, found.len())
-            .check("doubled", 0, found.len() - got.len())
-            .check("newest_first", true, times.is_sorted_by(|a, b| a >= b))
-            .check_none("missing", &missing)
-            .check_none("unexpected", &unexpected);
     }
 }
 
