@@ -13,6 +13,9 @@ pub(crate) const STDIN: &str = "-";
 /// the parsing of the about 300 events in it.
 const BUFFER_BYTES: usize = 256 * 1024;
 
+/// Bytes that leave the cache at once.
+const CACHED_BYTES: u64 = 8 << 20;
+
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -25,9 +28,32 @@ pub(crate) fn open(path: &Path, bar: &ProgressBar) -> io::Result<Box<dyn BufRead
         if file.metadata()?.is_dir() {
             return Err(io::Error::other("is a directory"));
         }
-        Box::new(file)
+        Box::new(UncachedFile { file, read_bytes: 0 })
     };
     decompress(bar.wrap_read(raw))
+}
+
+/// A file whose pages leave the system's cache once they are read. They would displace those of the store.
+struct UncachedFile {
+    file: File,
+    read_bytes: u64,
+}
+
+impl Read for UncachedFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (read, part) = (self.file.read(buffer)?, self.read_bytes / CACHED_BYTES);
+        self.read_bytes += read as u64;
+        if self.read_bytes / CACHED_BYTES > part {
+            #[cfg(target_os = "linux")]
+            let _only_advice = rustix::fs::fadvise(
+                &self.file,
+                part * CACHED_BYTES,
+                CACHED_BYTES.try_into().ok(),
+                rustix::fs::Advice::DontNeed,
+            );
+        }
+        Ok(read)
+    }
 }
 
 /// Recognises zstd and gzip by their first bytes.

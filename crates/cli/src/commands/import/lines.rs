@@ -126,9 +126,17 @@ impl Reader<'_> {
     fn read_line(&mut self, head: &str) -> io::Result<()> {
         let (start, text) = (self.chunk.text.len(), &mut self.chunk.text);
         text.extend_from_slice(head.as_bytes());
-        Read::take(&mut *self.input, self.line_bytes_max as u64).read_until(b'\n', text)?;
-        if !text.ends_with(b"\n") {
-            self.input.skip_until(b'\n')?;
+        // `read_until` is slower to find the end.
+        let end_max = text.len() + self.line_bytes_max;
+        loop {
+            let bytes = self.input.fill_buf()?;
+            let line_end = memchr::memchr(b'\n', bytes);
+            let length = line_end.map_or(bytes.len(), |at| at + 1);
+            text.extend_from_slice(&bytes[..length.min(end_max - text.len())]);
+            self.input.consume(length);
+            if line_end.is_some() || length == 0 {
+                break;
+            }
         }
         let end = start + text[start..].trim_ascii_end().len();
         self.chunk.lines.push((self.place, start..end));

@@ -259,8 +259,8 @@ impl<'a> ConnReader<'a> {
                 inflated_bytes += message.len().max(INFLATE_COST_BYTES_MIN);
             }
             if is_text {
-                let text = String::from_utf8(message).map_err(|_| Close::NOT_UTF8)?;
-                self.message(Input::Text(&text)).await?;
+                let text = simdutf8::basic::from_utf8(&message).map_err(|_| Close::NOT_UTF8)?;
+                self.message(Input::Text(text)).await?;
             } else {
                 self.message(Input::Binary(&message)).await?;
             }
