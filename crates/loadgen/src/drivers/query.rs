@@ -39,6 +39,9 @@ pub struct Query {
     /// How fast each socket reads; without it, as fast as it can
     #[arg(long, value_name = "N")]
     pub mb_per_s: Option<f64>,
+    /// Leave out the COUNT of each question, which can take minutes in a store on disk
+    #[arg(long)]
+    pub no_count: bool,
     /// Finally publish so many events and poll for each: a row `visible`
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub visible_events: usize,
@@ -101,7 +104,7 @@ async fn measure(
         .figure("answers_per_s", answers_per_s)
         .figure("events_per_s", answers_per_s * ids.len() as f64)
         .check("answers_that_differ", 0, alone.differ + together.differ);
-    count(&mut socket, corpus, filter, row).await
+    if args.no_count { Ok(()) } else { count(&mut socket, corpus, filter, row).await }
 }
 
 /// The answers to one question, asked again and again.
