@@ -50,6 +50,7 @@ fn check_kind(event: EventRef<'_>) -> Result<(), Reason> {
 
 fn check_size(limits: &SessionLimits, event: EventRef<'_>) -> Result<(), Reason> {
     let tags_max = limits.event_tags_max;
+    // Each tag takes a byte at least, so a short record needs no count.
     if event.record().len() > tags_max && event.tags().nth(tags_max).is_some() {
         return Err(Reason::invalid(format!("event has more than {tags_max} tags")));
     }
