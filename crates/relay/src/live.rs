@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::timeout_at;
 use zeolite_proto::Seq;
 
 use self::fanout::{Fanout, FanoutIn, FanoutStats, Replay};
@@ -26,13 +27,17 @@ pub(crate) fn run(
     // The metrics outlive the fan-out at a reload.
     metrics.lagging_subscriptions.set(0.0);
     metrics.lag_events.set(0.0);
-    let mut handle = |mut message, is_last| {
+    let started = Instant::now();
+    let timers = tokio::runtime::Builder::new_current_thread().enable_time().build();
+    let timers = timers.expect("timers need nothing from the system");
+    let handle = |fanout: &mut Fanout, mut message, is_last| {
         let receipts = match &mut message {
             FanoutIn::Admitted(_, receipts) | FanoutIn::Ephemeral { receipts, .. } => {
                 std::mem::take(receipts)
             }
             _ => Vec::new(),
         };
+        fanout.flush_due(started.elapsed());
         fanout.handle(message, is_last);
         if !receipts.is_empty() {
             metrics.delivered(&receipts, &fanout.private_kinds);
@@ -43,11 +48,21 @@ pub(crate) fn run(
         metrics.live_subscriptions.set(fanout.subscriptions() as f64);
     };
     let mut others = VecDeque::new();
-    while let Some(message) = next(&mut inbox, &mut others) {
-        handle(message, others.is_empty() && inbox.is_empty());
+    loop {
+        if let Some(due) = fanout.next_flush().filter(|_| others.is_empty() && inbox.is_empty()) {
+            let due = (started + due).into();
+            match timers.block_on(async { timeout_at(due, inbox.recv()).await }) {
+                Ok(Some(message)) => handle(&mut fanout, message, inbox.is_empty()),
+                Ok(None) => break,
+                Err(_) => fanout.flush_due(started.elapsed()),
+            }
+            continue;
+        }
+        let Some(message) = next(&mut inbox, &mut others) else { break };
+        handle(&mut fanout, message, others.is_empty() && inbox.is_empty());
         let start = Instant::now();
         while let Some(other) = others.pop_front_if(|_| start.elapsed() < FANOUT_OTHERS_MAX) {
-            handle(other, false);
+            handle(&mut fanout, other, false);
         }
     }
     fanout.save_positions();

@@ -184,6 +184,8 @@ settings! { pub struct LiveConfig {
     lag_events_max: u64 = 10_000_000, integer(1, SEQ_MAX);
     /// Seconds without progress after which a lagging subscription is closed.
     lag_s_max: u64 = 300, integer(1, 86_400);
+    /// Under load, milliseconds that an event with many receivers may wait to share a write; 0 is never.
+    coalesce_ms_max: u64 = 40, integer(0, 1_000);
 } }
 
 // An answer of 500,000 bytes is a message of 1 MB, which fits a client's usual 1 MiB and our

@@ -39,7 +39,9 @@ use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
 use self::tasks::ReaderPhase;
-use crate::limits::{INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES};
+use crate::limits::{
+    COALESCE_BYTES_MAX, INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES,
+};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutboxBounds {
@@ -88,11 +90,23 @@ impl SubscriptionToken {
     }
 }
 
+/// When a live event is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flush {
+    /// By the caller, if the writer is idle.
+    AtOnce,
+    ByWriter,
+    /// With the next frame that is not deferred, or at [`Outbox::flush`].
+    Deferred,
+}
+
 /// The result of adding a live event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
     /// It waits for the writer.
     Queued,
+    /// It waits, and the caller must call [`Outbox::flush`] later.
+    NeedsFlush,
     /// The socket took this many bytes at once. The rest, if any, waits.
     Sent(usize),
     /// Nothing was added. [`Drained::lag`] follows.
@@ -172,6 +186,8 @@ struct State {
     closing: Closing,
     reader: ReaderPhase,
     is_writer_idle: bool,
+    /// The last change added a frame for which the writer is not woken.
+    is_deferred: bool,
     /// Whether the socket took something since the last look.
     was_sent: bool,
     sent_bytes: u64,
@@ -268,7 +284,8 @@ impl Outbox {
         let mut state = self.state.lock();
         let out = change(&mut state);
         let has_work = !state.pending.is_empty() || state.closing == Closing::Asked;
-        let wake = has_work && mem::take(&mut state.is_writer_idle);
+        let is_deferred = mem::take(&mut state.is_deferred);
+        let wake = has_work && !is_deferred && mem::take(&mut state.is_writer_idle);
         drop(state);
         if wake {
             self.filled.notify_one();
@@ -324,21 +341,35 @@ impl Outbox {
         })
     }
 
-    /// Offers a live event as the parts of one message. `at_once`: the socket may be tried now.
+    /// Offers a live event as the parts of one message.
     pub(crate) fn live(
         &self,
         token: &SubscriptionToken,
         opcode: Opcode,
         parts: &[&[u8]],
-        at_once: bool,
+        flush: Flush,
     ) -> Offer {
         self.offer(token, |state| {
+            let is_first = state.pending.is_empty();
+            if is_first && flush == Flush::Deferred {
+                state.pending.reserve(COALESCE_BYTES_MAX / 4);
+            }
             push_frame(&mut state.pending, opcode, parts);
-            match if at_once { state.send() } else { 0 } {
+            state.is_deferred = flush == Flush::Deferred
+                && state.is_writer_idle
+                && state.pending.len() < COALESCE_BYTES_MAX
+                && state.is_low(&self.bounds);
+            match if flush == Flush::AtOnce { state.send() } else { 0 } {
+                0 if state.is_deferred && is_first => Offer::NeedsFlush,
                 0 => Offer::Queued,
                 sent => Offer::Sent(sent),
             }
         })
+    }
+
+    /// Writes deferred frames, or wakes the writer for them. Returns the bytes that were written.
+    pub(crate) fn flush(&self, at_once: bool) -> usize {
+        self.change(|state| if at_once && !state.pending.is_empty() { state.send() } else { 0 })
     }
 
     /// Offers a large live event between `before` and `after`, without a copy of it.

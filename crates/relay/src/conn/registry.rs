@@ -190,7 +190,7 @@ mod tests {
     use zeolite_websocket::Opcode;
 
     use super::*;
-    use crate::conn::outbox::{Offer, SubscriptionToken, Taken};
+    use crate::conn::outbox::{Flush, Offer, SubscriptionToken, Taken};
 
     const PING_S: u16 = 25;
 
@@ -267,7 +267,8 @@ mod tests {
         let mut refused = 0;
         for round in 0..200 {
             for conn in &fixture.conns {
-                let offer = conn.outbox.live(&token, Opcode::Text, &[&[b'x'; 8_000]], false);
+                let offer =
+                    conn.outbox.live(&token, Opcode::Text, &[&[b'x'; 8_000]], Flush::ByWriter);
                 refused += usize::from(offer == Offer::Full);
                 if round == 4 {
                     // The writer keeps its buffer for the last byte, and a second one fills.

@@ -22,6 +22,7 @@
 //! ahead of the cursor.
 
 mod catch_up;
+mod coalesce;
 #[cfg(test)]
 mod tests;
 
@@ -36,9 +37,10 @@ use zeolite_proto::{Event, Matcher, PrivateKinds, Recipients, Seq};
 use zeolite_search::{Document, SearchKinds, TOKENISER_WALKS};
 use zeolite_session::SubKey;
 
+pub(crate) use self::coalesce::Coalescer;
 use crate::conn::ConnId;
-use crate::conn::outbox::Offer;
-use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, TICK_TEXT_BYTES_MAX};
+use crate::conn::outbox::{Flush, Offer};
+use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, PROMPT_RECEIVERS, TICK_TEXT_BYTES_MAX};
 use crate::live::recent::{RecentEphemerals, RecentEvents};
 use crate::live::subscription::{Broadcast, Subscription};
 use crate::metrics::activity::Receipt;
@@ -208,6 +210,7 @@ pub(crate) struct Fanout {
     bounds: FanoutBounds,
     pub(crate) private_kinds: Arc<PrivateKinds>,
     pub(crate) search_kinds: Arc<SearchKinds>,
+    pub(crate) coalescer: Coalescer,
     now: Duration,
     cursor: Seq,
     index: FilterIndex<Slot>,
@@ -244,6 +247,7 @@ impl Fanout {
             bounds,
             private_kinds,
             search_kinds: Arc::default(),
+            coalescer: Coalescer::default(),
             now: Duration::ZERO,
             cursor,
             index: FilterIndex::new(),
@@ -272,7 +276,8 @@ impl Fanout {
     }
 
     /// Records in each subscription where another fan-out has to resume it.
-    pub(crate) fn save_positions(self) {
+    pub(crate) fn save_positions(mut self) {
+        self.flush();
         for LiveSubscription { subscription, phase, .. } in self.slots.into_iter().flatten() {
             subscription.set_position(match phase {
                 Phase::Live { stored_seq } => stored_seq.max(self.cursor),
@@ -349,7 +354,10 @@ impl Fanout {
         let document = if has_text { document } else { document.without_text() };
         let broadcast = Broadcast::new(event);
         self.events += 1;
-        let Self { index, slots, work, events, bounds, stats, now, at_once_left, .. } = self;
+        let Self {
+            index, slots, work, events, bounds, stats, now, at_once_left, coalescer, ..
+        } = self;
+        let mut receivers = 0;
         index.candidates(&document, |&slot| {
             let live = slots[slot as usize].as_mut().expect("the index names filled slots");
             if !live.is_due(order) {
@@ -369,10 +377,17 @@ impl Fanout {
             let offer = match work.is_wanted(&matcher, &document, &live.subscription) {
                 Some(false) => return,
                 Some(true) if matches!(live.phase, Phase::Live { .. }) => {
-                    // The socket takes further copies together.
-                    let at_once = *at_once_left > 0 && !work.was_offered;
-                    work.was_offered = true;
-                    let offer = live.subscription.offer_broadcast(&broadcast, at_once);
+                    let is_first = !std::mem::replace(&mut work.was_offered, true);
+                    receivers += usize::from(is_first);
+                    let has_many = receivers > PROMPT_RECEIVERS;
+                    let flush = if has_many && coalescer.is_deferring {
+                        Flush::Deferred
+                    } else {
+                        coalescer.writes += u32::from(has_many && is_first);
+                        // The socket takes further copies together.
+                        if is_first && *at_once_left > 0 { Flush::AtOnce } else { Flush::ByWriter }
+                    };
+                    let offer = live.subscription.offer_broadcast(&broadcast, flush);
                     if offer != Offer::Full {
                         work.steps_left = work.steps_left.saturating_sub(OFFER_STEPS);
                     }
@@ -383,6 +398,10 @@ impl Fanout {
             };
             match (offer, order) {
                 (Some(Offer::Queued), _) => stats.delivered += 1,
+                (Some(Offer::NeedsFlush), _) => {
+                    stats.delivered += 1;
+                    coalescer.deferred.push(Arc::clone(&live.subscription.conn));
+                }
                 (Some(Offer::Sent(bytes)), _) => {
                     stats.delivered += 1;
                     stats.sent_bytes += bytes as u64;

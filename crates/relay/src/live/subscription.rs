@@ -12,7 +12,7 @@ use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 
 use crate::conn::Conn;
-use crate::conn::outbox::{Offer, SharedEvent, SubscriptionToken};
+use crate::conn::outbox::{Flush, Offer, SharedEvent, SubscriptionToken};
 use crate::limits::SHARED_EVENT_BYTES_MIN;
 
 /// Memory beside the filters: this type, and the entries of session, fan-out and index.
@@ -116,12 +116,11 @@ impl Subscription {
         self.conn.results(&self.token, frames)
     }
 
-    /// Offers a live event that it wants and its client may read. `at_once`: there is time to hand
-    /// it to the socket.
-    pub(crate) fn offer_broadcast(&self, broadcast: &Broadcast<'_>, at_once: bool) -> Offer {
+    /// Offers a live event that it wants and its client may read.
+    pub(crate) fn offer_broadcast(&self, broadcast: &Broadcast<'_>, flush: Flush) -> Offer {
         let Self { conn, token, head, .. } = self;
         let Some(suffix) = broadcast.compressed_for(conn) else {
-            return self.offer(broadcast.event, at_once);
+            return self.offer(broadcast.event, flush);
         };
         let (opcode, header) = (Opcode::CompressedText, prefix_header(head));
         if suffix.len() >= SHARED_EVENT_BYTES_MIN {
@@ -134,17 +133,17 @@ impl Subscription {
                 b"",
             );
         }
-        conn.outbox.live(token, opcode, &[&header, head, suffix], at_once)
+        conn.outbox.live(token, opcode, &[&header, head, suffix], flush)
     }
 
     /// The same without compression, which the fan-out does not repeat for a client that catches up.
-    pub(crate) fn offer(&self, event: &Event, at_once: bool) -> Offer {
+    pub(crate) fn offer(&self, event: &Event, flush: Flush) -> Offer {
         let (outbox, json) = (&self.conn.outbox, event.json());
         if json.len() >= SHARED_EVENT_BYTES_MIN {
             let event = SharedEvent::Json(event.clone());
             return outbox.live_shared(&self.token, Opcode::Text, &self.head, event, b"]");
         }
-        outbox.live(&self.token, Opcode::Text, &[&self.head, json, b"]"], at_once)
+        outbox.live(&self.token, Opcode::Text, &[&self.head, json, b"]"], flush)
     }
 
     /// Ends it when the client has closed it.

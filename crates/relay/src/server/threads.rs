@@ -53,7 +53,7 @@ use crate::limits::{
     RECENT_BYTES_MAX, VERIFIER_KEYS_MAX,
 };
 use crate::live;
-use crate::live::fanout::{Fanout, FanoutBounds, Replay};
+use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
@@ -187,6 +187,7 @@ pub(super) fn start(
     };
     let mut fanout = Fanout::new(fanout_bounds, config.private_kinds(), newest);
     fanout.search_kinds = search_kinds;
+    fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max), cores);
 
     let mut threads = Spawner::default();
     let checked = match &config.policy.plugin {

@@ -78,3 +78,24 @@ fn each_event_comes_once_whenever_a_subscription_opens() {
         }
     });
 }
+
+/// The last events of each burst are deferred, and nothing follows that would send them.
+#[test]
+fn bursts_for_many_subscribers_arrive_whole_and_in_order() {
+    let relay = relay(|config| config.store.durability = zeolite_store::Durability::Fast);
+    let mut subscribers: Vec<_> = (0..300).map(|_| relay.client()).collect();
+    for client in &mut subscribers {
+        client.send(&json!(["REQ", "a", {"kinds": [1]}]));
+        assert!(read_to_eose(client, "a").is_empty());
+    }
+    let (mut factory, mut publisher) = (Factory::new(12), relay.client());
+    for burst in [0..60, 60..120] {
+        for at in burst.clone() {
+            publisher.send(&json!(["EVENT", factory.note(0, TIME + at, "")]));
+            assert_eq!(publisher.recv()[2], true);
+        }
+        for client in &mut subscribers {
+            burst.clone().for_each(|at| assert_eq!(read_time(client, "a"), Some(Some(at))));
+        }
+    }
+}

@@ -28,14 +28,14 @@ fn nothing_is_added_after_the_end_of_a_subscription() {
     let (outbox, ended) = outbox();
     let other = SubscriptionToken::default();
     outbox.end(&ended);
-    assert_eq!(outbox.live(&ended, Opcode::Text, &[b"live"], false), Offer::Gone);
+    assert_eq!(outbox.live(&ended, Opcode::Text, &[b"live"], Flush::ByWriter), Offer::Gone);
     assert!(!outbox.results(&ended, &mut b"stored".to_vec()));
     let closed = RelayMsg::Closed("s", Reason::error("x"));
     outbox.end_with(&ended, Some(SubKey(1)), &closed);
-    assert_eq!(outbox.live(&other, Opcode::Text, &[b"a", b"b"], false), Offer::Queued);
+    assert_eq!(outbox.live(&other, Opcode::Text, &[b"a", b"b"], Flush::ByWriter), Offer::Queued);
     assert_eq!(take(&outbox), b"\x81\x02ab");
     outbox.end_with(&other, Some(SubKey(2)), &closed);
-    assert_eq!(outbox.live(&other, Opcode::Text, &[b"c"], false), Offer::Gone);
+    assert_eq!(outbox.live(&other, Opcode::Text, &[b"c"], Flush::ByWriter), Offer::Gone);
     assert_eq!(outbox.take_ended(), [SubKey(2)]);
     assert!(take(&outbox).ends_with(br#"["CLOSED","s","error: x"]"#));
 }
@@ -56,16 +56,16 @@ fn jobs_wait_from_high_to_low_water() {
 #[test]
 fn full_outbox_refuses_live_events_until_it_drains() {
     let (outbox, token) = outbox();
-    assert_eq!(outbox.live(&token, Opcode::Text, &[&[b'x'; 210]], false), Offer::Queued);
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], false), Offer::Full);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[&[b'x'; 210]], Flush::ByWriter), Offer::Queued);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], Flush::ByWriter), Offer::Full);
     let bytes = take(&outbox).len();
     assert_eq!(
-        outbox.live(&token, Opcode::Text, &[b"y"], false),
+        outbox.live(&token, Opcode::Text, &[b"y"], Flush::ByWriter),
         Offer::Full,
         "taken is not written"
     );
     assert_eq!(outbox.written(bytes), Drained { jobs: false, lag: true });
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], false), Offer::Queued);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"y"], Flush::ByWriter), Offer::Queued);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn first_close_frame_is_the_last_frame() {
     outbox.close(1001, "bye");
     outbox.close(1009, "again");
     outbox.reply_json(b"late");
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"late"], false), Offer::Gone);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"late"], Flush::ByWriter), Offer::Gone);
     assert_eq!(take(&outbox), b"\x81\x01r\x88\x05\x03\xe9bye");
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Closed);
     assert!(outbox.has_reader_room(), "nobody waits for a closed connection");
@@ -132,17 +132,17 @@ pub(crate) async fn connect(outbox: &Outbox) -> TcpStream {
 async fn live_event_goes_to_the_socket_at_once_if_the_writer_is_idle() {
     let outbox = Outbox::new(OutboxBounds::new(1 << 20));
     let (mut far, token) = (connect(&outbox).await, SubscriptionToken::default());
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"a"], true), Offer::Sent(3));
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"a"], Flush::AtOnce), Offer::Sent(3));
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Nothing);
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"b"], false), Offer::Queued);
+    assert_eq!(outbox.live(&token, Opcode::Text, &[b"b"], Flush::ByWriter), Offer::Queued);
     assert_eq!(
-        outbox.live(&token, Opcode::Text, &[b"c"], true),
+        outbox.live(&token, Opcode::Text, &[b"c"], Flush::AtOnce),
         Offer::Queued,
         "behind what waits"
     );
     assert_eq!(take(&outbox), b"\x81\x01b\x81\x01c");
     assert_eq!(
-        outbox.live(&token, Opcode::Text, &[b"d"], true),
+        outbox.live(&token, Opcode::Text, &[b"d"], Flush::AtOnce),
         Offer::Queued,
         "behind what is being written"
     );
@@ -152,7 +152,11 @@ async fn live_event_goes_to_the_socket_at_once_if_the_writer_is_idle() {
     assert_eq!(&read, b"\x81\x01a");
     outbox.set_socket(None);
     assert_eq!(outbox.take(&mut Vec::new()), Taken::Nothing);
-    assert_eq!(outbox.live(&token, Opcode::Text, &[b"e"], true), Offer::Queued, "without a socket");
+    assert_eq!(
+        outbox.live(&token, Opcode::Text, &[b"e"], Flush::AtOnce),
+        Offer::Queued,
+        "without a socket"
+    );
 }
 
 #[tokio::test]
@@ -163,7 +167,7 @@ async fn writer_gets_what_a_full_socket_does_not_take() {
     let rest = loop {
         let text = format!("{:060000}", expected.len());
         push_frame(&mut expected, Opcode::Text, &[text.as_bytes()]);
-        match outbox.live(&token, Opcode::Text, &[text.as_bytes()], true) {
+        match outbox.live(&token, Opcode::Text, &[text.as_bytes()], Flush::AtOnce) {
             Offer::Sent(bytes) => sent += bytes,
             offer => assert_eq!(offer, Offer::Queued),
         }
@@ -175,4 +179,26 @@ async fn writer_gets_what_a_full_socket_does_not_take() {
     let mut read = vec![0; sent];
     far.read_exact(&mut read).await.unwrap();
     assert_eq!(read, expected[..sent]);
+}
+
+#[tokio::test]
+async fn deferred_frames_wake_the_writer_with_a_reply_a_flush_or_enough_bytes() {
+    let token = SubscriptionToken::default();
+    let defer = |outbox: &Outbox, bytes| {
+        outbox.live(&token, Opcode::Text, &[&vec![b'x'; bytes]], Flush::Deferred)
+    };
+    let causes: [&dyn Fn(&Outbox); 4] = [
+        &|outbox| outbox.reply_json(b"[]"),
+        &|outbox| outbox.close(1000, ""),
+        &|outbox| _ = outbox.flush(false),
+        &|outbox| _ = defer(outbox, COALESCE_BYTES_MAX),
+    ];
+    for cause in causes {
+        let outbox = Outbox::new(OutboxBounds::new(1 << 20));
+        let _client = connect(&outbox).await;
+        assert_eq!([defer(&outbox, 1), defer(&outbox, 1)], [Offer::NeedsFlush, Offer::Queued]);
+        assert!(outbox.state.lock().is_writer_idle);
+        cause(&outbox);
+        assert!(!outbox.state.lock().is_writer_idle);
+    }
 }

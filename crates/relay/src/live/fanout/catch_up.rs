@@ -6,7 +6,7 @@ use std::time::Duration;
 use zeolite_proto::{Event, PrivateKinds, Reason, Recipients, Seq};
 
 use super::{Fanout, LiveSubscription, Phase, Replay, Slot};
-use crate::conn::outbox::Offer;
+use crate::conn::outbox::{Flush, Offer};
 use crate::limits::{TICK_CHANGES_MAX, TICK_LOOKS_MAX, TICK_TEXT_BYTES_MAX};
 use crate::live::recent::RecentEvent;
 use crate::live::subscription::Subscription;
@@ -30,12 +30,12 @@ impl Fanout {
                     if !is_for(&self.private_kinds, &subscription, event) {
                         continue;
                     }
-                    subscription.offer(event, false)
+                    subscription.offer(event, Flush::ByWriter)
                 }
                 None => Offer::Full,
             };
             match offer {
-                Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
+                Offer::Queued | Offer::NeedsFlush | Offer::Sent(_) => self.stats.delivered += 1,
                 Offer::Full | Offer::Gone => self.stats.ephemeral_dropped += 1,
             }
         }
@@ -71,8 +71,8 @@ impl Fanout {
         };
         for RecentEvent { seq, event, .. } in missed {
             if is_for(&self.private_kinds, subscription, event) {
-                match subscription.offer(event, false) {
-                    Offer::Queued | Offer::Sent(_) => self.stats.delivered += 1,
+                match subscription.offer(event, Flush::ByWriter) {
+                    Offer::Queued | Offer::NeedsFlush | Offer::Sent(_) => self.stats.delivered += 1,
                     Offer::Full => {
                         self.stats.lagged += 1;
                         let stored_seq = Seq(seq.0 - 1);

@@ -328,6 +328,41 @@ async fn few_deliveries_go_to_sockets_at_once() {
     }
 }
 
+#[tokio::test]
+async fn writes_are_coalesced_only_for_many_receivers_above_the_rate() {
+    let ms = Duration::from_millis;
+    // 100 further receivers take 8 ms of the rate.
+    for (further, every_ms, delay_ms, longest_ms) in
+        [(100, 1, 40, 8), (100, 1, 5, 5), (100, 1, 0, 0), (100, 8, 40, 0), (0, 1, 40, 0)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.fanout.bounds.at_once_max = usize::MAX;
+        fixture.fanout.coalescer = Coalescer::new(ms(delay_ms), 1);
+        let (receivers, mut sockets) = (PROMPT_RECEIVERS as u64 + further, Vec::new());
+        for conn in 0..receivers {
+            fixture.attach(conn, 1, 0);
+            sockets.push(connect(&fixture.conn(conn).outbox).await);
+        }
+        let event = fixture.event(1, "x");
+        let frame_bytes = (event.json().len() + r#"["EVENT","1",]"#.len() + 4) as u64;
+        let (fanout, mut longest) = (&mut fixture.fanout, Duration::ZERO);
+        for seq in 1..=70 {
+            let now = ms(seq * every_ms);
+            fanout.flush_due(now);
+            let before = fanout.stats.sent_bytes;
+            fanout.handle(FanoutIn::Admitted([(Seq(seq), event.clone())].into(), Vec::new()), true);
+            let deferred = fanout.next_flush().map_or(0, |_| further);
+            assert_eq!(fanout.stats.sent_bytes - before, (receivers - deferred) * frame_bytes);
+            longest = longest.max(fanout.next_flush().unwrap_or(now) - now);
+        }
+        assert_eq!(longest, ms(longest_ms));
+        if let Some(due) = fanout.next_flush() {
+            fanout.flush_due(due);
+        }
+        assert_eq!(fanout.stats.sent_bytes, 70 * receivers * frame_bytes);
+    }
+}
+
 #[test]
 fn lag_is_measured_at_each_tick() {
     let mut fixture = Fixture::new();
