@@ -42,7 +42,7 @@ pub struct Options {
     /// The URLs of this relay. Requests to vanish are addressed to them (NIP-62).
     pub own_urls: Vec<String>,
     /// Kinds that not everybody may read, sorted. Sets for reconciliation without them cost nothing
-    /// more. Another list than the last time costs a walk over the store on opening.
+    /// more. Another list than the last time costs a walk over the timeline on opening.
     pub private_kinds: Vec<Kind>,
     /// Events that [`Store::exempt_bytes`](crate::Store::exempt_bytes) counts. Other rules than the
     /// last time cost a walk over the log on opening.

@@ -16,6 +16,7 @@ use crate::error::{OpenError, ReadError};
 use crate::limits::RECOVERY_RUN_EVENTS;
 use crate::options::Options;
 use crate::sums;
+use crate::system::ReadAhead;
 use crate::tables::keys::KeyMaker;
 use crate::tables::meta::Meta;
 use crate::tables::{Tables, seq_key};
@@ -32,8 +33,10 @@ pub(crate) fn rebuild_head(
     let mut head = Head { last_seq: meta.last_seq, ..Head::default() };
     let mut chunk = Vec::with_capacity(RECOVERY_RUN_EVENTS);
     let after = seq_key(meta.indexed_through);
+    let mut read_ahead = ReadAhead::default();
     for entry in tables.log.range(txn, &(Bound::Excluded(&after[..]), Bound::Unbounded))? {
         let (key, value) = entry?;
+        read_ahead.before_reading(value);
         let Ok(seq) = tables.log.seq_of(key) else {
             tracing::warn!(?key, "the log has a key that is no seq");
             continue;

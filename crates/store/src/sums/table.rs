@@ -1,7 +1,7 @@
 //! The `sums` table: the sums as they were when its events were last indexed.
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{Kind, Seq};
+use zeolite_proto::{Kind, Seq, Timestamp};
 use zeolite_reconcile::Sum;
 
 use super::change::{Change, change_items, split_at_key};
@@ -11,7 +11,7 @@ use crate::limits::REBUILD_PROGRESS_EVENTS;
 use crate::options::Options;
 use crate::tables::Tables;
 use crate::tables::env::Env;
-use crate::tables::keys::TimelineEntry;
+use crate::tables::keys::{KeyMaker, TimelineEntry};
 use crate::tables::meta::{self, Meta};
 use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRuns, RunEntry, Walk};
@@ -52,8 +52,8 @@ pub(crate) fn prepare(env: &Env, tables: &Tables, options: &Options) -> Result<(
     if tables.meta.get(&txn, meta::PRIVATE_KINDS.as_bytes())? == Some(&kinds[..]) {
         return Ok(());
     }
-    let through = Meta::read_of_any_format(tables, &txn)?.indexed_through;
-    SumsTable::new(tables, &mut txn, options, through).rebuild()?;
+    let Meta { indexed_through, hash_key, .. } = Meta::read_of_any_format(tables, &txn)?;
+    SumsTable::new(tables, &mut txn, options, indexed_through).rebuild(&KeyMaker::new(hash_key))?;
     tables.meta.put(&mut txn, meta::PRIVATE_KINDS.as_bytes(), &kinds)?;
     Ok(txn.commit()?)
 }
@@ -162,12 +162,22 @@ impl<'t, 'e> SumsTable<'t, 'e> {
         self.put(&bucket)
     }
 
-    /// Makes the table again by a walk over the timeline.
-    fn rebuild(&mut self) -> Result<(), ReadError> {
-        let total = DiskRuns::read(self.tables, self.txn)?.timeline_entries();
+    /// Makes the table again from the timeline and the index of kinds. It reads no event.
+    fn rebuild(&mut self, keys: &KeyMaker) -> Result<(), ReadError> {
+        let runs = DiskRuns::read(self.tables, self.txn)?;
+        let total = runs.timeline_entries();
         if total > 0 {
             tracing::info!(total, "making sums of all events, once");
         }
+        let mut private = Vec::new();
+        for prefix in self.private_kinds.iter().map(|kind| keys.kind(*kind)) {
+            let range = prefix.bottom(Timestamp(0))..prefix.above(Timestamp(u64::MAX));
+            for key in Walk::forward(self.tables, self.txn, range, runs.ids(), [].into_iter())? {
+                private.push(key?.seq());
+            }
+        }
+        private.sort_unstable();
+        let mut removed = Removed::new(self.tables, self.txn);
         let (mut buckets, mut top, mut done) = (Vec::new(), ItemKey::LOWEST, 0_u64);
         for entry in on_disk(self.tables, self.txn, &ItemKey::LOWEST, None)? {
             let entry = entry?;
@@ -175,11 +185,8 @@ impl<'t, 'e> SumsTable<'t, 'e> {
             if done.is_multiple_of(REBUILD_PROGRESS_EVENTS) {
                 tracing::info!(done, total, "making sums");
             }
-            if entry.seq() > self.through {
-                continue;
-            }
-            if let Some(kind) = kind_of(self.tables, self.txn, entry.seq())? {
-                let is_private = self.private_kinds.binary_search(&kind).is_ok();
+            if entry.seq() <= self.through && !removed.contains(entry.seq())? {
+                let is_private = private.binary_search(&entry.seq()).is_ok();
                 let item = SumItem { key: ItemKey::of_entry(&entry), is_private };
                 self.size.append(&item, &top, &mut buckets);
                 top = item.key;

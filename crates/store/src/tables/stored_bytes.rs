@@ -17,6 +17,7 @@ use crate::limits::{
     TIMELINE_ENTRY_BYTES_STORED,
 };
 use crate::options::Exempt;
+use crate::system::ReadAhead;
 
 /// About how many bytes an event takes in a store: its record, its index keys and its timeline
 /// entry.
@@ -84,8 +85,10 @@ impl StoredBytes {
             return Ok(Self { all, exempt });
         }
         let mut sums = Self::default();
+        let mut read_ahead = ReadAhead::default();
         for entry in tables.log.iter(txn)? {
             let (key, value) = entry?;
+            read_ahead.before_reading(value);
             sums.add(Self::of_entry(tables, tables.log.seq_of(key)?, value, exempt));
         }
         Ok(sums)
