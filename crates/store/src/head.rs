@@ -3,6 +3,7 @@
 //! A [`Head`] never changes. Admitter and committer publish new ones through [`HeadCell`].
 
 pub(crate) mod batch;
+mod directory;
 pub(crate) mod recovery;
 pub(crate) mod run;
 
@@ -146,16 +147,18 @@ impl MergedRun {
     /// Merges `run` with the newest runs while they are less than twice its size.
     pub(crate) fn prepare(head: &Head, run: Run) -> Self {
         let alone = Arc::new(run);
-        let mut merged = Self { run: Arc::clone(&alone), first: None, alone };
-        for older in head.runs[head.draining..].iter().rev() {
-            let keys = older.keys() + merged.run.keys();
-            if older.keys() >= 2 * merged.run.keys() || keys > RUN_KEYS_MAX {
-                break;
-            }
-            merged.run = Arc::new(Run::merge(older, &merged.run));
-            merged.first = Some(Arc::clone(older));
+        let (mut keys, mut from) = (alone.keys(), head.runs.len());
+        while let [.., older] = &head.runs[head.draining..from]
+            && older.keys() < 2 * keys
+            && older.keys() + keys <= RUN_KEYS_MAX
+        {
+            (keys, from) = (keys + older.keys(), from - 1);
         }
-        merged
+        let run = match &head.runs[from..] {
+            [] => Arc::clone(&alone),
+            older => Arc::new(Run::merge(older, &alone)),
+        };
+        Self { run, first: head.runs.get(from).cloned(), alone }
     }
 
     pub(crate) fn publish(self, head: &mut Head) {

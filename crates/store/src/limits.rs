@@ -33,9 +33,9 @@ pub(crate) const READERS_MAX: u32 = 1_024;
 /// Entries of a run that a commit merges at least, once a merge has begun: they fill 10 pages.
 pub const FLUSH_KEYS_MIN_DEFAULT: usize = 2_048;
 
-/// Entries of runs on disk that a commit merges for each new one. In a store of 20 million events an
-/// entry is written about five times in its life.
-pub(crate) const MERGED_PER_NEW_KEY: usize = 8;
+/// For each new entry, a commit merges one entry for so many runs on disk. Each size of runs has about
+/// three under load, and needs one merge of each entry. Faster merges would leave the other threads idle.
+pub(crate) const RUNS_PER_MERGED_KEY: usize = 3;
 
 /// A run is merged with all smaller ones when they have more than this part of its size together. Under
 /// load that takes four equal runs instead of two: fewer writes, and more runs to read until it is quiet.
@@ -66,9 +66,15 @@ pub(crate) const FREE_PAGES_PER_REMOVAL_COST: usize = 4;
 /// Keys that one commit takes out of the archive: a microsecond each.
 pub(crate) const ARCHIVE_WIPE_KEYS: usize = 4_096;
 
-/// Keys read at a time when the newest version of an address is looked for. There is one live
+/// Keys of an address that are looked at before its tombstones are. There is one live
 /// version; more keys are there only until the removed ones are purged.
 pub(crate) const ADDRESS_LOOK_KEYS: usize = 4;
+
+/// Tombstones up to which their filter in memory grows: 16 MB. With more, it rules out fewer ids.
+pub(crate) const TOMBSTONE_FILTER_IDS_MAX: u64 = 8 << 20;
+
+/// Tombstones that are read into it for each new event: a tenth of a page.
+pub(crate) const TOMBSTONES_LOADED_PER_EVENT: usize = 4;
 
 /// Deletion requests that are looked at for an address whose tombstone is of a kind that is no
 /// longer written: up to a millisecond.
@@ -182,6 +188,12 @@ pub(crate) const COUNT_EXPIRED_MAX: usize = 16_384;
 /// How many times the expected age of the oldest event in an answer a walk over many groups reaches
 /// back at first. A second attempt costs as much as a walk without this.
 pub(crate) const REACH_FACTOR: f64 = 2.0;
+
+/// Groups that must be open before their entries may shorten that reach.
+pub(crate) const REACH_GROUPS_MIN: usize = 32;
+
+/// Entries of an index by authors for each match, before a sample tells: a third of all events are notes.
+pub(crate) const USUAL_LOOKS_PER_MATCH: f64 = 4.0;
 
 /// How many times as dense as the chosen index a second one may be. Skipping so many entries takes
 /// about half as long as reading one event.

@@ -188,20 +188,23 @@ impl<'s> Snapshot<'s> {
     /// The entries of a range, in memory and on disk, from the lowest one up.
     pub(crate) fn forward<T: InRun>(&self, range: Range<T>) -> Result<Walk<'_, T>, ReadError> {
         let (on_disk, in_head) = self.runs_with(&range);
-        Walk::forward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head.into_iter())
+        Walk::forward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head)
     }
 
     /// The same from the highest one down.
     pub(crate) fn backward<T: InRun>(&self, range: Range<T>) -> Result<Walk<'_, T>, ReadError> {
         let (on_disk, in_head) = self.runs_with(&range);
-        Walk::backward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head.into_iter())
+        Walk::backward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head)
     }
 
     /// The runs on disk and the lists in memory that may have something in a range.
-    fn runs_with<T: InRun>(&self, range: &Range<T>) -> (impl Iterator<Item = u32>, Vec<&[T]>) {
+    fn runs_with<'a, T: InRun + 'a>(
+        &'a self,
+        range: &Range<T>,
+    ) -> (impl Iterator<Item = u32>, impl Iterator<Item = &'a [T]>) {
         let oldest = T::oldest(range);
-        let in_head = self.head.runs.iter().filter(|run| run.newest() >= oldest);
-        (self.runs.since(oldest), in_head.map(|run| T::in_range(run, range)).collect())
+        let in_head = self.head.runs.iter().filter(move |run| run.newest() >= oldest);
+        (self.runs.since(oldest), in_head.map(|run| T::in_range(run, range)))
     }
 
     /// Appends up to `max` index keys that are less than `below` and at least `least`, greatest

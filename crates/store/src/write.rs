@@ -7,4 +7,5 @@ mod draft;
 pub(crate) mod failure;
 pub(crate) mod free_space;
 mod merge;
+mod tombstone_filter;
 mod vanish_job;

@@ -10,6 +10,7 @@ use crate::deletion::AddressTombstone;
 use crate::sums::SumItem;
 use crate::sums::change::Change;
 use crate::tables::keys::AddressKey;
+use crate::tables::stored_bytes::StoredBytes;
 
 /// A key of the `deleted` table: target, 32 bytes | deleter, 32 bytes.
 pub(crate) type TombstoneKey = [u8; 64];
@@ -51,6 +52,8 @@ pub(crate) struct Batch {
     pub(crate) events: Arc<[(Seq, Event)]>,
     /// Bytes of the records of these events.
     pub(crate) record_bytes: usize,
+    /// Their part of the size of the store.
+    pub(crate) stored_bytes: StoredBytes,
     /// Bytes of their keys.
     pub(crate) key_bytes: usize,
     /// Events of earlier batches that it removes, by seq.

@@ -1,16 +1,18 @@
 //! A run: the sorted index keys and timeline entries of some consecutive events.
 
+use std::borrow::Cow;
+use std::hint::select_unpredictable;
 use std::ops::Range;
+use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 use zeolite_proto::{EventId, EventRef, Kind, Seq, Timestamp};
 
+use super::directory::Directory;
 use crate::sums::change::Change;
 use crate::sums::{ItemKey, SumItem};
-use crate::tables::id_filter::{self, position};
 use crate::tables::keys::{
-    Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, Prefix, TIMELINE_ENTRY_BYTES, TimelineEntry,
-    count_below, id_head,
+    Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, TIMELINE_ENTRY_BYTES, TimelineEntry, count_below,
 };
 use crate::tables::runs::RunEntry;
 
@@ -21,7 +23,7 @@ pub(crate) trait InRun: RunEntry {
     /// No event that has an entry in the range is older.
     fn oldest(range: &Range<Self>) -> Timestamp;
 
-    /// The list, or an empty one if the run surely has nothing in the range.
+    /// A part of the list that has all its entries in the range.
     fn in_range<'r>(run: &'r Run, _: &Range<Self>) -> &'r [Self] {
         Self::in_run(run)
     }
@@ -41,12 +43,10 @@ impl InRun for IndexKey {
     }
 
     fn in_range<'r>(run: &'r Run, range: &Range<Self>) -> &'r [Self] {
-        let prefix = range.start.prefix();
-        let is_filtered =
-            prefix == range.end.prefix() && Family::of(&range.start) != Some(Family::Id);
-        let filter = run.prefix_filter.as_ref().filter(|_| is_filtered);
-        let may_be_there = filter.is_none_or(|filter| filter.may_contain(prefix_hash(prefix)));
-        if may_be_there { &run.index } else { &[] }
+        match range.start.prefix() == range.end.prefix() {
+            true => &run.index[run.directory.find(&range.start)],
+            false => &run.index,
+        }
     }
 }
 
@@ -67,12 +67,7 @@ pub(crate) struct Run {
     pub(crate) events: usize,
     pub(crate) index: Vec<IndexKey>,
     pub(crate) timeline: Vec<TimelineEntry>,
-    /// How many of the index keys are of the id family, which come first.
-    ids: usize,
-    id_filter: Filter,
-    /// Of the prefixes of all other keys: most authors have nothing in most runs, and a search in a large
-    /// run costs ten times as much as a look at this. A small run has none, since it is searched quickly.
-    prefix_filter: Option<Filter>,
+    directory: Directory,
 }
 
 impl Run {
@@ -95,24 +90,14 @@ impl Run {
         timeline: Vec<TimelineEntry>,
         last_seq: Seq,
     ) -> Self {
-        let ids = index.partition_point(|key| Family::of(key) == Some(Family::Id));
-        let id_filter =
-            Filter::new(id_filter::bits(ids as u64), index[..ids].iter().map(IndexKey::id_head));
-        let others = &index[ids..];
-        let prefix_filter = (others.len() >= FILTERED_KEYS_MIN).then(|| {
-            let hashes = others.iter().map(|key| prefix_hash(key.prefix()));
-            Filter::new(others.len() as u64 * BITS_PER_KEY, hashes)
-        });
-        Self { last_seq, events: timeline.len(), index, timeline, ids, id_filter, prefix_filter }
+        let directory = Directory::new(&index);
+        Self { last_seq, events: timeline.len(), index, timeline, directory }
     }
 
     /// The index keys of this id; usually none.
     pub(crate) fn keys_of_id(&self, id: &EventId) -> &[IndexKey] {
-        if !self.id_filter.may_contain(id_head(id)) {
-            return &[];
-        }
         let (lowest, highest) = IndexKey::range_of_id(id);
-        let ids = &self.index[..self.ids];
+        let ids = &self.index[self.directory.find(&lowest)];
         let from = &ids[count_below(ids, &lowest)..];
         &from[..from.iter().take_while(|key| **key <= highest).count()]
     }
@@ -157,11 +142,9 @@ impl Run {
         self.index.len() * INDEX_KEY_BYTES + self.timeline.len() * TIMELINE_ENTRY_BYTES
     }
 
-    /// `newer` must follow `older`.
-    pub(crate) fn merge(older: &Self, newer: &Self) -> Self {
-        let index = merge_sorted(&older.index, &newer.index);
-        let timeline = merge_sorted(&older.timeline, &newer.timeline);
-        Self::from_sorted(index, timeline, newer.last_seq)
+    /// `older` are consecutive runs, which `newest` follows.
+    pub(crate) fn merge(older: &[Arc<Self>], newest: &Self) -> Self {
+        Self::from_sorted(merge_all(older, newest), merge_all(older, newest), newest.last_seq)
     }
 
     /// The part of this run that is about events up to `last`.
@@ -191,53 +174,22 @@ fn sorted(keys: Vec<IndexKey>) -> Vec<IndexKey> {
     keys
 }
 
+fn merge_all<T: InRun>(older: &[Arc<Run>], newest: &Run) -> Vec<T> {
+    let mut merged = Cow::Borrowed(T::in_run(newest));
+    for run in older.iter().rev() {
+        merged = Cow::Owned(merge_sorted(T::in_run(run), &merged));
+    }
+    merged.into_owned()
+}
+
 fn merge_sorted<T: Copy + Ord>(mut a: &[T], mut b: &[T]) -> Vec<T> {
     let mut merged = Vec::with_capacity(a.len() + b.len());
-    while let ([first_a, rest_a @ ..], [first_b, rest_b @ ..]) = (a, b) {
-        if first_a < first_b {
-            merged.push(*first_a);
-            a = rest_a;
-        } else {
-            merged.push(*first_b);
-            b = rest_b;
-        }
+    while let ([first_a, ..], [first_b, ..]) = (a, b) {
+        let is_a = first_a < first_b;
+        merged.push(*select_unpredictable(is_a, first_a, first_b));
+        (a, b) = (&a[usize::from(is_a)..], &b[usize::from(!is_a)..]);
     }
     merged.extend_from_slice(a);
     merged.extend_from_slice(b);
     merged
-}
-
-/// Bits for each key that is not of an id. Prefixes are fewer, so about one look in 16 wrongly says "perhaps".
-const BITS_PER_KEY: u64 = 8;
-
-/// Keys from which on a run has a filter of prefixes: fewer fit into the processor's cache.
-const FILTERED_KEYS_MIN: usize = 8_192;
-
-/// A Bloom filter like [those on disk](id_filter). Ids that were made to collide make look-ups slower,
-/// not wrong.
-struct Filter {
-    bits: u64,
-    words: Vec<u64>,
-}
-
-impl Filter {
-    fn new(bits: u64, hashes: impl Iterator<Item = [u8; 8]>) -> Self {
-        let mut words = vec![0; bits.div_ceil(64) as usize];
-        for (word, mask) in hashes.map(|hash| position(hash, bits)) {
-            words[word as usize] |= mask;
-        }
-        Self { bits, words }
-    }
-
-    fn may_contain(&self, hash: [u8; 8]) -> bool {
-        let (word, mask) = position(hash, self.bits);
-        self.words[word as usize] & mask == mask
-    }
-}
-
-/// Nearly all prefixes are hashes already; this spreads kinds and families as well.
-fn prefix_hash(prefix: Prefix) -> [u8; 8] {
-    const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
-    let [a, b, c, d, e, f] = prefix.0;
-    u64::from_le_bytes([a, b, c, d, e, f, 0, 0]).wrapping_mul(SPREAD).to_be_bytes()
 }

@@ -9,7 +9,7 @@ use zeolite_proto::Timestamp;
 
 use super::entry::Entry;
 use crate::error::ReadError;
-use crate::limits::{REFILL_KEYS_MAX, REFILL_KEYS_MIN};
+use crate::limits::{REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN};
 use crate::snapshot::Snapshot;
 use crate::snapshot::timeline::TimelinePosition;
 use crate::tables::keys::Prefix;
@@ -146,14 +146,40 @@ pub(crate) struct Merge {
     /// Older entries are not read yet. Few of many groups have new events, and most runs have only old
     /// ones, so an answer that needs no old events is found with a part of the searches.
     reach: Timestamp,
+    /// The entries that the answer probably needs.
+    looks: Option<f64>,
     /// The rest of several entries that only their full ids put in order; the next one is the last.
     ties: Vec<Entry>,
 }
 
 impl Merge {
-    pub(crate) fn new(cursors: Vec<Cursor>, reach: Timestamp) -> Self {
+    pub(crate) fn new(cursors: Vec<Cursor>) -> Self {
         let nexts = BinaryHeap::with_capacity(cursors.len());
-        Self { cursors, opened: 0, nexts, reach, ties: Vec::new() }
+        Self { cursors, opened: 0, nexts, reach: Timestamp(0), looks: None, ties: Vec::new() }
+    }
+
+    pub(crate) fn with_reach(self, reach: Timestamp, looks: f64) -> Self {
+        Self { reach, looks: Some(looks), ..self }
+    }
+
+    /// Estimates the reach again from the open groups. The planner saw only a few, and may be wrong by a
+    /// factor of ten if it missed the busy ones.
+    fn shorten_reach(&mut self) {
+        let Some(looks) = self.looks else { return };
+        let share = self.opened as f64 / self.cursors.len() as f64;
+        let needed = ((looks * share * REACH_FACTOR) as usize).max(REFILL_KEYS_MIN);
+        let buffered = self.cursors[..self.opened].iter().flat_map(|cursor| &cursor.buffer);
+        let entries = buffered.chain(self.nexts.iter().map(|(entry, _)| entry));
+        let mut times: Vec<_> = entries.map(|entry| entry.time()).collect();
+        let Some(spare) = times.len().checked_sub(needed) else { return };
+        self.reach = self.reach.max(*times.select_nth_unstable(spare).1);
+        self.nexts.retain(|(entry, at)| {
+            let is_within = entry.time() >= self.reach;
+            if !is_within {
+                self.cursors[*at].buffer.push(*entry);
+            }
+            is_within
+        });
     }
 
     /// Goes on with older entries when [`Self::next`] has given all within reach. False if there are
@@ -162,6 +188,8 @@ impl Merge {
         let has_older = std::mem::take(&mut self.reach) > window.oldest;
         if has_older {
             self.opened = 0;
+            // Attempts stay few, however rare matches are.
+            self.looks = self.looks.map(|looks| looks * REACH_FACTOR);
         }
         has_older
     }
@@ -174,6 +202,9 @@ impl Merge {
     ) -> Result<bool, ReadError> {
         if self.opened == self.cursors.len() {
             return Ok(false);
+        }
+        if self.opened >= REACH_GROUPS_MIN && self.opened.is_power_of_two() {
+            self.shorten_reach();
         }
         let window = self.within_reach(window);
         if let Some(entry) = self.cursors[self.opened].next(snapshot, window)? {

@@ -20,7 +20,7 @@ use crate::error::ReadError;
 use crate::limits::{
     DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, OPEN_NS, PAIRS_MAX, PROBED_GROUPS_MAX,
     PROBES_MAX, REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR,
-    UNLIMITED_PLANNED,
+    UNLIMITED_PLANNED, USUAL_LOOKS_PER_MATCH,
 };
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{KeyMaker, Prefix};
@@ -135,7 +135,7 @@ pub(crate) fn plan(
     window: Window,
 ) -> Result<Plan, ReadError> {
     if filter.matches_nothing() || window.oldest > window.below.time() {
-        let feed = Feed::Walks(Merge::new(Vec::new(), Timestamp(0)));
+        let feed = Feed::Walks(Merge::new(Vec::new()));
         let (chosen, considered) = (Dimension::Nothing, Vec::new());
         return Ok(Plan { chosen, considered, feed, second: Vec::new(), looks_before_doubt: None });
     }
@@ -165,8 +165,10 @@ pub(crate) fn plan(
     // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
     // would cost a refill of twice the size.
     candidate.expect((wanted * 1.1) as usize + 2);
-    let reach = if candidate.is_wide() { reach } else { Timestamp(0) };
-    let merge = Merge::new(candidate.cursors, reach);
+    let merge = match looks.filter(|_| candidate.is_wide()) {
+        Some(looks) => Merge::new(candidate.cursors).with_reach(reach, wanted.max(looks as f64)),
+        None => Merge::new(candidate.cursors),
+    };
     let (chosen, feed) = (candidate.dimension, Feed::Walks(merge));
     Ok(Plan { chosen, considered, feed, second, looks_before_doubt })
 }
@@ -232,7 +234,8 @@ fn estimates(
         candidate.probe(snapshot, window)?;
         let open_ns = candidate.open_ns();
         // A sample costs less than reading from the next index, which it may rule out.
-        if wide.last().is_some_and(|next| next.open_ns() > open_ns + 4.0 * wanted * LOOK_NS) {
+        let likely_ns = open_ns + USUAL_LOOKS_PER_MATCH * wanted * LOOK_NS;
+        if wide.last().is_some_and(|next| next.open_ns() > likely_ns) {
             candidate.sampled_looks = sampled_looks(filter, wanted, candidate, snapshot)?;
             best_ns =
                 candidate.sampled_looks.map_or(best_ns, |it| best_ns.min(open_ns + it * LOOK_NS));

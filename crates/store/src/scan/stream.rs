@@ -255,7 +255,7 @@ impl Stream {
                 }
             }
             let cursor = Cursor::listed(std::mem::take(found), self.window);
-            self.feed = Feed::Walks(Merge::new(vec![cursor], Timestamp(0)));
+            self.feed = Feed::Walks(Merge::new(vec![cursor]));
         }
         if let Feed::Walks(merge) = &mut self.feed {
             while merge.open_one(snapshot, self.window)? {

@@ -9,8 +9,12 @@ use super::Snapshot;
 use crate::deletion::{AddressTombstone, Target, Version, named_targets};
 use crate::error::ReadError;
 use crate::head::batch::{TombstoneKey, tombstone_key};
-use crate::limits::{ADDRESS_LOOK_KEYS, OLD_TOMBSTONE_LOOK_REQUESTS, REFILL_KEYS_MAX};
+use crate::head::run::InRun;
+use crate::limits::{ADDRESS_LOOK_KEYS, OLD_TOMBSTONE_LOOK_REQUESTS, PAGE_BYTES};
+use crate::system::prefetch;
+use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{AddressKey, IndexKey};
+use crate::tables::runs::Walk;
 
 impl Snapshot<'_> {
     /// Whether one of `deleters`, which are sorted, asked for the deletion of this event.
@@ -105,30 +109,53 @@ impl Snapshot<'_> {
         removed_through: impl Fn() -> Result<Option<Version>, ReadError>,
     ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
         let prefix = self.inner.keys.address(address);
-        let mut least = prefix.bottom(Timestamp(0));
-        let mut below = prefix.above(Timestamp(u64::MAX));
-        let mut keys = Vec::new();
-        let mut max = ADDRESS_LOOK_KEYS;
-        loop {
-            keys.clear();
-            let has_more = self.index_below(&below, &least, max, &mut keys)?;
-            for key in &keys {
-                let Some(event) = self.get(key.seq())? else { continue };
-                if event.address().as_ref() == Some(address) && is_live(key.seq(), event) {
-                    return Ok(Some((key.seq(), event)));
-                }
+        let (tables, mut on_disk) = (&self.inner.tables, Vec::new());
+        for run in &self.runs.runs {
+            if IdFilter::new(tables, &self.txn, run).may_contain_address(prefix)? {
+                on_disk.push(run.id);
             }
-            match keys.last() {
-                Some(last) if has_more => below = *last,
-                _ => return Ok(None),
-            }
-            if max == ADDRESS_LOOK_KEYS
+        }
+        let range = prefix.bottom(Timestamp(0))..prefix.above(Timestamp(u64::MAX));
+        let in_head = self.head.runs.iter().map(|run| IndexKey::in_range(run, &range));
+        let keys = Walk::backward(tables, &self.txn, range.clone(), on_disk.into_iter(), in_head)?;
+        let mut least = range.start;
+        for (at, key) in keys.enumerate() {
+            let key = key?;
+            if at == ADDRESS_LOOK_KEYS
                 && let Some(removed) = removed_through()?
             {
                 least = IndexKey::new(prefix, removed.time, &removed.id, Seq::ZERO);
             }
-            max = REFILL_KEYS_MAX;
+            if key < least {
+                break;
+            }
+            if key.seq() <= self.ceiling
+                && let Some(event) = self.get(key.seq())?
+                && event.address().as_ref() == Some(address)
+                && is_live(key.seq(), event)
+            {
+                return Ok(Some((key.seq(), event)));
+            }
         }
+        Ok(None)
+    }
+
+    /// Reads the stored events that this one will probably replace or delete. Several threads can so
+    /// wait for the disk at once, before the one admitter and the one committer need these pages.
+    pub fn preload_for(&self, event: EventRef<'_>) -> Result<(), ReadError> {
+        let mut found = Vec::new();
+        if let Some(address) = event.address() {
+            let only_a_few_keys = || Ok(Some(Version::newest_at(Timestamp(u64::MAX))));
+            found.extend(self.newest_of(&address, |_, _| true, only_a_few_keys)?);
+        } else if event.kind() == Kind::DELETION {
+            for target in named_targets(event) {
+                if let Target::Event(id) = target {
+                    found.extend(self.by_id(&id)?);
+                }
+            }
+        }
+        prefetch(found.iter().map(|(_, event)| event.record()).filter(|it| it.len() > PAGE_BYTES));
+        Ok(())
     }
 }
 
@@ -138,6 +165,9 @@ pub(crate) fn has_tombstone(
     id: &EventId,
     deleters: &[PubKey],
 ) -> bool {
+    if let [deleter] = deleters {
+        return tombstones.contains(&tombstone_key(id, deleter));
+    }
     let Ok(found) = greatest_of(deleters, |deleter| {
         let next = tombstones.range(tombstone_key(id, deleter)..).next();
         Ok::<_, Infallible>(next.and_then(|key| deleter_of(key, id)))

@@ -1,5 +1,5 @@
-//! Which ids a run on disk may have: a Bloom filter, so that a look-up of an id that is nowhere, as for
-//! each new event, reads no entries.
+//! Which ids and addresses a run on disk may have: a Bloom filter, so that the look-ups for a new event
+//! read no entries of most runs.
 //!
 //! An id is a hash. Its first bit is at its place among all ids, so the sorted ids of a run fill the
 //! rows one after the other. Its other bits are in the same word, so a look-up misses the cache once.
@@ -9,6 +9,7 @@ use std::ops::Bound;
 use heed::{RoTxn, RwTxn};
 
 use super::Tables;
+use super::keys::Prefix;
 use super::runs::{BLOCK_BYTES, DiskRun};
 use crate::error::ReadError;
 
@@ -18,17 +19,26 @@ const ROW_WORDS: u64 = ROW_BYTES as u64 / 8;
 /// Bits for each id: one absent id in 200 is looked for.
 const BITS_PER_ID: u64 = 16;
 
-/// Bits for a run with so many events. The number is odd: filters of an even size were written by
-/// versions that set only the first bit of each id.
+/// Without it only the first bit of each hash is set.
+const HAS_FOUR_BITS: u64 = 1;
+const HAS_ADDRESSES: u64 = 2;
+
+/// What stands for an address in a filter. The three bytes after the prefix choose the further bits.
+pub(crate) fn address_hash(Prefix([_, a, b, c, d, e]): Prefix) -> [u8; 8] {
+    [a, b, c, d, e, d, e, (d >> 6) | (e >> 6) << 2 | c << 4]
+}
+
+/// Bits for a run with so many events. The lowest two bits of the number are flags, which earlier
+/// versions did not set.
 pub(crate) fn bits(events: u64) -> u64 {
-    (events.max(1) * BITS_PER_ID) | 1
+    (events.max(1) * BITS_PER_ID) | HAS_FOUR_BITS | HAS_ADDRESSES
 }
 
 /// The number of the word for a hash in a filter of so many bits, and its bits in that word.
 pub(crate) fn position(hash: [u8; 8], bits: u64) -> (u64, u64) {
     let first = ((u128::from(u64::from_be_bytes(hash)) * u128::from(bits)) >> 64) as u64;
     let others = hash[5..].iter().fold(0, |mask, byte| mask | 1 << (byte % 64));
-    (first / 64, 1 << (first % 64) | if bits % 2 == 1 { others } else { 0 })
+    (first / 64, 1 << (first % 64) | if bits & HAS_FOUR_BITS != 0 { others } else { 0 })
 }
 
 fn row_key(run: u32, row: u64) -> [u8; 12] {
@@ -38,16 +48,16 @@ fn row_key(run: u32, row: u64) -> [u8; 12] {
     key
 }
 
-/// Adds ids, which are sorted and not less than those before.
+/// Adds hashes. Sorted ones share the writes of their rows.
 pub(crate) fn add(
     tables: &Tables,
     txn: &mut RwTxn<'_>,
     run: &DiskRun,
-    id_heads: impl Iterator<Item = [u8; 8]>,
+    hashes: impl Iterator<Item = [u8; 8]>,
 ) -> Result<(), heed::Error> {
     let mut current: Option<([u8; 12], [u8; ROW_BYTES])> = None;
-    for id_head in id_heads {
-        let (word, mask) = position(id_head, run.filter_bits);
+    for hash in hashes {
+        let (word, mask) = position(hash, run.filter_bits);
         let (key, at) = (row_key(run.id, word / ROW_WORDS), (word % ROW_WORDS) as usize);
         if current.as_ref().is_none_or(|(of, _)| *of != key) {
             if let Some((key, row)) = &current {
@@ -79,6 +89,11 @@ pub(crate) struct IdFilter<'t> {
 impl<'t> IdFilter<'t> {
     pub(crate) fn new(tables: &'t Tables, txn: &'t RoTxn<'t>, run: &'t DiskRun) -> Self {
         Self { tables, txn, run, row: None }
+    }
+
+    /// False if the run has no entry of this address.
+    pub(crate) fn may_contain_address(&mut self, address: Prefix) -> Result<bool, ReadError> {
+        Ok(self.run.filter_bits & HAS_ADDRESSES == 0 || self.may_contain(address_hash(address))?)
     }
 
     /// False if the run has no entry of this id.
@@ -138,6 +153,17 @@ mod tests {
             assert!(ids.iter().all(|id| filter.may_contain(*id).unwrap()));
             let wrong = (0..10_000).filter(|_| filter.may_contain(rng.random()).unwrap()).count();
             assert!(wrong < wrong_max, "{wrong} of 10,000");
+        }
+
+        let (address, other) = (Prefix(rng.random()), Prefix(rng.random()));
+        add(&tables, &mut txn, &new, [address_hash(address)].into_iter()).unwrap();
+        let of_ids_only = DiskRun { id: 3, filter_bits: 32_001, ..DiskRun::default() };
+        for (run, expected) in [(old, [true; 2]), (of_ids_only, [true; 2]), (new, [true, false])] {
+            let mut filter = IdFilter::new(&tables, &txn, &run);
+            assert_eq!(
+                [address, other].map(|it| filter.may_contain_address(it).unwrap()),
+                expected
+            );
         }
     }
 }

@@ -13,6 +13,8 @@
 //! newest event first and, inside one second, the lowest id first, as far as four bytes of the id
 //! can tell.
 
+use std::hash::Hasher;
+
 use siphasher::sip::SipHasher13;
 use siphasher::sip128::SipHasher13 as SipHasher13Wide;
 use zeolite_proto::{Address, EventId, EventRef, Kind, PubKey, Seq, TagStr, Timestamp};
@@ -50,6 +52,8 @@ pub(crate) enum Family {
 }
 
 impl Family {
+    pub(crate) const COUNT: usize = Self::Expires as usize;
+
     pub(crate) fn of(key: &IndexKey) -> Option<Self> {
         Some(match key.0[0] {
             1 => Self::Id,
@@ -259,10 +263,12 @@ impl KeyMaker {
 
     #[inline(always)]
     fn hashed(&self, family: Family, parts: &[&[u8]]) -> Prefix {
-        use std::hash::Hasher;
         let mut hasher = SipHasher13::new_with_key(&self.hash_key);
         for part in parts {
-            hasher.write(part);
+            // The same as `write(part)`, but unrolled where the length is known.
+            let (words, bytes) = part.as_chunks();
+            words.iter().for_each(|word| hasher.write_u64(u64::from_ne_bytes(*word)));
+            bytes.iter().for_each(|byte| hasher.write_u8(*byte));
         }
         let hash = hasher.finish().to_be_bytes();
         Prefix::new(family, [hash[0], hash[1], hash[2], hash[3], hash[4]])
@@ -379,6 +385,16 @@ fn from_five_bytes(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prefix_is_the_siphash_of_all_parts() {
+        let bytes: [u8; 40] = std::array::from_fn(|at| at as u8 + 1);
+        let expected = SipHasher13::new_with_key(&[7; 16]).hash(&bytes).to_be_bytes();
+        for at in 0..bytes.len() {
+            let prefix = KeyMaker::new([7; 16]).hashed(Family::Tag, &[&bytes[..at], &bytes[at..]]);
+            assert_eq!(prefix.0[1..], expected[..5]);
+        }
+    }
 
     /// The order of keys is the order of their bytes, as LMDB has it.
     #[test]

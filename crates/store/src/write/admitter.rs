@@ -6,18 +6,20 @@ use std::time::Instant;
 use zeolite_proto::{Event, EventId, Outcome, RemovalCause, Seq, Timestamp, Verified};
 
 use super::draft::{Arrival, Draft};
+use super::tombstone_filter::TombstoneFilter;
 use super::vanish_job::VanishJobs;
 use crate::archive::ArchivePart;
 use crate::error::{ReadError, WriteError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::run::Run;
 use crate::head::{Head, MergedRun, Rollback};
-use crate::limits::EXPIRE_KEYS_PER_EVENT;
+use crate::limits::{EXPIRE_KEYS_PER_EVENT, TOMBSTONES_LOADED_PER_EVENT};
 use crate::snapshot::Snapshot;
 use crate::sums::Sums;
 use crate::sums::change::Change;
 use crate::tables::env::WriterLock;
 use crate::tables::keys::IndexKey;
+use crate::tables::stored_bytes::StoredBytes;
 use crate::{Inner, Store};
 
 /// The result of a call to the admitter.
@@ -45,6 +47,7 @@ pub struct Admitter {
     last_seq: Seq,
     next_number: u64,
     jobs: VanishJobs,
+    tombstones: TombstoneFilter,
     /// Deletions that are not done.
     deferred: Vec<Arrival>,
     /// The search for expired events continues after this key; `None` is its beginning. Events
@@ -66,6 +69,7 @@ impl Admitter {
         let head = inner.head.load();
         Self {
             jobs: VanishJobs::new(&inner.keys, &head.vanishing),
+            tombstones: TombstoneFilter::default(),
             inner,
             last_seq: head.last_seq,
             next_number: 1,
@@ -82,6 +86,7 @@ impl Admitter {
     /// Begins again with the removals that are not done.
     pub(super) fn start_from(&mut self, head: &Head) {
         self.jobs = VanishJobs::new(&self.inner.keys, &head.vanishing);
+        self.tombstones = TombstoneFilter::default();
         self.expired_through = None;
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         self.deferred = deferred.map(|arrival| Arrival::new(arrival.event, arrival.at)).collect();
@@ -105,6 +110,7 @@ impl Admitter {
     ) -> Result<Admitted, WriteError> {
         self.begin()?;
         self.run(|draft, jobs| {
+            draft.reserve(events.len());
             let stored = draft.snapshot.contains_each(events.iter().map(|event| event.view()))?;
             let events = events.into_iter().zip(times).zip(stored);
             let outcomes = events
@@ -190,13 +196,19 @@ impl Admitter {
         let inner = Arc::clone(&self.inner);
         let snapshot = Snapshot::take(&inner)?;
         self.check_unchanged(&snapshot.head)?;
-        let mut draft = Draft::new(&snapshot, self.last_seq);
+        let mut draft = Draft::new(&snapshot, &self.tombstones, self.last_seq);
         let outcomes = fill(&mut draft, &mut self.jobs)?;
         let deferred = std::mem::take(&mut draft.deferred);
         let mut batch = draft.finish(self.next_number);
+        self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
+        self.tombstones.add(&batch);
         batch.rollbacks = self.rollback.count;
         let run = (!batch.events.is_empty()).then(|| {
             let events = batch.events.iter().map(|(seq, event)| (*seq, event.view()));
+            // While each event is in the processor's cache.
+            let events = events.inspect(|(_, event)| {
+                batch.stored_bytes.add(StoredBytes::of(*event, inner.options.exempt.as_ref()));
+            });
             Run::new(&inner.keys, events, batch.last_seq)
         });
         batch.key_bytes = run.as_ref().map_or(0, Run::bytes);

@@ -230,8 +230,8 @@ impl Committer {
         let mut value = Vec::new();
         for (seq, event) in batch.events.iter() {
             inner.tables.append_event(txn, *seq, event.view(), &mut value)?;
-            stored_bytes.add(StoredBytes::of(event.view(), inner.options.exempt.as_ref()));
         }
+        stored_bytes.add(batch.stored_bytes);
         let archives = !inner.is_full();
         for RemovedEvent { seq, item, archive_as, .. } in batch.removed.iter() {
             if let Some(cause) = archive_as.filter(|_| archives) {
@@ -311,7 +311,7 @@ impl Committer {
         let before = std::mem::replace(&mut self.head, head);
         let Some(merge) = self.merges.last_mut() else { return Ok(()) };
         let entries = match is_awaited {
-            true => head.entries_to_merge(before, &inner.options),
+            true => head.entries_to_merge(before, done.runs.runs.len(), &inner.options),
             false => IDLE_MERGE_KEYS,
         };
         merge.slice(&inner.tables, txn, &mut done.runs, entries.min(entries_max))?;

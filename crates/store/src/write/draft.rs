@@ -11,6 +11,7 @@ use zeolite_proto::{
 
 use super::decision::{Lookups, decide};
 use super::free_space::removal_cost_max;
+use super::tombstone_filter::TombstoneFilter;
 use crate::archive::{ArchiveCause, ArchivePart};
 use crate::deletion::{
     AddressTombstone, Target, Vanish, Version, is_vanished, may_delete, targets,
@@ -48,6 +49,7 @@ impl Arrival {
 
 pub(crate) struct Draft<'a> {
     pub(crate) snapshot: &'a Snapshot<'a>,
+    tombstones: &'a TombstoneFilter,
     /// Events of this draft; `None` once the draft itself removed one again.
     events: Vec<(Seq, Option<Event>)>,
     by_id: HashMap<EventId, usize>,
@@ -65,9 +67,14 @@ pub(crate) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     /// A draft whose events get the seqs after `last_seq`.
-    pub(crate) fn new(snapshot: &'a Snapshot<'a>, last_seq: Seq) -> Self {
+    pub(crate) fn new(
+        snapshot: &'a Snapshot<'a>,
+        tombstones: &'a TombstoneFilter,
+        last_seq: Seq,
+    ) -> Self {
         Self {
             snapshot,
+            tombstones,
             events: Vec::new(),
             by_id: HashMap::new(),
             by_address: HashMap::new(),
@@ -77,6 +84,11 @@ impl<'a> Draft<'a> {
             deferred: Vec::new(),
             allowance: removal_cost_max(snapshot),
         }
+    }
+
+    pub(super) fn reserve(&mut self, events: usize) {
+        self.events.reserve(events);
+        self.by_id.reserve(events);
     }
 
     /// Decides about an event and carries the decision out. `None` if it is a deletion that has to
@@ -410,7 +422,8 @@ fn removal_cost(event: EventRef<'_>) -> usize {
 impl Lookups for Draft<'_> {
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError> {
         let is_here = has_tombstone(&self.changes.tombstones, id, deleters);
-        Ok(is_here || self.snapshot.is_tombstoned(id, deleters)?)
+        Ok(is_here
+            || (self.tombstones.may_contain(id) && self.snapshot.is_tombstoned(id, deleters)?))
     }
 
     fn address_tombstone(&self, address: &Address) -> Result<Option<AddressTombstone>, ReadError> {

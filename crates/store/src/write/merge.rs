@@ -14,8 +14,8 @@ use crate::error::ReadError;
 use crate::head::Head;
 use crate::head::run::{InRun, Run};
 use crate::limits::{
-    FLUSH_KEYS_MAX, MERGE_PERCENT, MERGE_PERCENT_UNDER_LOAD, MERGED_PER_NEW_KEY, REMOVED_SHARE,
-    REMOVED_SHARE_IF_FULL,
+    FLUSH_KEYS_MAX, MERGE_PERCENT, MERGE_PERCENT_UNDER_LOAD, REMOVED_SHARE, REMOVED_SHARE_IF_FULL,
+    RUNS_PER_MERGED_KEY,
 };
 use crate::options::Options;
 use crate::sums::change::Change;
@@ -207,19 +207,21 @@ impl Merge {
         let inputs = self.inputs.iter().copied();
         inputs.clone().try_for_each(|input| prefetch::<T>(tables, txn, input, max))?;
         let mut walk = Walk::forward(tables, txn, T::LEAST..T::ABOVE_ALL, inputs, in_head)?;
-        let mut entries = Vec::new();
         while written.taken < max {
-            entries.clear();
-            walk.next_chunk(MERGED_AT_ONCE.min(max - written.taken), &mut entries)?;
-            let Some(last) = entries.last() else { break };
+            let start = kept.len();
+            walk.next_chunk(MERGED_AT_ONCE.min(max - written.taken), &mut kept)?;
+            let Some(last) = kept[start..].last() else { break };
             written.last = Some(*last);
-            written.taken += entries.len();
-            for entry in &entries {
-                match removed.contains(entry.seq())? {
-                    true => written.dropped += 1,
-                    false => kept.push(*entry),
-                }
+            written.taken += kept.len() - start;
+            // Without a branch: the entries of replaced contact lists are many, and everywhere.
+            let mut end = start;
+            for at in start..kept.len() {
+                let is_removed = removed.contains(kept[at].seq())?;
+                kept[end] = kept[at];
+                end += usize::from(!is_removed);
             }
+            written.dropped += (kept.len() - end) as u64;
+            kept.truncate(end);
         }
         if let Some(last) = &written.last {
             for input in &self.inputs {
@@ -227,8 +229,8 @@ impl Merge {
                 *T::count(runs.get_mut(*input)) -= taken;
             }
         }
-        let ids = kept.iter().map_while(|entry| entry.id_head());
-        id_filter::add(tables, txn, runs.get_mut(self.output), ids)?;
+        let hashes = kept.iter().filter_map(T::filter_hash);
+        id_filter::add(tables, txn, runs.get_mut(self.output), hashes)?;
         append(tables, txn, self.output, &kept)?;
         *T::count(runs.get_mut(self.output)) += kept.len() as u64;
         Ok(written)
@@ -287,8 +289,8 @@ impl HeadSize {
     }
 
     /// How many entries of runs on disk to merge while the head has grown from `before` to this.
-    pub(super) fn entries_to_merge(self, before: Self, options: &Options) -> usize {
-        options.flush_keys_min.max(MERGED_PER_NEW_KEY * self.keys_since(before))
+    pub(super) fn entries_to_merge(self, before: Self, runs: usize, options: &Options) -> usize {
+        options.flush_keys_min.max(runs * self.keys_since(before) / RUNS_PER_MERGED_KEY)
     }
 }
 

@@ -170,6 +170,30 @@ fn an_answer_may_reach_further_back_than_expected() {
     }
 }
 
+/// Few entries match, so the walk extends and shortens its reach several times.
+#[test]
+fn many_groups_with_rare_matches_give_all_in_order() {
+    let events: Vec<_> = (0..12_000_u64)
+        .map(|n| {
+            let hash = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&hash.to_be_bytes());
+            let author = if n % 4 == 0 { id[0] % 100 + id[1] % 100 } else { 250 };
+            let kind = if author == 250 || id[2] < 40 { 1 } else { 7 };
+            forged(id, author, (hash >> 20) % 2_000, kind, &[])
+        })
+        .collect();
+    let test = store_of(&events);
+    // Too many kinds for the index of pairs.
+    let kinds: Vec<_> = (100..120).chain([1]).collect();
+    for limit in [1, 20, 50, 100, 300, 1_000] {
+        let filter =
+            format!(r#"{{"authors":[{}],"kinds":{kinds:?},"limit":{limit}}}"#, list(0..200));
+        let plan = check(&test, &events, &filter, 7);
+        assert!(limit < 300 || plan.chosen == Dimension::Authors, "{plan}");
+    }
+}
+
 #[test]
 fn few_indexes_are_looked_at_for_a_filter_with_many_tags() {
     let letters = 'f'..='o';

@@ -1,0 +1,96 @@
+//! Finds the keys of a prefix in a run of the head with one miss of the processor's cache.
+//!
+//! Prefixes are hashes, so each family is cut into buckets of about equal size by the value of the
+//! prefix. A bucket knows where its keys begin, and has a small Bloom filter, since most authors have
+//! nothing in most runs. Kinds, and ids that were made to collide, share a bucket and are searched there.
+
+use std::ops::Range;
+
+use crate::tables::keys::{Family, IndexKey};
+
+/// A bucket takes 2 bytes for each key, and its filter lets about one absent prefix in 15 pass.
+const KEYS_PER_BUCKET: usize = 4;
+
+pub(super) struct Directory {
+    /// The buckets of each family, by the first byte of its keys.
+    families: [Range<usize>; Family::COUNT + 1],
+    /// With one more for the end of the last.
+    buckets: Vec<Bucket>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Bucket {
+    start: u32,
+    filter: u32,
+}
+
+impl Directory {
+    /// `keys` are sorted.
+    pub(super) fn new(keys: &[IndexKey]) -> Self {
+        assert!(u32::try_from(keys.len()).is_ok(), "a run of the head has less than 80 GB");
+        let (mut rest, mut count) = (keys, 0);
+        let families = std::array::from_fn(|family| {
+            let length = rest.partition_point(|key| usize::from(key.0[0]) == family);
+            let buckets = count..count + length / KEYS_PER_BUCKET + 1;
+            (rest, count) = (&rest[length..], buckets.end);
+            buckets
+        });
+        let mut buckets = vec![Bucket::default(); count + 1];
+        for (key, end) in keys.iter().zip(1..) {
+            let (at, bits) = position(&families[usize::from(key.0[0])], key);
+            buckets[at].filter |= bits;
+            buckets[at + 1].start = end;
+        }
+        let mut start = 0;
+        for bucket in &mut buckets {
+            start = bucket.start.max(start);
+            bucket.start = start;
+        }
+        Self { families, buckets }
+    }
+
+    /// The positions of all keys that begin with the same six bytes, and of a few others.
+    pub(super) fn find(&self, key: &IndexKey) -> Range<usize> {
+        let Some(family) = self.families.get(usize::from(key.0[0])) else { return 0..0 };
+        let (at, bits) = position(family, key);
+        match self.buckets[at].filter & bits == bits {
+            true => self.buckets[at].start as usize..self.buckets[at + 1].start as usize,
+            false => 0..0,
+        }
+    }
+}
+
+/// The bucket of a key, and its bits in the filter.
+#[inline]
+fn position(family: &Range<usize>, key: &IndexKey) -> (usize, u32) {
+    let [_, a, b, c, d, e, ..] = key.0;
+    let offset = (u32::from_be_bytes([a, b, c, d]) as usize * family.len()) >> 32;
+    (family.start + offset, 1 << (d % 32) | 1 << (e % 32))
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn every_key_is_found_among_few_and_most_absent_ones_among_none() {
+        let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+        let mut key = || {
+            let mut key = IndexKey(rng.random());
+            key.0[0] = [Family::Id, Family::Tag, Family::Expires][rng.random_range(0..3)] as u8;
+            key
+        };
+        for count in [0, 1, 5, 5_000] {
+            let mut keys: Vec<_> = (0..count).map(|_| key()).collect();
+            keys.sort_unstable();
+            let directory = Directory::new(&keys);
+            for (at, key) in keys.iter().enumerate() {
+                let found = directory.find(key);
+                assert!(found.contains(&at) && found.len() < 20, "{at} in {found:?}");
+            }
+            assert!((0..1_000).filter(|_| !directory.find(&key()).is_empty()).count() < 100);
+        }
+    }
+}

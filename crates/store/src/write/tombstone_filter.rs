@@ -1,0 +1,119 @@
+//! A Bloom filter of the ids that have a tombstone. It saves the admitter a look-up for nearly every new
+//! event, which takes a microsecond in a large store.
+//!
+//! The table is read a few rows at a time while events arrive, so opening a store does not wait for it.
+
+use std::ops::Bound;
+
+use zeolite_proto::EventId;
+
+use crate::error::ReadError;
+use crate::head::batch::{Batch, TombstoneKey};
+use crate::limits::TOMBSTONE_FILTER_IDS_MAX;
+use crate::snapshot::Snapshot;
+use crate::tables::id_filter::{bits, position};
+
+/// The default rules out nothing.
+#[derive(Default)]
+pub(crate) struct TombstoneFilter {
+    /// The number of tombstones for which it was made.
+    capacity: u64,
+    words: Vec<u64>,
+    /// Where reading continues. `None` when it has all tombstones.
+    next_row: Option<TombstoneKey>,
+}
+
+impl TombstoneFilter {
+    /// Reads up to `rows_max` more rows. Begins again if the table has outgrown the filter.
+    pub(super) fn load(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        rows_max: usize,
+    ) -> Result<(), ReadError> {
+        let table = &snapshot.inner.tables.deleted;
+        let rows = table.len(&snapshot.txn)?;
+        if rows >= self.capacity && self.capacity < TOMBSTONE_FILTER_IDS_MAX {
+            let capacity = (2 * rows + 1).min(TOMBSTONE_FILTER_IDS_MAX);
+            let words = vec![0; bits(capacity).div_ceil(64) as usize];
+            *self = Self { capacity, words, next_row: Some([0; _]) };
+            snapshot.head.uncommitted.iter().for_each(|batch| self.add(batch));
+        }
+        let Some(next) = self.next_row else { return Ok(()) };
+        let range = (Bound::Included(&next[..]), Bound::Unbounded);
+        for (at, row) in table.range(&snapshot.txn, &range)?.enumerate() {
+            // No look-up finds a damaged key.
+            let Ok(key) = TombstoneKey::try_from(row?.0) else { continue };
+            if at >= rows_max {
+                self.next_row = Some(key);
+                return Ok(());
+            }
+            self.insert(&key);
+        }
+        self.next_row = None;
+        Ok(())
+    }
+
+    /// Must be called with every batch.
+    pub(super) fn add(&mut self, batch: &Batch) {
+        batch.tombstones.iter().for_each(|key| self.insert(key));
+    }
+
+    /// False if no earlier batch has a tombstone for this id.
+    pub(super) fn may_contain(&self, id: &EventId) -> bool {
+        let (at, mask) = self.position(&id.0);
+        self.next_row.is_some() || self.words.get(at).is_none_or(|word| word & mask == mask)
+    }
+
+    fn insert(&mut self, key: &TombstoneKey) {
+        let (at, mask) = self.position(key);
+        if let Some(word) = self.words.get_mut(at) {
+            *word |= mask;
+        }
+    }
+
+    /// By bytes from the middle of the id, since proof of work makes the first ones equal.
+    fn position(&self, id: &[u8]) -> (usize, u64) {
+        let hash = *id[16..].first_chunk().expect("an id has 32 bytes");
+        let (word, mask) = position(hash, bits(self.capacity));
+        (word as usize, mask)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, Timestamp, Verified};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+    use crate::{Options, open};
+
+    #[test]
+    fn no_tombstone_is_missed_while_it_grows_and_commits_lag() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut admitter, mut committer) = open(dir.path(), Options::default()).unwrap();
+        let (mut factory, mut filter) = (Factory::unsigned(1), TombstoneFilter::default());
+        let (mut targets, mut pending) = (Vec::new(), Vec::new());
+        for _ in 0..200 {
+            filter.load(&store.snapshot().unwrap(), 5).unwrap();
+            assert!(targets.iter().all(|id| filter.may_contain(id)));
+            let target = EventId(rand_id(targets.len() as u64));
+            let json = factory.draft(0).kind(5).tag(&["e", &target.to_string()]).json();
+            let deletion = Verified::trusted(EventParser::new().parse(&json).unwrap());
+            let admitted = admitter.admit(vec![deletion], Timestamp(0)).unwrap();
+            filter.add(&admitted.pending.0);
+            targets.push(target);
+            pending.push(admitted.pending);
+            if pending.len() == 30 {
+                committer.commit(pending.drain(..10).collect()).unwrap();
+            }
+        }
+        filter.load(&store.snapshot().unwrap(), usize::MAX).unwrap();
+        let passed = (1_000..2_000).filter(|seed| filter.may_contain(&EventId(rand_id(*seed))));
+        assert!(passed.count() < 30);
+    }
+
+    fn rand_id(seed: u64) -> [u8; 32] {
+        use rand::{RngExt, SeedableRng};
+        rand_chacha::ChaCha8Rng::seed_from_u64(seed).random()
+    }
+}
