@@ -6,7 +6,7 @@
 //!                              [parse, check]         -> control socket      (running)
 //! ```
 //!
-//! One thread reads. As many as there are cores work on chunks, whose results are taken in the order of
+//! One thread reads. A few more than there are cores work on chunks, whose results are taken in the order of
 //! the input.
 
 mod check;
@@ -42,12 +42,15 @@ use zeolite_relay::system::lower_thread_priority;
 /// chunk takes about 4 MiB while it waits, and twice that in work.
 const SPARE_CHUNKS: usize = 6;
 
+/// Workers beside one for each core, which work while others wait for the disk.
+const SPARE_WORKERS: usize = 2;
+
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     let start = Instant::now();
     // Reader, admitter and committer come first: all stages wait while one of them has no core.
     let runtime = Builder::new_multi_thread()
         .enable_all()
-        .max_blocking_threads(cores())
+        .max_blocking_threads(cores() + SPARE_WORKERS)
         .on_thread_start(lower_thread_priority)
         .build()?;
     let stop = terminal::stop_on_signal(&runtime)?;

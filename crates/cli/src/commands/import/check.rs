@@ -19,6 +19,9 @@ use zeolite_relay::system::clock::now;
 /// Bytes of a message beside its event: `["EVENT","` and a subscription id of 64 characters.
 const MESSAGE_HEAD_BYTES_MAX: usize = 300;
 
+/// A smaller store is usually cached, and preloading would only repeat the look-ups.
+const PRELOADED_STORE_BYTES_MIN: usize = 2 << 30;
+
 /// The events of a chunk that passed, and the outcomes of the others.
 pub(super) struct Checked<E> {
     pub(super) tally: Tally,
@@ -102,6 +105,16 @@ fn parse_line(
     }
     gate.judge(event.view(), now).map_err(Outcome::refused)?;
     Ok(Some(event))
+}
+
+/// Brings the stored events that these replace or delete into memory, if the store is large.
+pub(super) fn preload(events: &[(Place, Verified<Event>)], store: &Store) {
+    if store.file_bytes() >= PRELOADED_STORE_BYTES_MIN
+        && let Ok(snapshot) = store.snapshot()
+    {
+        let _the_admitter_reports_it =
+            events.iter().try_for_each(|(_, event)| snapshot.preload_for(event.view()));
+    }
 }
 
 /// Takes out duplicates, which need no verification, and events with a wrong signature. With

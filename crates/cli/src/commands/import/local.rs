@@ -1,5 +1,7 @@
 //! Import into a store that this process owns: admission in input order, commits beside it.
 
+use std::time::Instant;
+
 use anyhow::{Context, ensure};
 use bip340_batch::Verifier;
 use indicatif::ProgressBar;
@@ -7,10 +9,11 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use zeolite_proto::{Event, Outcome, Verified};
 use zeolite_store::{Admitter, Committer, PendingBatch};
 
-use super::check::{Checked, Gate, load_policy, parse, verify};
+use super::check::{Checked, Gate, load_policy, parse, preload, verify};
 use super::tally::{Place, Tally};
 use super::{Ended, Import, show};
 use crate::commands::store::open_to_write;
+use crate::commands::terminal;
 use zeolite_relay::system::clock::now;
 
 /// Public keys whose curve points are cached: most authors come again and again.
@@ -23,6 +26,9 @@ const BATCHES_MAX: usize = 2;
 /// Twice [`BATCHES_MAX`] and two more batches can be between admission and commit. They take less than
 /// the store keeps free, so that a full store is noticed before a commit fails.
 const CHUNKS_PER_RESERVE: usize = 2 * BATCHES_MAX + 4;
+
+/// Without a terminal, progress is a line after each so many events, with their rate.
+const LOGGED_EVENTS: u64 = 1_000_000;
 
 /// A batch, and what to count once it is on disk.
 type Commit = (PendingBatch, Tally);
@@ -37,12 +43,17 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     let policy = args.policy.then(|| load_policy(config, &store)).transpose()?;
     let gate = Gate::new(import, policy);
     let chunk_bytes = store.reserve_bytes() / CHUNKS_PER_RESERVE;
-    let check = move |chunk: &_| verify(parse(chunk, &gate), verifier.as_ref(), &store);
+    let check = move |chunk: &_| {
+        let checked = verify(parse(chunk, &gate), verifier.as_ref(), &store);
+        preload(&checked.events, &store);
+        checked
+    };
     let mut results = import.read(chunk_bytes, check)?;
 
     let (commits, inbox) = channel(BATCHES_MAX);
     let bar = bar.clone();
-    let committing = std::thread::spawn(move || commit_all(committer, inbox, &bar));
+    let committing = std::thread::Builder::new().name("committer".to_owned());
+    let committing = committing.spawn(move || commit_all(committer, inbox, &bar))?;
     let mut admitted = Ok(());
     while admitted.is_ok()
         && let Some(checked) = results.next().await
@@ -98,6 +109,7 @@ fn commit_all(
     bar: &ProgressBar,
 ) -> (Tally, anyhow::Result<()>) {
     let (mut total, mut waiting) = (Tally::default(), Vec::new());
+    let mut logged = (0, Instant::now());
     while inbox.blocking_recv_many(&mut waiting, 1 + BATCHES_MAX) > 0 {
         let (batches, tallies): (Vec<_>, Vec<_>) = waiting.drain(..).unzip();
         let committed = committer.commit(batches);
@@ -105,7 +117,13 @@ fn commit_all(
             return (total, Err(error));
         }
         tallies.into_iter().for_each(|tally| total.merge(tally));
-        show(total.total(), bar);
+        let events = total.total();
+        show(events, bar);
+        if bar.is_hidden() && events / LOGGED_EVENTS > logged.0 / LOGGED_EVENTS {
+            let rate = (events - logged.0) as f64 / logged.1.elapsed().as_secs_f64();
+            terminal::say(format_args!("{events:>12} so far, {rate:.0} events/s"));
+            logged = (events, Instant::now());
+        }
     }
     (total, committer.flush_all().context("the indexes could not be written out"))
 }
