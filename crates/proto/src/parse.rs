@@ -52,9 +52,9 @@ struct Buffers {
     preimage: Vec<u8>,
 }
 
-/// Scratch buffers above this size are given back after use, so that one large event does not
-/// make every connection large for ever.
-const SCRATCH_BYTES_MAX: usize = 16 * 1024;
+/// Scratch buffers above this size are given back after use. The tags of 3,500 contacts fit, and
+/// connections share the parser of their thread.
+const SCRATCH_BYTES_MAX: usize = 128 << 10;
 
 impl EventParser {
     pub fn new() -> Self {
