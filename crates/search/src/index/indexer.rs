@@ -105,9 +105,12 @@ struct Growth {
 }
 
 impl Growth {
+    /// Over a shorter time, one batch would look like a bulk load.
+    const SECONDS_MIN: f64 = 0.5;
+
     fn is_bulk_load(&mut self, newest: Seq, now: Instant) -> bool {
         self.last.replace((newest, now)).is_some_and(|(seq, time)| {
-            let seconds = (now - time).as_secs_f64().max(0.5);
+            let seconds = (now - time).as_secs_f64().max(Self::SECONDS_MIN);
             newest.0.saturating_sub(seq.0) as f64 > BULK_EVENTS_PER_S * seconds
         })
     }
