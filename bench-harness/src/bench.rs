@@ -117,15 +117,14 @@ impl<'a> Bench<'a> {
         Instance::create(launcher, installed, self.work.path())
     }
 
-    /// An instance whose store holds a part of a corpus, and whose processes `launcher` starts.
+    /// An instance whose store holds a part of a corpus.
     pub fn filled_instance(
         &mut self,
-        launcher: &Launcher,
         installed: &'a Installed,
         corpus: &Corpus,
         part: Part,
     ) -> anyhow::Result<Instance<'a>> {
-        self.filled(installed, corpus, part)?.instance.copy(launcher, self.work.path())
+        self.filled(installed, corpus, part)?.instance.copy(&self.launcher, self.work.path())
     }
 
     /// A store that holds a part of a corpus: filled once for each engine, and only read.
@@ -139,23 +138,33 @@ impl<'a> Bench<'a> {
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
+        let (instance, is_empty) = (self.fill(installed, corpus, &part)?, part.is_empty());
+        let filled = Rc::new(Filled { instance, is_empty, ids: OnceCell::new() });
+        self.filled.insert(key, Rc::clone(&filled));
+        Ok(filled)
+    }
+
+    /// A new store that holds a part of a corpus.
+    pub fn fill(
+        &self,
+        installed: &'a Installed,
+        corpus: &Corpus,
+        part: &Part,
+    ) -> anyhow::Result<Instance<'a>> {
         let instance = self.instance(&self.launcher, installed)?;
-        let is_empty = part.is_empty();
-        if !is_empty {
+        if !part.is_empty() {
             let events = number(corpus.id.events as f64, 0);
             self.say(format!("importing {events} events into {}", installed.name()));
             if installed.engine.import.is_empty() {
                 self.publish(&instance, &corpus.path)?;
             } else {
                 let file = instance.dir().join("part.ndjson");
-                corpus.write_part(&part, &file)?;
+                corpus.write_part(part, &file)?;
                 instance.import(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
                 fs::remove_file(file)?;
             }
         }
-        let filled = Rc::new(Filled { instance, is_empty, ids: OnceCell::new() });
-        self.filled.insert(key, Rc::clone(&filled));
-        Ok(filled)
+        Ok(instance)
     }
 
     /// Fills the store of an engine without an import. Refused events are found by the scenario.

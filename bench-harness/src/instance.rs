@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -79,6 +80,23 @@ impl<'a> Instance<'a> {
         self.dir().join("store")
     }
 
+    /// The disk space of the store.
+    pub fn store_bytes(&self) -> anyhow::Result<u64> {
+        files_in(&self.store())?.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum()
+    }
+
+    /// Limits the memory of the processes that it starts from now on.
+    pub fn limit_memory(&mut self, bytes: u64) -> anyhow::Result<()> {
+        self.launcher = self.launcher.with_memory(bytes)?;
+        // Pages that are cached already would not count.
+        for path in files_in(&self.store())? {
+            let file = File::open(path)?;
+            file.sync_all()?;
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+        Ok(())
+    }
+
     pub fn url(&self) -> String {
         format!("ws://127.0.0.1:{}", self.port)
     }
@@ -151,4 +169,16 @@ impl<'a> Instance<'a> {
         let words = fill_words(&fill_words(command, values), &self.values);
         self.launcher.spawn(name, &words, self.dir(), stdin, stdout)
     }
+}
+
+fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        match entry?.path() {
+            path if path.is_dir() => files.extend(files_in(&path)?),
+            path if path.is_file() => files.push(path),
+            _ => {}
+        }
+    }
+    Ok(files)
 }

@@ -15,6 +15,9 @@ use crate::scenario::{Run, Scenario};
 /// For a relay that has closed its sockets to end.
 const DEATH_MAX: Duration = Duration::from_millis(500);
 
+/// A share of a small store would not be enough to start a relay.
+const MEMORY_BYTES_MIN: u64 = 128 << 20;
+
 /// The rows of one measurement.
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -32,17 +35,16 @@ pub fn run<'a>(
 ) -> anyhow::Result<Outcome> {
     let corpus = bench.corpus(scenario)?;
     let choice = scenario.corpus.as_ref();
-    let launcher = match (&corpus, choice.and_then(|choice| choice.memory_percent)) {
+    let instance = match (&corpus, choice.and_then(|choice| choice.memory_percent)) {
         (Some(corpus), Some(percent)) => {
-            bench.launcher.with_memory(corpus.path.metadata()?.len() * percent / 100)?
+            let mut instance = bench.fill(installed, corpus, &WHOLE)?;
+            instance.limit_memory(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))?;
+            instance
         }
-        _ => bench.launcher.clone(),
-    };
-    let instance = match &corpus {
-        Some(corpus) if choice.is_some_and(|choice| choice.import) => {
-            bench.filled_instance(&launcher, installed, corpus, WHOLE)?
+        (Some(corpus), None) if choice.is_some_and(|choice| choice.import) => {
+            bench.filled_instance(installed, corpus, WHOLE)?
         }
-        _ => bench.instance(&launcher, installed)?,
+        _ => bench.instance(&bench.launcher, installed)?,
     };
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let mut relay = instance.start()?;

@@ -82,7 +82,7 @@ pub struct CorpusChoice {
     /// Whether the events are in the store before the relay starts.
     #[serde(default)]
     pub import: bool,
-    /// Memory of the relay, its cached files included, in per cent of the corpus' size.
+    /// Memory of the relay, its cached files included, in per cent of the size of its store.
     pub memory_percent: Option<u64>,
 }
 

@@ -36,7 +36,7 @@ impl<'a> Side<'a> {
         Ok(Self {
             accepted: bench.filled(installed, corpus, WHOLE)?.ids()?,
             before: bench.filled(installed, corpus, part.clone())?.ids()?,
-            instance: bench.filled_instance(&bench.launcher.clone(), installed, corpus, part)?,
+            instance: bench.filled_instance(installed, corpus, part)?,
         })
     }
 }

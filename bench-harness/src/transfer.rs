@@ -1,7 +1,7 @@
 //! Import and export: an NDJSON file goes into an empty store, and the store into a file.
 
-use std::fs;
-use std::path::Path;
+use std::fs::File;
+use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -22,9 +22,11 @@ pub fn run<'a>(
     let instance = bench.instance(&bench.launcher, installed)?;
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let time_max = Duration::from_secs(scenario.timeout_s);
+    // Each relay finds the corpus cached, also after one that drops its input from the cache.
+    io::copy(&mut File::open(&corpus.path)?, &mut io::sink())?;
     let start = Instant::now();
     let imported = instance.import(&corpus.path)?.finish(start, time_max, || {})?;
-    let store_bytes = disk_bytes(&instance.store())?;
+    let store_bytes = instance.store_bytes()?;
     let file = instance.dir().join("export.ndjson");
     let start = Instant::now();
     let exported = instance.export(&file)?.finish(start, time_max, || {})?;
@@ -57,17 +59,4 @@ fn row(case: &str, events: u64, (seconds, usage): &(f64, Usage)) -> Report {
     ];
     let figures = figures.map(|(name, value)| (name.to_owned(), value)).into();
     Report { case: case.to_owned(), figures, ..Report::default() }
-}
-
-/// The disk space of all files in a directory.
-fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
-    use std::os::unix::fs::MetadataExt;
-    let mut bytes = 0;
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let metadata = entry.metadata()?;
-        bytes +=
-            if metadata.is_dir() { disk_bytes(&entry.path())? } else { metadata.blocks() * 512 };
-    }
-    Ok(bytes)
 }

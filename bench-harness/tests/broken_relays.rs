@@ -110,8 +110,7 @@ fn a_relay_with_a_memory_limit_runs_in_a_control_group() {
     let groups = rig.path("groups");
     let serve = format!("exec {} load null-server --listen 127.0.0.1:{{port}}", support::BENCH);
     rig.engine("good", &format!("cat /proc/self/cgroup > {}; {serve}", groups.display()));
-    // Some 200 MB.
-    let corpus = "corpus = { events = 100, import = true, memory_percent = 200000 }";
+    let corpus = "corpus = { events = 100, import = true, memory_percent = 25 }";
     rig.scenario(30, 200, corpus);
     let output = rig.command(&["good"]).output().unwrap();
     let skipped = "Without tiny of good: cannot ";
