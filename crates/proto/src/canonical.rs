@@ -1,6 +1,6 @@
 //! The two JSON forms of an event: the preimage of its id and the form that clients receive.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::ids::push_hex;
 use crate::record::{EventRef, TagStr};
@@ -19,14 +19,14 @@ enum Controls {
 pub(crate) fn id_matches(event: EventRef<'_>, preimage: &mut Vec<u8>) -> bool {
     let claimed = event.id().0;
     let escaped_any = push_preimage(event, Controls::Escaped, preimage);
-    if Sha256::digest(&*preimage)[..] == claimed {
+    if digest(&SHA256, preimage).as_ref() == claimed {
         return true;
     }
     if !escaped_any {
         return false;
     }
     push_preimage(event, Controls::Raw, preimage);
-    Sha256::digest(&*preimage)[..] == claimed
+    digest(&SHA256, preimage).as_ref() == claimed
 }
 
 /// Replaces `out` by `[0,pubkey,created_at,kind,tags,content]`; true if a control character

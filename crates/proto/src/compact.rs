@@ -4,7 +4,7 @@
 //! In this form the values are parts of the id's preimage as they stand, so it need not be written.
 //! Anything else, and every error, is left to [`parse`](crate::parse) and `serde_json`.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use crate::canonical::find_special;
 use crate::ids::{decode_hex, decode_hex_into};
@@ -35,12 +35,14 @@ pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8
     }
     // If a member stood there twice, another one is missing.
     let ([Some(_), hashed @ .., Some(_)], b"}") = (values, reader.rest) else { return None };
-    let mut hash = Sha256::new_with_prefix("[0");
+    let mut hash = Context::new(&SHA256);
+    hash.update(b"[0");
     for value in hashed {
-        hash.update(",");
+        hash.update(b",");
         hash.update(value?);
     }
-    (hash.chain_update("]").finalize()[..] == builder.id).then_some(())
+    hash.update(b"]");
+    (hash.finish().as_ref() == builder.id).then_some(())
 }
 
 struct Reader<'a> {
@@ -138,6 +140,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest, Sha256};
+
     use super::*;
     use crate::parse::EventParser;
 

@@ -3,7 +3,7 @@
 //! A relay that answers a COUNT gives 256 registers with it. Registers of several relays, merged,
 //! say how many different authors there are in all of them together, which their numbers do not.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
 
 use crate::filter::TagValue;
 use crate::ids::{PubKey, leading_zero_bits, push_hex};
@@ -20,12 +20,12 @@ impl HllOffset {
     /// The offset for a filter whose first `#` member, as written, begins with this value (NIP-45):
     /// the 33rd hex digit of an id or key, of the key in an address, or of the value's hash.
     pub fn of(value: &TagValue) -> Self {
-        let bytes = match value {
-            TagValue::Hex(bytes) => *bytes,
+        let byte = match value {
+            TagValue::Hex(bytes) => bytes[16],
             TagValue::Text(text) => author_of_address(text)
-                .map_or_else(|| Sha256::digest(text).into(), |author| author.0),
+                .map_or_else(|| digest(&SHA256, text).as_ref()[16], |author| author.0[16]),
         };
-        Self((bytes[16] >> 4) + 8)
+        Self((byte >> 4) + 8)
     }
 }
 
@@ -64,6 +64,8 @@ impl Hll {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest, Sha256};
+
     use super::*;
     use crate::filter::Filter;
 
