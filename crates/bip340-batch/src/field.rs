@@ -49,6 +49,12 @@ impl Fe {
         self.words() == [0; 4]
     }
 
+    /// The highest words nearly always tell. Those of the two forms of a number differ in every bit.
+    #[inline]
+    pub(crate) fn equals(&self, other: &Self) -> bool {
+        matches!(self.0[3] ^ other.0[3], 0 | u64::MAX) && self.words() == other.words()
+    }
+
     pub(crate) fn is_odd(&self) -> bool {
         self.words()[0] & 1 == 1
     }
@@ -307,6 +313,16 @@ mod tests {
                 assert_eq!(product, (!a.is_zero()).then(|| bytes(&Fe::ONE)));
             }
         }
+    }
+
+    #[test]
+    fn both_forms_of_a_number_are_equal() {
+        let five_plus_p = Fe([GAP.wrapping_neg() + 5, u64::MAX, u64::MAX, u64::MAX]);
+        let elements = [Fe::from_u64(5), five_plus_p, Fe::from_u64(6), Fe([5, 0, 0, 1]), -Fe::ONE];
+        for (a, b) in elements.iter().flat_map(|a| elements.iter().map(move |b| (a, b))) {
+            assert_eq!(a.equals(b), bytes(a) == bytes(b), "{a:x?}, {b:x?}");
+        }
+        assert!(five_plus_p.equals(&Fe::from_u64(5)));
     }
 
     #[test]

@@ -91,8 +91,19 @@ impl Buckets {
         self.starts[bucket + 1] - self.starts[bucket]
     }
 
+    #[cfg(target_arch = "x86_64")]
     pub(crate) fn members(&self, bucket: usize) -> &[Member] {
-        &self.members[self.starts[bucket] as usize..self.starts[bucket + 1] as usize]
+        &self.members[self.positions(bucket)]
+    }
+
+    /// Those of one bucket after the other.
+    pub(crate) fn all_members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// Of a bucket in [`Self::all_members`].
+    pub(crate) fn positions(&self, bucket: usize) -> Range<usize> {
+        self.starts[bucket] as usize..self.starts[bucket + 1] as usize
     }
 }
 

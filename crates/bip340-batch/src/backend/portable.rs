@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::buckets::{Buckets, SetAside, sum_by_digit};
+use super::buckets::{Buckets, Member, SetAside, sum_by_digit};
 use super::windows::Windows;
 use super::{Arithmetic, Term};
 use crate::field::{self, Fe};
@@ -173,14 +173,10 @@ impl Lists {
     /// One list for each bucket.
     fn fill(&mut self, terms: &[Term], buckets: &Buckets) {
         self.clear();
-        for bucket in 0..buckets.count() {
-            self.push(
-                buckets
-                    .members(bucket)
-                    .iter()
-                    .map(|member| terms[member.index()].point.negate_if(member.is_negative())),
-            );
-        }
+        // In one loop: buckets are short, and the end of each would be mispredicted.
+        let point = |member: &Member| terms[member.index()].point.negate_if(member.is_negative());
+        self.points.extend(buckets.all_members().iter().map(point));
+        self.lists.extend((0..buckets.count()).map(|bucket| buckets.positions(bucket)));
     }
 
     /// The result of [`Self::reduce`].
@@ -203,7 +199,7 @@ impl Lists {
                 let mut at = list.start;
                 while at + distance < list.end {
                     let other = &self.points[at + distance];
-                    match (other.x - self.points[at].x).is_zero() {
+                    match other.x.equals(&self.points[at].x) {
                         true => set_aside(number, *other),
                         false => self.planned.push(at),
                     }
