@@ -92,7 +92,13 @@ impl Check<'_, '_> {
         let total = runs.clone().runs.iter_mut().map(|run| *T::count(run)).sum();
         let (mut done, mut last) = (0, None);
         let range = T::LEAST..T::ABOVE_ALL;
-        for entry in Walk::forward(&inner.tables, txn, range, runs.ids(), [].into_iter())? {
+        // The first blocks may be damaged too.
+        let (walk, error) =
+            match Walk::forward(&inner.tables, txn, range, runs.ids(), [].into_iter()) {
+                Ok(walk) => (Some(walk), None),
+                Err(error) => (None, Some(Err(error))),
+            };
+        for entry in walk.into_iter().flatten().chain(error) {
             let entry = match entry {
                 Ok(entry) if Some(entry) > last => entry,
                 Err(error @ ReadError::Lmdb(_)) => return Err(error),
