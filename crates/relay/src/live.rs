@@ -30,15 +30,16 @@ pub(crate) fn run(
     let started = Instant::now();
     let timers = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let timers = timers.expect("timers need nothing from the system");
-    let handle = |fanout: &mut Fanout, mut message, is_last| {
+    let handle = |fanout: &mut Fanout, mut message, waiting: usize, has_others: bool| {
         let receipts = match &mut message {
             FanoutIn::Admitted(_, receipts) | FanoutIn::Ephemeral { receipts, .. } => {
                 std::mem::take(receipts)
             }
             _ => Vec::new(),
         };
-        fanout.flush_due(started.elapsed());
-        fanout.handle(message, is_last);
+        fanout.coalescer.prepare(started.elapsed(), waiting);
+        fanout.handle(message, waiting == 0 && !has_others);
+        fanout.flush_due(started.elapsed(), false);
         if !receipts.is_empty() {
             metrics.delivered(&receipts, &fanout.private_kinds);
         }
@@ -52,17 +53,17 @@ pub(crate) fn run(
         if let Some(due) = fanout.next_flush().filter(|_| others.is_empty() && inbox.is_empty()) {
             let due = (started + due).into();
             match timers.block_on(async { timeout_at(due, inbox.recv()).await }) {
-                Ok(Some(message)) => handle(&mut fanout, message, inbox.is_empty()),
+                Ok(Some(message)) => handle(&mut fanout, message, inbox.len(), false),
                 Ok(None) => break,
-                Err(_) => fanout.flush_due(started.elapsed()),
+                Err(_) => fanout.flush_due(started.elapsed(), true),
             }
             continue;
         }
         let Some(message) = next(&mut inbox, &mut others) else { break };
-        handle(&mut fanout, message, others.is_empty() && inbox.is_empty());
+        handle(&mut fanout, message, inbox.len(), !others.is_empty());
         let start = Instant::now();
         while let Some(other) = others.pop_front_if(|_| start.elapsed() < FANOUT_OTHERS_MAX) {
-            handle(&mut fanout, other, false);
+            handle(&mut fanout, other, inbox.len(), true);
         }
     }
     fanout.save_positions();
