@@ -105,7 +105,7 @@ pub(crate) const FLUSH_ALL_KEYS: usize = 1 << 18;
 /// many new ones that the head would grow.
 pub(crate) const FLUSH_KEYS_MAX: usize = 1 << 15;
 
-/// Bytes an index key takes on disk: 20, in full pages, and its part of the table of blocks.
+/// Bytes that an index key takes on disk at most. Packed ones usually take half of that.
 pub(crate) const INDEX_ENTRY_BYTES: usize = 21;
 
 /// Index keys of an event without one-letter tags, address or expiration: id, author, kind, and
@@ -141,8 +141,14 @@ pub(crate) const READ_AHEAD_BYTES: usize = 128 << 10;
 /// much again for what else is in the commit.
 pub(crate) const FREE_PAGES_PER_BLOCK: usize = 8;
 
-/// The entries of a block: 204 index keys, or 97 entries of the timeline.
+/// The entries of a block: about 400 index keys, or 97 entries of the timeline.
 pub(crate) const ENTRIES_PER_BLOCK: usize = 97;
+
+/// Entries of each run that a walk reads at first: most runs add nothing to an answer.
+pub(crate) const WALK_BUFFER_ENTRIES_MIN: usize = 4;
+
+/// Entries of a run that it reads at once: 10 kB of index keys, which stay in the cache.
+pub(crate) const WALK_BUFFER_ENTRIES_MAX: usize = 512;
 
 /// Keys of one step of a walk over a whole family, 160 kB.
 pub(crate) const WALK_KEYS: usize = 8_192;

@@ -68,7 +68,7 @@ macro_rules! tables {
 tables! {
     /// Seq -> record, checksum.
     log: |key, _| key == 8,
-    /// Run, first [`IndexKey`](keys::IndexKey) -> index keys.
+    /// Run, first [`IndexKey`](keys::IndexKey) -> a block of index keys.
     index_runs: |key, value| is_block(key, value, INDEX_KEY_BYTES),
     /// Run, first [`TimelineEntry`](keys::TimelineEntry) -> timeline entries.
     timeline_runs: |key, value| is_block(key, value, TIMELINE_ENTRY_BYTES),

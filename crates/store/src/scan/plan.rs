@@ -317,7 +317,7 @@ fn candidates(filter: &Filter, keys: &KeyMaker, window: Window) -> Vec<Candidate
     let mut all = Vec::new();
     let mut push = |dimension, mut prefixes: Vec<Prefix>| {
         // Values that share a hash share a group, and it is walked once.
-        prefixes.sort_unstable();
+        prefixes.sort_unstable_by_key(|prefix| prefix.number());
         prefixes.dedup();
         let cursors = prefixes.iter().map(|prefix| Cursor::group(*prefix, window)).collect();
         all.push(Candidate { prefixes, ..Candidate::new(dimension, cursors) });

@@ -24,15 +24,12 @@ pub(super) fn retain_common(
     let position = |seq: Seq| (seq.0 as usize % SECOND_INDEX_BITS / 8, 1 << (seq.0 % 8));
     for &prefix in groups {
         let range = oldest.end_of_group().key(prefix)..newest.start_of_group().key(prefix);
-        let mut walk = snapshot.backward(range)?;
-        while let keys @ [_, ..] = walk.next_stretch(keys_left)? {
-            keys_left -= keys.len();
-            if keys_left == 0 {
-                return Ok(());
-            }
-            for (byte, bit) in keys.iter().map(|key| position(key.seq())) {
-                seqs[byte] |= bit;
-            }
+        let insert = |seq| {
+            let (byte, bit) = position(seq);
+            seqs[byte] |= bit;
+        };
+        if !snapshot.backward(range)?.for_each_seq(&mut keys_left, insert)? {
+            return Ok(());
         }
     }
     entries.retain(|entry| {

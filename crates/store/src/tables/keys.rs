@@ -93,6 +93,13 @@ impl Prefix {
         Self(bytes)
     }
 
+    /// In the same order, and faster to compare.
+    #[inline]
+    pub(crate) fn number(self) -> u64 {
+        let [a, b, c, d, e, f] = self.0;
+        u64::from_be_bytes([0, 0, a, b, c, d, e, f])
+    }
+
     /// Greater than every key of this prefix whose time is at most `until`, and less than all
     /// others. A walk from the newest event down begins here.
     pub(crate) fn above(self, until: Timestamp) -> IndexKey {
@@ -202,6 +209,34 @@ impl IndexKey {
 
     pub(crate) fn seq(&self) -> Seq {
         Seq(from_five_bytes(&self.0[SEQ_AT..]))
+    }
+
+    #[inline]
+    pub(crate) fn fields(&self) -> KeyFields {
+        let prefix = (first_wide(&self.0) >> 80) as u64;
+        let id = last_four(&self.0[..SEQ_AT]).into();
+        KeyFields { prefix, time: self.time().0, id, seq: self.seq().0 }
+    }
+}
+
+/// An index key as numbers, in the same order. In the family of ids, the first three are parts of the id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyFields {
+    /// With the family.
+    pub(crate) prefix: u64,
+    pub(crate) time: u64,
+    pub(crate) id: u64,
+    pub(crate) seq: u64,
+}
+
+impl From<KeyFields> for IndexKey {
+    #[inline]
+    fn from(KeyFields { prefix, time, id, seq }: KeyFields) -> Self {
+        let mut key = [0; INDEX_KEY_BYTES];
+        key[..8].copy_from_slice(&(prefix << 16 | time >> 24).to_be_bytes());
+        key[8..16].copy_from_slice(&(time << 40 | id << 8 | seq >> 32).to_be_bytes());
+        key[16..].copy_from_slice(&(seq as u32).to_be_bytes());
+        Self(key)
     }
 }
 

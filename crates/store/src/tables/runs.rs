@@ -4,6 +4,7 @@
 //! [merge](crate::write::merge) takes from its inputs what it writes. After a crash an entry may be in
 //! two runs.
 
+mod block;
 mod walk;
 
 use heed::types::Bytes;
@@ -11,24 +12,26 @@ use heed::{Database, RoTxn, RwTxn};
 use zeolite_proto::{Seq, Timestamp};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+pub(crate) use self::block::BLOCK_BYTES;
+use self::block::{Block, KeyBlock};
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;
 use super::keys::{Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry};
 use super::meta::RUNS;
 use super::{Table, Tables};
 use crate::error::ReadError;
-use crate::limits::PAGE_BYTES;
 use crate::system;
-
-/// What fits on a page of LMDB beside its header.
-pub(crate) const BLOCK_BYTES: usize = PAGE_BYTES - 16;
 
 const RUN_ID_BYTES: usize = 4;
 
 /// What runs are made of. Its order is the order of its bytes.
 pub(crate) trait RunEntry:
-    Copy + Ord + FromBytes + IntoBytes + KnownLayout + Immutable + Unaligned
+    Copy + Ord + FromBytes + IntoBytes + KnownLayout + Immutable + Unaligned + 'static
 {
+    type Block<'t>: Block<'t, Self>;
+
+    /// The usual number of entries in a block.
+    const PER_BLOCK: usize;
     const LEAST: Self;
     /// No event has such an entry.
     const ABOVE_ALL: Self;
@@ -48,6 +51,9 @@ pub(crate) trait RunEntry:
 }
 
 impl RunEntry for IndexKey {
+    type Block<'t> = KeyBlock<'t>;
+
+    const PER_BLOCK: usize = BLOCK_BYTES / 10;
     const LEAST: Self = Self([0; INDEX_KEY_BYTES]);
     const ABOVE_ALL: Self = Self([0xff; INDEX_KEY_BYTES]);
 
@@ -73,6 +79,9 @@ impl RunEntry for IndexKey {
 }
 
 impl RunEntry for TimelineEntry {
+    type Block<'t> = &'t [Self];
+
+    const PER_BLOCK: usize = BLOCK_BYTES / TIMELINE_ENTRY_BYTES;
     const LEAST: Self = Self([0; TIMELINE_ENTRY_BYTES]);
     const ABOVE_ALL: Self = Self([0xff; TIMELINE_ENTRY_BYTES]);
 
@@ -91,7 +100,7 @@ impl RunEntry for TimelineEntry {
 
 /// Whether a row of a table of runs has these lengths: run, first entry -> entries.
 pub(super) fn is_block(key: usize, value: usize, entry_bytes: usize) -> bool {
-    key == RUN_ID_BYTES + entry_bytes && value > 0 && value.is_multiple_of(entry_bytes)
+    key == RUN_ID_BYTES + entry_bytes && (1..=BLOCK_BYTES).contains(&value)
 }
 
 /// The key of a block: the run, and the first entry.
@@ -210,30 +219,27 @@ pub(crate) fn append<T: RunEntry>(
 ) -> Result<(), ReadError> {
     let table = T::table(tables);
     let last = table.get_lower_than(txn, &(run + 1).to_be_bytes())?;
-    let last = block::<T>(table, run, last)?.filter(|last| last.len() < entries_per_block::<T>());
-    let mut rest = entries;
-    if let Some(last) = last {
-        let mut block = last.to_vec();
-        let room = entries_per_block::<T>() - block.len();
-        let (added, others) = rest.split_at(room.min(rest.len()));
-        block.extend_from_slice(added);
-        put(table, txn, run, &block)?;
-        rest = others;
+    let mut all = Vec::new();
+    if let Some(last) = block::<T>(table, run, last)?.filter(|_| !entries.is_empty()) {
+        last.copy(0..last.len(), &mut all);
     }
-    Ok(rest.chunks(entries_per_block::<T>()).try_for_each(|block| put(table, txn, run, block))?)
-}
-
-fn entries_per_block<T>() -> usize {
-    BLOCK_BYTES / size_of::<T>()
+    all.extend_from_slice(entries);
+    Ok(put(table, txn, run, &all)?)
 }
 
 fn put<T: RunEntry>(
     table: &Table,
     txn: &mut RwTxn<'_>,
     run: u32,
-    block: &[T],
+    mut entries: &[T],
 ) -> Result<(), heed::Error> {
-    table.put(txn, BlockKey::new(run, &block[0]).as_bytes(), block.as_bytes())
+    let mut bytes = Vec::with_capacity(BLOCK_BYTES);
+    while let Some(first) = entries.first() {
+        bytes.clear();
+        entries = &entries[T::Block::write(entries, &mut bytes)..];
+        table.put(txn, BlockKey::new(run, first).as_bytes(), &bytes)?;
+    }
+    Ok(())
 }
 
 /// Starts to read the blocks with the first entries of a run. LMDB finds a block without reading it.
@@ -245,7 +251,7 @@ pub(crate) fn prefetch<T: RunEntry>(
 ) -> heed::Result<()> {
     let rows = T::table(tables).prefix_iter(txn, &run.to_be_bytes())?;
     let blocks = rows.map_while(Result::ok).map(|(_, block)| block);
-    system::prefetch(blocks.take(entries.div_ceil(entries_per_block::<T>())));
+    system::prefetch(blocks.take(entries.div_ceil(T::PER_BLOCK)));
     Ok(())
 }
 
@@ -261,11 +267,16 @@ pub(crate) fn take_through<T: RunEntry>(
     loop {
         let next = table.get_greater_than_or_equal_to(txn, &run.to_be_bytes())?;
         let Some(block) = block::<T>(table, run, next)? else { return Ok(taken) };
-        let through = block.partition_point(|entry| entry <= last);
+        let (mut through, mut rest) = (block.positions(&(T::LEAST..*last)).end, Vec::new());
+        block.copy(through..block.len(), &mut rest);
+        if rest.first() == Some(last) {
+            rest.remove(0);
+            through += 1;
+        }
         if through == 0 {
             return Ok(taken);
         }
-        let (first, rest) = (block[0], block[through..].to_vec());
+        let first = block.first();
         table.delete(txn, BlockKey::new(run, &first).as_bytes())?;
         taken += through as u64;
         if !rest.is_empty() {
@@ -280,12 +291,11 @@ fn block<'t, T: RunEntry>(
     table: &Table,
     run: u32,
     row: Option<(&'t [u8], &'t [u8])>,
-) -> Result<Option<&'t [T]>, ReadError> {
+) -> Result<Option<T::Block<'t>>, ReadError> {
     let Some((key, value)) = row.filter(|(key, _)| key.starts_with(&run.to_be_bytes())) else {
         return Ok(None);
     };
-    let entries = <[T]>::ref_from_bytes(value).ok().filter(|entries| !entries.is_empty());
     // A block is found by its key, so a wrong one would lead to an endless walk.
-    let is_right = entries.is_some_and(|entries| key[RUN_ID_BYTES..] == *entries[0].as_bytes());
-    if is_right { Ok(entries) } else { Err(table.damaged()) }
+    let has_key = |block: &T::Block<'t>| key[RUN_ID_BYTES..] == *block.first().as_bytes();
+    T::Block::read(value).filter(has_key).map(Some).ok_or_else(|| table.damaged())
 }

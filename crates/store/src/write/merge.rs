@@ -223,6 +223,7 @@ impl Merge {
             written.dropped += (kept.len() - end) as u64;
             kept.truncate(end);
         }
+        drop(walk);
         if let Some(last) = &written.last {
             for input in &self.inputs {
                 let taken = take_through(tables, txn, *input, last)?;

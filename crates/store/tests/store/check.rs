@@ -81,14 +81,36 @@ fn check(expected: &str, table: &str, damage: impl FnOnce(Table<'_>, &mut RwTxn<
     assert_eq!(report.problems_total, 1);
 }
 
-/// Changes the entries of the only block of a table of runs, and keeps them in order.
+/// The entries of a block, side by side.
+fn unpacked<const N: usize>(block: &[u8]) -> Vec<u8> {
+    if N != 20 || block[0] != 0 {
+        return block.to_vec();
+    }
+    let mut bits = block.iter().flat_map(|byte| (0..8).map(move |at| u64::from(byte >> at & 1)));
+    let mut next = |count: u64| (0..count).map(|at| bits.next().unwrap() << at).sum::<u64>();
+    let [_, prefix_bits, time_bits, seq_bits, keys, groups, prefix, time, seq] =
+        [8, 8, 8, 8, 16, 16, 64, 64, 64].map(&mut next);
+    let groups: Vec<_> = (0..groups).map(|_| (prefix + next(prefix_bits), next(10))).collect();
+    let mut entries = Vec::new();
+    for position in 0..keys {
+        let (prefix, _) = *groups.iter().rfind(|(_, start)| *start <= position).unwrap();
+        let fields = [prefix, time + next(time_bits), next(32), seq + next(seq_bits)];
+        for (field, bytes) in fields.into_iter().zip([6, 5, 4, 5]) {
+            entries.extend_from_slice(&field.to_be_bytes()[8 - bytes..]);
+        }
+    }
+    entries
+}
+
+/// Changes the entries of the only block of a table of runs, and keeps them in order. It writes them
+/// side by side, as format 6 did.
 fn change_run<const N: usize>(
     table: Table<'_>,
     txn: &mut RwTxn<'_>,
     change: impl FnOnce(&mut Vec<[u8; N]>),
 ) {
     let (key, block) = table.first(txn).unwrap().unwrap();
-    let (key, mut entries) = (key.to_vec(), block.as_chunks::<N>().0.to_vec());
+    let (key, mut entries) = (key.to_vec(), unpacked::<N>(block).as_chunks::<N>().0.to_vec());
     change(&mut entries);
     entries.sort_unstable();
     table.delete(txn, &key).unwrap();
@@ -140,8 +162,13 @@ fn each_damage_is_named() {
     let out_of_order = "table index_runs has an entry that is malformed";
     check(out_of_order, "index_runs", |table, txn| {
         let (key, block) = table.first(txn).unwrap().unwrap();
-        let (key, mut block) = (key.to_vec(), block.to_vec());
+        let (key, mut block) = (key.to_vec(), unpacked::<20>(block));
         block[20..].as_chunks_mut::<20>().0.reverse();
+        table.put(txn, &key, &block).unwrap();
+    });
+    check("table index_runs has an entry that is malformed", "index_runs", |table, txn| {
+        let (key, block) = table.first(txn).unwrap().unwrap();
+        let (key, block) = (key.to_vec(), block[..block.len() - 1].to_vec());
         table.put(txn, &key, &block).unwrap();
     });
     check("event 1 is not in the timeline", "timeline_runs", |table, txn| {
@@ -299,7 +326,7 @@ fn make_older(test: &TestStore, format: u32) {
         table.put(txn, b"format", &format.to_be_bytes()).unwrap();
     });
     let refused = Store::open_read_only(test.dir()).err();
-    let Some(OpenError::Format { found, expected: 6 }) = refused else { panic!("{refused:?}") };
+    let Some(OpenError::Format { found, expected: 7 }) = refused else { panic!("{refused:?}") };
     assert_eq!(found, format);
 }
 
@@ -363,6 +390,30 @@ fn entries_of_older_formats_are_moved_to_a_run() {
     assert_eq!((report.events, report.timeline_entries), (6, 7));
     assert_eq!(test.query(&[serde_json::json!({"kinds": [1]})], NOW).len(), 4);
     assert_eq!(test.query(&[serde_json::json!({"kinds": [30_023]})], NOW).len(), 0);
+}
+
+#[test]
+fn index_keys_of_format_6_are_found_and_packed_by_the_next_merge() {
+    let mut test = closed_store();
+    test.tamper("index_runs", |table, txn| change_run::<20>(table, txn, |_| {}));
+    test.tamper("meta", |table, txn| table.put(txn, b"format", &6_u32.to_be_bytes()).unwrap());
+    test.reopen();
+    let notes = [serde_json::json!({"kinds": [1]})];
+    assert_eq!(test.query(&notes, NOW).len(), 4);
+    let mut factory = Factory::unsigned(2);
+    test.admit(&(0..9).map(|at| factory.note(0, at, "")).collect::<Vec<_>>(), NOW);
+    test.commit_all();
+    test.flush_all();
+    assert_eq!((test.store().stats().unwrap().index_runs, test.query(&notes, NOW).len()), (2, 13));
+    while test.committer().has_more_to_do() {
+        test.committer().commit(Vec::new()).unwrap();
+    }
+    assert_eq!((test.store().stats().unwrap().index_runs, test.query(&notes, NOW).len()), (1, 13));
+    test.assert_clean();
+    test.close();
+    test.tamper("index_runs", |table, txn| {
+        assert!(table.iter(txn).unwrap().all(|row| row.unwrap().1[0] == 0));
+    });
 }
 
 /// Format 5 did not know how new the events of a run are.

@@ -3,27 +3,38 @@
 use std::ops::Range;
 
 use heed::RoTxn;
+use zeolite_proto::Seq;
 
+use super::block::Block;
 use super::{BlockKey, RunEntry, block};
 use crate::error::ReadError;
-use crate::tables::keys::count_below;
+use crate::limits::{WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN};
+use crate::tables::keys::IndexKey;
 use crate::tables::{Table, Tables};
 
-/// The entries of one run that a walk has still to give.
-struct Part<'t, T> {
-    /// All of a run in memory, or what is left of one block.
-    entries: &'t [T],
-    /// The run on disk, and the first entry of this block.
-    block: Option<(u32, T)>,
+/// A walk over a range of the entries of several runs, in order, each once.
+pub(crate) struct Walk<'t, T: RunEntry> {
+    source: Source<'t, T>,
+    parts: Vec<Part<'t, T>>,
 }
 
-/// A walk over a range of the entries of several runs, in order, each once.
-pub(crate) struct Walk<'t, T> {
+struct Source<'t, T> {
     table: &'t Table,
     txn: &'t RoTxn<'t>,
     range: Range<T>,
     is_backward: bool,
-    parts: Vec<Part<'t, T>>,
+}
+
+/// The entries of one run that a walk has still to give.
+struct Part<'t, T: RunEntry> {
+    /// The next ones are at the positions `untaken`, lowest first.
+    buffer: Vec<T>,
+    untaken: Range<usize>,
+    block: T::Block<'t>,
+    /// The positions in the block of those that follow.
+    left: Range<usize>,
+    /// The run, and the entry from which to look for its next block, if that may have more.
+    next_block: Option<(u32, T)>,
 }
 
 impl<'t, T: RunEntry> Walk<'t, T> {
@@ -35,23 +46,7 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         runs: impl Iterator<Item = u32>,
         memory: impl Iterator<Item = &'t [T]>,
     ) -> Result<Self, ReadError> {
-        let table = T::table(tables);
-        let mut walk = Self { table, txn, range, is_backward: false, parts: Vec::new() };
-        for run in memory {
-            walk.push(run, None);
-        }
-        for run in runs {
-            let key = BlockKey::new(run, &walk.range.start);
-            let before = table.get_lower_than_or_equal_to(txn, key.as_bytes())?;
-            let block = match block::<T>(table, run, before)? {
-                Some(block) if block.last() >= Some(&walk.range.start) => Some(block),
-                _ => block(table, run, table.get_greater_than(txn, key.as_bytes())?)?,
-            };
-            if let Some(block) = block {
-                walk.push(block, Some((run, block[0])));
-            }
-        }
-        Ok(walk)
+        Source { table: T::table(tables), txn, range, is_backward: false }.walk(runs, memory)
     }
 
     /// From the highest entry of the range down.
@@ -62,126 +57,84 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         runs: impl Iterator<Item = u32>,
         memory: impl Iterator<Item = &'t [T]>,
     ) -> Result<Self, ReadError> {
-        let table = T::table(tables);
-        let mut walk = Self { table, txn, range, is_backward: true, parts: Vec::new() };
-        for run in memory {
-            walk.push(run, None);
-        }
-        for run in runs {
-            let key = BlockKey::new(run, &walk.range.end);
-            if let Some(block) = block(table, run, table.get_lower_than(txn, key.as_bytes())?)? {
-                walk.push(block, Some((run, block[0])));
+        Source { table: T::table(tables), txn, range, is_backward: true }.walk(runs, memory)
+    }
+
+    /// Fills the empty buffers. Each gets twice as many entries as before, or `wanted`.
+    fn refill(&mut self, wanted: usize) -> Result<(), ReadError> {
+        for at in (0..self.parts.len()).rev() {
+            let part = &mut self.parts[at];
+            if part.entries().is_empty() && !self.source.refill(part, wanted)? {
+                self.parts.swap_remove(at);
             }
-        }
-        Ok(walk)
-    }
-
-    /// Begins with a run at the end of the range from which the walk comes, if it has anything there.
-    fn push(&mut self, entries: &'t [T], block: Option<(u32, T)>) {
-        if entries.is_empty() {
-            return;
-        }
-        let Range { start, end } = &self.range;
-        let entries = match self.is_backward {
-            true => &entries[..count_below(entries, end)],
-            false => &entries[count_below(entries, start)..],
-        };
-        let part = Part { entries, block };
-        if self.next_of(&part).is_some_and(|next| self.range.contains(&next)) {
-            self.parts.push(part);
-        }
-    }
-
-    fn next_of(&self, part: &Part<'t, T>) -> Option<T> {
-        if self.is_backward { part.entries.last() } else { part.entries.first() }.copied()
-    }
-
-    /// Replaces a part that was given by the next block of its run, if there is one.
-    fn load_next(&mut self, at: usize) -> Result<(), ReadError> {
-        let Some((run, first)) = self.parts[at].block.take() else { return Ok(()) };
-        let key = BlockKey::new(run, &first);
-        let row = match self.is_backward {
-            true => self.table.get_lower_than(self.txn, key.as_bytes())?,
-            false => self.table.get_greater_than(self.txn, key.as_bytes())?,
-        };
-        if let Some(entries) = block(self.table, run, row)? {
-            self.parts[at] = Part { entries, block: Some((run, entries[0])) };
         }
         Ok(())
     }
 
     /// The next entry.
     fn step(&mut self) -> Result<Option<T>, ReadError> {
-        let nexts = self.parts.iter().filter_map(|part| self.next_of(part));
-        let next = if self.is_backward { nexts.max() } else { nexts.min() };
-        let Some(next) = next.filter(|next| self.range.contains(next)) else { return Ok(None) };
-        for at in 0..self.parts.len() {
-            if self.next_of(&self.parts[at]) != Some(next) {
-                continue;
-            }
-            let part = &mut self.parts[at];
-            part.entries = match self.is_backward {
-                true => &part.entries[..part.entries.len() - 1],
-                false => &part.entries[1..],
-            };
-            if part.entries.is_empty() {
-                self.load_next(at)?;
-            }
+        self.refill(0)?;
+        let is_backward = self.source.is_backward;
+        let nexts = self.parts.iter().map(|part| *part.next(is_backward));
+        let Some(next) = (if is_backward { nexts.max() } else { nexts.min() }) else {
+            return Ok(None);
+        };
+        for part in self.parts.iter_mut().filter(|part| *part.next(is_backward) == next) {
+            part.take(1, is_backward);
         }
+        self.source.check(&next)?;
         Ok(Some(next))
     }
 
     /// The next entries of a walk backward that lie side by side in one run, lowest first: up to `max`,
     /// and none only at the end. Runs mostly hold different times, so these are usually many.
-    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&'t [T], ReadError> {
-        let lasts = self.parts.iter().map(|part| part.entries.last()).zip(0..);
-        let Some((Some(_), at)) = lasts.clone().max() else { return Ok(&[]) };
-        let other = lasts.filter(|(_, other)| *other != at).filter_map(|(last, _)| last).max();
-        let entries = self.parts[at].entries;
-        let least = other.map_or(&self.range.start, |other| other.max(&self.range.start));
-        let wanted = &entries[entries.len().saturating_sub(max)..];
-        let count = match wanted.first() >= Some(least) {
-            true => wanted.len(),
-            false => wanted.iter().rev().take_while(|entry| *entry >= least).count(),
-        };
-        let (rest, stretch) = entries.split_at(entries.len() - count);
-        if count > 0 {
-            // The step takes the lowest entry from every run that has it.
-            self.parts[at].entries = &entries[..=rest.len()];
-            self.step()?;
+    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&[T], ReadError> {
+        loop {
+            self.refill(max)?;
+            let lasts = self.parts.iter().map(|part| part.next(true)).zip(0..);
+            let Some((last, at)) = lasts.clone().max() else { return Ok(&[]) };
+            let other = lasts.filter(|(_, other)| *other != at).map(|(last, _)| last).max();
+            if other == Some(last) {
+                self.parts[at].take(1, true);
+                continue;
+            }
+            let entries = self.parts[at].entries();
+            let wanted = &entries[entries.len().saturating_sub(max)..];
+            let count = match wanted.first() > other {
+                true => wanted.len(),
+                false => wanted.iter().rev().take_while(|entry| Some(*entry) > other).count(),
+            };
+            let stretch = self.parts[at].take(count, true);
+            stretch.first().map(|lowest| self.source.check(lowest)).transpose()?;
+            return Ok(stretch);
         }
-        Ok(stretch)
     }
 
-    /// Appends the next `max` entries of a walk forward without bounds; fewer only at the end. For many
-    /// entries this is several times as fast as one by one.
+    /// Appends the next `max` entries of a walk forward; fewer only at the end. For many entries this is
+    /// several times as fast as one by one.
     pub(crate) fn next_chunk(&mut self, max: usize, out: &mut Vec<T>) -> Result<(), ReadError> {
+        self.refill(max)?;
         let end = out.len() + max;
         // The next entry of each part, the lowest last.
-        let nexts =
-            self.parts.iter().zip(0..).filter_map(|(it, at)| Some((it.entries.first()?, at)));
-        let mut nexts: Vec<(&'t T, usize)> = nexts.collect();
+        let mut nexts: Vec<_> = self.parts.iter().map(|part| *part.next(false)).zip(0..).collect();
         nexts.sort_unstable_by(|a, b| b.cmp(a));
         while out.len() < end
             && let Some((_, at)) = nexts.pop()
         {
-            let (entries, before) = (self.parts[at].entries, out.len());
-            let bound = nexts.last().map_or(T::ABOVE_ALL, |(next, _)| **next);
-            for entry in &entries[..entries.len().min(end - before)] {
+            let (part, before) = (&mut self.parts[at], out.len());
+            let bound = nexts.last().map_or(T::ABOVE_ALL, |(next, _)| *next);
+            for entry in part.entries().iter().take(end - before) {
                 match *entry < bound {
                     true => out.push(*entry),
                     false => break,
                 }
             }
             // If none is below the bound, the other part has the same entry.
-            self.parts[at].entries = &entries[(out.len() - before).max(1)..];
-            if self.parts[at].entries.is_empty() {
-                self.load_next(at)?;
-            }
-            if let Some(next) = self.parts[at].entries.first() {
-                let mut place = nexts.len();
+            part.take((out.len() - before).max(1), false);
+            if !part.entries().is_empty() || self.source.refill(part, max)? {
+                let (next, mut place) = (*part.next(false), nexts.len());
                 nexts.push((next, at));
-                while place > 0 && *nexts[place - 1].0 < *next {
+                while place > 0 && nexts[place - 1].0 < next {
                     nexts[place] = nexts[place - 1];
                     place -= 1;
                 }
@@ -189,6 +142,26 @@ impl<'t, T: RunEntry> Walk<'t, T> {
             }
         }
         Ok(())
+    }
+}
+
+impl Walk<'_, IndexKey> {
+    /// Passes on the seqs of all keys, in no order, and takes their number from `budget`. False if that
+    /// is used up before the end.
+    pub(crate) fn for_each_seq(
+        mut self,
+        budget: &mut usize,
+        mut visit: impl FnMut(Seq),
+    ) -> Result<bool, ReadError> {
+        for part in &mut self.parts {
+            part.entries().iter().for_each(|key| visit(key.seq()));
+            while self.source.advance(part)? {
+                let Some(rest) = budget.checked_sub(part.left.len()) else { return Ok(false) };
+                *budget = rest;
+                part.block.for_each_seq(std::mem::take(&mut part.left), &mut visit);
+            }
+        }
+        Ok(true)
     }
 }
 
@@ -200,19 +173,126 @@ impl<T: RunEntry> Iterator for Walk<'_, T> {
     }
 }
 
+impl<'t, T: RunEntry> Source<'t, T> {
+    fn walk(
+        self,
+        runs: impl Iterator<Item = u32>,
+        memory: impl Iterator<Item = &'t [T]>,
+    ) -> Result<Walk<'t, T>, ReadError> {
+        let in_memory = memory.filter(|entries| !entries.is_empty());
+        let in_memory = in_memory.map(|entries| self.part(entries.into(), None));
+        let on_disk = runs.filter_map(|run| self.first_part(run).transpose());
+        let mut parts = Vec::new();
+        for part in in_memory.map(Ok).chain(on_disk) {
+            let mut part = part?;
+            if self.refill(&mut part, WALK_BUFFER_ENTRIES_MIN)? {
+                parts.push(part);
+            }
+        }
+        Ok(Walk { source: self, parts })
+    }
+
+    /// The block of a run at the end of the range from which the walk comes.
+    fn first_part(&self, run: u32) -> Result<Option<Part<'t, T>>, ReadError> {
+        if self.is_backward {
+            return self.next_part(run, &self.range.end);
+        }
+        let key = BlockKey::new(run, &self.range.start);
+        let row = self.table.get_lower_than_or_equal_to(self.txn, key.as_bytes())?;
+        match block::<T>(self.table, run, row)? {
+            Some(block) => Ok(Some(self.part(block, Some(run)))),
+            None => self.next_part(run, &self.range.start),
+        }
+    }
+
+    /// The first block of a run that begins beyond an entry.
+    fn next_part(&self, run: u32, from: &T) -> Result<Option<Part<'t, T>>, ReadError> {
+        let key = BlockKey::new(run, from);
+        let row = match self.is_backward {
+            true => self.table.get_lower_than(self.txn, key.as_bytes())?,
+            false => self.table.get_greater_than(self.txn, key.as_bytes())?,
+        };
+        Ok(block::<T>(self.table, run, row)?.map(|block| self.part(block, Some(run))))
+    }
+
+    fn part(&self, block: T::Block<'t>, run: Option<u32>) -> Part<'t, T> {
+        let left = block.positions(&self.range);
+        let has_more = if self.is_backward { left.start == 0 } else { left.end == block.len() };
+        let next_block = run.filter(|_| has_more).map(|run| (run, block.first()));
+        Part { buffer: Vec::new(), untaken: 0..0, block, left, next_block }
+    }
+
+    /// Moves on to a block in which entries are left. False if there is none.
+    fn advance(&self, part: &mut Part<'t, T>) -> Result<bool, ReadError> {
+        while part.left.is_empty() {
+            let Some((run, from)) = part.next_block.take() else { return Ok(false) };
+            let Some(next) = self.next_part(run, &from)? else { return Ok(false) };
+            (part.block, part.left, part.next_block) = (next.block, next.left, next.next_block);
+        }
+        Ok(true)
+    }
+
+    /// Fills the empty buffer of a part. False at its end.
+    fn refill(&self, part: &mut Part<'t, T>, wanted: usize) -> Result<bool, ReadError> {
+        if !self.advance(part)? {
+            return Ok(false);
+        }
+        let count = wanted.max(2 * part.buffer.len());
+        let count = count.min(WALK_BUFFER_ENTRIES_MAX).min(part.left.len());
+        part.buffer.clear();
+        part.block.copy(split_off(&mut part.left, count, self.is_backward), &mut part.buffer);
+        part.untaken = 0..count;
+        Ok(true)
+    }
+
+    /// A caller that continues after an entry from outside the range would never end.
+    fn check(&self, entry: &T) -> Result<(), ReadError> {
+        if self.range.contains(entry) { Ok(()) } else { Err(self.table.damaged()) }
+    }
+}
+
+impl<T: RunEntry> Part<'_, T> {
+    fn entries(&self) -> &[T] {
+        &self.buffer[self.untaken.clone()]
+    }
+
+    /// Only if the buffer is not empty.
+    fn next(&self, is_backward: bool) -> &T {
+        &self.buffer[if is_backward { self.untaken.end - 1 } else { self.untaken.start }]
+    }
+
+    fn take(&mut self, count: usize, is_backward: bool) -> &[T] {
+        &self.buffer[split_off(&mut self.untaken, count, is_backward)]
+    }
+}
+
+/// Takes positions from the start or the end of a range.
+fn split_off(positions: &mut Range<usize>, count: usize, is_backward: bool) -> Range<usize> {
+    let Range { start, end } = *positions;
+    let (taken, rest) = match is_backward {
+        true => (end - count..end, start..end - count),
+        false => (start..start + count, start + count..end),
+    };
+    *positions = rest;
+    taken
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::options::Options;
     use crate::tables::env::open_writable;
-    use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey};
+    use crate::tables::keys::INDEX_KEY_BYTES;
     use crate::tables::runs::{append, take_through};
 
     fn key(number: u32) -> IndexKey {
         let mut bytes = [0; INDEX_KEY_BYTES];
-        bytes[..4].copy_from_slice(&number.to_be_bytes());
+        bytes[..4].copy_from_slice(&(number / 4).to_be_bytes());
+        bytes[16..].copy_from_slice(&number.to_be_bytes());
         IndexKey(bytes)
     }
 
@@ -223,7 +303,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (env, tables) = open_writable(dir.path(), &Options::default()).unwrap();
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
-        let mut runs: Vec<Vec<_>> = [700, 3, 205, 204, 1, 50]
+        let mut runs: Vec<Vec<_>> = [2_500, 3, 600, 400, 1, 50]
             .map(|count| (0..count).map(|_| key(rng.random_range(0..5_000))).collect())
             .into();
         for run in &mut runs {
@@ -273,6 +353,13 @@ mod tests {
                     found.extend(stretch.iter().rev());
                 }
                 assert_eq!(found, expected);
+                let mut seqs = BTreeSet::new();
+                let visit = |seq| _ = seqs.insert(seq);
+                assert!(down().unwrap().for_each_seq(&mut 10_000, visit).unwrap());
+                assert!(seqs.into_iter().rev().eq(expected.iter().map(IndexKey::seq)));
+                assert!(
+                    expected.len() < 50 || !down().unwrap().for_each_seq(&mut 9, drop).unwrap()
+                );
             }
             txn.commit().unwrap();
         }
