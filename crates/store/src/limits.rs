@@ -208,9 +208,9 @@ pub(crate) const SECOND_INDEX_FACTOR: u64 = 32;
 /// Entries that are compared with a second index at once: 32 kB.
 pub(crate) const SECOND_INDEX_ENTRIES_MAX: usize = 2_048;
 
-/// Bits of the set of seqs in a second index, 32 kB. Seqs that lie further apart may share a bit,
-/// which costs a look.
-pub(crate) const SECOND_INDEX_BITS: usize = 1 << 18;
+/// Bits of the set of seqs in a second index, for each entry that is compared: 256 kB in all. Seqs that
+/// lie further apart may share a bit, which costs a look.
+pub(crate) const SECOND_INDEX_BITS_PER_ENTRY: u64 = 1_024;
 
 /// Cost of opening one group: a seek in LMDB and one in every run of the head.
 pub(crate) const OPEN_NS: f64 = 1_500.0;

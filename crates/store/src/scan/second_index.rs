@@ -7,7 +7,7 @@ use zeolite_proto::Seq;
 
 use super::entry::Entry;
 use crate::error::ReadError;
-use crate::limits::{SECOND_INDEX_BITS, SECOND_INDEX_FACTOR};
+use crate::limits::{SECOND_INDEX_BITS_PER_ENTRY, SECOND_INDEX_FACTOR};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::Prefix;
 
@@ -20,8 +20,13 @@ pub(super) fn retain_common(
 ) -> Result<(), ReadError> {
     let Some((newest, oldest)) = entries.first().zip(entries.last()) else { return Ok(()) };
     let mut keys_left = 2 * SECOND_INDEX_FACTOR as usize * entries.len();
-    let mut seqs = [0_u8; SECOND_INDEX_BITS / 8];
-    let position = |seq: Seq| (seq.0 as usize % SECOND_INDEX_BITS / 8, 1 << (seq.0 % 8));
+    let (least, most) = entries.iter().fold((u64::MAX, 0), |(least, most), entry| {
+        (least.min(entry.seq().0), most.max(entry.seq().0))
+    });
+    let bits_max = SECOND_INDEX_BITS_PER_ENTRY * entries.len() as u64;
+    let bits = (most - least + 1).min(bits_max).next_power_of_two();
+    let mut seqs = vec![0_u8; bits.div_ceil(8) as usize];
+    let position = |seq: Seq| ((seq.0 & (bits - 1)) as usize / 8, 1 << (seq.0 % 8));
     for &prefix in groups {
         let range = oldest.end_of_group().key(prefix)..newest.start_of_group().key(prefix);
         let insert = |seq| {
