@@ -45,7 +45,9 @@ pub fn run(report: &mut Report, corpus: &Corpus, dir: &Path, disk_bytes_max: f64
     let stats = store.stats().unwrap();
     assert_eq!(stats.events, corpus.events.len() as u64);
     report.row("disk", stats.file_bytes_per_event(), "B/event", Target::AtMost(disk_bytes_max));
-    for (name, table) in [("- log", "log"), ("- index", "index"), ("- timeline", "timeline")] {
+    for (name, table) in
+        [("- log", "log"), ("- index", "index_runs"), ("- timeline", "timeline_runs")]
+    {
         let table = stats.tables.iter().find(|stats| stats.name == table).unwrap();
         report.row(name, table.bytes as f64 / events, "B/event", Target::None);
     }
