@@ -12,10 +12,20 @@ use crate::limits::{WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN};
 use crate::tables::keys::IndexKey;
 use crate::tables::{Table, Tables};
 
-/// A walk over a range of the entries of several runs, in order, each once.
+/// A walk over a range of the entries of several runs, in order, each once. It is either iterated
+/// or read by one of the other methods.
 pub(crate) struct Walk<'t, T: RunEntry> {
     source: Source<'t, T>,
     parts: Vec<Part<'t, T>>,
+    /// What the iterator gives next.
+    stretch: Stretch,
+}
+
+/// Entries in the buffer of one part.
+#[derive(Default)]
+struct Stretch {
+    part: usize,
+    positions: Range<usize>,
 }
 
 struct Source<'t, T> {
@@ -71,43 +81,56 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         Ok(())
     }
 
-    /// The next entry.
-    fn step(&mut self) -> Result<Option<T>, ReadError> {
-        self.refill(0)?;
+    /// Takes the next entries that lie side by side in one run: up to `max`, and none only at the end.
+    /// Runs mostly hold different times, so these are usually many.
+    fn take_stretch(&mut self, wanted: usize, max: usize) -> Result<Stretch, ReadError> {
         let is_backward = self.source.is_backward;
-        let nexts = self.parts.iter().map(|part| *part.next(is_backward));
-        let Some(next) = (if is_backward { nexts.max() } else { nexts.min() }) else {
-            return Ok(None);
-        };
-        for part in self.parts.iter_mut().filter(|part| *part.next(is_backward) == next) {
-            part.take(1, is_backward);
+        let is_before = |a: &T, b: &T| if is_backward { b < a } else { a < b };
+        loop {
+            self.refill(wanted)?;
+            let mut nexts = self.parts.iter().map(|part| part.next(is_backward)).zip(0..);
+            let Some((mut first, mut part)) = nexts.next() else { return Ok(Stretch::default()) };
+            let mut second = None::<&T>;
+            for (mut next, at) in nexts {
+                if is_before(next, first) {
+                    (first, next, part) = (next, first, at);
+                }
+                second = second.filter(|second| is_before(second, next)).or(Some(next));
+            }
+            let entries = self.parts[part].entries();
+            let is_next = |entry: &&T| second.is_none_or(|second| is_before(entry, second));
+            let count = match is_backward {
+                true if entries.first().filter(is_next).is_some() => entries.len(),
+                true => entries.iter().rev().take(max).take_while(is_next).count(),
+                false if entries.last().filter(is_next).is_some() => entries.len(),
+                false => entries.iter().take(max).take_while(is_next).count(),
+            };
+            // Without any, another run has the same entry.
+            let positions = self.parts[part].take(count.min(max).max(1), is_backward);
+            if count > 0 {
+                return Ok(Stretch { part, positions });
+            }
         }
-        self.source.check(&next)?;
-        Ok(Some(next))
     }
 
-    /// The next entries of a walk backward that lie side by side in one run, lowest first: up to `max`,
-    /// and none only at the end. Runs mostly hold different times, so these are usually many.
-    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&[T], ReadError> {
-        loop {
-            self.refill(max)?;
-            let lasts = self.parts.iter().map(|part| part.next(true)).zip(0..);
-            let Some((last, at)) = lasts.clone().max() else { return Ok(&[]) };
-            let other = lasts.filter(|(_, other)| *other != at).map(|(last, _)| last).max();
-            if other == Some(last) {
-                self.parts[at].take(1, true);
-                continue;
-            }
-            let entries = self.parts[at].entries();
-            let wanted = &entries[entries.len().saturating_sub(max)..];
-            let count = match wanted.first() > other {
-                true => wanted.len(),
-                false => wanted.iter().rev().take_while(|entry| Some(*entry) > other).count(),
-            };
-            let stretch = self.parts[at].take(count, true);
-            stretch.first().map(|lowest| self.source.check(lowest)).transpose()?;
-            return Ok(stretch);
+    #[inline]
+    fn step(&mut self) -> Result<Option<T>, ReadError> {
+        if self.stretch.positions.is_empty() {
+            self.stretch = self.take_stretch(0, usize::MAX)?;
         }
+        let Stretch { part, positions } = &mut self.stretch;
+        let at = if self.source.is_backward { positions.next_back() } else { positions.next() };
+        let next = at.map(|at| self.parts[*part].buffer[at]);
+        next.iter().try_for_each(|next| self.source.check(next))?;
+        Ok(next)
+    }
+
+    /// Up to `max` next entries of a walk backward, lowest first; none only at the end.
+    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&[T], ReadError> {
+        let Stretch { part, positions } = self.take_stretch(max, max)?;
+        let entries = self.parts.get(part).map_or(&[][..], |part| &part.buffer[positions]);
+        entries.first().into_iter().try_for_each(|lowest| self.source.check(lowest))?;
+        Ok(entries)
     }
 
     /// Appends the next `max` entries of a walk forward; fewer only at the end. For many entries this is
@@ -189,7 +212,7 @@ impl<'t, T: RunEntry> Source<'t, T> {
                 parts.push(part);
             }
         }
-        Ok(Walk { source: self, parts })
+        Ok(Walk { source: self, parts, stretch: Stretch::default() })
     }
 
     /// The block of a run at the end of the range from which the walk comes.
@@ -261,8 +284,8 @@ impl<T: RunEntry> Part<'_, T> {
         &self.buffer[if is_backward { self.untaken.end - 1 } else { self.untaken.start }]
     }
 
-    fn take(&mut self, count: usize, is_backward: bool) -> &[T] {
-        &self.buffer[split_off(&mut self.untaken, count, is_backward)]
+    fn take(&mut self, count: usize, is_backward: bool) -> Range<usize> {
+        split_off(&mut self.untaken, count, is_backward)
     }
 }
 
