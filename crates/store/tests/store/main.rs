@@ -3,6 +3,8 @@
 
 mod archive;
 mod check;
+#[cfg(target_os = "linux")]
+mod cold;
 mod copies;
 #[path = "../support/forge.rs"]
 mod forge;
