@@ -126,7 +126,7 @@ impl Db {
     ) -> Result<Vec<T>, Error> {
         let needle = filter.search.as_deref().map(str::to_lowercase);
         let is_wanted = |event: EventRef<'_>| {
-            let content = || String::from_utf8_lossy(event.content()).to_lowercase();
+            let content = || String::from_utf8_lossy(&event.content()).to_lowercase();
             event.has_signature() && needle.as_ref().is_none_or(|text| content().contains(text))
         };
         let limit = filter.limit.unwrap_or(usize::MAX);
@@ -197,7 +197,7 @@ fn to_sdk_event(event: EventRef<'_>) -> Result<sdk::Event, DatabaseError> {
         event.created_at().0.into(),
         event.kind().0.into(),
         tags,
-        String::from_utf8_lossy(event.content()),
+        String::from_utf8_lossy(&event.content()),
         signature.map_err(DatabaseError::backend)?,
     ))
 }

@@ -161,7 +161,7 @@ impl KindRule {
     fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
         let kind = self.kind;
         if let Some(max) = self.content_bytes_max
-            && event.content().len() > max
+            && event.content_bytes() > max
         {
             let text = format!("the content of kind {kind} may have {max} bytes");
             return Err(Reason::invalid(text));

@@ -43,14 +43,14 @@ fn push_preimage(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> 
     out.push(b',');
     let mut escaped_any = push_tags(event, controls, out);
     out.extend_from_slice(b",\"");
-    escaped_any |= push_escaped(event.content(), controls, out);
+    escaped_any |= push_content(event, controls, out);
     out.extend_from_slice(b"\"]");
     escaped_any
 }
 
 /// Appends the event as a JSON object.
 pub(crate) fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
-    // Names, quotes and hex take 480 bytes; the rest is at most the record again, but for escapes.
+    // Names, quotes and hex take 480 bytes; the rest is usually less than twice the record.
     out.reserve(480 + 2 * event.record().len());
     out.extend_from_slice(b"{\"id\":\"");
     push_hex(out, &event.id().0);
@@ -63,7 +63,7 @@ pub(crate) fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"tags\":");
     push_tags(event, Controls::Escaped, out);
     out.extend_from_slice(b",\"content\":\"");
-    push_escaped(event.content(), Controls::Escaped, out);
+    push_content(event, Controls::Escaped, out);
     out.extend_from_slice(b"\",\"sig\":\"");
     push_hex(out, &event.sig().0);
     out.extend_from_slice(b"\"}");
@@ -76,6 +76,12 @@ pub(crate) fn push_json_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
+fn push_content(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
+    let content = event.stored_content();
+    content.push_digits(out);
+    push_escaped(content.text, controls, out)
+}
+
 fn push_tags(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
     let mut escaped_any = false;
     out.push(b'[');
@@ -83,15 +89,22 @@ fn push_tags(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool
         if tag_at > 0 {
             out.push(b',');
         }
-        out.push(b'[');
-        for (string_at, string) in tag.strings().enumerate() {
-            if string_at > 0 {
+        let (mut is_first, mut strings) = (true, tag.strings());
+        if let Some((letter, key, rest)) = tag.split_key() {
+            out.extend_from_slice(&[b'[', b'"', letter, b'"', b',', b'"']);
+            push_hex(out, key);
+            out.push(b'"');
+            (is_first, strings) = (false, rest.strings());
+        } else {
+            out.push(b'[');
+        }
+        for string in strings {
+            if !std::mem::take(&mut is_first) {
                 out.push(b',');
             }
             out.push(b'"');
             match string {
                 TagStr::Hex(bytes) => push_hex(out, bytes),
-                // Nearly all names of tags.
                 TagStr::Text([letter]) if letter.is_ascii_alphabetic() => out.push(*letter),
                 TagStr::Text(text) => escaped_any |= push_escaped(text, controls, out),
             }

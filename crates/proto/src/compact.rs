@@ -10,7 +10,7 @@ use crate::canonical::find_special;
 use crate::ids::{decode_hex, decode_hex_into};
 use crate::limits::CREATED_AT_MAX;
 use crate::parse::Member;
-use crate::record::RecordBuilder;
+use crate::record::{RecordBuilder, TagsWriter};
 
 /// Fills the builder if the text is such an event with the right id.
 pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
@@ -27,7 +27,7 @@ pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8
             Member::Sig => reader.hex(builder.sig.as_flattened_mut())?,
             Member::CreatedAt => builder.created_at = reader.number(CREATED_AT_MAX)?,
             Member::Kind => builder.kind = reader.number(u16::MAX.into())? as u16,
-            Member::Tags => reader.tags(builder, scratch)?,
+            Member::Tags => reader.tags(&mut builder.tags, scratch)?,
             Member::Content => reader.string(scratch)?.clone_into(&mut builder.content),
             Member::Other => return None,
         }
@@ -111,28 +111,28 @@ impl<'a> Reader<'a> {
         self.expect(b']')
     }
 
-    fn tags(&mut self, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
-        builder.start_tags();
+    fn tags(&mut self, tags: &mut TagsWriter, scratch: &mut Vec<u8>) -> Option<()> {
+        tags.clear();
         self.list(|reader| {
-            builder.start_tag();
-            reader.list(|reader| reader.tag_string(builder, scratch))?;
-            builder.end_tag();
+            tags.start_tag();
+            reader.list(|reader| reader.tag_string(tags, scratch))?;
+            tags.end_tag();
             Some(())
         })
     }
 
     /// Most are a letter or a key, whose end needs no search.
-    fn tag_string(&mut self, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
+    fn tag_string(&mut self, tags: &mut TagsWriter, scratch: &mut Vec<u8>) -> Option<()> {
         if let [b'"', letter @ b'a'..=b'z', b'"', rest @ ..] = self.rest {
-            builder.push_letter(*letter);
+            tags.push_letter(*letter);
             self.rest = rest;
         } else if let Some(([b'"', digits @ .., b'"'], rest)) = self.rest.split_first_chunk::<66>()
             && let Ok(bytes) = decode_hex(digits)
         {
-            builder.push_hex(&bytes);
+            tags.push_hex(&bytes);
             self.rest = rest;
         } else {
-            builder.push_string(self.string(scratch)?);
+            tags.push_string(self.string(scratch)?);
         }
         Some(())
     }

@@ -18,13 +18,20 @@ pub struct Event(Arc<Inner>);
 struct Inner {
     record: Box<[u8]>,
     json: OnceLock<Box<[u8]>>,
+    decoded: OnceLock<Box<Decoded>>,
+}
+
+/// What applications read and the record does not hold as text. A relay never needs it.
+#[derive(Default)]
+struct Decoded {
     tags: OnceLock<Box<[Vec<String>]>>,
+    content: OnceLock<Box<[u8]>>,
 }
 
 impl Event {
     /// Takes a record whose id was checked.
     pub(crate) fn from_checked(record: Box<[u8]>) -> Self {
-        Self(Arc::new(Inner { record, json: OnceLock::new(), tags: OnceLock::new() }))
+        Self(Arc::new(Inner { record, json: OnceLock::new(), decoded: OnceLock::new() }))
     }
 
     /// Copies a record out of a store that checked its id when it took it.
@@ -82,15 +89,23 @@ impl Event {
     }
 
     pub fn content(&self) -> &str {
+        let content = match self.view().stored_content().as_text() {
+            Some(text) => text,
+            None => self.decoded().content.get_or_init(|| self.view().content().into()),
+        };
         // Only a damaged record is not UTF-8.
-        str::from_utf8(self.view().content()).unwrap_or_default()
+        str::from_utf8(content).unwrap_or_default()
     }
 
     /// Each tag with its name first. They are decoded by the first call.
     pub fn tags(&self) -> &[Vec<String>] {
         let text = |string: TagStr<'_>| String::from_utf8(string.to_bytes()).unwrap_or_default();
         let tags = self.view().tags().map(|tag| tag.strings().map(text).collect());
-        self.0.tags.get_or_init(|| tags.collect())
+        self.decoded().tags.get_or_init(|| tags.collect())
+    }
+
+    fn decoded(&self) -> &Decoded {
+        self.0.decoded.get_or_init(Box::default)
     }
 
     /// The first value of each tag with this name.
@@ -113,9 +128,10 @@ impl fmt::Debug for Event {
     }
 }
 
+/// The id is the hash of all other fields. Records of one event may differ between versions.
 impl PartialEq for Event {
     fn eq(&self, other: &Self) -> bool {
-        self.0.record == other.0.record
+        (self.id(), self.view().sig()) == (other.id(), other.view().sig())
     }
 }
 

@@ -11,7 +11,7 @@ use crate::ids::decode_hex_into;
 use crate::json::{self, ReadStr};
 use crate::limits::CREATED_AT_MAX;
 use crate::outcome::Reason;
-use crate::record::{EventRef, RecordBuilder};
+use crate::record::{EventRef, RecordBuilder, TagsWriter};
 use crate::{canonical, compact};
 
 /// Why a JSON text is not an event (NIP-01).
@@ -263,14 +263,14 @@ impl<'de> Visitor<'de> for MemberValue<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
-        let builder = &mut self.0.buffers.builder;
-        builder.start_tags();
-        while seq.next_element_seed(Tag(builder))?.is_some() {}
+        let tags = &mut self.0.buffers.builder.tags;
+        tags.clear();
+        while seq.next_element_seed(Tag(tags))?.is_some() {}
         Ok(())
     }
 }
 
-struct Tag<'p>(&'p mut RecordBuilder);
+struct Tag<'p>(&'p mut TagsWriter);
 
 impl<'de> DeserializeSeed<'de> for Tag<'_> {
     type Value = ();
@@ -288,14 +288,14 @@ impl<'de> Visitor<'de> for Tag<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
-        let Self(builder) = self;
-        builder.start_tag();
+        let Self(tags) = self;
+        tags.start_tag();
         let mut push = |text: &str| {
-            builder.push_string(text.as_bytes());
+            tags.push_string(text.as_bytes());
             Ok(())
         };
         while seq.next_element_seed(ReadStr("a string inside a tag", &mut push))?.is_some() {}
-        builder.end_tag();
+        tags.end_tag();
         Ok(())
     }
 }

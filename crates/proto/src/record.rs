@@ -8,19 +8,23 @@
 //!    128      8  created_at, big-endian
 //!    136      2  kind, big-endian
 //!    138      1  flags: bit 0 = has an `expiration` tag, and is no deletion or request to vanish
+//!                       bit 1 = the content is packed base64
 //!    139      4  tags_len, big-endian: bytes of the tag section
-//!    143      t  tags: for each tag a varint of its byte length, then its strings
-//!  143+t      *  content, unescaped UTF-8, up to the end of the record
-//!
-//! string:  varint (bytes << 1 | is_hex), then the bytes; a string of exactly 64 lower-case hex
-//!          digits is always stored as the 32 bytes it spells, with is_hex = 1
-//! varint:  base 128, least significant digit first, high bit on all bytes but the last
+//!    143      t  tags, see `record/tags.rs`
+//!  143+t      *  content up to the end of the record: unescaped UTF-8, or see `record/content.rs`
 //! ```
-//!
-//! Since equal strings have exactly one encoding, a filter compares bytes.
 
+mod content;
+mod tags;
+
+use std::borrow::Cow;
+
+use self::content::Content;
+use self::tags::Tags;
+pub(crate) use self::tags::TagsWriter;
+pub use self::tags::{TagRef, TagStr};
 use crate::canonical;
-use crate::ids::{EventId, PubKey, Signature, Timestamp, decode_hex, push_hex};
+use crate::ids::{EventId, PubKey, Signature, Timestamp, decode_hex};
 use crate::kind::{Kind, KindClass};
 use crate::limits::BACKDATED_S_MAX;
 
@@ -33,9 +37,7 @@ const TAGS_LEN_AT: usize = 139;
 const TAGS_AT: usize = 143;
 
 const FLAG_EXPIRATION: u8 = 1;
-
-/// The varint before a string of one byte.
-const ONE_BYTE: u8 = 1 << 1;
+const FLAG_PACKED: u8 = 2;
 
 /// A view of an event over the bytes of its record, in memory or in a store.
 #[derive(Clone, Copy)]
@@ -67,17 +69,7 @@ impl<'a> EventRef<'a> {
 
     /// Walks the whole record, as a consistency check of a store does.
     pub fn check(self) -> Result<(), RecordError> {
-        let mut tags = self.tags();
-        for tag in &mut tags {
-            let mut strings = tag.strings();
-            strings.by_ref().for_each(drop);
-            if !strings.rest.is_empty() {
-                return Err(RecordError("a string runs past the end of its tag"));
-            }
-        }
-        if !tags.rest.is_empty() {
-            return Err(RecordError("a tag runs past the end of the tag section"));
-        }
+        self.tags().check()?;
         let is_hash = canonical::id_matches(self, &mut Vec::new());
         is_hash.then_some(()).ok_or(RecordError("id is not the hash of the event"))
     }
@@ -117,13 +109,22 @@ impl<'a> EventRef<'a> {
         Kind(u16::from_be_bytes(self.field(KIND_AT)))
     }
 
-    /// The content, unescaped.
-    pub fn content(self) -> &'a [u8] {
-        &self.record[self.tags_end..]
+    /// The content, unescaped. It is borrowed unless it is base64.
+    pub fn content(self) -> Cow<'a, [u8]> {
+        self.stored_content().unpack()
+    }
+
+    /// The length of [`Self::content`], without reading it.
+    pub fn content_bytes(self) -> usize {
+        self.stored_content().len()
+    }
+
+    pub(crate) fn stored_content(self) -> Content<'a> {
+        Content::new(&self.record[self.tags_end..], self.record[FLAGS_AT] & FLAG_PACKED != 0)
     }
 
     pub fn tags(self) -> Tags<'a> {
-        Tags { rest: &self.record[TAGS_AT..self.tags_end] }
+        Tags::new(&self.record[TAGS_AT..self.tags_end])
     }
 
     pub fn tags_named(self, name: &[u8]) -> impl Iterator<Item = TagRef<'a>> {
@@ -142,12 +143,7 @@ impl<'a> EventRef<'a> {
 
     /// The tags that filters can find: those with a one-letter name and a value (NIP-01).
     pub fn letter_tags(self) -> impl Iterator<Item = (u8, TagStr<'a>)> {
-        self.tags().filter_map(|tag| match tag.strings {
-            [ONE_BYTE, letter, rest @ ..] if letter.is_ascii_alphabetic() => {
-                Some((*letter, TagStrings { rest }.next()?))
-            }
-            _ => None,
-        })
+        self.tags().filter_map(TagRef::letter_and_value)
     }
 
     /// When the event expires: the first `expiration` tag whose value is a number (NIP-40).
@@ -230,84 +226,6 @@ impl Address {
     }
 }
 
-#[derive(Clone)]
-pub struct Tags<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Iterator for Tags<'a> {
-    type Item = TagRef<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<TagRef<'a>> {
-        let (len, rest) = split_varint(self.rest)?;
-        let (strings, rest) = rest.split_at_checked(len)?;
-        self.rest = rest;
-        Some(TagRef { strings })
-    }
-}
-
-#[derive(Clone, Copy)]
-pub struct TagRef<'a> {
-    strings: &'a [u8],
-}
-
-impl<'a> TagRef<'a> {
-    pub fn strings(self) -> TagStrings<'a> {
-        TagStrings { rest: self.strings }
-    }
-
-    pub fn name(self) -> Option<TagStr<'a>> {
-        self.strings().next()
-    }
-
-    pub fn value(self) -> Option<TagStr<'a>> {
-        self.strings().nth(1)
-    }
-}
-
-#[derive(Clone)]
-pub struct TagStrings<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Iterator for TagStrings<'a> {
-    type Item = TagStr<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<TagStr<'a>> {
-        let (head, rest) = split_varint(self.rest)?;
-        let (bytes, rest) = rest.split_at_checked(head >> 1)?;
-        let string =
-            if head & 1 == 0 { TagStr::Text(bytes) } else { TagStr::Hex(bytes.try_into().ok()?) };
-        self.rest = rest;
-        Some(string)
-    }
-}
-
-/// A string inside a tag. Two strings are equal exactly when these are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum TagStr<'a> {
-    /// 64 lower-case hex digits, decoded.
-    Hex(&'a [u8; 32]),
-    /// Any other string, unescaped UTF-8.
-    Text(&'a [u8]),
-}
-
-impl TagStr<'_> {
-    /// The string as its author wrote it, unescaped.
-    pub fn to_bytes(self) -> Vec<u8> {
-        match self {
-            Self::Text(text) => text.to_vec(),
-            Self::Hex(bytes) => {
-                let mut out = Vec::with_capacity(64);
-                push_hex(&mut out, bytes);
-                out
-            }
-        }
-    }
-}
-
 /// Builds records from fields that arrive in any order. Reused from event to event.
 #[derive(Default)]
 pub(crate) struct RecordBuilder {
@@ -316,102 +234,38 @@ pub(crate) struct RecordBuilder {
     pub(crate) sig: [[u8; 32]; 2],
     pub(crate) created_at: u64,
     pub(crate) kind: u16,
+    pub(crate) tags: TagsWriter,
     pub(crate) content: Vec<u8>,
-    flags: u8,
-    tags: Vec<u8>,
-    /// Where the strings of the current tag begin, after one byte for their length.
-    tag_start: usize,
+    packed_content: Vec<u8>,
 }
 
 impl RecordBuilder {
-    pub(crate) fn start_tags(&mut self) {
-        self.tags.clear();
-        self.flags = 0;
-    }
-
-    pub(crate) fn start_tag(&mut self) {
-        self.tags.push(0);
-        self.tag_start = self.tags.len();
-    }
-
-    pub(crate) fn push_string(&mut self, text: &[u8]) {
-        if self.tags.len() == self.tag_start && text == b"expiration" {
-            self.flags |= FLAG_EXPIRATION;
-        }
-        if let [letter] = text {
-            self.push_letter(*letter);
-        } else if let Ok(bytes) = decode_hex::<32>(text) {
-            self.push_hex(&bytes);
-        } else {
-            push_varint(&mut self.tags, text.len() << 1);
-            self.tags.extend_from_slice(text);
-        }
-    }
-
-    pub(crate) fn push_letter(&mut self, letter: u8) {
-        self.tags.extend_from_slice(&[ONE_BYTE, letter]);
-    }
-
-    pub(crate) fn push_hex(&mut self, bytes: &[u8; 32]) {
-        self.tags.push((32 << 1) | 1);
-        self.tags.extend_from_slice(bytes);
-    }
-
-    #[inline]
-    pub(crate) fn end_tag(&mut self) {
-        let (start, length) = (self.tag_start, self.tags.len() - self.tag_start);
-        if length < 0x80 {
-            self.tags[start - 1] = length as u8;
-        } else {
-            let mut varint = Vec::new();
-            push_varint(&mut varint, length);
-            self.tags.splice(start - 1..start, varint);
-        }
-    }
-
     /// Bytes of the largest buffer.
     pub(crate) fn capacity(&self) -> usize {
-        self.content.capacity().max(self.tags.capacity())
+        self.content.capacity().max(self.tags.section().capacity())
     }
 
     /// The finished record, or `None` if the tags are longer than a record can say.
-    pub(crate) fn finish(&self) -> Option<Box<[u8]>> {
-        let tags_len = u32::try_from(self.tags.len()).ok()?;
+    pub(crate) fn finish(&mut self) -> Option<Box<[u8]>> {
+        let tags = self.tags.section();
+        let tags_len = u32::try_from(tags.len()).ok()?;
         // Deletions are permanent, so the requests must stay for other relays to read (NIP-09).
         let removes_others = matches!(Kind(self.kind), Kind::DELETION | Kind::VANISH);
-        let mut record = Vec::with_capacity(TAGS_AT + self.tags.len() + self.content.len());
+        let expires = if self.tags.has_expiration && !removes_others { FLAG_EXPIRATION } else { 0 };
+        let (content, flags) = match content::pack(&self.content, &mut self.packed_content) {
+            Some(packed) => (packed, expires | FLAG_PACKED),
+            None => (&self.content[..], expires),
+        };
+        let mut record = Vec::with_capacity(TAGS_AT + tags.len() + content.len());
         record.extend_from_slice(&self.id);
         record.extend_from_slice(&self.pubkey);
         record.extend_from_slice(self.sig.as_flattened());
         record.extend_from_slice(&self.created_at.to_be_bytes());
         record.extend_from_slice(&self.kind.to_be_bytes());
-        record.push(if removes_others { 0 } else { self.flags });
+        record.push(flags);
         record.extend_from_slice(&tags_len.to_be_bytes());
-        record.extend_from_slice(&self.tags);
-        record.extend_from_slice(&self.content);
+        record.extend_from_slice(tags);
+        record.extend_from_slice(content);
         Some(record.into_boxed_slice())
     }
-}
-
-fn push_varint(out: &mut Vec<u8>, mut value: usize) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-#[inline]
-fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    if let [value @ ..0x80, rest @ ..] = bytes {
-        return Some((usize::from(*value), rest));
-    }
-    let mut value = 0;
-    for (index, byte) in bytes.iter().enumerate().take(9) {
-        value |= usize::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Some((value, &bytes[index + 1..]));
-        }
-    }
-    None
 }

@@ -121,7 +121,8 @@ impl Fields {
     fn read(event: EventRef<'_>) -> Self {
         let layout = LAYOUTS.iter().find(|layout| layout.kinds.contains(&event.kind().0));
         let layout = layout.unwrap_or(&LAYOUTS[0]);
-        let content = str::from_utf8(event.content()).unwrap_or_default();
+        let content = event.content();
+        let content = str::from_utf8(&content).unwrap_or_default();
         let json: Value;
         let named: Vec<(&str, &str)> = if layout.content == Content::Json {
             json = serde_json::from_str(cut(content, TEXT_BYTES_MAX)).unwrap_or_default();

@@ -55,7 +55,7 @@ fn check_size(limits: &SessionLimits, event: EventRef<'_>) -> Result<(), Reason>
         return Err(Reason::invalid(format!("event has more than {tags_max} tags")));
     }
     let chars_max = limits.content_chars_max;
-    if event.content().len() > chars_max && chars(event.content()) > chars_max {
+    if event.content_bytes() > chars_max && chars(&event.content()) > chars_max {
         return Err(Reason::invalid(format!("content is longer than {chars_max} characters")));
     }
     Ok(())
@@ -99,7 +99,7 @@ fn check_protection(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(),
         };
     }
     let is_repost = matches!(event.kind(), REPOST | GENERIC_REPOST);
-    if is_repost && embeds_protected(event.content()) {
+    if is_repost && embeds_protected(&event.content()) {
         return Err(Reason::blocked("reposts of protected events are not taken"));
     }
     Ok(())

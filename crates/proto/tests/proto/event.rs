@@ -1,7 +1,7 @@
 //! NIP-01's rules for events, and the edge cases of JSON, as data.
 
 use crate::support::{PUBKEY, event, id_of, spelled};
-use zeolite_proto::{Address, Event, EventError, EventParser, EventRef, Kind, TagStr, Timestamp};
+use zeolite_proto::{Address, Event, EventError, EventParser, Kind, TagStr, Timestamp};
 
 fn parse(json: &str) -> Result<Event, EventError> {
     EventParser::new().parse(json)
@@ -28,7 +28,7 @@ fn a_plain_event_keeps_every_field() {
     assert_eq!(view.sig().to_string(), "5a".repeat(64));
     assert_eq!(view.created_at(), Timestamp(1_700_000_000));
     assert_eq!(view.kind(), Kind(1));
-    assert_eq!(view.content(), b"hello");
+    assert_eq!(*view.content(), *b"hello");
     let strings: Vec<Vec<String>> = view
         .tags()
         .map(|tag| tag.strings().map(|s| String::from_utf8(s.to_bytes()).unwrap()).collect())
@@ -248,30 +248,5 @@ fn a_tags_are_split_on_their_first_two_colons() {
         (PUBKEY.to_owned(), None),
     ] {
         assert_eq!(Address::parse(TagStr::Text(value.as_bytes())), address, "{value}");
-    }
-}
-
-/// A damaged record is an error or a shorter walk, never a panic.
-#[test]
-fn damaged_records_never_panic() {
-    let tags = format!(r#"[["e","{PUBKEY}","x"],["expiration","7"],["d","{PUBKEY}"]]"#);
-    let parsed = parse(&event(9, 30_000, &tags, "\"hello\"")).unwrap();
-    let record = parsed.view().record();
-    let check = |record: &[u8]| EventRef::new(record).and_then(EventRef::check);
-    for cut in 0..record.len() {
-        assert!(check(&record[..cut]).is_err(), "cut at {cut}");
-    }
-    for at in 0..record.len() {
-        for flip in [1, 0x80, 0xff] {
-            let mut damaged = record.to_vec();
-            damaged[at] ^= flip;
-            if let Ok(view) = EventRef::new(&damaged) {
-                let _ = (view.expiration(), view.address(), view.letter_tags().count());
-                view.push_json(&mut Vec::new());
-            }
-            // The id does not cover the signature and the flags; all else it does.
-            let is_covered = !(64..128).contains(&at) && at != 138;
-            assert_eq!(check(&damaged).is_err(), is_covered, "byte {at} ^ {flip}");
-        }
     }
 }

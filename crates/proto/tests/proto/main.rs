@@ -5,4 +5,5 @@ mod event;
 mod filter;
 mod from_relay;
 mod oracle;
+mod record;
 mod support;

@@ -8,7 +8,7 @@ use super::{Tables, runs};
 use crate::error::{OpenError, ReadError};
 
 /// The format that this version reads and writes.
-pub(crate) const FORMAT_VERSION: u32 = 7;
+pub(crate) const FORMAT_VERSION: u32 = 8;
 
 /// The last format without checksums.
 const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
@@ -54,7 +54,7 @@ pub(super) fn create_or_upgrade(
         if found == FORMAT_WITHOUT_TIMES {
             runs::add_times(table, txn)?;
         }
-        // Their blocks of index keys stay as they are until a merge packs them.
+        // Their records stay as they are, and their blocks of index keys until a merge packs them.
         if found >= FORMAT_WITHOUT_TIMES {
             table.put(txn, FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
             return Ok(false);

@@ -326,7 +326,7 @@ fn make_older(test: &TestStore, format: u32) {
         table.put(txn, b"format", &format.to_be_bytes()).unwrap();
     });
     let refused = Store::open_read_only(test.dir()).err();
-    let Some(OpenError::Format { found, expected: 7 }) = refused else { panic!("{refused:?}") };
+    let Some(OpenError::Format { found, expected: 8 }) = refused else { panic!("{refused:?}") };
     assert_eq!(found, format);
 }
 

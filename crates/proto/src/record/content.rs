@@ -1,0 +1,89 @@
+//! The content of a record. Encrypted content is base64 (NIP-04, NIP-44), and is stored as the bytes that
+//! it spells: a quarter less.
+//!
+//! The last 32 characters always stay text. They hold the padding and NIP-04's `?iv=`, so no search for the
+//! end of the digits is needed, and whole groups of four digits have exactly one spelling.
+
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::NO_PAD;
+
+/// Characters at the end that stay text.
+const TAIL_BYTES: usize = 32;
+
+/// Shorter content would save less than 8 bytes.
+const PACKED_BYTES_MIN: usize = 2 * TAIL_BYTES;
+
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+static BASE64: LazyLock<base64::engine::Simd> =
+    LazyLock::new(|| base64::engine::Simd::standard(NO_PAD));
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+static BASE64: LazyLock<base64::engine::GeneralPurpose> =
+    LazyLock::new(|| base64::engine::GeneralPurpose::new(&base64::alphabet::STANDARD, NO_PAD));
+
+/// The content of an event: the base64 of `bytes`, followed by `text`.
+#[derive(Clone, Copy)]
+pub(crate) struct Content<'a> {
+    bytes: &'a [u8],
+    pub(crate) text: &'a [u8],
+}
+
+impl<'a> Content<'a> {
+    pub(super) fn new(stored: &'a [u8], is_packed: bool) -> Self {
+        let text_at = if is_packed { stored.len().saturating_sub(TAIL_BYTES) } else { 0 };
+        let (bytes, text) = stored.split_at(text_at);
+        Self { bytes, text }
+    }
+
+    pub(super) fn len(self) -> usize {
+        self.digits() + self.text.len()
+    }
+
+    fn digits(self) -> usize {
+        (4 * self.bytes.len()).div_ceil(3)
+    }
+
+    /// Appends what comes before the text. It needs no escapes.
+    #[inline]
+    pub(crate) fn push_digits(self, out: &mut Vec<u8>) {
+        if !self.bytes.is_empty() {
+            let start = out.len();
+            out.resize(start + self.digits(), 0);
+            BASE64.encode_slice(self.bytes, &mut out[start..]).expect("there is room");
+        }
+    }
+
+    /// All of it, unless it is packed.
+    pub(crate) fn as_text(self) -> Option<&'a [u8]> {
+        self.bytes.is_empty().then_some(self.text)
+    }
+
+    pub(super) fn unpack(self) -> Cow<'a, [u8]> {
+        if let Some(text) = self.as_text() {
+            return Cow::Borrowed(text);
+        }
+        let mut content = Vec::with_capacity(self.len());
+        self.push_digits(&mut content);
+        content.extend_from_slice(self.text);
+        Cow::Owned(content)
+    }
+}
+
+/// The packed form of `content`, written to `out`. `None` unless it is base64.
+pub(super) fn pack<'o>(content: &[u8], out: &'o mut Vec<u8>) -> Option<&'o [u8]> {
+    let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
+    let (digits, tail) = content.split_last_chunk::<TAIL_BYTES>()?;
+    // Prose and JSON show in the first characters.
+    if content.len() < PACKED_BYTES_MIN
+        || !digits.len().is_multiple_of(4)
+        || !digits[..8].iter().all(is_digit)
+    {
+        return None;
+    }
+    out.clear();
+    BASE64.decode_vec(digits, out).ok()?;
+    out.extend_from_slice(tail);
+    Some(out)
+}

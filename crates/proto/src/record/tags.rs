@@ -1,0 +1,298 @@
+//! The tag section of a record: for each tag a varint of its byte length, then its strings.
+//!
+//! Each string begins with a varint, its *head*:
+//!
+//! ```text
+//! head                        follows   meaning
+//! n << 1                      n bytes   a text
+//! 32 << 1 | 1                 32 bytes  64 lower-case hex digits
+//! (letter - 64) << 1 | 1      32 bytes  two strings: the tag's one-letter name, and 64 such digits
+//! (64 + offset) << 1 | 1      nothing   the text whose head is at this offset in the section
+//! ```
+//!
+//! A varint is in base 128, least significant digit first, with the high bit on all bytes but the last.
+//!
+//! 64 lower-case hex digits are never stored as text, so a filter compares bytes. Only relay hints refer
+//! to earlier texts. Each of them follows 32 bytes and is short, so the size of a record still bounds that of its
+//! JSON, as the limits of queues assume.
+
+use std::hash::BuildHasher;
+use std::ops::RangeInclusive;
+
+use rustc_hash::FxBuildHasher;
+
+use super::RecordError;
+use crate::ids::{decode_hex, push_hex};
+
+/// The head of a text of one byte.
+const ONE_BYTE: u8 = 1 << 1;
+
+/// The upper bits of odd heads: that of hex digits, and the first that refers to a text. Between them and
+/// below are the letters, since 64 + 32 is none.
+const HEX: usize = 32;
+const EARLIER: usize = 64;
+
+/// The byte that letters are counted from.
+const LETTERS_FROM: u8 = 64;
+
+/// Names that can be borrowed, though the record does not spell them.
+static LETTERS: &[u8; EARLIER] =
+    b"@ABCDEFGHIJKLMNOPQRSTUVWXYZ[\\]^_`abcdefghijklmnopqrstuvwxyz{|}~\x7f";
+
+/// The lengths of relay hints that are stored once. Their head is one byte.
+const HINT_BYTES: RangeInclusive<usize> = 4..=63;
+
+/// Relay hints that the writer remembers. A list names a few dozen relays.
+const HINTS: usize = 64;
+
+#[derive(Clone)]
+pub struct Tags<'a> {
+    section: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> Tags<'a> {
+    pub(super) fn new(section: &'a [u8]) -> Self {
+        Self { section, rest: section }
+    }
+
+    pub(super) fn check(mut self) -> Result<(), RecordError> {
+        for tag in &mut self {
+            let mut strings = tag.strings();
+            strings.by_ref().for_each(drop);
+            if !strings.rest.is_empty() {
+                return Err(RecordError("a string runs past the end of its tag"));
+            }
+        }
+        let is_whole = self.rest.is_empty();
+        is_whole.then_some(()).ok_or(RecordError("a tag runs past the end of the tag section"))
+    }
+}
+
+impl<'a> Iterator for Tags<'a> {
+    type Item = TagRef<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<TagRef<'a>> {
+        let (len, rest) = split_varint(self.rest)?;
+        let (strings, rest) = rest.split_at_checked(len)?;
+        self.rest = rest;
+        Some(TagRef { section: self.section, strings })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct TagRef<'a> {
+    section: &'a [u8],
+    strings: &'a [u8],
+}
+
+impl<'a> TagRef<'a> {
+    pub fn strings(self) -> TagStrings<'a> {
+        TagStrings { section: self.section, value: None, rest: self.strings }
+    }
+
+    pub fn name(self) -> Option<TagStr<'a>> {
+        self.strings().next()
+    }
+
+    pub fn value(self) -> Option<TagStr<'a>> {
+        self.strings().nth(1)
+    }
+
+    /// The name if it is one letter, and the value.
+    #[inline]
+    pub(super) fn letter_and_value(self) -> Option<(u8, TagStr<'a>)> {
+        if let Some((letter, key, _)) = self.split_key() {
+            return Some((letter, TagStr::Hex(key)));
+        }
+        match self.strings {
+            [ONE_BYTE, letter, rest @ ..] if letter.is_ascii_alphabetic() => {
+                Some((*letter, Self { strings: rest, ..self }.name()?))
+            }
+            _ => None,
+        }
+    }
+
+    /// Most tags begin with a letter and an id or a key. Returns these, and the other strings.
+    #[inline]
+    pub(crate) fn split_key(self) -> Option<(u8, &'a [u8; 32], Self)> {
+        let ([head, key @ ..], strings) = self.strings.split_first_chunk::<33>()?;
+        let letter = LETTERS_FROM + (head >> 1);
+        let is_key = head & 1 == 1 && letter.is_ascii_alphabetic();
+        is_key.then_some((letter, key, Self { strings, ..self }))
+    }
+}
+
+#[derive(Clone)]
+pub struct TagStrings<'a> {
+    section: &'a [u8],
+    /// The second of two strings with one head.
+    value: Option<&'a [u8; 32]>,
+    rest: &'a [u8],
+}
+
+impl<'a> Iterator for TagStrings<'a> {
+    type Item = TagStr<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<TagStr<'a>> {
+        if let Some(value) = self.value.take() {
+            return Some(TagStr::Hex(value));
+        }
+        let (head, mut rest) = split_varint(self.rest)?;
+        let string = match head >> 1 {
+            len if head & 1 == 0 => TagStr::Text(rest.split_off(..len)?),
+            HEX => TagStr::Hex(rest.split_off(..32)?.first_chunk()?),
+            letter @ ..EARLIER => {
+                self.value = rest.split_off(..32)?.first_chunk();
+                TagStr::Text(&LETTERS[letter..=letter])
+            }
+            earlier => TagStr::Text(hint_at(self.section, earlier - EARLIER)?),
+        };
+        self.rest = rest;
+        Some(string)
+    }
+}
+
+fn hint_at(section: &[u8], offset: usize) -> Option<&[u8]> {
+    let (head, rest) = section.get(offset..)?.split_first()?;
+    rest.get(..usize::from(head >> 1)).filter(|_| head & 0x81 == 0)
+}
+
+/// A string inside a tag. Two strings are equal exactly when these are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TagStr<'a> {
+    /// 64 lower-case hex digits, decoded.
+    Hex(&'a [u8; 32]),
+    /// Any other string, unescaped UTF-8.
+    Text(&'a [u8]),
+}
+
+impl TagStr<'_> {
+    /// The string as its author wrote it, unescaped.
+    pub fn to_bytes(self) -> Vec<u8> {
+        match self {
+            Self::Text(text) => text.to_vec(),
+            Self::Hex(bytes) => {
+                let mut out = Vec::with_capacity(64);
+                push_hex(&mut out, bytes);
+                out
+            }
+        }
+    }
+}
+
+/// Writes a tag section. Reused from event to event.
+pub(crate) struct TagsWriter {
+    section: Vec<u8>,
+    /// Where the strings of the current tag begin, after one byte for their length.
+    tag_start: usize,
+    /// The offsets of relay hints, by their hashes. One that is wrong costs a few bytes.
+    hints: [u32; HINTS],
+    pub(super) has_expiration: bool,
+}
+
+impl Default for TagsWriter {
+    fn default() -> Self {
+        Self { section: Vec::new(), tag_start: 0, hints: [u32::MAX; HINTS], has_expiration: false }
+    }
+}
+
+impl TagsWriter {
+    pub(crate) fn clear(&mut self) {
+        self.section.clear();
+        *self = Self { section: std::mem::take(&mut self.section), ..Self::default() };
+    }
+
+    pub(super) fn section(&self) -> &Vec<u8> {
+        &self.section
+    }
+
+    pub(crate) fn start_tag(&mut self) {
+        self.section.push(0);
+        self.tag_start = self.section.len();
+    }
+
+    pub(crate) fn push_string(&mut self, text: &[u8]) {
+        let before = &self.section[self.tag_start..];
+        self.has_expiration |= before.is_empty() && text == b"expiration";
+        if let [letter] = text {
+            self.push_letter(*letter);
+        } else if let Ok(bytes) = decode_hex::<32>(text) {
+            self.push_hex(&bytes);
+        } else if before.len() == 33 && before[0] & 1 == 1 && HINT_BYTES.contains(&text.len()) {
+            self.push_hint(text);
+        } else {
+            self.push_text(text);
+        }
+    }
+
+    pub(crate) fn push_letter(&mut self, letter: u8) {
+        self.section.extend_from_slice(&[ONE_BYTE, letter]);
+    }
+
+    #[inline]
+    pub(crate) fn push_hex(&mut self, bytes: &[u8; 32]) {
+        let head = match self.section[self.tag_start..] {
+            [ONE_BYTE, letter] if letter.is_ascii_alphabetic() => {
+                self.section.truncate(self.tag_start);
+                letter - LETTERS_FROM
+            }
+            _ => HEX as u8,
+        };
+        self.section.push(head << 1 | 1);
+        self.section.extend_from_slice(bytes);
+    }
+
+    fn push_text(&mut self, text: &[u8]) {
+        push_varint(&mut self.section, text.len() << 1);
+        self.section.extend_from_slice(text);
+    }
+
+    fn push_hint(&mut self, text: &[u8]) {
+        let offset = &mut self.hints[FxBuildHasher.hash_one(text) as usize % HINTS];
+        // Only finished tags stay where they are.
+        if hint_at(&self.section[..self.tag_start - 1], *offset as usize) == Some(text) {
+            push_varint(&mut self.section, (EARLIER + *offset as usize) << 1 | 1);
+        } else {
+            *offset = self.section.len() as u32;
+            self.push_text(text);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn end_tag(&mut self) {
+        let (start, length) = (self.tag_start, self.section.len() - self.tag_start);
+        if length < 0x80 {
+            self.section[start - 1] = length as u8;
+        } else {
+            let mut varint = Vec::new();
+            push_varint(&mut varint, length);
+            self.section.splice(start - 1..start, varint);
+        }
+    }
+}
+
+fn push_varint(out: &mut Vec<u8>, mut value: usize) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+#[inline]
+fn split_varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    if let [value @ ..0x80, rest @ ..] = bytes {
+        return Some((usize::from(*value), rest));
+    }
+    let mut value = 0;
+    for (index, byte) in bytes.iter().enumerate().take(9) {
+        value |= usize::from(byte & 0x7f) << (7 * index);
+        if byte & 0x80 == 0 {
+            return Some((value, &bytes[index + 1..]));
+        }
+    }
+    None
+}
