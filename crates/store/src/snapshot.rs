@@ -157,7 +157,7 @@ impl<'s> Snapshot<'s> {
     fn find_id(
         &self,
         id: &EventId,
-        keys: impl Iterator<Item = Result<IndexKey, ReadError>>,
+        keys: impl IntoIterator<Item = Result<IndexKey, ReadError>>,
     ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
         for key in keys {
             let seq = key?.seq();
@@ -195,6 +195,10 @@ impl<'s> Snapshot<'s> {
     pub(crate) fn backward<T: InRun>(&self, range: Range<T>) -> Result<Walk<'_, T>, ReadError> {
         let (on_disk, in_head) = self.runs_with(&range);
         Walk::backward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head)
+    }
+
+    pub(crate) fn has_entry<T: InRun>(&self, entry: T) -> Result<bool, ReadError> {
+        Ok(self.forward(entry..T::ABOVE_ALL)?.into_iter().next().transpose()? == Some(entry))
     }
 
     /// The runs on disk and the lists in memory that may have something in a range.

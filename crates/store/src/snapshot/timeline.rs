@@ -28,7 +28,7 @@ impl Snapshot<'_> {
         out: &mut Vec<TimelineEntry>,
     ) -> Result<(), ReadError> {
         let filled = out.len() + max;
-        let mut entries = self.forward(*after..*end)?;
+        let mut entries = self.forward(*after..*end)?.into_iter();
         while out.len() < filled
             && let Some(entry) = entries.next().transpose()?
         {

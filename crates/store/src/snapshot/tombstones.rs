@@ -119,7 +119,7 @@ impl Snapshot<'_> {
         let in_head = self.head.runs.iter().map(|run| IndexKey::in_range(run, &range));
         let keys = Walk::backward(tables, &self.txn, range.clone(), on_disk.into_iter(), in_head)?;
         let mut least = range.start;
-        for (at, key) in keys.enumerate() {
+        for (at, key) in keys.into_iter().enumerate() {
             let key = key?;
             if at == ADDRESS_LOOK_KEYS
                 && let Some(removed) = removed_through()?

@@ -70,8 +70,8 @@ pub(crate) fn load(
         tables.sums.iter(txn)?.map(|entry| bucket(entry?)).collect();
     let runs = DiskRuns::read(tables, txn)?;
     let everything = TimelineEntry::LEAST..TimelineEntry::ABOVE_ALL;
-    let mut newest = Walk::backward(tables, txn, everything, runs.ids(), [].into_iter())?;
-    let top = newest.next().transpose()?;
+    let newest = Walk::backward(tables, txn, everything, runs.ids(), [].into_iter())?;
+    let top = newest.into_iter().next().transpose()?;
     let top = top.map_or(ItemKey::LOWEST, |last| ItemKey::of_entry(&last));
     let indexed = Sums::from_buckets(buckets?, top, BucketSize::new(options.bucket_items));
     tail.sort_by(|a, b| a.key().cmp(b.key()));

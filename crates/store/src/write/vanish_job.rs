@@ -64,7 +64,8 @@ impl Job {
 fn is_gift_wrap(key: &IndexKey, snapshot: &Snapshot<'_>) -> Result<bool, ReadError> {
     let prefix = snapshot.inner.keys.kind(Kind::GIFT_WRAP);
     let wanted = key.with_prefix(prefix);
-    Ok(snapshot.forward(wanted..prefix.above(key.time()))?.next().transpose()? == Some(wanted))
+    let mut keys = snapshot.forward(wanted..prefix.above(key.time()))?.into_iter();
+    Ok(keys.next().transpose()? == Some(wanted))
 }
 
 fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Result<(), ReadError> {

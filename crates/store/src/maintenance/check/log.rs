@@ -8,7 +8,6 @@ use crate::deletion::AddressTombstone;
 use crate::error::{Damage, ReadError};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Family, IndexKey, TimelineEntry};
-use crate::tables::runs::RunEntry;
 use crate::tables::stored_bytes::event_bytes;
 use crate::write::decision::{Lookups, decide};
 
@@ -134,13 +133,12 @@ impl Check<'_, '_> {
     fn find(&mut self, index: &[IndexKey], timeline: &TimelineEntry) -> Result<(), ReadError> {
         let seq = timeline.seq();
         for key in index {
-            if self.snapshot.forward(*key..IndexKey::ABOVE_ALL)?.next().transpose()? != Some(*key) {
+            if !self.snapshot.has_entry(*key)? {
                 let family = Family::of(key).map_or("unknown", Family::name);
                 self.add(Problem::MissingEntry { seq, family });
             }
         }
-        let mut found = self.snapshot.forward(*timeline..TimelineEntry::ABOVE_ALL)?;
-        if found.next().transpose()? != Some(*timeline) {
+        if !self.snapshot.has_entry(*timeline)? {
             self.add(Problem::MissingInTimeline(seq));
         }
         Ok(())

@@ -12,12 +12,16 @@ use crate::limits::{WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN};
 use crate::tables::keys::IndexKey;
 use crate::tables::{Table, Tables};
 
-/// A walk over a range of the entries of several runs, in order, each once. It is either iterated
-/// or read by one of the other methods.
+/// A walk over a range of the entries of several runs, in order, each once.
 pub(crate) struct Walk<'t, T: RunEntry> {
     source: Source<'t, T>,
     parts: Vec<Part<'t, T>>,
-    /// What the iterator gives next.
+}
+
+/// The entries of a walk, one by one.
+pub(crate) struct Entries<'t, T: RunEntry> {
+    walk: Walk<'t, T>,
+    /// Taken from the walk, and not given yet.
     stretch: Stretch,
 }
 
@@ -113,18 +117,6 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         }
     }
 
-    #[inline]
-    fn step(&mut self) -> Result<Option<T>, ReadError> {
-        if self.stretch.positions.is_empty() {
-            self.stretch = self.take_stretch(0, usize::MAX)?;
-        }
-        let Stretch { part, positions } = &mut self.stretch;
-        let at = if self.source.is_backward { positions.next_back() } else { positions.next() };
-        let next = at.map(|at| self.parts[*part].buffer[at]);
-        next.iter().try_for_each(|next| self.source.check(next))?;
-        Ok(next)
-    }
-
     /// Up to `max` next entries of a walk backward, lowest first; none only at the end.
     pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&[T], ReadError> {
         let Stretch { part, positions } = self.take_stretch(max, max)?;
@@ -188,11 +180,29 @@ impl Walk<'_, IndexKey> {
     }
 }
 
-impl<T: RunEntry> Iterator for Walk<'_, T> {
+impl<'t, T: RunEntry> IntoIterator for Walk<'t, T> {
+    type Item = Result<T, ReadError>;
+    type IntoIter = Entries<'t, T>;
+
+    fn into_iter(self) -> Entries<'t, T> {
+        Entries { walk: self, stretch: Stretch::default() }
+    }
+}
+
+impl<T: RunEntry> Iterator for Entries<'_, T> {
     type Item = Result<T, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step().transpose()
+        if self.stretch.positions.is_empty() {
+            match self.walk.take_stretch(0, usize::MAX) {
+                Ok(stretch) => self.stretch = stretch,
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        let (Walk { source, parts }, Stretch { part, positions }) = (&self.walk, &mut self.stretch);
+        let at = if source.is_backward { positions.next_back() } else { positions.next() }?;
+        let next = parts[*part].buffer[at];
+        Some(source.check(&next).map(|()| next))
     }
 }
 
@@ -212,7 +222,7 @@ impl<'t, T: RunEntry> Source<'t, T> {
                 parts.push(part);
             }
         }
-        Ok(Walk { source: self, parts, stretch: Stretch::default() })
+        Ok(Walk { source: self, parts })
     }
 
     /// The block of a run at the end of the range from which the walk comes.
@@ -367,10 +377,16 @@ mod tests {
                 let (ids, range) = (0..runs.len() as u32, range.clone());
                 let slices = || [&memory[..]].into_iter();
                 let up = Walk::forward(&tables, &txn, range.clone(), ids.clone(), slices());
-                assert_eq!(up.unwrap().collect::<Result<Vec<_>, _>>().unwrap(), expected);
+                assert_eq!(
+                    up.unwrap().into_iter().collect::<Result<Vec<_>, _>>().unwrap(),
+                    expected
+                );
                 let down = || Walk::backward(&tables, &txn, range.clone(), ids.clone(), slices());
                 expected.reverse();
-                assert_eq!(down().unwrap().collect::<Result<Vec<_>, _>>().unwrap(), expected);
+                assert_eq!(
+                    down().unwrap().into_iter().collect::<Result<Vec<_>, _>>().unwrap(),
+                    expected
+                );
                 let (mut walk, mut found) = (down().unwrap(), Vec::<IndexKey>::new());
                 while let stretch @ [_, ..] = walk.next_stretch(rng.random_range(1..9)).unwrap() {
                     found.extend(stretch.iter().rev());
