@@ -10,7 +10,7 @@ use crate::support::{PUBKEY, event};
 const FIXED_BYTES: usize = 143;
 
 fn parse(json: &str) -> Event {
-    EventParser::new().parse(json).unwrap()
+    EventParser::new().parse(json).expect("a valid event")
 }
 
 /// An event with each of the short forms.
@@ -114,7 +114,7 @@ fn damaged_records_never_panic() {
 /// Few different strings, so that they repeat, and some that make a tag's length take two bytes.
 fn tag() -> impl Strategy<Value = Vec<String>> {
     // As plain strings, the patterns would be compiled for each value.
-    let like = |pattern| prop::string::string_regex(pattern).unwrap();
+    let like = |pattern| prop::string::string_regex(pattern).expect("a valid pattern");
     let start = [like("[a-zA-Z@`{0é]"), like("a{64}|0{64}|A{64}")];
     let rest = prop::collection::vec(like("|p|wss://[a-z]|wss://\n|a{64}|x{62,65}|x{200}"), 0..4);
     (prop::option::weighted(0.8, start), rest)
