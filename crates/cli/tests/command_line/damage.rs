@@ -16,7 +16,7 @@ fn filled(dir: &TestDir) -> (Vec<u8>, HashSet<String>) {
     let mut factory = Factory::unsigned(7);
     let events: Vec<_> = (0..EVENTS)
         .map(|n| {
-            let content = "x".repeat(if n % 9 == 0 { 3_000 } else { n % 400 });
+            let content = ".".repeat(if n % 9 == 0 { 3_000 } else { n % 400 });
             factory.note(n % 20, TIME + n as u64, &content)
         })
         .collect();

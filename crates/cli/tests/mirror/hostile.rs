@@ -127,7 +127,7 @@ fn floods_of_an_upstream_cost_bounded_memory() {
         let mut at = 0;
         let events = move |sub: &str| {
             at += 1;
-            let event = factory.note(0, BASE + at, &"x".repeat(3000));
+            let event = factory.note(0, BASE + at, &".".repeat(3000));
             text(&json!(["EVENT", if is_asked { sub } else { "nobody" }, event]))
         };
         check(name, Flood { next: Box::new(events), bytes: 40 << 20 });

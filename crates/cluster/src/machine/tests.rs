@@ -10,7 +10,7 @@ use super::*;
 const EVENT_BYTES_MAX: usize = 100_000;
 
 fn event(factory: &mut Factory, nth: usize, bytes: usize) -> Event {
-    let json = factory.draft(0).at(nth as u64).content(&"x".repeat(bytes)).json();
+    let json = factory.draft(0).at(nth as u64).content(&".".repeat(bytes)).json();
     EventParser::new().parse(&json).unwrap()
 }
 

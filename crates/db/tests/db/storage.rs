@@ -57,7 +57,7 @@ fn size_bound_evicts_oldest_first_except_what_is_kept() {
     let bounded = Options { bytes_max: Some(200_000), keep: vec![keep], ..options() };
     let ((dir, db), mut factory) = (open_with(bounded), Factory::new(1));
     let feed = db.live(Filter::new()).unwrap();
-    let events: Vec<_> = (0..3000).map(|time| factory.note(0, time, &"x".repeat(1700))).collect();
+    let events: Vec<_> = (0..3000).map(|time| factory.note(0, time, &".".repeat(1700))).collect();
     events.chunks(20).for_each(|batch| _ = insert(&db, batch));
     let newest = db.count(Filter::new()).unwrap() - 10;
     assert!((90..=105).contains(&newest), "{newest} events of 2 kB");
@@ -70,7 +70,7 @@ fn size_bound_evicts_oldest_first_except_what_is_kept() {
 fn full_database_fails_writes_until_events_are_removed() {
     let (_dir, db) = open_with(Options { map_bytes: 16 << 20, ..options() });
     let (feed, mut factory) = (db.live(Filter::new().limit(3)).unwrap(), Factory::new(1));
-    let mut write = |time| db.insert(factory.note(0, time, &"x".repeat(100_000)).to_string());
+    let mut write = |time| db.insert(factory.note(0, time, &".".repeat(100_000)).to_string());
     assert!(matches!((0..200).find_map(|time| write(time).err()), Some(Error::Full)));
     assert!(feed.events() == db.query(feed.filters()).unwrap());
     db.remove(Filter::new()).unwrap();

@@ -370,7 +370,7 @@ fn large_events_are_sent_up_within_the_memory_bound() {
     once.limits.send_bytes_max = 3 << 20;
     let mut simulator = Simulator::new(once, Behaviour::default(), &mut rng);
     for at in 0..300 {
-        let note = factory.note(0, crate::simulator::WALL - at, &"x".repeat(60_000));
+        let note = factory.note(0, crate::simulator::WALL - at, &".".repeat(60_000));
         simulator.local.store.publish(&parse(&note));
     }
     simulator.run(MINUTE * 10);
