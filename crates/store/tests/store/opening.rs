@@ -97,10 +97,10 @@ fn an_unknown_format_is_refused() {
     let mut test = store_with_notes(1);
     test.close();
     test.tamper("meta", |table, txn| {
-        table.put(txn, b"format", &8_u32.to_be_bytes()).expect("a put");
+        table.put(txn, b"format", &99_u32.to_be_bytes()).expect("a put");
     });
-    let Err(error) = open(test.dir(), Options::default()) else { panic!("format 8") };
-    assert!(matches!(error, OpenError::Format { found: 8, .. }), "{error}");
+    let Err(error) = open(test.dir(), Options::default()) else { panic!("format 99") };
+    assert!(matches!(error, OpenError::Format { found: 99, .. }), "{error}");
 }
 
 /// Earlier versions wrote a tombstone for each expired version, over that of a deletion if there was one. It
