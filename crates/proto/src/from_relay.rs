@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use serde::de::{Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -13,7 +13,7 @@ use crate::canonical::find_special;
 use crate::client_msg::required;
 use crate::event::Event;
 use crate::ids::EventId;
-use crate::json::{self, cut};
+use crate::json::{self, ReadStr, cut};
 use crate::parse::EventParser;
 use crate::relay_msg::EoseHint;
 
@@ -63,6 +63,10 @@ pub enum FromRelay {
 /// The longest list or object that is looked at, in bytes. Longer ones count as missing, as in memory
 /// they would take many times their length.
 const COMPOSITE_BYTES_MAX: usize = 1024;
+
+/// Texts for people and challenges are cut to this length, so that one of megabytes is not copied and
+/// queued. Usual ones have less than 100 bytes.
+const TEXT_BYTES_MAX: usize = 4096;
 
 impl FromRelay {
     /// The error says, for people, why the text is not a message that a client understands.
@@ -135,10 +139,10 @@ fn text<'de, A: SeqAccess<'de>>(seq: &mut A) -> Result<Box<str>, A::Error> {
 
 /// A string that relays sometimes leave out, or replace by something else.
 fn optional_text<'de, A: SeqAccess<'de>>(seq: &mut A) -> Result<Box<str>, A::Error> {
-    Ok(match any(seq)? {
-        Value::String(text) => text.into(),
-        _ => "".into(),
-    })
+    let raw = seq.next_element::<&RawValue>()?.map_or("null", RawValue::get);
+    let start = |text: &str| Ok(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into());
+    let mut from = serde_json::Deserializer::from_str(raw);
+    Ok(ReadStr("a text", start).deserialize(&mut from).unwrap_or_default())
 }
 
 /// The next element whatever it is; null at the end.

@@ -113,6 +113,16 @@ fn broken_messages_are_named() {
     }
 }
 
+#[test]
+fn long_texts_are_cut_between_characters() {
+    let (long, text) = ("日".repeat(10_000), Box::<str>::from("日".repeat(1365)));
+    assert_eq!(
+        parse(&format!(r#"["NOTICE","{long}"]"#)),
+        Ok(FromRelay::Notice { text: text.clone() })
+    );
+    assert_eq!(parse(&format!(r#"["AUTH","{long}"]"#)), Ok(FromRelay::Auth { challenge: text }));
+}
+
 /// This parser reads every message that the relay writes.
 #[test]
 fn our_own_messages_are_read() {
