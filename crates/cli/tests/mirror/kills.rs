@@ -134,13 +134,22 @@ fn heal(rng: &mut TestRng) {
         ours == theirs && acknowledged.iter().all(|ids| ids.is_subset(&ours))
     });
     assert!(acknowledged.iter().all(|ids| ids.len() > 50), "there was traffic");
-    let sent =
-        |relay: &Relay| relay.metric(r#"zeolite_mirror_events_total{mirror="up",outcome="sent"}"#);
     sink.await_metric(r#"zeolite_mirror_live{mirror="up"}"#, 1);
-    let before = sent(&sink);
+    let before = duplicates_sent(&sink, &upstream, 56);
     let late = notes(55, BASE - 100, 20);
     publish(&upstream.url, &late);
     let all = ids_of(&late);
     eventually("the last connection delivers", || all.is_subset(&ids_at(&sink.url)));
-    assert_eq!(sent(&sink), before, "nothing was sent again");
+    assert_eq!(duplicates_sent(&sink, &upstream, 57), before + 1, "nothing was sent again");
+}
+
+/// The duplicates that the upstream has answered, with all that the mirror has sent by now, and one more
+/// for each call. The mirror's own counters lag by up to a second.
+fn duplicates_sent(sink: &Relay, upstream: &Relay, seed: u64) -> u64 {
+    let marker = notes(seed, BASE - 200, 1);
+    publish(&sink.url, &marker);
+    eventually("the marker arrives", || ids_of(&marker).is_subset(&ids_at(&upstream.url)));
+    // Answers are in order, so all earlier ones are counted after this.
+    WsClient::connect(&upstream.url).try_publish(&marker[0]).expect("an answer");
+    upstream.metric(r#"zeolite_events_total{verdict="duplicate"}"#)
 }
