@@ -27,8 +27,8 @@ use crate::ids::{decode_hex, push_hex};
 /// The head of a text of one byte.
 const ONE_BYTE: u8 = 1 << 1;
 
-/// The upper bits of odd heads: that of hex digits, and the first that refers to a text. Between them and
-/// below are the letters, since 64 + 32 is none.
+/// Odd heads without their lowest bit: that of hex digits, and the first that refers to a text. Letters are
+/// below [`EARLIER`], and none of them is [`HEX`].
 const HEX: usize = 32;
 const EARLIER: usize = 64;
 
