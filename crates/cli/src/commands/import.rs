@@ -13,8 +13,10 @@ mod check;
 mod input;
 mod lines;
 mod local;
+mod refusal;
 mod remote;
 mod running;
+mod size_limit;
 mod tally;
 mod window;
 
@@ -161,6 +163,14 @@ fn show(events: u64, bar: &ProgressBar) {
     bar.set_message(format!("{events} events, {rate:.0}/s"));
 }
 
+fn input_names(args: &ImportArgs) -> Vec<String> {
+    let name = |path: &PathBuf| match path.to_str() {
+        Some(input::STDIN) => "standard input".to_owned(),
+        _ => path.display().to_string(),
+    };
+    args.files.iter().map(name).collect()
+}
+
 fn report(
     ended: Ended,
     args: &ImportArgs,
@@ -168,11 +178,7 @@ fn report(
     is_stopped: bool,
 ) -> anyhow::Result<Exit> {
     let Ended { tally, result } = ended;
-    let name = |path: &PathBuf| match path.to_str() {
-        Some(input::STDIN) => "standard input".to_owned(),
-        _ => path.display().to_string(),
-    };
-    let names: Vec<_> = args.files.iter().map(name).collect();
+    let names = input_names(args);
     let seconds = start.elapsed().as_secs_f64();
     let rate = tally.total() as f64 / seconds.max(f64::EPSILON);
     terminal::say(tally.summary(&names));

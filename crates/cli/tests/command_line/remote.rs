@@ -1,25 +1,87 @@
 //! `import --to` against relays that misbehave.
 
-use std::net::{TcpListener, TcpStream};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
 use serde_json::{Value, json};
-use tokio_tungstenite::tungstenite::{self, Message, WebSocket};
-use zeolite_testkit::{Factory, TestDir};
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_tungstenite::tungstenite::{Message, WebSocket};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, id_of, ids_of};
 
 use crate::support::{TIME, test_dir};
 
 type Socket = WebSocket<TcpStream>;
 
+/// Accepts WebSockets until it is dropped. Its information document states no limits.
+struct Listener {
+    address: SocketAddr,
+    is_closed: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Listener {
+    fn start() -> (Self, mpsc::Receiver<Socket>) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        let is_closed = Arc::new(AtomicBool::new(false));
+        let closed = Arc::clone(&is_closed);
+        let (accepted, sockets) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            let streams = listener.incoming().map_while(Result::ok);
+            let streams = streams.take_while(|_| !closed.load(Ordering::SeqCst));
+            for socket in streams.filter_map(answer_http) {
+                _ = accepted.send(socket);
+            }
+        });
+        (Self { address, is_closed, thread: Some(thread) }, sockets)
+    }
+
+    fn url(&self) -> String {
+        format!("ws://{}", self.address)
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        let _wakes_the_thread = TcpStream::connect(self.address);
+        _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Answers a request for a WebSocket, or for the information document.
+fn answer_http(mut stream: TcpStream) -> Option<Socket> {
+    let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+    let mut headers = head.iter().filter_map(|line| line.split_once(": "));
+    let Some((_, key)) = headers.find(|(name, _)| name.eq_ignore_ascii_case("sec-websocket-key"))
+    else {
+        _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}");
+        return None;
+    };
+    let accept = derive_accept_key(key.as_bytes());
+    let answer = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-accept: {accept}\r\n\r\n"
+    );
+    stream.write_all(answer.as_bytes()).expect("the import listens");
+    Some(WebSocket::from_raw_socket(stream, Role::Server, None))
+}
+
 /// Serves one connection after the other, each with the next of these, and then no more.
 fn fake_relay(connections: Vec<Box<dyn FnMut(Socket) + Send>>) -> (String, JoinHandle<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("ws://{}", listener.local_addr().expect("it is bound"));
+    let (listener, sockets) = Listener::start();
+    let url = listener.url();
     let thread = thread::spawn(move || {
         for mut serve in connections {
-            let (stream, _) = listener.accept().expect("the import connects");
-            serve(tungstenite::accept(stream).expect("the import speaks WebSocket"));
+            serve(sockets.recv().expect("the import connects"));
         }
+        drop(listener);
     });
     (url, thread)
 }
@@ -103,4 +165,175 @@ fn broken_relays_end_the_import() {
     let ran = dir.run(&format!("import notes.ndjson --to {url}"));
     assert_eq!(ran.code, 1);
     assert!(ran.stderr.contains("cannot connect"), "{}", ran.stderr);
+}
+
+/// What a relay does with a message.
+enum Reaction {
+    Store,
+    Refuse(&'static str),
+    /// It sends this, and no `OK`.
+    Notice(&'static str),
+    Disconnect,
+}
+
+/// What a relay has got from an import.
+#[derive(Default)]
+struct Seen {
+    connections: usize,
+    messages: usize,
+    stored: BTreeSet<String>,
+}
+
+/// Imports events into a relay that states no limits. `react` gets the bytes of each message.
+fn import_into(
+    events: &[Value],
+    mut react: impl FnMut(usize, &Seen) -> Reaction + Send + 'static,
+) -> (CommandOutput, Seen) {
+    let (listener, sockets) = Listener::start();
+    let relay = thread::spawn(move || {
+        let mut seen = Seen::default();
+        for socket in sockets {
+            serve(socket, &mut seen, &mut react);
+        }
+        seen
+    });
+    let dir = test_dir();
+    dir.write_lines("events.ndjson", events);
+    let ran = dir.run(&format!("import events.ndjson --to {}", listener.url()));
+    drop(listener);
+    (ran, relay.join().expect("the relay got only events"))
+}
+
+fn serve(mut socket: Socket, seen: &mut Seen, react: &mut impl FnMut(usize, &Seen) -> Reaction) {
+    seen.connections += 1;
+    while let Ok(Message::Text(text)) = socket.read() {
+        let id = id_of(&serde_json::from_str::<Value>(&text).expect("JSON")[1]);
+        seen.messages += 1;
+        let answer = match react(text.len(), seen) {
+            Reaction::Store if seen.stored.insert(id.clone()) => json!(["OK", id, true, ""]),
+            Reaction::Store => json!(["OK", id, true, "duplicate: seen"]),
+            Reaction::Refuse(text) => json!(["OK", id, false, text]),
+            Reaction::Notice(text) => json!(["NOTICE", text]),
+            Reaction::Disconnect => return,
+        };
+        socket.send(Message::text(answer.to_string())).expect("the import listens");
+    }
+}
+
+/// Events whose messages have these sizes, or are as small as they can be.
+fn sized(sizes: impl IntoIterator<Item = usize>) -> Vec<Value> {
+    let mut factory = Factory::new(92);
+    let event = |(at, bytes): (usize, usize)| {
+        let padding = "x".repeat(bytes.saturating_sub(500));
+        let draft = factory.draft(0).at(TIME + at as u64).tag(&["long", &padding]);
+        draft.padded_to(bytes.saturating_sub(r#"["EVENT",]"#.len())).build()
+    };
+    sizes.into_iter().enumerate().map(event).collect()
+}
+
+/// Fails unless exactly the events above `limit` were skipped, counted and named. Returns the others.
+#[track_caller]
+fn assert_skipped(ran: &CommandOutput, events: &[Value], limit: usize) -> BTreeSet<String> {
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let mut fitting = BTreeSet::new();
+    for (at, event) in events.iter().enumerate() {
+        let bytes = json!(["EVENT", event]).to_string().len();
+        let named = format!("{} (line {}): its message has {bytes} bytes", id_of(event), at + 1);
+        assert_eq!(ran.stderr.contains(&named), bytes > limit, "{named}: {}", ran.stderr);
+        fitting.extend((bytes <= limit).then(|| id_of(event)));
+    }
+    let read = events.len() as u64;
+    let stored = fitting.len() as u64;
+    ran.assert_counts(&[("read", read), ("stored", stored), ("refused", read - stored)]);
+    fitting
+}
+
+#[test]
+fn events_above_the_stated_limit_are_skipped_without_a_lost_connection() {
+    let dir = test_dir();
+    dir.write("a.toml", "[limits]\nmessage_bytes_max = 4096\ncontent_chars_max = 1000");
+    let relay = dir.serve("db --config a.toml");
+    let events = sized([4097, 0, 4096, 150_000, 0]);
+    dir.write_lines("events.ndjson", &events);
+    let command = format!("import events.ndjson --to {}", relay.url);
+    let ran = dir.run(&command);
+    let fitting = assert_skipped(&ran, &events, 4096);
+    assert!(!ran.stderr.contains("connecting again"), "{}", ran.stderr);
+    assert_eq!(ids_of(&relay.client().query("all", &json!({}))), fitting);
+    let strict = dir.run(&format!("{command} --strict"));
+    dir.write("bad.ndjson", "{}");
+    assert_eq!(strict.code, dir.run("import bad.ndjson --db other --strict").code);
+}
+
+#[test]
+fn events_that_break_the_connection_are_found_with_few_connections() {
+    const LIMIT: usize = 128 << 10;
+    let descending = (0..12).flat_map(|at| [0, 200_000 - at * 8_000]);
+    for sizes in [
+        vec![0, 0, 153_000, 0, LIMIT, 0],
+        vec![153_000, 0],
+        vec![0, 153_000],
+        vec![153_000, 20_000, 30_000],
+        descending.collect(),
+    ] {
+        let events = sized(sizes.clone());
+        let (ran, seen) = import_into(&events, |bytes, _| {
+            if bytes > LIMIT { Reaction::Disconnect } else { Reaction::Store }
+        });
+        assert_eq!(seen.stored, assert_skipped(&ran, &events, LIMIT));
+        assert!(seen.connections <= 5, "{} connections for {sizes:?}", seen.connections);
+    }
+}
+
+#[test]
+fn events_that_get_a_notice_and_no_answer_are_skipped_on_the_same_connection() {
+    const LIMIT: usize = 256 << 10;
+    for notice in ["the message is too large", "that did not work"] {
+        let events = sized([300_000, 0, 200_000, 0, 400_000, 0]);
+        let (ran, seen) = import_into(&events, move |bytes, _| {
+            if bytes > LIMIT { Reaction::Notice(notice) } else { Reaction::Store }
+        });
+        assert_eq!(seen.stored, assert_skipped(&ran, &events, LIMIT));
+        assert_eq!(seen.connections, 1, "{notice}");
+    }
+}
+
+#[test]
+fn event_is_not_blamed_for_a_relay_that_restarts() {
+    let twice_at_the_large_one = |bytes, seen: &Seen| bytes > 100_000 && seen.connections <= 2;
+    let at_everything_for_a_while =
+        |bytes, seen: &Seen| (bytes > 100_000 || seen.connections > 1) && seen.connections <= 4;
+    let cases: [fn(usize, &Seen) -> bool; 2] = [twice_at_the_large_one, at_everything_for_a_while];
+    for is_restarting in cases {
+        let events = sized([0, 153_000, 160_000]);
+        let (ran, seen) = import_into(&events, move |bytes, seen| {
+            if is_restarting(bytes, seen) { Reaction::Disconnect } else { Reaction::Store }
+        });
+        assert_eq!(seen.stored, assert_skipped(&ran, &events, usize::MAX));
+    }
+}
+
+#[test]
+fn relay_that_takes_nothing_fails_the_import_and_no_event_is_blamed() {
+    let cases: [fn() -> Reaction; 2] = [|| Reaction::Disconnect, || Reaction::Notice("no")];
+    for reaction in cases {
+        let (ran, _) = import_into(&sized([153_000, 20_000]), move |_, _| reaction());
+        assert_eq!((ran.code, ran.count("refused")), (1, 0), "{ran:?}");
+    }
+}
+
+#[test]
+fn rate_limit_in_any_form_slows_down_on_the_same_connection() {
+    let cases: [fn() -> Reaction; 2] = [
+        || Reaction::Notice("rate limited"),
+        || Reaction::Refuse("ERROR: rate-limited: not so fast"),
+    ];
+    for reaction in cases {
+        let events = sized((0..60).map(|at| if at == 30 { 153_000 } else { 0 }));
+        let (ran, seen) = import_into(&events, move |_, seen| {
+            if seen.messages % 25 >= 23 { reaction() } else { Reaction::Store }
+        });
+        assert_eq!(seen.stored, assert_skipped(&ran, &events, usize::MAX));
+        assert_eq!(seen.connections, 1);
+    }
 }

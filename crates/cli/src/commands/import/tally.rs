@@ -112,7 +112,7 @@ impl Tally {
 }
 
 impl Place {
-    fn name(self, names: &[String]) -> String {
+    pub(super) fn name(self, names: &[String]) -> String {
         match names {
             [_] => format!("line {}", self.line),
             names => format!("{}:{}", names[self.file], self.line),
