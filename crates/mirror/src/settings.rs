@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use sha2::{Digest, Sha256};
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{Filter, Kind, Timestamp, npubs_to_hex};
 use zeolite_settings::*;
@@ -47,7 +48,7 @@ settings! { pub struct Settings {
     /// The upstream.
     url: RelayAddress = "ws://localhost",
         from_text("a ws or wss URL", |text| RelayAddress::parse(text).ok()).required();
-    /// The name in metrics and logs; the URL's host unless it is given.
+    /// The name in metrics and logs; unless it is given, the URL's host, with a suffix if that is taken.
     name: String, text_if("1 to 64 letters, digits, dots, dashes, colons and underscores", |text| {
         text.len() <= NAME_CHARS_MAX && text.chars().all(is_name_char)
     });
@@ -129,7 +130,9 @@ impl Settings {
     /// Moves `since` and `until` into the filter, and names the mirror if it has no name. Fails if
     /// the settings contradict each other or one of the `others`.
     pub fn complete(&mut self, others: &[Self]) -> Result<(), String> {
-        let Self { filter, since, until, name, url, .. } = self;
+        // Before an age, which is another time at each start, becomes part of the filter.
+        let suffix = self.name_suffix();
+        let Self { filter, since, until, .. } = self;
         for (key, given, within) in
             [("since", since.take(), &mut filter.since), ("until", until.take(), &mut filter.until)]
         {
@@ -141,14 +144,38 @@ impl Settings {
         if filter.matches_nothing() {
             return Err("the filter matches nothing".to_owned());
         }
-        if name.is_empty() {
-            let host = url.authority().chars();
-            *name = host.filter(|c| is_name_char(*c)).take(NAME_CHARS_MAX).collect();
+        if self.name.is_empty() {
+            self.name = self.default_name(&suffix, others);
         }
-        if others.iter().any(|other| other.name == *name) {
-            return Err(format!("the name {name:?} is there twice"));
+        if others.iter().any(|other| other.name == self.name) {
+            return Err(format!("the name {:?} is there twice", self.name));
         }
         Ok(())
+    }
+
+    /// Tells mirrors of one host apart wherever they stand in the file. Names are public and a path
+    /// may be a secret, so it is a hash, and too short to identify a long path.
+    fn name_suffix(&self) -> String {
+        let ways = [self.dir.is_down(), self.dir.is_up()].map(u8::from);
+        let text = format!("{} {}", self.url.url(), self.filter);
+        faster_hex::hex_string(&Sha256::new_with_prefix(ways).chain_update(text).finalize()[..3])
+    }
+
+    /// The host, with `suffix` and then a number if `others` have taken it. A mere copy of the table
+    /// that has a name is a mistake, so that name counts as free and is then refused.
+    fn default_name(&self, suffix: &str, others: &[Self]) -> String {
+        let with_tail = |tail: String| {
+            let host = self.url.authority().chars().filter(|c| is_name_char(*c));
+            host.take(NAME_CHARS_MAX - tail.len()).chain(tail.chars()).collect::<String>()
+        };
+        let numbered = (2..=others.len()).map(|number| format!("-{suffix}-{number}"));
+        let mut names =
+            [String::new(), format!("-{suffix}")].into_iter().chain(numbered).map(with_tail);
+        let is_free = |name: &String| {
+            let owner = others.iter().find(|other| other.name == *name);
+            owner.is_none_or(|owner| *owner == Self { name: name.clone(), ..self.clone() })
+        };
+        names.find(is_free).expect("there are more names than others")
     }
 
     /// Whether the mirror ends by itself.
@@ -214,6 +241,30 @@ mod tests {
             assert_eq!(settings.deletions(), expected.map(read), "{filter}");
         }
     }
+
+    fn names(tables: &[(&str, u64)]) -> Result<Vec<String>, String> {
+        let mut mirrors: Vec<Settings> = Vec::new();
+        for (url, since) in tables {
+            let url = RelayAddress::parse(url).expect("a URL");
+            let mut mirror = Settings { url, since: Some(*since), ..Settings::default() };
+            mirror.complete(&mirrors)?;
+            mirrors.push(mirror);
+        }
+        Ok(mirrors.into_iter().map(|mirror| mirror.name).collect())
+    }
+
+    #[test]
+    fn mirrors_of_one_host_get_names_that_do_not_depend_on_time_or_place() {
+        let first = names(&[("ws://a", 1), ("ws://a/x", 1), ("ws://a/y", 1)]).expect("names");
+        let later = names(&[("ws://a", 2), ("ws://a/y", 2), ("ws://a/x", 2)]).expect("names");
+        assert_eq!(first[0], "a");
+        assert_eq!([&first[1], &first[2]], [&later[2], &later[1]]);
+        let long = format!("ws://{}", "a".repeat(70));
+        let alike = names(&[(&long, 1), (&long, 2), (&long, 3), (&long, 4)]).expect("names");
+        assert!(alike.iter().all(|name| name.len() == NAME_CHARS_MAX), "{alike:?}");
+        assert!(names(&[("ws://a", 1), ("ws://a", 2), ("ws://a", 2)]).is_err());
+    }
+
     #[test]
     fn times_are_absolute_or_ages() {
         for (text, expected) in [
