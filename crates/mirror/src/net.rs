@@ -12,6 +12,7 @@
 mod connection;
 mod connector;
 mod store;
+mod up_policy;
 
 pub use connection::Connection;
 pub use connector::{ConnectionError, Connector};
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_proto::EventId;
 
 use store::StoreWorker;
+use up_policy::{UpPolicy, Verdict};
 
 use crate::machine::{Effect, Input, Machine, Progress, Side, Summary};
 use crate::settings::Settings;
@@ -63,6 +65,7 @@ struct Worker<S> {
     /// One of these is the target.
     relay: Option<Connection>,
     store: Option<StoreWorker<S>>,
+    up_policy: Option<UpPolicy>,
     signer: Option<LoginSigner>,
     progress: watch::Sender<Progress>,
     summary: Option<Summary>,
@@ -75,6 +78,7 @@ impl<S: LocalStore> Mirror<S> {
         let (follow, mut followed) = mpsc::channel(FOLLOWED_BATCHES_MAX);
         // Many mirrors must not come back at the same moment.
         let seed = RandomState::new().hash_one(()) as u32;
+        let up_policy = UpPolicy::new(&self.settings);
         let (machine, relay, store) = match self.target {
             Target::Store(store) => {
                 let filter = self.settings.filter.clone();
@@ -92,6 +96,7 @@ impl<S: LocalStore> Mirror<S> {
             upstream: Connection::new(self.upstream, true),
             relay,
             store,
+            up_policy,
             signer: self.signer,
             progress: self.progress,
             summary: None,
@@ -123,6 +128,9 @@ impl<S: LocalStore> Mirror<S> {
                     worker.handle(Side::From, Input::DeadlineReached);
                 }
                 _ = every_second.tick() => worker.publish_progress(true),
+                verdicts = next_verdicts(&mut worker.up_policy) => {
+                    verdicts.into_iter().for_each(|verdict| worker.obey(verdict));
+                }
                 Some(events) = followed.recv() => {
                     let inputs = events.into_iter().map(Input::LocalLive);
                     inputs.for_each(|input| worker.handle(Side::From, input));
@@ -145,6 +153,13 @@ async fn next(relay: &mut Option<Connection>) -> Vec<Input> {
     }
 }
 
+async fn next_verdicts(up_policy: &mut Option<UpPolicy>) -> Vec<Verdict> {
+    match up_policy {
+        Some(up_policy) => up_policy.next().await,
+        None => std::future::pending().await,
+    }
+}
+
 async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -154,12 +169,41 @@ async fn until(deadline: Option<Instant>) {
 
 impl<S: LocalStore> Worker<S> {
     fn handle(&mut self, side: Side, input: Input) {
+        if let (Side::From, Input::Disconnected { .. }, Some(up_policy)) =
+            (side, &input, &mut self.up_policy)
+        {
+            up_policy.forget_events();
+        }
         self.machine.handle(self.start.elapsed(), side, input);
+    }
+
+    fn obey(&mut self, verdict: Verdict) {
+        match verdict {
+            Verdict::Pass(message) => self.upstream.send(message),
+            Verdict::Refuse(input) => self.handle(Side::From, input),
+        }
+    }
+
+    /// Returns the effect, unless it sends an event that the policy program must see first.
+    fn apply_up_policy(&mut self, side: Side, effect: Effect) -> Option<Effect> {
+        let (Side::From, Some(up_policy)) = (side, &mut self.up_policy) else {
+            return Some(effect);
+        };
+        match effect {
+            Effect::Send(message) => up_policy.intercept(message).map(Effect::Send),
+            Effect::Reconnect { .. } => {
+                up_policy.forget_events();
+                Some(effect)
+            }
+            effect => Some(effect),
+        }
     }
 
     fn carry_out_all(&mut self) {
         while let Some((side, effect)) = self.machine.poll() {
-            self.carry_out(side, effect);
+            if let Some(effect) = self.apply_up_policy(side, effect) {
+                self.carry_out(side, effect);
+            }
         }
         self.publish_progress(false);
     }

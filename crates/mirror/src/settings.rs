@@ -74,6 +74,8 @@ settings! { pub struct Settings {
     timeout_s: u64 = 30, integer(1, 3_600);
     /// File with the secret key for logins (NIP-42), which only its owner may read.
     auth_key_file: Option<PathBuf>, optional(path());
+    /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
+    up_plugin: Option<String>, optional(parsed("a text"));
     fields {
         /// End after the first complete catch-up instead of staying live.
         once: bool = false;
@@ -130,6 +132,9 @@ impl Settings {
     /// Moves `since` and `until` into the filter, and names the mirror if it has no name. Fails if
     /// the settings contradict each other or one of the `others`.
     pub fn complete(&mut self, others: &[Self]) -> Result<(), String> {
+        if self.up_plugin.is_some() && !self.dir.is_up() {
+            return Err("up_plugin needs dir = \"up\" or \"both\"".to_owned());
+        }
         // Before an age, which is another time at each start, becomes part of the filter.
         let suffix = self.name_suffix();
         let Self { filter, since, until, .. } = self;

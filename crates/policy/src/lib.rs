@@ -31,6 +31,7 @@ pub use moderation::Moderation;
 pub use network::Network;
 pub use plugin::{
     FailMode, PluginEffect, PluginFault, PluginSource, PluginState, Ruling, push_question,
+    push_stored_question,
 };
 pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,

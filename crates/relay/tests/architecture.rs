@@ -22,6 +22,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
     (
         "mirror",
         &[
+            "zeolite-policy",
             "zeolite-proto",
             "zeolite-reconcile",
             "zeolite-settings",

@@ -48,6 +48,16 @@ pub fn push_question(
     out.extend_from_slice(b"}\n");
 }
 
+/// Appends the question about an event, given as JSON on one line, that is about to be sent to
+/// another relay.
+pub fn push_stored_question(out: &mut Vec<u8>, event: &str, now: Timestamp) {
+    out.extend_from_slice(br#"{"type":"new","event":"#);
+    out.extend_from_slice(event.as_bytes());
+    let rest = format!(r#","receivedAt":{now},"sourceType":"Stored","sourceInfo":"""#);
+    out.extend_from_slice(rest.as_bytes());
+    out.extend_from_slice(b"}\n");
+}
+
 #[derive(Deserialize)]
 struct Answer {
     id: String,
