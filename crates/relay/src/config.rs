@@ -46,6 +46,15 @@ pub struct Resolved {
     sources: BTreeMap<String, String>,
 }
 
+/// A `[[mirror]]` table before it is completed. It is equal at each load while the operator leaves it
+/// alone, whatever the time and wherever it stands in the file.
+#[derive(Clone, PartialEq)]
+pub(crate) struct WrittenMirror {
+    settings: zeolite_mirror::Settings,
+    /// `since` and `until` as texts, since an age stands for another time at each load.
+    times: Vec<(&'static str, Option<String>)>,
+}
+
 impl Resolved {
     /// The configuration in force, as a file with the source of each value.
     pub fn to_toml(&self) -> String {
@@ -71,6 +80,20 @@ impl Resolved {
             _ => key,
         });
         names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    pub(crate) fn written_mirror(&self, at: usize) -> WrittenMirror {
+        let mut settings = zeolite_mirror::Settings::default();
+        let mut times = Vec::new();
+        for Setting { name, key, mut set, .. } in settings.settings(&format!("mirror.{at}")) {
+            let Some(value) = self.values.get(&key) else { continue };
+            if matches!(name, "since" | "until") {
+                times.push((name, text(value)));
+            } else {
+                let _was_valid_at_the_load = set(value);
+            }
+        }
+        WrittenMirror { settings, times }
     }
 
     /// Where the first of these stands that is not a default.

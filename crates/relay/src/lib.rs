@@ -33,12 +33,11 @@ pub use crate::http::Monitor;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{HttpState, Tls, accept};
 use crate::jobs::cluster::{Identity, Node};
-use crate::jobs::mirrors;
+use crate::jobs::mirrors::{self, MirrorStatus};
 use crate::jobs::removal::Remover;
 use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
-use crate::metrics::Metrics;
 use crate::server::suspend::SuspendedConn;
-use crate::server::{AppState, Core, OpenStore};
+use crate::server::{AppState, Core, Inherited, OpenStore};
 use crate::system::raise_descriptor_limit;
 
 /// SIGHUP ends a process that does not handle it.
@@ -53,7 +52,10 @@ pub async fn ignore_hangups() {
 /// and the relay, which runs until it is stopped or dropped.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
     let (listener, certificate) = (listen(config.listen)?, Certificate::load(&config.tls)?);
-    let mut relay = Relay::open(config, &listener, None, Arc::default())?;
+    let start_mirrors = |core: &Core| {
+        core.config().mirror.iter().map(|settings| mirrors::start(core, settings)).collect()
+    };
+    let mut relay = Relay::open(config, &listener, &mut None, Inherited::default(), start_mirrors)?;
     let tasks = TlsTasks::new(relay.core.runtime().handle());
     relay.serve(Vec::new(), certificate.zip(Some(tasks)));
     Ok((listener.local_addr()?, relay.core))
@@ -79,20 +81,43 @@ struct Relay {
 }
 
 impl Relay {
-    /// Does everything that can fail, and nothing that clients notice.
+    /// Does everything that can fail, and nothing that clients notice. `prepare_mirrors` is the last
+    /// step that can fail.
+    ///
+    /// It takes `store`, and opens the store if there is none. After an error `store` holds the store
+    /// if that is still open.
     fn open(
         mut config: Config,
         listener: &std::net::TcpListener,
-        store: Option<OpenStore>,
-        metrics: Arc<Metrics>,
+        store: &mut Option<OpenStore>,
+        inherited: Inherited,
+        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<Self> {
         let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
         let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
         let identity = Identity::load(&config)?;
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
-        let core = Core::open(&config, connections_max, store, metrics)?;
-        let remover = Remover::start(&core).context("start administration")?;
-        let node = identity.map(|identity| Node::start(&config, identity, &core, remover.clone()));
+        let mut core = Core::open(&config, connections_max, store.take(), inherited)?;
+        match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
+            Ok((http, listener)) => {
+                Ok(Self { http, listener: Some(listener), accepting: None, core })
+            }
+            Err(error) => {
+                *store = core.suspend().1;
+                Err(error)
+            }
+        }
+    }
+
+    fn open_http(
+        config: Config,
+        identity: Option<Identity>,
+        listener: &std::net::TcpListener,
+        core: &Core,
+        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
+    ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
+        let remover = Remover::start(core).context("start administration")?;
+        let node = identity.map(|identity| Node::start(&config, identity, core, remover.clone()));
         let node = node.transpose()?;
         let listener =
             core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
@@ -102,13 +127,11 @@ impl Relay {
             let listener =
                 listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
-            core.spawn(Monitor::of_relay(&core, node.clone()).serve(listener));
+            core.spawn(Monitor::of_relay(core, node.clone()).serve(listener));
         }
-        let mirrors = config.mirror.iter().map(|settings| mirrors::start(&core, settings));
-        let mirrors = mirrors.collect::<Result<_, _>>()?;
+        let mirrors = prepare_mirrors(core)?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
-        let http = Arc::new(HttpState::new(config, addr, &core, mirrors, remover, node));
-        Ok(Self { http, listener: Some(listener), accepting: None, core })
+        Ok((Arc::new(HttpState::new(config, addr, core, mirrors, remover, node)), listener))
     }
 
     /// Resumes these connections, and accepts new ones.

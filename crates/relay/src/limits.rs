@@ -352,6 +352,13 @@ pub(crate) const STOP_MAX: Duration = Duration::from_millis(4500);
 /// The part of it in which events that are under way are answered. In the rest connections close.
 pub(crate) const STOP_ANSWERS_MAX: Duration = Duration::from_millis(3000);
 
+/// How long all mirrors that are stopped together may take to end. One waits half a second for its
+/// upstream to close the connection.
+pub(crate) const MIRRORS_END_MAX: Duration = Duration::from_secs(2);
+
+/// How long their threads may take after that, which read the store or look up a host.
+pub(crate) const MIRROR_THREADS_END_MAX: Duration = Duration::from_millis(500);
+
 // Cluster.
 
 /// How often a node saves its position in the stream. After a restart it reads that much again.

@@ -12,8 +12,9 @@ use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use zeolite_cluster::PublishQueue;
 use zeolite_proto::{Event, Seq};
 use zeolite_search::SearchKinds;
@@ -27,7 +28,10 @@ use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{AdmitterIn, AnswerTicket, Ingest};
-use crate::limits::{ACTIVITY_SAMPLE_S, LOG_PERIOD_S, RETURN_MEMORY_S, STOP_ANSWERS_MAX, STOP_MAX};
+use crate::limits::{
+    ACTIVITY_SAMPLE_S, EPHEMERALS_FOLLOWED_MAX, LOG_PERIOD_S, MIRRORS_END_MAX, RETURN_MEMORY_S,
+    STOP_ANSWERS_MAX, STOP_MAX,
+};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
@@ -38,9 +42,34 @@ use crate::{conn, data_dir};
 
 pub(crate) type OpenStore = (Store, Admitter, Committer);
 
+/// What a core takes over from the one before a reload, so that counters continue and mirrors miss
+/// no event.
+#[derive(Clone)]
+pub(crate) struct Inherited {
+    pub(crate) metrics: Arc<Metrics>,
+    /// The newest event that was fanned out.
+    pub(crate) newest: watch::Sender<Seq>,
+    /// Every ephemeral event, for mirrors that send them up.
+    pub(crate) ephemeral_feed: broadcast::Sender<Event>,
+}
+
+impl Default for Inherited {
+    fn default() -> Self {
+        Self {
+            metrics: Arc::default(),
+            newest: watch::Sender::default(),
+            ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
+        }
+    }
+}
+
 pub struct Core {
     /// `None` once it was stopped.
     running: Option<(Runtime, Threads)>,
+    config: Arc<Config>,
+    inherited: Inherited,
+    /// The tasks of [`Core::spawn_mirror`].
+    mirrors: TaskTracker,
     /// Cancelled by [`Core::start_jobs`].
     pub(crate) serving: CancellationToken,
     /// Cancelled when it stops, and with it the tasks that [`Core::spawn`] runs.
@@ -51,7 +80,7 @@ pub struct Core {
 
 impl Core {
     pub fn start(config: &Config, connections_max: usize) -> anyhow::Result<Self> {
-        let core = Self::open(config, connections_max, None, Arc::default())?;
+        let core = Self::open(config, connections_max, None, Inherited::default())?;
         core.start_jobs();
         Ok(core)
     }
@@ -61,7 +90,7 @@ impl Core {
         config: &Config,
         connections_max: usize,
         store: Option<OpenStore>,
-        metrics: Arc<Metrics>,
+        inherited: Inherited,
     ) -> anyhow::Result<Self> {
         let opened = store
             .map_or_else(|| data_dir::open(&config.db, data_dir::store_options(config)), Ok)
@@ -73,11 +102,14 @@ impl Core {
         }
         let runtime = runtime.thread_name("socket").enable_all().build();
         let runtime = runtime.context("start the runtime")?;
-        let threads = threads::start(config, opened, metrics, connections_max)?;
+        let threads = threads::start(config, opened, inherited.clone(), connections_max)?;
         let (stopping, failed) = (CancellationToken::new(), threads.failed.clone());
         let timer = every_second(&threads);
         let core = Self {
             running: Some((runtime, threads)),
+            config: Arc::new(config.clone()),
+            inherited,
+            mirrors: TaskTracker::new(),
             serving: CancellationToken::new(),
             stopping,
             failed,
@@ -108,6 +140,14 @@ impl Core {
         &self.running().1.store
     }
 
+    pub(crate) fn config(&self) -> &Arc<Config> {
+        &self.config
+    }
+
+    pub(crate) fn inherited(&self) -> &Inherited {
+        &self.inherited
+    }
+
     pub(crate) fn admitter(&self) -> &Sender<AdmitterIn> {
         &self.running().1.admitter
     }
@@ -121,15 +161,29 @@ impl Core {
         self.runtime().spawn(async move { token.run_until_cancelled(task).await });
     }
 
+    /// Runs a task that ends by itself once the core is stopping. [`Core::stop`] waits for it.
+    pub(crate) fn spawn_mirror(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.mirrors.spawn_on(task, self.runtime().handle());
+    }
+
     /// Stops in order: answers what is under way, closes every connection, ends the threads. Takes
     /// at most `STOP_MAX`.
     pub fn stop(&mut self) {
         let Some((runtime, Threads { app, .. })) = &self.running else { return };
         self.stopping.cancel();
-        // The timer needs the runtime around it when it is made.
-        let closed = async { tokio::time::timeout(STOP_MAX, close_connections(app)).await };
-        if runtime.block_on(closed).is_err() {
+        self.mirrors.close();
+        // The timers need the runtime around them when they are made.
+        let (clients, mirrors) = runtime.block_on(async {
+            tokio::join!(
+                timeout(STOP_MAX, close_connections(app)),
+                timeout(MIRRORS_END_MAX, self.mirrors.wait()),
+            )
+        });
+        if clients.is_err() {
             tracing::warn!("some clients did not finish in time");
+        }
+        if mirrors.is_err() {
+            tracing::warn!("some mirrors did not end in time");
         }
         self.end_threads();
     }
@@ -165,7 +219,7 @@ impl Drop for Core {
 /// Answers what is under way, then closes every connection and waits for the last frames.
 async fn close_connections(app: &AppState) {
     app.registry.stop_reading();
-    if tokio::time::timeout(STOP_ANSWERS_MAX, app.ingest.idle()).await.is_err() {
+    if timeout(STOP_ANSWERS_MAX, app.ingest.idle()).await.is_err() {
         tracing::warn!("some events were not answered in time");
     }
     app.registry.close_all();
@@ -183,8 +237,6 @@ pub struct AppState {
     pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
-    /// Every ephemeral event, for mirrors that send them up.
-    pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     /// Events for the stream, in a cluster that has one.
     pub(crate) publish_queue: Option<Arc<PublishQueue<AnswerTicket>>>,
     /// The newest event that was fanned out.

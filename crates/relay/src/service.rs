@@ -3,7 +3,8 @@
 //! A reload and an upgrade work in the same way: suspend the connections, stop the relay, start
 //! another, and resume the connections in it. In an upgrade the other one is in a new process. If it
 //! does not start, this process starts one with the configuration that it had. Sockets stay open
-//! throughout, so clients notice only a pause.
+//! throughout, so clients notice only a pause. Mirrors continue through a reload as long as the store
+//! stays open.
 
 mod channel;
 pub mod control;
@@ -29,10 +30,10 @@ use crate::config::{Config, Resolved};
 use crate::data_dir::store_options;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::jobs::cluster::check_servers;
+use crate::jobs::mirrors::{MirrorSet, MirrorSetup};
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
-use crate::metrics::Metrics;
 use crate::server::suspend::SuspendedConn;
-use crate::server::{OpenStore, return_memory};
+use crate::server::{Core, Inherited, OpenStore, return_memory};
 use crate::system::log::Log;
 use crate::system::systemd;
 use crate::{Relay, listen};
@@ -57,6 +58,8 @@ pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
 
 /// The parts of a process that outlive a reload.
 struct Service<'a> {
+    /// Dropped before the relay, whose threads cannot end while mirrors refer to it.
+    mirrors: MirrorSet,
     /// `None` while connections are suspended, and if no relay could be started afterwards.
     relay: Option<Relay>,
     /// Set by an upgrade.
@@ -68,7 +71,8 @@ struct Service<'a> {
     /// `None` if the store's file system cannot hold a socket.
     control: Option<UnixListener>,
     certificate: Option<Arc<Certificate>>,
-    metrics: Arc<Metrics>,
+    mirror_setups: Arc<[MirrorSetup]>,
+    inherited: Inherited,
     stop: CancellationToken,
     hangups: unix::Signal,
     tls: TlsTasks,
@@ -99,6 +103,7 @@ impl<'a> Service<'a> {
             runtime.thread_name("service").enable_all().build().context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let certificate = Certificate::load(&resolved.config.tls)?;
+        let mirror_setups = MirrorSetup::load_all(&resolved)?.into();
         check_servers(&resolved.config, &runtime)?;
         let Handover { listener, control, connections } = match &mut predecessor {
             Some(predecessor) => predecessor.take_over(&mut resolved.config)?,
@@ -109,10 +114,11 @@ impl<'a> Service<'a> {
             },
         };
         let mut service = Self {
+            mirrors: MirrorSet::default(),
             relay: None,
             successor: None,
             addr: listener.local_addr().context("read the listening address")?,
-            metrics: Arc::default(),
+            inherited: Inherited::default(),
             stop: CancellationToken::new(),
             tls: TlsTasks::new(runtime.handle()),
             resolved,
@@ -120,11 +126,12 @@ impl<'a> Service<'a> {
             listener,
             control,
             certificate,
+            mirror_setups,
             hangups,
             runtime,
             log,
         };
-        let relay = service.open_again()?;
+        let relay = service.open_as_before(&mut None)?;
         // Only the process that holds the store may replace the socket.
         service.control = service.control.or_else(|| control::listen(&service.resolved.config.db));
         stop_on_signal(&service.runtime, service.stop.clone())?;
@@ -138,13 +145,37 @@ impl<'a> Service<'a> {
         Ok(service)
     }
 
-    fn open(&self, config: &Config, store: Option<OpenStore>) -> anyhow::Result<Relay> {
-        Relay::open(config.clone(), &self.listener, store, Arc::clone(&self.metrics))
+    /// See [`Relay::open`] for `store`.
+    fn open(
+        &mut self,
+        config: Config,
+        setups: &[MirrorSetup],
+        store: &mut Option<OpenStore>,
+    ) -> anyhow::Result<Relay> {
+        if store.is_none() {
+            // LMDB cannot be opened twice in one process.
+            self.mirrors.stop();
+        }
+        let prepare_mirrors = |core: &Core| self.mirrors.update(core, setups);
+        Relay::open(config, &self.listener, store, self.inherited.clone(), prepare_mirrors)
     }
 
     /// Opens a relay with the configuration in force.
-    fn open_again(&self) -> anyhow::Result<Relay> {
-        self.open(&self.resolved.config, None)
+    fn open_as_before(&mut self, store: &mut Option<OpenStore>) -> anyhow::Result<Relay> {
+        let setups = Arc::clone(&self.mirror_setups);
+        self.open(self.resolved.config.clone(), &setups, store)
+    }
+
+    /// The same, with patience: a killed process, or a task of the stopped relay, may hold the store
+    /// for another moment.
+    fn reopen(&mut self, mut store: Option<OpenStore>) -> anyhow::Result<Relay> {
+        for _ in 1..REOPEN_ATTEMPTS {
+            if let Ok(relay) = self.open_as_before(&mut store) {
+                return Ok(relay);
+            }
+            std::thread::sleep(REOPEN_PAUSE);
+        }
+        self.open_as_before(&mut store)
     }
 
     fn resume(&mut self, mut relay: Relay, connections: Vec<SuspendedConn>) {
@@ -152,12 +183,14 @@ impl<'a> Service<'a> {
             connections,
             self.certificate.clone().map(|certificate| (certificate, self.tls.clone())),
         );
+        self.mirrors.resume(&relay.core);
         self.relay = Some(relay);
     }
 
     fn suspend(&mut self) -> anyhow::Result<(Vec<SuspendedConn>, Option<OpenStore>, Instant)> {
         let mut core = self.relay.take().context("the relay has stopped")?.stop_accepting();
         let start = Instant::now();
+        self.mirrors.pause();
         let (connections, store) = core.suspend();
         Ok((connections, store, start))
     }
@@ -166,14 +199,10 @@ impl<'a> Service<'a> {
     fn roll_back(
         &mut self,
         connections: Vec<SuspendedConn>,
+        store: Option<OpenStore>,
         error: anyhow::Error,
     ) -> anyhow::Error {
-        // A killed process, or a task of the stopped relay, may hold the store for another moment.
-        let retry = |_| {
-            std::thread::sleep(REOPEN_PAUSE);
-            self.open_again()
-        };
-        match (1..REOPEN_ATTEMPTS).fold(self.open_again(), |opened, _| opened.or_else(retry)) {
+        match self.reopen(store) {
             Ok(relay) => {
                 self.resume(relay, connections);
                 error
@@ -198,6 +227,7 @@ impl<'a> Service<'a> {
                     tracing::info!("stopping; a second signal stops at once");
                     systemd::notify("STOPPING=1");
                     control::remove(&self.resolved.config.db);
+                    self.mirrors.stop();
                     drop(self.listener);
                     self.relay = None;
                     tracing::info!("stopped");
@@ -209,8 +239,10 @@ impl<'a> Service<'a> {
                         "a thread of the relay panicked; see the log"
                     );
                     tracing::warn!("the disk failed; opening the store again");
+                    self.mirrors.stop();
                     self.relay = None;
-                    self.resume(self.open_again()?, Vec::new());
+                    let relay = self.reopen(None)?;
+                    self.resume(relay, Vec::new());
                 }
                 Input::Hangup => _ = self.change("reload", Self::reload),
                 Input::Command(mut channel) => {
@@ -265,13 +297,22 @@ impl<'a> Service<'a> {
         let certificate = Certificate::load(&resolved.config.tls)?;
         Log::check(&resolved.config)?;
         check_policy_program(&resolved.config)?;
+        let setups = MirrorSetup::load_all(&resolved)?;
         check_servers(&resolved.config, &self.runtime)?;
         let keeps_store = store_options(&resolved.config) == store_options(old);
 
+        if !keeps_store {
+            // Before the pause, so that clients do not wait for it.
+            self.mirrors.stop();
+        }
         let (connections, store, start) = self.suspend()?;
-        let relay = match self.open(&resolved.config, store.filter(|_| keeps_store)) {
+        let mut store = store.filter(|_| keeps_store);
+        let relay = match self.open(resolved.config.clone(), &setups, &mut store) {
             Ok(relay) => relay,
-            Err(error) => return Err(self.roll_back(connections, error)),
+            Err(error) => {
+                let store = store.filter(|_| keeps_store);
+                return Err(self.roll_back(connections, store, error));
+            }
         };
         let changed = resolved.changed_since(&self.resolved).join(", ");
         let changed = if changed.is_empty() { "no setting" } else { &changed };
@@ -279,6 +320,7 @@ impl<'a> Service<'a> {
             .push(format!("reloaded; changed: {changed}; {}", describe_pause(&connections, start)));
         self.log.configure(&resolved.config);
         (self.resolved, self.certificate) = (resolved, certificate);
+        self.mirror_setups = setups.into();
         self.resume(relay, connections);
         Ok(report.join("\n"))
     }
@@ -286,13 +328,14 @@ impl<'a> Service<'a> {
     /// Returns a report for the operator.
     fn upgrade(&mut self) -> anyhow::Result<String> {
         let mut successor = Successor::start()?;
+        self.mirrors.stop();
         let (connections, store, start) = self.suspend()?;
         drop(store);
         let (config, control) = (&self.resolved.config, self.control.as_ref());
         if let Err(error) = successor.hand_over(config, &self.listener, control, &connections) {
             // This ends it, and so frees the store.
             let error = successor.abort(error);
-            return Err(self.roll_back(connections, error));
+            return Err(self.roll_back(connections, None, error));
         }
         let Successor { version, pid, .. } = &successor;
         let report = format!(
@@ -308,7 +351,7 @@ impl<'a> Service<'a> {
     /// passes signals on.
     fn retire(mut self) -> anyhow::Result<()> {
         let successor = self.successor.context("the relay could not start again; see the log")?;
-        drop((self.listener, self.control, self.metrics));
+        drop((self.listener, self.control, self.inherited));
         return_memory();
         let mut process = successor.process;
         let pid =

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::Value;
-use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, WsClient, eventually};
 
 use crate::support::{TIME, test_dir};
 
@@ -39,20 +39,24 @@ fn health(relay: &RelayProcess) -> Option<String> {
     std::io::read_to_string(socket).ok()
 }
 
-/// Events are refused while the disk fails, and taken again by the same process on the same address afterwards.
-/// When LMDB could not write its meta page it has to be opened again, which ends connections.
-#[test]
-fn writes_resume_when_the_disk_works_again() {
-    let dir = test_dir();
+fn serve_with_shim(dir: &TestDir, flags: &str) -> RelayProcess {
     dir.write("shim.c", SHIM.as_bytes());
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-o", "shim.so", "shim.c"])
         .current_dir(dir.path(""))
         .status();
     assert!(built.expect("a C compiler").success());
-    let mut command = dir.command("serve --listen 127.0.0.1:0 --db db");
+    let mut command = dir.command(&format!("serve --listen 127.0.0.1:0 --db db {flags}"));
     command.env("LD_PRELOAD", dir.path("shim.so"));
-    let relay = RelayProcess::start(&mut command);
+    RelayProcess::start(&mut command)
+}
+
+/// Events are refused while the disk fails, and taken again by the same process on the same address afterwards.
+/// When LMDB could not write its meta page it has to be opened again, which ends connections.
+#[test]
+fn writes_resume_when_the_disk_works_again() {
+    let dir = test_dir();
+    let relay = serve_with_shim(&dir, "");
     let mut factory = Factory::new(1);
     let mut note = |at| factory.note(0, TIME + at, "x");
     let first = note(0);
@@ -77,4 +81,18 @@ fn writes_resume_when_the_disk_works_again() {
     drop(relay);
     assert_eq!(dir.export("db").len(), stored);
     dir.ok("check --db db");
+}
+
+#[test]
+fn mirror_starts_again_on_the_store_that_was_opened_again() {
+    let dir = test_dir();
+    let upstream = dir.serve("upstream");
+    dir.write("a.toml", format!("[[mirror]]\nname = 'm'\nurl = '{}'", upstream.url));
+    let relay = serve_with_shim(&dir, "--config a.toml");
+    relay.await_metric("zeolite_mirror_live{mirror=\"m\"}", 1);
+    dir.write("meta-fails", b"");
+    upstream.client().publish(&Factory::new(1).note(0, TIME, "x"));
+    eventually("the store has failed", || relay.log().contains("opening the store again"));
+    std::fs::remove_file(dir.path("meta-fails")).expect("it was made");
+    eventually("the note is stored", || dir.export("db").len() == 1);
 }

@@ -94,8 +94,9 @@ fn one_mistake_changes_nothing() {
         ("log_file = 'no/log'", "cannot write log_file"),
         ("policy.plugin = './missing.py -v'", "no file ./missing.py"),
         ("[tls]\ncertificate_file = 'a.toml'\nkey_file = 'a.toml'", "has no certificate"),
-        // This one is found after the connections were suspended.
         ("[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'missing.key'", "missing.key"),
+        // This one is found after the connections were suspended.
+        (&format!("metrics.listen = '{}'", relay.addr), "metrics.listen"),
     ] {
         dir.write("a.toml", format!("relay.name = 'new'\n{mistake}\n[[retention]]\nage_s_max = 1"));
         let ran = dir.run("reload --db db");

@@ -20,7 +20,9 @@ use crate::support::{TIME, test_dir};
 const PROGRAM: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 
 /// With this configuration a new process fails when it has the sockets and the store.
-const FAILS_LATE: &str = "[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'no.key'";
+fn fails_late(taken: &TcpListener) -> String {
+    format!("metrics.listen = '{}'", taken.local_addr().expect("it is bound"))
+}
 
 fn install(dir: &TestDir, program: &str) {
     symlink(program, dir.path("new")).expect("a link can be made");
@@ -170,11 +172,13 @@ fn old_process_continues_if_the_new_program_does_not_start() {
     let relay = serve_installed(&dir);
     let (mut factory, mut subscriber) = (Factory::new(1), relay.client());
     subscriber.query("all", &json!({}));
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     for (program, config, reason) in [
         ("/missing", "", "cannot run"),
         ("/bin/sh", "", "ended without an answer"),
         (PROGRAM, "unknown = 1", "did not start"),
-        (PROGRAM, FAILS_LATE, "no.key"),
+        (PROGRAM, "[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'no.key'", "no.key"),
+        (PROGRAM, &fails_late(&taken), "metrics.listen"),
     ] {
         install(&dir, program);
         dir.write("a.toml", config);
@@ -209,7 +213,8 @@ fn systemd_is_told_the_new_process_and_the_old_one_ends() {
     dir.write("a.toml", "");
     let mut command = dir.command("--listen 127.0.0.1:0 --db db --config a.toml");
     let mut relay = RelayProcess::start(command.env("NOTIFY_SOCKET", "notify"));
-    dir.write("a.toml", FAILS_LATE);
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    dir.write("a.toml", fails_late(&taken));
     assert_eq!(dir.run("upgrade --db db").code, 1);
     dir.write("a.toml", "");
     dir.ok("upgrade --db db");

@@ -15,6 +15,8 @@ mod login_policy;
 mod logins;
 mod pairs;
 mod refusals;
+mod reload;
 mod retention;
 mod support;
 mod tls;
+mod up_policy;

@@ -70,10 +70,10 @@ impl Ingest {
         upstream: &Arc<Upstream>,
         admitted_at: Option<Timestamp>,
     ) -> oneshot::Receiver<Vec<Outcome>> {
-        self.metrics.events_received.increment(events.len() as u64);
         let cost = |event: &Event| event.record_bytes().max(self.cost_bytes_min);
         let cost_bytes = events.iter().map(cost).sum::<usize>().min(INGEST_BYTES_MAX / 2);
         let permit = acquire(&self.permits, cost_bytes).await;
+        self.metrics.events_received.increment(events.len() as u64);
         let upstream = Arc::clone(upstream);
         let (batch, outcomes) =
             MirrorBatch::new(events.len(), is_trusted, upstream, admitted_at, permit);

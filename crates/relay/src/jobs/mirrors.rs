@@ -1,43 +1,35 @@
 //! The mirrors that a relay runs beside serving clients.
 
 mod follow;
+mod link;
+mod set;
+mod setup;
+mod status;
 mod store;
 
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use metrics::Gauge;
-use tokio::sync::watch;
-use zeolite_mirror::{
-    Connector, Counts, Direction, LoginSigner, Mirror, Phase, Progress, Settings, Target,
-};
+use tokio_util::sync::CancellationToken;
+use zeolite_mirror::{Mirror, Settings, Target};
 
+pub(crate) use set::MirrorSet;
+pub(crate) use setup::MirrorSetup;
+pub use status::MirrorStatus;
 pub use store::MirroredStore;
 
-use crate::data_dir::secret_key::SecretKey;
-use crate::metrics::Metrics;
+use self::setup::Dialer;
 use crate::server::Core;
-
-#[derive(Clone)]
-pub struct MirrorStatus {
-    pub settings: Settings,
-    pub progress: watch::Receiver<Progress>,
-}
 
 /// Prepares a configured mirror. It runs while the core serves.
 pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
     let target = Target::Store(MirroredStore::new(core, settings));
     let (mirror, status) = mirror(settings.clone(), target, None)?;
     core.spawn(status.clone().watch(&core.app().metrics));
-    let (name, stopping) = (settings.name.clone(), core.stopping().clone());
+    let stopping = core.stopping().clone();
     let serving = core.serving.clone();
-    // Not `core.spawn`, which would drop the mirror instead of stopping it in order.
-    core.runtime().spawn(async move {
-        serving.cancelled().await;
-        let summary = mirror.run(stopping.clone()).await;
-        if !stopping.is_cancelled() {
-            tracing::error!(mirror = %name, end = %summary.end, "a mirror has ended");
+    core.spawn_mirror(async move {
+        if stopping.run_until_cancelled(serving.cancelled()).await.is_some() {
+            run(mirror, stopping).await;
         }
     });
     Ok(status)
@@ -50,100 +42,14 @@ pub fn mirror(
     target: Target<MirroredStore>,
     ca: Option<&Path>,
 ) -> anyhow::Result<(Mirror<MirroredStore>, MirrorStatus)> {
-    let (sender, progress) = watch::channel(Progress::default());
-    let status = MirrorStatus { settings: settings.clone(), progress };
-    let signer = settings.auth_key_file.as_deref().map(signer).transpose()?;
-    let timeout = Duration::from_secs(settings.timeout_s);
-    let upstream = Connector::new(settings.url.clone(), ca, timeout)?;
-    Ok((Mirror { upstream, target, settings, signer, progress: sender }, status))
+    Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
 }
 
-fn signer(path: &Path) -> anyhow::Result<LoginSigner> {
-    let key = SecretKey::read_private(path)?;
-    Ok(Arc::new(move |relay_url, challenge| key.sign_login(relay_url, challenge)))
-}
-
-/// A series cannot be removed. So the gauges of a mirror that a reload removes become NaN, which
-/// fires no alert.
-struct MirrorGauges([Gauge; 4]);
-
-impl Drop for MirrorGauges {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|gauge| gauge.set(f64::NAN));
-    }
-}
-
-impl MirrorStatus {
-    pub(crate) fn direction(&self) -> &'static str {
-        match self.settings.dir {
-            Direction::Down => "from",
-            Direction::Up => "to",
-            Direction::Both => "from and to",
-        }
-    }
-
-    /// One line for the operator.
-    pub fn line(&self) -> String {
-        let progress = self.progress.borrow();
-        let trouble = progress.trouble.as_deref().map(|why| format!(" ({why})"));
-        let (phase, trouble) = (progress.phase.name(), trouble.unwrap_or_default());
-        format!("{} {}: {phase}{trouble}", self.direction(), self.settings.url)
-    }
-
-    /// Keeps the metrics up to date, and logs each new phase, until it is dropped. The series of
-    /// the metrics exist from this call on.
-    pub fn watch(mut self, metrics: &Metrics) -> impl Future<Output = ()> + Send + use<> {
-        let mirror = ("mirror", &*self.settings.name);
-        let [connected, live] = [&metrics.mirror_connected, &metrics.mirror_live]
-            .map(|series| metrics.gauge(series, &[mirror]));
-        let [waiting_down, waiting_up] = ["down", "up"]
-            .map(|way| metrics.gauge(&metrics.mirror_waiting, &[mirror, ("direction", way)]));
-        let [connections, rounds] = [&metrics.mirror_connections, &metrics.mirror_rounds]
-            .map(|series| metrics.counter(series, &[mirror]));
-        let events = Counts::default().outcomes().map(|(outcome, _)| {
-            metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
-        });
-        let gauges = MirrorGauges([connected, live, waiting_down, waiting_up]);
-        async move {
-            let (mut last, mut has_warned) = (Phase::default(), false);
-            let [connected, live, waiting_down, waiting_up] = &gauges.0;
-            let mut counted = Counts::default();
-            loop {
-                let progress = self.progress.borrow_and_update().clone();
-                let is_connected = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
-                connected.set(f64::from(is_connected));
-                live.set(f64::from(progress.phase == Phase::Live));
-                waiting_down.set(progress.need_waiting as f64);
-                waiting_up.set(progress.have_waiting as f64);
-                // Differences, since the counters outlive the mirror at a reload.
-                connections.increment(progress.counts.connections - counted.connections);
-                rounds.increment(progress.counts.rounds - counted.rounds);
-                let outcomes = progress.counts.outcomes().into_iter().zip(counted.outcomes());
-                for (counter, ((_, count), (_, before))) in events.iter().zip(outcomes) {
-                    counter.increment(count.saturating_sub(before));
-                }
-                counted.clone_from(&progress.counts);
-                if let (Phase::Connecting, Some(reason)) = (progress.phase, &progress.trouble)
-                    && !has_warned
-                {
-                    let what = "a mirror cannot reach its upstream and keeps trying";
-                    tracing::warn!(mirror = %self.settings.name, reason, "{what}");
-                    has_warned = true;
-                }
-                has_warned &= progress.phase != Phase::Live;
-                if progress.phase != last {
-                    last = progress.phase;
-                    let trouble = progress.trouble.as_deref().unwrap_or("none");
-                    tracing::info!(
-                        mirror = %self.settings.name, phase = last.name(), trouble,
-                        stored = progress.counts.stored, sent = progress.counts.sent, "mirror"
-                    );
-                }
-                if self.progress.changed().await.is_err() {
-                    // The mirror has failed for good, which its gauges must continue to show.
-                    return std::future::pending().await;
-                }
-            }
-        }
+/// Runs a mirror of a relay, which should not end by itself.
+async fn run(mirror: Mirror<MirroredStore>, stop: CancellationToken) {
+    let name = mirror.settings.name.clone();
+    let summary = mirror.run(stop.clone()).await;
+    if !stop.is_cancelled() {
+        tracing::error!(mirror = %name, end = %summary.end, "a mirror has ended");
     }
 }

@@ -29,13 +29,13 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bip340_batch::Verifier;
 use crossbeam_channel::{Receiver, Sender, bounded};
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
 use zeolite_search::SearchKinds;
 use zeolite_store::{Admitter, Committer, Store};
 
-use super::{AppState, OpenStore};
+use super::{AppState, Inherited, OpenStore};
 use crate::config::Config;
 use crate::conn::clients::Clients;
 use crate::conn::outbox::OutboxBounds;
@@ -48,14 +48,13 @@ use crate::ingest::{
 use crate::jobs::members::ContactLists;
 use crate::jobs::retention::{Cause, RetentionThread};
 use crate::limits::{
-    ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_FOLLOWED_MAX,
-    EPHEMERALS_KNOWN_MAX, EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, PLUGIN_INBOX_SLICES,
-    RECENT_BYTES_MAX, VERIFIER_KEYS_MAX,
+    ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
+    EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, PLUGIN_INBOX_SLICES, RECENT_BYTES_MAX,
+    VERIFIER_KEYS_MAX,
 };
 use crate::live;
 use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
 use crate::live::recent::EphemeralCount;
-use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{self, Job, QueryContext, QueryScheduler};
 use crate::system::clock::DeletionClock;
@@ -79,7 +78,7 @@ pub(super) struct Threads {
 pub(super) fn start(
     config: &Config,
     (store, admitter, mut committer): OpenStore,
-    metrics: Arc<Metrics>,
+    Inherited { metrics, newest: set_newest, ephemeral_feed }: Inherited,
     connections_max: usize,
 ) -> anyhow::Result<Threads> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -96,7 +95,7 @@ pub(super) fn start(
     let (to_admitter, admitter_inbox) = bounded(ADMITTER_INBOX_SLICES);
     let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
-    let (set_newest, newest_seen) = watch::channel(newest);
+    set_newest.send_replace(newest);
     let (start_retention, retention_started) = bounded(1);
     let (stop_retention, retention_stopped) = bounded(0);
     let (return_admitter, returned_admitter) = bounded(1);
@@ -114,7 +113,6 @@ pub(super) fn start(
         .unzip();
 
     let ephemerals = EphemeralCount::default();
-    let (ephemeral_feed, _) = broadcast::channel(EPHEMERALS_FOLLOWED_MAX);
     let events_max = config.server.ingest_events_max;
     let app = Arc::new(AppState {
         session: Arc::new(config.session_limits()),
@@ -126,10 +124,9 @@ pub(super) fn start(
         search,
         fanout: to_fanout.clone(),
         ephemerals: ephemerals.clone(),
-        ephemeral_feed: ephemeral_feed.clone(),
         // `zeolite-mirror` is no node, whatever its configuration says.
         publish_queue: (config.cluster.has_stream() && connections_max > 0).then(Arc::default),
-        newest: newest_seen,
+        newest: set_newest.subscribe(),
         newest_at_start: newest,
         stopped: Default::default(),
         clients: Clients::new(config.clients.clone()),

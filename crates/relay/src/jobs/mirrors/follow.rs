@@ -11,7 +11,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 use zeolite_proto::{Event, Filter, Seq};
 use zeolite_store::{ReadError, SliceBudget, Store};
 
-use crate::server::AppState;
+use crate::metrics::Metrics;
 
 const SLICE_EVENTS_MAX: usize = 512;
 
@@ -63,7 +63,7 @@ fn read(
 /// Sends ephemeral events that match from now on, until the receiver is gone.
 pub(super) async fn ephemeral(
     mut feed: broadcast::Receiver<Event>,
-    app: Arc<AppState>,
+    metrics: Arc<Metrics>,
     filter: Filter,
     events: mpsc::Sender<Vec<Event>>,
 ) {
@@ -81,7 +81,7 @@ pub(super) async fn ephemeral(
                 Ok(event) if filter.matches(event.view()) => found.push(event),
                 Ok(_) => {}
                 Err(RecvError::Lagged(dropped)) => {
-                    app.metrics.live.ephemeral_dropped.increment(dropped);
+                    metrics.live.ephemeral_dropped.increment(dropped);
                 }
                 Err(RecvError::Closed) => return,
             }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot, watch};
 use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Settings, stored_set};
 use zeolite_policy::Policy;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
@@ -11,17 +11,30 @@ use zeolite_session::{Publisher, SessionLimits, check_event};
 use zeolite_store::{ReadError, Store};
 
 use super::follow;
+use super::link::{CoreLink, Leases};
+use crate::config::Config;
 use crate::ingest::Upstream;
-use crate::server::{AppState, Core};
+use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 
 #[derive(Clone)]
 pub struct MirroredStore {
-    app: Arc<AppState>,
+    /// The core that takes the events, and its configuration.
+    link: watch::Receiver<CoreLink>,
+    /// All cores that the link leads to have this store and these feeds.
     store: Store,
+    inherited: Inherited,
     upstream: Arc<Upstream>,
     /// Whether their signatures need no check.
     is_trusted: bool,
+}
+
+/// A batch of events that a core has taken.
+struct Submitted {
+    /// For each event, why it was refused before the queue.
+    refusals: Vec<Option<Outcome>>,
+    /// The outcomes of the others.
+    answers: oneshot::Receiver<Vec<Outcome>>,
 }
 
 impl MirroredStore {
@@ -30,8 +43,19 @@ impl MirroredStore {
     }
 
     pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
-        let (app, store) = (Arc::clone(core.app()), core.store().clone());
-        Self { app, store, upstream: Arc::new(upstream), is_trusted }
+        let (_never_changed, link) = watch::channel(Leases::default().link(core));
+        Self {
+            link,
+            store: core.store().clone(),
+            inherited: core.inherited().clone(),
+            upstream: Arc::new(upstream),
+            is_trusted,
+        }
+    }
+
+    /// A store that moves from this core to its successors.
+    pub(super) fn linked(core: &Core, mirror: &Settings, link: watch::Receiver<CoreLink>) -> Self {
+        Self { link, ..Self::new(core, mirror) }
     }
 
     /// `admitted_at` is the time at which another node admitted the events.
@@ -40,29 +64,55 @@ impl MirroredStore {
         events: Vec<Event>,
         admitted_at: Option<Timestamp>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
-        let (limits, policy, now) = (&self.app.session, self.app.policy.current(), clock::now());
-        let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
-        let mut outcomes: Vec<_> = events
-            .iter()
-            .map(|event| match self.upstream.is_node {
-                true => check_replica(&policy, event).err(),
-                false => check(limits, &policy, event, now, publisher).err(),
-            })
-            .collect();
-        let accepted = events.into_iter().zip(&outcomes);
-        let accepted: Vec<_> =
-            accepted.filter(|(_, refused)| refused.is_none()).map(|(event, _)| event).collect();
-        let ingest = &self.app.ingest;
-        let answered =
-            ingest.submit_mirrored(accepted, self.is_trusted, &self.upstream, admitted_at).await;
-        async move {
-            // A batch that is never answered was not stored.
-            let mut answers = answered.await.unwrap_or_default().into_iter();
-            for outcome in outcomes.iter_mut().filter(|outcome| outcome.is_none()) {
-                *outcome = Some(answers.next().unwrap_or(Outcome::Failed));
-            }
-            outcomes.into_iter().flatten().collect()
+        let mut submitted = None;
+        // A batch that still waits for room when a reload begins goes to the next core.
+        while submitted.is_none()
+            && let Some((config, lease)) = CoreLink::serving(&self.link).await
+        {
+            let submitting = self.submit_to(&lease.app, &config, &events, admitted_at);
+            submitted = lease.recalled.run_until_cancelled(submitting).await;
         }
+        let count = events.len();
+        async move {
+            let Some(Submitted { refusals, answers }) = submitted else {
+                return vec![Outcome::Failed; count];
+            };
+            // A batch that is never answered was not stored.
+            let mut answers = answers.await.unwrap_or_default().into_iter();
+            let outcomes = refusals.into_iter().map(|refusal| refusal.or_else(|| answers.next()));
+            outcomes.map(|outcome| outcome.unwrap_or(Outcome::Failed)).collect()
+        }
+    }
+
+    /// Nothing is queued if the future is dropped.
+    async fn submit_to(
+        &self,
+        app: &AppState,
+        config: &Config,
+        events: &[Event],
+        admitted_at: Option<Timestamp>,
+    ) -> Submitted {
+        let policy = app.policy.current();
+        let now = clock::now();
+        let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
+        let mut refusals = Vec::with_capacity(events.len());
+        let mut accepted = Vec::with_capacity(events.len());
+        for event in events {
+            let checked = if self.upstream.is_node {
+                check_replica(&policy, event)
+            } else {
+                check(&config.limits, &policy, event, now, publisher)
+            };
+            if checked.is_ok() {
+                accepted.push(event.clone());
+            }
+            refusals.push(checked.err());
+        }
+        let answers = app
+            .ingest
+            .submit_mirrored(accepted, self.is_trusted, &self.upstream, admitted_at)
+            .await;
+        Submitted { refusals, answers }
     }
 }
 
@@ -95,15 +145,16 @@ impl LocalStore for MirroredStore {
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
-        let (store, newest) = (self.store.clone(), self.app.newest.clone());
-        let followed = follow::stored(store, newest, filter.clone(), events.clone());
+        let Inherited { metrics, newest, ephemeral_feed } = &self.inherited;
+        let followed =
+            follow::stored(self.store.clone(), newest.subscribe(), filter.clone(), events.clone());
         tokio::spawn(async {
             if let Err(error) = followed.await {
                 tracing::error!(%error, "the store cannot be followed");
             }
         });
-        let feed = self.app.ephemeral_feed.subscribe();
-        tokio::spawn(follow::ephemeral(feed, Arc::clone(&self.app), filter, events));
+        let feed = ephemeral_feed.subscribe();
+        tokio::spawn(follow::ephemeral(feed, Arc::clone(metrics), filter, events));
     }
 }
 

@@ -1,0 +1,221 @@
+//! The mirrors of a relay's process. They have a runtime of their own, so that they outlive the core
+//! at a reload.
+//!
+//! ```text
+//! old core:  serves ... pause | suspended
+//! new core:                   | opened ... update ... serves ... resume
+//!
+//! unchanged mirror:     its submissions wait ................... they go to the new core
+//! changed or removed:   its submissions wait; told to stop ..... has ended
+//! changed or added:                           prepared .................. starts
+//! ```
+//!
+//! Mirrors keep the store open. They must all be stopped before it can be opened again.
+
+use std::mem;
+
+use anyhow::Context;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+use zeolite_mirror::Target;
+
+use super::link::{CoreLink, Leases};
+use super::setup::{MirrorIdentity, MirrorSetup};
+use super::{MirrorStatus, MirroredStore};
+use crate::limits::{MIRROR_THREADS_END_MAX, MIRRORS_END_MAX};
+use crate::metrics::Metrics;
+use crate::server::Core;
+
+#[derive(Default)]
+pub(crate) struct MirrorSet {
+    /// The first mirror starts it.
+    runtime: Option<Runtime>,
+    running: Vec<RunningMirror>,
+    leases: Leases,
+    /// Tasks that [`Self::update`] has replaced, and that end before their successors begin.
+    ending_runs: Vec<Task>,
+    ending_watchers: Vec<Task>,
+    /// New tasks wait for this.
+    may_begin: CancellationToken,
+}
+
+struct RunningMirror {
+    identity: MirrorIdentity,
+    status: MirrorStatus,
+    link: watch::Sender<CoreLink>,
+    run: Task,
+    /// Keeps the metrics up to date, also after the mirror has failed for good.
+    watcher: Task,
+}
+
+struct Task {
+    stop: CancellationToken,
+    handle: JoinHandle<()>,
+}
+
+impl MirrorSet {
+    /// Returns when no mirror refers to the core any more. Submissions wait until [`Self::resume`].
+    pub(crate) fn pause(&mut self) {
+        for mirror in &self.running {
+            mirror.link.send_modify(|link| link.lease = None);
+        }
+        let leases = mem::take(&mut self.leases);
+        if let Some(runtime) = &self.runtime {
+            runtime.block_on(leases.recall());
+        }
+    }
+
+    /// Decides during a pause which mirrors run on this core, and returns their statuses. An error
+    /// changes nothing.
+    pub(crate) fn update(
+        &mut self,
+        core: &Core,
+        setups: &[MirrorSetup],
+    ) -> anyhow::Result<Vec<MirrorStatus>> {
+        if self.runtime.is_none() && !setups.is_empty() {
+            let runtime = Builder::new_multi_thread().thread_name("mirror").enable_all().build();
+            self.runtime = Some(runtime.context("start the runtime of the mirrors")?);
+        }
+        let Some(runtime) = self.runtime.as_ref().map(|runtime| runtime.handle().clone()) else {
+            return Ok(Vec::new());
+        };
+        let _context = runtime.enter();
+        self.may_begin = CancellationToken::new();
+        let mut former = mem::take(&mut self.running);
+        for setup in setups {
+            // A reload gives a mirror that has failed for good another try.
+            let unchanged = former.iter().position(|mirror| {
+                mirror.identity == setup.identity && !mirror.run.handle.is_finished()
+            });
+            let mirror = match unchanged {
+                Some(at) => self.keep(former.swap_remove(at), setup, core),
+                None => self.prepare(setup, core),
+            };
+            self.running.push(mirror);
+        }
+        for RunningMirror { run, watcher, .. } in former {
+            // Now, so that it sends nothing that the new core accepts.
+            run.stop.cancel();
+            self.ending_runs.push(run);
+            self.ending_watchers.push(watcher);
+        }
+        Ok(self.running.iter().map(|mirror| mirror.status.clone()).collect())
+    }
+
+    /// A name that the table does not give depends on the tables before it, and so may change.
+    fn keep(
+        &mut self,
+        mut mirror: RunningMirror,
+        setup: &MirrorSetup,
+        core: &Core,
+    ) -> RunningMirror {
+        if mirror.status.settings.name != setup.settings.name {
+            mirror.status.settings.name.clone_from(&setup.settings.name);
+            let watcher = self.spawn_watcher(&mirror.status, &core.app().metrics);
+            self.ending_watchers.push(mem::replace(&mut mirror.watcher, watcher));
+        }
+        mirror
+    }
+
+    fn prepare(&self, setup: &MirrorSetup, core: &Core) -> RunningMirror {
+        let (link, linked) = watch::channel(CoreLink::paused(core));
+        let target = Target::Store(MirroredStore::linked(core, &setup.settings, linked));
+        let (mirror, status) = setup.dialer.clone().into_mirror(setup.settings.clone(), target);
+        let watcher = self.spawn_watcher(&status, &core.app().metrics);
+        let stop = CancellationToken::new();
+        let run = self.spawn(stop.clone(), super::run(mirror, stop));
+        RunningMirror { identity: setup.identity.clone(), status, link, run, watcher }
+    }
+
+    fn spawn_watcher(&self, status: &MirrorStatus, metrics: &Metrics) -> Task {
+        let watching = status.clone().watch(metrics);
+        let stop = CancellationToken::new();
+        self.spawn(stop.clone(), async move {
+            // In this order, so that the last progress is counted.
+            tokio::select! {
+                biased;
+                () = watching => {}
+                () = stop.cancelled() => {}
+            }
+        })
+    }
+
+    /// `work` must end when `stop` is cancelled.
+    fn spawn(
+        &self,
+        stop: CancellationToken,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Task {
+        let begun =
+            stop.clone().run_until_cancelled_owned(self.may_begin.clone().cancelled_owned());
+        let handle = tokio::spawn(async move {
+            if begun.await.is_some() {
+                work.await;
+            }
+        });
+        Task { stop, handle }
+    }
+
+    /// Lets the mirrors submit to this core, which serves. Returns when those that
+    /// [`Self::update`] has stopped have ended.
+    pub(crate) fn resume(&mut self, core: &Core) {
+        for mirror in &self.running {
+            mirror.link.send_replace(self.leases.link(core));
+        }
+        self.await_ending();
+        self.may_begin.cancel();
+    }
+
+    /// Stops all mirrors in order, and lets go of the core and the store.
+    pub(crate) fn stop(&mut self) {
+        let mut links = Vec::new();
+        for RunningMirror { link, run, watcher, .. } in mem::take(&mut self.running) {
+            links.push(link);
+            self.ending_runs.push(run);
+            self.ending_watchers.push(watcher);
+        }
+        self.await_ending();
+        for link in links {
+            link.send_modify(|link| link.lease = None);
+        }
+        self.pause();
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_timeout(MIRROR_THREADS_END_MAX);
+        }
+    }
+
+    fn await_ending(&mut self) {
+        let Some(runtime) = &self.runtime else { return };
+        let late = runtime.block_on(end_all(mem::take(&mut self.ending_runs)));
+        if late > 0 {
+            tracing::warn!(mirrors = late, "some mirrors did not end in time");
+        }
+        // A watcher blanks its gauges when it ends, and its successor may have the same.
+        runtime.block_on(end_all(mem::take(&mut self.ending_watchers)));
+    }
+}
+
+impl Drop for MirrorSet {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Stops the tasks and waits for them. Returns the number of those that had to be aborted.
+async fn end_all(tasks: Vec<Task>) -> usize {
+    for task in &tasks {
+        task.stop.cancel();
+    }
+    let deadline = Instant::now() + MIRRORS_END_MAX;
+    let mut late = 0;
+    for mut task in tasks {
+        if timeout_at(deadline, &mut task.handle).await.is_err() {
+            task.handle.abort();
+            late += 1;
+        }
+    }
+    late
+}

@@ -1,0 +1,73 @@
+//! Reads what a mirror needs from files. All that can fail happens here, before a reload pauses the
+//! relay.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::sync::watch;
+use zeolite_mirror::{Connector, LoginSigner, Mirror, Progress, Settings, Target};
+use zeolite_proto::PubKey;
+
+use super::{MirrorStatus, MirroredStore};
+use crate::config::{Resolved, WrittenMirror};
+use crate::data_dir::secret_key::SecretKey;
+
+/// A `[[mirror]]` table, from which its mirror can be started any number of times.
+pub(crate) struct MirrorSetup {
+    pub(super) settings: Settings,
+    pub(super) identity: MirrorIdentity,
+    pub(super) dialer: Dialer,
+}
+
+/// A mirror continues through a reload if this stays the same.
+#[derive(Clone, PartialEq)]
+pub(super) struct MirrorIdentity {
+    table: WrittenMirror,
+    login: Option<PubKey>,
+}
+
+impl MirrorSetup {
+    pub(crate) fn load_all(resolved: &Resolved) -> anyhow::Result<Vec<Self>> {
+        let load = |(at, settings): (usize, &Settings)| {
+            let dialer = Dialer::load(settings, None).with_context(|| format!("mirror.{at}"))?;
+            let login = dialer.key.as_ref().map(|key| key.pubkey());
+            let identity = MirrorIdentity { table: resolved.written_mirror(at), login };
+            Ok(Self { settings: settings.clone(), identity, dialer })
+        };
+        resolved.config.mirror.iter().enumerate().map(load).collect()
+    }
+}
+
+/// The way to an upstream, and the key to log in with.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    upstream: Connector,
+    key: Option<Arc<SecretKey>>,
+}
+
+impl Dialer {
+    pub(super) fn load(settings: &Settings, ca: Option<&Path>) -> anyhow::Result<Self> {
+        settings.check_up_plugin()?;
+        let key = settings.auth_key_file.as_deref().map(SecretKey::read_private).transpose()?;
+        let timeout = Duration::from_secs(settings.timeout_s);
+        let upstream = Connector::new(settings.url.clone(), ca, timeout)?;
+        Ok(Self { upstream, key: key.map(Arc::new) })
+    }
+
+    pub(super) fn into_mirror(
+        self,
+        settings: Settings,
+        target: Target<MirroredStore>,
+    ) -> (Mirror<MirroredStore>, MirrorStatus) {
+        let (sender, progress) = watch::channel(Progress::default());
+        let status = MirrorStatus { settings: settings.clone(), progress };
+        let signer = self.key.map(signer);
+        (Mirror { upstream: self.upstream, target, settings, signer, progress: sender }, status)
+    }
+}
+
+fn signer(key: Arc<SecretKey>) -> LoginSigner {
+    Arc::new(move |relay_url, challenge| key.sign_login(relay_url, challenge))
+}
