@@ -180,6 +180,10 @@ pub(crate) const EPHEMERALS_KNOWN: Duration = Duration::from_secs(60);
 /// them within a millisecond.
 pub(crate) const EPHEMERALS_FOLLOWED_MAX: usize = 1024;
 
+/// How much longer the JSON of an event can be than its record. A control character takes 6 bytes for
+/// one. The worst is a tag that repeats a relay hint of 63 such characters: 454 bytes for 36.
+pub(crate) const JSON_BYTES_PER_RECORD_BYTE_MAX: usize = 13;
+
 // Live events.
 
 /// Messages that wait for the fan-out, at most 100 bytes each beside shared events: 800 kB, and as

@@ -17,6 +17,7 @@ mod pairs;
 mod refusals;
 mod reload;
 mod retention;
+mod sizes;
 mod support;
 mod tls;
 mod up_policy;

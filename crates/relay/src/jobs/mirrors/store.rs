@@ -14,6 +14,7 @@ use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
 use crate::ingest::Upstream;
+use crate::limits::JSON_BYTES_PER_RECORD_BYTE_MAX;
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 
@@ -171,11 +172,53 @@ fn check(
     now: Timestamp,
     publisher: Publisher<'_>,
 ) -> Result<(), Outcome> {
-    if event.record_bytes() > limits.message_bytes_max {
+    if !fits_in_message(event, limits.message_bytes_max) {
         return Err(Outcome::Blocked(Reason::blocked("the event is too long")));
     }
     let view = event.view();
     let checked = check_event(limits, view, now, publisher)
         .and_then(|()| policy.judge(view, clock::steady()));
     checked.map_err(Outcome::refused)
+}
+
+/// Whether a client could publish the event in a message of this size. `import` takes it then, too.
+fn fits_in_message(event: &Event, message_bytes_max: usize) -> bool {
+    let json_bytes_max = message_bytes_max.saturating_sub(r#"["EVENT",]"#.len());
+    if event.record_bytes() <= json_bytes_max / JSON_BYTES_PER_RECORD_BYTE_MAX {
+        return true;
+    }
+    // `Event::json` would keep the text for as long as the event, in queues that count only records.
+    let mut json = Vec::new();
+    event.view().push_json(&mut json);
+    json.len() <= json_bytes_max
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn event_fits_exactly_if_its_message_does() {
+        let key = "ab".repeat(32);
+        let repeated = |tag: Value| Value::Array(vec![tag; 1000]);
+        for (content, tags) in [
+            (String::new(), json!([])),
+            ("\u{1}".repeat(5000), json!([])),
+            ("\"\n".repeat(5000), json!([])),
+            ("QUJD".repeat(5000), json!([])),
+            (String::new(), repeated(json!([]))),
+            (String::new(), repeated(json!(["p", key, "wss://relay.example"]))),
+            (String::new(), repeated(json!(["p", key, "\u{1}".repeat(63)]))),
+        ] {
+            let json = Factory::unsigned(1).draft(0).content(&content).tags(tags).json();
+            let event = EventParser::new().parse(&json).expect("an event");
+            let bytes = format!("[\"EVENT\",{json}]").len();
+            assert!(fits_in_message(&event, bytes), "{bytes}");
+            assert!(!fits_in_message(&event, bytes - 1), "{bytes}");
+        }
+    }
 }
