@@ -3,12 +3,15 @@
 //! - Clients must compress each message by itself.
 //! - Frames that are sent together are compressed together: [`Compression::compress_frames`].
 //! - A message for many clients is compressed once: [`compress_suffix`] and [`prefix_header`].
+//! - The other side of the connection is [`ClientCompression`].
 
+mod client;
 #[cfg(test)]
 mod tests;
 
 use zlib_rs::{Inflate, InflateFlush, Status};
 
+pub use self::client::ClientCompression;
 use crate::deflate::{Deflater, WINDOW_BITS_MAX};
 use crate::{Decoder, FrameError, Message, Opcode, Role, push_frame};
 
@@ -41,17 +44,11 @@ impl Compression {
 
     /// Declines an offer with an unknown, invalid or repeated parameter (RFC 7692, 7).
     fn accept(offer: &str) -> Option<Self> {
-        let window_bits =
-            |value: &str| (8..=WINDOW_BITS_MAX).find(|bits| bits.to_string() == value);
         let mut parameters = offer.split(';').map(str::trim);
         parameters.next().filter(|name| *name == NAME)?;
         let mut agreed = Self { context_takeover: true, window_bits: None };
         let mut seen = Vec::new();
-        for parameter in parameters {
-            let (name, value) = match parameter.split_once('=') {
-                Some((name, value)) => (name.trim(), Some(value.trim().trim_matches('"'))),
-                None => (parameter, None),
-            };
+        for (name, value) in parameters.map(parameter) {
             match (name, value) {
                 _ if seen.contains(&name) => return None,
                 ("server_no_context_takeover", None) => agreed.context_takeover = false,
@@ -109,6 +106,18 @@ impl Compression {
         decoded.expect("the encoder writes valid frames");
         *frames = out;
     }
+}
+
+/// The name and the value of a parameter in a `Sec-WebSocket-Extensions` header.
+fn parameter(text: &str) -> (&str, Option<&str>) {
+    match text.split_once('=') {
+        Some((name, value)) => (name.trim(), Some(value.trim().trim_matches('"'))),
+        None => (text, None),
+    }
+}
+
+fn window_bits(value: &str) -> Option<u8> {
+    (8..=WINDOW_BITS_MAX).find(|bits| bits.to_string() == value)
 }
 
 /// Compresses the end of a message, which consists of `parts`; `None` if it does not get shorter.

@@ -26,6 +26,55 @@ fn first_valid_offer_is_accepted() {
     }
 }
 
+#[test]
+fn client_accepts_every_legal_answer() {
+    for (parameters, is_valid) in [
+        ("", true),
+        ("; server_no_context_takeover; client_no_context_takeover", true),
+        (";server_max_window_bits=8 ; client_max_window_bits=\"15\"", true),
+        ("; client_max_window_bits", true),
+        ("; server_max_window_bits", false),
+        ("; client_max_window_bits=7", false),
+        ("; server_no_context_takeover; server_no_context_takeover", false),
+        ("; unknown", false),
+        (", other", false),
+    ] {
+        let agreed = ClientCompression::from_answer(&format!("{NAME}{parameters}"));
+        assert_eq!(agreed.is_some(), is_valid, "{parameters}");
+    }
+    let own = Compression::negotiate(ClientCompression::OFFER).unwrap().response_header();
+    assert!(ClientCompression::from_answer(&own).is_some());
+}
+
+/// Sends `texts` as a client, checks that a server without a sliding window gets them back, and returns
+/// the bytes sent.
+fn client_round_trip(window_bits: u8, texts: &[Vec<u8>]) -> usize {
+    let answer = format!("{NAME}; client_max_window_bits={window_bits}");
+    let mut client = ClientCompression::from_answer(&answer).unwrap();
+    let mut frames = Vec::new();
+    texts.iter().for_each(|text| client.push_text(&mut frames, text));
+    let mut received = Vec::new();
+    let mut decoder = Decoder::new(Role::Server, usize::MAX).with_compression(true);
+    let decoded = decoder.decode(&mut frames, |message| {
+        received.push(match message {
+            Message::Text(text) => text.to_vec(),
+            Message::Compressed { is_text: true, payload } => {
+                Inflater::default().inflate(payload, usize::MAX).unwrap()
+            }
+            other => panic!("{other:?}"),
+        });
+    });
+    assert!(decoded.is_ok() && received == texts);
+    frames.len()
+}
+
+#[test]
+fn client_keeps_to_the_window_of_the_answer() {
+    let quoted: Vec<u8> = (b'"'..=230).collect();
+    let texts = [[&quoted[..], &[0; 400], &quoted].concat()];
+    assert!(client_round_trip(10, &texts) + 100 < client_round_trip(9, &texts));
+}
+
 /// RFC 7692, 7.2.3: one block, a reference to the last message, a stored, a final and two blocks.
 #[test]
 fn examples_of_the_rfc_are_inflated() {
@@ -113,6 +162,16 @@ fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
 }
 
 proptest! {
+    #[test]
+    fn client_messages_survive_compression(texts in texts(), bits in 8..=15_u8) {
+        client_round_trip(bits, &texts);
+    }
+
+    #[test]
+    fn any_answer_is_read_without_panic(rest in "(;|=|\"| |,|client_max_window_bits|9|é){0,8}") {
+        ClientCompression::from_answer(&format!("{NAME}{rest}"));
+    }
+
     #[test]
     fn frames_survive_compression(texts in texts(), context_takeover: bool, bits in 8..=15_u8) {
         round_trip(Compression { context_takeover, window_bits: Some(bits) }, &texts);

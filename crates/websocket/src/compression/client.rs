@@ -1,0 +1,55 @@
+//! The client's side of `permessage-deflate`.
+//!
+//! One [`Inflater`](super::Inflater) for the whole connection reads whatever a server may send, with
+//! or without a sliding window. What the client sends never refers to an earlier message.
+
+use super::{MESSAGE_BYTES_MIN, NAME, parameter, window_bits};
+use crate::deflate::{Deflater, WINDOW_BITS_MAX};
+use crate::{Opcode, push_masked};
+
+/// Compresses the messages of a client, within the limits that the server has answered with.
+pub struct ClientCompression {
+    deflater: Deflater,
+    payload: Vec<u8>,
+}
+
+impl ClientCompression {
+    /// The `Sec-WebSocket-Extensions` header of the request. Browsers send the same, so servers are
+    /// tested with it.
+    pub const OFFER: &str = "permessage-deflate; client_max_window_bits";
+
+    /// Reads the `Sec-WebSocket-Extensions` header of the answer to [`Self::OFFER`]. `None` means that
+    /// it is invalid, and that the connection must not be used (RFC 7692, 5).
+    pub fn from_answer(header: &str) -> Option<Self> {
+        let mut parameters = header.split(';').map(str::trim);
+        parameters.next().filter(|name| name.eq_ignore_ascii_case(NAME))?;
+        let mut own_window_bits = WINDOW_BITS_MAX;
+        let mut seen = Vec::new();
+        for (name, value) in parameters.filter(|text| !text.is_empty()).map(parameter) {
+            match (name, value) {
+                _ if seen.contains(&name) => return None,
+                ("client_max_window_bits", Some(bits)) => own_window_bits = window_bits(bits)?,
+                ("server_max_window_bits", Some(bits)) => _ = window_bits(bits)?,
+                ("server_no_context_takeover" | "client_no_context_takeover", None) => {}
+                // A server that repeats the offer sets no limit.
+                ("client_max_window_bits", None) => {}
+                _ => return None,
+            }
+            seen.push(name);
+        }
+        Some(Self { deflater: Deflater::new(own_window_bits), payload: Vec::new() })
+    }
+
+    /// Appends a masked text frame, compressed if that makes it shorter.
+    pub fn push_text(&mut self, out: &mut Vec<u8>, text: &[u8]) {
+        if text.len() < MESSAGE_BYTES_MIN {
+            return push_masked(out, Opcode::Text, text);
+        }
+        self.deflater.reset();
+        if self.deflater.compress(&[text], &mut self.payload) {
+            push_masked(out, Opcode::CompressedText, &self.payload);
+        } else {
+            push_masked(out, Opcode::Text, text);
+        }
+    }
+}
