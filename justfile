@@ -41,6 +41,10 @@ release *ARCHS:
 bench-sync *ARGS: build-programs
     target/release/zeolite-bench sync {{ARGS}}
 
+# The same over a line of 100 ms and 20 Mbit/s, with the bytes moved; about 10 minutes with strfry
+bench-sync-slow *ARGS: build-programs
+    target/release/zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 {{ARGS}}
+
 # Everything small, under 10 minutes; or one set in full: `just bench fanout`
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}

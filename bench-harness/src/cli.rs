@@ -2,10 +2,12 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::engine::Mechanism;
+use crate::line::LineSpeed;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -27,6 +29,7 @@ Examples:
   zeolite-bench sync --direction up                      the source runs the command
   zeolite-bench sync --missing 1                         the sink lacks the newest 1 % only
   zeolite-bench sync --mechanism paged                   without NIP-77
+  zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow line, and with the bytes moved
   STRFRY_BIN=/path/to/strfry zeolite-bench sync";
 
 #[derive(Debug, Parser)]
@@ -134,9 +137,26 @@ pub struct SyncOptions {
     /// Per cent of the events that the sink lacks, the newest [default: 100; 20 on each side for both]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100))]
     pub missing: Option<u64>,
+    /// Puts a line with this delay between source and sink, and counts the bytes on it
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    pub round_trip_ms: Option<u64>,
+    /// Puts a line with this bandwidth in each direction between them, and counts the bytes on it
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub mbit_per_s: Option<u64>,
 }
 
 impl SyncOptions {
+    /// The line between source and sink; `None` if they are connected directly.
+    pub fn line(&self) -> Option<LineSpeed> {
+        if self.round_trip_ms.is_none() && self.mbit_per_s.is_none() {
+            return None;
+        }
+        Some(LineSpeed {
+            round_trip: Duration::from_millis(self.round_trip_ms.unwrap_or(0)),
+            bits_per_s: self.mbit_per_s.map(|mbit| mbit * 1_000_000),
+        })
+    }
+
     pub fn missing_percent(&self) -> u64 {
         self.missing.unwrap_or(if self.direction == Direction::Both { 20 } else { 100 })
     }

@@ -97,8 +97,12 @@ impl<'a> Instance<'a> {
         Ok(())
     }
 
+    pub fn address(&self) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
+    }
+
     pub fn url(&self) -> String {
-        format!("ws://127.0.0.1:{}", self.port)
+        format!("ws://{}", self.address())
     }
 
     /// Starts the relay and waits until it answers a WebSocket handshake.
@@ -126,7 +130,7 @@ impl<'a> Instance<'a> {
     }
 
     fn shake_hands(&self) -> anyhow::Result<TcpStream> {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
+        let address = self.address();
         let mut socket = TcpStream::connect_timeout(&address, HANDSHAKE_MAX)?;
         socket.set_read_timeout(Some(HANDSHAKE_MAX))?;
         let request = format!(

@@ -12,6 +12,7 @@ pub mod cmp;
 pub mod engine;
 pub mod generator;
 pub mod instance;
+pub mod line;
 pub mod load;
 pub mod plot;
 pub mod process;

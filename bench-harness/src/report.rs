@@ -99,6 +99,13 @@ impl<'a> Group<'a> {
     }
 }
 
+/// The columns of a scenario, without optional ones that would be empty.
+fn columns<'a>(scenario: &'a Scenario, groups: &[&Group<'_>]) -> impl Iterator<Item = &'a Column> {
+    let has_value =
+        |column: &Column| groups.iter().any(|group| group.spread(&column.value).is_some());
+    scenario.column.iter().filter(move |column| !column.optional || has_value(column))
+}
+
 /// The heads, then a line for each group.
 fn table(
     scenario: &Scenario,
@@ -135,7 +142,7 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
         return String::new();
     }
     if let [(scenario, groups)] = &sections[..] {
-        let measured = scenario.column.iter().filter(|column| !column.is_parameter());
+        let measured = columns(scenario, groups).filter(|column| !column.is_parameter());
         let columns: Vec<&Column> = measured.take(TERMINAL_COLUMNS).collect();
         let table = table(scenario, groups, &columns, false);
         return format!("{}{}\n\n{}", scenario.title, corpus_note(groups), align(&table, 2));
@@ -229,7 +236,7 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     }
     for (scenario, groups) in sections {
         page += &format!("\n## {}{}\n\n", scenario.title, corpus_note(&groups));
-        let columns: Vec<&Column> = scenario.column.iter().collect();
+        let columns: Vec<&Column> = columns(scenario, &groups).collect();
         page += &markdown(&table(scenario, &groups, &columns, true), 2);
         page += &remarks(&groups);
         for plot in &scenario.plot {

@@ -107,6 +107,9 @@ pub struct Column {
     pub scale: f64,
     #[serde(default)]
     pub digits: usize,
+    /// Whether it is left out of a table in which no row has the value.
+    #[serde(default)]
+    pub optional: bool,
 }
 
 impl Column {

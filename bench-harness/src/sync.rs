@@ -12,6 +12,7 @@ use crate::bench::{Bench, Corpus, Ids, Part, WHOLE, export_ids};
 use crate::cli::{Direction, SyncOptions};
 use crate::engine::{Installed, find_program};
 use crate::instance::Instance;
+use crate::line::Line;
 use crate::load::Outcome;
 use crate::process::Samples;
 use crate::results::Usage;
@@ -78,9 +79,11 @@ pub fn run<'a>(
         None => local.installed.program.clone(),
     };
     let direction = format!("{:?}", options.direction).to_lowercase();
+    let line = options.line().map(|speed| Line::start(remote.address(), speed)).transpose()?;
+    let address = line.as_ref().map_or(remote.address(), Line::address);
     let values = [
         ("bin", program.to_string_lossy().into_owned()),
-        ("url", remote.url()),
+        ("url", format!("ws://{address}")),
         ("direction", direction.clone()),
     ];
     let names = [&source, &sink].map(|side| side.instance.installed.name());
@@ -109,6 +112,16 @@ pub fn run<'a>(
     report.case = names[0].to_owned();
     report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
     report.params.insert("direction".to_owned(), direction.into());
+    if let Some(traffic) = line.as_ref().map(Line::traffic) {
+        report.figures.insert("down_bytes".to_owned(), traffic.down_bytes as f64);
+        report.figures.insert("up_bytes".to_owned(), traffic.up_bytes as f64);
+    }
+    if let Some(round_trip_ms) = options.round_trip_ms {
+        report.params.insert("round_trip_ms".to_owned(), round_trip_ms.into());
+    }
+    if let Some(mbit_per_s) = options.mbit_per_s {
+        report.params.insert("mbit_per_s".to_owned(), mbit_per_s.into());
+    }
     let rows = vec![(report, Some(sink_usage))];
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
 }

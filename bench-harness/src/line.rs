@@ -1,0 +1,158 @@
+//! A slow line in front of a relay: a TCP forwarder that delays bytes, limits their rate and counts them.
+//!
+//! ```text
+//! socket --> receiving thread, which waits for the bandwidth --> queue --> sending thread, which waits for the delay --> socket
+//! ```
+//!
+//! Each direction has its own bandwidth, which all connections share. Nothing is lost.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak, mpsc};
+use std::thread::{self, JoinHandle, Scope};
+use std::time::{Duration, Instant};
+
+/// Bytes that travel together: 6.6 ms at 20 Mbit/s.
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// Chunks under way on one connection: 64 MB, half a second at 1 Gbit/s.
+const CHUNKS_MAX: usize = 4096;
+
+/// How far reading may be ahead of the line, so that a thread that wakes late leaves no gap on it.
+const READ_AHEAD: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug)]
+pub struct LineSpeed {
+    pub round_trip: Duration,
+    /// In each direction; `None` is no limit.
+    pub bits_per_s: Option<u64>,
+}
+
+/// Bytes of TCP payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Traffic {
+    /// From the relay.
+    pub down_bytes: u64,
+    /// To the relay.
+    pub up_bytes: u64,
+}
+
+/// Dropping it ends its connections and threads.
+#[derive(Debug)]
+pub struct Line {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    acceptor: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    down: Lane,
+    up: Lane,
+    is_stopping: AtomicBool,
+}
+
+/// One direction of the line.
+#[derive(Debug)]
+struct Lane {
+    speed: LineSpeed,
+    /// When the last byte so far has left.
+    free_at: Mutex<Instant>,
+    bytes: AtomicU64,
+}
+
+impl Line {
+    /// Listens on a free port of 127.0.0.1, and forwards to `relay`.
+    pub fn start(relay: SocketAddr, speed: LineSpeed) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let address = listener.local_addr()?;
+        let lane = || Lane { speed, free_at: Mutex::new(Instant::now()), bytes: AtomicU64::new(0) };
+        let shared = Arc::new(Shared { down: lane(), up: lane(), is_stopping: false.into() });
+        let own = Arc::clone(&shared);
+        let acceptor = thread::spawn(move || accept(&listener, relay, &own));
+        Ok(Self { address, shared, acceptor: Some(acceptor) })
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// What has entered the line so far.
+    pub fn traffic(&self) -> Traffic {
+        Traffic {
+            down_bytes: self.shared.down.bytes.load(Ordering::Relaxed),
+            up_bytes: self.shared.up.bytes.load(Ordering::Relaxed),
+        }
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.shared.is_stopping.store(true, Ordering::SeqCst);
+        // A connection wakes the acceptor.
+        if TcpStream::connect(self.address).is_ok()
+            && let Some(acceptor) = self.acceptor.take()
+        {
+            _ = acceptor.join();
+        }
+    }
+}
+
+fn accept(listener: &TcpListener, relay: SocketAddr, shared: &Shared) {
+    thread::scope(|scope| {
+        let mut open: Vec<Weak<TcpStream>> = Vec::new();
+        for client in listener.incoming() {
+            if shared.is_stopping.load(Ordering::SeqCst) {
+                break;
+            }
+            let Ok(client) = client.map(Arc::new) else { continue };
+            let Ok(server) = TcpStream::connect(relay).map(Arc::new) else { continue };
+            open.extend([&client, &server].map(Arc::downgrade));
+            shared.up.forward(scope, Arc::clone(&client), Arc::clone(&server));
+            shared.down.forward(scope, server, client);
+        }
+        for socket in open.iter().filter_map(Weak::upgrade) {
+            _ = socket.shutdown(Shutdown::Both);
+        }
+    });
+}
+
+impl Lane {
+    fn forward<'s>(&'s self, scope: &'s Scope<'s, '_>, from: Arc<TcpStream>, to: Arc<TcpStream>) {
+        // Otherwise Nagle's algorithm would add a delay of its own.
+        _ = to.set_nodelay(true);
+        let (queue, under_way) = mpsc::sync_channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+        scope.spawn(move || {
+            let mut buffer = vec![0; CHUNK_BYTES];
+            loop {
+                // The end of the stream travels as an empty chunk.
+                let read = (&*from).read(&mut buffer).unwrap_or(0);
+                let left_at = self.reserve(read);
+                let arrival = left_at + self.speed.round_trip / 2;
+                if queue.send((arrival, buffer[..read].to_vec())).is_err() || read == 0 {
+                    return;
+                }
+                thread::sleep(left_at.saturating_duration_since(Instant::now() + READ_AHEAD));
+            }
+        });
+        scope.spawn(move || {
+            for (arrival, chunk) in under_way {
+                thread::sleep(arrival.saturating_duration_since(Instant::now()));
+                if (&*to).write_all(&chunk).is_err() {
+                    break;
+                }
+            }
+            _ = to.shutdown(Shutdown::Write);
+        });
+    }
+
+    /// Counts bytes, and returns when the last of them has left.
+    fn reserve(&self, bytes: usize) -> Instant {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let seconds = self.speed.bits_per_s.map_or(0.0, |rate| 8.0 * bytes as f64 / rate as f64);
+        let mut free_at = self.free_at.lock().expect("no thread fails with the lock");
+        *free_at = Instant::now().max(*free_at) + Duration::from_secs_f64(seconds);
+        *free_at
+    }
+}
