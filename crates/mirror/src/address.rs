@@ -1,6 +1,7 @@
 //! The URL of a relay.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use hyper::Uri;
 use zeolite_proto::normalise_relay_url;
@@ -25,7 +26,11 @@ impl RelayAddress {
         let authority = uri.authority().ok_or(AddressError)?;
         // A port that is no port is part of neither.
         let is_whole = authority.port_u16().is_some() || authority.as_str() == authority.host();
-        if is_whole { Ok(Self { url, uri }) } else { Err(AddressError) }
+        if is_whole && !authority.host().is_empty() {
+            Ok(Self { url, uri })
+        } else {
+            Err(AddressError)
+        }
     }
 
     /// The whole URL. Path and query may hold a secret: this is for the relay itself and for the
@@ -36,6 +41,25 @@ impl RelayAddress {
 
     pub fn is_tls(&self) -> bool {
         self.uri.scheme_str() == Some("wss")
+    }
+
+    /// Whether the URL names this machine, by `localhost` or a loopback address.
+    pub fn is_loopback(&self) -> bool {
+        match self.host().parse::<IpAddr>() {
+            // Connections to `0.0.0.0` reach this machine too.
+            Ok(ip) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+            Err(_) => self.host().trim_end_matches('.').rsplit('.').next() == Some("localhost"),
+        }
+    }
+
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_tls() { "wss" } else { "ws" }
+    }
+
+    /// Host and port in the form that hyper's connectors take.
+    pub(crate) fn socket_uri(&self) -> Uri {
+        let host = self.uri.host().unwrap_or_default();
+        format!("http://{host}:{}", self.port()).parse().expect("host and port are from a URI")
     }
 
     /// The host, with the port if it is not the scheme's own, as in HTTP's `Host`.

@@ -8,6 +8,7 @@
 mod address;
 mod machine;
 mod net;
+mod proxy;
 mod settings;
 
 pub use address::{AddressError, RelayAddress};
@@ -19,4 +20,5 @@ pub use net::{
     Connection, ConnectionError, Connector, LocalSet, LocalStore, LoginSigner, Mirror, Target,
     stored_set,
 };
+pub use proxy::Proxy;
 pub use settings::{Direction, Mode, Settings};

@@ -4,10 +4,12 @@
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
 mod cluster;
+mod compression;
 mod directions;
 mod ephemeral;
 mod fake_relay;
 mod hostile;
+mod http_answers;
 mod independent;
 mod kills;
 mod listen;
@@ -19,5 +21,6 @@ mod reload;
 mod retention;
 mod sizes;
 mod support;
+mod tcp_server;
 mod tls;
 mod up_policy;

@@ -1,14 +1,19 @@
-//! An upstream behind TLS, on loopback, with its own certificate authority.
+//! An upstream behind TLS, on loopback, with its own certificate: what is trusted, and how failures are
+//! explained.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use zeolite_mirror::{Connection, Connector, RelayAddress};
+use zeolite_testkit::{CommandOutput, PATIENCE};
 
 use crate::support::{BASE, Mirror, Relay, notes, publish};
+use crate::tcp_server::{block_on, connect, first_failure};
 
 /// Puts TLS in front of a relay. Gives the URL, and writes the authority into a file.
 async fn terminate(relay: &str, ca: &Path) -> String {
@@ -58,4 +63,83 @@ fn an_upstream_behind_tls_is_mirrored_if_it_is_trusted() {
     let missing = doubting.run(&url, "--once --ca missing.pem");
     assert_ne!(missing.code, 0, "{missing:?}");
     assert!(missing.stderr.contains("missing.pem"), "{missing:?}");
+}
+
+/// A relay that serves TLS with `cert.pem` and `key.pem` from the mirror's directory.
+fn relay_with_certificate(mirror: &Mirror) -> Relay {
+    let certificate = mirror.0.path("cert.pem");
+    let key = mirror.0.path("key.pem");
+    Relay::start(&format!("[tls]\ncertificate_file = {certificate:?}\nkey_file = {key:?}\n"))
+}
+
+/// Why a connection that trusts the file `ca` fails.
+#[track_caller]
+fn failure_with(url: &str, ca: &Path) -> String {
+    let address = RelayAddress::parse(url).expect("a URL");
+    let connector = Connector::new(address, Some(ca), PATIENCE).expect("certificates");
+    block_on(connect(&mut Connection::new(connector, false))).expect_err("it is not trusted")
+}
+
+/// Writes a self-signed certificate for `localhost` that is marked as an authority, and its key.
+fn write_marked_certificate(mirror: &Mirror, from_year: i32, until_year: i32) {
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_before = rcgen::date_time_ymd(from_year, 1, 1);
+    params.not_after = rcgen::date_time_ymd(until_year, 1, 1);
+    let key = rcgen::KeyPair::generate().expect("a key");
+    mirror.0.write("cert.pem", params.self_signed(&key).expect("a certificate").pem());
+    mirror.0.write("key.pem", key.serialize_pem());
+}
+
+#[test]
+fn certificate_of_the_documented_command_is_trusted_with_ca() {
+    let mut lines = include_str!("../../../../docs/tls.md").lines().map(str::trim);
+    let arguments = lines.find_map(|line| line.strip_prefix("openssl ")).expect("the command");
+    let mirror = Mirror::new();
+    let mut openssl = Command::new("openssl");
+    openssl.args(arguments.split(' ')).current_dir(mirror.0.path(""));
+    let made = CommandOutput::from(openssl.output().expect("this test needs openssl"));
+    assert_eq!(made.code, 0, "{made:?}");
+    let relay = relay_with_certificate(&mirror);
+    mirror.ok(&format!("wss://localhost:{}", relay.addr.port()), "--once --ca cert.pem");
+}
+
+#[test]
+fn named_certificate_is_still_checked_for_name_and_dates() {
+    for (host, from_year, until_year, expected) in [
+        ("127.0.0.1", 2000, 2999, "is for another name"),
+        ("localhost", 2000, 2001, "has expired"),
+        ("localhost", 2998, 2999, "is not valid yet"),
+    ] {
+        let mirror = Mirror::new();
+        write_marked_certificate(&mirror, from_year, until_year);
+        let relay = relay_with_certificate(&mirror);
+        let url = format!("wss://{host}:{}", relay.addr.port());
+        let reason = failure_with(&url, &mirror.0.path("cert.pem"));
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
+
+#[test]
+fn other_certificate_of_the_same_name_is_not_trusted() {
+    let served = Mirror::new();
+    let named = Mirror::new();
+    write_marked_certificate(&served, 2000, 2999);
+    write_marked_certificate(&named, 2000, 2999);
+    let relay = relay_with_certificate(&served);
+    let url = format!("wss://localhost:{}", relay.addr.port());
+    let reason = failure_with(&url, &named.0.path("cert.pem"));
+    assert!(reason.contains("unknown authority") && reason.contains("--ca"), "{reason}");
+}
+
+#[test]
+fn wrong_scheme_is_answered_with_the_right_one() {
+    let mirror = Mirror::new();
+    write_marked_certificate(&mirror, 2000, 2999);
+    let secure = relay_with_certificate(&mirror);
+    let reason = first_failure(&format!("ws://{}", secure.addr));
+    assert!(reason.contains("try wss://"), "{reason}");
+    let plain = Relay::start("");
+    let reason = failure_with(&format!("wss://{}", plain.addr), &mirror.0.path("cert.pem"));
+    assert!(reason.contains("try ws://"), "{reason}");
 }

@@ -1,23 +1,24 @@
 //! The connection to a relay, with one task for reading and one for writing.
 
+mod reader;
+
+use std::io::{self, ErrorKind};
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use zeolite_proto::{EventParser, FromRelay, Timestamp};
-use zeolite_websocket::{Decoder, Message, Opcode, Role, push_masked};
+use zeolite_proto::Timestamp;
+use zeolite_websocket::{ClientCompression, FrameError, Inflater, Opcode, push_masked};
 
+use self::reader::Reader;
 use super::connector::{Connector, Socket};
-use crate::machine::{Input, RelayLimits};
+use crate::machine::Input;
 
 /// Batches between reader and worker, each of one read: 4 x 256 kB of JSON. When it is full the socket
 /// is not read, so that TCP slows the relay down.
 const BATCHES_MAX: usize = 4;
-
-/// A relay that is silent for so long is pinged, and given up after the same time again.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// How long the relay may read nothing of what is written.
 const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
@@ -27,16 +28,6 @@ const CLOSE_MAX: Duration = Duration::from_millis(500);
 
 /// Characters of a relay's texts that are kept. Usual ones have 20 to 100.
 const TEXT_CHARS_MAX: usize = 300;
-
-/// Bytes read at once at most: 300 events of 800 bytes, in one system call and one batch.
-const READ_BYTES: usize = 256 << 10;
-
-/// The same, until a read finds more.
-const FIRST_READ_BYTES: usize = 8 << 10;
-
-/// The longest message taken from a relay. Reconciliation messages of known relays take 1 MB; an event
-/// above our own limit is refused by itself and must not end the connection.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of frames that are written at once.
 const WRITE_BYTES: usize = 256 << 10;
@@ -53,6 +44,39 @@ enum Outgoing {
     Text(String),
     Ping,
     Close,
+}
+
+/// Why a connection has ended.
+#[derive(Debug, thiserror::Error)]
+enum Ending {
+    #[error("closed")]
+    Closed,
+    #[error("closed by the upstream: {0} {1}")]
+    CloseFrame(u16, String),
+    #[error("hung up")]
+    HungUp,
+    #[error("the connection broke: {0}")]
+    Broken(ErrorKind),
+    #[error("it is silent")]
+    Silent,
+    #[error("it takes nothing")]
+    Stalled,
+    #[error(transparent)]
+    Protocol(FrameError),
+    #[error("the line has little bandwidth; connecting again with compression")]
+    LowBandwidth,
+    #[error("a task of the connection failed")]
+    Panicked,
+}
+
+impl From<io::Error> for Ending {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            // Many servers end TLS without its closing message.
+            ErrorKind::UnexpectedEof => Self::HungUp,
+            kind => Self::Broken(kind),
+        }
+    }
 }
 
 /// At most one connection, or the attempt to make one.
@@ -74,7 +98,8 @@ impl Connection {
         Self { connector, asks_limits, events: None, outgoing: None, task: None, is_up }
     }
 
-    /// Closes the connection and makes another one after a while.
+    /// Closes the connection and makes another one after a while: no sooner than `after`, nor than a
+    /// `Retry-After` of the relay allows.
     pub fn reconnect(&mut self, after: Duration) {
         self.is_up = false;
         let (events, happening) = mpsc::channel(BATCHES_MAX);
@@ -83,21 +108,20 @@ impl Connection {
         let pings = outgoing.clone();
         let task = async move {
             sleep(after).await;
-            // A relay without an information document is fine.
-            let limits = async {
-                if asks_limits { connector.limits().await } else { RelayLimits::default() }
-            };
-            let (opened, limits) = tokio::join!(connector.open(), limits);
-            let reason = match opened {
-                Ok(socket) => {
+            let reason = match connector.open(asks_limits).await {
+                Ok((socket, limits)) => {
                     let wall = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
                     let connected = vec![Input::Connected { wall, limits }];
                     if events.send(connected).await.is_err() {
                         return;
                     }
-                    serve(socket, events.clone(), to_write, pings).await
+                    let ending = serve(socket, events.clone(), to_write, pings).await;
+                    if matches!(ending, Ending::LowBandwidth) {
+                        connector.note_low_bandwidth();
+                    }
+                    ending.to_string()
                 }
-                Err(error) => plain(&error.to_string()),
+                Err(error) => error.to_string(),
             };
             _ = events.send(vec![Input::Disconnected { reason }]).await;
         };
@@ -140,90 +164,32 @@ impl Connection {
     }
 }
 
-/// Reads and writes until either ends. Returns the reason.
+/// Reads and writes until either ends.
 async fn serve(
     socket: Socket,
     events: mpsc::Sender<Vec<Input>>,
     to_write: mpsc::UnboundedReceiver<Outgoing>,
     pings: mpsc::UnboundedSender<Outgoing>,
-) -> String {
+) -> Ending {
     // Two tasks, so that parsing and masking can use two cores.
     let (pinged, to_answer) = watch::channel(Vec::new());
-    let writer = Writer { stream: socket.write, buffer: Vec::new() };
+    let writer = Writer { stream: socket.write, compressor: socket.compressor, buffer: Vec::new() };
+    let inflater = socket.has_compression.then(Inflater::default);
+    let reader =
+        Reader { stream: socket.read, inflater, meter: socket.meter, events, pings, pinged };
     let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, to_write, to_answer)));
-    let mut reading =
-        AbortOnDropHandle::new(tokio::spawn(read(socket.read, events, pings, pinged)));
-    let reason = tokio::select! {
-        reason = &mut reading => reason,
-        reason = &mut writing => reason,
+    let mut reading = AbortOnDropHandle::new(tokio::spawn(reader.run()));
+    let ending = tokio::select! {
+        ending = &mut reading => return ending.unwrap_or(Ending::Panicked),
+        ending = &mut writing => ending.unwrap_or(Ending::Panicked),
     };
-    reason.unwrap_or_else(|_| "a task of the connection failed".to_owned())
-}
-
-async fn read(
-    mut stream: Box<dyn AsyncRead + Send + Unpin>,
-    events: mpsc::Sender<Vec<Input>>,
-    pings: mpsc::UnboundedSender<Outgoing>,
-    pinged: watch::Sender<Vec<u8>>,
-) -> String {
-    let mut decoder = Decoder::new(Role::Client, MESSAGE_BYTES_MAX);
-    let mut buffer = vec![0; FIRST_READ_BYTES];
-    let mut parser = EventParser::new();
-    let mut is_pinged = false;
-    loop {
-        let read = match timeout(SILENCE_MAX, stream.read(&mut buffer)).await {
-            Ok(Ok(0)) => return "hung up".to_owned(),
-            Ok(Ok(read)) => read,
-            Ok(Err(error)) => return format!("the connection broke: {error}"),
-            Err(_) if is_pinged => return "it is silent".to_owned(),
-            Err(_) => {
-                is_pinged = true;
-                _ = pings.send(Outgoing::Ping);
-                continue;
-            }
-        };
-        is_pinged = false;
-        let (mut batch, mut closed) = (Vec::new(), None);
-        let decoded = decoder.decode(&mut buffer[..read], |message| match message {
-            Message::Text(text) => batch.push(parse(text, &mut parser)),
-            Message::Ping(payload) => _ = pinged.send_replace(payload.to_vec()),
-            Message::Close(code, reason) => {
-                let reason = plain(&String::from_utf8_lossy(reason));
-                closed = Some(format!("closed by the upstream: {code} {reason}"));
-            }
-            Message::Binary(_) | Message::Compressed { .. } | Message::Pong => {}
-        });
-        if !batch.is_empty() && events.send(batch).await.is_err() {
-            return "nobody reads any more".to_owned();
-        }
-        if let Some(reason) = closed.or(decoded.err().map(|error| error.to_string())) {
-            return reason;
-        }
-        if read == buffer.len() {
-            buffer.resize(READ_BYTES, 0);
-        }
+    // A relay that refuses a long message says why and hangs up while it is still being written.
+    if matches!(ending, Ending::Broken(_))
+        && let Ok(Ok(frame @ Ending::CloseFrame(..))) = timeout(CLOSE_MAX, reading).await
+    {
+        return frame;
     }
-}
-
-fn parse(text: &[u8], parser: &mut EventParser) -> Input {
-    let parsed = match simdutf8::basic::from_utf8(text) {
-        Ok(text) => FromRelay::parse(text, parser),
-        Err(_) => Err("a message is not UTF-8".to_owned()),
-    };
-    match parsed {
-        Ok(mut message) => {
-            if let FromRelay::Ok { text, .. }
-            | FromRelay::Closed { text, .. }
-            | FromRelay::Notice { text }
-            | FromRelay::NegErr { text, .. } = &mut message
-                && !text.is_empty()
-            {
-                *text = plain(text).into();
-            }
-            Input::Received(message)
-        }
-        Err(error) => Input::Unreadable(plain(&error)),
-    }
+    ending
 }
 
 /// A relay's text as it is shown in logs and on pages: one line of bounded length, with escapes for
@@ -242,6 +208,7 @@ fn plain(text: &str) -> String {
 /// Pushing costs no system call. Flushing writes everything that was pushed at once.
 struct Writer {
     stream: Box<dyn AsyncWrite + Send + Unpin>,
+    compressor: Option<ClientCompression>,
     buffer: Vec<u8>,
 }
 
@@ -250,15 +217,19 @@ impl Writer {
         push_masked(&mut self.buffer, opcode, payload);
     }
 
-    async fn flush(&mut self) -> Result<(), String> {
+    fn push_text(&mut self, text: &str) {
+        match &mut self.compressor {
+            Some(compressor) => compressor.push_text(&mut self.buffer, text.as_bytes()),
+            None => self.push(Opcode::Text, text.as_bytes()),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), Ending> {
         let writing = async {
             self.stream.write_all(&self.buffer).await?;
             self.stream.flush().await
         };
-        let written = timeout(WRITE_STALL_MAX, writing).await;
-        written
-            .map_err(|_| "it takes nothing".to_owned())?
-            .map_err(|error| format!("the connection broke: {error}"))?;
+        timeout(WRITE_STALL_MAX, writing).await.map_err(|_| Ending::Stalled)??;
         self.buffer.clear();
         self.buffer.shrink_to(WRITE_BYTES_KEPT);
         Ok(())
@@ -269,12 +240,12 @@ async fn write(
     mut writer: Writer,
     mut to_write: mpsc::UnboundedReceiver<Outgoing>,
     mut pinged: watch::Receiver<Vec<u8>>,
-) -> String {
+) -> Ending {
     loop {
         let mut next = tokio::select! {
             outgoing = to_write.recv() => match outgoing {
                 Some(outgoing) => Some(outgoing),
-                None => return "closed".to_owned(),
+                None => return Ending::Closed,
             },
             // An answer to the latest ping answers those before it (RFC 6455, 5.5.3).
             Ok(()) = pinged.changed() => {
@@ -284,21 +255,21 @@ async fn write(
         };
         while let Some(outgoing) = next {
             match outgoing {
-                Outgoing::Text(text) => writer.push(Opcode::Text, text.as_bytes()),
+                Outgoing::Text(text) => writer.push_text(&text),
                 Outgoing::Ping => writer.push(Opcode::Ping, &[]),
                 Outgoing::Close => {
                     writer.push(Opcode::Close, &NORMAL_CLOSURE.to_be_bytes());
                     if writer.flush().await.is_ok() {
                         _ = writer.stream.shutdown().await;
                     }
-                    return "closed".to_owned();
+                    return Ending::Closed;
                 }
             }
             let is_full = writer.buffer.len() >= WRITE_BYTES;
             next = if is_full { None } else { to_write.try_recv().ok() };
         }
-        if let Err(reason) = writer.flush().await {
-            return reason;
+        if let Err(ending) = writer.flush().await {
+            return ending;
         }
     }
 }

@@ -1,35 +1,47 @@
 //! From an address to an open WebSocket, or to the answer of one HTTP request.
+//!
+//! ```text
+//! dial: TCP, a proxy --> tls --+--> information: the limits (NIP-11), once an hour
+//!                              +--> upgrade: the WebSocket, or a refusal
+//! ```
+//!
+//! - An attempt has one connection open at a time, since relays limit connections for each client.
+//! - Clones of a connector share what it has learnt: the limits, the `line`, and `Retry-After`.
+//! - Errors name host and port only. The path of a URL may hold a secret.
 
-use std::io::Cursor;
+mod dial;
+mod http;
+mod information;
+mod line;
+mod refusal;
+mod tls;
+mod upgrade;
+
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::header::{
-    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderName, HeaderValue,
-    SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE, USER_AGENT,
-};
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
-use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Method, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
+use zeolite_websocket::ClientCompression;
 
+pub(super) use self::line::BandwidthMeter;
+
+use self::information::{Information, Reply};
+use self::line::Line;
+use self::refusal::Backoff;
+use self::upgrade::UpgradeError;
 use crate::address::RelayAddress;
 use crate::machine::RelayLimits;
-
-/// The longest information document (NIP-11) that is read. Real ones take 2 to 20 kB.
-const INFORMATION_BYTES_MAX: usize = 256 << 10;
+use crate::proxy::Proxy;
 
 /// The longest answer to an order that is read: a list of 100,000 keys with short reasons.
 const ORDER_BYTES_MAX: usize = 16 << 20;
@@ -42,6 +54,12 @@ pub struct ConnectionError(String);
 pub(super) struct Socket {
     pub read: Box<dyn AsyncRead + Send + Unpin>,
     pub write: Box<dyn AsyncWrite + Send + Unpin>,
+    /// Whether the relay may send compressed messages.
+    pub has_compression: bool,
+    /// Compresses what is sent, if the relay allows that and it pays.
+    pub compressor: Option<ClientCompression>,
+    /// Watches the line if compression was not offered.
+    pub meter: Option<BandwidthMeter>,
 }
 
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
@@ -50,36 +68,37 @@ type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 pub struct Connector {
     pub address: RelayAddress,
     tls: Option<TlsConnector>,
+    proxy: Proxy,
     connect_max: Duration,
+    learnt: Arc<Learnt>,
+}
+
+#[derive(Default)]
+struct Learnt {
+    /// Locked while the relay is asked, so that clones wait for the one answer.
+    information: tokio::sync::Mutex<Information>,
+    line: Mutex<Line>,
+    backoff: Mutex<Backoff>,
 }
 
 impl Connector {
-    /// Trusts the system's certificate authorities, and those in the PEM file `ca`. Everything up to
-    /// the upgrade must be done within `connect_max`.
+    /// Trusts the system's certificate authorities, and the certificates in the PEM file `ca`. A
+    /// connection must be made and upgraded within `connect_max`. The environment chooses the
+    /// [`Proxy`].
     pub fn new(
         address: RelayAddress,
         ca: Option<&Path>,
         connect_max: Duration,
     ) -> Result<Self, ConnectionError> {
-        let tls = address.is_tls().then(|| tls_connector(ca)).transpose()?;
-        Ok(Self { address, tls, connect_max })
+        let config = address.is_tls().then(|| tls::config(ca)).transpose()?;
+        let tls = config.map(TlsConnector::from);
+        Ok(Self { address, tls, proxy: Proxy::default(), connect_max, learnt: Arc::default() })
     }
 
-    pub(super) async fn open(&self) -> Result<Socket, ConnectionError> {
-        self.in_time(self.upgrade()).await
-    }
-
-    /// Asks for the limits that the relay states (NIP-11). No usable answer means no limits.
-    pub(super) async fn limits(&self) -> RelayLimits {
-        let accept = (ACCEPT, HeaderValue::from_static("application/nostr+json"));
-        let asking = async {
-            let response = self.request(Method::GET, [accept], Bytes::new()).await?;
-            Ok(Limited::new(response.into_body(), INFORMATION_BYTES_MAX).collect().await)
-        };
-        match self.in_time(asking).await {
-            Ok(Ok(document)) => read_limits(&document.to_bytes()),
-            _ => RelayLimits::default(),
-        }
+    /// Sets how the relay is reached.
+    #[must_use]
+    pub fn with_proxy(self, proxy: Proxy) -> Self {
+        Self { proxy, learnt: Arc::default(), ..self }
     }
 
     /// Sends an order (NIP-86). Returns the status and the body of the answer.
@@ -89,166 +108,129 @@ impl Connector {
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), ConnectionError> {
         let rpc = HeaderValue::from_static("application/nostr+json+rpc");
-        let sending = async {
-            let headers = [(CONTENT_TYPE, rpc), (AUTHORIZATION, token)];
-            let response = self.request(Method::POST, headers, body).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), ORDER_BYTES_MAX).collect().await;
-            Ok((status, body.map(|body| body.to_bytes()).unwrap_or_default()))
-        };
-        self.in_time(sending).await
+        let headers = [(CONTENT_TYPE, rpc), (AUTHORIZATION, token)];
+        let request = http::request(&self.address, Method::POST, headers, body);
+        let deadline = self.deadline();
+        let mut stream = self.dial(deadline).await?;
+        let exchange = http::exchange(&mut stream, request, ORDER_BYTES_MAX);
+        let response = timeout_at(deadline, exchange).await.map_err(|_| self.silent())?;
+        let response = response.map_err(|error| http::explain(&self.address, &error))?;
+        Ok((response.status(), response.into_body()))
     }
 
-    async fn in_time<T>(
+    /// Opens a WebSocket, after the pause that the relay has asked for, if any. A relay without an
+    /// information document has no limits.
+    pub(super) async fn open(
         &self,
-        work: impl Future<Output = Result<T, ConnectionError>>,
-    ) -> Result<T, ConnectionError> {
-        let (address, seconds) = (&self.address, self.connect_max.as_secs());
-        let late = |_| ConnectionError(format!("{address} did not answer within {seconds} s"));
-        timeout(self.connect_max, work).await.map_err(late)?
+        asks_limits: bool,
+    ) -> Result<(Socket, RelayLimits), ConnectionError> {
+        let limits = if asks_limits { self.limits().await? } else { RelayLimits::default() };
+        self.obey_backoff().await;
+        let socket = self.upgrade().await?;
+        self.learnt.backoff.lock().note_success();
+        if asks_limits {
+            self.learnt.information.lock().await.note_upgrade(Instant::now());
+        }
+        Ok((socket, limits))
     }
 
-    async fn dial(&self) -> Result<Stream, ConnectionError> {
-        let (host, port) = (self.address.host(), self.address.port());
-        let unreachable =
-            |error| ConnectionError(format!("cannot connect to {host}:{port}: {error}"));
-        let stream = TcpStream::connect((host, port)).await.map_err(unreachable)?;
-        // Otherwise a message that has no answer delays the next one.
-        stream.set_nodelay(true).map_err(unreachable)?;
-        let Some(tls) = &self.tls else { return Ok(Either::Left(stream)) };
-        let untrusted = |error: &dyn std::error::Error| {
-            ConnectionError(format!("no TLS connection to {}: {error}", self.address))
-        };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| untrusted(&error))?;
-        let stream = tls.connect(name, stream).await.map_err(|error| untrusted(&error))?;
-        Ok(Either::Right(stream))
+    /// Makes all further connections offer compression.
+    pub(super) fn note_low_bandwidth(&self) {
+        self.line().note_low_bandwidth();
+    }
+
+    /// The limits that the relay states. An error means that an upgrade should not be tried now.
+    async fn limits(&self) -> Result<RelayLimits, ConnectionError> {
+        let mut information = self.learnt.information.lock().await;
+        if !information.should_ask(Instant::now()) {
+            return Ok(information.limits());
+        }
+        self.obey_backoff().await;
+        let start = Instant::now();
+        let stream = self.dial(self.deadline()).await?;
+        let reply =
+            information::ask(stream, &self.address, start.elapsed(), self.connect_max).await;
+        information.note_reply(&reply, Instant::now());
+        match reply {
+            Reply::Document { round_trip, .. } => self.line().begin_with(round_trip),
+            Reply::ComeBackLater(status, headers) => return Err(self.refused(status, &headers)),
+            Reply::ServerError | Reply::Nothing => {}
+        }
+        Ok(information.limits())
     }
 
     async fn upgrade(&self) -> Result<Socket, ConnectionError> {
-        let key = fastwebsockets::handshake::generate_key();
-        let headers = [
-            (UPGRADE, HeaderValue::from_static("websocket")),
-            (CONNECTION, HeaderValue::from_static("Upgrade")),
-            (SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13")),
-            (SEC_WEBSOCKET_KEY, HeaderValue::try_from(key).expect("base 64 is plain text")),
-        ];
-        let response = self.request(Method::GET, headers, Bytes::new()).await?;
-        let status = response.status();
-        if status != StatusCode::SWITCHING_PROTOCOLS {
-            return Err(ConnectionError(format!(
-                "{} is no relay: it answers {status} where a WebSocket is asked for",
-                self.address
-            )));
-        }
-        let upgraded = hyper::upgrade::on(response).await.map_err(|error| self.no_http(&error))?;
-        let parts = upgraded.downcast::<TokioIo<Stream>>();
-        let parts = parts.expect("the connection was made of this type");
-        let (read, write) = tokio::io::split(parts.io.into_inner());
-        // Frames may have come together with the answer.
-        let early = Cursor::new(parts.read_buf);
-        Ok(Socket { read: Box::new(early.chain(read)), write: Box::new(write) })
-    }
-
-    /// Sends one request on a new connection.
-    async fn request(
-        &self,
-        method: Method,
-        headers: impl IntoIterator<Item = (HeaderName, HeaderValue)>,
-        body: Bytes,
-    ) -> Result<Response<hyper::body::Incoming>, ConnectionError> {
-        let stream = TokioIo::new(self.dial().await?);
-        let handshake = http1::handshake::<_, Full<Bytes>>(stream).await;
-        let (mut sender, connection) = handshake.map_err(|error| self.no_http(&error))?;
-        // It ends with the answer or the upgrade. The request gets the same error.
-        tokio::spawn(async move { _ = connection.with_upgrades().await });
-        let agent = concat!("zeolite-mirror/", env!("CARGO_PKG_VERSION"));
-        let mut request = Request::builder()
-            .method(method)
-            .uri(self.address.path())
-            .header(HOST, self.address.authority())
-            .header(USER_AGENT, agent)
-            .body(Full::new(body))
-            .expect("the address was checked");
-        request.headers_mut().extend(headers);
-        sender.send_request(request).await.map_err(|error| self.no_http(&error))
-    }
-
-    fn no_http(&self, error: &hyper::Error) -> ConnectionError {
-        ConnectionError(format!("{} does not speak HTTP: {error}", self.address))
-    }
-}
-
-fn tls_connector(ca: Option<&Path>) -> Result<TlsConnector, ConnectionError> {
-    let mut roots = RootCertStore::empty();
-    // An authority of the system that cannot be read is not trusted.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if let Some(path) = ca {
-        let unreadable = |error: &dyn std::error::Error| {
-            ConnectionError(format!("cannot read certificates from {}: {error}", path.display()))
+        let deadline = self.deadline();
+        let stream = self.dial(deadline).await?;
+        let offers_compression = self.line().is_worth_compressing();
+        let start = Instant::now();
+        let upgrading = upgrade::upgrade(stream, &self.address, offers_compression);
+        let upgraded = match timeout_at(deadline, upgrading).await.map_err(|_| self.silent())? {
+            Ok(upgraded) => upgraded,
+            Err(UpgradeError::Refused(status, headers)) => {
+                return Err(self.refused(status, &headers));
+            }
+            Err(UpgradeError::Failed(error)) => return Err(error),
         };
-        let mut are_any = false;
-        for certificate in
-            CertificateDer::pem_file_iter(path).map_err(|error| unreadable(&error))?
-        {
-            let certificate = certificate.map_err(|error| unreadable(&error))?;
-            roots.add(certificate).map_err(|error| unreadable(&error))?;
-            are_any = true;
-        }
-        if !are_any {
-            return Err(ConnectionError(format!("{} holds no certificate", path.display())));
+        let mut line = self.line();
+        line.note_round_trip(start.elapsed());
+        let (read, write) = tokio::io::split(upgraded.stream);
+        Ok(Socket {
+            read: Box::new(read),
+            write: Box::new(write),
+            has_compression: upgraded.compression.is_some(),
+            compressor: if line.is_worth_compressing() { upgraded.compression } else { None },
+            meter: (!offers_compression).then(BandwidthMeter::default),
+        })
+    }
+
+    /// A new connection to the relay, with TLS if its URL says so.
+    async fn dial(&self, deadline: Instant) -> Result<Stream, ConnectionError> {
+        let proxy = self.proxy.server_for(&self.address, |name| std::env::var(name).ok());
+        let proxy = proxy.map_err(|error| {
+            ConnectionError(format!("cannot connect to {}: {error}", self.address))
+        })?;
+        let dialing = dial::dial(&self.address, proxy.as_ref(), self.connect_max);
+        let stream = timeout_at(deadline, dialing).await.map_err(|_| match &proxy {
+            Some(proxy) => self.late(&format!("check the address, and {proxy}")),
+            None => self.late("check the address, and whether a firewall is in the way"),
+        })??;
+        let Some(connector) = &self.tls else { return Ok(Either::Left(stream)) };
+        let securing = timeout_at(deadline, tls::connect(connector, &self.address, stream)).await;
+        let stream = securing.map_err(|_| self.late("if it has no TLS, try ws://"))??;
+        Ok(Either::Right(stream))
+    }
+
+    async fn obey_backoff(&self) {
+        let not_before = self.learnt.backoff.lock().not_before();
+        if let Some(not_before) = not_before.filter(|time| *time > Instant::now()) {
+            sleep_until(not_before).await;
         }
     }
-    if roots.is_empty() {
-        let text = "the system has no certificate authorities; name a file of them with --ca";
-        return Err(ConnectionError(text.to_owned()));
+
+    /// Explains an HTTP answer, and remembers the pause that it asks for.
+    fn refused(&self, status: StatusCode, headers: &HeaderMap) -> ConnectionError {
+        let asked = refusal::retry_after(headers, SystemTime::now());
+        let pause = self.learnt.backoff.lock().note_refusal(status, asked, Instant::now());
+        ConnectionError(refusal::explain(&self.address, status, headers, pause))
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| ConnectionError(format!("cannot set up TLS: {error}")))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
-}
 
-/// Reads a relay's information document. Invalid values count as missing.
-fn read_limits(document: &[u8]) -> RelayLimits {
-    let document: Value = serde_json::from_slice(document).unwrap_or_default();
-    let limit = |name: &str| {
-        let value = document.get("limitation")?.get(name)?;
-        let number = value.as_u64().or_else(|| value.as_str()?.parse().ok())?;
-        Some(number).filter(|number| *number > 0)
-    };
-    RelayLimits {
-        message_bytes_max: limit("max_message_length"),
-        results_max: limit("max_limit"),
-        subscriptions_max: limit("max_subscriptions"),
+    fn line(&self) -> MutexGuard<'_, Line> {
+        self.learnt.line.lock()
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn deadline(&self) -> Instant {
+        // `Duration::MAX` would overflow the clock.
+        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        Instant::now() + self.connect_max.min(YEAR)
+    }
 
-    #[test]
-    fn information_documents_are_read_leniently() {
-        for (document, bytes, results, subscriptions) in [
-            (
-                r#"{"limitation":{"max_message_length":131072,"max_limit":500,"max_subscriptions":20}}"#,
-                Some(131_072),
-                Some(500),
-                Some(20),
-            ),
-            (r#"{"limitation":{"max_limit":"500","max_subscriptions":-1}}"#, None, Some(500), None),
-            (r#"{"limitation":[]}"#, None, None, None),
-            (r#"{"limitation":{"max_limit":0}}"#, None, None, None),
-            ("[]", None, None, None),
-            ("<html>", None, None, None),
-            ("", None, None, None),
-        ] {
-            let found = read_limits(document.as_bytes());
-            let found = (found.message_bytes_max, found.results_max, found.subscriptions_max);
-            assert_eq!(found, (bytes, results, subscriptions), "{document}");
-        }
+    fn silent(&self) -> ConnectionError {
+        self.late("check that it is a relay, or try again later")
+    }
+
+    fn late(&self, next_step: &str) -> ConnectionError {
+        let seconds = self.connect_max.as_secs();
+        ConnectionError(format!("{} did not answer within {seconds} s; {next_step}", self.address))
     }
 }

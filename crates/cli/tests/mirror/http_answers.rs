@@ -1,0 +1,187 @@
+//! HTTP answers in place of a WebSocket are explained and obeyed, and the mirror does not provoke them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
+use zeolite_mirror::{Connection, Input};
+
+use crate::support::{BASE, Mirror, Relay, notes, publish};
+use crate::tcp_server::{
+    Head, TcpServer, answer, block_on, connect, connector, first_failure, forward,
+};
+
+const DOCUMENT: &str = r#"{"limitation":{"max_limit":77}}"#;
+
+/// Gives every request the same answer.
+fn always(status: &'static str) -> TcpServer {
+    TcpServer::start(move |mut client, _| async move {
+        Head::read(&mut client).await?;
+        answer(&mut client, status, "<html>").await
+    })
+}
+
+#[test]
+fn each_status_is_explained_with_a_next_step() {
+    for (status, expected) in [
+        ("200 OK", "passes the Upgrade header on"),
+        ("301 X\r\nLocation: https://new.example", "moved to wss://new.example; redirects are not"),
+        ("302 X\r\nLocation: http://new.example:81/in", "moved to ws://new.example:81/in;"),
+        ("307 X", "no usable URL"),
+        ("308 X\r\nLocation: https://new.example/SECRET", "wss://new.example with the same path"),
+        ("400 X", "try wss://"),
+        ("401 X", "ask its operator"),
+        ("403 X", "does not let this client in"),
+        ("404 X", "check the URL"),
+        ("429 X", "limits connections from this address; waiting 1 s"),
+        ("429 X\r\nRetry-After: 999999", "waiting 3600 s"),
+        ("502 X", "down or restarting"),
+        ("503 X\r\nRetry-After: 120", "down or restarting; try again later; waiting 120 s"),
+        ("504 X", "down or restarting"),
+    ] {
+        let server = always(status);
+        let reason = first_failure(&format!("{}/SECRET", server.url()));
+        assert!(reason.contains(expected), "{reason}");
+        assert!(reason.contains(&format!("answers {}", &status[..3])), "{reason}");
+        assert!(!reason.contains("SECRET"), "{reason}");
+    }
+}
+
+#[test]
+fn invalid_acceptance_is_refused() {
+    for (right, wrong, expected) in [
+        ("Accept: ", "Accept: x", "wrong Sec-WebSocket-Accept"),
+        ("Upgrade: websocket", "Upgrade: h2c", "invalid headers"),
+        ("\r\n\r\n", "\r\nSec-WebSocket-Extensions: other\r\n\r\n", "invalid terms"),
+        ("HTTP/1.1", "SSH-2.0", "does not speak HTTP"),
+    ] {
+        let server = TcpServer::start(move |mut client, _| async move {
+            let head = Head::read(&mut client).await?;
+            client.write_all(head.acceptance("").replace(right, wrong).as_bytes()).await
+        });
+        let mut connection = Connection::new(connector(&server.url()), false);
+        let reason = block_on(connect(&mut connection)).expect_err("it is invalid");
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
+
+/// A busy machine can only make the pause longer.
+#[test]
+fn retry_after_delays_the_next_attempt() {
+    for status in [
+        "429 X\r\nRetry-After: 2",
+        "503 X\r\nDate: Sun, 06 Nov 1994 08:00:00 GMT\r\nRetry-After: Sun, 06 Nov 1994 08:00:02 GMT",
+    ] {
+        let server = always(status);
+        let mut connection = Connection::new(connector(&server.url()), true);
+        let start = Instant::now();
+        block_on(async {
+            for _ in 0..2 {
+                let reason = connect(&mut connection).await.expect_err("it refuses");
+                assert!(reason.contains("waiting 2 s"), "{reason}");
+            }
+        });
+        assert!(start.elapsed() >= Duration::from_secs(2), "{status}");
+    }
+}
+
+#[test]
+fn limits_are_asked_for_once() {
+    let server = TcpServer::start(|mut client, log| async move {
+        let head = Head::read(&mut client).await?;
+        if head.is_upgrade() {
+            log.note("upgrade");
+            client.write_all(head.acceptance("").as_bytes()).await
+        } else {
+            log.note("information");
+            answer(&mut client, "200 OK", DOCUMENT).await
+        }
+    });
+    let connector = connector(&server.url());
+    for _ in 0..2 {
+        let limits = block_on(connect(&mut Connection::new(connector.clone(), true)));
+        assert_eq!(limits.expect("it accepts").results_max, Some(77));
+    }
+    assert_eq!(server.log(), ["information", "upgrade", "upgrade"]);
+}
+
+#[test]
+fn relay_with_one_connection_at_a_time_refuses_nothing() {
+    let is_busy = Arc::new(AtomicBool::new(false));
+    let server = TcpServer::start(move |mut client, _| {
+        let is_busy = Arc::clone(&is_busy);
+        async move {
+            let head = Head::read(&mut client).await?;
+            if is_busy.swap(true, Ordering::SeqCst) {
+                return answer(&mut client, "429 X", "").await;
+            }
+            if head.is_upgrade() {
+                client.write_all(head.acceptance("").as_bytes()).await?;
+            } else {
+                answer(&mut client, "200 OK", DOCUMENT).await?;
+            }
+            _ = io::copy(&mut client, &mut io::sink()).await;
+            is_busy.store(false, Ordering::SeqCst);
+            Ok(())
+        }
+    });
+    let limits = block_on(connect(&mut Connection::new(connector(&server.url()), true)));
+    assert_eq!(limits.expect("it accepts").results_max, Some(77));
+}
+
+#[test]
+fn relay_with_one_connection_a_second_is_mirrored() {
+    let relay = Relay::start("");
+    publish(&relay.url, &notes(91, BASE, 50));
+    let addr = relay.addr;
+    let last_admitted = Mutex::new(None::<Instant>);
+    let server = TcpServer::start(move |mut client, log| {
+        let mut last = last_admitted.lock().expect("no thread failed");
+        let is_admitted = last.is_none_or(|last| last.elapsed() >= Duration::from_secs(1));
+        if is_admitted {
+            *last = Some(Instant::now());
+        }
+        async move {
+            let head = Head::read(&mut client).await?;
+            if is_admitted {
+                return forward(client, addr, &head.0).await;
+            }
+            log.note("refused");
+            answer(&mut client, "429 X", "").await
+        }
+    });
+    assert_eq!(Mirror::new().ok(&server.url(), "--once")["stored"], 50);
+    assert!(server.log().len() <= 1, "{:?}", server.log());
+}
+
+#[test]
+fn relay_that_refuses_only_its_document_is_reached() {
+    let server = TcpServer::start(|mut client, _| async move {
+        let head = Head::read(&mut client).await?;
+        if head.is_upgrade() {
+            return client.write_all(head.acceptance("").as_bytes()).await;
+        }
+        answer(&mut client, "429 X\r\nRetry-After: 1", "").await
+    });
+    let mut connection = Connection::new(connector(&server.url()), true);
+    block_on(async { while connect(&mut connection).await.is_err() {} });
+}
+
+#[test]
+fn close_code_is_reported_although_writing_fails() {
+    let server = TcpServer::start(|mut client, _| async move {
+        let head = Head::read(&mut client).await?;
+        client.write_all(head.acceptance("").as_bytes()).await?;
+        client.read_u8().await?;
+        client.write_all(b"\x88\x05\x03\xf1big").await
+    });
+    let mut connection = Connection::new(connector(&server.url()), false);
+    let inputs = block_on(async {
+        connect(&mut connection).await.expect("it accepts");
+        connection.send("x".repeat(8 << 20));
+        connection.next(true).await
+    });
+    let [Input::Disconnected { reason }] = &inputs[..] else { panic!("{inputs:?}") };
+    assert!(reason.contains("1009 big"), "{reason}");
+}

@@ -1,0 +1,243 @@
+//! A TCP connection to a relay, directly or through a proxy.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::{Ready, ready};
+use std::io::{self, ErrorKind};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tower_service::Service;
+
+use super::ConnectionError;
+use crate::address::RelayAddress;
+use crate::proxy::{Protocol, ProxyServer};
+
+/// The head start of IPv6 over IPv4, or the reverse (RFC 8305, 5).
+const OTHER_FAMILY_DELAY: Duration = Duration::from_millis(250);
+
+/// The addresses of one family are tried in turn, and share the time. A first pass shares only this
+/// much, so that a dead address delays the next for a moment; a second one is for slow lines.
+const FIRST_PASS: Duration = Duration::from_secs(2);
+
+pub(super) async fn dial(
+    relay: &RelayAddress,
+    proxy: Option<&ProxyServer>,
+    time_max: Duration,
+) -> Result<TcpStream, ConnectionError> {
+    let target = relay.socket_uri();
+    let name = target.authority().map(ToString::to_string).unwrap_or_default();
+    let Some(proxy) = proxy else {
+        let connected = connect(&target, time_max).await;
+        return connected
+            .map_err(|why| ConnectionError(format!("cannot connect to {name}: {why}")));
+    };
+    let stream = connect(&proxy.uri, time_max).await;
+    let stream =
+        stream.map_err(|why| ConnectionError(format!("cannot connect to {proxy}: {why}")))?;
+    let tunnel = tunnel(stream, proxy, target).await;
+    tunnel
+        .map_err(|why| ConnectionError(format!("cannot connect to {name} through {proxy}: {why}")))
+}
+
+/// The only place where a name is resolved. The error is a cause and a next step.
+async fn connect(target: &Uri, time_max: Duration) -> Result<TcpStream, String> {
+    // Asking a name server would tell it which hidden service is wanted (RFC 7686, 2).
+    if is_onion(target.host().unwrap_or_default()) {
+        let why =
+            "a .onion name needs Tor; set proxy (--proxy) or ALL_PROXY to socks5://127.0.0.1:9050";
+        return Err(why.to_owned());
+    }
+    connect_by(HttpConnector::new(), target, time_max).await
+}
+
+fn is_onion(host: &str) -> bool {
+    let last_label = host.trim_end_matches('.').rsplit('.').next();
+    last_label.is_some_and(|label| label.eq_ignore_ascii_case("onion"))
+}
+
+async fn connect_by<R>(
+    mut connector: HttpConnector<R>,
+    target: &Uri,
+    time_max: Duration,
+) -> Result<TcpStream, String>
+where
+    HttpConnector<R>: Service<Uri, Response = TokioIo<TcpStream>, Error: Error + 'static>,
+{
+    // Otherwise a message that has no answer delays the next one.
+    connector.set_nodelay(true);
+    connector.set_happy_eyeballs_timeout(Some(OTHER_FAMILY_DELAY));
+    connector.set_connect_timeout(Some(FIRST_PASS.min(time_max / 2)));
+    match connector.call(target.clone()).await {
+        Ok(stream) => return Ok(stream.into_inner()),
+        Err(error) if io_cause(&error).is_some_and(|io| io.kind() == ErrorKind::TimedOut) => {}
+        Err(error) => return Err(explain_connect(&error)),
+    }
+    connector.set_connect_timeout(Some(time_max));
+    let connected = connector.call(target.clone()).await;
+    connected.map(TokioIo::into_inner).map_err(|error| explain_connect(&error))
+}
+
+fn io_cause(error: &dyn Error) -> Option<&io::Error> {
+    error.source()?.downcast_ref()
+}
+
+fn explain_connect(error: &dyn Error) -> String {
+    // hyper-util tells its errors apart only by their text.
+    if error.to_string().starts_with("dns") {
+        return "no such host was found; check the name, and this machine's DNS".to_owned();
+    }
+    let Some(cause) = io_cause(error) else { return format!("{error}; check the address") };
+    let why = match cause.kind() {
+        ErrorKind::ConnectionRefused => {
+            "the connection is refused; check the port, and that it runs"
+        }
+        ErrorKind::TimedOut => "no answer; check the address, and whether a firewall is in the way",
+        ErrorKind::HostUnreachable
+        | ErrorKind::NetworkUnreachable
+        | ErrorKind::AddrNotAvailable => {
+            "no route leads there; check the address, and this machine's network"
+        }
+        _ => return format!("{cause}; check this machine's network and limits"),
+    };
+    why.to_owned()
+}
+
+/// Asks the proxy at the other end of `stream` for a connection to `target`.
+async fn tunnel(
+    stream: TcpStream,
+    proxy: &ProxyServer,
+    target: Uri,
+) -> Result<TcpStream, &'static str> {
+    let connected = Connected(Some(stream));
+    let tunnel = match proxy.protocol.clone() {
+        Protocol::Socks5 { user_and_password } => {
+            let mut socks = SocksV5::new(proxy.uri.clone(), connected).local_dns(false);
+            if let Some((user, password)) = user_and_password {
+                socks = socks.with_auth(user, password);
+            }
+            socks.call(target).await.map_err(|error| error.to_string())
+        }
+        Protocol::HttpConnect { authorization } => {
+            let mut tunnel = Tunnel::new(proxy.uri.clone(), connected);
+            if let Some(authorization) = authorization {
+                tunnel = tunnel.with_auth(authorization);
+            }
+            tunnel.call(target).await.map_err(|error| error.to_string())
+        }
+    };
+    tunnel.map(TokioIo::into_inner).map_err(|error| explain_tunnel(&error))
+}
+
+/// hyper-util does not export the types of these errors, so their text is read.
+fn explain_tunnel(error: &str) -> &'static str {
+    let says = |words: &[&str]| words.iter().any(|word| error.contains(word));
+    if says(&["authorization", "authentication", "credentials"]) {
+        "it refuses the login; check user:password@ in the proxy's URL"
+    } else if says(&["not allowed"]) {
+        "its rules forbid this relay; change them, or use another proxy or none"
+    } else if says(&["unreachable", "refused", "ttl expired", "general server failure"]) {
+        "it cannot reach the relay; check the relay's address, or try again later"
+    } else if says(&["unsuccessful"]) {
+        "it refuses the tunnel; check the relay's address, and that it allows CONNECT to this port"
+    } else {
+        "its answer is missing or not understood; check its port, and socks5:// or http:// in its URL"
+    }
+}
+
+/// Hands an open connection to a proxy client, which would hide why opening one has failed.
+struct Connected(Option<TcpStream>);
+
+impl Service<Uri> for Connected {
+    type Response = TokioIo<TcpStream>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        ready(Ok(TokioIo::new(self.0.take().expect("a tunnel has one connection"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use hyper_util::client::legacy::connect::dns::Name;
+    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::time::timeout;
+    use zeolite_testkit::PATIENCE;
+
+    use super::*;
+
+    /// Answers every name with these addresses; without any, as for an unknown name.
+    #[derive(Clone)]
+    struct Resolver(Vec<SocketAddr>);
+
+    impl Service<Name> for Resolver {
+        type Response = std::vec::IntoIter<SocketAddr>;
+        type Error = io::Error;
+        type Future = Ready<io::Result<Self::Response>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, _: Name) -> Self::Future {
+            if self.0.is_empty() {
+                return ready(Err(io::Error::other("unknown")));
+            }
+            ready(Ok(self.0.clone().into_iter()))
+        }
+    }
+
+    async fn connect_to(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
+        let connector = HttpConnector::new_with_resolver(Resolver(addresses.to_vec()));
+        // Without a port in the URI, those of the addresses count.
+        let target = Uri::from_static("http://relay.test");
+        timeout(PATIENCE, connect_by(connector, &target, 10 * PATIENCE)).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn next_address_is_tried_when_one_drops_packets() {
+        // A listener whose queue is full ignores further connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let full = socket.listen(1).unwrap();
+        let dead = full.local_addr().unwrap();
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(Duration::from_millis(500), TcpStream::connect(dead)).await {
+            queued.push(stream.unwrap());
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let alive = listener.local_addr().unwrap();
+        let stream = connect_to(&[dead, alive]).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), alive);
+    }
+
+    #[tokio::test]
+    async fn unknown_name_is_explained() {
+        let why = connect_to(&[]).await.unwrap_err();
+        assert!(why.starts_with("no such host"), "{why}");
+    }
+
+    #[test]
+    fn onion_names_are_known_in_every_spelling() {
+        for (host, expected) in [
+            ("abc.onion", true),
+            ("www.abc.ONION.", true),
+            ("onion.example", false),
+            ("redonion", false),
+        ] {
+            assert_eq!(is_onion(host), expected, "{host}");
+        }
+    }
+}

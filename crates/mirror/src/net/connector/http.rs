@@ -1,0 +1,63 @@
+//! One HTTP request and its answer.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper::header::{HOST, HeaderName, HeaderValue, USER_AGENT};
+use hyper::{Method, Request, Response};
+use hyper_util::rt::TokioIo;
+
+use super::{ConnectionError, Stream};
+use crate::address::RelayAddress;
+
+pub(super) fn request(
+    address: &RelayAddress,
+    method: Method,
+    headers: impl IntoIterator<Item = (HeaderName, HeaderValue)>,
+    body: Bytes,
+) -> Request<Full<Bytes>> {
+    let mut request = Request::builder()
+        .method(method)
+        .uri(address.path())
+        .header(HOST, address.authority())
+        .header(USER_AGENT, concat!("zeolite-mirror/", env!("CARGO_PKG_VERSION")))
+        .body(Full::new(body))
+        .expect("the address was checked");
+    request.headers_mut().extend(headers);
+    request
+}
+
+/// Sends a request and reads its answer. A body that is broken or too long counts as empty.
+pub(super) async fn exchange(
+    stream: &mut Stream,
+    request: Request<Full<Bytes>>,
+    body_bytes_max: usize,
+) -> hyper::Result<Response<Bytes>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let mut answer = pin!(async {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, body_bytes_max).collect().await;
+        Ok(Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
+    });
+    tokio::select! {
+        biased;
+        answer = &mut answer => return answer,
+        // The request gets the connection's error too.
+        _ = connection => {}
+    }
+    answer.await
+}
+
+/// Says why no HTTP answer came.
+pub(super) fn explain(address: &RelayAddress, error: &hyper::Error) -> ConnectionError {
+    let what = if error.is_parse() { "does not speak HTTP" } else { "hung up without an answer" };
+    let next_step = if address.is_tls() {
+        "check the port, and that the relay runs"
+    } else {
+        // A TLS server answers plain text with an alert, or with nothing.
+        "check the port and that the relay runs, or try wss://"
+    };
+    ConnectionError(format!("{address} {what}; {next_step}"))
+}

@@ -1,0 +1,208 @@
+//! Which certificates are trusted, and what a failed TLS handshake means.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::ConnectionError;
+use crate::address::RelayAddress;
+
+/// Read once: that takes 4 ms, and a relay may have hundreds of mirrors.
+static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    // An authority of the system that cannot be read is not trusted.
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+});
+
+static SYSTEM_CONFIG: LazyLock<Result<Arc<ClientConfig>, ConnectionError>> =
+    LazyLock::new(|| build(SYSTEM_ROOTS.clone(), Vec::new()));
+
+/// Trusts the system's authorities, and the certificates that the file `ca` holds at this moment.
+pub(super) fn config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectionError> {
+    let Some(path) = ca else { return SYSTEM_CONFIG.clone() };
+    let unreadable = |why: &dyn std::fmt::Display| {
+        ConnectionError(format!("cannot read certificates from {}: {why}", path.display()))
+    };
+    let invalid = "it is damaged; expected certificates in PEM format";
+    let named = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let named: Vec<_> = named.map_err(|error| match error {
+        pem::Error::Io(error) => unreadable(&error),
+        _ => unreadable(&invalid),
+    })?;
+    if named.is_empty() {
+        let text = format!("{} holds no certificate; expected a PEM file", path.display());
+        return Err(ConnectionError(text));
+    }
+    let mut roots = SYSTEM_ROOTS.clone();
+    for certificate in &named {
+        roots.add(certificate.clone()).map_err(|_| unreadable(&invalid))?;
+    }
+    build(roots, named)
+}
+
+fn build(
+    roots: RootCertStore,
+    named: Vec<CertificateDer<'static>>,
+) -> Result<Arc<ClientConfig>, ConnectionError> {
+    if roots.is_empty() {
+        let text = "the system has no certificate authorities; name a file of them with --ca";
+        return Err(ConnectionError(text.to_owned()));
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+        .build()
+        .expect("there are roots, and no revocation lists");
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("ring has TLS 1.2 and 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Verifier { chains, named }))
+        .with_no_client_auth();
+    Ok(Arc::new(config))
+}
+
+/// The usual verification, with one exception. `openssl req -x509` marks a self-signed certificate as an
+/// authority, which webpki refuses for a server. It is accepted if the user has named that very
+/// certificate; its dates, its names and the possession of its key are checked as always.
+#[derive(Debug)]
+struct Verifier {
+    chains: Arc<WebPkiServerVerifier>,
+    named: Vec<CertificateDer<'static>>,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        match self.chains.verify_server_cert(certificate, intermediates, name, ocsp_response, now) {
+            // webpki has checked the dates when it finds this error.
+            Err(Error::InvalidCertificate(error))
+                if is_authority(&error) && self.named.iter().any(|named| named == certificate) =>
+            {
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chains.supported_verify_schemes()
+    }
+}
+
+/// Whether the error is that the server's own certificate is marked as an authority.
+fn is_authority(error: &CertificateError) -> bool {
+    let CertificateError::Other(other) = error else { return false };
+    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+}
+
+pub(super) async fn connect(
+    connector: &TlsConnector,
+    address: &RelayAddress,
+    stream: TcpStream,
+) -> Result<TlsStream<TcpStream>, ConnectionError> {
+    let failed = |why: &str| ConnectionError(format!("no TLS connection to {address}: {why}"));
+    let name = ServerName::try_from(address.host().to_owned())
+        .map_err(|_| failed("no certificate can have this name; check the URL"))?;
+    connector.connect(name, stream).await.map_err(|error| failed(explain(&error)))
+}
+
+/// The cause and the next step.
+fn explain(error: &io::Error) -> &'static str {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(error)) => explain_certificate(error),
+        Some(Error::InvalidMessage(_)) => "it does not speak TLS; try ws://",
+        Some(
+            Error::PeerIncompatible(_) | Error::AlertReceived(AlertDescription::ProtocolVersion),
+        ) => "it has no version or cipher in common with TLS 1.2 or 1.3; tell its operator",
+        Some(Error::AlertReceived(_)) => {
+            "it refuses the handshake, perhaps for want of a certificate for this name; check the URL"
+        }
+        Some(_) => "it breaks the rules of TLS; check the port, or tell its operator",
+        None => "it hung up during the handshake; check that the relay runs, or try ws://",
+    }
+}
+
+fn explain_certificate(error: &CertificateError) -> &'static str {
+    use CertificateError::*;
+    match error {
+        NotValidForName | NotValidForNameContext { .. } => {
+            "its certificate is for another name; use a name that the certificate lists"
+        }
+        Expired | ExpiredContext { .. } => {
+            "its certificate has expired; tell its operator, and check this machine's clock"
+        }
+        NotValidYet | NotValidYetContext { .. } => {
+            "its certificate is not valid yet; check this machine's clock"
+        }
+        // An authority of the same name with another key gives a bad signature.
+        _ if matches!(error, UnknownIssuer | BadSignature) || is_authority(error) => {
+            "its certificate is from an unknown authority; if you trust it, name the authority's or \
+             the relay's self-signed certificate with --ca, or add it to the system's"
+        }
+        _ => "its certificate is not valid for a server; tell its operator",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_without_a_file_is_shared() {
+        match (config(None), config(None)) {
+            (Ok(first), Ok(second)) => assert!(Arc::ptr_eq(&first, &second)),
+            (first, _) => assert!(SYSTEM_ROOTS.is_empty(), "{:?}", first.err()),
+        }
+    }
+
+    #[test]
+    fn file_is_read_each_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ca.pem");
+        let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        for (text, expected) in [("", "holds no certificate"), (damaged, "is damaged")] {
+            std::fs::write(&path, text).unwrap();
+            let error = config(Some(&path)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
