@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use zeolite_mirror::{Connector, Settings, Target};
+use zeolite_mirror::{Connector, Proxy, Settings, Target};
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::jobs::mirrors::{MirroredStore, mirror};
@@ -58,7 +58,10 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
             let (runtime, metrics) = &*own.insert((runtime, Arc::new(Metrics::default())));
             let into = cli.into.clone().context("--into is missing")?;
             let timeout = Duration::from_secs(settings.timeout_s);
-            (Target::Relay(Connector::new(into, ca, timeout)?), runtime, metrics)
+            // The proxy for a distant upstream, such as Tor, cannot reach a relay on this machine.
+            let is_direct = into.is_loopback() && !settings.url.is_loopback();
+            let proxy = if is_direct { Proxy::NONE } else { settings.proxy.clone() };
+            (Target::Relay(Connector::new(into, ca, timeout)?.with_proxy(proxy)), runtime, metrics)
         }
     };
     let (mirror, status) = mirror(settings, target, ca)?;

@@ -11,6 +11,7 @@ use zeolite_settings::*;
 
 use crate::address::RelayAddress;
 use crate::machine::Limits;
+use crate::proxy::Proxy;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Direction {
@@ -76,6 +77,9 @@ settings! { pub struct Settings {
     auth_key_file: Option<PathBuf>, optional(path());
     /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
     up_plugin: Option<String>, optional(parsed("a text"));
+    /// The proxy for connections: that of ALL_PROXY, HTTPS_PROXY or HTTP_PROXY, none, or this one.
+    proxy: Proxy = "environment",
+        from_text("environment, none, or a socks5:// or http:// URL", Proxy::parse);
     fields {
         /// End after the first complete catch-up instead of staying live.
         once: bool = false;

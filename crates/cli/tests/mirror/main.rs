@@ -16,6 +16,7 @@ mod listen;
 mod login_policy;
 mod logins;
 mod pairs;
+mod proxy;
 mod refusals;
 mod reload;
 mod retention;

@@ -7,7 +7,8 @@ use tokio::time::{sleep, timeout};
 use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT};
 use zeolite_cluster::{NodeStatus, PullPlan};
 use zeolite_mirror::{
-    Connector, End, LoginSigner, Mirror, Mode, Phase, Progress, RelayAddress, Settings, Target,
+    Connector, End, LoginSigner, Mirror, Mode, Phase, Progress, Proxy, RelayAddress, Settings,
+    Target,
 };
 use zeolite_policy::Decision;
 
@@ -45,7 +46,9 @@ impl PeerNode {
     ) -> anyhow::Result<Self> {
         let connector = |url: &str| {
             let address = RelayAddress::parse(url)?;
-            anyhow::Ok(Connector::new(address, cluster.ca_file.as_deref(), ANSWER_MAX)?)
+            let connector = Connector::new(address, cluster.ca_file.as_deref(), ANSWER_MAX)?;
+            // A proxy of the environment is for the way out, not for the way between nodes.
+            anyhow::Ok(connector.with_proxy(Proxy::NONE))
         };
         let upstream = connector(&format!("{url}/?{NODE_QUERY}"))?;
         let (secret, name) = (Arc::clone(secret), url.to_owned());

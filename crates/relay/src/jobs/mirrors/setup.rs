@@ -52,7 +52,8 @@ impl Dialer {
         settings.check_up_plugin()?;
         let key = settings.auth_key_file.as_deref().map(SecretKey::read_private).transpose()?;
         let timeout = Duration::from_secs(settings.timeout_s);
-        let upstream = Connector::new(settings.url.clone(), ca, timeout)?;
+        let upstream =
+            Connector::new(settings.url.clone(), ca, timeout)?.with_proxy(settings.proxy.clone());
         Ok(Self { upstream, key: key.map(Arc::new) })
     }
 
