@@ -218,9 +218,14 @@ impl Writer {
     }
 
     fn push_text(&mut self, text: &str) {
+        // strfry sends uncompressed while a compressed message is partly received. Requests arrive
+        // while events flow, so compressing them would cost ten times the bytes that it saves.
+        let is_request = text.starts_with(r#"["REQ""#);
         match &mut self.compressor {
-            Some(compressor) => compressor.push_text(&mut self.buffer, text.as_bytes()),
-            None => self.push(Opcode::Text, text.as_bytes()),
+            Some(compressor) if !is_request => {
+                compressor.push_text(&mut self.buffer, text.as_bytes());
+            }
+            _ => self.push(Opcode::Text, text.as_bytes()),
         }
     }
 
@@ -277,6 +282,17 @@ async fn write(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn events_are_compressed_and_requests_are_not() {
+        for (verb, first_byte) in [("EVENT", 0xc1), ("NEG-MSG", 0xc1), ("REQ", 0x81)] {
+            let compressor = ClientCompression::from_answer("permessage-deflate");
+            let stream = Box::new(tokio::io::sink());
+            let mut writer = Writer { stream, compressor, buffer: Vec::new() };
+            writer.push_text(&format!(r#"["{verb}","{}"]"#, "ab".repeat(500)));
+            assert_eq!(writer.buffer[0], first_byte, "{verb}");
+        }
+    }
 
     /// A relay's text cannot begin a line of a log, colour a terminal or reverse the writing direction,
     /// and its length is bounded.
