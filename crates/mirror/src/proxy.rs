@@ -23,7 +23,7 @@ enum Choice {
     #[default]
     Environment,
     Direct,
-    Given(ProxyServer),
+    Given(Box<ProxyServer>),
 }
 
 impl Proxy {
@@ -38,7 +38,7 @@ impl Proxy {
             "none" => Some(Self::NONE),
             // Otherwise a misspelt word would count as the name of a host.
             _ if !text.contains("://") => None,
-            _ => ProxyServer::parse(text).map(|server| Self(Choice::Given(server))),
+            _ => ProxyServer::parse(text).map(|server| Self(Choice::Given(server.into()))),
         }
     }
 
@@ -50,7 +50,7 @@ impl Proxy {
     ) -> Result<Option<ProxyServer>, UnusableVariable> {
         match &self.0 {
             Choice::Direct => Ok(None),
-            Choice::Given(server) => Ok(Some(server.clone())),
+            Choice::Given(server) => Ok(Some(ProxyServer::clone(server))),
             // A proxy would reach its own machine, not ours.
             Choice::Environment if relay.is_loopback() => Ok(None),
             Choice::Environment => from_environment(relay, read_variable),
