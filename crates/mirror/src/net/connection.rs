@@ -285,12 +285,12 @@ mod tests {
 
     #[test]
     fn events_are_compressed_and_requests_are_not() {
-        for (verb, first_byte) in [("EVENT", 0xc1), ("NEG-MSG", 0xc1), ("REQ", 0x81)] {
+        for (verb, is_compressed) in [("EVENT", true), ("NEG-MSG", true), ("REQ", false)] {
             let compressor = ClientCompression::from_answer("permessage-deflate");
             let stream = Box::new(tokio::io::sink());
             let mut writer = Writer { stream, compressor, buffer: Vec::new() };
             writer.push_text(&format!(r#"["{verb}","{}"]"#, "ab".repeat(500)));
-            assert_eq!(writer.buffer[0], first_byte, "{verb}");
+            assert_eq!(writer.buffer.len() < 1000, is_compressed, "{verb}");
         }
     }
 

@@ -5,7 +5,10 @@
 
 use super::{MESSAGE_BYTES_MIN, NAME, parameter, window_bits};
 use crate::deflate::{Deflater, WINDOW_BITS_MAX};
-use crate::{Opcode, push_masked};
+use crate::{FIN, Opcode, push_masked};
+
+/// The longest payload whose length fits the first two bytes of a frame.
+const SHORT_FRAME_BYTES_MAX: usize = 125;
 
 /// Compresses the messages of a client, within the limits that the server has answered with.
 pub struct ClientCompression {
@@ -40,16 +43,32 @@ impl ClientCompression {
         Some(Self { deflater: Deflater::new(own_window_bits), payload: Vec::new() })
     }
 
-    /// Appends a masked text frame, compressed if that makes it shorter.
+    /// Appends a masked text message, compressed if that makes it shorter.
     pub fn push_text(&mut self, out: &mut Vec<u8>, text: &[u8]) {
         if text.len() < MESSAGE_BYTES_MIN {
             return push_masked(out, Opcode::Text, text);
         }
         self.deflater.reset();
         if self.deflater.compress(&[text], &mut self.payload) {
-            push_masked(out, Opcode::CompressedText, &self.payload);
+            push_compressed(out, &self.payload);
         } else {
             push_masked(out, Opcode::Text, text);
         }
     }
+}
+
+/// uWebSockets, which strfry uses, drops the connection if a read ends within the long header of a frame
+/// that is marked as compressed. Only the first frame of a message has that mark, so it is kept short.
+fn push_compressed(out: &mut Vec<u8>, payload: &[u8]) {
+    if payload.len() <= SHORT_FRAME_BYTES_MAX {
+        return push_masked(out, Opcode::CompressedText, payload);
+    }
+    let (first, rest) = payload.split_at(SHORT_FRAME_BYTES_MAX);
+    let first_at = out.len();
+    push_masked(out, Opcode::CompressedText, first);
+    out[first_at] &= !FIN;
+    let rest_at = out.len();
+    push_masked(out, Opcode::Text, rest);
+    // The opcode of a continuation is 0.
+    out[rest_at] = FIN;
 }

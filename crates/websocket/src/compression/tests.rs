@@ -69,6 +69,15 @@ fn client_round_trip(window_bits: u8, texts: &[Vec<u8>]) -> usize {
 }
 
 #[test]
+fn client_marks_only_a_short_frame_as_compressed() {
+    let text: String = (0..1000).map(|number| format!("{number} ")).collect();
+    let mut frames = Vec::new();
+    ClientCompression::from_answer(NAME).unwrap().push_text(&mut frames, text.as_bytes());
+    assert_eq!(frames[..2], [0x41, 0x80 | 125]);
+    assert_eq!(frames[2 + 4 + 125..][..2], [0x80, 0x80 | 126]);
+}
+
+#[test]
 fn client_keeps_to_the_window_of_the_answer() {
     let quoted: Vec<u8> = (b'"'..=230).collect();
     let texts = [[&quoted[..], &[0; 400], &quoted].concat()];
