@@ -1,7 +1,7 @@
 //! Messages from relay to client, as a client reads them.
 //!
 //! Relays differ in what they write. What can only be meant one way is accepted: flags written as
-//! strings, missing texts, extra elements, a cap that is a number, a string or an object.
+//! strings, names in lower case, missing texts, extra elements, a cap that is a number, a string or an object.
 
 use std::fmt;
 
@@ -101,7 +101,9 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<FromRelay, A::Error> {
         let seq = &mut seq;
-        let message = match &*text(seq)? {
+        let mut verb = text(seq)?;
+        verb.make_ascii_uppercase();
+        let message = match &*verb {
             "EVENT" => {
                 let (sub, event) = (text(seq)?, seq.next_element_seed(self.0)?);
                 FromRelay::Event { sub, event: required(event, "an event")? }
@@ -118,7 +120,7 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
             "AUTH" => FromRelay::Auth { challenge: optional_text(seq)? },
             "COUNT" => FromRelay::Count { sub: text(seq)?, count: number(&any(seq)?) },
             "NEG-MSG" => FromRelay::NegMsg { sub: text(seq)?, hex: text(seq)? },
-            "NEG-ERR" => {
+            "NEG-ERR" | "NEG-ERROR" => {
                 let (sub, text) = (text(seq)?, optional_text(seq)?);
                 FromRelay::NegErr { sub, text, cap: number(&any(seq)?) }
             }

@@ -37,6 +37,8 @@ fn every_message_parses() {
             FromRelay::Event { sub: "".into(), event: parsed },
         ),
         (format!(r#"["OK","{hex}",true,""]"#), ok(true, "")),
+        (r#"["eose","s"]"#.to_owned(), eose(EoseHint::None)),
+        (r#"["NEG-ERROR","n","blocked: no"]"#.to_owned(), neg_err("blocked: no", None)),
         (format!(r#"["OK","{upper}",false,"blocked: no",9]"#), ok(false, "blocked: no")),
         (format!(r#"["OK","{hex}","true"]"#), ok(true, "")),
         (format!(r#"["OK","{hex}",0,null]"#), ok(false, "")),
