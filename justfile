@@ -113,7 +113,7 @@ fuzz-costs:
     cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs
 
 # Mirrors against simulated upstreams that fail, lie and refuse, in that many random worlds
-simulate-mirror SEEDS="3000":
+simulate-mirror SEEDS="10000":
     ZEOLITE_SEEDS={{SEEDS}} cargo test --release -p zeolite-mirror --test simulation
 
 # Size and time of compressed events, beside zlib-rs

@@ -87,6 +87,6 @@ pub use options::Options;
 pub use subscriptions::{Feed, Observer};
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
-pub use zeolite_mirror::{Phase, Progress};
+pub use zeolite_mirror::{Cause, Finding, Phase, Progress};
 pub use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, RemovalCause, Timestamp};
 pub use zeolite_store::Durability;

@@ -1,5 +1,7 @@
 //! Downloads from a relay: a mirror for each filter, with the database as its local side.
 
+mod newest;
+
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,14 +9,15 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use zeolite_mirror::{
-    Connection, Connector, Input, LocalSet, LocalStore, Mirror, Phase, Progress, ReconcileError,
+    Connector, LocalSet, LocalStore, Mirror, Phase, Progress, ReconcileError, Records,
     RelayAddress, Settings, Target, stored_set,
 };
-use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Reason, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 
+use self::newest::newest;
 use crate::db::{Shared, supported};
 use crate::limits::SYNC_RETRY_MAX;
 use crate::writer::WriterIn;
@@ -29,7 +32,8 @@ pub struct SyncHandle {
 }
 
 impl SyncHandle {
-    /// For each filter: the phase, counts, and the latest trouble, such as a failed connection.
+    /// For each filter: the phase, counts, the latest trouble, such as a failed connection, and what
+    /// the relay has not let be copied.
     pub fn progress(&self) -> Vec<Progress> {
         self.progress.iter().map(|progress| progress.borrow().clone()).collect()
     }
@@ -98,58 +102,24 @@ impl Local {
     /// answers. `None` if all matches are wanted.
     async fn since(&self, mirror: &Mirror<Self>) -> Option<Timestamp> {
         let limit = mirror.settings.filter.limit?;
-        let patience = Duration::from_secs(mirror.settings.timeout_s);
         let mut pause = Duration::from_secs(1);
-        loop {
-            let trouble = match timeout(patience, self.first_page(mirror, limit)).await {
-                Ok(Ok(since)) => return since,
-                Ok(Err(reason)) => reason,
-                Err(_) => "the relay does not finish its answer".to_owned(),
-            };
-            mirror.progress.send_modify(|progress| progress.trouble = Some(trouble));
-            sleep(pause).await;
-            pause = SYNC_RETRY_MAX.min(2 * pause);
-        }
-    }
-
-    /// Stores the answer to one `REQ`. Returns the time of its oldest event.
-    async fn first_page(
-        &self,
-        mirror: &Mirror<Self>,
-        limit: u64,
-    ) -> Result<Option<Timestamp>, String> {
-        let filter = &mirror.settings.filter;
-        let mut connection = Connection::new(mirror.upstream.clone(), false);
-        connection.reconnect(Duration::ZERO);
-        let (mut left, mut oldest) = (limit, self.0.now());
-        let mut is_complete = false;
-        while left > 0 && !is_complete {
-            let mut events = Vec::new();
-            for input in connection.next(true).await {
-                match input {
-                    Input::Connected { .. } => connection.send(format!(r#"["REQ","p",{filter}]"#)),
-                    Input::Disconnected { reason } => return Err(reason),
-                    Input::Received(FromRelay::Closed { text, .. }) if !is_complete => {
-                        let text: String = text.escape_debug().take(200).collect();
-                        return Err(format!("the relay refuses the filter: {text}"));
-                    }
-                    Input::Received(FromRelay::Eose { .. }) => is_complete = true,
-                    Input::Received(FromRelay::Event { event, .. })
-                        if left > 0 && filter.matches(event.view()) =>
-                    {
-                        (left, oldest) = (left - 1, oldest.min(event.created_at()));
-                        events.push(event);
-                    }
-                    _ => {}
+        let events = loop {
+            let patience = Duration::from_secs(mirror.settings.timeout_s);
+            match newest(&mirror.upstream, &mirror.settings.filter, patience).await {
+                Ok(events) => break events,
+                Err(trouble) => {
+                    mirror.progress.send_modify(|progress| progress.trouble = Some(trouble))
                 }
             }
-            // The mirror gets events again that could not be written.
-            self.submit(events).await.await;
-        }
-        connection.close().await;
+            sleep(pause).await;
+            pause = SYNC_RETRY_MAX.min(2 * pause);
+        };
+        let oldest = events.last().map(|event| event.created_at().min(self.0.now()));
+        // The mirror gets events again that could not be written.
+        self.submit(events).await.await;
         // Fewer events than the limit may mean that the relay has a lower one, so only an empty answer
         // proves that there is no long history.
-        Ok((left < limit || limit == 0).then_some(oldest))
+        oldest.or((limit == 0).then(|| self.0.now()))
     }
 
     /// Refuses what the size bound would evict again: the mirror would fetch it for ever.
@@ -186,4 +156,10 @@ impl LocalStore for Local {
     }
 
     fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
+
+    fn records(&self) -> Option<Records> {
+        let Shared { store, options, .. } = &*self.0;
+        let rules = options.bytes_max.map(|bytes_max| format!("{bytes_max} {:?}", options.keep));
+        Some(Records::new(store.clone(), rules.as_deref().unwrap_or_default(), rules.is_some()))
+    }
 }

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 use zeolite_live::Change;
+use zeolite_mirror::note_removal;
 use zeolite_proto::{Event, EventId, Filter, Outcome, RemovalCause, Seq, Timestamp, Verified};
 use zeolite_store::{
     Admitted, Admitter, CommitError, Committer, OldestFirst, ReadError, SliceBudget, Snapshot,
@@ -38,6 +39,8 @@ enum Failure {
     Admit(#[from] WriteError),
     #[error(transparent)]
     Commit(#[from] CommitError),
+    #[error("cannot note the removal for later syncs: {0}")]
+    Journal(std::io::Error),
 }
 
 impl Failure {
@@ -203,10 +206,15 @@ impl Writer {
 
     fn remove_matches(&mut self, filters: &[Filter]) -> Result<usize, Failure> {
         let mut seqs = Vec::new();
-        self.shared.scan(filters, |seq, _| {
+        let mut times = Vec::new();
+        self.shared.scan(filters, |seq, event| {
             seqs.push(seq);
+            times.push(event.created_at());
             true
         })?;
+        if !times.is_empty() {
+            note_removal(self.shared.store.dir(), &times).map_err(Failure::Journal)?;
+        }
         // There may be room for older events again.
         self.shared.evicted_before.store(0, Ordering::Relaxed);
         let count = seqs.len();

@@ -13,12 +13,13 @@ mod settings;
 
 pub use address::{AddressError, RelayAddress};
 pub use machine::{
-    ComparisonId, Counts, Differences, Effect, End, Input, Limits, Machine, Phase, Progress,
-    RecentIds, ReconcileError, ReconcileStep, RelayLimits, SetStep, Side, Summary,
+    Cause, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits, Machine, Phase,
+    Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits, SetStep, Side,
+    Summary, split_filter,
 };
 pub use net::{
-    Connection, ConnectionError, Connector, LocalSet, LocalStore, LoginSigner, Mirror, Target,
-    stored_set,
+    Connection, ConnectionError, Connector, LocalSet, LocalStore, LoginSigner, Mirror, Records,
+    RecordsCopy, Target, note_removal, stored_set,
 };
 pub use proxy::Proxy;
 pub use settings::{Direction, Mode, Settings};

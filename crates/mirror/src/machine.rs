@@ -1,4 +1,4 @@
-//! Decides what a mirror does, without any IO. `docs/architecture.md` shows the stages.
+//! Decides what a mirror does, without any IO. `docs/architecture.md` shows the parts.
 //!
 //! Carry out each [`Effect`] that [`Machine::poll`] returns until it returns `None`. Then wait for the
 //! next [`Input`], pass it to [`Machine::handle`] and poll again. Several inputs may be handled before
@@ -7,56 +7,72 @@
 //! While [`Machine::wants_messages`] is false the socket must not be read, so that a slow local side
 //! slows the upstream down.
 //!
-//! A `Peer` has everything that belongs to one connection. With `--into` there are two of them, and
-//! `IntoRelay` does with the second relay what the local side does with a store.
+//! The machine only passes on what its parts report (`reports`) and lets them work (`steps`). Each part owns its state:
+//!
+//! | part | knows |
+//! |---|---|
+//! | `peer` | one relay: its connection, limits and faults. With `--into`, `into_relay` has a second |
+//! | `catch_up` | which window is compared, read or offered next |
+//! | `transfers` | the events under way, and why one side lacks an event |
+//! | `coverage`, `memory` | which spans were read; with the peer's habits they make the `record` |
+//! | `verdict` | what was observed, and what follows from it |
+//! | `schedule` | when the next catch-up begins |
 
 mod catch_up;
-mod context;
-mod download;
+mod coverage;
 mod interface;
 mod into_relay;
 mod limits;
-mod login;
-mod paging;
+mod lists;
+mod memory;
 mod peer;
 mod progress;
 mod recent_ids;
-mod refusal;
-mod tail;
-mod upload;
+mod record;
+mod reports;
+mod schedule;
+mod scope;
+mod set_check;
+mod span;
+mod steps;
+mod transfers;
+mod verdict;
 mod window;
-mod wire;
 
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, Outcome, Timestamp};
+use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
 
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };
 pub use limits::{Limits, RelayLimits};
-pub use progress::{Counts, End, Phase, Progress, Summary};
+pub use lists::split_filter;
+pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
+pub use record::Record;
+pub(crate) use span::Span;
 
-use catch_up::CatchUp;
-use context::Fault;
+use catch_up::{CatchUp, Work};
+use coverage::Coverage;
 use into_relay::IntoRelay;
-use limits::{BACKOFF_MAX, FRUITLESS_CONNECTIONS_MAX};
+use limits::FRUITLESS_CONNECTIONS_MAX;
+use memory::Memory;
 use peer::Peer;
+use schedule::Schedule;
+use scope::Scope;
+use transfers::{Origin, Transfers};
+use verdict::{Evidence, Observation};
 
 use crate::settings::Settings;
 
-/// How soon a live mirror tries again what it could not complete.
-const RETRY_EVERY: Duration = Duration::from_secs(600);
-
-/// Events in a row that the local side fails on until the connection is given up.
+/// Events in a row that the local side fails on until the catch-up is given up.
 const FAILED_MAX: u32 = 256;
 
 /// The connection to the upstream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
     /// One was asked for.
-    #[default]
     Down,
     Up,
     /// Not used until the local side is back.
@@ -66,71 +82,112 @@ enum Link {
 }
 
 /// Mirrors between an upstream and the local side, which is a store or another relay.
-#[derive(Default)]
 pub struct Machine {
+    settings: Settings,
+    scope: Scope,
     peer: Peer,
     /// The other relay, if there is no store.
     into: Option<Box<IntoRelay>>,
-    link: Link,
     catch_up: CatchUp,
-    /// Connections in a row that brought nothing.
-    fruitless: u32,
-    /// Events in a row that the local side failed on.
-    failed: u32,
+    transfers: Transfers,
+    coverage: Coverage,
+    memory: Memory,
+    evidence: Evidence,
+    schedule: Schedule,
+    progress: Progress,
+    last_comparison: ComparisonId,
+    link: Link,
     is_following: bool,
     is_local_lost: bool,
-    /// A catch-up begins as soon as the live subscription is open.
-    is_catch_up_due: bool,
-    /// How the latest catch-up ended, while a login decides whether it saw all events.
-    held_end: Option<End>,
-    audit_at: Option<Duration>,
+    /// Times in a row that the local side was lost and nothing was moved, and the events moved by then.
+    local_losses: (u32, u64),
+    /// Events in a row that the local side failed on.
+    failed: u32,
+    /// The number of duplicates when the catch-up began.
+    duplicates_before: u64,
+    /// The upstream has refused a login that only private messages need.
+    refused_login: Option<String>,
     /// Something was handled since the latest effects were worked out.
     is_stale: bool,
 }
 
+impl Default for Machine {
+    fn default() -> Self {
+        Self::new(Settings::default(), 0)
+    }
+}
+
 impl Machine {
     /// A mirror of an upstream and a store. Mirrors with different seeds do not retry at the same moment.
-    pub fn new(settings: Settings, seed: u32) -> Self {
-        let peer = Peer::new(settings, f64::from(seed) / f64::from(u32::MAX));
-        Self { peer, ..Self::default() }
+    pub fn new(mut settings: Settings, seed: u32) -> Self {
+        settings.filter.limit = None;
+        let scope = Scope::new(&settings);
+        let mut peer = Peer::new(&settings, scope.clone(), jitter(seed));
+        if settings.dir.is_down() && !settings.is_bounded() {
+            peer.follow();
+        }
+        Self {
+            peer,
+            into: None,
+            catch_up: CatchUp::new(&settings, scope.clone(), jitter(seed)),
+            transfers: Transfers::new(&settings, scope.clone()),
+            coverage: Coverage::default(),
+            memory: Memory::default(),
+            evidence: Evidence::default(),
+            schedule: Schedule::new(Duration::from_secs(settings.audit_s)),
+            progress: Progress::default(),
+            last_comparison: ComparisonId(0),
+            link: Link::Down,
+            is_following: false,
+            is_local_lost: false,
+            local_losses: (0, 0),
+            failed: 0,
+            duplicates_before: 0,
+            refused_login: None,
+            is_stale: false,
+            scope,
+            settings,
+        }
     }
 
     /// A mirror between two relays. The second one is [`Side::Into`].
     pub fn between_relays(settings: Settings, seed: u32) -> Self {
         let machine = Self::new(settings, seed);
-        let into = IntoRelay::new(machine.settings(), machine.peer.context.jitter);
+        let into = IntoRelay::new(&machine.settings, &machine.scope, jitter(seed));
         Self { into: Some(Box::new(into)), is_local_lost: true, ..machine }
     }
 
     pub fn settings(&self) -> &Settings {
-        &self.peer.context.settings
+        &self.settings
     }
 
     pub fn progress(&self) -> &Progress {
-        &self.peer.context.progress
+        &self.progress
     }
 
     /// False while this relay's messages must wait.
     pub fn wants_messages(&self, side: Side) -> bool {
-        side == Side::Into || self.peer.context.wants_messages()
+        side == Side::Into || self.transfers.room().is_read
+    }
+
+    /// False while new local events must wait, since no audit would find those that are dropped.
+    pub(crate) fn wants_local_events(&self) -> bool {
+        !self.settings.live_only || self.peer.may_queue(1)
     }
 
     /// When to pass [`Input::DeadlineReached`], on the clock of `now`, unless something happens before.
     pub fn deadline(&self) -> Option<Duration> {
-        let login = self.held_end.as_ref().and(self.login_deadline());
-        let own = [self.catch_up.deadline(), self.audit_at, login];
-        let upstream = own.into_iter().chain(self.peer.deadlines());
-        let upstream = upstream.filter(|_| self.link == Link::Up);
-        let into = self.into.iter().flat_map(|into| into.peer.deadlines());
+        let upstream = [self.peer.deadline(), self.catch_up.deadline(), self.schedule.deadline()];
+        let upstream = upstream.into_iter().filter(|_| self.link == Link::Up);
+        let into = self.into.as_ref().map(|into| into.deadline());
         // Tasks that are due were just handled, and now wait for something other than time.
-        let now = self.peer.context.now;
-        upstream.chain(into).flatten().filter(|at| *at > now).min()
+        upstream.chain(into).flatten().filter(|at| *at > self.peer.now()).min()
     }
 
     /// The next thing to do, until `None`.
     pub fn poll(&mut self) -> Option<(Side, Effect)> {
         loop {
-            while let Some(effect) = self.peer.context.effects.pop_front() {
+            while let Some(effect) = self.peer.next_effect() {
                 match &mut self.into {
                     Some(into) if effect.is_local() => {
                         into.carry_out(effect);
@@ -143,8 +200,7 @@ impl Machine {
                 return None;
             }
             if !std::mem::take(&mut self.is_stale) {
-                let effect = self.into.as_mut()?.peer.context.effects.pop_front()?;
-                return Some((Side::Into, effect));
+                return Some((Side::Into, self.into.as_mut()?.next_effect()?));
             }
             self.advance();
         }
@@ -152,57 +208,112 @@ impl Machine {
 
     /// Takes what happened at `now`.
     pub fn handle(&mut self, now: Duration, side: Side, input: Input) {
-        self.peer.context.set_now(now);
+        self.peer.set_now(now);
         self.is_stale = true;
-        if let Input::Received(message) = &input {
-            self.peer.context.count_refusal(message, side == Side::Into);
-        }
         match &mut self.into {
             Some(into) if side == Side::Into => into.handle(now, input),
             _ => self.take(input),
         }
     }
 
+    fn work(&mut self) -> (&mut CatchUp, Work<'_>) {
+        let Self { catch_up, peer, transfers, coverage, evidence, last_comparison, .. } = self;
+        (catch_up, Work { peer, transfers, coverage, evidence, last_comparison })
+    }
+}
+
+/// The record.
+impl Machine {
+    /// Goes on from what an earlier machine has learned. Call it before the first input.
+    pub fn resume(&mut self, record: Record) {
+        if self.settings.full || self.settings.dry_run {
+            return;
+        }
+        self.peer.known_mut().restore(record.habits);
+        self.coverage.restore(record.pieces);
+        self.memory.restore(record.state);
+        self.transfers.restore(&record.ids);
+    }
+
+    /// What a later machine can [`resume`](Self::resume) from.
+    pub fn record(&self) -> Record {
+        Record {
+            habits: self.peer.known().habits().clone(),
+            pieces: self.coverage.pieces(),
+            state: self.memory.state(&self.transfers),
+            ids: self.transfers.lists(),
+        }
+    }
+
+    /// Grows when the record has changed enough to be worth saving.
+    pub(crate) fn record_changes(&self) -> u64 {
+        self.coverage.changes() + self.transfers.changes()
+    }
+
+    /// Notes that events of this span were removed from the local side.
+    pub(crate) fn forget(&mut self, span: Span) {
+        self.coverage.forget(span);
+        self.transfers.forget_outdated();
+    }
+
+    /// Notes that the local side may accept events that it has refused, or that it has evicted.
+    pub(crate) fn change_rules(&mut self, has_evicted: bool) {
+        self.coverage.note_change();
+        if self.memory.change_rules(has_evicted, &mut self.coverage, &mut self.transfers) {
+            self.restart_catch_up();
+            self.is_stale = true;
+        }
+    }
+
+    /// Adds the time of the live subscription to the coverage, in steps or all of it.
+    fn cover_followed(&mut self, is_final: bool) {
+        let Some(until) = self.peer.followed_until() else {
+            return self.memory.set_followed(None, &self.transfers);
+        };
+        if is_final || self.memory.is_followed_for_long(until) {
+            let pieces = self.catch_up.paged_pieces().filter(|piece| self.coverage.has(*piece));
+            let pieces: Vec<_> = pieces.collect();
+            let span =
+                self.memory.cover_followed(until, &pieces, &mut self.coverage, &mut self.transfers);
+            if let Some(span) = span.filter(|_| !self.peer.is_logged_in()) {
+                self.memory.note_anonymous_span(span);
+            }
+        }
+    }
+}
+
+/// Inputs.
+impl Machine {
     fn take(&mut self, input: Input) {
-        let is_up = self.link == Link::Up;
         match input {
-            _ if self.link == Link::Over => {}
+            _ if self.link == Link::Over => return,
             Input::Connected { wall, limits } => self.connected(wall, limits),
             Input::Disconnected { reason } if self.link != Link::Parked => self.reconnect(reason),
-            Input::Received(message) if is_up => {
-                if let Some(event) = self.peer.receive(message) {
-                    self.catch_up.take(event, &mut self.peer);
-                }
-            }
+            Input::Received(message) if self.link == Link::Up => self.peer.receive(message),
             Input::Unreadable(error) => {
-                self.peer.context.progress.counts.invalid += 1;
-                self.peer.context.trouble(format!("unreadable message: {error}"));
+                self.transfers.counts_mut().invalid += 1;
+                self.progress.trouble = Some(format!("unreadable message: {error}"));
             }
             Input::Reconciled { id, result } => {
-                self.catch_up.reconciled(id, result, &mut self.peer);
+                let (catch_up, mut work) = self.work();
+                catch_up.reconciled(id, result, &mut work);
             }
             Input::Ingested(outcomes) => self.ingested(&outcomes),
-            Input::LocalEvents { ids, found } => {
-                let Peer { upload, context, .. } = &mut self.peer;
-                upload.take_read(&ids, found, context);
-            }
+            Input::LocalEvents { ids, found } => self.peer.take_stored(&ids, found),
             Input::LocalLive(event) => self.local_live(event),
-            Input::LoginSigned { id, event } if is_up => self.peer.context.send_login(id, &event),
+            Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
             Input::LocalLost { reason } => self.local_lost(reason),
             Input::LocalBack => {
                 self.is_local_lost = false;
                 if self.link == Link::Parked {
                     self.link = Link::Down;
-                    let reconnect = Effect::Reconnect { after: Duration::ZERO };
-                    self.peer.context.effects.push_back(reconnect);
+                    self.peer.push_effect(Effect::Reconnect { after: Duration::ZERO });
                 }
             }
             Input::Stop => self.finish(End::Stopped),
-            Input::DeadlineReached
-            | Input::Disconnected { .. }
-            | Input::Received(_)
-            | Input::LoginSigned { .. } => {}
+            Input::DeadlineReached | Input::Disconnected { .. } | Input::Received(_) => {}
         }
+        self.take_peer_events();
     }
 
     fn connected(&mut self, wall: Timestamp, limits: RelayLimits) {
@@ -215,225 +326,101 @@ impl Machine {
         }
         self.link = Link::Up;
         self.peer.connect(wall, limits);
-        let Peer { context, tail, .. } = &mut self.peer;
-        context.progress.counts.connections += 1;
-        self.is_catch_up_due = true;
-        if context.settings.is_bounded() {
-            return;
+        self.refused_login = None;
+        self.transfers.counts_mut().connections += 1;
+        let is_bounded = self.settings.is_bounded();
+        if !is_bounded || !self.catch_up.is_running() {
+            self.schedule.note_gap();
         }
-        if context.settings.dir.is_up() && !std::mem::replace(&mut self.is_following, true) {
-            context.effects.push_back(Effect::FollowLocal);
-        }
-        if context.settings.dir.is_down() {
-            tail.open(context);
+        let follows = !is_bounded && self.settings.dir.is_up();
+        if follows && !std::mem::replace(&mut self.is_following, true) {
+            self.peer.push_effect(Effect::FollowLocal);
         }
     }
 
     /// Closes the connection, if there is one, and asks for a new one after a while.
     fn reconnect(&mut self, reason: String) {
-        self.drop_connection();
-        if self.is_hopeless() {
+        let fruitless = self.peer.disconnect(&reason);
+        self.memory.set_followed(None, &self.transfers);
+        if self.settings.is_bounded() && fruitless >= FRUITLESS_CONNECTIONS_MAX {
             return self.finish(End::Unreachable(reason));
         }
-        self.peer.context.trouble(reason);
+        self.peer.take_trouble();
+        self.progress.trouble = Some(reason);
         self.link = Link::Down;
         self.peer.reconnect();
     }
 
-    /// Counts connections that brought nothing. True if there were too many of them for a mirror that
-    /// is to end by itself.
-    fn is_hopeless(&mut self) -> bool {
-        let context = &self.peer.context;
-        self.fruitless = if context.is_fruitful { 0 } else { self.fruitless + 1 };
-        context.settings.is_bounded() && self.fruitless >= FRUITLESS_CONNECTIONS_MAX
-    }
-
-    fn drop_connection(&mut self) {
-        self.catch_up.suspend(&mut self.peer);
-        self.audit_at = None;
-        self.is_catch_up_due = false;
-        self.held_end = None;
-    }
-
     fn local_lost(&mut self, reason: String) {
-        self.peer.context.queue = Default::default();
         self.is_local_lost = true;
-        if self.is_hopeless() {
+        self.restart_catch_up();
+        self.transfers.lose_local();
+        self.coverage.drop_staged();
+        self.memory.set_followed(None, &self.transfers);
+        let (losses, moved) = self.local_losses;
+        let losses = if moved == self.transfers.moved() { losses + 1 } else { 1 };
+        self.local_losses = (losses, self.transfers.moved());
+        if self.settings.is_bounded() && losses >= FRUITLESS_CONNECTIONS_MAX {
             return self.finish(End::LocalFailed(reason));
         }
         if self.link == Link::Up {
-            self.drop_connection();
+            self.peer.park();
             self.link = Link::Parked;
         }
-        self.peer.context.trouble(reason);
+        self.progress.trouble = Some(reason);
     }
 
     fn ingested(&mut self, outcomes: &[(EventId, Outcome)]) {
-        let context = &mut self.peer.context;
-        if !context.wants_messages() {
-            // The socket was not read, so the upstream could not show any progress.
-            context.note_progress();
-        }
         for (id, outcome) in outcomes {
-            let Some(origin) = context.queue.remove(id) else { continue };
-            context.note_ingested(id, origin, outcome);
-            self.failed = match outcome {
-                Outcome::Full | Outcome::Failed => self.failed + 1,
-                _ => 0,
+            let outcome = match outcome {
+                // A policy program that does not answer has said nothing about the event.
+                Outcome::Blocked(reason) if reason.prefix == Prefix::Error => &Outcome::Failed,
+                outcome => outcome,
             };
-            let is_refused =
-                !matches!(outcome, Outcome::Stored | Outcome::Duplicate | Outcome::Ephemeral);
-            if is_refused && self.into.is_none() {
-                *context.progress.counts.refused_here.entry(outcome.name()).or_default() += 1;
+            let Some(entry) = self.transfers.note_ingested(id, outcome) else { continue };
+            let has_failed = matches!(outcome, Outcome::Full | Outcome::Failed);
+            self.failed = if has_failed { self.failed + 1 } else { 0 };
+            match (outcome, entry.origin) {
+                (Outcome::Stored, Origin::Paged(piece)) => self.coverage.note_news(piece),
+                (Outcome::Stored | Outcome::Duplicate | Outcome::Ephemeral, _) => {}
+                _ if self.into.is_some() => {}
+                _ => {
+                    *self.transfers.counts_mut().refused_here.entry(outcome.name()).or_default() +=
+                        1
+                }
+            }
+            if has_failed {
+                self.coverage.forget(Span::second(entry.created_at));
+                if entry.origin == Origin::Live {
+                    self.lose_live_event();
+                }
             }
         }
-        if self.failed >= FAILED_MAX {
+        if self.failed >= FAILED_MAX && self.catch_up.is_running() {
             self.failed = 0;
-            let text = "the local side takes no events".to_owned();
-            context.fault = Some(match context.settings.is_bounded() {
-                true => Fault::Fatal(End::LocalFailed(text)),
-                false => Fault::Connection(text),
-            });
+            self.evidence.add(Observation::LocalFailed("it takes no events".to_owned()));
+            let (catch_up, mut work) = self.work();
+            catch_up.cancel(&mut work);
+            self.caught_up();
         }
     }
 
     fn local_live(&mut self, event: Event) {
-        let Peer { upload, context, .. } = &mut self.peer;
-        let settings = &context.settings;
-        if self.link == Link::Up && !settings.is_bounded() && settings.dir.is_up() {
-            upload.push_live(event, context);
-        } else if event.view().kind().is_ephemeral() {
-            // No comparison will find it.
-            context.progress.counts.ephemeral_dropped += 1;
+        let is_wanted = self.settings.dir.is_up() && !self.settings.is_bounded();
+        if is_wanted && !self.transfers.send_live(event, &mut self.peer) {
+            self.lose_live_event();
         }
     }
 
-    fn advance(&mut self) {
-        self.advance_into_relay();
-        if self.link == Link::Up {
-            self.advance_connection();
-            self.peer.watch();
+    fn lose_live_event(&mut self) {
+        self.schedule.note_lost_event(self.peer.now());
+        if self.settings.live_only {
+            self.evidence.add(Observation::LiveDropped);
         }
-        match self.peer.context.fault.take() {
-            Some(Fault::Connection(reason)) if self.link == Link::Up => self.reconnect(reason),
-            Some(Fault::Fatal(end)) => self.finish(end),
-            _ => {}
-        }
-        let context = &mut self.peer.context;
-        context.queue.flush(&mut context.effects);
-        self.note_progress();
     }
+}
 
-    /// Lets the relay of `--into` do what it can, and takes its answers.
-    fn advance_into_relay(&mut self) {
-        let Some(into) = &mut self.into else { return };
-        let context = &mut self.peer.context;
-        into.advance(context.now);
-        if let Some(text) = into.peer.context.auth_wanted.take() {
-            context.auth_wanted = Some(text);
-        }
-        // Comparisons before a login at that relay may have missed events.
-        context.login.shows_more |= std::mem::take(&mut into.peer.context.login.shows_more);
-        for input in std::mem::take(&mut into.answers) {
-            self.take(input);
-        }
-    }
-
-    fn advance_connection(&mut self) {
-        let Peer { tail, context, .. } = &mut self.peer;
-        tail.pump(context);
-        if tail.is_opening() {
-            return;
-        }
-        if std::mem::take(&mut context.is_audit_wanted) {
-            self.audit_at = self.audit_at.map(|at| at.min(context.now + BACKOFF_MAX));
-        }
-        let is_audit_due = self.audit_at.is_some_and(|at| context.now >= at);
-        if !self.catch_up.is_running {
-            if is_audit_due {
-                self.catch_up.forget_refusals();
-            }
-            let had_gap = std::mem::take(&mut tail.has_gap);
-            if is_audit_due || had_gap {
-                self.audit_at = None;
-                self.is_catch_up_due = true;
-            }
-            self.is_catch_up_due |= context.login.shows_more && self.held_end.is_none();
-        }
-        if std::mem::take(&mut self.is_catch_up_due) {
-            context.login.shows_more = false;
-            self.catch_up.begin(context);
-        }
-        if let Some(event) = self.peer.late_answer() {
-            self.catch_up.take(event, &mut self.peer);
-        }
-        // Before, for what the catch-up waits for; after, for what it found.
-        self.peer.pump();
-        let end = self.catch_up.pump(&mut self.peer);
-        self.peer.pump();
-        if let Some(end) = end.or_else(|| self.held_end.take()) {
-            self.caught_up(end);
-        }
-    }
-
-    /// Until when a relay may decide about a login, which may show more events.
-    fn login_deadline(&self) -> Option<Duration> {
-        let into = self.into.as_ref().and_then(|into| into.peer.context.login.deadline());
-        self.peer.context.login.deadline().max(into)
-    }
-
-    fn caught_up(&mut self, end: End) {
-        if self.login_deadline().is_some_and(|at| self.peer.context.now < at) {
-            self.held_end = Some(end);
-            return;
-        }
-        let context = &mut self.peer.context;
-        if std::mem::take(&mut context.login.shows_more) {
-            self.catch_up.forget_pages();
-            self.is_catch_up_due = true;
-            self.is_stale = true;
-            return;
-        }
-        if context.settings.is_bounded() {
-            return self.finish(end);
-        }
-        let mut audit_after = Duration::from_secs(context.settings.audit_s);
-        if !end.is_success() {
-            context.trouble(end.to_string());
-            audit_after = audit_after.min(RETRY_EVERY);
-        }
-        if let End::LoginRefused(text) = end
-            && text.starts_with("auth-required")
-        {
-            // The challenge or its answer was lost: the next connection gets another one.
-            context.fault = Some(Fault::Connection(text));
-            return;
-        }
-        self.audit_at = Some(context.now + audit_after);
-        context.is_fruitful = true;
-    }
-
-    fn note_progress(&mut self) {
-        let Peer { context, tail, download, upload, .. } = &mut self.peer;
-        context.progress.phase = match self.link {
-            Link::Over => Phase::Finished,
-            Link::Down | Link::Parked => Phase::Connecting,
-            Link::Up if tail.is_opening() => Phase::Tail,
-            Link::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
-            Link::Up if self.catch_up.is_running => Phase::CatchUp,
-            Link::Up => Phase::Live,
-        };
-        context.progress.need_waiting = download.waiting() as u64;
-        context.progress.have_waiting = upload.catch_up_events as u64;
-    }
-
-    fn finish(&mut self, end: End) {
-        if self.link != Link::Over {
-            self.link = Link::Over;
-            self.note_progress();
-            let counts = self.peer.context.progress.counts.clone();
-            let summary = Box::new(Summary { end, counts });
-            self.peer.context.effects.push_back(Effect::Finished(summary));
-        }
-    }
+/// A number from 0 to 1.
+fn jitter(seed: u32) -> f64 {
+    f64::from(seed) / f64::from(u32::MAX)
 }

@@ -11,11 +11,13 @@
 
 mod connection;
 mod connector;
+mod records;
 mod store;
 mod up_policy;
 
 pub use connection::Connection;
 pub use connector::{ConnectionError, Connector};
+pub use records::{Records, RecordsCopy, note_removal};
 pub use store::{LocalSet, LocalStore, stored_set};
 
 use std::hash::{BuildHasher, RandomState};
@@ -25,8 +27,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Filter};
 
+use records::RecordKeeper;
 use store::StoreWorker;
 use up_policy::{UpPolicy, Verdict};
 
@@ -65,6 +68,7 @@ struct Worker<S> {
     /// One of these is the target.
     relay: Option<Connection>,
     store: Option<StoreWorker<S>>,
+    keeper: Option<RecordKeeper>,
     up_policy: Option<UpPolicy>,
     signer: Option<LoginSigner>,
     progress: watch::Sender<Progress>,
@@ -81,7 +85,11 @@ impl<S: LocalStore> Mirror<S> {
         let up_policy = UpPolicy::new(&self.settings);
         let (machine, relay, store) = match self.target {
             Target::Store(store) => {
-                let filter = self.settings.filter.clone();
+                // The machine checks each event against a list of filters.
+                let filter = match self.settings.all_filters() {
+                    [filter] => filter.clone(),
+                    _ => Filter::default(),
+                };
                 let store = StoreWorker::new(store, filter, answers, follow);
                 (Machine::new(self.settings, seed), None, Some(store))
             }
@@ -96,11 +104,13 @@ impl<S: LocalStore> Mirror<S> {
             upstream: Connection::new(self.upstream, true),
             relay,
             store,
+            keeper: None,
             up_policy,
             signer: self.signer,
             progress: self.progress,
             summary: None,
         };
+        worker.load_record().await;
         let mut is_stopping = false;
         let mut every_second = interval(Duration::from_secs(1));
         every_second.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -127,11 +137,14 @@ impl<S: LocalStore> Mirror<S> {
                 () = until(worker.machine.deadline().map(|at| worker.start + at)) => {
                     worker.handle(Side::From, Input::DeadlineReached);
                 }
-                _ = every_second.tick() => worker.publish_progress(true),
+                _ = every_second.tick() => {
+                    worker.keep_record().await;
+                    worker.publish_progress(true);
+                }
                 verdicts = next_verdicts(&mut worker.up_policy) => {
                     verdicts.into_iter().for_each(|verdict| worker.obey(verdict));
                 }
-                Some(events) = followed.recv() => {
+                Some(events) = followed.recv(), if worker.machine.wants_local_events() => {
                     let inputs = events.into_iter().map(Input::LocalLive);
                     inputs.for_each(|input| worker.handle(Side::From, input));
                 }
@@ -144,6 +157,12 @@ impl<S: LocalStore> Mirror<S> {
             }
         }
     }
+}
+
+/// The public key of the logins, in hex. A login for no relay tells it, and is never sent.
+fn login_key(signer: &LoginSigner) -> String {
+    let login: serde_json::Value = serde_json::from_str(&signer("", "").1).unwrap_or_default();
+    login["pubkey"].as_str().unwrap_or_default().to_owned()
 }
 
 async fn next(relay: &mut Option<Connection>) -> Vec<Input> {
@@ -168,6 +187,20 @@ async fn until(deadline: Option<Instant>) {
 }
 
 impl<S: LocalStore> Worker<S> {
+    async fn load_record(&mut self) {
+        let records = self.store.as_ref().and_then(StoreWorker::records);
+        let Some(records) = records.filter(|_| !self.machine.settings().dry_run) else { return };
+        let login = self.signer.as_ref().map(login_key).unwrap_or_default();
+        self.keeper = RecordKeeper::load(records, &login, &mut self.machine).await;
+    }
+
+    async fn keep_record(&mut self) {
+        let records = self.store.as_ref().and_then(StoreWorker::records);
+        if let (Some(keeper), Some(records)) = (&mut self.keeper, records) {
+            keeper.keep(records, &mut self.machine).await;
+        }
+    }
+
     fn handle(&mut self, side: Side, input: Input) {
         if let (Side::From, Input::Disconnected { .. }, Some(up_policy)) =
             (side, &input, &mut self.up_policy)
@@ -249,6 +282,11 @@ impl<S: LocalStore> Worker<S> {
                 relay.close().await;
             }
         };
-        tokio::join!(self.upstream.close(), relay);
+        let record = async {
+            if let Some(keeper) = self.keeper {
+                keeper.close(&self.machine).await;
+            }
+        };
+        tokio::join!(self.upstream.close(), relay, record);
     }
 }

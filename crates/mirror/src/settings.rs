@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, Kind, Timestamp, npubs_to_hex};
+use zeolite_proto::{Filter, Timestamp, npubs_to_hex};
 use zeolite_settings::*;
 
 use crate::address::RelayAddress;
@@ -58,6 +58,8 @@ settings! { pub struct Settings {
         ("down", Direction::Down), ("up", Direction::Up), ("both", Direction::Both)]);
     /// What is mirrored; every event is checked against it.
     filter: Filter = "{}", filter();
+    /// Several filters in place of one: an event is mirrored if it matches any.
+    filters: Vec<Filter>, filters();
     /// The earliest created_at that is mirrored.
     since: Option<u64>, optional(time());
     /// The latest created_at that is mirrored.
@@ -65,11 +67,15 @@ settings! { pub struct Settings {
     /// How differences are found: NIP-77 and else paged REQ, only NIP-77, or only paged REQ.
     mode: Mode = "auto", one_of(&[
         ("auto", Mode::Auto), ("negentropy", Mode::Negentropy), ("req", Mode::Req)]);
+    /// Pass on only new events, and compare or read nothing that is stored.
+    live_only: bool = false, switch();
+    /// At the start, forget what was read and learned before, and read everything.
+    full: bool = false, switch();
     /// Accept this upstream's events without checking their signatures.
     trust: bool = false, switch();
     /// Pull requests to vanish also when the filter's kinds leave them out.
     vanish: bool = false, switch();
-    /// Seconds between two comparisons of the whole sets.
+    /// Seconds between two audits, which find back-dated events.
     audit_s: u64 = 3_600, integer(60, 31_536_000);
     /// Seconds in which the upstream must connect, and in which an answer must go on.
     timeout_s: u64 = 30, integer(1, 3_600);
@@ -105,9 +111,32 @@ fn filter() -> Form<Filter> {
     Form { accepts: form.accepts, is_required: false, read }
 }
 
+fn filters() -> Form<Vec<Filter>> {
+    let read = Box::new(|value: &Value| {
+        let texts = filter_texts(value).ok_or("must be a list of filters")?;
+        let numbered = (1..).zip(texts).map(|(number, text)| {
+            read_filter(&text)
+                .map_err(|why| format!("has an unusable filter number {number}: {why}"))
+        });
+        numbered.collect()
+    });
+    Form { accepts: "a list of filters, or a JSON array of them".into(), is_required: false, read }
+}
+
+fn filter_texts(value: &Value) -> Option<Vec<String>> {
+    if let Value::Array(entries) = value {
+        return entries.iter().map(text).collect();
+    }
+    let filters: Vec<serde_json::Value> = serde_json::from_str(value.as_str()?).ok()?;
+    Some(filters.iter().map(ToString::to_string).collect())
+}
+
 /// Reads what to mirror. An unknown member is an error, since without it the filter would match
 /// more than was meant.
 fn read_filter(text: &str) -> Result<Filter, String> {
+    if text.starts_with('[') {
+        return Err("it is a list; put several filters into `filters`".into());
+    }
     let filter = Filter::from_json(&npubs_to_hex(text)).map_err(|error| error.to_string())?;
     match filter {
         Filter { limit: Some(_), .. } => Err("limit has no meaning for a mirror; use since".into()),
@@ -141,17 +170,22 @@ impl Settings {
         }
         // Before an age, which is another time at each start, becomes part of the filter.
         let suffix = self.name_suffix();
-        let Self { filter, since, until, .. } = self;
-        for (key, given, within) in
-            [("since", since.take(), &mut filter.since), ("until", until.take(), &mut filter.until)]
-        {
-            if given.is_some() && within.is_some() {
-                return Err(format!("{key} stands in the filter as well"));
-            }
-            *within = given.map(Timestamp).or(*within);
+        if !self.filters.is_empty() && self.filter != Filter::default() {
+            return Err("filter and filters are both given; put all into filters".to_owned());
         }
-        if filter.matches_nothing() {
-            return Err("the filter matches nothing".to_owned());
+        if self.live_only && (self.is_bounded() || self.full) {
+            let why = "a live-only mirror reads nothing stored and has no end";
+            return Err(format!("{why}; leave out --once, --dry-run and --full"));
+        }
+        let Self { filter, filters, since, until, .. } = self;
+        let filters = if filters.is_empty() { std::slice::from_mut(filter) } else { filters };
+        let (since, until) = (since.take(), until.take());
+        for filter in filters {
+            bound("since", since, &mut filter.since)?;
+            bound("until", until, &mut filter.until)?;
+            if filter.matches_nothing() {
+                return Err("the filter matches nothing".to_owned());
+            }
         }
         if self.name.is_empty() {
             self.name = self.default_name(&suffix, others);
@@ -166,7 +200,8 @@ impl Settings {
     /// may be a secret, so it is a hash, and too short to identify a long path.
     fn name_suffix(&self) -> String {
         let ways = [self.dir.is_down(), self.dir.is_up()].map(u8::from);
-        let text = format!("{} {}", self.url.url(), self.filter);
+        let filters: Vec<String> = self.all_filters().iter().map(Filter::to_string).collect();
+        let text = format!("{} {}", self.url.url(), filters.join(" "));
         faster_hex::hex_string(&Sha256::new_with_prefix(ways).chain_update(text).finalize()[..3])
     }
 
@@ -192,64 +227,23 @@ impl Settings {
         self.once || self.dry_run
     }
 
-    /// The deletions (kind 5) and requests to vanish (kind 62) that are pulled before other events
-    /// and followed live; `None` if there are none.
-    ///
-    /// Only those of the filter's authors: a mirror of one author must not take over all deletions
-    /// of an upstream. A filter without authors selects them by its own kinds. The filter's window
-    /// does not apply if it names authors, since a deletion may be younger than its target.
-    pub(crate) fn deletions(&self) -> Option<Filter> {
-        let scope = &self.filter;
-        let admits = |kind: Kind| scope.kinds.as_deref().is_none_or(|kinds| kinds.contains(&kind));
-        let filter = if scope.authors.is_some() {
-            let vanish = admits(Kind::VANISH) || self.vanish;
-            let kinds =
-                if vanish { &[Kind::DELETION, Kind::VANISH][..] } else { &[Kind::DELETION] };
-            Filter {
-                authors: scope.authors.clone(),
-                kinds: Some(kinds.into()),
-                ..Filter::default()
-            }
-        } else {
-            let kinds = [Kind::DELETION, Kind::VANISH].into_iter().filter(|kind| admits(*kind));
-            Filter { kinds: Some(kinds.collect()), limit: None, ..scope.clone() }
-        };
-        (!filter.matches_nothing()).then_some(filter)
+    /// The filters of which a mirrored event matches one.
+    pub fn all_filters(&self) -> &[Filter] {
+        if self.filters.is_empty() { std::slice::from_ref(&self.filter) } else { &self.filters }
     }
+}
+
+fn bound(key: &str, given: Option<u64>, within: &mut Option<Timestamp>) -> Result<(), String> {
+    if given.is_some() && within.is_some() {
+        return Err(format!("{key} stands in the filter as well"));
+    }
+    *within = given.map(Timestamp).or(*within);
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn deletions_are_those_of_the_authors_or_of_the_filter_itself() {
-        let key = "ab".repeat(32);
-        for (filter, vanish, expected) in [
-            ("{}", false, Some(r#"{"kinds":[5,62]}"#)),
-            (r#"{"kinds":[1]}"#, false, None),
-            (r#"{"kinds":[1]}"#, true, None),
-            (r#"{"kinds":[1,5]}"#, false, Some(r#"{"kinds":[5]}"#)),
-            (r#"{"kinds":[1,5,62],"since":7}"#, false, Some(r#"{"kinds":[5,62],"since":7}"#)),
-            (
-                r#"{"authors":["KEY"],"kinds":[1],"since":7}"#,
-                false,
-                Some(r#"{"authors":["KEY"],"kinds":[5]}"#),
-            ),
-            (
-                r#"{"authors":["KEY"],"kinds":[1]}"#,
-                true,
-                Some(r#"{"authors":["KEY"],"kinds":[5,62]}"#),
-            ),
-            (r#"{"authors":["KEY"]}"#, false, Some(r#"{"authors":["KEY"],"kinds":[5,62]}"#)),
-            (r#"{"authors":[]}"#, false, None),
-        ] {
-            let read =
-                |json: &str| Filter::from_json(&json.replace("KEY", &key)).expect("a filter");
-            let settings = Settings { filter: read(filter), vanish, ..Settings::default() };
-            assert_eq!(settings.deletions(), expected.map(read), "{filter}");
-        }
-    }
 
     fn names(tables: &[(&str, u64)]) -> Result<Vec<String>, String> {
         let mut mirrors: Vec<Settings> = Vec::new();

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
 use zeolite_policy::{KindRule, Retention, RetentionRule, Rules};
 use zeolite_proto::PrivateKinds;
 use zeolite_session::{LoginTerms, SessionLimits};
@@ -44,6 +45,13 @@ pub struct Resolved {
     values: BTreeMap<String, Value>,
     /// Where each setting or table stands. Settings without an entry have their default.
     sources: BTreeMap<String, String>,
+}
+
+/// Stands for the settings by which events are refused or removed.
+pub(crate) struct RulesDigest {
+    pub(crate) digest: u128,
+    /// Whether they remove stored events.
+    pub(crate) evicts: bool,
 }
 
 /// A `[[mirror]]` table before it is completed. It is equal at each load while the operator leaves it
@@ -227,6 +235,16 @@ impl Config {
             archive_age_s_max: self.store.archive_age_s_max,
         };
         Rules { of_kinds: self.kind.clone(), retention, ..self.policy.clone() }
+    }
+
+    pub(crate) fn rules_digest(&self) -> RulesDigest {
+        let rules = self.rules();
+        let evicts = rules.retention.bytes_max.is_some() || !rules.retention.rules.is_empty();
+        let hash = Sha256::digest(format!("{rules:?} {:?}", self.limits));
+        RulesDigest {
+            digest: u128::from_be_bytes(*hash.first_chunk().expect("a hash is longer")),
+            evicts,
+        }
     }
 
     pub(crate) fn session_limits(&self) -> SessionLimits {

@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 mod process;
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
@@ -20,7 +21,7 @@ macro_rules! series {
     ($($(#[doc = $help:literal])+ $field:ident: $series:ty = $name:literal,)+) => {
         /// The relay's series, which all of its parts share.
         pub struct Metrics {
-            recorder: PrometheusRecorder,
+            recorder: Arc<PrometheusRecorder>,
             pub(crate) started: Instant,
             pub(crate) activity: Activity,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
@@ -29,7 +30,7 @@ macro_rules! series {
         impl Metrics {
             fn register(recorder: PrometheusRecorder) -> Self {
                 let (started, activity) = (Instant::now(), Activity::default());
-                Self { $($field: Series::new(&recorder, $name),)+ recorder, started, activity }
+                Self { $($field: Series::new(&recorder, $name),)+ recorder: Arc::new(recorder), started, activity }
             }
         }
 
@@ -166,6 +167,10 @@ series! {
     mirror_connected: Configured = "zeolite_mirror_connected",
     /// 1 while both sides are equal and new events are passed on
     mirror_live: Configured = "zeolite_mirror_live",
+    /// events or places that a mirror could not copy or cannot vouch for, as of its latest catch-up.
+    /// By `cause`, as in `zeolite-mirror --json`, and by `severity`: a `failure` makes it incomplete,
+    /// a `note` explains a difference. A series appears with its first finding
+    mirror_findings: Configured = "zeolite_mirror_findings",
     /// ids known to be missing on one side. By `direction`: they wait to go `down` or `up`
     mirror_waiting: Configured = "zeolite_mirror_waiting",
     /// connections to the upstream
@@ -247,6 +252,17 @@ impl Series for Configured {
     }
 }
 
+pub(crate) struct GaugeMaker {
+    recorder: Arc<PrometheusRecorder>,
+    name: Configured,
+}
+
+impl GaugeMaker {
+    pub(crate) fn make(&self, labels: &[(&'static str, &str)]) -> Gauge {
+        self.recorder.register_gauge(&self.name.key(labels), &METADATA)
+    }
+}
+
 impl Configured {
     fn key(&self, labels: &[(&'static str, &str)]) -> Key {
         let labels = labels.iter().map(|(label, value)| Label::new(*label, (*value).to_owned()));
@@ -288,6 +304,11 @@ impl Metrics {
 
     pub(crate) fn gauge(&self, name: &Configured, labels: &[(&'static str, &str)]) -> Gauge {
         self.recorder.register_gauge(&name.key(labels), &METADATA)
+    }
+
+    /// Makes gauges of this name when their labels are known.
+    pub(crate) fn gauges(&self, name: &Configured) -> GaugeMaker {
+        GaugeMaker { recorder: Arc::clone(&self.recorder), name: Configured(name.0) }
     }
 
     /// Counts an event that has passed the ingest queue and is answered at `now`.

@@ -23,7 +23,7 @@ use zeolite_store::{Admitter, Committer, Store};
 
 use self::suspend::StoppedConn;
 use self::threads::Threads;
-use crate::config::Config;
+use crate::config::{Config, RulesDigest};
 use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
@@ -67,6 +67,7 @@ pub struct Core {
     /// `None` once it was stopped.
     running: Option<(Runtime, Threads)>,
     config: Arc<Config>,
+    rules_digest: Arc<RulesDigest>,
     inherited: Inherited,
     /// The tasks of [`Core::spawn_mirror`].
     mirrors: TaskTracker,
@@ -108,6 +109,7 @@ impl Core {
         let core = Self {
             running: Some((runtime, threads)),
             config: Arc::new(config.clone()),
+            rules_digest: Arc::new(config.rules_digest()),
             inherited,
             mirrors: TaskTracker::new(),
             serving: CancellationToken::new(),
@@ -142,6 +144,10 @@ impl Core {
 
     pub(crate) fn config(&self) -> &Arc<Config> {
         &self.config
+    }
+
+    pub(crate) fn rules_digest(&self) -> &Arc<RulesDigest> {
+        &self.rules_digest
     }
 
     pub(crate) fn inherited(&self) -> &Inherited {

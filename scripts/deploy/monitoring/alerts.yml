@@ -95,7 +95,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has not caught up with {{ $labels.mirror }}"
-          description: The first copy of a large relay can take this long. Check that zeolite_mirror_events_total rises.
+          description: The first copy of a large relay can take this long. Check that zeolite_mirror_events_total rises, and whether zeolite_mirror_findings names a failure.
 
       - alert: ZeoliteNodeNotReady
         expr: zeolite_cluster_not_ready == 1

@@ -1,6 +1,7 @@
 //! `backup` and `compact`: copies of the store.
 
 use anyhow::Context;
+use zeolite_mirror::RecordsCopy;
 
 use super::store::{open_to_read, open_to_write};
 use super::{Exit, terminal};
@@ -10,8 +11,9 @@ use zeolite_relay::data_dir::copy_files;
 
 /// Copies the store as of this moment, while a relay may write to it.
 pub(crate) fn backup(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
+    let records = read_records(config)?;
     let bytes = open_to_read(config)?.backup(&args.out).context("the backup failed")?;
-    finish(args, config, bytes)
+    finish(args, config, records, bytes)
 }
 
 /// Copies the store without its free pages. The copy is meant to replace the store, so no program
@@ -23,11 +25,22 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
                    backup copies beside a running relay";
     let (store, _admitter, mut committer) = open_to_write(config, instead)?;
     committer.flush_all()?;
+    let records = read_records(config)?;
     let bytes = store.compact(&args.out).context("compacting failed")?;
-    finish(args, config, bytes)
+    finish(args, config, records, bytes)
 }
 
-fn finish(args: &OutArgs, config: &Config, bytes: u64) -> anyhow::Result<Exit> {
+fn read_records(config: &Config) -> anyhow::Result<RecordsCopy> {
+    RecordsCopy::read(&config.db).context("cannot read the records of mirrors")
+}
+
+fn finish(
+    args: &OutArgs,
+    config: &Config,
+    records: RecordsCopy,
+    bytes: u64,
+) -> anyhow::Result<Exit> {
+    records.write(&args.out).context("cannot copy the records of mirrors")?;
     copy_files(&config.db, &args.out)?;
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
     Ok(Exit::Done)

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Context;
+use zeolite_mirror::note_removal;
 use zeolite_store::ArchivePart;
 
 use super::store::{self, Walk, open_to_read, open_to_write};
@@ -43,18 +45,27 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     let (mut kinds, mut has_more) = (Kinds::new(), true);
     while has_more {
         let (mut seqs, mut archived) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
         has_more = walk.slice(|seq, event| {
             match seq {
-                Some(seq) => seqs.push(seq),
+                Some(seq) => {
+                    seqs.push(seq);
+                    times.push(event.created_at());
+                }
                 None => archived.push(event.id()),
             }
             *kinds.entry(event.kind().0).or_default() += 1;
             true
         })?;
         // Before the next slice begins, so that no transaction grows with the number of events.
+        let tell_mirrors = || note_removal(&config.db, &times).context("cannot tell the mirrors");
         if let Some(relay) = &relay {
+            tell_mirrors()?;
             relay.delete(&seqs, &archived)?;
+            // A mirror may have read these seconds again meanwhile.
+            tell_mirrors()?;
         } else if let Some((admitter, committer)) = &mut writer {
+            tell_mirrors()?;
             let archived: Vec<_> = archived.into_iter().map(ArchivePart::Event).collect();
             store::remove(admitter, committer, seqs, &archived)?;
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgGroup, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
 use zeolite_mirror::{RelayAddress, Settings};
 use zeolite_settings::{Setting, Table, Value};
 
@@ -58,8 +58,12 @@ Examples:
       copy a relay into a directory, then end
   zeolite-mirror --from wss://relay.example --db ./copy
       the same, then stay connected and store new events
-  zeolite-mirror --from wss://relay.example --db ./copy --filter '{\"kinds\":[0,3,10002]}' --since 30d
-      only some events
+  zeolite-mirror --from wss://relay.example --db ./copy --filter '{\"kinds\":[0,1,5]}' --since 30d
+      only some events, and their deletions (kind 5); --filter may be repeated
+  zeolite-mirror --from wss://relay.example --db ./copy --once --full
+      read everything again, as before the old relay is switched off
+  zeolite-mirror --from ws://NAME.onion --db ./copy --proxy socks5://127.0.0.1:9050
+      through Tor
   zeolite-mirror --from wss://relay.example --db ./copy --dir both --dry-run
       count what each side lacks, and move nothing
   zeolite-mirror --from wss://relay.example --into ws://127.0.0.1:7447 --once
@@ -71,11 +75,11 @@ A running zeolite-relay holds its store. Mirror into it with --into, or add this
   url = \"wss://relay.example\"
   dir = \"both\"
 
-Run the command again after an interruption: stored events are not sent again.
+Run the command again after an interruption: it goes on where it was.
 
 Exit codes:
-  0  done: both sides are equal, or the summary explains the difference
-  1  failed; standard error says why
+  0  done: both sides are equal, but for what the notes of the summary explain
+  1  failed or incomplete; the summary says what is missing, why, and what to try next
   2  wrong usage or configuration; nothing was done
   130  interrupted; what was counted as stored is on disk";
 
@@ -94,9 +98,12 @@ pub(crate) fn command() -> clap::Command {
         // clap keeps names for ever.
         let long: &'static str = flag(name).leak();
         let arg = Arg::new(name).long(long).help(help);
-        match is_switch {
-            true => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-            false => arg,
+        if is_switch {
+            arg.num_args(0..=1).require_equals(true).default_missing_value("true")
+        } else if name == "filter" {
+            arg.action(ArgAction::Append)
+        } else {
+            arg
         }
     });
     MirrorCli::command().args(args)
@@ -117,10 +124,21 @@ impl MirrorCli {
             ..Settings::default()
         };
         let mut refuse = |why: String| command.error(ErrorKind::ValueValidation, why);
+        let filters = matches.get_many::<String>("filter").into_iter().flatten();
+        let filters: Vec<&str> = filters.map(String::as_str).collect();
         for Setting { name, is_required, mut set, .. } in mirror.settings("") {
-            if !is_required && let Some(value) = matches.get_one::<String>(name) {
-                set(&value.as_str().into())
-                    .map_err(|why| refuse(format!("--{} {why}", flag(name))))?;
+            let given = || matches.get_one::<String>(name).map(|value| value.as_str().into());
+            let value: Option<Value> = match name {
+                _ if is_required => None,
+                "filter" if filters.len() > 1 => None,
+                "filters" if filters.len() > 1 && given().is_some() => {
+                    return Err(refuse("give either --filter or --filters".to_owned()));
+                }
+                "filters" if filters.len() > 1 => Some(filters.clone().into()),
+                _ => given(),
+            };
+            if let Some(value) = value {
+                set(&value).map_err(|why| refuse(format!("--{} {why}", flag(name))))?;
             }
         }
         mirror.complete(&[]).map_err(refuse)?;
@@ -154,6 +172,17 @@ mod tests {
     }
 
     #[test]
+    fn repeated_filters_become_a_list_that_shares_the_bounds() {
+        let repeated = r#"--filter {"kinds":[1]} --filter {"kinds":[7]}"#;
+        for flags in [repeated, r#"--filters [{"kinds":[1]},{"kinds":[7]}]"#] {
+            let mirror =
+                read(&format!("--from ws://a --db x --since 5 {flags}")).expect("a mirror");
+            let filters: Vec<_> = mirror.all_filters().iter().map(ToString::to_string).collect();
+            assert_eq!(filters, [r#"{"kinds":[1],"since":5}"#, r#"{"kinds":[7],"since":5}"#]);
+        }
+    }
+
+    #[test]
     fn misspelt_or_contradictory_lines_are_refused() {
         for line in ["--from ws://a", "--db x", "--from relay.example --db x"] {
             assert!(read(line).is_err(), "{line}");
@@ -170,6 +199,10 @@ mod tests {
             "--since 5 --until 4",
             "--dir sideways",
             "--mode fast",
+            "--live-only --once",
+            "--filter [{}]",
+            "--filters [{\"kind\":[1]}]",
+            "--filters [{}] --filter {\"kinds\":[1]}",
         ] {
             assert!(read(&format!("--from ws://a --db x {flags}")).is_err(), "{flags}");
         }

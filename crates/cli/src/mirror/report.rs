@@ -1,12 +1,13 @@
 //! Prints the progress of a mirror, and a summary at its end.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use zeolite_mirror::{Counts, Phase, Progress, Summary};
+use zeolite_mirror::{Cause, Counts, Finding, Phase, Progress, Summary};
 use zeolite_relay::jobs::mirrors::MirrorStatus;
 
 use crate::commands::terminal;
@@ -45,12 +46,14 @@ impl Reporter {
     /// Shows the progress until the mirror is gone.
     pub(super) async fn watch(mut self) {
         let mut last: Option<(Phase, Instant)> = None;
+        let mut told = HashSet::new();
         while self.status.progress.changed().await.is_ok() {
             let progress = self.status.progress.borrow_and_update().clone();
             let is_due = last.is_none_or(|(phase, shown)| {
                 phase != progress.phase || shown.elapsed() >= LINE_EVERY
             });
             let seconds = self.seconds();
+            self.tell_notes(&progress, &mut told);
             match &self.form {
                 Form::Bar(bar) => {
                     let (done, known) = moved(&progress.counts);
@@ -68,14 +71,31 @@ impl Reporter {
         }
     }
 
+    /// Prints each note of a live mirror once. Failures, and events that are too large, are warnings of
+    /// the log.
+    fn tell_notes(&self, progress: &Progress, told: &mut HashSet<&'static str>) {
+        let notes =
+            progress.findings.iter().filter(|it| !it.is_failure && it.cause != Cause::TooLarge);
+        for note in notes.filter(|it| progress.phase == Phase::Live && told.insert(it.cause.name()))
+        {
+            match &self.form {
+                Form::Bar(bar) => bar.println(finding_text(note)),
+                Form::Lines => terminal::say(finding_text(note)),
+                Form::Json => {}
+            }
+        }
+    }
+
     pub(super) fn finish(&self, summary: &Summary) -> anyhow::Result<()> {
+        let findings = self.status.progress.borrow().findings.clone();
         if let Form::Json = self.form {
-            return terminal::print(summary_object(summary, self.seconds()));
+            return terminal::print(summary_object(summary, &findings, self.seconds()));
         }
         if let Form::Bar(bar) = &self.form {
             bar.finish_and_clear();
         }
         terminal::say(summary_text(&self.status, summary, self.seconds()));
+        findings.iter().map(finding_text).for_each(terminal::say);
         Ok(())
     }
 
@@ -129,11 +149,12 @@ fn progress_object(progress: &Progress, seconds: f64) -> Value {
         "to_fetch": progress.need_waiting,
         "to_send": progress.have_waiting,
         "trouble": progress.trouble,
+        "findings": progress.findings.iter().map(finding_object).collect::<Value>(),
     });
     with_counts(report, &progress.counts)
 }
 
-fn summary_object(Summary { end, counts }: &Summary, seconds: f64) -> Value {
+fn summary_object(Summary { end, counts }: &Summary, findings: &[Finding], seconds: f64) -> Value {
     let report = json!({
         "type": "summary",
         "end": end.to_string(),
@@ -143,8 +164,24 @@ fn summary_object(Summary { end, counts }: &Summary, seconds: f64) -> Value {
         "rss_bytes_max": rss_bytes_max(),
         "refused_here": counts.refused_here,
         "refused_there": counts.refused_there,
+        "findings": findings.iter().map(finding_object).collect::<Value>(),
     });
     with_counts(report, counts)
+}
+
+fn finding_object(finding: &Finding) -> Value {
+    json!({
+        "cause": finding.cause.name(),
+        "failure": finding.is_failure,
+        "count": finding.count,
+        "what": finding.what,
+        "advice": finding.advice,
+    })
+}
+
+fn finding_text(finding: &Finding) -> String {
+    let label = if finding.is_failure { "missing" } else { "note" };
+    format!("{label}: {}\n  next: {}", finding.what, finding.advice)
 }
 
 /// The most memory that this process held, where the system tells.

@@ -44,6 +44,39 @@ fn only_missing_events_are_downloaded_and_none_is_uploaded() {
 }
 
 #[test]
+fn filter_of_many_authors_is_copied_and_followed() {
+    let ((_runtime, _relay, url), (_dir, db)) = (relay(), open());
+    let mut factory = Factory::new(1);
+    let authors: Vec<PubKey> = (0..1000).map(|at| factory.pubkey(at).parse().unwrap()).collect();
+    let sync = db.sync(&url, Filter::new().kinds([1]).authors(authors)).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    WsClient::connect(&url).publish_all(&notes(200..201));
+    eventually("the sync follows", || db.count(Filter::new()).unwrap() == 101);
+    assert!(!sync.progress()[0].is_incomplete());
+}
+
+#[test]
+fn limit_holds_for_all_pieces_of_a_long_filter_together() {
+    let ((_runtime, _relay, url), (_dir, db)) = (relay(), open());
+    let mut factory = Factory::new(1);
+    let others: Vec<_> = (1..400).map(|at| factory.note(at, 1000 + at as u64, "")).collect();
+    WsClient::connect(&url).publish_all(&others);
+    let authors: Vec<PubKey> = (0..3000).map(|at| factory.pubkey(at).parse().unwrap()).collect();
+    let sync = db.sync(&url, Filter::new().kinds([1]).authors(authors).limit(3)).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    assert_eq!(times(&db.query(Filter::new()).unwrap()), [1399, 1398, 1397]);
+}
+
+#[test]
+fn removal_is_noted_for_later_syncs() {
+    let ((_runtime, _relay, url), (dir, db)) = (relay(), open());
+    let sync = db.sync(&url, Filter::new()).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    assert_eq!(db.remove(Filter::new().limit(1)).unwrap(), 1);
+    assert_eq!(std::fs::read_to_string(dir.path().join("mirrors/removed")).unwrap(), "199 199\n");
+}
+
+#[test]
 fn sync_into_too_small_database_becomes_live() {
     let (_runtime, _relay, url) = relay();
     let (_dir, db) = open_with(Options { bytes_max: Some(5000), ..options() });

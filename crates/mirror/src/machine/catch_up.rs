@@ -1,308 +1,339 @@
-//! A catch-up: which window is compared next, by which method, and when both sides are equal.
+//! A catch-up: its stages, and how it is planned anew when the upstream shows a limit.
+//!
+//! ```text
+//!   list check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id)
+//! ```
 
-use std::collections::VecDeque;
+mod comparing;
+mod list_check;
+mod offering;
+mod reading;
+mod work;
+
 use std::time::Duration;
 
-use super::context::{Backoff, Context, Fault};
-use super::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
-use super::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
-use super::peer::{Peer, PeerEvent};
-use super::progress::End;
-use super::refusal::Refusal;
-use super::window::Window;
-use crate::settings::{Direction, Mode};
+use self::comparing::Comparing;
+use self::list_check::ListCheck;
+use self::offering::Offering;
+use self::reading::Reading;
+use self::work::Setback;
+pub(super) use self::work::Work;
+use super::interface::{ComparisonId, Differences, ReconcileError};
+use super::limits::PIECES_MAX;
+use super::lists::{List, ListLimits};
+use super::peer::{DownloadEvent, PageEvent, Probed, Refusal, Refused, SessionEvent};
+use super::progress::Cause;
+use super::scope::Scope;
+use super::set_check::SAMPLE_EVENTS_MIN;
+use super::verdict::Observation;
+use super::window::{PieceKey, Role, Window};
+use crate::settings::{Mode, Settings};
 
-/// How far back a paged catch-up begins after a reconnect: gift wraps are back-dated by up to two days
-/// (NIP-59). The next audit finds what is back-dated further.
-const OVERLAP_S: u64 = 3 * 24 * 3600;
+/// The newest events by which the sets are checked at first and at each audit, in all windows together.
+const SAMPLE_EVENTS: u64 = 48;
 
-/// Refusals "for the moment" in a row until an upstream counts as one that does not reconcile.
-const HOLDS_MAX: u32 = 6;
+/// Tries of one catch-up to check the lists at a relay that fails.
+const LIST_CHECKS_MAX: u32 = 2;
 
-/// Connections in a row that are lost at the first `NEG-OPEN` until that counts as a refusal.
-const DROPS_MAX: u32 = 2;
+/// Why a catch-up is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// Nothing is known of the upstream.
+    First,
+    /// After a pause.
+    Return,
+    /// So many seconds have passed since the latest one.
+    Audit(u64),
+}
 
-/// Failures of the local side in a row until the mirror ends.
-const LOCAL_FAILURES_MAX: u32 = 5;
-
-/// One window under comparison by NIP-77.
 #[derive(Debug)]
-struct Comparison {
-    id: ComparisonId,
-    window: Window,
-    /// The next message, until there is room for what its answer may list.
-    held: Option<Vec<u8>>,
-    /// Something was found that nothing explains.
-    differs: bool,
-    /// There was no room for all that was found.
-    is_cut: bool,
+enum Stage {
+    Idle,
+    Lists(ListCheck),
+    Comparing(Box<Comparing>),
+    Reading(Box<Reading>),
+    Offering(Offering),
 }
 
-/// Deletions are pulled before other events, but only once something differs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Deletions {
-    #[default]
-    Done,
-    /// They come first as soon as something differs.
-    Due,
-    /// They are being pulled. Other windows wait.
-    Coming,
-}
-
-/// Compares all windows until nothing is left to explain.
-#[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    pub is_running: bool,
-    /// The newest first.
-    waiting: VecDeque<Window>,
-    /// Windows that differed. They are compared again when everything found was moved.
-    dirty: Vec<Window>,
-    comparison: Option<Comparison>,
-    /// Why windows are read page by page although NIP-77 is allowed.
-    no_negentropy: Option<String>,
-    deletions: Deletions,
-    /// Windows of this catch-up.
-    windows: usize,
-    backoff: Backoff,
-    local_failures: u32,
-    drops: u32,
-    /// The part that could not be compared.
-    incomplete: Option<String>,
-    /// Dense seconds that were counted before it began.
-    dense_before: u64,
-    /// The unread parts of paged windows when the connection was lost.
-    left: Vec<Window>,
-    /// Whether all pages were read once, so that the next catch-up can begin with the newest events.
-    has_paged_all: bool,
+    settings: Settings,
+    scope: Scope,
+    jitter: f64,
+    stage: Stage,
+    occasion: Occasion,
+    /// The limits by which the windows were made.
+    planned_for: ListLimits,
+    /// Why NIP-77 is not tried until the next audit.
+    no_negentropy: Option<Refused>,
+    /// The windows that are not compared by NIP-77.
+    paged: Vec<Window>,
+    /// How often a fault that may pass has stopped the check of the lists in this catch-up.
+    stopped_checks: u32,
+    /// The latest check was stopped so. The catch-up is repeated, as the fault may be over before it ends.
+    is_check_owed: bool,
 }
 
 impl CatchUp {
+    pub(super) fn new(settings: &Settings, scope: Scope, jitter: f64) -> Self {
+        let pulls_deletions = settings.dir.is_down() && !settings.dry_run;
+        Self {
+            settings: settings.clone(),
+            scope: if pulls_deletions { scope } else { scope.main_only() },
+            jitter,
+            stage: Stage::Idle,
+            occasion: Occasion::First,
+            planned_for: ListLimits::default(),
+            no_negentropy: None,
+            paged: Vec::new(),
+            stopped_checks: 0,
+            is_check_owed: false,
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !matches!(self.stage, Stage::Idle)
+    }
+
     pub(super) fn is_at_deletions(&self) -> bool {
-        self.deletions == Deletions::Coming
+        match &self.stage {
+            Stage::Comparing(comparing) => comparing.is_at_deletions(),
+            Stage::Reading(reading) => reading.is_at_deletions(),
+            _ => false,
+        }
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let waits = self.comparison.is_none() && !self.waiting.is_empty();
-        waits.then_some(self.backoff.until)
+        let Stage::Comparing(comparing) = &self.stage else { return None };
+        Some(comparing.deadline())
     }
 
-    fn reads_pages(&self, context: &Context) -> bool {
-        context.settings.mode == Mode::Req || self.no_negentropy.is_some()
+    /// The pieces that are read page by page.
+    pub(super) fn paged_pieces(&self) -> impl Iterator<Item = PieceKey> {
+        self.paged.iter().map(|window| window.piece.key)
     }
 
-    /// Has the next catch-up read all pages again.
-    pub(super) fn forget_pages(&mut self) {
-        self.has_paged_all = false;
-        self.left.clear();
-    }
-
-    /// Has the next catch-up try everything again, also what the upstream refused before.
-    pub(super) fn forget_refusals(&mut self) {
+    /// Has NIP-77 tried again.
+    pub(super) fn renew(&mut self) {
         self.no_negentropy = None;
-        self.forget_pages();
     }
 
-    /// Begins with all windows. A paged catch-up continues where the last connection left it.
-    pub(super) fn begin(&mut self, context: &mut Context) {
-        context.gone.clear();
-        context.seen_live.clear();
-        self.is_running = true;
-        self.incomplete = None;
-        self.dense_before = context.progress.counts.dense_seconds;
-        self.windows = 1;
-        let settings = &context.settings;
-        let pulls_deletions =
-            settings.dir.is_down() && !settings.dry_run && context.deletions.is_some();
-        self.deletions = if pulls_deletions { Deletions::Due } else { Deletions::Done };
-        let all = Window::new(&settings.filter, false);
-        if !self.reads_pages(context) {
-            self.waiting.extend(all);
-            return;
-        }
-        let left = std::mem::take(&mut self.left);
-        let may_go_on = context.settings.dir == Direction::Down;
-        if may_go_on && (self.has_paged_all || !left.is_empty()) {
-            let since = context.wall.0.saturating_sub(OVERLAP_S);
-            let newest = all.filter(|all| since <= all.until);
-            self.waiting.extend(newest.map(|all| Window { since: since.max(all.since), ..all }));
-            self.waiting.extend(left);
-        } else {
-            self.waiting.extend(all);
-        }
-        self.pull_deletions(context);
+    pub(super) fn begin(&mut self, occasion: Occasion, work: &mut Work<'_>) {
+        self.occasion = occasion;
+        self.stopped_checks = 0;
+        self.plan(work);
     }
 
-    /// Puts the window of deletions before everything else, if they are due.
-    fn pull_deletions(&mut self, context: &Context) {
-        if self.deletions == Deletions::Due {
-            let filter = context.deletions.as_ref();
-            let window = filter.and_then(|filter| Window::new(filter, true));
-            self.deletions = if window.is_some() { Deletions::Coming } else { Deletions::Done };
-            window.into_iter().for_each(|window| self.waiting.push_front(window));
-        }
+    /// Ends without a result.
+    pub(super) fn cancel(&mut self, work: &mut Work<'_>) {
+        self.stop_stage(work);
+        work.peer.stop_fetching();
     }
 
-    /// Ends because the connection is lost.
-    pub(super) fn suspend(&mut self, peer: &mut Peer) {
-        let reads_pages = self.reads_pages(&peer.context);
-        if self.comparison.take().is_some() {
-            peer.context.effects.push_back(Effect::EndReconcile);
-            if peer.is_opening_session() {
-                self.drops += 1;
-                if self.drops >= DROPS_MAX {
-                    self.no_negentropy = Some("the connection is lost at each NEG-OPEN".into());
+    fn stop_stage(&mut self, work: &mut Work<'_>) {
+        if let Stage::Comparing(comparing) = &mut self.stage {
+            comparing.cancel(work);
+        }
+        work.peer.cancel();
+        self.stage = Stage::Idle;
+    }
+
+    /// Begins with all windows. What is being fetched is still wanted.
+    fn plan(&mut self, work: &mut Work<'_>) {
+        self.stop_stage(work);
+        self.is_check_owed = false;
+        work.transfers.begin_catch_up();
+        work.evidence.begin_catch_up();
+        self.planned_for = work.peer.known().lists();
+        let is_checked = work.peer.known().habits().checked_lists == Some(self.planned_for);
+        let needs_check = self.settings.dir.is_down() && !is_checked;
+        let windows = if needs_check { self.windows(&[Role::Main]) } else { Vec::new() };
+        self.stage = Stage::Lists(ListCheck::new(&windows));
+    }
+
+    fn windows(&self, roles: &[Role]) -> Vec<Window> {
+        roles.iter().flat_map(|role| self.scope.windows(*role, self.planned_for)).collect()
+    }
+
+    /// Does what can be done now. True when the catch-up ends, once.
+    pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
+        loop {
+            let next = match &mut self.stage {
+                Stage::Idle => None,
+                Stage::Lists(check) => check.pump(work.peer).then(|| self.compare(work)),
+                Stage::Comparing(comparing) => {
+                    comparing.pump(work).map(|left| self.read(left, work))
                 }
-            }
-        }
-        let mut left = peer.disconnect();
-        if std::mem::take(&mut self.is_running) {
-            left.extend(self.waiting.drain(..));
-            // Windows for NIP-77 are compared again as a whole.
-            left.retain(|window| reads_pages && !window.is_deletions);
-            self.left = left;
-            self.dirty.clear();
-        }
-    }
-
-    /// Does what can be done now. Returns how the catch-up ended, once.
-    pub(super) fn pump(&mut self, peer: &mut Peer) -> Option<End> {
-        while self.is_running {
-            self.ask(peer);
-            self.begin_windows(peer);
-            let is_over = self.waiting.is_empty()
-                && self.comparison.is_none()
-                && peer.paging.is_idle()
-                && peer.has_moved_all();
-            if !is_over {
-                break;
-            }
-            if !self.begin_round(&mut peer.context) {
-                return Some(self.finish(&mut peer.context));
-            }
-        }
-        None
-    }
-
-    fn begin_windows(&mut self, peer: &mut Peer) {
-        if self.deletions == Deletions::Coming
-            && self.comparison.is_none()
-            && peer.paging.is_idle()
-            && !self.waiting.iter().any(|window| window.is_deletions)
-            && peer.has_moved_all()
-        {
-            self.deletions = Deletions::Done;
-        }
-        while let Some(next) = self.waiting.front() {
-            let is_paged = next.is_paged || self.reads_pages(&peer.context);
-            let may_begin = match is_paged {
-                true => peer.paging.has_room(&peer.context),
-                false => self.comparison.is_none() && peer.context.now >= self.backoff.until,
+                Stage::Reading(reading) => reading.pump(work).then(|| self.offer(work)),
+                Stage::Offering(offering) => offering.pump(work).then_some(Stage::Idle),
             };
-            if !may_begin || (self.deletions == Deletions::Coming && !next.is_deletions) {
-                return;
+            match next {
+                Some(stage) => self.stage = stage,
+                None if self.take_setback(work) => continue,
+                None => return false,
             }
-            let window = self.waiting.pop_front().expect("there is a first one");
-            match is_paged {
-                true => peer.paging.push(window),
-                false => self.compare(window, peer),
+            if self.is_running() {
+                continue;
             }
+            if !self.is_check_owed {
+                return true;
+            }
+            self.plan(work);
         }
     }
 
-    fn compare(&mut self, window: Window, peer: &mut Peer) {
-        let id = ComparisonId(peer.context.next_number());
-        let filter = window.filter();
-        let frame_bytes_max = peer.begin_session(filter.clone());
-        let step = ReconcileStep::Start { filter, frame_bytes_max };
-        let context = &mut peer.context;
-        context.effects.push_back(Effect::Reconcile { id, step });
-        context.progress.counts.reconciliations += 1;
-        context.seen_live.clear();
-        let window = Window { moved: context.events_moved(), ..window };
-        self.comparison =
-            Some(Comparison { id, window, held: None, differs: false, is_cut: false });
-    }
-
-    /// Sends the next message of the comparison when there is room for its answer.
-    fn ask(&mut self, peer: &mut Peer) {
-        if peer.has_room()
-            && let Some(message) = self.comparison.as_mut().and_then(|it| it.held.take())
-        {
-            peer.ask(&message);
+    fn compare(&mut self, work: &mut Work<'_>) -> Stage {
+        let contradiction = work.peer.known().habits().contradiction.clone();
+        let reason = match self.settings.mode {
+            Mode::Req => None,
+            _ => contradiction.map(Observation::Contradicted),
+        };
+        let reason = reason.or(self.no_negentropy.clone().map(Observation::NoNegentropy));
+        if reason.is_some() || self.settings.mode == Mode::Req {
+            reason.into_iter().for_each(|reason| work.evidence.add(reason));
+            return self.read(self.windows(&[Role::OtherDeletions, Role::Main]), work);
         }
+        let windows = self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Main]);
+        let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
+        let sample = if self.occasion == Occasion::Return { 0 } else { share };
+        let sample = sample.max(SAMPLE_EVENTS_MIN);
+        Stage::Comparing(Box::new(Comparing::new(
+            windows,
+            sample,
+            (&self.settings, self.jitter),
+            work,
+        )))
     }
 
-    /// Has windows that differed compared again. False if there are none.
-    fn begin_round(&mut self, context: &mut Context) -> bool {
-        context.seen_live.clear();
-        for window in std::mem::take(&mut self.dirty) {
-            if window.rounds < ROUNDS_MAX {
-                self.waiting.push_back(window);
-            } else if window.moved == context.events_moved() {
-                let text = format!("a window still differs after {} rounds", window.rounds);
-                self.give_up(&window, text, context);
+    fn read(&mut self, mut windows: Vec<Window>, work: &mut Work<'_>) -> Stage {
+        if let Some(Observation::NoNegentropy(refused)) = work.evidence.first(Cause::NoNegentropy) {
+            self.no_negentropy = Some(refused.clone());
+        }
+        if self.settings.mode == Mode::Negentropy {
+            windows.clear();
+        }
+        self.paged = Window::merge(windows);
+        if self.paged.is_empty() {
+            return Stage::Idle;
+        }
+        work.transfers.track_presence();
+        if !self.settings.dir.is_down() {
+            return self.offer(work);
+        }
+        let audit_s =
+            if let Occasion::Audit(seconds) = self.occasion { Some(seconds) } else { None };
+        Stage::Reading(Box::new(Reading::new(
+            self.paged.clone(),
+            self.settings.dry_run,
+            audit_s,
+            work,
+        )))
+    }
+
+    fn offer(&self, work: &mut Work<'_>) -> Stage {
+        if !self.settings.dir.is_up() {
+            return Stage::Idle;
+        }
+        let windows = self.paged.iter().filter(|window| !window.is_deletions());
+        Stage::Offering(Offering::new(windows.cloned().collect(), work))
+    }
+
+    /// Reacts to the setback of the stage. False if there is none.
+    fn take_setback(&mut self, work: &mut Work<'_>) -> bool {
+        let setback = match &mut self.stage {
+            Stage::Comparing(comparing) => comparing.take_setback(),
+            Stage::Reading(reading) => reading.take_setback(),
+            _ => None,
+        };
+        match setback {
+            None => return false,
+            Some(Setback::Contradicted(how)) => {
+                work.peer.known_mut().note_contradiction(how);
+                work.coverage.note_change();
+                self.plan(work);
             }
-            // Otherwise both sets change while they are compared, and all that was found was moved.
-        }
-        !self.waiting.is_empty()
-    }
-
-    fn finish(&mut self, context: &mut Context) -> End {
-        self.is_running = false;
-        self.has_paged_all = true;
-        let dense = context.progress.counts.dense_seconds - self.dense_before;
-        let refused =
-            self.no_negentropy.as_ref().filter(|_| context.settings.mode == Mode::Negentropy);
-        if let Some(text) = context.auth_wanted.take() {
-            match context.settings.auth_key_file {
-                Some(_) => End::LoginRefused(text),
-                None => End::AuthRequired(text),
+            Some(Setback::Refused(window, refused))
+                if self.shorten_lists(&window, &refused, work) =>
+            {
+                work.peer.note_gain();
+                self.plan(work);
             }
-        } else if let Some(text) = refused {
-            End::NegentropyRefused(text.clone())
-        } else if let Some(text) = self.incomplete.take() {
-            End::Incomplete(text)
-        } else if dense > 0 {
-            End::Incomplete(format!("{dense} seconds hold more events than a page"))
-        } else if context.settings.dry_run {
-            End::DryRun
-        } else {
-            End::Converged
+            Some(Setback::Refused(window, refused)) => match &mut self.stage {
+                Stage::Comparing(comparing) => comparing.leave(window, refused, work),
+                Stage::Reading(reading) => reading.give_up(&window, refused, work),
+                _ => {}
+            },
+        }
+        true
+    }
+
+    /// Has the filters cut into smaller pieces. False if that cannot help.
+    fn shorten_lists(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
+        let may_help = match refused.kind {
+            Refusal::LongList | Refusal::TooLarge => true,
+            // Smaller pieces would have to be read from the beginning.
+            Refusal::Final | Refusal::Unclear => !work.coverage.has(window.piece.key),
+            Refusal::RateLimited | Refusal::Crowded | Refusal::Failed | Refusal::Auth => false,
+        };
+        let filter = &window.piece.filter;
+        let Some(list) = List::to_blame(filter, &refused.text).filter(|_| may_help) else {
+            return false;
+        };
+        let mut lists = work.peer.known().lists();
+        lists.shorten(list, filter);
+        let is_few = self.scope.count_pieces(lists) <= PIECES_MAX;
+        if is_few {
+            work.peer.known_mut().set_lists(lists);
+        }
+        is_few
+    }
+
+    pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
+        if let Stage::Comparing(comparing) = &mut self.stage {
+            comparing.take_session(event, work);
         }
     }
 
-    /// Leaves a window that cannot be compared. Deletions are no reason to fail.
-    fn give_up(&mut self, window: &Window, text: String, context: &mut Context) {
-        context.trouble(text.clone());
-        if !window.is_deletions {
-            self.incomplete = Some(text);
-        }
-    }
-
-    /// Takes what the upstream says about a comparison.
-    pub(super) fn take(&mut self, event: PeerEvent, peer: &mut Peer) {
-        match event {
-            PeerEvent::Answer(message) => {
-                let Some(comparison) = &self.comparison else { return };
-                peer.context.progress.counts.rounds += 1;
-                let (id, step) = (comparison.id, ReconcileStep::Answer(message));
-                peer.context.effects.push_back(Effect::Reconcile { id, step });
-            }
-            PeerEvent::Refused(refusal, text) => {
-                let Some(comparison) = self.end_comparison(peer) else { return };
-                let Comparison { window, differs, .. } = comparison;
-                let is_for_size_or_login = matches!(refusal, Refusal::TooLarge | Refusal::Auth);
-                if differs && !is_for_size_or_login {
-                    // The differences found so far are being transferred, and the next round finds the
-                    // rest.
-                    self.note_success();
-                    self.note_dirty(window, true, &peer.context);
-                } else {
-                    self.refuse(window, refusal, text, &mut peer.context);
+    pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
+        match &mut self.stage {
+            Stage::Comparing(comparing) => comparing.take_probed(probed, work),
+            Stage::Lists(check) => {
+                work.peer.note_gain();
+                if probed.as_ref().is_err_and(|refused| refused.kind.may_pass()) {
+                    self.stopped_checks += 1;
+                    self.is_check_owed = self.stopped_checks < LIST_CHECKS_MAX;
+                }
+                if let Some((list, filter)) = check.take(probed) {
+                    work.peer.known_mut().note_cut_list(list, &filter);
+                    self.plan(work);
+                } else if check.has_passed() {
+                    work.peer.known_mut().note_checked_lists();
                 }
             }
-            PeerEvent::PageRefused(window, text) => {
-                self.give_up(&window, format!("REQ refused: {text}"), &mut peer.context);
+            _ => {}
+        }
+    }
+
+    pub(super) fn take_page(&mut self, event: PageEvent, work: &mut Work<'_>) {
+        if let Stage::Reading(reading) = &mut self.stage {
+            reading.take(event, work);
+            self.take_setback(work);
+        }
+    }
+
+    pub(super) fn take_lookup(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
+        if let Stage::Offering(offering) = &mut self.stage {
+            offering.take(event, work);
+        }
+    }
+
+    /// The upstream lists events and refuses requests for their ids. Pages may still bring them.
+    pub(super) fn take_unserved(&mut self, refused: Refused, work: &mut Work<'_>) {
+        if matches!(self.stage, Stage::Comparing(_)) {
+            let text = format!("it does not give events by id: {}", refused.text);
+            self.no_negentropy = Some(Refused::new(refused.kind, text));
+            self.plan(work);
+            if refused.kind == Refusal::Auth {
+                work.evidence.add(Observation::LoginWanted(refused.text));
             }
         }
     }
@@ -312,183 +343,13 @@ impl CatchUp {
         &mut self,
         id: ComparisonId,
         result: Result<Differences, ReconcileError>,
-        peer: &mut Peer,
+        work: &mut Work<'_>,
     ) {
-        if self.comparison.as_ref().is_none_or(|comparison| comparison.id != id) {
-            if let Some(window) = peer.paging.end_comparison(id) {
-                self.compared_list(window, result, peer);
-            }
-            return;
+        match &mut self.stage {
+            Stage::Comparing(comparing) => comparing.reconciled(id, result, work),
+            Stage::Reading(reading) => reading.reconciled(id, result, work),
+            Stage::Offering(offering) => offering.reconciled(id, result, work),
+            Stage::Idle | Stage::Lists(_) => {}
         }
-        match result {
-            Ok(step) => self.take_step(step, peer),
-            Err(error) => {
-                let Some(Comparison { window, .. }) = self.end_comparison(peer) else { return };
-                let context = &mut peer.context;
-                match error {
-                    ReconcileError::TooLarge(text) => self.split(window, text, context),
-                    ReconcileError::Busy(text) => {
-                        self.refuse(window, Refusal::Busy, text, context);
-                    }
-                    ReconcileError::Unsupported(text) => {
-                        self.leave_negentropy(window, text, context);
-                    }
-                    ReconcileError::Failed(text) => self.fail_locally(window, text, context),
-                }
-            }
-        }
-    }
-
-    /// A list of pages was compared. The pages contained the events that only the upstream has.
-    fn compared_list(
-        &mut self,
-        window: Window,
-        result: Result<Differences, ReconcileError>,
-        peer: &mut Peer,
-    ) {
-        match result {
-            Ok(Differences { have, need, .. }) => {
-                let need = if peer.context.settings.dry_run { &need[..] } else { &[] };
-                if peer.transfer(window.is_deletions, &have, need).is_cut {
-                    self.note_dirty(window, true, &peer.context);
-                }
-            }
-            Err(error) => {
-                let text = format!("the local side cannot compare: {error:?}");
-                self.give_up(&window, text, &mut peer.context);
-            }
-        }
-    }
-
-    fn take_step(&mut self, Differences { next, have, need }: Differences, peer: &mut Peer) {
-        let Some(comparison) = &mut self.comparison else { return };
-        let is_deletions = comparison.window.is_deletions;
-        if self.deletions == Deletions::Due
-            && (!have.is_empty() || need.iter().any(|id| peer.context.is_needed(id)))
-        {
-            let Some(Comparison { window, .. }) = self.end_comparison(peer) else { return };
-            self.note_success();
-            self.waiting.push_front(window);
-            return self.pull_deletions(&peer.context);
-        }
-        let found = peer.transfer(is_deletions, &have, &need);
-        comparison.differs |= found.any;
-        comparison.is_cut |= found.is_cut;
-        comparison.held = next;
-        if comparison.held.is_some() {
-            return self.ask(peer);
-        }
-        let Some(Comparison { window, differs, is_cut, .. }) = self.end_comparison(peer) else {
-            return;
-        };
-        self.note_success();
-        match differs {
-            true => self.note_dirty(window, is_cut, &peer.context),
-            false => peer.context.is_fruitful = true,
-        }
-    }
-
-    /// Frees what both sides hold for the comparison.
-    fn end_comparison(&mut self, peer: &mut Peer) -> Option<Comparison> {
-        let comparison = self.comparison.take()?;
-        peer.close_session();
-        peer.context.effects.push_back(Effect::EndReconcile);
-        Some(comparison)
-    }
-
-    fn note_success(&mut self) {
-        self.backoff.reset();
-        self.local_failures = 0;
-        self.drops = 0;
-    }
-
-    /// Has a window compared again in the next round. A dry run moves nothing and needs none.
-    fn note_dirty(&mut self, window: Window, is_cut: bool, context: &Context) {
-        if !context.settings.dry_run {
-            let has_moved = window.moved < context.events_moved();
-            let rounds = if is_cut && has_moved { 0 } else { window.rounds + 1 };
-            self.dirty.push(Window { rounds, ..window });
-        }
-    }
-
-    fn refuse(&mut self, window: Window, refusal: Refusal, text: String, context: &mut Context) {
-        match refusal {
-            Refusal::TooLarge => self.split(window, text, context),
-            Refusal::Busy | Refusal::Ended => {
-                self.backoff.hold(context);
-                context.trouble(format!("the upstream is busy: {text}"));
-                if self.backoff.failures > HOLDS_MAX {
-                    self.leave_negentropy(window, text, context);
-                } else {
-                    self.waiting.push_front(window);
-                }
-            }
-            Refusal::Auth => {
-                if context.settings.mode == Mode::Negentropy {
-                    context.auth_wanted = Some(text.clone());
-                }
-                self.leave_negentropy(window, text, context);
-            }
-            Refusal::Final => self.leave_negentropy(window, text, context),
-        }
-    }
-
-    fn fail_locally(&mut self, window: Window, text: String, context: &mut Context) {
-        self.local_failures += 1;
-        if self.local_failures >= LOCAL_FAILURES_MAX {
-            context.fault = Some(Fault::Fatal(End::LocalFailed(text)));
-            return;
-        }
-        self.backoff.hold(context);
-        context.trouble(text);
-        self.waiting.push_front(window);
-    }
-
-    /// Replaces a window that is too large by its halves, the newer first, a bounded number of times.
-    fn split(&mut self, window: Window, text: String, context: &mut Context) {
-        self.note_success();
-        self.windows += 1;
-        if self.windows > context.settings.limits.windows_max
-            || self.waiting.len() >= WINDOWS_WAITING_MAX
-        {
-            let text = format!("too many windows refused: {text}");
-            return self.leave_negentropy(window, text, context);
-        }
-        if let Some((older, newer)) = window.split(context.wall) {
-            context.progress.counts.splits += 1;
-            context.is_fruitful = true;
-            self.waiting.push_front(older);
-            self.waiting.push_front(newer);
-        } else if context.settings.mode == Mode::Auto {
-            self.read_pages(window);
-        } else {
-            self.give_up(&window, format!("one second is too large: {text}"), context);
-        }
-    }
-
-    /// Has a single window read page by page. Deletions stay first.
-    fn read_pages(&mut self, window: Window) {
-        let window = Window { is_paged: true, ..window };
-        match window.is_deletions {
-            true => self.waiting.push_front(window),
-            false => self.waiting.push_back(window),
-        }
-    }
-
-    /// Has all windows read page by page from now on, if that is allowed.
-    fn leave_negentropy(&mut self, window: Window, text: String, context: &mut Context) {
-        context.trouble(format!("no reconciliation: {text}"));
-        if window.is_deletions && context.settings.mode == Mode::Auto {
-            // The upstream may reconcile other filters.
-            return self.read_pages(window);
-        }
-        self.no_negentropy = Some(text);
-        if context.settings.mode == Mode::Negentropy {
-            self.waiting.clear();
-            self.dirty.clear();
-            return;
-        }
-        self.waiting.push_front(window);
-        self.pull_deletions(context);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Timestamp};
 use zeolite_reconcile::{Edge, Initiator, Set};
 
-use super::limits::RelayLimits;
+use super::limits::{LISTED_IDS_MAX, RelayLimits};
 use super::progress::Summary;
 
 /// Which relay an [`Input`] or an [`Effect`] concerns.
@@ -23,7 +23,6 @@ pub enum Side {
 pub struct ComparisonId(pub u64);
 
 /// An input for a machine. Every effect that needs an answer gets exactly one, at any later time.
-/// Answers that come after the end of their connection are ignored.
 #[derive(Debug)]
 pub enum Input {
     Connected {
@@ -81,6 +80,16 @@ pub enum ReconcileError {
     /// This cannot be compared at all.
     Unsupported(String),
     Failed(String),
+}
+
+impl ReconcileError {
+    pub(super) fn into_text(self) -> String {
+        let (Self::TooLarge(text)
+        | Self::Busy(text)
+        | Self::Unsupported(text)
+        | Self::Failed(text)) = self;
+        text
+    }
 }
 
 /// A request of the machine, to be carried out in order. The caller must not block: long tasks are done
@@ -181,6 +190,9 @@ impl SetStep<'_> {
                     malformed => ReconcileError::Unsupported(malformed.to_string()),
                 })?;
                 Ok(progress.into())
+            }
+            Self::List([]) if set.len() > LISTED_IDS_MAX => {
+                Err(ReconcileError::TooLarge(format!("more than {LISTED_IDS_MAX} events here")))
             }
             Self::List(items) => compare(set, items).map_err(failed),
         }

@@ -2,27 +2,57 @@
 //! by asking that relay.
 //!
 //! Events to store are sent to it, and events to read are fetched from it. Sets are compared by passing
-//! each relay's answer on to the other as the next question ([`Intermediary`]), or by reading page by page what
-//! the upstream's pages are compared with. Nothing is kept of either set.
+//! each relay's answer on to the other as the next question ([`Intermediary`]), or by reading its pages.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 use zeolite_reconcile::{FrameLimit, Intermediary, SetItem, SortedSet};
 
-use super::context::{Answers, Fault};
 use super::interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep,
 };
-use super::peer::{Peer, PeerEvent};
-use super::refusal::Refusal;
-use super::window::Window;
-use crate::settings::{Direction, Settings};
+use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
+use super::peer::{
+    Care, DownloadEvent, Fate, PageEvent, Peer, PeerEvent, Refusal, Refused, Room, SessionEvent,
+    UploadEvent,
+};
+use super::recent_ids::RecentIds;
+use super::scope::Scope;
+use super::set_check::{Checked, SetCheck};
+use super::transfers::refusal_word;
+use super::verdict::Observation;
+use super::window::{Item, Role, Window};
+use crate::settings::Settings;
+
+/// Connections in a row that bring nothing until the machine is told that the relay is gone. Until then
+/// the work goes on where it was.
+const QUIET_LOSSES_MAX: u32 = 1;
+
+/// The newest events by which the relay's set is checked before events are taken from it.
+const SAMPLE_EVENTS: u64 = 16;
+
+/// What the relay has to tell the machine.
+#[derive(Debug)]
+pub(super) enum IntoEvent {
+    /// What a store would answer.
+    Input(Input),
+    /// It has refused an event, for a reason with this name.
+    Refusal(&'static str),
+    Observed(Observation),
+    /// It lists this event and does not give it.
+    Withheld(EventId),
+    /// It may have events that the latest comparison did not see.
+    ShowsMore,
+}
 
 /// A comparison by NIP-77 that the machine asked for.
 struct Comparison {
     id: ComparisonId,
+    filter: Filter,
+    /// It comes first, if events are taken from this relay.
+    check: Option<SetCheck>,
     intermediary: Intermediary,
     /// The largest messages that the upstream and this relay accept.
     upstream_frame: FrameLimit,
@@ -34,97 +64,144 @@ struct Comparison {
 /// A list of the upstream's items that waits to be compared with this relay's.
 struct List {
     id: ComparisonId,
+    /// Until its reading begins.
     window: Option<Window>,
     /// Sorted.
-    upstream: Vec<(Timestamp, EventId)>,
-    found: Differences,
+    upstream: Vec<Item>,
+    own: Vec<SetItem>,
 }
 
-#[derive(Default)]
 pub(super) struct IntoRelay {
-    pub peer: Peer,
-    pub answers: VecDeque<Input>,
-    is_connected: bool,
+    peer: Peer,
+    is_source: bool,
+    room: Room,
+    /// The machine takes it for gone.
+    is_lost: bool,
     is_following: bool,
     comparison: Option<Comparison>,
-    /// They are compared one after the other. The window of the first is taken when that begins.
+    /// They are compared one after the other.
     lists: VecDeque<List>,
-    /// Ids that the machine wants to read.
-    reading: HashSet<EventId>,
+    /// Events that it has failed on. They are not sent again before the next audit.
+    failed: RecentIds,
+    outcomes: Vec<(EventId, Outcome)>,
+    read: Vec<(EventId, Option<Event>)>,
+    events: VecDeque<IntoEvent>,
 }
 
 impl IntoRelay {
-    pub(super) fn new(settings: &Settings, jitter: f64) -> Self {
-        // Pages are listed and never taken in: that is what `Up` does.
-        let settings = Settings { dir: Direction::Up, once: false, ..settings.clone() };
-        let mut peer = Peer::new(settings, jitter);
-        peer.context.deletions = None;
-        peer.context.answers = Some(Answers::default());
-        Self { peer, ..Self::default() }
+    pub(super) fn new(settings: &Settings, scope: &Scope, jitter: f64) -> Self {
+        Self {
+            peer: Peer::new(settings, scope.main_only(), jitter),
+            is_source: settings.dir.is_up(),
+            // The machine bounds what it asks for.
+            room: Room { events: settings.limits.ingest_events_max, is_empty: true, is_read: true },
+            is_lost: true,
+            is_following: false,
+            comparison: None,
+            lists: VecDeque::new(),
+            failed: RecentIds::new(RECENT_IDS_MAX),
+            outcomes: Vec::new(),
+            read: Vec::new(),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn poll(&mut self) -> Option<IntoEvent> {
+        self.events.pop_front()
+    }
+
+    pub(super) fn next_effect(&mut self) -> Option<Effect> {
+        self.peer.next_effect()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.peer.deadline()
+    }
+
+    /// False while a login may still change what the relay shows.
+    pub(super) fn is_settled(&self) -> bool {
+        self.peer.is_settled()
+    }
+
+    pub(super) fn take_trouble(&mut self) -> Option<String> {
+        self.peer.take_trouble()
+    }
+
+    /// Gives everything another chance that the relay has failed on.
+    pub(super) fn renew(&mut self) {
+        self.failed.clear();
+        self.peer.renew();
     }
 
     /// Takes what happened on the connection.
     pub(super) fn handle(&mut self, now: Duration, input: Input) {
-        self.peer.context.set_now(now);
+        self.peer.set_now(now);
         match input {
-            Input::Connected { wall, limits } if !self.is_connected => {
-                self.is_connected = true;
+            Input::Connected { wall, limits } if !self.peer.is_up() => {
                 self.peer.connect(wall, limits);
-                if self.is_following {
-                    self.peer.tail.open(&mut self.peer.context);
+                if std::mem::take(&mut self.is_lost) {
+                    self.events.push_back(IntoEvent::Input(Input::LocalBack));
+                } else if self.is_following {
+                    self.events.push_back(IntoEvent::ShowsMore);
                 }
-                self.answers.push_back(Input::LocalBack);
             }
             Input::Disconnected { reason } => self.lose(reason),
-            Input::Received(message) if self.is_connected => {
-                if let Some(event) = self.peer.receive(message) {
-                    self.take(event);
-                }
-            }
-            Input::LoginSigned { id, event } => self.peer.context.send_login(id, &event),
+            Input::Received(message) if self.peer.is_up() => self.peer.receive(message),
+            Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
             // A message that cannot be read is ignored. The request that waits for it times out.
             _ => {}
         }
+        self.take_events();
     }
 
     /// Closes the connection, if there is one, and asks for a new one after a while.
     fn lose(&mut self, reason: String) {
-        self.is_connected = false;
-        self.peer.disconnect();
+        let fruitless = self.peer.disconnect(&reason);
+        self.peer.reconnect();
+        if self.is_lost || fruitless > QUIET_LOSSES_MAX {
+            self.abandon(reason);
+        }
+    }
+
+    /// Drops all work, and tells the machine.
+    fn abandon(&mut self, reason: String) {
+        self.is_lost = true;
         self.comparison = None;
         self.lists.clear();
-        self.reading.clear();
-        let context = &mut self.peer.context;
-        context.effects.clear();
-        context.queue = Default::default();
-        context.answers = Some(Answers::default());
-        self.peer.reconnect();
-        self.answers.push_back(Input::LocalLost { reason });
+        self.peer.cancel_all();
+        self.flush();
+        self.events.push_back(IntoEvent::Input(Input::LocalLost { reason }));
+    }
+
+    /// Gives up a connection that is open and of no use.
+    fn fail(&mut self, reason: String) {
+        if self.peer.is_up() {
+            self.peer.disconnect(&reason);
+            self.peer.reconnect();
+            self.abandon(reason);
+        }
     }
 
     /// Does what the machine asks of its local side.
     pub(super) fn carry_out(&mut self, effect: Effect) {
-        if let Effect::FollowLocal = effect {
-            self.is_following = true;
-            if self.is_connected {
-                self.peer.tail.open(&mut self.peer.context);
-            }
-        }
-        if !self.is_connected {
-            return;
-        }
-        let Peer { context, download, upload, .. } = &mut self.peer;
         match effect {
-            Effect::Ingest(events) => {
-                events.into_iter().for_each(|event| upload.push_mirrored(event, context));
+            Effect::FollowLocal => {
+                self.is_following = true;
+                self.peer.follow();
             }
-            Effect::FetchLocal { ids, .. } => {
-                for id in ids {
-                    self.reading.insert(id);
-                    if !download.push(id, context) {
-                        context.lose(&id);
+            _ if self.is_lost => {}
+            Effect::Ingest(events) => {
+                for event in events {
+                    if self.failed.contains(&event.id()) {
+                        self.outcomes.push((event.id(), Outcome::Failed));
+                    } else {
+                        self.peer.send(event);
                     }
                 }
+            }
+            Effect::FetchLocal { ids, .. } => {
+                let unread = ids.into_iter().filter(|id| !self.peer.fetch(*id));
+                self.read.extend(unread.map(|id| (id, None)));
             }
             Effect::Reconcile { id, step } => self.reconcile(id, step),
             Effect::EndReconcile => {
@@ -135,45 +212,173 @@ impl IntoRelay {
         }
     }
 
-    fn reconcile(&mut self, id: ComparisonId, step: ReconcileStep) {
-        match step {
-            ReconcileStep::Start { filter, frame_bytes_max } => {
-                let frame = |bytes_max| FrameLimit::new(bytes_max).unwrap_or(FrameLimit::LEAST);
-                let intermediary = Intermediary::default();
-                let next = Some(intermediary.question().to_vec());
-                self.comparison = Some(Comparison {
-                    id,
-                    intermediary,
-                    upstream_frame: frame(frame_bytes_max),
-                    frame: frame(self.peer.begin_session(filter)),
-                    found: Differences::default(),
-                });
-                self.answer(id, Ok(Differences { next, ..Differences::default() }));
+    pub(super) fn advance(&mut self, now: Duration) {
+        self.peer.set_now(now);
+        loop {
+            self.check_set();
+            self.compare_lists();
+            self.peer.pump(self.room);
+            if !self.take_events() {
+                break;
             }
-            ReconcileStep::Answer(message) => self.pass_on(&message),
-            ReconcileStep::List { filter, items } => self.lists.push_back(List {
-                id,
-                window: Window::new(&filter, false),
-                upstream: items,
-                found: Differences::default(),
-            }),
+        }
+        self.flush();
+    }
+
+    /// Passes on what became of requests of the machine.
+    fn flush(&mut self) {
+        if !self.outcomes.is_empty() {
+            let outcomes = std::mem::take(&mut self.outcomes);
+            self.events.push_back(IntoEvent::Input(Input::Ingested(outcomes)));
+        }
+        if !self.read.is_empty() {
+            let (ids, found) = self.read.drain(..).unzip();
+            self.events.push_back(IntoEvent::Input(Input::LocalEvents { ids, found }));
         }
     }
 
+    /// False if there were none.
+    fn take_events(&mut self) -> bool {
+        let mut are_any = false;
+        while let Some(event) = self.peer.poll() {
+            are_any = true;
+            self.take(event);
+        }
+        are_any
+    }
+
+    fn take(&mut self, event: PeerEvent) {
+        match event {
+            PeerEvent::Live(event) => {
+                self.events.push_back(IntoEvent::Input(Input::LocalLive(event)))
+            }
+            PeerEvent::Download(DownloadEvent::Came(event)) => {
+                self.read.push((event.id(), Some(event)))
+            }
+            PeerEvent::Download(DownloadEvent::Withheld(id)) => {
+                self.events.push_back(IntoEvent::Withheld(id));
+                self.read.push((id, None));
+            }
+            PeerEvent::Download(DownloadEvent::Unserved(ids, refused)) => {
+                self.observe_refusal(refused);
+                self.read.extend(ids.into_iter().map(|id| (id, None)));
+            }
+            PeerEvent::Upload(UploadEvent::Done { id, fate, .. }) => self.take_fate(id, fate),
+            PeerEvent::Page(event) => self.take_page(event),
+            PeerEvent::Session(event) => self.take_session(event),
+            PeerEvent::Probed(probed) => {
+                if let Some(Comparison { check: Some(check), .. }) = &mut self.comparison {
+                    check.take_probed(probed, &self.peer);
+                }
+            }
+            PeerEvent::LoggedIn | PeerEvent::Gap => self.events.push_back(IntoEvent::ShowsMore),
+            PeerEvent::LoginRefused { text, is_optional: false } => {
+                self.fail(format!("the login is refused: {text}"));
+            }
+            PeerEvent::Fault(reason) if self.peer.is_up() => self.lose(reason),
+            PeerEvent::LoginRefused { .. }
+            | PeerEvent::Fault(_)
+            | PeerEvent::Upload(_)
+            | PeerEvent::Lookup(_)
+            | PeerEvent::Unasked => {}
+        }
+    }
+
+    fn observe_refusal(&mut self, Refused { kind, text }: Refused) {
+        self.events.push_back(IntoEvent::Observed(match kind {
+            Refusal::Auth => Observation::LoginWanted(text),
+            _ => Observation::LocalFailed(text),
+        }));
+    }
+
+    fn take_fate(&mut self, id: EventId, fate: Fate) {
+        self.events.extend(refusal_word(&fate).map(IntoEvent::Refusal));
+        let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
+        let (outcome, observation) = match fate {
+            Fate::Accepted => (Outcome::Stored, None),
+            Fate::Duplicate => (Outcome::Duplicate, None),
+            Fate::Superseded => (Outcome::Superseded, None),
+            Fate::Protected => (blocked(), None),
+            Fate::Refused(text) => (blocked(), Some(Observation::RefusedThere(text))),
+            Fate::TooLarge { bytes, .. } => (blocked(), Some(Observation::TooLarge { id, bytes })),
+            Fate::Barred(text) => (Outcome::Failed, Some(Observation::LoginWanted(text))),
+            Fate::Failed(text) => {
+                self.failed.insert(&id, 0);
+                (Outcome::Failed, Some(Observation::NotAccepted { id, text }))
+            }
+            Fate::Unread => (Outcome::Failed, None),
+        };
+        self.events.extend(observation.map(IntoEvent::Observed));
+        self.outcomes.push((id, outcome));
+    }
+}
+
+/// Comparisons by NIP-77.
+impl IntoRelay {
+    fn reconcile(&mut self, id: ComparisonId, step: ReconcileStep) {
+        match step {
+            ReconcileStep::Start { filter, frame_bytes_max } => {
+                let window = Window::new(&filter, Role::Main).filter(|_| self.is_source);
+                let check = window.map(|it| SetCheck::new(it, SAMPLE_EVENTS, false, &self.peer));
+                let needs_check = check.is_some();
+                self.comparison = Some(Comparison {
+                    id,
+                    filter,
+                    check,
+                    intermediary: Intermediary::default(),
+                    upstream_frame: frame(frame_bytes_max),
+                    frame: FrameLimit::LEAST,
+                    found: Differences::default(),
+                });
+                if !needs_check {
+                    self.begin_session();
+                }
+            }
+            ReconcileStep::Answer(_) if self.comparison.is_none() => {
+                self.answer(id, Err(ReconcileError::Busy("the session has ended".to_owned())));
+            }
+            ReconcileStep::Answer(message) => self.pass_on(&message),
+            ReconcileStep::List { filter, items } => {
+                let window = Window::new(&filter, Role::Main);
+                self.lists.push_back(List { id, window, upstream: items, own: Vec::new() });
+            }
+        }
+    }
+
+    fn check_set(&mut self) {
+        let Some(Comparison { check: Some(check), .. }) = &mut self.comparison else { return };
+        match check.pump(&mut self.peer, &|_| false) {
+            None => {}
+            Some(Checked::Whole | Checked::Outdated { .. }) => self.begin_session(),
+            Some(Checked::Contradicted(how)) => {
+                self.end_comparison(ReconcileError::Unsupported(how))
+            }
+            Some(Checked::Unproven(refused)) => self.end_comparison(error_of(refused)),
+        }
+    }
+
+    fn begin_session(&mut self) {
+        let Some(comparison) = &mut self.comparison else { return };
+        comparison.check = None;
+        comparison.frame = frame(self.peer.begin_session(comparison.filter.clone()));
+        let question = comparison.intermediary.question().to_vec();
+        self.pass_back(Some(question));
+    }
+
     fn answer(&mut self, id: ComparisonId, result: Result<Differences, ReconcileError>) {
-        self.answers.push_back(Input::Reconciled { id, result });
+        self.events.push_back(IntoEvent::Input(Input::Reconciled { id, result }));
     }
 
     /// Makes the upstream's answer the next question to this relay.
     fn pass_on(&mut self, answer: &[u8]) {
         let Some(comparison) = &mut self.comparison else { return };
         match comparison.intermediary.step(answer, comparison.frame) {
-            Err(error) => self.fail(ReconcileError::Unsupported(error.to_string())),
+            Err(error) => self.end_comparison(ReconcileError::Unsupported(error.to_string())),
             Ok(progress) => {
                 let found = Differences::from(progress);
                 comparison.found = Differences { next: None, ..found };
                 match found.next {
-                    Some(question) => self.peer.ask(&question),
+                    Some(question) => self.peer.ask(question),
                     None => self.pass_back(None),
                 }
             }
@@ -184,24 +389,30 @@ impl IntoRelay {
     fn pass_back(&mut self, next: Option<Vec<u8>>) {
         let Some(Comparison { id, found, .. }) = &mut self.comparison else { return };
         let (id, found) = (*id, std::mem::take(found));
+        if next.is_none() {
+            self.comparison = None;
+            self.peer.close_session();
+            self.peer.note_gain();
+        }
         self.answer(id, Ok(Differences { next, ..found }));
     }
 
-    fn fail(&mut self, error: ReconcileError) {
+    fn end_comparison(&mut self, error: ReconcileError) {
         self.peer.close_session();
         if let Some(Comparison { id, .. }) = self.comparison.take() {
             self.answer(id, Err(error));
         }
     }
 
-    /// Takes what this relay says about a comparison.
-    fn take(&mut self, event: PeerEvent) {
-        match event {
-            PeerEvent::Answer(answer) => {
-                self.peer.context.is_fruitful = true;
-                let Some(comparison) = &mut self.comparison else { return };
+    fn take_session(&mut self, event: SessionEvent) {
+        let Some(comparison) = &mut self.comparison else { return };
+        match (event, &mut comparison.check) {
+            (event, Some(check)) => check.take_session(event),
+            (SessionEvent::Answer(answer), None) => {
                 match comparison.intermediary.step(&answer, comparison.upstream_frame) {
-                    Err(error) => self.fail(ReconcileError::Unsupported(error.to_string())),
+                    Err(error) => {
+                        self.end_comparison(ReconcileError::Unsupported(error.to_string()))
+                    }
                     Ok(progress) => {
                         // Here this relay asked, so the sides are swapped.
                         let Differences { next, have, need } = progress.into();
@@ -211,105 +422,65 @@ impl IntoRelay {
                     }
                 }
             }
-            PeerEvent::Refused(refusal, text) => self.fail(match refusal {
-                Refusal::TooLarge => ReconcileError::TooLarge(text),
-                Refusal::Busy | Refusal::Ended => ReconcileError::Busy(text),
-                Refusal::Auth | Refusal::Final => ReconcileError::Unsupported(text),
-            }),
-            PeerEvent::PageRefused(_, text) => {
-                self.peer.paging.reset(&self.peer.context);
-                if let Some(List { id, .. }) = self.lists.pop_front() {
-                    self.answer(id, Err(ReconcileError::Unsupported(text)));
-                }
+            (SessionEvent::Interrupted, None) => {
+                let text = self.peer.session_refusal().unwrap_or("the connection is lost".into());
+                self.end_comparison(ReconcileError::Busy(text));
             }
+            (SessionEvent::Refused(refused), None) => self.end_comparison(error_of(refused)),
         }
     }
+}
 
-    pub(super) fn advance(&mut self, now: Duration) {
-        self.peer.context.set_now(now);
-        self.pass_on_events();
-        if self.is_connected {
-            self.peer.tail.pump(&mut self.peer.context);
-            if let Some(event) = self.peer.late_answer() {
-                self.take(event);
-            }
-            self.compare_lists();
-            self.peer.pump();
-            self.peer.watch();
-        }
-        self.pass_on_answers();
-        if let Some(Fault::Connection(reason)) = self.peer.context.fault.take()
-            && self.is_connected
-        {
-            self.lose(reason);
-        }
-    }
-
-    /// Begins and ends comparisons of lists.
+/// Comparisons of lists.
+impl IntoRelay {
     fn compare_lists(&mut self) {
-        while self.peer.paging.is_idle()
+        while !self.peer.is_paging()
             && let Some(list) = self.lists.front_mut()
         {
             if let Some(window) = list.window.take() {
-                self.peer.paging.push(window);
-            } else if let Some(List { id, found, .. }) = self.lists.pop_front() {
-                self.answer(id, Ok(found));
+                let is_thorough = list.upstream.is_empty();
+                self.peer.read(window, Care { is_first: true, is_thorough });
+            } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
+                self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));
             }
         }
     }
 
-    /// Compares a part of this relay's items, which paging has read, with the upstream's.
-    fn compare_part(&mut self, id: ComparisonId, items: Vec<(Timestamp, EventId)>) {
-        let window = self.peer.paging.end_comparison(id);
-        let (Some(window), Some(list)) = (window, self.lists.front_mut()) else { return };
-        let start = list.upstream.partition_point(|(time, _)| time.0 < window.since);
-        let end = list.upstream.partition_point(|(time, _)| time.0 <= window.until);
-        let items = items.into_iter();
-        let items = items.map(|(time, id)| SetItem { timestamp: time.0, id: id.0 }).collect();
-        let part = SetStep::List(&list.upstream[start..end]).over(&SortedSet::new(items));
-        let Differences { have, need, .. } = part.expect("a set in memory can be read");
-        list.found.have.extend(have);
-        list.found.need.extend(need);
-    }
-
-    /// Passes events of this relay on to the machine.
-    fn pass_on_events(&mut self) {
-        let mut effects = std::mem::take(&mut self.peer.context.effects);
-        self.peer.context.queue.flush(&mut effects);
-        for effect in effects {
-            match effect {
-                Effect::Ingest(events) => {
-                    self.peer.context.queue = Default::default();
-                    let (read, live): (Vec<_>, Vec<_>) = events
-                        .into_iter()
-                        .partition(|event| self.reading.remove(&event.view().id()));
-                    let ids = read.iter().map(|event| event.view().id()).collect();
-                    self.answer_read(ids, read.into_iter().map(Some).collect());
-                    self.answers.extend(live.into_iter().map(Input::LocalLive));
+    fn take_page(&mut self, event: PageEvent) {
+        let Some(list) = self.lists.front_mut() else { return };
+        let error = match event {
+            PageEvent::Read(_, items) => {
+                let items = items.into_iter();
+                list.own.extend(items.map(|(time, id)| SetItem { timestamp: time.0, id: id.0 }));
+                if list.own.len() <= LISTED_IDS_MAX {
+                    return;
                 }
-                Effect::Reconcile { id, step: ReconcileStep::List { items, .. } } => {
-                    self.compare_part(id, items);
-                }
-                effect => self.peer.context.effects.push_back(effect),
+                ReconcileError::TooLarge(format!("more than {LISTED_IDS_MAX} events here"))
             }
+            PageEvent::Unread(window, _) => {
+                let text = format!("its pages do not show all {}", window.span);
+                return self.events.push_back(IntoEvent::Observed(Observation::LocalFailed(text)));
+            }
+            PageEvent::Refused(_, refused) => {
+                self.observe_refusal(refused.clone());
+                ReconcileError::Unsupported(refused.text)
+            }
+            _ => return,
+        };
+        self.peer.stop_paging();
+        if let Some(List { id, .. }) = self.lists.pop_front() {
+            self.answer(id, Err(error));
         }
     }
+}
 
-    /// Passes on what became of requests of the machine.
-    fn pass_on_answers(&mut self) {
-        let answers = self.peer.context.answers.replace(Answers::default()).unwrap_or_default();
-        if !answers.outcomes.is_empty() {
-            self.answers.push_back(Input::Ingested(answers.outcomes));
-        }
-        let is_missing = |id: &EventId| self.reading.remove(id);
-        let missing: Vec<_> = answers.missing.into_iter().filter(is_missing).collect();
-        let nothing = vec![None; missing.len()];
-        self.answer_read(missing, nothing);
-    }
+fn frame(bytes_max: usize) -> FrameLimit {
+    FrameLimit::new(bytes_max).unwrap_or(FrameLimit::LEAST)
+}
 
-    fn answer_read(&mut self, ids: Vec<EventId>, found: Vec<Option<Event>>) {
-        if !ids.is_empty() {
-            self.answers.push_back(Input::LocalEvents { ids, found });
-        }
+fn error_of(Refused { kind, text }: Refused) -> ReconcileError {
+    match kind {
+        Refusal::TooLarge => ReconcileError::TooLarge(text),
+        _ => ReconcileError::Unsupported(text),
     }
 }

@@ -1,4 +1,4 @@
-//! Bounds of what a machine keeps, together below 100 MB, and of how long it waits.
+//! Bounds of what a machine keeps, and of how long it waits.
 
 use std::time::Duration;
 
@@ -19,6 +19,19 @@ pub(super) const LIVE_UP_EVENTS_MAX: usize = 4096;
 
 /// Windows that wait at the same time.
 pub(super) const WINDOWS_WAITING_MAX: usize = 4096;
+
+/// Filters in one request, which nearly every relay takes.
+pub(super) const FILTERS_MAX: usize = 10;
+
+/// Pieces into which refusals may cut a mirror's filters: 10,000 authors in lists of 5.
+pub(super) const PIECES_MAX: usize = 2048;
+
+/// Ids that are remembered as present at an upstream without NIP-77: 2 Mi entries of 9 B in a table
+/// that is half full, 36 MB. The upstream is asked about all further ones at each audit.
+pub(super) const PRESENT_IDS_MAX: usize = 2 << 20;
+
+/// Ids of the local side that are listed at once: 32 MiB. Larger windows are split.
+pub(super) const LISTED_IDS_MAX: usize = 1 << 20;
 
 /// Rounds of one window in one catch-up until what is left counts as unexplained.
 pub(super) const ROUNDS_MAX: u32 = 12;
@@ -88,12 +101,4 @@ pub struct RelayLimits {
     pub results_max: Option<u64>,
     /// Open subscriptions of one connection, `max_subscriptions`.
     pub subscriptions_max: Option<u64>,
-}
-
-impl RelayLimits {
-    /// How many of `wanted` requests may be open at once. Two subscriptions stay free for others.
-    pub(super) fn requests(&self, wanted: usize) -> usize {
-        let allowed = self.subscriptions_max.map_or(usize::MAX, |max| max as usize);
-        wanted.min(allowed.saturating_sub(2)).max(1)
-    }
 }

@@ -1,347 +1,506 @@
-//! One relay as a machine sees it: the subscriptions, transfers and the NIP-77 session on its
-//! connection.
+//! One relay as a machine sees it. A `Peer` is told what to ask and to send, and reports what came of it.
+//!
+//! ```text
+//!   knock  tail  probe  session  download  lookup  paging  upload     each owns its work
+//!     +------+-----+-------+--------+--------+-------+-------+
+//!                            line                                     open requests, refusals
+//!                   pace     login     knowledge                      what the relay takes
+//! ```
+//!
+//! Work outlasts a connection: each part sends again what was unanswered.
 
+mod download;
+mod knock;
+mod knowledge;
+mod line;
+mod login;
+mod pace;
+mod paging;
+mod probe;
+mod receive;
+mod refusal;
+mod session;
+mod tail;
+mod upload;
+mod wire;
+
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use zeolite_proto::{EventId, Filter, FromRelay, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Timestamp};
 
-use super::context::{Backoff, Context, Fault, Origin};
-use super::download::Download;
+use self::download::Download;
+pub(super) use self::download::DownloadEvent;
+use self::knock::Knock;
+pub(super) use self::knowledge::{Habits, Knowledge};
+use self::line::{Asker, Line};
+pub(super) use self::pace::Backoff;
+use self::paging::Paging;
+pub(super) use self::paging::{Care, Flaw, PageEvent};
+use self::probe::Probe;
+pub(super) use self::probe::Probed;
+pub(super) use self::refusal::{Refusal, Refused, prefix};
+use self::session::Session;
+pub(super) use self::session::SessionEvent;
+use self::tail::Tail;
+use self::upload::Upload;
+pub(super) use self::upload::{Errand, Fate, UploadEvent};
 use super::interface::Effect;
-use super::limits::{FRAME_BYTES_MAX, RelayLimits};
-use super::paging::Paging;
-use super::refusal::Refusal;
-use super::tail::Tail;
-use super::upload::Upload;
-use super::window::Window;
-use super::wire;
+use super::limits::RelayLimits;
+use super::scope::Scope;
+use super::window::{Role, Window};
 use crate::settings::Settings;
 
-#[derive(Default)]
+/// What has happened at a relay.
+#[derive(Debug)]
+pub(super) enum PeerEvent {
+    /// A new event, which need not match.
+    Live(Event),
+    Unasked,
+    Download(DownloadEvent),
+    /// The result of [`Peer::look_up`].
+    Lookup(DownloadEvent),
+    Page(PageEvent),
+    Upload(UploadEvent),
+    Session(SessionEvent),
+    Probed(Probed),
+    /// The relay may show more from now on.
+    LoggedIn,
+    /// The login is optional if the relay has asked for it only for private messages.
+    LoginRefused {
+        text: String,
+        is_optional: bool,
+    },
+    /// The live subscription has had a pause, in which events may have been missed.
+    Gap,
+    /// The connection must be given up.
+    Fault(String),
+}
+
+/// How many more events the local side takes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub events: usize,
+    /// Nothing waits there, so that more room is not to be expected.
+    pub is_empty: bool,
+    /// The relay's messages are being read.
+    pub is_read: bool,
+}
+
 pub(super) struct Peer {
-    pub context: Context,
-    pub tail: Tail,
-    pub paging: Paging,
-    pub download: Download,
-    pub upload: Upload,
-    session: Option<NegSession>,
+    line: Line,
+    knock: Knock,
+    tail: Tail,
+    probe: Probe,
+    session: Session,
+    download: Download,
+    lookup: Download,
+    paging: Paging,
+    upload: Upload,
+    scope: Scope,
+    has_key: bool,
+    waiting_ids_max: usize,
+    jitter: f64,
     /// Waits between connections.
     backoff: Backoff,
-}
-
-/// An answer of a relay about a comparison of sets.
-pub(super) enum PeerEvent {
-    /// The next message of the NIP-77 session.
-    Answer(Vec<u8>),
-    /// The NIP-77 session is refused.
-    Refused(Refusal, String),
-    /// This window cannot be read page by page.
-    PageRefused(Window, String),
-}
-
-/// The differences in [`Peer::transfer`] that have no explanation.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Differences {
-    pub any: bool,
-    /// There was no room for all of them.
-    pub is_cut: bool,
+    /// Connections in a row that brought nothing.
+    fruitless: u32,
+    /// The time of day at the latest connect, and `now` at that moment.
+    connected_at: (Timestamp, Duration),
+    /// When the latest message came.
+    heard_at: Duration,
+    /// Whether an answer was due when the parts were pumped last.
+    was_asking: bool,
+    unasked: u64,
+    events: VecDeque<PeerEvent>,
 }
 
 impl Peer {
     /// Begins by asking for a connection.
-    pub(super) fn new(settings: Settings, jitter: f64) -> Self {
-        let mut context = Context::new(settings, jitter);
-        context.effects.push_back(Effect::Reconnect { after: Duration::ZERO });
+    pub(super) fn new(settings: &Settings, scope: Scope, jitter: f64) -> Self {
+        let has_key = settings.auth_key_file.is_some();
+        let mut line = Line::new(Duration::from_secs(settings.timeout_s), has_key, jitter);
+        line.push_effect(Effect::Reconnect { after: Duration::ZERO });
+        let limits = &settings.limits;
         Self {
-            paging: Paging::new(&context),
-            download: Download::new(&context),
-            upload: Upload::new(&context),
-            context,
-            ..Self::default()
+            line,
+            knock: Knock::default(),
+            tail: Tail::new(jitter),
+            probe: Probe::default(),
+            session: Session::default(),
+            download: Download::new(Asker::Download, limits),
+            lookup: Download::new(Asker::Lookup, limits),
+            paging: Paging::new(limits),
+            upload: Upload::new(limits, jitter),
+            scope,
+            has_key,
+            waiting_ids_max: limits.waiting_ids_max,
+            jitter,
+            backoff: Backoff::default(),
+            fruitless: 0,
+            connected_at: Default::default(),
+            heard_at: Duration::ZERO,
+            was_asking: false,
+            unasked: 0,
+            events: VecDeque::new(),
         }
     }
 
-    pub(super) fn connect(&mut self, wall: Timestamp, limits: RelayLimits) {
-        self.context.wall = wall;
-        self.context.relay = limits;
-        self.context.is_fruitful = false;
-        self.context.note_progress();
+    pub(super) fn poll(&mut self) -> Option<PeerEvent> {
+        self.events
+            .pop_front()
+            .or_else(|| self.download.poll().map(PeerEvent::Download))
+            .or_else(|| self.paging.poll().map(PeerEvent::Page))
+            .or_else(|| self.upload.poll().map(PeerEvent::Upload))
+            .or_else(|| self.lookup.poll().map(PeerEvent::Lookup))
+            .or_else(|| self.session.poll().map(PeerEvent::Session))
+            .or_else(|| self.poll_probe().map(PeerEvent::Probed))
+            .or_else(|| self.tail.take_gap().then_some(PeerEvent::Gap))
     }
 
-    /// Forgets the connection. Returns what is left of the windows that were read page by page.
-    pub(super) fn disconnect(&mut self) -> Vec<Window> {
-        let context = &mut self.context;
-        self.tail.reset();
-        self.download.reset(context);
-        self.upload = Upload::new(context);
-        self.session = None;
-        context.login.reset();
-        context.asked = 0;
-        self.paging.reset(context)
+    fn poll_probe(&mut self) -> Option<Probed> {
+        let probed = self.probe.poll()?;
+        probed.iter().flatten().for_each(|event| self.download.note_served(event));
+        Some(probed)
+    }
+
+    pub(super) fn next_effect(&mut self) -> Option<Effect> {
+        self.line.next_effect()
+    }
+
+    /// Queues an effect of the machine behind those of the parts.
+    pub(super) fn push_effect(&mut self, effect: Effect) {
+        self.line.push_effect(effect);
+    }
+
+    pub(super) fn take_trouble(&mut self) -> Option<String> {
+        self.line.take_trouble()
+    }
+
+    pub(super) fn known(&self) -> &Knowledge {
+        self.line.known()
+    }
+
+    pub(super) fn known_mut(&mut self) -> &mut Knowledge {
+        self.line.known_mut()
+    }
+
+    pub(super) fn set_now(&mut self, now: Duration) {
+        self.line.set_now(now);
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.line.now()
+    }
+
+    pub(super) fn wall(&self) -> Timestamp {
+        self.wall_at(self.now())
+    }
+
+    fn wall_at(&self, now: Duration) -> Timestamp {
+        let (wall, then) = self.connected_at;
+        wall.saturating_add(now.saturating_sub(then).as_secs())
+    }
+}
+
+/// The connection.
+impl Peer {
+    pub(super) fn is_up(&self) -> bool {
+        self.line.is_up()
+    }
+
+    pub(super) fn connect(&mut self, wall: Timestamp, limits: RelayLimits) {
+        self.connected_at = (wall, self.now());
+        self.line.connect(limits);
+        self.was_asking = false;
+        if self.has_key {
+            let windows = self.scope.windows(Role::Main, self.known().lists());
+            let pieces: Vec<Filter> = windows.iter().map(|it| it.piece.filter.clone()).collect();
+            self.knock = Knock::new(&pieces, wall);
+        }
+    }
+
+    /// Forgets the connection, if there is one. Returns how many in a row have brought nothing.
+    pub(super) fn disconnect(&mut self, reason: &str) -> u32 {
+        let line = &mut self.line;
+        if line.is_up() {
+            let asked = self.download.asked() + self.lookup.asked() + self.paging.asked();
+            if asked > 0 {
+                line.known_mut().note_lost_flight(asked);
+            }
+            if !self.knock.is_done() {
+                line.login_mut().note_hang_up();
+            }
+            self.session.disconnect(line);
+            self.upload.disconnect(reason, line);
+            line.disconnect();
+            self.tail.restart(line);
+            self.probe.rewind();
+            self.download.rewind();
+            self.lookup.rewind();
+            self.paging.rewind();
+        }
+        self.fruitless += 1;
+        if line.take_gain() {
+            self.fruitless = 0;
+            self.backoff.reset();
+        }
+        self.fruitless
+    }
+
+    /// Stops using the connection, which the relay has done nothing to deserve.
+    pub(super) fn park(&mut self) {
+        self.upload.clear();
+        self.line.note_gain();
+        self.disconnect("");
     }
 
     /// Asks for another connection, after a longer while if the latest ones brought nothing.
     pub(super) fn reconnect(&mut self) {
-        if std::mem::take(&mut self.context.is_fruitful) {
-            self.backoff.reset();
-        }
-        let after = self.backoff.next(self.context.jitter);
-        self.context.effects.push_back(Effect::Reconnect { after });
+        let after = self.backoff.next(self.jitter);
+        self.line.push_effect(Effect::Reconnect { after });
     }
 
-    /// Takes a message. Returns what it says about a comparison.
-    pub(super) fn receive(&mut self, message: FromRelay) -> Option<PeerEvent> {
-        let Self { context, tail, paging, download, upload, session, .. } = self;
-        let owns = |sub: &str| session.as_ref().is_some_and(|session| *session.sub == *sub);
-        match message {
-            FromRelay::Event { sub, event } => {
-                if tail.owns(&sub) {
-                    // An event that is sent up may come back before its `OK`.
-                    if !upload.is_sending(&event.view().id()) {
-                        tail.take(event, context);
-                    }
-                } else if download.owns(&sub) {
-                    download.take(&sub, event, context);
-                } else {
-                    paging.take(&sub, event, context);
-                }
-            }
-            FromRelay::Eose { sub, hint } => {
-                if tail.owns(&sub) {
-                    tail.end_stored(context);
-                }
-                download.end(&sub, context);
-                paging.end(&sub, hint, context);
-            }
-            FromRelay::Ok { id, accepted, text } => {
-                if context.login.sent == Some(id) {
-                    context.take_login_answer(accepted, &text);
-                } else {
-                    upload.take_answer(&id, accepted, &text, context);
-                }
-            }
-            FromRelay::Auth { challenge } => context.take_challenge(challenge),
-            FromRelay::Closed { sub, text } => {
-                if tail.owns(&sub) {
-                    tail.refuse(&text, context);
-                } else if owns(&sub) {
-                    return Some(self.end_session(&text, None));
-                }
-                download.refuse(&sub, &text, context);
-                let window = paging.refuse(&sub, &text, context)?;
-                return Some(PeerEvent::PageRefused(window, text.into()));
-            }
-            FromRelay::NegErr { sub, text, cap } if owns(&sub) => {
-                return Some(self.end_session(&text, cap));
-            }
-            FromRelay::NegMsg { sub, hex } if owns(&sub) => {
-                if !session.as_mut().is_some_and(NegSession::take_answer) {
-                    return None;
-                }
-                context.note_progress();
-                context.progress.method = Some("negentropy");
-                let refused = || PeerEvent::Refused(Refusal::Final, "frames are not hex".into());
-                return Some(wire::unhex(&hex).map_or_else(refused, PeerEvent::Answer));
-            }
-            FromRelay::Notice { text } => {
-                context.trouble(format!("notice: {text}"));
-                // A notice has no id. It refuses the session only while its first answer is due.
-                session.as_ref().and_then(NegSession::unanswered_since)?;
-                let refusal = Refusal::read_notice(&text)?;
-                let refusal = context.login.judge(refusal, &text, context.now);
-                return Some(PeerEvent::Refused(refusal, text.into()));
-            }
-            FromRelay::NegErr { .. } | FromRelay::NegMsg { .. } | FromRelay::Count { .. } => {}
+    /// Notes that this connection was worth making.
+    pub(super) fn note_gain(&mut self) {
+        self.line.note_gain();
+    }
+
+    /// Gives everything another chance that the relay has refused for long.
+    pub(super) fn renew(&mut self) {
+        self.line.renew();
+        self.upload.renew();
+    }
+
+    /// Whether nothing is to be expected that would change the relay's answers: a login, or the first
+    /// attempt at the live subscription.
+    pub(super) fn is_settled(&self) -> bool {
+        self.is_greeted() && !self.tail.is_opening()
+    }
+
+    fn is_greeted(&self) -> bool {
+        let is_logging_in = self.line.login().deadline().is_some_and(|at| self.now() < at);
+        self.is_up() && self.knock.is_done() && !is_logging_in
+    }
+
+    pub(super) fn is_logged_in(&self) -> bool {
+        self.line.login().is_accepted()
+    }
+
+    pub(super) fn send_login(&mut self, id: EventId, event: &str) {
+        if self.is_up() {
+            self.line.login_mut().note_sent(id);
+            self.line.send(wire::auth(event));
         }
-        None
+    }
+
+    /// Asks and sends as far as there is room.
+    pub(super) fn pump(&mut self, room: Room) {
+        self.end_dropped();
+        self.line.flush_closes();
+        self.knock.pump(&mut self.line);
+        if self.is_greeted() {
+            let wall = self.wall();
+            self.tail.pump(wall, &mut self.line);
+        }
+        if self.is_settled() {
+            self.pump_work(room);
+        }
+        // While the socket is not read there can be no progress.
+        let is_asking = self.is_asking() && room.is_read;
+        if is_asking && !self.was_asking {
+            self.line.note_progress();
+        }
+        self.was_asking = is_asking;
+        if self.idle_deadline().is_some_and(|at| self.now() >= at) {
+            let text = format!("no progress for {} s", self.line.timeout().as_secs());
+            self.was_asking = false;
+            self.events.push_back(PeerEvent::Fault(text));
+        }
+    }
+
+    fn pump_work(&mut self, room: Room) {
+        self.session.pump(&mut self.line);
+        self.probe.pump(&mut self.line);
+        let space = |peer: &Self| {
+            let asked = peer.download.asked() + peer.lookup.asked() + peer.paging.asked();
+            let events = room.events.min(peer.known().flight_events_max()).saturating_sub(asked);
+            (events, asked == 0 && room.is_empty)
+        };
+        let (events, is_alone) = space(self);
+        self.download.pump(events, is_alone, &mut self.line);
+        if self.has_room() {
+            let (events, is_alone) = space(self);
+            self.paging.pump(events, is_alone, &mut self.line);
+        }
+        if self.upload.catch_up_events() <= self.waiting_ids_max / 4 {
+            let (events, is_alone) = space(self);
+            self.lookup.pump(events, is_alone, &mut self.line);
+        }
+        self.upload.pump(&mut self.line);
+    }
+
+    /// Ends what the relay has left unanswered after a complaint.
+    fn end_dropped(&mut self) {
+        let Some((complaint, replies)) = self.line.take_dropped() else { return };
+        replies.into_iter().for_each(|reply| self.take_reply(reply));
+        self.upload.take_dropped(&complaint, &mut self.line);
+        if self.session.asked_at().is_some_and(|at| at <= complaint.at) {
+            self.session.give_up(complaint.refused, &mut self.line);
+        }
+    }
+
+    fn is_asking(&self) -> bool {
+        let is_reconciling = self.session.asked_at().is_some() && !self.session.is_opening();
+        self.line.is_asking() || self.upload.is_asking() || is_reconciling
+    }
+
+    fn idle_deadline(&self) -> Option<Duration> {
+        self.was_asking.then(|| self.line.progress_at() + self.line.timeout())
+    }
+
+    /// When something here waits for time to pass.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        let line = &self.line;
+        let own = [
+            Some(line.free_at()),
+            line.login().deadline(),
+            line.complaint_deadline(),
+            self.idle_deadline(),
+            self.session.deadline(line),
+        ];
+        let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(line));
+        deadlines.filter(|at| self.is_up() && *at > self.now()).min()
+    }
+}
+
+/// The work.
+impl Peer {
+    /// Subscribes to new events, on this connection and on all later ones.
+    pub(super) fn follow(&mut self) {
+        self.tail.follow(self.scope.live_filters());
+    }
+
+    /// The time of day until which every new event has arrived, if the live subscription is whole.
+    pub(super) fn followed_until(&self) -> Option<Timestamp> {
+        self.tail.is_whole().then(|| self.wall_at(self.heard_at))
+    }
+
+    pub(super) fn live_refusal(&self) -> Option<&Refused> {
+        self.tail.refusal()
     }
 
     /// Begins a NIP-77 session. Returns the most bytes that its messages may have.
     pub(super) fn begin_session(&mut self, filter: Filter) -> usize {
-        let context = &mut self.context;
-        // With the filter and the rest, as hex, it must pass the relay's limit.
-        let beside = 100 + filter.to_string().len();
-        let by_relay = context.message_bytes_max().saturating_sub(beside) / 2;
-        let sub = context.new_sub('n');
-        let session =
-            NegSession { sub, filter, is_open: false, is_answered: false, asked_at: None };
-        self.session = Some(session);
-        FRAME_BYTES_MAX.min(by_relay).max(4096)
+        self.session.begin(filter, &mut self.line)
     }
 
-    /// Sends the next question of the session.
-    pub(super) fn ask(&mut self, message: &[u8]) {
-        let Self { context, session: Some(session), .. } = self else { return };
-        context.note_progress();
-        let text = match std::mem::replace(&mut session.is_open, true) {
-            true => wire::neg_msg(&session.sub, message),
-            false => wire::neg_open(&session.sub, &session.filter, message),
-        };
-        session.asked_at = Some(context.now);
-        context.send(text);
+    pub(super) fn ask(&mut self, question: Vec<u8>) {
+        self.session.ask(question);
     }
 
+    pub(super) fn is_session_answered(&self) -> bool {
+        self.session.is_answered()
+    }
+
+    /// The relay's words when it ended the latest session.
+    pub(super) fn session_refusal(&self) -> Option<String> {
+        self.session.refusal()
+    }
+
+    /// Ends the session, and the probe that belongs to it.
     pub(super) fn close_session(&mut self) {
-        if let Some(session) = self.session.take_if(|session| session.is_open) {
-            self.context.send(wire::neg_close(&session.sub));
-        }
-        self.session = None;
+        self.session.close(&mut self.line);
+        self.probe.cancel(&mut self.line);
     }
 
-    /// The relay has closed the session.
-    fn end_session(&mut self, text: &str, cap: Option<u64>) -> PeerEvent {
-        self.session = None;
-        PeerEvent::Refused(self.context.refusal(text, cap), text.to_owned())
+    pub(super) fn probe(&mut self, filter: Filter) {
+        self.probe.begin(filter, &mut self.line);
     }
 
-    /// Whether the relay has not answered the `NEG-OPEN` yet.
-    pub(super) fn is_opening_session(&self) -> bool {
-        self.session.as_ref().and_then(NegSession::unanswered_since).is_some()
+    /// False if there is no room for the id.
+    pub(super) fn fetch(&mut self, id: EventId) -> bool {
+        self.download.push(id)
     }
 
-    /// Refuses the session for the relay if its first answer is late.
-    pub(super) fn late_answer(&mut self) -> Option<PeerEvent> {
-        self.session_deadline().filter(|at| self.context.now >= *at)?;
-        Some(PeerEvent::Refused(Refusal::Final, "no answer to NEG-OPEN".into()))
+    /// Asks whether the relay has an event. False if there is no room for the id.
+    pub(super) fn look_up(&mut self, id: EventId) -> bool {
+        self.lookup.push(id)
     }
 
-    /// Whether everything that a catch-up found was moved and answered.
-    pub(super) fn has_moved_all(&self) -> bool {
-        self.download.is_idle()
-            && self.upload.catch_up_events == 0
-            && self.context.queue.catch_up_events == 0
+    pub(super) fn read(&mut self, window: Window, care: Care) {
+        self.paging.read(window, care);
+    }
+
+    pub(super) fn skim(&mut self, window: Window, budget: usize) {
+        self.paging.skim(window, budget);
+    }
+
+    /// Has an event of the local side read and sent. False if there is no room for the id.
+    pub(super) fn send_stored(&mut self, id: EventId) -> bool {
+        self.upload.push(id)
+    }
+
+    pub(super) fn take_stored(&mut self, ids: &[EventId], found: Vec<Option<Event>>) {
+        self.upload.take_read(ids, found);
+    }
+
+    pub(super) fn send(&mut self, event: Event) {
+        self.upload.push_event(event);
+    }
+
+    /// True if it was sent.
+    pub(super) fn send_ephemeral(&mut self, event: &Event) -> bool {
+        self.upload.send_ephemeral(event, &mut self.line)
+    }
+
+    /// Whether the events that wait to be sent stay below this multiple of their bound.
+    pub(super) fn may_queue(&self, times: usize) -> bool {
+        self.upload.has_room(times)
+    }
+
+    /// Ids that wait to be fetched, and events that a catch-up waits to be sent.
+    pub(super) fn waiting(&self) -> (usize, usize) {
+        (self.download.waiting(), self.upload.catch_up_events())
     }
 
     /// Whether there is room for what another answer or page may list.
     pub(super) fn has_room(&self) -> bool {
-        let half = self.context.settings.limits.waiting_ids_max / 2;
-        self.download.waiting() <= half && self.upload.catch_up_events <= half
+        let (down, up) = self.waiting();
+        down.max(up) <= self.waiting_ids_max / 2
     }
 
-    /// Fetches and sends as far as there is room.
-    pub(super) fn pump(&mut self) {
-        self.download.pump(&mut self.context);
-        self.upload.pump(&mut self.context);
-        if self.has_room() {
-            self.paging.pump(&mut self.context);
-        }
+    pub(super) fn is_paging(&self) -> bool {
+        !self.paging.is_idle()
     }
 
-    /// Begins to move what a comparison found: the ids that only the local side has, and those that
-    /// only the relay has.
-    pub(super) fn transfer(
-        &mut self,
-        is_deletions: bool,
-        have: &[EventId],
-        need: &[EventId],
-    ) -> Differences {
-        let direction = self.context.settings.dir;
-        let mut found = Differences::default();
-        if direction.is_down() {
-            need.iter().for_each(|id| self.transfer_down(id, &mut found));
-        }
-        if direction.is_up() && !is_deletions {
-            have.iter().for_each(|id| self.transfer_up(id, &mut found));
-        }
-        found
+    /// Whether everything that a catch-up has asked for is done.
+    pub(super) fn is_idle(&self) -> bool {
+        self.download.is_idle()
+            && self.lookup.is_idle()
+            && self.paging.is_idle()
+            && self.upload.catch_up_events() == 0
     }
 
-    fn transfer_down(&mut self, id: &EventId, found: &mut Differences) {
-        let context = &mut self.context;
-        if !context.is_needed(id) {
-            return;
-        }
-        found.any = true;
-        if context.settings.dry_run {
-            context.gone.insert(id, 0);
-            context.progress.counts.need += 1;
-        } else if !context.queue.claim(id, Origin::Fetched) {
-            let waiting = self.download.waiting();
-            found.is_cut |= !self.download.push(*id, context);
-            context.progress.counts.need += (self.download.waiting() - waiting) as u64;
-        }
+    pub(super) fn stop_paging(&mut self) {
+        self.paging.clear(&mut self.line);
     }
 
-    fn transfer_up(&mut self, id: &EventId, found: &mut Differences) {
-        let context = &mut self.context;
-        if self.upload.is_explained(id, context) {
-            return;
-        }
-        found.any = true;
-        if context.seen_live.contains(id) {
-            // The next comparison tells whether the relay lacks it.
-        } else if context.settings.dry_run {
-            context.refused_there.insert(id, 0);
-            context.progress.counts.have += 1;
-        } else {
-            let waiting = self.upload.catch_up_events;
-            found.is_cut |= !self.upload.push(*id, context);
-            context.progress.counts.have += (self.upload.catch_up_events - waiting) as u64;
-        }
+    pub(super) fn stop_fetching(&mut self) {
+        self.download.clear(&mut self.line);
     }
 
-    /// Closes the connection if nothing moves although answers are due.
-    pub(super) fn watch(&mut self) {
-        if self.idle_deadline().is_some_and(|at| self.context.now >= at) {
-            let text = format!("no progress for {} s", self.context.settings.timeout_s);
-            self.context.fault.get_or_insert(Fault::Connection(text));
-        }
+    /// Drops what a catch-up has asked for, but for the events that are being fetched or sent.
+    pub(super) fn cancel(&mut self) {
+        self.close_session();
+        self.stop_paging();
+        self.lookup.clear(&mut self.line);
+        self.upload.clear_waiting();
     }
 
-    fn idle_deadline(&self) -> Option<Duration> {
-        let is_asking = self.download.is_asking()
-            || self.upload.is_asking()
-            || self.paging.is_asking()
-            || self.session.as_ref().is_some_and(NegSession::is_asking);
-        // While the socket is not read there can be no progress.
-        let is_idle = is_asking && self.context.wants_messages();
-        is_idle.then(|| self.context.progress_at + self.context.timeout())
-    }
-
-    fn session_deadline(&self) -> Option<Duration> {
-        let since = self.session.as_ref().and_then(NegSession::unanswered_since)?;
-        Some(since + self.context.timeout())
-    }
-
-    /// When something here waits for time to pass.
-    pub(super) fn deadlines(&self) -> [Option<Duration>; 6] {
-        [
-            self.idle_deadline(),
-            self.session_deadline(),
-            self.tail.deadline(&self.context),
-            self.paging.deadline(),
-            self.download.deadline(),
-            self.upload.deadline(),
-        ]
-    }
-}
-
-/// A NIP-77 session at a relay: questions, answers, and the time until the first answer.
-#[derive(Debug)]
-struct NegSession {
-    sub: Box<str>,
-    filter: Filter,
-    /// Whether the relay has the session, as far as is known.
-    is_open: bool,
-    is_answered: bool,
-    /// Since when an answer is due.
-    asked_at: Option<Duration>,
-}
-
-impl NegSession {
-    /// Takes an answer. False if none was due.
-    fn take_answer(&mut self) -> bool {
-        self.is_answered = true;
-        self.asked_at.take().is_some()
-    }
-
-    /// Whether a further answer is due. The first one has its own deadline.
-    fn is_asking(&self) -> bool {
-        self.is_answered && self.asked_at.is_some()
-    }
-
-    /// Since when the very first answer is due.
-    fn unanswered_since(&self) -> Option<Duration> {
-        self.asked_at.filter(|_| !self.is_answered)
+    pub(super) fn cancel_all(&mut self) {
+        self.cancel();
+        self.stop_fetching();
+        self.upload.clear();
     }
 }

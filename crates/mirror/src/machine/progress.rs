@@ -44,6 +44,94 @@ pub struct Progress {
     pub have_waiting: u64,
     /// The latest trouble, for people.
     pub trouble: Option<String>,
+    /// What is missing or may be, as of the latest catch-up, the gravest first.
+    pub findings: Vec<Finding>,
+}
+
+impl Progress {
+    /// Whether the latest catch-up has left a difference that nothing explains.
+    pub fn is_incomplete(&self) -> bool {
+        self.findings.iter().any(|finding| finding.is_failure)
+    }
+}
+
+/// Something that a mirror could not copy, or cannot vouch for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Finding {
+    pub cause: Cause,
+    /// Whether the mirror is incomplete because of it. Otherwise it explains a difference.
+    pub is_failure: bool,
+    /// The number of events, or of places, that it concerns.
+    pub count: u64,
+    /// What is missing and why, for people.
+    pub what: String,
+    /// What to try next.
+    pub advice: &'static str,
+}
+
+impl Finding {
+    pub(super) fn new(
+        cause: Cause,
+        is_failure: bool,
+        count: u64,
+        what: String,
+        advice: &'static str,
+    ) -> Self {
+        Self { cause, is_failure, count, what, advice }
+    }
+}
+
+/// Why events are missing, or may be. The causes before `Contradicted` make a mirror incomplete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Cause {
+    Login,
+    NoNegentropy,
+    LargeSet,
+    LocalFailure,
+    Refused,
+    IgnoresUntil,
+    Unsteady,
+    EmptyAnswers,
+    DenseSecond,
+    NotAccepted,
+    Contradicted,
+    NotLive,
+    TooLarge,
+    RefusedThere,
+    Withheld,
+    NothingShown,
+    PrivateKinds,
+    NoDeletions,
+    PastNotRead,
+}
+
+impl Cause {
+    /// The name in reports and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Login => "login",
+            Self::NoNegentropy => "no_negentropy",
+            Self::LargeSet => "large_set",
+            Self::LocalFailure => "local_failure",
+            Self::Refused => "refused",
+            Self::IgnoresUntil => "ignores_until",
+            Self::Unsteady => "unsteady",
+            Self::EmptyAnswers => "empty_answers",
+            Self::DenseSecond => "dense_second",
+            Self::NotAccepted => "not_accepted",
+            Self::Contradicted => "contradicted",
+            Self::NotLive => "not_live",
+            Self::TooLarge => "too_large",
+            Self::RefusedThere => "refused_there",
+            Self::Withheld => "withheld",
+            Self::NothingShown => "nothing_shown",
+            Self::PrivateKinds => "private_kinds",
+            Self::NoDeletions => "no_deletions",
+            Self::PastNotRead => "past_not_read",
+        }
+    }
 }
 
 /// Counts everything that a mirror has done since its start.

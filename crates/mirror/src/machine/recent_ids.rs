@@ -28,7 +28,10 @@ impl RecentIds {
 
     /// Remembers the id as one of the latest.
     pub fn insert(&mut self, id: &EventId, number: u8) {
-        let prefix = prefix(id);
+        self.insert_prefix(prefix(id), number);
+    }
+
+    fn insert_prefix(&mut self, prefix: Prefix, number: u8) {
         if self.young.len() >= self.generation_max && !self.young.contains_key(&prefix) {
             self.old = std::mem::take(&mut self.young);
         }
@@ -54,6 +57,19 @@ impl RecentIds {
         // After such a long pause all ids are too old.
         self.old = if now < self.aged_at + kept { young } else { HashMap::new() };
         self.aged_at = now + kept;
+    }
+
+    /// The remembered ids without their numbers, the older half first.
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        let old = self.old.keys().filter(|prefix| !self.young.contains_key(*prefix));
+        old.chain(self.young.keys()).flatten().copied().collect()
+    }
+
+    /// Remembers the ids of [`RecentIds::to_bytes`] as the latest.
+    pub(super) fn extend_from_bytes(&mut self, bytes: &[u8]) {
+        for prefix in bytes.as_chunks().0 {
+            self.insert_prefix(*prefix, 0);
+        }
     }
 
     pub fn clear(&mut self) {

@@ -8,6 +8,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
+use super::records::Records;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
@@ -33,6 +34,12 @@ pub trait LocalStore: Send + Sync + 'static {
     /// Sends new events that match the filter until the receiver is gone. Waits for a slow receiver,
     /// which misses nothing but ephemeral events.
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>);
+
+    /// Where mirrors keep what they have read. Without a place each start reads everything from an
+    /// upstream that has no NIP-77. It is called every second.
+    fn records(&self) -> Option<Records> {
+        None
+    }
 }
 
 /// Does a step of a comparison over a set. Each step may see a later state of it. Blocks.
@@ -90,6 +97,10 @@ impl<S: LocalStore> StoreWorker<S> {
         tokio::spawn(submit_in_order(Arc::clone(&store), submitted, answers.clone()));
         let (followed, comparison) = (Some(followed), Arc::default());
         Self { store, filter, answers, submissions, followed, comparison }
+    }
+
+    pub(super) fn records(&self) -> Option<Records> {
+        self.store.records()
     }
 
     pub(super) fn carry_out(&mut self, effect: Effect) {

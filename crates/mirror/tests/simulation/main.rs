@@ -6,6 +6,9 @@
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
 mod convergence;
+mod coverage;
+mod evidence;
+mod limits;
 mod local_side;
 mod network;
 mod pairs;
@@ -13,5 +16,7 @@ mod refusals;
 mod scenarios;
 mod simulator;
 mod store;
+mod support;
 mod upstream;
 mod upstream_behaviour;
+mod worlds;

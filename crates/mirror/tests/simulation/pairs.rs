@@ -57,6 +57,15 @@ fn two_relays_become_equal_in_each_direction() {
     }
 }
 
+/// No message of the upstream wakes the machine while the second relay is read.
+#[test]
+fn empty_relays_without_negentropy_are_equal() {
+    let mut rng = TestRng::seed_from_u64(3);
+    let settings = Settings { dir: Direction::Both, once: true, ..Settings::default() };
+    let both = [(); 2].map(|()| Behaviour::without_negentropy());
+    assert_eq!(Simulator::between_relays(settings, both, &mut rng).end(), End::Converged);
+}
+
 /// However late either relay decides about the login.
 #[test]
 fn events_that_a_login_shows_at_either_relay_are_moved() {
@@ -128,6 +137,12 @@ fn two_relays_are_equal_once_nothing_fails() {
         }
         simulator.heal_at(STORM);
         simulator.run(STORM * 20);
+        // An audit may be under way.
+        for second in 1..300 {
+            if simulator.machine.progress().phase != Phase::Live {
+                simulator.run(STORM * 20 + Duration::from_secs(second));
+            }
+        }
         let progress = simulator.machine.progress();
         assert_eq!(simulator.machine.progress().phase, Phase::Live, "{trace} {progress:#?}");
         let (down, up) = simulator.unexplained(&Filter::default());

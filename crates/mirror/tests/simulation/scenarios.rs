@@ -25,7 +25,7 @@ fn filter(json: &str) -> Filter {
 }
 
 #[test]
-fn equal_sets_cost_one_round() {
+fn equal_sets_cost_one_round_and_a_few_small_requests() {
     let mut rng = TestRng::seed_from_u64(1);
     let once = Settings { once: true, ..settings(Direction::Both, Mode::Auto) };
     let mut simulator = Simulator::new(once, Behaviour::default(), &mut rng);
@@ -37,8 +37,9 @@ fn equal_sets_cost_one_round() {
     let summary = simulator.summary.expect("an end");
     assert_eq!(summary.end, End::Converged);
     assert_eq!((summary.counts.reconciliations, summary.counts.rounds), (1, 1));
-    // NEG-OPEN, and NEG-CLOSE if it arrives before the connection ends.
-    assert!(simulator.upstream.received <= 2, "{} messages", simulator.upstream.received);
+    // Three requests with their CLOSE, and the messages of one session.
+    assert!(simulator.upstream.received <= 12, "{} messages", simulator.upstream.received);
+    assert_eq!((simulator.upstream.asked.len(), simulator.upstream.neg_opens), (3, 1));
 }
 
 #[test]
@@ -334,7 +335,7 @@ fn live_subscription_that_is_always_closed_is_opened_less_often() {
     simulator.run(MINUTE * 60);
     assert_eq!(simulator.unexplained(&Filter::default()).0, 0);
     assert!(
-        simulator.upstream.received < 600,
+        simulator.upstream.received < 900,
         "{} messages in an hour",
         simulator.upstream.received
     );

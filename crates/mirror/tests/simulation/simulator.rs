@@ -43,6 +43,8 @@ struct Connection {
     is_up: bool,
     /// When the latest text of each lane arrives: texts of one lane do not overtake one another.
     lanes: BTreeMap<String, Duration>,
+    /// Bytes on their way from the relay.
+    unsent_bytes: usize,
 }
 
 pub(crate) struct Simulator<'r> {
@@ -142,6 +144,28 @@ impl<'r> Simulator<'r> {
         self.at(time, Happening::PublishAt(side, event));
     }
 
+    pub(crate) fn now(&self) -> Duration {
+        self.now
+    }
+
+    /// Kills the mirror, and starts another after a pause, with the record as it was at that moment.
+    /// Events that the local side has not answered are lost.
+    pub(crate) fn restart(&mut self, settings: Settings, pause: Duration) {
+        let saved = serde_json::to_string(&self.machine.record()).expect("a record is JSON");
+        self.machine = Machine::new(settings, self.rng.random());
+        self.machine.resume(serde_json::from_str(&saved).expect("a record can be read"));
+        self.agenda.clear();
+        self.happenings.clear();
+        self.inbox.clear();
+        self.local.unanswered = 0;
+        self.local.is_followed = false;
+        self.connections[0].is_up = false;
+        self.summary = None;
+        self.now += pause;
+        self.upstream.served = 0;
+        self.upstream.asked.clear();
+    }
+
     pub(crate) fn heal_at(&mut self, time: Duration) {
         self.at(time, Happening::Heal);
     }
@@ -180,6 +204,7 @@ impl<'r> Simulator<'r> {
         match happening {
             Happening::Answer(input) => self.handle(Side::From, input),
             Happening::FromRelay(side, connection, text) if self.is_on(side, connection) => {
+                self.connections[side as usize].unsent_bytes -= text.len();
                 self.handle(
                     side,
                     match FromRelay::parse(&text, &mut EventParser::new()) {
@@ -193,7 +218,7 @@ impl<'r> Simulator<'r> {
                     (Side::Into, Some(into)) => into,
                     _ => &mut self.upstream,
                 };
-                let reactions = relay.take(&text, self.rng);
+                let reactions = relay.take(&text, self.now, self.rng);
                 self.react(side, reactions);
             }
             Happening::Disconnect(side, connection) if self.is_on(side, connection) => {
@@ -236,13 +261,20 @@ impl<'r> Simulator<'r> {
         }
         let number = self.connections[side as usize].number + 1;
         self.connections[side as usize] =
-            Connection { number, is_up: true, lanes: BTreeMap::new() };
+            Connection { number, is_up: true, ..Connection::default() };
         let relay = self.relay(side);
-        relay.forget_connection();
-        let results_max = relay.behaviour.stated_results_max;
-        let limits = RelayLimits { results_max, ..RelayLimits::default() };
+        let greeting = relay.connect();
+        let behaviour = &relay.behaviour;
+        let limits = RelayLimits {
+            results_max: behaviour.stated_results_max,
+            message_bytes_max: behaviour
+                .states_message_bytes_max
+                .then_some(behaviour.message_bytes_max as u64),
+            subscriptions_max: None,
+        };
         let wall = Timestamp(WALL + self.now.as_secs());
         self.handle(side, Input::Connected { wall, limits });
+        self.react(side, greeting);
     }
 
     /// When a text arrives that is sent now and takes so long.
@@ -258,6 +290,11 @@ impl<'r> Simulator<'r> {
             let delay = self.delay();
             match reaction {
                 Reaction::Send { lane, text } => {
+                    self.connections[side as usize].unsent_bytes += text.len();
+                    let unsent_bytes = self.connections[side as usize].unsent_bytes;
+                    if unsent_bytes > self.relay(side).behaviour.unsent_bytes_max {
+                        return self.at(self.now + delay, Happening::Disconnect(side, connection));
+                    }
                     let time = self.arrival(side, lane, delay);
                     self.at(time, Happening::FromRelay(side, connection, text));
                 }
@@ -372,7 +409,10 @@ impl<'r> Simulator<'r> {
         let Behaviour { hidden, refused, .. } = &self.upstream.behaviour;
         let count = |from: &Store, to: &Store, excused: &std::collections::HashSet<EventId>| {
             let is_missing = |event: &&Event| {
-                !excused.contains(&event.view().id()) && to.judge(event) == Outcome::Stored
+                let id = event.view().id();
+                !excused.contains(&id)
+                    && to.get(&id).is_none()
+                    && to.judge(event) == Outcome::Stored
             };
             from.query(filter).iter().filter(is_missing).count()
         };

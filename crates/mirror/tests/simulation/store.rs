@@ -1,9 +1,13 @@
 //! A simulated store: the oracle, and the events behind its ids.
+//!
+//! The oracle takes seconds for thousands of events. So it is not asked while all events are plain:
+//! of a regular kind and without tags. Such events are simply kept.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
-use zeolite_proto::{Event, EventId, EventParser, Filter, Outcome, Reason};
+use zeolite_proto::{Event, EventId, EventParser, Filter, Kind, KindClass, Outcome, Reason};
 use zeolite_testkit::{OracleOutcome, OracleStore};
 
 /// Before every expiration, for simulations that do not set the clock of their stores.
@@ -15,6 +19,7 @@ const AHEAD_MAX: u64 = 900;
 pub(crate) struct Store {
     oracle: OracleStore,
     events: BTreeMap<EventId, Event>,
+    is_plain: bool,
     pub blocked: HashSet<EventId>,
     /// The number of published events, repetitions included.
     pub published: u64,
@@ -32,6 +37,7 @@ impl Store {
         Self {
             oracle: OracleStore::new(&["wss://relay.example"]),
             events: BTreeMap::new(),
+            is_plain: true,
             blocked: HashSet::new(),
             published: 0,
             now: NOW,
@@ -54,8 +60,16 @@ impl Store {
         if self.is_full {
             return Outcome::Failed;
         }
-        self.events.insert(id, event.clone());
-        let outcome = match self.oracle.publish(&value(event), self.now) {
+        if !is_plain(event) && std::mem::take(&mut self.is_plain) {
+            self.events.values().for_each(|kept| _ = self.oracle.publish(&value(kept), self.now));
+        }
+        let is_new = self.events.insert(id, event.clone()).is_none();
+        let outcome = match self.is_plain {
+            true if is_new => OracleOutcome::Stored,
+            true => OracleOutcome::Duplicate,
+            false => self.oracle.publish(&value(event), self.now),
+        };
+        let outcome = match outcome {
             OracleOutcome::Stored => Outcome::Stored,
             OracleOutcome::Duplicate => Outcome::Duplicate,
             OracleOutcome::Superseded => Outcome::Superseded,
@@ -80,6 +94,8 @@ impl Store {
     pub(crate) fn judge(&self, event: &Event) -> Outcome {
         let mut copy = Self {
             oracle: self.oracle.clone(),
+            events: if self.is_plain { self.events.clone() } else { BTreeMap::new() },
+            is_plain: self.is_plain,
             blocked: self.blocked.clone(),
             now: self.now,
             ..Self::new()
@@ -89,14 +105,27 @@ impl Store {
 
     /// Stored matches, newest first.
     pub(crate) fn query(&self, filter: &Filter) -> Vec<Event> {
+        if self.is_plain {
+            let matches = self.events.values().filter(|event| filter.matches(event.view()));
+            let mut matches: Vec<Event> = matches.cloned().collect();
+            matches.sort_by_cached_key(|event| Reverse(event.created_at()));
+            return matches;
+        }
         let filter = serde_json::to_value(filter).expect("a filter is JSON");
         let ids = self.oracle.query(&[filter], self.now);
         ids.iter().map(|id| self.events[&EventId::from_hex(id).expect("an id")].clone()).collect()
     }
 
     pub(crate) fn get(&self, id: &EventId) -> Option<Event> {
-        self.oracle.get(&id.to_string()).map(|_| self.events[id].clone())
+        let event = self.events.get(id)?;
+        (self.is_plain || self.oracle.get(&id.to_string()).is_some()).then(|| event.clone())
     }
+}
+
+fn is_plain(event: &Event) -> bool {
+    event.kind().class() == KindClass::Regular
+        && ![Kind::DELETION, Kind::VANISH].contains(&event.kind())
+        && event.view().tags().next().is_none()
 }
 
 pub(crate) fn parse(value: &Value) -> Event {

@@ -1,16 +1,20 @@
 //! A simulated relay. It reconciles by the `negentropy` crate, not by our own code.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use negentropy::{Id, NegentropyStorageVector};
 use rand::RngExt;
 use zeolite_proto::{
     ClientMsg, EoseHint, Event, EventParser, Filter, Outcome, Prefix, Reason, RelayMsg, SubId,
+    Timestamp,
 };
 use zeolite_testkit::TestRng;
 
 use crate::store::Store;
-use crate::upstream_behaviour::{Behaviour, Negentropy};
+use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
+
+const PRIVATE: [u16; 2] = [4, 1059];
 
 /// The reaction of a relay to a message.
 pub(crate) enum Reaction {
@@ -37,6 +41,15 @@ pub(crate) struct Upstream {
     pub accepted_bytes: usize,
     /// An event that matches no mirror's filter.
     pub unasked: Option<Event>,
+    /// Stored events that it has sent.
+    pub served: usize,
+    /// The filters of all `REQ`s.
+    pub asked: Vec<Filter>,
+    /// When it has refused a request.
+    pub refusals: Vec<Duration>,
+    now: Duration,
+    /// When the messages of the last minute came that it has not dropped.
+    taken: VecDeque<Duration>,
 }
 
 impl Upstream {
@@ -54,26 +67,103 @@ impl Upstream {
             neg_opens: 0,
             accepted_bytes: 0,
             unasked: None,
+            served: 0,
+            asked: Vec::new(),
+            refusals: Vec::new(),
+            now: Duration::ZERO,
+            taken: VecDeque::new(),
         }
     }
 
-    pub(crate) fn forget_connection(&mut self) {
+    pub(crate) fn connect(&mut self) -> Vec<Reaction> {
         self.live.clear();
         self.sessions.clear();
         self.is_logged_in = false;
         self.has_sent_challenge = false;
         self.connections += 1;
+        let mut out = Vec::new();
+        if self.behaviour.hangs_up_before_login {
+            self.challenge(&mut out);
+        }
+        out
     }
 
+    fn challenge(&mut self, out: &mut Vec<Reaction>) {
+        if !std::mem::replace(&mut self.has_sent_challenge, true) {
+            send("login", &RelayMsg::Auth(&self.connections.to_string()), out);
+        }
+    }
+
+    /// The matches of a filter as this relay reads it, in its order.
     fn visible(&self, filter: &Filter) -> Vec<Event> {
-        let mut events = self.store.query(filter);
-        let members_only = &self.behaviour.members_only;
-        events.retain(|event| self.is_logged_in || !members_only.contains(&event.view().id()));
+        let behaviour = &self.behaviour;
+        let mut filter = Filter { limit: None, ..filter.clone() };
+        filter.authors =
+            filter.authors.map(|keys| keys.iter().take(behaviour.authors_read).copied().collect());
+        let is_unbounded = behaviour.takes_zero_for_no_bound && filter.until == Some(Timestamp(0));
+        if behaviour.ignores_until || is_unbounded {
+            filter.until = None;
+        }
+        if behaviour.ignores_since {
+            filter.since = None;
+        }
+        let mut events = self.store.query(&filter);
+        if behaviour.has_exclusive_bounds {
+            events
+                .retain(|event| ![filter.since, filter.until].contains(&Some(event.created_at())));
+        }
+        events.retain(|event| self.is_logged_in || !behaviour.members_only.contains(&event.id()));
         events
     }
 
-    pub(crate) fn take(&mut self, text: &str, rng: &mut TestRng) -> Vec<Reaction> {
+    /// The most requests that it has refused within one second.
+    pub(crate) fn refusals_per_second(&self) -> usize {
+        let within = |(at, start): (usize, &Duration)| {
+            self.refusals[at..].partition_point(|time| *time < *start + Duration::from_secs(1))
+        };
+        self.refusals.iter().enumerate().map(within).max().unwrap_or(0)
+    }
+
+    pub(crate) fn take(&mut self, text: &str, now: Duration, rng: &mut TestRng) -> Vec<Reaction> {
+        self.now = now;
+        let mut out = self.answer(text, rng);
+        for reaction in out.iter_mut().filter(|_| self.behaviour.spells_differently) {
+            if let Reaction::Send { text, .. } = reaction {
+                *text = text.replacen(r#"["EOSE","#, r#"[ "eose", "#, 1);
+                *text = text.replacen(r#"["NEG-ERR","#, r#"["NEG-ERROR","#, 1);
+                for prefix in ["auth-required:", "blocked:", "rate-limited:"] {
+                    *text = text.replacen(&format!("\"{prefix}"), &format!("\"ERROR: {prefix}"), 1);
+                }
+            }
+        }
+        out
+    }
+
+    /// Whether a message exceeds the rate limit.
+    fn is_too_fast(&mut self) -> bool {
+        let now = self.now;
+        while self.taken.pop_front_if(|at| *at + Duration::from_secs(60) <= now).is_some() {}
+        let is_too_fast = self.taken.len() >= self.behaviour.messages_per_minute;
+        if !is_too_fast {
+            self.taken.push_back(now);
+        }
+        is_too_fast
+    }
+
+    fn answer(&mut self, text: &str, rng: &mut TestRng) -> Vec<Reaction> {
         self.received += 1;
+        if text.len() > self.behaviour.message_bytes_max {
+            return vec![match self.behaviour.oversize {
+                Oversize::HangsUp => Reaction::Drop,
+                Oversize::Notice => notice("ok", "event exceeded max size"),
+            }];
+        }
+        if self.is_too_fast() {
+            if text.starts_with(r#"["REQ""#) {
+                self.refusals.push(self.now);
+            }
+            return vec![notice("ok", "rate limited")];
+        }
         if happens(self.behaviour.drops, rng) {
             return vec![Reaction::Drop];
         }
@@ -83,6 +173,14 @@ impl Upstream {
         let message = ClientMsg::parse(text, &mut EventParser::new());
         let message = message.unwrap_or_else(|error| panic!("{error}: {text}"));
         let mut out = Vec::new();
+        let hangs_up = match &message {
+            ClientMsg::Event(event) => self.behaviour.poison == Some(event.id()),
+            ClientMsg::Auth(_) => false,
+            _ => self.behaviour.hangs_up_before_login && !self.is_logged_in,
+        };
+        if hangs_up {
+            return vec![Reaction::Drop];
+        }
         if self.behaviour.requires_login && !self.is_logged_in && self.refuse(&message, &mut out) {
             return out;
         }
@@ -122,14 +220,12 @@ impl Upstream {
             _ => return false,
         }
         self.refused_logins += 1;
-        if !std::mem::replace(&mut self.has_sent_challenge, true) {
-            send(lane, &RelayMsg::Auth(&self.connections.to_string()), out);
-        }
+        self.challenge(out);
         true
     }
 
     fn sends_challenges(&self) -> bool {
-        self.behaviour.requires_login || !self.behaviour.members_only.is_empty()
+        self.has_sent_challenge
     }
 
     fn log_in(&mut self, login: &Event, out: &mut Vec<Reaction>) {
@@ -159,7 +255,7 @@ impl Upstream {
         let outcome = if happens(self.behaviour.limits_rate, rng) {
             Err(Reason::new(Prefix::RateLimited, "slow down"))
         } else if self.behaviour.refused.contains(&id) {
-            Err(Reason::blocked("not here"))
+            Err(Reason::blocked("not here; try again as a member"))
         } else if self.behaviour.swallowed.contains(&id) {
             Ok(None)
         } else {
@@ -185,7 +281,19 @@ impl Upstream {
         out: &mut Vec<Reaction>,
         rng: &mut TestRng,
     ) {
+        self.asked.extend(filters.iter().cloned());
+        if let Some(reason) = filters.iter().find_map(|filter| self.objection(filter, out)) {
+            return self.refuse_request(sub, reason, out);
+        }
+        if self.live.len() >= self.behaviour.subscriptions_max {
+            self.refusals.push(self.now);
+            return out.push(notice(sub.as_str(), "too many concurrent REQs"));
+        }
+        if self.behaviour.greets {
+            out.push(notice(sub.as_str(), "welcome to this relay"));
+        }
         if happens(self.behaviour.is_busy, rng) {
+            self.refusals.push(self.now);
             let reason = Reason::new(Prefix::RateLimited, "too many requests");
             return send(sub.as_str(), &RelayMsg::Closed(sub.as_str(), reason), out);
         }
@@ -195,7 +303,9 @@ impl Upstream {
             let reason = Reason::invalid("limit must be positive");
             return send(sub.as_str(), &RelayMsg::Closed(sub.as_str(), reason), out);
         }
-        let (events, is_complete) = self.stored(&filters);
+        let (mut events, is_complete) = self.stored(&filters);
+        events.retain(|_| !happens(self.behaviour.loses_events, rng));
+        self.served += events.len();
         let hint = match (self.behaviour.gives_eose_hints, is_complete) {
             (false, _) => EoseHint::None,
             (true, true) => EoseHint::Finish,
@@ -223,16 +333,70 @@ impl Upstream {
         self.live.insert(sub.clone(), filters);
     }
 
+    /// Why it refuses a filter.
+    fn objection(&mut self, filter: &Filter, out: &mut Vec<Reaction>) -> Option<Reason> {
+        let behaviour = &self.behaviour;
+        let kinds = filter.kinds.as_deref().unwrap_or_default();
+        let is_private = !kinds.is_empty() && kinds.iter().all(|kind| PRIVATE.contains(&kind.0));
+        if behaviour.outage.contains(&self.now) {
+            Some(Reason::error("the database is restarting"))
+        } else if kinds.len() > behaviour.kinds_max {
+            Some(Reason::error("too many kinds"))
+        } else if filter.authors.as_deref().is_some_and(|keys| keys.len() > behaviour.authors_max) {
+            Some(Reason::invalid("this filter is not allowed"))
+        } else if behaviour.refuses_empty_filter && filter.value_count() == 0 {
+            Some(Reason::blocked("no empty filters"))
+        } else if behaviour.refuses_ids && filter.ids.is_some() {
+            Some(Reason::blocked("no such requests"))
+        } else if behaviour.guards_private_kinds && is_private && !self.is_logged_in {
+            self.challenge(out);
+            Some(Reason::new(Prefix::AuthRequired, "these are private"))
+        } else {
+            None
+        }
+    }
+
+    fn refuse_request(&mut self, sub: &SubId, reason: Reason, out: &mut Vec<Reaction>) {
+        let lane = sub.as_str();
+        let style = if reason.prefix == Prefix::AuthRequired {
+            Style::Closed
+        } else {
+            self.behaviour.style
+        };
+        if style != Style::Eose {
+            self.refusals.push(self.now);
+        }
+        match style {
+            Style::Closed => send(lane, &RelayMsg::Closed(lane, reason), out),
+            Style::Notice => out.push(notice(lane, &reason.to_string())),
+            Style::NoticeAndEose => out.push(notice(lane, &reason.text)),
+            Style::Eose => {}
+        }
+        if matches!(style, Style::NoticeAndEose | Style::Eose) {
+            send(lane, &RelayMsg::Eose(sub, EoseHint::None), out);
+        }
+    }
+
+    fn is_guarded(&self, event: &Event) -> bool {
+        self.behaviour.guards_private_kinds && PRIVATE.contains(&event.kind().0)
+    }
+
     /// The stored matches, and whether they are complete.
     fn stored(&self, filters: &[Filter]) -> (Vec<Event>, bool) {
+        let behaviour = &self.behaviour;
         let (mut events, mut is_complete): (Vec<Event>, bool) = (Vec::new(), true);
         for filter in filters {
-            let limit = filter.limit.unwrap_or(u64::MAX).min(self.behaviour.results_max);
-            let all = self.visible(&Filter { limit: None, ..filter.clone() });
+            let limit = filter.limit.filter(|_| !behaviour.ignores_limit);
+            let limit = limit.unwrap_or(u64::MAX).min(behaviour.results_max);
+            let mut all = self.visible(filter);
+            all.retain(|event| self.is_logged_in || !self.is_guarded(event));
+            if behaviour.sends_oldest_first {
+                all.reverse();
+            }
             is_complete &= all.len() as u64 <= limit;
             events.extend(all.into_iter().take(usize::try_from(limit).unwrap_or(usize::MAX)));
         }
-        events.retain(|event| !self.behaviour.hidden.contains(&event.view().id()));
+        events.retain(|event| !behaviour.hidden.contains(&event.view().id()));
         (events, is_complete)
     }
 
@@ -249,8 +413,26 @@ impl Upstream {
             Negentropy::Silent => return,
             Negentropy::Drops => return out.push(Reaction::Drop),
         };
-        let events = self.visible(filter);
+        let mut events = self.visible(filter);
+        events.retain(|event| !self.behaviour.unlisted.contains(&event.id()));
+        events.retain(|event| filter.kinds.is_none() || !self.is_guarded(event));
+        events.truncate(self.behaviour.set_events_max);
+        match self.objection(filter, out) {
+            // A relay that builds its sets by a query takes a failed one for an empty one.
+            Some(reason)
+                if self.behaviour.style != Style::Closed
+                    && reason.prefix != Prefix::AuthRequired =>
+            {
+                events.clear()
+            }
+            Some(reason) => {
+                self.refusals.push(self.now);
+                return send(sub.as_str(), &RelayMsg::NegErr(sub.as_str(), reason, None), out);
+            }
+            None => {}
+        }
         if events.len() > cap {
+            self.refusals.push(self.now);
             let reason = Reason::blocked("too many query results");
             let stated = states_cap.then_some(cap as u64);
             return send(sub.as_str(), &RelayMsg::NegErr(sub.as_str(), reason, stated), out);
@@ -278,6 +460,10 @@ impl Upstream {
         let answer = session.reconcile(&message).expect("a mirror writes good frames");
         send(sub.as_str(), &RelayMsg::NegMsg(sub, &answer), out);
     }
+}
+
+fn notice(lane: &str, text: &str) -> Reaction {
+    Reaction::Send { lane: lane.to_owned(), text: serde_json::json!(["NOTICE", text]).to_string() }
 }
 
 fn send_event(sub: &SubId, event: &Event, out: &mut Vec<Reaction>) {

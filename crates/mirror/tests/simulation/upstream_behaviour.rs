@@ -1,6 +1,8 @@
 //! The behaviour of a simulated relay, with its faults.
 
 use std::collections::HashSet;
+use std::ops::Range;
+use std::time::Duration;
 
 use zeolite_proto::EventId;
 
@@ -26,6 +28,25 @@ impl Negentropy {
     }
 }
 
+/// How a relay refuses a `REQ`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Style {
+    Closed,
+    NoticeAndEose,
+    /// A notice, and no other answer.
+    Notice,
+    /// An `EOSE`, as if nothing matched.
+    Eose,
+}
+
+/// What a relay does with a message above its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Oversize {
+    HangsUp,
+    /// It says so in a notice, and gives no other answer.
+    Notice,
+}
+
 /// How a relay behaves. Chances are "one in so many"; 0 is never.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviour {
@@ -38,7 +59,7 @@ pub(crate) struct Behaviour {
     /// It closes subscriptions with a limit below 2 as soon as they are answered.
     pub closes_limited: bool,
     pub gives_eose_hints: bool,
-    /// Listed by NIP-77, and never sent.
+    /// Listed by NIP-77, counted against limits, and never sent.
     pub hidden: HashSet<EventId>,
     /// Refused permanently when sent up.
     pub refused: HashSet<EventId>,
@@ -60,6 +81,48 @@ pub(crate) struct Behaviour {
     pub is_busy: u32,
     /// A message is not answered.
     pub ignores: u32,
+    /// Its NIP-77 sets hold only so many of the newest events.
+    pub set_events_max: usize,
+    /// Served by `REQ`, and in no NIP-77 set.
+    pub unlisted: HashSet<EventId>,
+    /// Kinds 4 and 1059 need a login, which it asks for only at a filter of them alone. Sets list them
+    /// only for filters without kinds.
+    pub guards_private_kinds: bool,
+    /// It hangs up at a `REQ` before the login. It sends its challenge at once.
+    pub hangs_up_before_login: bool,
+    /// Longer lists of a filter are refused.
+    pub kinds_max: usize,
+    pub authors_max: usize,
+    /// Further authors of a filter are ignored.
+    pub authors_read: usize,
+    pub refuses_empty_filter: bool,
+    pub refuses_ids: bool,
+    pub style: Style,
+    /// In this time every `REQ` is refused with an error.
+    pub outage: Range<Duration>,
+    pub ignores_until: bool,
+    pub ignores_since: bool,
+    pub ignores_limit: bool,
+    pub takes_zero_for_no_bound: bool,
+    pub has_exclusive_bounds: bool,
+    /// A limit keeps the oldest events, which come first.
+    pub sends_oldest_first: bool,
+    /// An event is left out of an answer.
+    pub loses_events: u32,
+    /// A notice comes before each answer.
+    pub greets: bool,
+    /// Names of messages are in lower case, and `ERROR: ` stands before prefixes.
+    pub spells_differently: bool,
+    pub message_bytes_max: usize,
+    pub states_message_bytes_max: bool,
+    pub oversize: Oversize,
+    /// An event at which it hangs up.
+    pub poison: Option<EventId>,
+    /// It hangs up when it holds more bytes for the client.
+    pub unsent_bytes_max: usize,
+    /// Further messages within a minute are dropped with a notice.
+    pub messages_per_minute: usize,
+    pub subscriptions_max: usize,
 }
 
 impl Default for Behaviour {
@@ -82,6 +145,33 @@ impl Default for Behaviour {
             drops: 0,
             is_busy: 0,
             ignores: 0,
+            set_events_max: usize::MAX,
+            unlisted: HashSet::new(),
+            guards_private_kinds: false,
+            hangs_up_before_login: false,
+            kinds_max: usize::MAX,
+            authors_max: usize::MAX,
+            authors_read: usize::MAX,
+            refuses_empty_filter: false,
+            refuses_ids: false,
+            style: Style::Closed,
+            outage: Duration::ZERO..Duration::ZERO,
+            ignores_until: false,
+            ignores_since: false,
+            ignores_limit: false,
+            takes_zero_for_no_bound: false,
+            has_exclusive_bounds: false,
+            sends_oldest_first: false,
+            loses_events: 0,
+            greets: false,
+            spells_differently: false,
+            message_bytes_max: usize::MAX,
+            states_message_bytes_max: false,
+            oversize: Oversize::HangsUp,
+            poison: None,
+            unsent_bytes_max: usize::MAX,
+            messages_per_minute: usize::MAX,
+            subscriptions_max: usize::MAX,
         }
     }
 }
@@ -89,6 +179,20 @@ impl Default for Behaviour {
 impl Behaviour {
     pub(crate) fn with(negentropy: Negentropy) -> Self {
         Self { negentropy, ..Self::default() }
+    }
+
+    pub(crate) fn without_negentropy() -> Self {
+        Self::with(Negentropy::Answers(r#"["NOTICE","invalid: unknown message type"]"#.into()))
+    }
+
+    /// How it differs from a correct relay, for the report of a failed test.
+    pub(crate) fn faults(&self) -> String {
+        let correct = format!("{:#?}", Self::default());
+        let own = format!("{self:#?}");
+        let is_field = |line: &&str| line.starts_with("    ") && !line.starts_with("     ");
+        let lines =
+            own.lines().filter(is_field).filter(|line| !correct.lines().any(|it| it == *line));
+        lines.map(str::trim).collect::<Vec<_>>().join(" ")
     }
 
     /// The same relay without random faults, and with the same unsupported features.

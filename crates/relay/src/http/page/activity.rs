@@ -91,9 +91,11 @@ pub(super) struct MirrorView {
 
 impl MirrorView {
     fn new(mirror: &MirrorStatus) -> Self {
-        let state = match mirror.progress.borrow().phase {
+        let progress = mirror.progress.borrow();
+        let state = match progress.phase {
             Phase::Connecting => "connecting",
             Phase::Tail | Phase::Deletions | Phase::CatchUp => "catching up",
+            Phase::Live if progress.is_incomplete() => "incomplete",
             Phase::Live => "live",
             Phase::Finished => "stopped",
         };

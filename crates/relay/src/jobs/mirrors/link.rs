@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use crate::config::Config;
+use crate::config::{Config, RulesDigest};
 use crate::server::{AppState, Core};
 
 /// The core of a mirror at one moment.
@@ -15,6 +15,7 @@ use crate::server::{AppState, Core};
 pub(super) struct CoreLink {
     /// During a pause this is the configuration of the core before it.
     pub(super) config: Arc<Config>,
+    pub(super) rules: Arc<RulesDigest>,
     /// `None` during a pause.
     pub(super) lease: Option<Lease>,
 }
@@ -37,7 +38,11 @@ pub(super) struct Leases {
 
 impl CoreLink {
     pub(super) fn paused(core: &Core) -> Self {
-        Self { config: Arc::clone(core.config()), lease: None }
+        Self {
+            config: Arc::clone(core.config()),
+            rules: Arc::clone(core.rules_digest()),
+            lease: None,
+        }
     }
 
     /// Waits for the end of a pause. `None` if the mirror was stopped during it.
@@ -55,7 +60,7 @@ impl Leases {
             recalled: self.recalled.clone(),
             _counted: self.holders.token(),
         };
-        CoreLink { config: Arc::clone(core.config()), lease: Some(lease) }
+        CoreLink { lease: Some(lease), ..CoreLink::paused(core) }
     }
 
     /// Returns when all leases are dropped. From then on no mirror adds events to the core.

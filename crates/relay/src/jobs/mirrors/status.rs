@@ -1,10 +1,12 @@
 //! What a mirror shows of itself: its metrics and its lines in the log.
 
+use std::collections::{HashMap, HashSet};
+
 use metrics::Gauge;
 use tokio::sync::watch;
-use zeolite_mirror::{Counts, Direction, Phase, Progress, Settings};
+use zeolite_mirror::{Cause, Counts, Direction, Finding, Phase, Progress, Settings};
 
-use crate::metrics::Metrics;
+use crate::metrics::{GaugeMaker, Metrics};
 
 #[derive(Clone)]
 pub struct MirrorStatus {
@@ -22,6 +24,54 @@ impl Drop for MirrorGauges {
     }
 }
 
+/// Shows the findings of a mirror in the metrics and in the log.
+struct FindingsWatch {
+    name: String,
+    maker: GaugeMaker,
+    /// By cause and severity.
+    gauges: HashMap<(&'static str, bool), Gauge>,
+    /// A failure is logged again if it comes back. A note is logged once.
+    logged: HashSet<(&'static str, bool)>,
+}
+
+impl FindingsWatch {
+    fn show(&mut self, findings: &[Finding], is_final: bool) {
+        let key = |finding: &Finding| (finding.cause.name(), finding.is_failure);
+        let is_present = |wanted: &(&str, bool)| findings.iter().any(|it| key(it) == *wanted);
+        for (_, gauge) in self.gauges.iter().filter(|(key, _)| !is_present(key)) {
+            gauge.set(0.0);
+        }
+        self.logged.retain(|key @ (_, is_failure)| !is_failure || is_present(key));
+        for finding in findings {
+            let Finding { is_failure, count, what, advice, .. } = finding;
+            let (mirror, cause) = (&*self.name, finding.cause.name());
+            let severity = if *is_failure { "failure" } else { "note" };
+            let labels = [("mirror", mirror), ("cause", cause), ("severity", severity)];
+            self.gauges
+                .entry(key(finding))
+                .or_insert_with(|| self.maker.make(&labels))
+                .set(*count as f64);
+            // A mirror that ends has a summary.
+            if is_final || !self.logged.insert(key(finding)) {
+                continue;
+            }
+            if *is_failure {
+                tracing::warn!(mirror, cause, advice, "a mirror is incomplete: {what}");
+            } else if finding.cause == Cause::TooLarge {
+                tracing::warn!(mirror, cause, advice, "a mirror notes: {what}");
+            } else {
+                tracing::info!(mirror, cause, advice, "a mirror notes: {what}");
+            }
+        }
+    }
+}
+
+impl Drop for FindingsWatch {
+    fn drop(&mut self) {
+        self.gauges.values().for_each(|gauge| gauge.set(f64::NAN));
+    }
+}
+
 impl MirrorStatus {
     pub(crate) fn direction(&self) -> &'static str {
         match self.settings.dir {
@@ -35,7 +85,9 @@ impl MirrorStatus {
     pub fn line(&self) -> String {
         let progress = self.progress.borrow();
         let trouble = progress.trouble.as_deref().map(|why| format!(" ({why})"));
-        let (phase, trouble) = (progress.phase.name(), trouble.unwrap_or_default());
+        let trouble = trouble.unwrap_or_default();
+        let is_incomplete = progress.phase == Phase::Live && progress.is_incomplete();
+        let phase = if is_incomplete { "live, incomplete" } else { progress.phase.name() };
         format!("{} {}: {phase}{trouble}", self.direction(), self.settings.url)
     }
 
@@ -53,6 +105,12 @@ impl MirrorStatus {
             metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
         });
         let gauges = MirrorGauges([connected, live, waiting_down, waiting_up]);
+        let mut findings = FindingsWatch {
+            name: self.settings.name.clone(),
+            maker: metrics.gauges(&metrics.mirror_findings),
+            gauges: HashMap::new(),
+            logged: HashSet::new(),
+        };
         // A mirror that a reload renames has counted under its former name.
         let mut counted = self.progress.borrow().counts.clone();
         async move {
@@ -62,7 +120,8 @@ impl MirrorStatus {
                 let progress = self.progress.borrow_and_update().clone();
                 let is_connected = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
                 connected.set(f64::from(is_connected));
-                live.set(f64::from(progress.phase == Phase::Live));
+                live.set(f64::from(progress.phase == Phase::Live && !progress.is_incomplete()));
+                findings.show(&progress.findings, progress.phase == Phase::Finished);
                 waiting_down.set(progress.need_waiting as f64);
                 waiting_up.set(progress.have_waiting as f64);
                 // Differences, since the counters outlive the mirror at a reload.

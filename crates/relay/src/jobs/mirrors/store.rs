@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Settings, stored_set};
+use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, Settings, stored_set};
 use zeolite_policy::Policy;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 use zeolite_session::{Publisher, SessionLimits, check_event};
@@ -156,6 +156,16 @@ impl LocalStore for MirroredStore {
         });
         let feed = ephemeral_feed.subscribe();
         tokio::spawn(follow::ephemeral(feed, Arc::clone(metrics), filter, events));
+    }
+
+    fn records(&self) -> Option<Records> {
+        // Nodes compare whole sets, and so need no record.
+        if self.upstream.is_node {
+            return None;
+        }
+        let link = self.link.borrow();
+        let rules = format!("{} {}", link.rules.digest, self.is_trusted);
+        Some(Records::new(self.store.clone(), &rules, link.rules.evicts))
     }
 }
 

@@ -1,0 +1,98 @@
+//! Checks that a relay reads the lists of a filter to their end. It finds an event of one of the last
+//! values, and asks for it with the whole list.
+
+use zeolite_proto::Filter;
+
+use crate::machine::lists::List;
+use crate::machine::peer::{Peer, Probed};
+use crate::machine::span::Span;
+use crate::machine::window::Window;
+
+/// Values of a list that every relay is taken to read.
+const SHORT_LIST: usize = 10;
+
+/// Pieces in which an event is looked for.
+const PIECES_MAX: usize = 4;
+
+/// The limit of the request for the last values. The newest events may be hidden.
+const FIND_EVENTS: u64 = 20;
+
+/// The limit of the request with the whole list, which is for three seconds.
+const EVENTS_MAX: u64 = 100;
+
+#[derive(Debug)]
+struct Trial {
+    window: Window,
+    list: List,
+    /// The first of the values of which an event is looked for.
+    start: usize,
+    /// The span around the event that was found, in which the whole list is asked for it.
+    found: Option<Span>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ListCheck {
+    /// The last first.
+    trials: Vec<Trial>,
+    /// The lists of which it is open whether they are read to their end.
+    open: Vec<List>,
+    is_asking: bool,
+}
+
+impl ListCheck {
+    pub(super) fn new(windows: &[Window]) -> Self {
+        let mut trials = Vec::new();
+        for window in windows.iter().take(PIECES_MAX) {
+            let filter = &window.piece.filter;
+            for list in List::all(filter).filter(|list| list.len(filter) > SHORT_LIST) {
+                let len = list.len(filter);
+                let starts = [(len - SHORT_LIST).max(SHORT_LIST), (len / 2).max(SHORT_LIST)];
+                let trial = |start| Trial { window: window.clone(), list, start, found: None };
+                trials.extend(starts.map(trial));
+            }
+        }
+        trials.reverse();
+        Self { open: trials.iter().map(|trial| trial.list).collect(), trials, is_asking: false }
+    }
+
+    pub(super) fn has_passed(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// True at the end.
+    pub(super) fn pump(&mut self, peer: &mut Peer) -> bool {
+        let Some(Trial { window, list, start, found }) = self.trials.last() else { return true };
+        if !std::mem::replace(&mut self.is_asking, true) {
+            let filter = window.filter();
+            peer.probe(match found {
+                Some(span) => window.over(*span).filter().limit(EVENTS_MAX),
+                None => list.slice(&filter, *start..list.len(&filter)).limit(FIND_EVENTS),
+            });
+        }
+        false
+    }
+
+    /// Returns a list that the relay has not read to its end.
+    pub(super) fn take(&mut self, probed: Probed) -> Option<(List, Filter)> {
+        self.is_asking = false;
+        let Ok(events) = probed else {
+            // The catch-up meets the same refusal, and deals with it.
+            self.trials.clear();
+            return None;
+        };
+        let trial = self.trials.pop()?;
+        let filter = &trial.window.piece.filter;
+        let beginning = trial.list.slice(filter, 0..trial.start);
+        let of_last_values = events.iter().find(|event| !beginning.matches(event.view()));
+        if trial.found.is_none() {
+            let time = of_last_values?.created_at().0;
+            let span = Span { since: time.saturating_sub(1), until: time + 1 };
+            self.trials.push(Trial { found: Some(span), ..trial });
+            return None;
+        }
+        self.trials.retain(|other| other.list != trial.list);
+        self.open.retain(|list| *list != trial.list);
+        // Other events may have filled the answer. That proves nothing, and shorter lists are the safe side.
+        of_last_values.is_none().then(|| (trial.list, filter.clone()))
+    }
+}

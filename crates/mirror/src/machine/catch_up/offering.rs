@@ -1,0 +1,105 @@
+//! Finds what an upstream without NIP-77 lacks. The local side lists its events, and the upstream is
+//! asked for those of them that it has never shown or accepted. So the cost follows the local side's
+//! events, and not the upstream's history.
+
+use zeolite_proto::EventId;
+
+use super::work::{LocalHealth, Round, Work};
+use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
+use crate::machine::peer::DownloadEvent;
+use crate::machine::verdict::Observation;
+use crate::machine::window::Window;
+
+#[derive(Debug)]
+pub(super) struct Offering {
+    windows: Vec<Window>,
+    /// The last first.
+    waiting: Vec<Window>,
+    listing: Option<(ComparisonId, Window)>,
+    /// Ids of the local side that the upstream is still to be asked for, and those that it lacks.
+    unknown: Vec<EventId>,
+    absent: Vec<EventId>,
+    /// The upstream does not say which events it has, so all are sent.
+    is_blind: bool,
+    health: LocalHealth,
+}
+
+impl Offering {
+    pub(super) fn new(windows: Vec<Window>, work: &Work<'_>) -> Self {
+        Self {
+            waiting: windows.clone(),
+            windows,
+            listing: None,
+            unknown: Vec::new(),
+            absent: Vec::new(),
+            is_blind: false,
+            health: LocalHealth::new(work),
+        }
+    }
+
+    /// Does what can be done now. True at the end.
+    pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
+        if self.is_blind {
+            self.absent.append(&mut self.unknown);
+        }
+        while let Some(id) = self.unknown.last()
+            && work.peer.look_up(*id)
+        {
+            self.unknown.pop();
+        }
+        while work.peer.has_room()
+            && let Some(id) = self.absent.pop()
+        {
+            // Its answers are younger than all that went up live.
+            work.transfers.begin_comparison();
+            if work.transfers.is_unknown_there(&id) {
+                work.transfers.send(&[id], work.peer);
+            }
+        }
+        if self.listing.is_some() || !self.unknown.is_empty() || !self.absent.is_empty() {
+            return false;
+        }
+        if self.waiting.is_empty() && work.is_idle() {
+            if self.health.end_round(work) != Round::Failed {
+                return true;
+            }
+            self.waiting = self.windows.clone();
+        }
+        if let Some(window) = self.waiting.pop() {
+            let id =
+                work.compare(ReconcileStep::List { filter: window.filter(), items: Vec::new() });
+            self.listing = Some((id, window));
+        }
+        false
+    }
+
+    pub(super) fn reconciled(
+        &mut self,
+        id: ComparisonId,
+        result: Result<Differences, ReconcileError>,
+        work: &mut Work<'_>,
+    ) {
+        let Some((_, window)) = self.listing.take_if(|(listing, _)| *listing == id) else { return };
+        match (result, window.span.split(work.peer.wall())) {
+            (Ok(Differences { mut have, .. }), _) => {
+                have.retain(|id| work.transfers.is_unknown_there(id));
+                self.unknown = have;
+            }
+            (Err(ReconcileError::TooLarge(_)), Some((older, newer))) => {
+                self.waiting.extend([window.over(older), window.over(newer)]);
+            }
+            (Err(error), _) => work.evidence.add(Observation::LocalFailed(error.into_text())),
+        }
+    }
+
+    pub(super) fn take(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
+        match event {
+            DownloadEvent::Came(event) => work.transfers.note_present(&event.id()),
+            DownloadEvent::Withheld(id) => self.absent.push(id),
+            DownloadEvent::Unserved(ids, _) => {
+                self.is_blind = true;
+                self.absent.extend(ids);
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Reading windows page by page: the spans that are not covered, and then a little of the others.
+
+use std::collections::{HashMap, HashSet};
+
+use zeolite_proto::Timestamp;
+
+use super::work::{LocalHealth, Round, Setback, Work};
+use crate::machine::coverage::Lane;
+use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
+use crate::machine::peer::{Care, Flaw, PageEvent, Refusal, Refused};
+use crate::machine::span::Span;
+use crate::machine::verdict::Observation;
+use crate::machine::window::{Item, PieceKey, Role, Window};
+
+/// Pieces of which an empty page is looked into, even if the upstream was never seen to hide events.
+const THOROUGH_PIECES: usize = 4;
+
+/// Windows in a row that the upstream refuses until the others are not asked for.
+const REFUSALS_MAX: u32 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    Start,
+    Whole(Role),
+    Skim(Lane),
+}
+
+#[derive(Debug)]
+pub(super) struct Reading {
+    windows: Vec<Window>,
+    pass: Pass,
+    is_dry_run: bool,
+    /// Seconds since the latest audit, if this is one.
+    audit_s: Option<u64>,
+    /// The time of day at the beginning. Pages do not cover what is created later.
+    began_at: Timestamp,
+    /// Pieces that had covered spans at the beginning.
+    known: HashSet<PieceKey>,
+    /// The skims under way: the whole span, the part that is read, and the budget.
+    skims: HashMap<PieceKey, (Span, Span, usize)>,
+    /// What skims of the newest events have left.
+    rests: Vec<(Window, usize)>,
+    /// In a dry run: the pages that the local side compares with its events.
+    lists: HashSet<ComparisonId>,
+    refusals: u32,
+    health: LocalHealth,
+    setback: Option<Setback>,
+}
+
+impl Reading {
+    pub(super) fn new(
+        windows: Vec<Window>,
+        is_dry_run: bool,
+        audit_s: Option<u64>,
+        work: &Work<'_>,
+    ) -> Self {
+        let keys = windows.iter().map(|window| window.piece.key);
+        Self {
+            known: keys.filter(|key| !is_dry_run && work.coverage.has(*key)).collect(),
+            windows,
+            pass: Pass::Start,
+            is_dry_run,
+            audit_s,
+            began_at: work.peer.wall(),
+            skims: HashMap::new(),
+            rests: Vec::new(),
+            lists: HashSet::new(),
+            refusals: 0,
+            health: LocalHealth::new(work),
+            setback: None,
+        }
+    }
+
+    pub(super) fn is_at_deletions(&self) -> bool {
+        self.pass == Pass::Whole(Role::OtherDeletions)
+    }
+
+    pub(super) fn take_setback(&mut self) -> Option<Setback> {
+        self.setback.take()
+    }
+
+    /// Does what can be done now. True at the end.
+    pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
+        while work.is_idle() && self.lists.is_empty() && self.setback.is_none() {
+            if self.refusals >= REFUSALS_MAX {
+                return true;
+            }
+            if self.pass == Pass::Skim(Lane::Newest) && self.follow_news(work) {
+                continue;
+            }
+            let pass = match self.pass {
+                Pass::Start => {
+                    work.coverage.begin_round(self.began_at);
+                    Pass::Whole(Role::OtherDeletions)
+                }
+                Pass::Whole(Role::Main) => Pass::Skim(Lane::Newest),
+                Pass::Whole(_) => Pass::Whole(Role::Main),
+                Pass::Skim(Lane::Newest) if self.audit_s.is_some() => Pass::Skim(Lane::Recent),
+                Pass::Skim(Lane::Recent) => Pass::Skim(Lane::Past),
+                Pass::Skim(_) if self.health.end_round(work) == Round::Failed => Pass::Start,
+                Pass::Skim(_) => return true,
+            };
+            self.pass = pass;
+            match pass {
+                Pass::Start => {}
+                Pass::Whole(role) => self.read(role, work),
+                Pass::Skim(lane) => self.skim(lane, work),
+            }
+        }
+        false
+    }
+
+    fn read(&self, role: Role, work: &mut Work<'_>) {
+        for (at, window) in self.windows.iter().filter(|it| it.piece.role == role).enumerate() {
+            let is_first = self.is_dry_run || !work.coverage.has(window.piece.key);
+            let is_thorough = role == Role::Main && at < THOROUGH_PIECES;
+            let spans = if is_first { vec![window.span] } else { work.coverage.unread(window) };
+            for span in spans {
+                work.peer.read(window.over(span), Care { is_first, is_thorough });
+            }
+        }
+    }
+
+    fn skim(&mut self, lane: Lane, work: &mut Work<'_>) {
+        let elapsed_s = self.audit_s.unwrap_or(0);
+        for window in self.windows.clone() {
+            let key = window.piece.key;
+            let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
+            if let Some((span, budget)) = next.filter(|_| self.known.contains(&key)) {
+                work.coverage.take_news(key);
+                self.begin_skim(&window.over(span), budget, work);
+            }
+        }
+    }
+
+    fn begin_skim(&mut self, window: &Window, budget: usize, work: &mut Work<'_>) {
+        let key = window.piece.key;
+        if self.skims.contains_key(&key) {
+            return;
+        }
+        let mut part = window.span;
+        if work.peer.known().habits().ignores_limit {
+            part = work.coverage.narrow(key, part, budget);
+        }
+        self.skims.insert(key, (window.span, part, budget));
+        work.peer.skim(window.over(part), budget);
+    }
+
+    /// Goes on skimming where the latest events were new. False if there were none.
+    fn follow_news(&mut self, work: &mut Work<'_>) -> bool {
+        for (rest, budget) in std::mem::take(&mut self.rests) {
+            if work.coverage.take_news(rest.piece.key) {
+                self.begin_skim(&rest, 2 * budget, work);
+            } else if !rest.is_deletions() {
+                work.evidence.add(Observation::Skimmed);
+            }
+        }
+        !self.skims.is_empty()
+    }
+
+    pub(super) fn take(&mut self, event: PageEvent, work: &mut Work<'_>) {
+        match event {
+            PageEvent::Asked | PageEvent::Came(..) => {}
+            PageEvent::Read(window, items) => self.take_read(&window, items, work),
+            PageEvent::Unread(window, flaw) => {
+                work.transfers.counts_mut().dense_seconds += u64::from(flaw == Flaw::Dense);
+                work.coverage.bar(&window);
+                work.evidence.add(Observation::Unread { span: window.span, flaw });
+            }
+            PageEvent::Empty(window) => {
+                self.refusals = 0;
+                if !window.is_deletions() {
+                    work.evidence.add(Observation::ShowedNothing);
+                }
+            }
+            // The pages of that lane are so small that any busy second fills one.
+            PageEvent::Crowded(_) if self.pass == Pass::Skim(Lane::Newest) => {}
+            PageEvent::Crowded(window) => work.peer.read(window, Care::default()),
+            PageEvent::Skimmed(window, rest) => self.take_skimmed(&window, rest, work),
+            PageEvent::Refused(window, refused) => {
+                self.setback = Some(Setback::Refused(window, refused))
+            }
+        }
+    }
+
+    fn take_read(&mut self, window: &Window, items: Vec<Item>, work: &mut Work<'_>) {
+        self.refusals = 0;
+        work.evidence.add(Observation::ShowedEvents);
+        if !self.is_dry_run {
+            work.coverage.stage(window, &items, self.began_at, work.transfers.take_ticket());
+        } else if !items.is_empty() {
+            self.lists.insert(work.compare(ReconcileStep::List { filter: window.filter(), items }));
+        }
+    }
+
+    fn take_skimmed(&mut self, window: &Window, rest: Option<Span>, work: &mut Work<'_>) {
+        let key = window.piece.key;
+        let (Some((whole, part, budget)), Pass::Skim(lane)) = (self.skims.remove(&key), self.pass)
+        else {
+            return;
+        };
+        let below = part.since.checked_sub(1).filter(|until| *until >= whole.since);
+        let until = rest.map(|rest| rest.until).or(below);
+        work.coverage.note_skimmed(key, lane, until);
+        if let (Some(until), Lane::Newest) = (until, lane) {
+            self.rests.push((window.over(Span { until, ..whole }), budget));
+        }
+    }
+
+    /// Leaves a window that the upstream refuses in every form.
+    pub(super) fn give_up(&mut self, window: &Window, refused: Refused, work: &mut Work<'_>) {
+        self.skims.remove(&window.piece.key);
+        let Refused { kind, text } = refused;
+        self.refusals += 1;
+        if self.refusals >= REFUSALS_MAX {
+            work.peer.stop_paging();
+            if window.is_deletions() {
+                // The main filter may still be answered.
+                self.windows.retain(|window| !window.is_deletions());
+                self.skims.clear();
+                self.refusals = 0;
+            }
+        }
+        work.evidence.add(match kind {
+            Refusal::Auth if !window.is_deletions() => Observation::LoginWanted(text),
+            Refusal::Final | Refusal::Auth if window.is_deletions() => {
+                Observation::DeletionsRefused(text)
+            }
+            _ => Observation::Refused { span: window.span, text },
+        });
+    }
+
+    /// Takes the local side's comparison of a page in a dry run.
+    pub(super) fn reconciled(
+        &mut self,
+        id: ComparisonId,
+        result: Result<Differences, ReconcileError>,
+        work: &mut Work<'_>,
+    ) {
+        match result {
+            _ if !self.lists.remove(&id) => {}
+            Ok(Differences { need, .. }) => _ = work.transfers.fetch(&need, work.peer),
+            Err(error) => work.evidence.add(Observation::LocalFailed(error.into_text())),
+        }
+    }
+}

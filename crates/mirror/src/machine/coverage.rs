@@ -1,0 +1,246 @@
+//! Which spans of time were read page by page, for each piece of the filters.
+//!
+//! A span counts only once the local side has answered all its events, and so has them on disk. It is
+//! never read whole again. Relays accept back-dated events, so three lanes skim it within a budget:
+//!
+//! | lane | when | where | events |
+//! |---|---|---|---|
+//! | newest | each catch-up | from the end, for as long as it finds new events | 1 in 400 |
+//! | recent | each audit | the last three days, in turns | 1 in 50 |
+//! | past | each audit | all, in turns | all in 30 days |
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::Timestamp;
+
+use super::span::{Span, Spans};
+use super::transfers::Ticket;
+use super::window::{Item, PieceKey, Window};
+
+const DAY_S: u64 = 24 * 3600;
+
+/// Gift wraps are back-dated by up to two days (NIP-59).
+const RECENT_S: u64 = 3 * DAY_S;
+
+/// The time in which the past is read once.
+pub(super) const ROTATION_S: u64 = 30 * DAY_S;
+
+/// A mirror that was stopped for long reads no more of the past at once than it would in this time.
+pub(super) const ROTATION_STEP_MAX_S: u64 = DAY_S / 6;
+
+/// How long the spans of a piece are kept that the filters do not have any more.
+const UNUSED_S: u64 = 90 * DAY_S;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    Newest,
+    Recent,
+    Past,
+}
+
+/// What was read of one piece.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Covered {
+    spans: Spans,
+    /// About how many events the spans hold, and from when to when.
+    events: u64,
+    extent: Option<Span>,
+    /// The seconds at which the lanes go on.
+    recent_until: Option<u64>,
+    past_until: Option<u64>,
+    /// The time of day at which a span was last added.
+    used_at: u64,
+}
+
+#[derive(Debug)]
+struct Staged {
+    ticket: Ticket,
+    piece: PieceKey,
+    span: Span,
+    events: u64,
+    extent: Option<Span>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    pieces: BTreeMap<PieceKey, Covered>,
+    /// Spans whose events are on their way into the local side.
+    staged: VecDeque<Staged>,
+    /// Spans that must not be added in this round: of one piece, and of all.
+    barred: HashMap<PieceKey, Spans>,
+    barred_for_all: Spans,
+    /// Pieces of which a page has brought a new event.
+    news: HashSet<PieceKey>,
+    changes: u64,
+}
+
+impl Coverage {
+    pub(super) fn restore(&mut self, pieces: BTreeMap<PieceKey, Covered>) {
+        self.pieces = pieces;
+    }
+
+    pub(super) fn pieces(&self) -> BTreeMap<PieceKey, Covered> {
+        self.pieces.clone()
+    }
+
+    /// Grows whenever [`Coverage::pieces`] changes.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Has the record saved soon, also if no span was added.
+    pub(super) fn note_change(&mut self) {
+        self.changes += 1;
+    }
+
+    pub(super) fn has(&self, piece: PieceKey) -> bool {
+        self.pieces.get(&piece).is_some_and(|covered| !covered.spans.is_empty())
+    }
+
+    /// The parts of a window that are not read, the newest first.
+    pub(super) fn unread(&self, window: &Window) -> Vec<Span> {
+        let covered = self.pieces.get(&window.piece.key);
+        let gaps = covered.map_or(&Spans::default(), |it| &it.spans).gaps(window.span);
+        gaps.iter().rev().collect()
+    }
+
+    /// Begins a round of reading, in which all spans may be added.
+    pub(super) fn begin_round(&mut self, wall: Timestamp) {
+        self.barred.clear();
+        self.barred_for_all = Spans::default();
+        self.pieces.retain(|_, covered| covered.used_at + UNUSED_S > wall.0);
+    }
+
+    /// Has a window added as soon as the events of the ticket are answered. What lies after `until` is
+    /// still open to new events.
+    pub(super) fn stage(
+        &mut self,
+        window: &Window,
+        items: &[Item],
+        until: Timestamp,
+        ticket: Ticket,
+    ) {
+        let Some(span) = window.span.intersect(Span { since: 0, until: until.0 }) else { return };
+        let items = &items[..items.partition_point(|(time, _)| *time <= until)];
+        let extent = items.first().zip(items.last()).and_then(|(a, b)| Span::new(a.0.0, b.0.0));
+        let events = items.len() as u64;
+        self.staged.push_back(Staged { ticket, piece: window.piece.key, span, events, extent });
+    }
+
+    /// Has a span added to these pieces, whose events the live subscription has brought.
+    pub(super) fn stage_live(
+        &mut self,
+        pieces: &[PieceKey],
+        span: Span,
+        events: u64,
+        ticket: Ticket,
+    ) {
+        let events = events / pieces.len().max(1) as u64;
+        let extent = (events > 0).then_some(span);
+        let staged = pieces.iter().map(|&piece| Staged { ticket, piece, span, events, extent });
+        self.staged.extend(staged);
+    }
+
+    /// Adds the spans of all tickets before `oldest`.
+    pub(super) fn commit(&mut self, oldest: Ticket, wall: Timestamp) {
+        while let Some(staged) = self.staged.pop_front_if(|staged| staged.ticket < oldest) {
+            let covered = self.pieces.entry(staged.piece).or_default();
+            let mut allowed = self.barred_for_all.gaps(staged.span);
+            let barred = self.barred.get(&staged.piece).into_iter().flat_map(Spans::iter);
+            barred.for_each(|span| allowed.remove(span));
+            if !allowed.is_empty() {
+                covered.events += staged.events;
+                covered.extent = covered.extent.into_iter().chain(staged.extent).reduce(Span::hull);
+            }
+            allowed.iter().for_each(|span| covered.spans.insert(span));
+            covered.used_at = wall.0;
+            self.changes += 1;
+        }
+    }
+
+    /// Notes that the upstream has not shown all of a window.
+    pub(super) fn bar(&mut self, window: &Window) {
+        self.barred.entry(window.piece.key).or_default().insert(window.span);
+        if let Some(covered) = self.pieces.get_mut(&window.piece.key) {
+            covered.spans.remove(window.span);
+        }
+        self.changes += 1;
+    }
+
+    /// Notes that the local side may lack events of this span.
+    pub(super) fn forget(&mut self, span: Span) {
+        self.barred_for_all.insert(span);
+        for covered in self.pieces.values_mut() {
+            covered.spans.remove(span);
+        }
+        self.pieces.retain(|_, covered| !covered.spans.is_empty());
+        self.changes += 1;
+    }
+
+    /// Forgets the spans whose events were not answered.
+    pub(super) fn drop_staged(&mut self) {
+        self.staged.clear();
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self { changes: self.changes + 1, ..Self::default() };
+    }
+
+    pub(super) fn note_news(&mut self, piece: PieceKey) {
+        self.news.insert(piece);
+    }
+
+    pub(super) fn take_news(&mut self, piece: PieceKey) -> bool {
+        self.news.remove(&piece)
+    }
+
+    /// What a lane reads of a window next, and about how many events. `elapsed_s` is the time since the
+    /// latest audit.
+    pub(super) fn next_skim(
+        &self,
+        window: &Window,
+        lane: Lane,
+        wall: Timestamp,
+        elapsed_s: u64,
+    ) -> Option<(Span, usize)> {
+        let covered = self.pieces.get(&window.piece.key)?;
+        let read = covered.spans.iter().reduce(Span::hull)?.intersect(window.span)?;
+        let events = covered.events;
+        let (since, until, budget) = match lane {
+            Lane::Newest => (0, None, (events / 400).max(4)),
+            Lane::Recent => {
+                (wall.0.saturating_sub(RECENT_S), covered.recent_until, (events / 50).max(200))
+            }
+            Lane::Past => {
+                let share = events * elapsed_s.min(ROTATION_STEP_MAX_S) / ROTATION_S;
+                (0, covered.past_until, share.max(32))
+            }
+        };
+        let whole = read.intersect(Span { since, ..Span::ALL })?;
+        let rest = until.and_then(|until| whole.intersect(Span { since: 0, until }));
+        Some((rest.unwrap_or(whole), budget as usize))
+    }
+
+    /// The newest part of a span that should hold so many events, for a relay that ignores limits.
+    pub(super) fn narrow(&self, piece: PieceKey, span: Span, budget: usize) -> Span {
+        let Some(Covered { events, extent: Some(extent), .. }) = self.pieces.get(&piece) else {
+            return span;
+        };
+        let seconds = (extent.until - extent.since).saturating_mul(budget as u64) / events.max(&1);
+        let since = span.until.min(extent.until).saturating_sub(seconds);
+        if since <= extent.since { span } else { Span { since: since.max(span.since), ..span } }
+    }
+
+    /// Notes where a lane goes on; `None` if it begins anew.
+    pub(super) fn note_skimmed(&mut self, piece: PieceKey, lane: Lane, until: Option<u64>) {
+        let Some(covered) = self.pieces.get_mut(&piece) else { return };
+        match lane {
+            Lane::Newest => return,
+            Lane::Recent => covered.recent_until = until,
+            Lane::Past => covered.past_until = until,
+        }
+        self.changes += 1;
+    }
+}

@@ -1,0 +1,145 @@
+//! Keeps the record of a machine true: what it was read under, and when it ages.
+
+use zeolite_proto::Timestamp;
+
+use super::catch_up::Occasion;
+use super::coverage::{Coverage, ROTATION_S, ROTATION_STEP_MAX_S};
+use super::record::State;
+use super::span::Span;
+use super::transfers::Transfers;
+use super::window::PieceKey;
+
+/// Seconds of the live subscription that are added to the coverage at once.
+const LIVE_STEP_S: u64 = 10;
+
+/// About so many ids are checked at each audit, also where a rotation would need fewer.
+const DOUBTED_IDS_MIN: u64 = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    state: State,
+    /// The time of day from which the live subscription has brought every event and is not in the
+    /// coverage yet, and the number of stored events at that time.
+    followed: Option<(u64, u64)>,
+    /// The refusals of the local side that its present rules have not made.
+    former_refusals: u64,
+}
+
+impl Memory {
+    pub(super) fn restore(&mut self, state: State) {
+        self.state = state;
+    }
+
+    pub(super) fn state(&self, transfers: &Transfers) -> State {
+        let has_blocked = self.state.has_blocked || refusals(transfers) > self.former_refusals;
+        State { has_blocked, ..self.state.clone() }
+    }
+
+    /// Begins a catch-up, and says what it is.
+    pub(super) fn begin(
+        &mut self,
+        wall: Timestamp,
+        audit_s: u64,
+        transfers: &mut Transfers,
+    ) -> Occasion {
+        if self.state.ids_since.is_none_or(|since| wall.0 >= since + ROTATION_S) {
+            self.state.ids_since = Some(wall.0);
+            transfers.forget_outdated();
+            transfers.forget_withheld();
+        }
+        let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
+            self.state.audited_at = None;
+            return Occasion::First;
+        };
+        let elapsed_s = wall.0 - audited_at;
+        if elapsed_s < audit_s {
+            return Occasion::Return;
+        }
+        self.state.audited_at = Some(wall.0);
+        self.doubt_present(elapsed_s, transfers);
+        Occasion::Audit(elapsed_s)
+    }
+
+    /// Ends a catch-up. Until the first has ended, each is a first one.
+    pub(super) fn end(&mut self, wall: Timestamp) {
+        self.state.audited_at.get_or_insert(wall.0);
+    }
+
+    /// The upstream may lose events. So each is asked for once in a rotation, in the order of ids.
+    fn doubt_present(&mut self, elapsed_s: u64, transfers: &mut Transfers) {
+        let by_time = u64::MAX / ROTATION_S * elapsed_s.min(ROTATION_STEP_MAX_S);
+        let by_count = (u64::MAX / transfers.present().max(1)).saturating_mul(DOUBTED_IDS_MIN);
+        let share = by_time.max(by_count);
+        let start = self.state.present_cursor;
+        transfers.doubt_present(|beginning| beginning.wrapping_sub(start) < share);
+        self.state.present_cursor = start.wrapping_add(share);
+    }
+
+    /// Notes that a span was read without a login.
+    pub(super) fn note_anonymous_span(&mut self, span: Span) {
+        self.state.anonymous_span =
+            Some(self.state.anonymous_span.map_or(span, |it| it.hull(span)));
+    }
+
+    /// Notes that an event was withheld without a login.
+    pub(super) fn note_anonymous_id(&mut self) {
+        self.state.has_anonymous_ids = true;
+    }
+
+    /// Forgets what was learned without the login that the upstream has just accepted.
+    pub(super) fn log_in(&mut self, coverage: &mut Coverage, transfers: &mut Transfers) {
+        if let Some(span) = self.state.anonymous_span.take() {
+            coverage.drop_staged();
+            coverage.forget(span);
+        }
+        if std::mem::take(&mut self.state.has_anonymous_ids) {
+            transfers.forget_withheld();
+        }
+    }
+
+    /// Forgets the refusals of the local side, whose rules have changed. False if there were none.
+    pub(super) fn change_rules(
+        &mut self,
+        has_evicted: bool,
+        coverage: &mut Coverage,
+        transfers: &mut Transfers,
+    ) -> bool {
+        let has_blocked = has_evicted || self.state(transfers).has_blocked;
+        if has_blocked {
+            self.state.has_blocked = false;
+            self.former_refusals = refusals(transfers);
+            coverage.clear();
+            transfers.forget_blocked();
+        }
+        has_blocked
+    }
+
+    /// Notes that the live subscription is open from now on, or is not.
+    pub(super) fn set_followed(&mut self, since: Option<Timestamp>, transfers: &Transfers) {
+        self.followed = since.map(|since| (since.0, transfers.counts().stored));
+    }
+
+    pub(super) fn is_followed_for_long(&self, until: Timestamp) -> bool {
+        self.followed.is_some_and(|(since, _)| until.0 >= since + LIVE_STEP_S)
+    }
+
+    /// Adds the time up to `until` to the coverage of these pieces, and returns it.
+    pub(super) fn cover_followed(
+        &mut self,
+        until: Timestamp,
+        pieces: &[PieceKey],
+        coverage: &mut Coverage,
+        transfers: &mut Transfers,
+    ) -> Option<Span> {
+        let (since, stored) = self.followed?;
+        let span = Span::new(since, until.0)?;
+        let events = transfers.counts().stored - stored;
+        coverage.stage_live(pieces, span, events, transfers.take_ticket());
+        self.set_followed(Some(until), transfers);
+        Some(span)
+    }
+}
+
+fn refusals(transfers: &Transfers) -> u64 {
+    transfers.counts().blocked + transfers.counts().invalid
+}

@@ -1,0 +1,332 @@
+//! Fetching events by id.
+//!
+//! An event that does not come is asked for again, in a request too small to be cut, and beside a
+//! control: an event that the relay has served. It counts as withheld only when the control comes
+//! alone. An answer without the control shows a fault of the relay, and nothing about the events.
+
+use std::collections::{HashSet, VecDeque};
+
+use zeolite_proto::{Event, EventId, Filter, KindClass};
+
+use super::line::{Asker, Ending, Line, RequestId};
+use super::refusal::{Refusal, Refused};
+use crate::machine::limits::Limits;
+
+/// Ids in a request that few relays cut, and in one that none is expected to cut.
+const RARELY_CUT_IDS: usize = 50;
+const UNCUT_IDS: usize = 5;
+
+/// Answers with nothing but the control until the ids count as withheld. The second number is for a
+/// relay that has left events out and given them later.
+const BARREN_MAX: u8 = 2;
+const BARREN_MAX_UNSTEADY: u8 = 8;
+
+/// The same for a relay that has served nothing, with a pause before each: it may be restarting.
+const BARREN_MAX_UNCONTROLLED: u8 = 4;
+
+/// Answers in a row without the control until the relay counts as one that serves nothing by id.
+const CONTROL_MISSES_MAX: u32 = 6;
+
+/// Whole answers in a row after which requests may exceed a size that was refused or cut.
+const CEILING_ANSWERS: u32 = 64;
+
+#[derive(Debug)]
+pub(in crate::machine) enum DownloadEvent {
+    Came(Event),
+    /// The relay answers, and leaves this event out.
+    Withheld(EventId),
+    /// The relay does not answer requests for ids. These were wanted, and are dropped.
+    Unserved(Vec<EventId>, Refused),
+}
+
+/// An id whose event has not come.
+#[derive(Clone, Copy, Debug)]
+struct Missed {
+    id: EventId,
+    barren_answers: u8,
+}
+
+/// One `REQ` in flight.
+#[derive(Debug)]
+struct Batch {
+    request: RequestId,
+    is_retry: bool,
+    /// Every id that was asked for, sorted, and whether its event came.
+    ids: Vec<(Missed, bool)>,
+    delivered: usize,
+    /// The control, and whether it came.
+    control: Option<(EventId, bool)>,
+}
+
+impl Batch {
+    fn missing(&self) -> impl DoubleEndedIterator<Item = Missed> {
+        self.ids.iter().filter(|(_, came)| !came).map(|(missed, _)| *missed)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Download {
+    asker: Asker,
+    limits: Limits,
+    fresh: VecDeque<EventId>,
+    missed: VecDeque<Missed>,
+    /// All ids that wait or are in flight.
+    wanted: HashSet<EventId>,
+    batches: Vec<Batch>,
+    /// Ids in the next request. It halves at a refusal and doubles at a whole answer.
+    size: usize,
+    ceiling: usize,
+    whole_answers: u32,
+    control: Option<EventId>,
+    control_misses: u32,
+    is_unsteady: bool,
+    /// How often the ids of the latest barren answer were asked for again.
+    pass: u8,
+    events: VecDeque<DownloadEvent>,
+}
+
+impl Download {
+    pub(super) fn new(asker: Asker, limits: &Limits) -> Self {
+        Self {
+            asker,
+            limits: limits.clone(),
+            fresh: VecDeque::new(),
+            missed: VecDeque::new(),
+            wanted: HashSet::new(),
+            batches: Vec::new(),
+            size: limits.fetch_batch_ids_max,
+            ceiling: limits.fetch_batch_ids_max,
+            whole_answers: 0,
+            control: None,
+            control_misses: 0,
+            is_unsteady: false,
+            pass: 0,
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn poll(&mut self) -> Option<DownloadEvent> {
+        self.events.pop_front()
+    }
+
+    /// Adds an id whose event is to be fetched. False if there is no room for it.
+    pub(super) fn push(&mut self, id: EventId) -> bool {
+        if self.wanted.contains(&id) {
+            return true;
+        }
+        let has_room = self.waiting() < self.limits.waiting_ids_max;
+        if has_room {
+            self.wanted.insert(id);
+            self.fresh.push_back(id);
+        }
+        has_room
+    }
+
+    /// Notes an event that the relay has served. Others than regular ones may be gone in a moment.
+    pub(super) fn note_served(&mut self, event: &Event) {
+        let is_lasting = event.kind().class() == KindClass::Regular;
+        if is_lasting || self.control.is_none() {
+            self.control = Some(event.id());
+        }
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.fresh.len() + self.missed.len()
+    }
+
+    /// Events that were asked for and have not come.
+    pub(super) fn asked(&self) -> usize {
+        self.wanted.len() - self.waiting()
+    }
+
+    /// Whether nothing waits and nothing is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.wanted.is_empty() && self.events.is_empty()
+    }
+
+    /// Has all that is in flight asked for again.
+    pub(super) fn rewind(&mut self) {
+        while let Some(batch) = self.batches.pop() {
+            self.put_back(&batch);
+        }
+    }
+
+    /// Drops all that is wanted, and returns it.
+    pub(super) fn clear(&mut self, line: &mut Line) -> Vec<EventId> {
+        for batch in &self.batches {
+            line.close(batch.request);
+        }
+        let cleared = Self { control: self.control, ..Self::new(self.asker, &self.limits) };
+        let old = std::mem::replace(self, cleared);
+        self.events = old.events;
+        old.wanted.into_iter().collect()
+    }
+
+    /// Asks for up to `room` events. A request waits for its full size unless `is_alone`.
+    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, line: &mut Line) {
+        while self.waiting() > 0
+            && self.batches.len() < self.limits.fetch_batches_max
+            && line.may_ask()
+        {
+            let known = line.known();
+            // 67 bytes for each id, and the rest of the message.
+            let by_bytes = (known.request_bytes_max() - 200) / 67;
+            let size = self.size.min(known.results_max().unwrap_or(usize::MAX)).min(by_bytes);
+            let may_cut = self.is_unsteady || known.largest_answer() >= 2 * UNCUT_IDS;
+            let assumed = if may_cut { UNCUT_IDS } else { RARELY_CUT_IDS };
+            // One place is for the control.
+            let uncut = known.largest_answer().max(assumed).min(size.max(2)) - 1;
+            let is_retry = self.fresh.is_empty() || self.missed.len() >= size;
+            let wish =
+                if is_retry { uncut.min(self.missed.len()) } else { size.min(self.fresh.len()) };
+            if room == 0 || (room < wish && !is_alone) {
+                return;
+            }
+            let len = wish.min(room);
+            self.ask(len, is_retry, line);
+            room -= len;
+            is_alone = false;
+        }
+    }
+
+    fn ask(&mut self, len: usize, is_retry: bool, line: &mut Line) {
+        let mut ids: Vec<_> = if is_retry {
+            self.missed.drain(..len).map(|missed| (missed, false)).collect()
+        } else {
+            self.fresh.drain(..len).map(|id| (Missed { id, barren_answers: 0 }, false)).collect()
+        };
+        ids.sort_unstable_by_key(|(missed, _)| missed.id);
+        // A lookup that misses an event only causes it to be sent, which is harmless.
+        let needs_control = is_retry && self.asker == Asker::Download;
+        let is_asked = |id: &EventId| ids.iter().any(|(missed, _)| missed.id == *id);
+        let control = self.control.filter(|control| needs_control && !is_asked(control));
+        let filter = Filter::new().ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
+        // Some relays answer requests without a limit only up to a default.
+        let limit = filter.value_count() as u64;
+        let request = line.ask(self.asker, &[filter.limit(limit)]);
+        let control = control.map(|id| (id, false));
+        self.batches.push(Batch { request, is_retry, ids, delivered: 0, control });
+    }
+
+    /// False if the event was not asked for.
+    pub(super) fn take(&mut self, request: RequestId, event: Event, line: &mut Line) -> bool {
+        let Some(batch) = self.batches.iter_mut().find(|batch| batch.request == request) else {
+            return false;
+        };
+        let id = event.id();
+        if batch.control == Some((id, false)) {
+            batch.control = Some((id, true));
+            return true;
+        }
+        match batch.ids.binary_search_by_key(&id, |(missed, _)| missed.id) {
+            Ok(at) if !batch.ids[at].1 => batch.ids[at].1 = true,
+            _ => return false,
+        }
+        batch.delivered += 1;
+        self.wanted.remove(&id);
+        self.note_served(&event);
+        line.note_progress();
+        line.note_gain();
+        self.events.push_back(DownloadEvent::Came(event));
+        true
+    }
+
+    pub(super) fn end(&mut self, request: RequestId, ending: Ending, line: &mut Line) {
+        let Some(at) = self.batches.iter().position(|batch| batch.request == request) else {
+            return;
+        };
+        let batch = self.batches.remove(at);
+        let half = (batch.ids.len() / 2).max(1);
+        match ending {
+            Ending::Answered { .. } if !batch.is_retry => {
+                self.grow();
+                self.missed.extend(batch.missing());
+            }
+            Ending::Answered { is_clean, .. } => self.end_retry(&batch, is_clean, line),
+            Ending::Again => {
+                self.size = self.size.min(half.max(UNCUT_IDS));
+                self.put_back(&batch);
+            }
+            Ending::Refused(refused) if batch.ids.len() == 1 || refused.kind == Refusal::Auth => {
+                self.put_back(&batch);
+                self.give_up(refused, line);
+            }
+            Ending::Refused(_) => {
+                self.cap(half);
+                self.put_back(&batch);
+            }
+        }
+    }
+
+    fn end_retry(&mut self, batch: &Batch, is_clean: bool, line: &mut Line) {
+        if batch.delivered > 0 {
+            // The relay cuts its answers, or they differ from one time to the next.
+            self.is_unsteady = true;
+            self.control_misses = 0;
+            self.cap(line.known().largest_answer().max(UNCUT_IDS));
+            return self.missed.extend(batch.missing());
+        }
+        if !is_clean || matches!(batch.control, Some((_, false))) {
+            self.is_unsteady = true;
+            self.control_misses += 1;
+            self.put_back(batch);
+            line.pause();
+            if self.control_misses >= CONTROL_MISSES_MAX {
+                let text = "it does not give events by id that it has given before";
+                self.give_up(Refused::new(Refusal::Final, text), line);
+            }
+            return;
+        }
+        self.control_misses = 0;
+        let barren_max = match self.asker {
+            Asker::Lookup => 1,
+            _ if self.is_unsteady => BARREN_MAX_UNSTEADY,
+            _ if batch.control.is_none() => {
+                let pass = batch.ids[0].0.barren_answers + 1;
+                if std::mem::replace(&mut self.pass, pass) < pass {
+                    line.pause();
+                }
+                BARREN_MAX_UNCONTROLLED
+            }
+            _ => BARREN_MAX,
+        };
+        for Missed { id, barren_answers } in batch.missing() {
+            if barren_answers + 1 < barren_max {
+                self.missed.push_back(Missed { id, barren_answers: barren_answers + 1 });
+            } else {
+                self.wanted.remove(&id);
+                self.events.push_back(DownloadEvent::Withheld(id));
+            }
+        }
+        line.note_gain();
+    }
+
+    fn grow(&mut self) {
+        self.whole_answers += 1;
+        if self.whole_answers.is_multiple_of(CEILING_ANSWERS) {
+            self.ceiling = self.limits.fetch_batch_ids_max.min(2 * self.ceiling);
+        }
+        self.size = self.ceiling.min(2 * self.size);
+    }
+
+    fn cap(&mut self, size: usize) {
+        self.ceiling = self.ceiling.min(size);
+        self.size = self.size.min(size);
+        self.whole_answers = 0;
+    }
+
+    fn put_back(&mut self, batch: &Batch) {
+        for missed in batch.missing().rev() {
+            if batch.is_retry {
+                self.missed.push_front(missed);
+            } else {
+                self.fresh.push_front(missed.id);
+            }
+        }
+    }
+
+    fn give_up(&mut self, refused: Refused, line: &mut Line) {
+        let ids = self.clear(line);
+        self.events.push_back(DownloadEvent::Unserved(ids, refused));
+    }
+}

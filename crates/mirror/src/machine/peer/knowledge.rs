@@ -1,0 +1,205 @@
+//! What is known about a relay: the limits that it states, and those that it has shown.
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{Event, Filter};
+
+use crate::machine::limits::RelayLimits;
+use crate::machine::lists::{List, ListLimits};
+
+/// Bytes of events that are asked for and have not come. strfry ends a client for which it holds
+/// 32 MiB, and sizes are only estimated.
+const FLIGHT_BYTES_MAX: usize = 16 << 20;
+const FLIGHT_BYTES_MIN: usize = 256 << 10;
+
+/// The size of events until some have come: that of a long contact list.
+const EVENT_BYTES_START: usize = 32 << 10;
+
+/// Bytes of one message to a relay that states no limit, and the least that is assumed.
+const MESSAGE_BYTES_UNSTATED: usize = 64 << 10;
+const MESSAGE_BYTES_MIN: usize = 4096;
+
+/// Open subscriptions at a relay that states no limit. Most allow 20 or more.
+const SUBSCRIPTIONS_UNSTATED: usize = 20;
+
+/// Whether a relay counts the seconds `since` and `until` themselves, as NIP-01 says.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) enum Bounds {
+    #[default]
+    Unknown,
+    Inclusive,
+    Exclusive,
+}
+
+/// How a live subscription asks for no stored events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) enum LiveForm {
+    #[default]
+    LimitZero,
+    /// The relay refuses a limit of 0, or takes it for none.
+    LimitOne,
+    /// The relay ignores limits. This form misses back-dated events, which audits find.
+    SinceNow,
+}
+
+/// What a relay has shown of itself, and what is kept across restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::machine) struct Habits {
+    /// How its NIP-77 sets have disagreed with its answers to `REQ`.
+    pub contradiction: Option<String>,
+    /// It reads no more values of a list than these, and does not say so.
+    pub lists: ListLimits,
+    /// Lists of these sizes it has read to their end.
+    pub checked_lists: Option<ListLimits>,
+    pub ignores_limit: bool,
+    /// It does so, and has more events than a probe can wait for.
+    pub floods: bool,
+    /// It applies a limit first and leaves events out afterwards.
+    pub hides_events: bool,
+    pub bounds: Bounds,
+    pub live_form: LiveForm,
+}
+
+#[derive(Debug)]
+pub(in crate::machine) struct Knowledge {
+    habits: Habits,
+    stated: RelayLimits,
+    /// Also those limits of lists that refusals have shown.
+    lists: ListLimits,
+    /// The most subscriptions that it has let be open, once it has refused one more.
+    subscriptions_max: Option<usize>,
+    /// The largest request that may be sent, once a larger one has ended a connection.
+    request_bytes_max: usize,
+    /// The most events that one answer has had. A smaller answer was not cut by a cap.
+    largest_answer: usize,
+    /// A moving average of the JSON of its events.
+    event_bytes: usize,
+    flight_bytes_max: usize,
+}
+
+impl Default for Knowledge {
+    fn default() -> Self {
+        Self {
+            habits: Habits::default(),
+            stated: RelayLimits::default(),
+            lists: ListLimits::default(),
+            subscriptions_max: None,
+            request_bytes_max: usize::MAX,
+            largest_answer: 0,
+            event_bytes: EVENT_BYTES_START,
+            flight_bytes_max: FLIGHT_BYTES_MAX,
+        }
+    }
+}
+
+impl Knowledge {
+    pub(in crate::machine) fn restore(&mut self, habits: Habits) {
+        self.lists = habits.lists;
+        self.habits = habits;
+    }
+
+    pub(in crate::machine) fn habits(&self) -> &Habits {
+        &self.habits
+    }
+
+    pub(super) fn habits_mut(&mut self) -> &mut Habits {
+        &mut self.habits
+    }
+
+    pub(in crate::machine) fn note_contradiction(&mut self, how: String) {
+        self.habits.contradiction = Some(how);
+    }
+
+    pub(super) fn state(&mut self, limits: RelayLimits) {
+        self.stated = limits;
+    }
+
+    /// Forgets the limits that a passing fault may have feigned.
+    pub(super) fn renew(&mut self) {
+        self.subscriptions_max = None;
+        self.request_bytes_max = usize::MAX;
+    }
+
+    pub(in crate::machine) fn lists(&self) -> ListLimits {
+        self.lists
+    }
+
+    pub(in crate::machine) fn set_lists(&mut self, lists: ListLimits) {
+        self.lists = lists;
+    }
+
+    pub(in crate::machine) fn note_checked_lists(&mut self) {
+        self.habits.checked_lists = Some(self.lists);
+    }
+
+    /// Notes that the relay has read only the beginning of this list.
+    pub(in crate::machine) fn note_cut_list(&mut self, list: List, filter: &Filter) {
+        self.habits.lists.shorten(list, filter);
+        self.lists.shorten(list, filter);
+    }
+
+    pub(super) fn results_max(&self) -> Option<usize> {
+        self.stated.results_max.map(saturate)
+    }
+
+    pub(super) fn stated_message_bytes_max(&self) -> Option<usize> {
+        self.stated.message_bytes_max.map(saturate)
+    }
+
+    /// Bytes of one request.
+    pub(super) fn request_bytes_max(&self) -> usize {
+        let stated = self.stated_message_bytes_max().unwrap_or(MESSAGE_BYTES_UNSTATED);
+        stated.min(self.request_bytes_max).clamp(MESSAGE_BYTES_MIN, 16 << 20)
+    }
+
+    /// Notes that a request of this size may have been too large for the relay.
+    pub(super) fn note_lost_request(&mut self, bytes: usize) {
+        self.request_bytes_max = self.request_bytes_max.min(bytes / 2);
+    }
+
+    pub(super) fn subscriptions_max(&self) -> usize {
+        let stated = self.stated.subscriptions_max.map_or(SUBSCRIPTIONS_UNSTATED, saturate);
+        stated.min(self.subscriptions_max.unwrap_or(usize::MAX)).max(1)
+    }
+
+    /// Notes that the relay has refused a subscription beside so many.
+    pub(super) fn note_crowd(&mut self, open: usize) {
+        self.subscriptions_max = Some(open.max(2));
+    }
+
+    pub(super) fn largest_answer(&self) -> usize {
+        self.largest_answer
+    }
+
+    pub(super) fn note_event(&mut self, event: &Event) {
+        // Keys and ids double in hex. To make the JSON would cost more than the rest of the mirror.
+        let json_bytes = 2 * event.record_bytes();
+        self.event_bytes = (63 * self.event_bytes + json_bytes) / 64;
+    }
+
+    pub(super) fn note_answer(&mut self, events: usize) {
+        self.largest_answer = self.largest_answer.max(events);
+        self.flight_bytes_max = FLIGHT_BYTES_MAX.min(self.flight_bytes_max / 100 * 101);
+    }
+
+    /// Notes that a connection was lost while so many events were on their way.
+    pub(super) fn note_lost_flight(&mut self, events: usize) {
+        let bytes = self.flight_bytes_max.min(events.saturating_mul(self.event_bytes));
+        self.flight_bytes_max = FLIGHT_BYTES_MIN.max(bytes / 2).max(self.flight_bytes_max / 4);
+    }
+
+    /// How many events may be asked for and not have come.
+    pub(super) fn flight_events_max(&self) -> usize {
+        (self.flight_bytes_max / self.event_bytes.max(1)).max(1)
+    }
+
+    /// Whether an answer of so many events looks as if a cap had cut it.
+    pub(in crate::machine) fn is_cap(&self, events: usize) -> bool {
+        let is_round = events >= 100 && (events.is_multiple_of(50) || events.is_power_of_two());
+        events >= self.largest_answer && (is_round || self.results_max() == Some(events))
+    }
+}
+
+fn saturate(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,302 @@
+//! Reading windows with `REQ`, page by page, several at the same time.
+
+mod ladder;
+mod page;
+mod pager;
+mod skimmer;
+
+use std::collections::VecDeque;
+
+use zeolite_proto::{EoseHint, Event, Timestamp};
+
+pub(in crate::machine) use self::page::Flaw;
+use self::page::{Page, Report, Sizes};
+pub(in crate::machine) use self::pager::Care;
+use self::pager::Pager;
+use self::skimmer::Skimmer;
+use super::line::{Asker, Ending, Line, RequestId};
+use super::probe::is_far_beyond;
+use super::refusal::{Refusal, Refused};
+use crate::machine::limits::{Limits, PAGES_IN_FLIGHT_MAX};
+use crate::machine::span::Span;
+use crate::machine::window::{Item, PieceKey, Window};
+
+/// Events of a page where the relay states no `max_limit`.
+const PAGE_EVENTS_UNSTATED: usize = 500;
+
+/// The smallest page a relay is asked for after a refusal, and by how much pages shrink at each.
+const PAGE_EVENTS_MIN: usize = 10;
+const PAGE_SHRINKING: usize = 5;
+
+/// Events beyond its limit that a page may have, as some relays know no limit. 16 Ki items of 40 B in
+/// three lists are 2 MB.
+const BEYOND_LIMIT_MAX: usize = 16 * 1024;
+
+#[derive(Debug)]
+pub(in crate::machine) enum PageEvent {
+    Asked,
+    Came(Event, PieceKey),
+    /// All events of the window have come. They are sorted.
+    Read(Window, Vec<Item>),
+    Unread(Window, Flaw),
+    /// The relay shows no event of a piece that was never read.
+    Empty(Window),
+    /// The reading that [`Paging::skim`] began is over, and leaves this span.
+    Skimmed(Window, Option<Span>),
+    /// That reading has passed over a second that fills a page.
+    Crowded(Window),
+    Refused(Window, Refused),
+}
+
+/// What an event of a page means for the connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Taken {
+    Fine,
+    Unasked,
+    /// Only the end of the connection stops this page.
+    Endless,
+}
+
+#[derive(Debug)]
+enum Method {
+    Whole(Box<Pager>),
+    Skim(Skimmer),
+}
+
+#[derive(Debug)]
+struct Reader {
+    window: Window,
+    method: Method,
+    asked: Option<(RequestId, Page)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Paging {
+    limits: Limits,
+    /// Only the first few have requests.
+    readers: VecDeque<Reader>,
+    /// The largest page after a refusal.
+    page_events_max: Option<usize>,
+    events: VecDeque<PageEvent>,
+}
+
+impl Paging {
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self { limits: limits.clone(), ..Self::default() }
+    }
+
+    pub(super) fn poll(&mut self) -> Option<PageEvent> {
+        self.events.pop_front()
+    }
+
+    pub(super) fn read(&mut self, window: Window, care: Care) {
+        let method = Method::Whole(Box::new(Pager::new(window.clone(), care)));
+        self.readers.push_back(Reader { window, method, asked: None });
+    }
+
+    /// Reads about `budget` of the newest events of a window.
+    pub(super) fn skim(&mut self, window: Window, budget: usize) {
+        let method = Method::Skim(Skimmer::new(window.span, budget));
+        self.readers.push_back(Reader { window, method, asked: None });
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.readers.is_empty() && self.events.is_empty()
+    }
+
+    fn pages(&self) -> impl Iterator<Item = &(RequestId, Page)> {
+        self.readers.iter().take(PAGES_IN_FLIGHT_MAX).filter_map(|reader| reader.asked.as_ref())
+    }
+
+    /// Events that were asked for and have not come.
+    pub(super) fn asked(&self) -> usize {
+        self.pages().map(|(_, page)| page.limit.saturating_sub(page.len())).sum()
+    }
+
+    /// Has the pages in flight asked for again.
+    pub(super) fn rewind(&mut self) {
+        self.readers.iter_mut().for_each(|reader| reader.asked = None);
+    }
+
+    pub(super) fn clear(&mut self, line: &mut Line) {
+        self.pages().for_each(|(request, _)| line.close(*request));
+        *self = Self::new(&self.limits);
+    }
+
+    fn sizes(&self, line: &Line) -> Sizes {
+        let known = line.known();
+        let own = self.limits.page_events_max.min(self.limits.ingest_events_max);
+        let others = [known.results_max(), self.page_events_max].into_iter().flatten();
+        let most = others.fold(own, usize::min).max(1);
+        let usual = known.results_max().unwrap_or(PAGE_EVENTS_UNSTATED);
+        Sizes { usual: usual.min(most).min(known.flight_events_max().max(PAGE_EVENTS_MIN)), most }
+    }
+
+    /// Asks for the next page of each window. A page waits for `room` unless `is_alone`.
+    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, line: &mut Line) {
+        let sizes = self.sizes(line);
+        let mut at = 0;
+        while at < self.readers.len().min(PAGES_IN_FLIGHT_MAX) {
+            if self.readers[at].asked.is_some() {
+                at += 1;
+                continue;
+            }
+            self.split(at);
+            let reader = &mut self.readers[at];
+            let page = reader.next(sizes, line).expect("a reader is removed at its last answer");
+            if !line.may_ask() || (room < page.limit && !is_alone) {
+                return;
+            }
+            room = room.saturating_sub(page.limit);
+            is_alone = false;
+            let request = line.ask(Asker::Paging, page.filters());
+            reader.asked = Some((request, page));
+            self.events.push_back(PageEvent::Asked);
+        }
+    }
+
+    fn split(&mut self, at: usize) {
+        let has_room = self.readers.len() < PAGES_IN_FLIGHT_MAX;
+        if let Reader { window, method: Method::Whole(pager), .. } = &mut self.readers[at]
+            && has_room
+            && let Some(older) = pager.split()
+        {
+            let method = Method::Whole(Box::new(older));
+            let window = window.clone();
+            self.readers.push_back(Reader { window, method, asked: None });
+        }
+    }
+
+    fn remove(&mut self, at: usize) {
+        if let Some(Reader { window, method: Method::Skim(skimmer), .. }) = self.readers.remove(at)
+        {
+            self.events.push_back(PageEvent::Skimmed(window, skimmer.rest()));
+        }
+    }
+
+    fn find(&self, request: RequestId) -> Option<usize> {
+        let owns = |reader: &Reader| reader.asked.as_ref().is_some_and(|(id, _)| *id == request);
+        self.readers.iter().take(PAGES_IN_FLIGHT_MAX).position(owns)
+    }
+
+    pub(super) fn take(
+        &mut self,
+        request: RequestId,
+        event: Event,
+        wall: Timestamp,
+        line: &mut Line,
+    ) -> Taken {
+        let Some(at) = self.find(request) else { return Taken::Unasked };
+        let Reader { window, method, asked: Some((_, page)) } = &mut self.readers[at] else {
+            return Taken::Unasked;
+        };
+        if !page.take(event.view()) {
+            return Taken::Unasked;
+        }
+        line.note_progress();
+        let item = (event.created_at(), event.id());
+        let is_new = match method {
+            Method::Whole(pager) => pager.is_new(&item),
+            Method::Skim(_) => page.span.contains(item.0.0),
+        };
+        if is_new {
+            self.events.push_back(PageEvent::Came(event, window.piece.key));
+        }
+        if page.len() <= page.limit + BEYOND_LIMIT_MAX {
+            return Taken::Fine;
+        }
+        // What has come so far is a page like any other.
+        line.close(request);
+        self.end(request, Ending::Answered { hint: EoseHint::More, is_clean: true }, wall, line);
+        Taken::Endless
+    }
+
+    pub(super) fn end(
+        &mut self,
+        request: RequestId,
+        ending: Ending,
+        wall: Timestamp,
+        line: &mut Line,
+    ) {
+        let Some(at) = self.find(request) else { return };
+        let Some((_, mut page)) = self.readers[at].asked.take() else { return };
+        match ending {
+            Ending::Answered { hint, .. } => {
+                page.hint = hint;
+                self.turn(at, &page, wall, line);
+                if self.readers[at].next(self.sizes(line), line).is_none() {
+                    self.remove(at);
+                }
+            }
+            Ending::Refused(refused) if page.filters().len() == 1 => {
+                let may_be_size = !matches!(
+                    refused.kind,
+                    Refusal::Auth | Refusal::LongList | Refusal::RateLimited | Refusal::Crowded
+                );
+                if may_be_size && page.limit > PAGE_EVENTS_MIN {
+                    self.page_events_max = Some(PAGE_EVENTS_MIN.max(page.limit / PAGE_SHRINKING));
+                } else if let Some(Reader { window, .. }) = self.readers.remove(at) {
+                    self.page_events_max = None;
+                    self.events.push_back(PageEvent::Refused(window.over(page.span), refused));
+                }
+            }
+            Ending::Again | Ending::Refused(_) => {
+                if let Method::Whole(pager) = &mut self.readers[at].method {
+                    pager.ask_for_less(&page);
+                }
+            }
+        }
+    }
+
+    fn turn(&mut self, at: usize, page: &Page, wall: Timestamp, line: &mut Line) {
+        if is_far_beyond(page.len(), page.limit * page.filters().len()) {
+            line.known_mut().habits_mut().ignores_limit = true;
+        }
+        // Readers end after a bounded number of pages, so each page is a step toward the end.
+        line.note_gain();
+        let sizes = self.sizes(line);
+        let Reader { window, method, .. } = &mut self.readers[at];
+        let pager = match method {
+            Method::Whole(pager) => pager,
+            Method::Skim(skimmer) => {
+                let second = skimmer.turn(page, line.known()).map(Span::second);
+                return self.events.extend(second.map(|it| PageEvent::Crowded(window.over(it))));
+            }
+        };
+        let mut spawned = Vec::new();
+        for report in pager.turn(page, sizes, wall, line.known_mut()) {
+            match report {
+                Report::Read(span, items) => {
+                    self.events.push_back(PageEvent::Read(window.over(span), items));
+                }
+                Report::Unread(span, flaw) => {
+                    self.events.push_back(PageEvent::Unread(window.over(span), flaw));
+                }
+                Report::Empty => self.events.push_back(PageEvent::Empty(window.clone())),
+                Report::Spawn(span) => {
+                    let method = Method::Whole(Box::new(pager.spawn(span)));
+                    spawned.push(Reader { window: window.over(span), method, asked: None });
+                }
+                Report::Doubt => line.pause(),
+            }
+        }
+        self.readers.extend(spawned);
+    }
+}
+
+impl Reader {
+    fn next(&self, sizes: Sizes, line: &Line) -> Option<Page> {
+        match &self.method {
+            Method::Whole(pager) => pager.next(sizes, line.known()),
+            Method::Skim(skimmer) => {
+                let (span, limit) = skimmer.next(sizes.usual)?;
+                Some(Page::new(
+                    &self.window.piece.filter,
+                    span,
+                    limit,
+                    line.known().habits().bounds,
+                ))
+            }
+        }
+    }
+}

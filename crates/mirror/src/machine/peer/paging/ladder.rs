@@ -1,0 +1,118 @@
+//! Looks below an empty page.
+//!
+//! Some relays apply the limit first, and hide deleted, expired and private events afterwards. A long
+//! run of those makes a page empty although older events exist. So further pages begin ever earlier.
+//! They are asked for several at once. If one has events, bisection finds the latest second from which a page has any. What lies above that
+//! second is then searched in steps that are shorter than a page of hidden events.
+
+use crate::machine::span::Span;
+
+/// The first step down, in seconds. Each is twice the one before, and from a day on four times.
+const FIRST_DEPTH_S: u64 = 4;
+const DAY_S: u64 = 24 * 3600;
+
+/// Pages in the search above the first visible event.
+const FINE_STEPS_MAX: u64 = 128;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Climb {
+    Next,
+    /// Nothing was found.
+    Bottom,
+    /// The time of the newest event that is shown, and what could not be searched above it.
+    Found {
+        newest: u64,
+        unsearched: Option<Span>,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Ladder {
+    top: u64,
+    /// The seconds at which pages are still to begin, the last first.
+    rungs: Vec<u64>,
+    /// The earliest second from which a page was empty.
+    empty_at: u64,
+    /// The latest second from which a page had events, and the time of the newest of them.
+    hit: Option<(u64, u64)>,
+    is_fine: bool,
+    /// The rungs are asked for one by one.
+    is_single: bool,
+}
+
+impl Ladder {
+    /// A search in `span`, from whose end a page was empty. `None` if the span is too short for one.
+    pub(super) fn new(span: Span) -> Option<Self> {
+        let deeper = |depth: &u64| depth.checked_mul(if *depth < DAY_S { 2 } else { 4 });
+        let depths = std::iter::successors(Some(FIRST_DEPTH_S), deeper);
+        let depths = depths.take_while(|depth| *depth < span.until - span.since);
+        let mut rungs: Vec<u64> = depths.map(|depth| span.until - depth).collect();
+        // A page from there shows what lies below the span, and bisection what lies just above that.
+        rungs.extend(Some(span.since).filter(|since| (1..span.until).contains(since)));
+        rungs.reverse();
+        let top = span.until;
+        (!rungs.is_empty()).then_some(Self {
+            top,
+            rungs,
+            empty_at: top,
+            hit: None,
+            is_fine: false,
+            is_single: false,
+        })
+    }
+
+    /// Where the next page begins.
+    pub(super) fn until(&self) -> u64 {
+        match self.hit {
+            Some((hit, _)) => hit.midpoint(self.empty_at),
+            None => self.rungs.last().copied().unwrap_or(self.top),
+        }
+    }
+
+    /// Where further pages begin that the same request may have.
+    pub(super) fn further(&self) -> impl Iterator<Item = u64> {
+        let further = if self.is_single { &[] } else { &self.rungs[..] };
+        further.iter().rev().skip(1).copied()
+    }
+
+    /// Has each request ask for one page from now on.
+    pub(super) fn go_single(&mut self) {
+        self.is_single = true;
+    }
+
+    /// Takes the time of the newest event in the answer for so many pages, if it had one.
+    pub(super) fn take(&mut self, pages: usize, newest: Option<u64>) -> Climb {
+        if newest.is_some() {
+            self.go_single();
+            if pages > 1 {
+                return Climb::Next;
+            }
+        }
+        self.rungs.truncate(self.rungs.len() + 1 - pages);
+        let until = self.until();
+        match newest {
+            Some(newest) => self.hit = Some((until, newest)),
+            None => self.empty_at = until,
+        }
+        let Some((hit, newest)) = self.hit else {
+            self.rungs.pop();
+            return if self.rungs.is_empty() { Climb::Bottom } else { Climb::Next };
+        };
+        if self.empty_at > hit + 1 {
+            return Climb::Next;
+        }
+        if self.is_fine {
+            return Climb::Found { newest, unsearched: None };
+        }
+        // A page of hidden events spans the time from the hit down to its newest event.
+        let step = ((hit - newest) / 2).max(1);
+        if (self.top - hit) / step > FINE_STEPS_MAX {
+            return Climb::Found { newest, unsearched: Span::new(hit + 1, self.top) };
+        }
+        self.rungs = (hit..self.top).step_by(step as usize).chain([self.top]).collect();
+        self.empty_at = self.top + 1;
+        self.hit = None;
+        self.is_fine = true;
+        Climb::Next
+    }
+}

@@ -1,0 +1,507 @@
+//! Reads one span from its end to its beginning, and decides what the pages prove.
+//!
+//! ```text
+//!   Page --nothing new--> Reach --nothing older--> Below --empty--> Ladder --> Narrow --> Done
+//!    ^ |                    |                        |                |          |
+//!    +-+--------------------+------- events ---------+----------------+----------+
+//! ```
+//!
+//! Each page begins a few events before the end of the one before. So no event that shares the last
+//! second is lost, and the overlap shows a relay whose answers differ. A short page proves nothing. A
+//! span is read when a page reaches below it, when the relay says so (NIP-67), or when all ways of asking
+//! for older events bring none.
+
+use std::collections::HashSet;
+
+use zeolite_proto::{EoseHint, Filter, Timestamp};
+
+use super::ladder::{Climb, Ladder};
+use super::page::{Flaw, Page, Report, Sizes};
+use crate::machine::peer::knowledge::{Bounds, Knowledge};
+use crate::machine::span::Span;
+use crate::machine::window::{Item, Window};
+
+/// Events of the first page that the second one has again. Later pages repeat one event in 64.
+const FIRST_OVERLAP: usize = 24;
+
+/// The first page of a piece of which the past is read. Usually little is new.
+const SMALL_LIMIT: usize = 4;
+
+/// By how much the limit grows after a full page.
+const LIMIT_GROWTH: usize = 8;
+
+/// Disagreements of pages until the relay counts as unsteady, and agreements that make up for one.
+const DOUBTS_MAX: u32 = 3;
+const AGREEMENTS_PER_DOUBT: u32 = 8;
+
+/// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
+const STALLS_MAX: u32 = 400;
+
+/// Events that have come and are not reported: three pages of the largest size, 5 MB with `known`.
+const ITEMS_MAX: usize = 64 * 1024;
+
+/// Pages that a span keeps when the older part of it is split off.
+const PAGES_KEPT: u64 = 8;
+
+/// Kinds that most relays hold, for a filter that is narrower than one without kinds.
+const COMMON_KINDS: [u16; 8] = [0, 1, 3, 6, 7, 9735, 10_002, 30_023];
+
+/// What is known of a window before it is read.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::machine) struct Care {
+    /// Nothing of its piece was ever read.
+    pub is_first: bool,
+    /// It is worth further requests when a page is empty. With many pieces only the first ones are.
+    pub is_thorough: bool,
+}
+
+#[derive(Debug)]
+enum Step {
+    Page,
+    /// The second of the cursor again, without `since`: does the answer reach older events?
+    Reach,
+    /// A page without `since` from below the second of the cursor, of which so many events have come.
+    Below {
+        edge: usize,
+    },
+    Ladder(Ladder),
+    /// A narrower filter, since the relay has shown nothing.
+    Narrow,
+    Done,
+}
+
+#[derive(Debug)]
+pub(super) struct Pager {
+    window: Window,
+    care: Care,
+    step: Step,
+    /// All seconds above it are read.
+    cursor: u64,
+    /// The cursor before the latest page. The seconds above it are reported.
+    reported: u64,
+    /// The second at which the next page begins.
+    until: u64,
+    /// The events up to that second that have come.
+    known: HashSet<Item>,
+    /// The events that have come and are not reported.
+    items: Vec<Item>,
+    /// The limit of the next page, if it is not the usual one.
+    limit: Option<usize>,
+    /// Pages that brought something new.
+    pages: u64,
+    /// Seconds that the latest of them spanned.
+    page_seconds: u64,
+    /// The latest of them was smaller than the relay can make them.
+    was_short: bool,
+    doubts: u32,
+    agreements: u32,
+    stalls: u32,
+    /// A page was asked for as if its bounds were inclusive.
+    trusts_bounds: bool,
+    has_narrow_events: bool,
+}
+
+impl Pager {
+    pub(super) fn new(window: Window, care: Care) -> Self {
+        let Span { since, until } = window.span;
+        let is_continuation = !care.is_first && since > 0;
+        Self {
+            window,
+            care,
+            step: Step::Page,
+            cursor: until,
+            reported: until,
+            until,
+            known: HashSet::new(),
+            items: Vec::new(),
+            limit: is_continuation.then_some(SMALL_LIMIT),
+            pages: 0,
+            page_seconds: 0,
+            was_short: false,
+            doubts: 0,
+            agreements: 0,
+            stalls: 0,
+            trusts_bounds: false,
+            has_narrow_events: false,
+        }
+    }
+
+    fn since(&self) -> u64 {
+        self.window.span.since
+    }
+
+    /// Whether an event of a page is wanted, and has not just come.
+    pub(super) fn is_new(&self, item: &Item) -> bool {
+        (self.since()..=self.reported).contains(&item.0.0) && !self.known.contains(item)
+    }
+
+    /// The next request; `None` at the end.
+    pub(super) fn next(&self, sizes: Sizes, known: &Knowledge) -> Option<Page> {
+        let habits = known.habits();
+        let page = |filter: &Filter, since, until, limit| {
+            Page::new(filter, Span { since, until }, limit, habits.bounds)
+        };
+        let filter = &self.window.piece.filter;
+        let since = self.since();
+        // Without `since`, a relay that ignores limits would send all its past.
+        let open = if habits.ignores_limit { since } else { 0 };
+        Some(match &self.step {
+            Step::Page => {
+                page(filter, since, self.until, self.limit.unwrap_or(sizes.usual).min(sizes.most))
+            }
+            Step::Reach => page(filter, open, self.cursor, sizes.most.min(self.known.len() + 2)),
+            Step::Below { .. } => {
+                page(filter, open, self.until, if since == 0 { sizes.usual } else { 2 })
+            }
+            Step::Ladder(ladder) => page(filter, open, ladder.until(), sizes.usual)
+                .with_further(ladder.further(), known.request_bytes_max()),
+            Step::Narrow if filter.kinds.is_none() => {
+                page(&filter.clone().kinds(COMMON_KINDS), since, self.reported, 2)
+            }
+            Step::Narrow => page(filter, since, self.reported, 2),
+            Step::Done => return None,
+        })
+    }
+
+    /// Asks for fewer events or pages at once, since the relay has failed on this many.
+    pub(super) fn ask_for_less(&mut self, page: &Page) {
+        if let Step::Ladder(ladder) = &mut self.step {
+            return ladder.go_single();
+        }
+        self.limit = Some((page.limit / 2).max(SMALL_LIMIT).max(2 * self.known.len()));
+    }
+
+    /// Splits off what lies below the next few pages, to be read at the same time.
+    pub(super) fn split(&mut self) -> Option<Self> {
+        let kept = self.page_seconds.checked_mul(PAGES_KEPT)?;
+        let is_steady = self.pages >= 2 && self.doubts == 0 && self.limit.is_none();
+        let is_long = self.cursor - self.since() > kept.checked_mul(2)?;
+        if !matches!(self.step, Step::Page) || !is_steady || self.was_short || !is_long {
+            return None;
+        }
+        let (older, newer) = self.window.span.cut(self.cursor - kept);
+        self.window.span = newer;
+        let older = self.spawn(older);
+        Some(Self { limit: None, ..older })
+    }
+
+    /// A reader of another span of the same piece.
+    pub(super) fn spawn(&self, span: Span) -> Self {
+        Self::new(self.window.over(span), Care { is_first: false, ..self.care })
+    }
+
+    /// Takes an answer. `wall` is the time of day.
+    pub(super) fn turn(
+        &mut self,
+        page: &Page,
+        sizes: Sizes,
+        wall: Timestamp,
+        known: &mut Knowledge,
+    ) -> Vec<Report> {
+        let mut reports = Vec::new();
+        let out = &mut reports;
+        let inside = Span { since: self.since(), until: page.span.until };
+        self.items.extend(page.within(inside).filter(|item| !self.known.contains(item)));
+        let extent = page.extent(inside);
+        let bounds = &mut known.habits_mut().bounds;
+        self.stalls += 1;
+        self.trusts_bounds |= !page.is_widened;
+        if self.stalls > STALLS_MAX {
+            self.give_up(Flaw::Unsteady, out);
+        } else if self.items.len() > ITEMS_MAX {
+            self.give_up(Flaw::Dense, out);
+        } else if *bounds == Bounds::Exclusive
+            && page.has_second(inside.until + 1)
+            && !page.ignores_until()
+        {
+            *bounds = Bounds::Inclusive;
+        } else {
+            match &mut self.step {
+                Step::Page | Step::Reach => self.take_page(page, sizes, known, out),
+                Step::Below { edge } => {
+                    let edge = *edge;
+                    self.take_below(page, edge, (sizes, wall), known, out);
+                }
+                Step::Ladder(ladder) => {
+                    let climb = ladder.take(
+                        page.filters().len(),
+                        page.extent(page.span).map(|extent| extent.until),
+                    );
+                    self.take_climb(climb, known, out);
+                }
+                Step::Narrow => self.take_narrow(extent.is_some(), out),
+                Step::Done => {}
+            }
+        }
+        reports
+    }
+
+    fn take_page(
+        &mut self,
+        page: &Page,
+        sizes: Sizes,
+        known: &mut Knowledge,
+        out: &mut Vec<Report>,
+    ) {
+        if matches!(self.step, Step::Page)
+            && !page.ignores_until()
+            && !self.agrees(page, known, out)
+        {
+            return;
+        }
+        let inside = Span { since: self.since(), until: page.span.until };
+        if self.pages == 0 && page.is_ascending() && page.hint != EoseHint::Finish {
+            self.leave_newer_events(page, out);
+        }
+        if page.hint == EoseHint::Finish || page.reaches_below(self.since()) {
+            return self.finish(out);
+        }
+        let inside = Span { until: inside.until.min(self.reported), ..inside };
+        if page.within(inside).any(|item| !self.known.contains(&item)) {
+            self.advance(page, inside, sizes, known, out);
+        } else if page.ignores_until() {
+            if page.limit < sizes.most {
+                self.step = Step::Page;
+                self.until = self.cursor;
+                self.limit = Some(sizes.most);
+            } else {
+                self.give_up(Flaw::IgnoresUntil, out);
+            }
+        } else {
+            self.take_repetition(page, sizes, known, out);
+        }
+    }
+
+    /// Compares the beginning of a page with the end of the one before. If they disagree, that one is
+    /// asked for again.
+    fn agrees(&mut self, page: &Page, known: &mut Knowledge, out: &mut Vec<Report>) -> bool {
+        if self.known.is_empty() || self.doubts >= DOUBTS_MAX {
+            return true;
+        }
+        let bounds = &mut known.habits_mut().bounds;
+        if *bounds == Bounds::Unknown {
+            let is_inclusive = page.has_second(self.until);
+            *bounds = if is_inclusive { Bounds::Inclusive } else { Bounds::Exclusive };
+        }
+        if *bounds == Bounds::Exclusive && std::mem::take(&mut self.trusts_bounds) {
+            self.resume_at(self.reported);
+            return false;
+        }
+        let oldest = page.extent(Span::ALL).map_or(0, |extent| extent.since);
+        let overlap = Span::new(self.cursor + 1, self.until);
+        let has_more =
+            overlap.is_some_and(|it| page.within(it).any(|it| !self.known.contains(&it)));
+        let has_less = self.known.iter().any(|item| item.0.0 > oldest && !page.contains(item));
+        if !has_more && !has_less {
+            self.agreements += 1;
+            if self.agreements.is_multiple_of(AGREEMENTS_PER_DOUBT) {
+                self.doubts = self.doubts.saturating_sub(1);
+            }
+            return true;
+        }
+        self.doubts += 1;
+        self.agreements = 0;
+        out.push(Report::Doubt);
+        if self.doubts >= DOUBTS_MAX {
+            out.push(Report::Unread(self.window.span, Flaw::Unsteady));
+        }
+        self.resume_at(self.reported);
+        false
+    }
+
+    /// Has the events from the newest of this page on read by another reader.
+    fn leave_newer_events(&mut self, page: &Page, out: &mut Vec<Report>) {
+        let extent = page.extent(self.window.span);
+        if let Some(newest) = extent.map(|it| it.until).filter(|newest| *newest > self.since()) {
+            let (older, newer) = self.window.span.cut(newest);
+            out.push(Report::Spawn(newer));
+            self.window.span = older;
+            self.reported = older.until;
+            self.resume_at(older.until);
+        }
+    }
+
+    /// Moves the cursor behind a page that has brought something new.
+    fn advance(
+        &mut self,
+        page: &Page,
+        inside: Span,
+        sizes: Sizes,
+        known: &mut Knowledge,
+        out: &mut Vec<Report>,
+    ) {
+        let mut times: Vec<u64> = page.within(inside).map(|(time, _)| time.0).collect();
+        times.sort_unstable();
+        let (Some(&oldest), Some(&newest)) = (times.first(), times.last()) else { return };
+        if oldest < self.cursor {
+            known.habits_mut().hides_events |= self.was_short;
+            self.report_above(self.cursor, out);
+            self.cursor = oldest;
+        }
+        let overlap = if self.doubts > 0 {
+            times.len() / 2
+        } else if self.care.is_first && self.reported == self.window.span.until {
+            FIRST_OVERLAP.min(times.len() / 2)
+        } else {
+            times.len() / 64
+        };
+        self.until = times[overlap].max(self.cursor);
+        self.known.extend(page.within(inside));
+        self.known.retain(|(time, _)| time.0 <= self.until);
+        self.pages += 1;
+        self.page_seconds = (newest - oldest).max(1);
+        self.was_short = page.len() < page.limit.min(known.largest_answer());
+        let grown = self.limit.map(|it| if page.is_full() { it * LIMIT_GROWTH } else { it });
+        self.limit = grown.filter(|limit| *limit < sizes.usual);
+        self.step = Step::Page;
+    }
+
+    /// Takes a page without anything new.
+    fn take_repetition(
+        &mut self,
+        page: &Page,
+        sizes: Sizes,
+        known: &Knowledge,
+        out: &mut Vec<Report>,
+    ) {
+        let may_be_cut = page.is_full() || page.len() >= known.largest_answer();
+        let was_wide = self.until > self.cursor;
+        self.until = self.cursor;
+        self.known.retain(|(time, _)| time.0 <= self.cursor);
+        let edge = self.known.len();
+        // Hidden events may have filled the rest of the page.
+        let is_large = may_be_cut || 2 * edge >= known.largest_answer();
+        let is_page = matches!(self.step, Step::Page);
+        if edge == 0 {
+            self.step = Step::Below { edge };
+        } else if is_page && was_wide && may_be_cut {
+            // The next page begins at the cursor, and has more room.
+        } else if is_page && page.is_full() && page.limit < sizes.most && page.len() >= page.limit {
+            self.limit = Some(page.limit * LIMIT_GROWTH);
+        } else if page.is_full() && may_be_cut {
+            out.push(Report::Unread(Span::second(self.cursor), Flaw::Dense));
+            self.limit = None;
+            self.go_below(Step::Page, out);
+        } else if is_page && is_large && self.since() > 0 && !known.habits().ignores_limit {
+            self.step = Step::Reach;
+        } else {
+            let edge = if is_large { edge } else { 0 };
+            self.go_below(Step::Below { edge }, out);
+        }
+    }
+
+    /// Goes on with the second before that of the cursor.
+    fn go_below(&mut self, step: Step, out: &mut Vec<Report>) {
+        let needs_evidence = matches!(step, Step::Below { edge: 1.. }) && self.cursor > 0;
+        if self.cursor > self.since() {
+            self.resume_at(self.cursor - 1);
+        } else if needs_evidence {
+            self.until = self.cursor - 1;
+        } else {
+            return self.finish(out);
+        }
+        self.step = step;
+    }
+
+    fn take_below(
+        &mut self,
+        page: &Page,
+        edge: usize,
+        (sizes, wall): (Sizes, Timestamp),
+        known: &mut Knowledge,
+        out: &mut Vec<Report>,
+    ) {
+        let has_older = page.extent(page.span).is_some();
+        if edge > 0 && (has_older || known.is_cap(edge)) {
+            // The page of that second has not reached these events, so it was cut.
+            out.push(Report::Unread(Span::second(self.until + 1), Flaw::Dense));
+        }
+        if self.until < self.since() {
+            return self.finish(out);
+        }
+        if has_older || page.ignores_until() {
+            self.step = Step::Page;
+            return self.take_page(page, sizes, known, out);
+        }
+        let is_thorough = self.care.is_thorough || known.habits().hides_events;
+        let rest = Span::new(self.since(), self.cursor.min(wall.0));
+        match rest.filter(|_| is_thorough && page.hint != EoseHint::Finish).and_then(Ladder::new) {
+            Some(ladder) => self.step = Step::Ladder(ladder),
+            None => self.take_climb(Climb::Bottom, known, out),
+        }
+    }
+
+    fn take_climb(&mut self, climb: Climb, known: &mut Knowledge, out: &mut Vec<Report>) {
+        match climb {
+            Climb::Next => {}
+            Climb::Bottom if self.is_blank() && self.care.is_thorough => {
+                out.push(Report::Doubt);
+                self.step = Step::Narrow;
+            }
+            Climb::Bottom => self.finish(out),
+            Climb::Found { newest, unsearched } => {
+                known.habits_mut().hides_events = true;
+                out.extend(unsearched.map(|span| Report::Unread(span, Flaw::Hidden)));
+                if newest < self.since() {
+                    return self.finish(out);
+                }
+                self.limit = None;
+                self.resume_at(newest);
+            }
+        }
+    }
+
+    /// Whether the relay has never shown an event of this piece.
+    fn is_blank(&self) -> bool {
+        self.care.is_first && self.pages == 0
+    }
+
+    fn take_narrow(&mut self, has_events: bool, out: &mut Vec<Report>) {
+        if !has_events {
+            self.finish(out);
+        } else if std::mem::replace(&mut self.has_narrow_events, true) {
+            self.give_up(Flaw::OnlyNarrow, out);
+        } else {
+            self.resume_at(self.reported);
+        }
+    }
+
+    fn resume_at(&mut self, until: u64) {
+        self.cursor = until;
+        self.until = until;
+        self.known.clear();
+        self.was_short = false;
+        self.step = Step::Page;
+    }
+
+    fn report_above(&mut self, second: u64, out: &mut Vec<Report>) {
+        if let Some(span) = Span::new(second + 1, self.reported) {
+            self.report(span, out);
+            self.reported = second;
+            self.stalls = 0;
+        }
+    }
+
+    fn report(&mut self, span: Span, out: &mut Vec<Report>) {
+        let items = self.items.extract_if(.., |(time, _)| time.0 >= span.since);
+        let mut items: Vec<Item> = items.filter(|(time, _)| span.contains(time.0)).collect();
+        items.sort_unstable();
+        items.dedup();
+        out.push(Report::Read(span, items));
+    }
+
+    fn finish(&mut self, out: &mut Vec<Report>) {
+        if self.is_blank() && self.items.is_empty() {
+            out.push(Report::Empty);
+        } else {
+            self.report(Span { since: self.since(), until: self.reported }, out);
+        }
+        self.step = Step::Done;
+    }
+
+    fn give_up(&mut self, flaw: Flaw, out: &mut Vec<Report>) {
+        out.push(Report::Unread(Span { since: self.since(), until: self.cursor }, flaw));
+        self.report(Span { since: self.since(), until: self.reported }, out);
+        self.step = Step::Done;
+    }
+}

@@ -1,0 +1,46 @@
+//! Reads a bounded number of events of a span that was read before, the newest first. It proves nothing:
+//! it only finds events that were back-dated.
+
+use zeolite_proto::EoseHint;
+
+use super::page::Page;
+use crate::machine::peer::knowledge::Knowledge;
+use crate::machine::span::Span;
+
+#[derive(Debug)]
+pub(super) struct Skimmer {
+    /// What is not read yet.
+    rest: Option<Span>,
+    budget: usize,
+    is_spent: bool,
+}
+
+impl Skimmer {
+    pub(super) fn new(span: Span, budget: usize) -> Self {
+        Self { rest: Some(span), budget, is_spent: false }
+    }
+
+    pub(super) fn rest(&self) -> Option<Span> {
+        self.rest
+    }
+
+    /// The span and the limit of the next page; `None` at the end.
+    pub(super) fn next(&self, usual: usize) -> Option<(Span, usize)> {
+        self.rest.filter(|_| !self.is_spent).map(|rest| (rest, self.budget.min(usual).max(2)))
+    }
+
+    /// Takes a page. Returns a second that it passes over, although the page may have cut it.
+    pub(super) fn turn(&mut self, page: &Page, known: &Knowledge) -> Option<u64> {
+        let rest = self.rest?;
+        let is_last = page.hint == EoseHint::Finish || page.reaches_below(rest.since);
+        self.rest = page.extent(rest).filter(|_| !is_last).and_then(|extent| {
+            // The oldest second may be cut. It is read again, unless that would bring the same page.
+            let step = u64::from(extent.since == rest.until);
+            Span::new(rest.since, extent.since.checked_sub(step)?)
+        });
+        self.budget = self.budget.saturating_sub(page.len());
+        self.is_spent = self.budget == 0;
+        let may_be_cut = page.is_full() || 2 * page.len() >= known.largest_answer();
+        (may_be_cut && page.len() > 1 && !page.reaches_below(rest.until)).then_some(rest.until)
+    }
+}

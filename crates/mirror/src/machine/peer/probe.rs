@@ -1,0 +1,106 @@
+//! One small request whose answer is evidence about a relay. Its events are not mirrored.
+
+use zeolite_proto::{Event, Filter};
+
+use super::line::{Asker, Ending, Line, RequestId};
+use super::refusal::Refused;
+
+/// Events beyond the limit after which a relay is not listened to any more.
+const BEYOND_LIMIT_MAX: usize = 1000;
+
+/// The same in bytes of records.
+const BYTES_MAX: usize = 8 << 20;
+
+/// The events of an answer, of which the times need not match, or why there is none.
+pub(in crate::machine) type Probed = Result<Vec<Event>, Refused>;
+
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    filter: Option<Filter>,
+    /// The same without `since` and `until`.
+    timeless: Filter,
+    request: Option<RequestId>,
+    events: Vec<Event>,
+    bytes: usize,
+    result: Option<Probed>,
+}
+
+impl Probe {
+    pub(super) fn poll(&mut self) -> Option<Probed> {
+        self.result.take()
+    }
+
+    /// Begins a probe in place of the latest.
+    pub(super) fn begin(&mut self, filter: Filter, line: &mut Line) {
+        self.cancel(line);
+        self.timeless = Filter { since: None, until: None, ..filter.clone() };
+        self.filter = Some(filter);
+    }
+
+    pub(super) fn cancel(&mut self, line: &mut Line) {
+        if let Some(request) = self.request {
+            line.close(request);
+        }
+        *self = Self::default();
+    }
+
+    /// Has the request sent again.
+    pub(super) fn rewind(&mut self) {
+        self.request = None;
+        self.events.clear();
+        self.bytes = 0;
+    }
+
+    pub(super) fn pump(&mut self, line: &mut Line) {
+        if let Some(filter) = &self.filter
+            && self.request.is_none()
+            && line.may_ask()
+        {
+            self.request = Some(line.ask(Asker::Probe, std::slice::from_ref(filter)));
+        }
+    }
+
+    fn limit(&self) -> usize {
+        self.timeless.limit.map_or(0, |limit| limit as usize)
+    }
+
+    /// False if the event was not asked for.
+    pub(super) fn take(&mut self, event: Event, line: &mut Line) -> bool {
+        if !self.timeless.matches(event.view()) {
+            return false;
+        }
+        line.note_progress();
+        self.bytes += event.record_bytes();
+        self.events.push(event);
+        if self.events.len() > self.limit() + BEYOND_LIMIT_MAX || self.bytes > BYTES_MAX {
+            line.known_mut().habits_mut().floods |= self.events.len() > self.limit();
+            self.finish(line);
+        }
+        true
+    }
+
+    pub(super) fn end(&mut self, ending: Ending, line: &mut Line) {
+        match ending {
+            Ending::Answered { .. } => self.finish(line),
+            Ending::Again => self.rewind(),
+            Ending::Refused(refused) => {
+                self.cancel(line);
+                self.result = Some(Err(refused));
+            }
+        }
+    }
+
+    fn finish(&mut self, line: &mut Line) {
+        if is_far_beyond(self.events.len(), self.limit()) {
+            line.known_mut().habits_mut().ignores_limit = true;
+        }
+        let events = std::mem::take(&mut self.events);
+        self.cancel(line);
+        self.result = Some(Ok(events));
+    }
+}
+
+/// Whether so many events show that a relay ignores limits. A few new ones may join any answer.
+pub(super) fn is_far_beyond(events: usize, limit: usize) -> bool {
+    events > limit + limit / 4 + 16
+}

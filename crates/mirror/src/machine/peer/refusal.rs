@@ -1,0 +1,215 @@
+//! Recognises the reason of a refusal from the texts that relays use. A prefix of NIP-01 decides
+//! whether it is final; words only tell what a smaller or later request may change.
+
+/// The kinds of refusal, each with its own reaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::machine) enum Refusal {
+    /// The message or its answer is too large. A smaller request may be answered.
+    TooLarge,
+    /// A list of the filter has too many values.
+    LongList,
+    /// Messages come too fast.
+    RateLimited,
+    /// Too many requests are open.
+    Crowded,
+    /// The relay has a fault that may pass.
+    Failed,
+    /// The text does not tell whether the same request may be answered later.
+    Unclear,
+    /// The relay requires a login.
+    Auth,
+    /// Every request of this kind is refused.
+    Final,
+}
+
+impl Refusal {
+    /// Whether the same request may be answered later.
+    pub(in crate::machine) fn may_pass(self) -> bool {
+        matches!(self, Self::RateLimited | Self::Crowded | Self::Failed | Self::Unclear)
+    }
+}
+
+/// A refusal, and the relay's words for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::machine) struct Refused {
+    pub kind: Refusal,
+    pub text: String,
+}
+
+impl Refused {
+    pub(in crate::machine) fn new(kind: Refusal, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+}
+
+const PREFIXES: &str = "\
+    duplicate, pow, blocked, rate-limited, invalid, restricted, mute, error, auth-required, \
+    unsupported, closed, policy";
+
+const LIST_WORDS: &str = "kinds, authors, pubkeys, ids, tags, tag values, filter items, keys";
+
+const EXCESS_WORDS: &str =
+    "too many, too long, too large, too big, exceed, more than, max, at most";
+
+const SIZE_WORDS: &str = "\
+    too many results, too many records, too many events, too many items, too many elements, \
+    too many matching, too many filters, too large, too big, too long, too broad, result set, \
+    query results, max size, size limit, size exceed, maximum size";
+
+const CROWD_WORDS: &str = "\
+    too many concurrent, too many open, too many subscriptions, too many sessions, too many active, \
+    open subscriptions, subscription limit, max subscriptions, concurrent subscription";
+
+const RATE_WORDS: &str = "\
+    rate-limit, rate limit, ratelimit, too many requests, too many messages, too many connections, \
+    too fast, too quickly, slow down, throttl";
+
+const FAULT_WORDS: &str = "\
+    try again, busy, overloaded, restart, shutting down, timeout, timed out, unavailable, \
+    temporar, database, internal, failed, locked";
+
+/// Words of a request that was not understood, or never will be carried out.
+const UNSUPPORTED_WORDS: &str = "\
+    unknown, unrecogni, unsupported, not supported, not implemented, invalid, bad msg, bad req, \
+    bad message, could not parse, message type, command, disabled, protocol";
+
+/// Other words by which a notice is a complaint.
+const COMPLAINT_WORDS: &str = "\
+    error, reject, refus, denied, not allowed, forbidden, cannot, can't, could not, too many, \
+    exceed, must";
+
+fn has(text: &str, words: &str) -> bool {
+    // "blocked" is no sign of a locked database.
+    let starts_word = |at: usize| !text[..at].ends_with(|c: char| c.is_ascii_alphabetic());
+    words.split(", ").any(|word| text.match_indices(word).any(|(at, _)| starts_word(at)))
+}
+
+/// The word that begins a text (NIP-01, NIP-42), or "other", so that no relay can add entries to the
+/// counts. strfry puts `ERROR: ` before it.
+pub(in crate::machine) fn prefix(text: &str) -> &'static str {
+    let text = text.strip_prefix("ERROR: ").unwrap_or(text);
+    let first = text.split(':').next().unwrap_or_default().trim();
+    PREFIXES.split(", ").find(|word| word.eq_ignore_ascii_case(first)).unwrap_or("other")
+}
+
+impl Refusal {
+    /// Reads the text of a `NEG-ERR` or `CLOSED`, and the cap behind the text of a `NEG-ERR`.
+    pub(super) fn of_request(text: &str, cap: Option<u64>) -> Self {
+        let prefix = prefix(text);
+        let text = &text.to_ascii_lowercase();
+        match prefix {
+            "auth-required" | "restricted" => Self::Auth,
+            _ if has(text, CROWD_WORDS) => Self::Crowded,
+            "rate-limited" => Self::RateLimited,
+            _ if has(text, LIST_WORDS) && has(text, EXCESS_WORDS) => Self::LongList,
+            _ if cap.is_some_and(|cap| cap > 0) || has(text, SIZE_WORDS) => Self::TooLarge,
+            "blocked" | "invalid" | "pow" | "mute" | "unsupported" | "duplicate" => Self::Final,
+            _ if has(text, RATE_WORDS) => Self::RateLimited,
+            "closed" => Self::Failed,
+            _ if has(text, FAULT_WORDS) => Self::Failed,
+            _ if has(text, UNSUPPORTED_WORDS) => Self::Final,
+            "error" => Self::Failed,
+            _ => Self::Unclear,
+        }
+    }
+
+    /// Reads the text of an `OK false`. Without a prefix it is final, unless it asks for patience.
+    pub(super) fn of_event(text: &str) -> Self {
+        match (prefix(text), Self::of_request(text, None)) {
+            ("auth-required", _) => Self::Auth,
+            ("rate-limited", _) | ("error" | "other", Self::RateLimited) => Self::RateLimited,
+            (_, Self::TooLarge) => Self::TooLarge,
+            ("error", _) | ("other", Self::Failed) => Self::Failed,
+            _ => Self::Final,
+        }
+    }
+
+    /// Reads a `NOTICE`; `None` if it does not sound like a complaint.
+    pub(super) fn of_notice(text: &str) -> Option<Self> {
+        match Self::of_request(text, None) {
+            Self::Unclear => {
+                has(&text.to_ascii_lowercase(), COMPLAINT_WORDS).then_some(Self::Unclear)
+            }
+            refusal => Some(refusal),
+        }
+    }
+}
+
+/// Whether a `NOTICE` says that a message of NIP-77 was not understood.
+pub(super) fn denies_negentropy(text: &str) -> bool {
+    let is_permanent = matches!(Refusal::of_request(text, None), Refusal::Final | Refusal::Unclear);
+    let text = &text.to_ascii_lowercase();
+    is_permanent && (has(text, "neg-, negentropy, nip-77, nip77") || has(text, UNSUPPORTED_WORDS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Refusal::*;
+    use super::*;
+
+    #[test]
+    fn refusals_of_requests_are_read_by_prefix_and_words() {
+        for (text, cap, expected) in [
+            ("blocked: too many query results", None, TooLarge),
+            ("blocked: no", Some(1000), TooLarge),
+            ("blocked: no", Some(0), Final),
+            ("error: Result set larger than allowed", None, TooLarge),
+            ("blocked: this filter is too broad", None, TooLarge),
+            ("too many kinds", None, LongList),
+            ("invalid: at most 10 authors", None, LongList),
+            ("blocked: sync is off", None, Final),
+            ("blocked: not a member, try again after paying", None, Final),
+            ("ERROR: blocked: slow down", None, Final),
+            ("too many requests", None, RateLimited),
+            ("rate-limited: too many events", None, RateLimited),
+            ("ERROR: too many concurrent REQs", None, Crowded),
+            ("blocked: more than 20 open subscriptions", None, Crowded),
+            ("auth-required: log in first", None, Auth),
+            ("ERROR: auth-required: log in first", None, Auth),
+            ("restricted: members only", None, Auth),
+            ("error: the database is restarting", None, Failed),
+            ("error: oops", None, Failed),
+            ("closed: unknown subscription handle", None, Failed),
+            ("error: unsupported filter", None, Final),
+            ("PROTOCOL-ERROR", None, Final),
+            ("invalid: limit 0", None, Final),
+            ("you are blocked", None, Unclear),
+            ("", None, Unclear),
+        ] {
+            assert_eq!(Refusal::of_request(text, cap), expected, "{text:?} {cap:?}");
+        }
+    }
+
+    #[test]
+    fn the_prefix_decides_whether_an_event_is_sent_again() {
+        for (text, expected) in [
+            ("rate-limited: slow down", RateLimited),
+            ("slow down", RateLimited),
+            ("blocked: slow down and try again", Final),
+            ("restricted: try again after paying", Final),
+            ("pow: try again with more work", Final),
+            ("error: could not store it", Failed),
+            ("error: event too large", TooLarge),
+            ("ERROR: auth-required: who are you?", Auth),
+            ("no", Final),
+        ] {
+            assert_eq!(Refusal::of_event(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn notices_are_told_from_greetings() {
+        for (text, expected, denies) in [
+            ("ERROR: bad msg: negentropy disabled", Some(Final), true),
+            ("unknown message type NEG-OPEN", Some(Final), true),
+            ("invalid: could not parse your message", Some(Final), true),
+            ("NIP-77? Not here", None, true),
+            ("too many requests", Some(RateLimited), false),
+            ("request rejected", Some(Unclear), false),
+            ("welcome to this relay", None, false),
+        ] {
+            assert_eq!(Refusal::of_notice(text), expected, "{text:?}");
+            assert_eq!(denies_negentropy(text), denies, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The NIP-77 session at a relay: one question at a time, and the time until the first answer.
+
+use std::time::Duration;
+
+use zeolite_proto::Filter;
+
+use super::line::{Asker, Ending, Line};
+use super::refusal::{Refusal, Refused};
+use super::wire;
+use crate::machine::limits::FRAME_BYTES_MAX;
+
+/// Connections in a row that are lost at the first message of a session until that counts as a
+/// refusal.
+const DROPS_MAX: u32 = 2;
+
+#[derive(Debug)]
+pub(in crate::machine) enum SessionEvent {
+    Answer(Vec<u8>),
+    /// The session is over, and another one may succeed.
+    Interrupted,
+    Refused(Refused),
+}
+
+#[derive(Debug)]
+struct Open {
+    sub: Box<str>,
+    filter: Filter,
+    /// The next question, until the line lets it go.
+    held: Option<Vec<u8>>,
+    /// Whether the relay has the session, as far as is known.
+    is_sent: bool,
+    is_answered: bool,
+    /// When the question was sent whose answer is due, and its bytes.
+    asked: Option<(Duration, usize)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    open: Option<Open>,
+    event: Option<SessionEvent>,
+    drops: u32,
+    /// The relay's words when it ended the latest session.
+    refusal: Option<String>,
+}
+
+impl Session {
+    pub(super) fn poll(&mut self) -> Option<SessionEvent> {
+        self.event.take()
+    }
+
+    /// Begins a session in place of the latest. Returns the most bytes that its messages may have.
+    pub(super) fn begin(&mut self, filter: Filter, line: &mut Line) -> usize {
+        self.close(line);
+        // With the filter and the rest, as hex, it must pass the relay's limit.
+        let beside = 100 + filter.to_string().len();
+        let by_relay = line.known().request_bytes_max().saturating_sub(beside) / 2;
+        let (_, sub) = line.new_sub('n');
+        self.open =
+            Some(Open { sub, filter, held: None, is_sent: false, is_answered: false, asked: None });
+        by_relay.clamp(4096, FRAME_BYTES_MAX)
+    }
+
+    pub(super) fn ask(&mut self, question: Vec<u8>) {
+        if let Some(open) = &mut self.open {
+            open.held = Some(question);
+        }
+    }
+
+    pub(super) fn close(&mut self, line: &mut Line) {
+        self.event = None;
+        if let Some(open) = self.open.take().filter(|open| open.is_sent) {
+            line.close_sub(wire::neg_close(&open.sub));
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, line: &mut Line) {
+        let was_opening = self.is_opening();
+        let Some(open) = self.open.take_if(|open| open.is_sent) else { return };
+        if let Some((_, bytes)) = open.asked {
+            line.suspect_size(bytes);
+        }
+        self.drops += u32::from(was_opening);
+        self.event = Some(if was_opening && self.drops >= DROPS_MAX {
+            line.note_gain();
+            let text = "the connection is lost at each NEG-OPEN";
+            SessionEvent::Refused(Refused::new(Refusal::Final, text))
+        } else {
+            SessionEvent::Interrupted
+        });
+    }
+
+    pub(super) fn owns(&self, sub: &str) -> bool {
+        self.open.as_ref().is_some_and(|open| *open.sub == *sub)
+    }
+
+    pub(super) fn asked_at(&self) -> Option<Duration> {
+        self.open.as_ref()?.asked.map(|(at, _)| at)
+    }
+
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.refusal.clone()
+    }
+
+    pub(super) fn is_answered(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.is_answered)
+    }
+
+    /// Whether the very first answer is due.
+    pub(super) fn is_opening(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.asked.is_some() && !open.is_answered)
+    }
+
+    /// When the very first answer is late. Relays without NIP-77 may not answer at all.
+    pub(super) fn deadline(&self, line: &Line) -> Option<Duration> {
+        self.asked_at().filter(|_| self.is_opening()).map(|at| at + line.timeout())
+    }
+
+    pub(super) fn pump(&mut self, line: &mut Line) {
+        if self.deadline(line).is_some_and(|at| line.now() >= at) {
+            line.note_progress();
+            self.give_up(Refused::new(Refusal::Final, "no answer to NEG-OPEN"), line);
+        }
+        let Some(open) = self.open.as_mut().filter(|_| line.may_send()) else { return };
+        let Some(question) = open.held.take() else { return };
+        let text = if open.is_sent {
+            wire::neg_msg(&open.sub, &question)
+        } else {
+            wire::neg_open(&open.sub, &open.filter, &question)
+        };
+        open.is_sent = true;
+        open.asked = Some((line.now(), text.len()));
+        line.send(text);
+    }
+
+    pub(super) fn take_answer(&mut self, hex: &str, line: &mut Line) {
+        let Some(open) = &mut self.open else { return };
+        let Some((sent_at, bytes)) = open.asked.take() else { return };
+        open.is_answered = true;
+        self.drops = 0;
+        self.refusal = None;
+        line.note_progress();
+        line.note_answer(Asker::Session, sent_at, bytes);
+        match wire::unhex(hex) {
+            Some(answer) => self.event = Some(SessionEvent::Answer(answer)),
+            None => self.give_up(Refused::new(Refusal::Final, "frames are not hex"), line),
+        }
+    }
+
+    /// The relay has ended the session.
+    pub(super) fn take_refusal(&mut self, refused: Refused, line: &mut Line) {
+        let sent_at = self.asked_at().unwrap_or(line.now());
+        self.open = None;
+        line.note_progress();
+        self.judge(sent_at, refused, line);
+    }
+
+    /// Ends a session that the relay may still have.
+    pub(super) fn give_up(&mut self, refused: Refused, line: &mut Line) {
+        let sent_at = self.asked_at().unwrap_or(line.now());
+        if self.is_opening() && refused.kind == Refusal::Final {
+            // A relay that does not know NEG-OPEN would complain about NEG-CLOSE too.
+            self.open = None;
+        }
+        self.close(line);
+        self.judge(sent_at, refused, line);
+    }
+
+    fn judge(&mut self, sent_at: Duration, mut refused: Refused, line: &mut Line) {
+        line.trouble(format!("no reconciliation: {}", refused.text));
+        self.refusal = Some(refused.text.clone());
+        if refused.kind == Refusal::Unclear {
+            // Pages are another way, so that nothing is lost by taking it for final.
+            refused.kind = Refusal::Final;
+        }
+        self.event = Some(match line.judge(Asker::Session, sent_at, refused) {
+            Ending::Refused(refused) => SessionEvent::Refused(refused),
+            _ => SessionEvent::Interrupted,
+        });
+    }
+}

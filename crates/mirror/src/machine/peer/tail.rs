@@ -1,0 +1,287 @@
+//! The live subscriptions at a relay. They are opened before the sets are compared, so that nothing is
+//! missed meanwhile. They have no `since`, which would hide back-dated events.
+
+use std::time::Duration;
+
+use zeolite_proto::{Filter, Timestamp};
+
+use super::knowledge::LiveForm;
+use super::line::{Asker, Ending, Line, RequestId};
+use super::pace::Backoff;
+use super::probe::is_far_beyond;
+use super::refusal::{Refusal, Refused};
+use crate::machine::limits::{BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX};
+use crate::machine::lists::{List, ListLimits};
+
+/// Subscriptions that stay free for the catch-up.
+const SUBSCRIPTIONS_FREE: usize = 2;
+
+/// Stored events after which a relay that ignores the limit is not listened to any more.
+const STORED_MAX: usize = 2000;
+
+#[derive(Debug)]
+enum State {
+    /// It is to be opened at this time.
+    Closed {
+        retry_at: Duration,
+    },
+    /// Its `EOSE` is due.
+    Opening {
+        id: RequestId,
+        since: Duration,
+        stored: usize,
+    },
+    Live {
+        id: RequestId,
+        since: Duration,
+    },
+    /// There is no room for it, or it needs a login that is missing.
+    Off,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    filters: Vec<Filter>,
+    state: State,
+    backoff: Backoff,
+    /// The relay has refused or ended it, and nothing waits for it any more.
+    refusal: Option<Refused>,
+}
+
+impl Subscription {
+    fn id(&self) -> Option<RequestId> {
+        match self.state {
+            State::Opening { id, .. } | State::Live { id, .. } => Some(id),
+            State::Closed { .. } | State::Off => None,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Tail {
+    /// Empty if nothing is followed.
+    filters: Vec<Filter>,
+    jitter: f64,
+    subscriptions: Vec<Subscription>,
+    /// The limits by which the subscriptions were made; `None` if they are still to be made.
+    made_for: Option<ListLimits>,
+    /// How often the number of filters in a request was halved.
+    halvings: u32,
+    /// A subscription has opened after a pause, in which events may have been missed.
+    has_gap: bool,
+}
+
+impl Tail {
+    pub(super) fn new(jitter: f64) -> Self {
+        Self { jitter, ..Self::default() }
+    }
+
+    pub(super) fn follow(&mut self, filters: Vec<Filter>) {
+        self.filters = filters;
+    }
+
+    /// Has all subscriptions opened anew.
+    pub(super) fn restart(&mut self, line: &mut Line) {
+        for id in self.subscriptions.drain(..).filter_map(|subscription| subscription.id()) {
+            line.close(id);
+        }
+        self.made_for = None;
+    }
+
+    pub(super) fn take_gap(&mut self) -> bool {
+        std::mem::take(&mut self.has_gap)
+    }
+
+    /// Whether the first attempt to subscribe is still under way.
+    pub(super) fn is_opening(&self) -> bool {
+        let is_first = |subscription: &Subscription| {
+            matches!(subscription.state, State::Closed { .. } | State::Opening { .. })
+                && subscription.refusal.is_none()
+        };
+        (self.made_for.is_none() && !self.filters.is_empty())
+            || self.subscriptions.iter().any(is_first)
+    }
+
+    /// Whether every new event that matches arrives.
+    pub(super) fn is_whole(&self) -> bool {
+        let is_live = |it: &Subscription| matches!(it.state, State::Live { .. });
+        !self.subscriptions.is_empty() && self.subscriptions.iter().all(is_live)
+    }
+
+    /// Why not every new event arrives.
+    pub(super) fn refusal(&self) -> Option<&Refused> {
+        self.subscriptions.iter().find_map(|subscription| subscription.refusal.as_ref())
+    }
+
+    pub(super) fn deadlines(&self, line: &Line) -> impl Iterator<Item = Duration> {
+        let eose_max = TAIL_EOSE_MAX.min(line.timeout());
+        self.subscriptions.iter().filter_map(move |subscription| match subscription.state {
+            State::Closed { retry_at } => Some(retry_at),
+            State::Opening { since, .. } => Some(since + eose_max),
+            State::Live { .. } | State::Off => None,
+        })
+    }
+
+    pub(super) fn pump(&mut self, wall: Timestamp, line: &mut Line) {
+        if self.filters.is_empty() || !line.is_up() {
+            return;
+        }
+        if self.made_for != Some(line.known().lists()) {
+            self.make(line);
+        }
+        let slots = line.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
+        let eose_max = TAIL_EOSE_MAX.min(line.timeout());
+        let now = line.now();
+        for (at, subscription) in self.subscriptions.iter_mut().enumerate() {
+            match subscription.state {
+                State::Off => {}
+                _ if at >= slots => {
+                    subscription.id().into_iter().for_each(|id| line.close(id));
+                    let text = format!("the filter needs more than {slots} subscriptions");
+                    subscription.refusal = Some(Refused::new(Refusal::Crowded, text));
+                    subscription.state = State::Off;
+                }
+                State::Closed { retry_at } if now >= retry_at && line.may_ask() => {
+                    let form = line.known().habits().live_form;
+                    let filters = subscription.filters.iter().map(|it| live(it, form, wall));
+                    let id = line.ask(Asker::Tail, &filters.collect::<Vec<_>>());
+                    subscription.state = State::Opening { id, since: now, stored: 0 };
+                }
+                State::Opening { id, since, .. } if now >= since + eose_max => {
+                    let text = "the upstream does not end the stored part of the live subscription";
+                    line.trouble(text.to_owned());
+                    // It may be live nevertheless.
+                    line.take_for_live(id);
+                    subscription.state = State::Live { id, since: now };
+                    self.has_gap |= subscription.refusal.take().is_some();
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Packs the pieces of the filters into as few requests as the relay takes.
+    fn make(&mut self, line: &mut Line) {
+        self.has_gap |= !self.subscriptions.is_empty();
+        self.restart(line);
+        let lists = line.known().lists();
+        self.made_for = Some(lists);
+        let filters_max = (FILTERS_MAX >> self.halvings).max(1);
+        let bytes_max = line.known().request_bytes_max() - 64;
+        let mut bytes = 0;
+        for piece in self.filters.iter().flat_map(|filter| lists.split(filter)) {
+            // With its limit or its time.
+            let piece_bytes = piece.to_string().len() + 32;
+            bytes += piece_bytes;
+            match self.subscriptions.last_mut() {
+                Some(last) if last.filters.len() < filters_max && bytes <= bytes_max => {
+                    last.filters.push(piece);
+                }
+                _ => {
+                    bytes = piece_bytes;
+                    self.subscriptions.push(Subscription {
+                        filters: vec![piece],
+                        state: State::Closed { retry_at: line.now() },
+                        backoff: Backoff::default(),
+                        refusal: None,
+                    });
+                }
+            }
+        }
+    }
+
+    fn find(&self, id: RequestId) -> Option<usize> {
+        self.subscriptions.iter().position(|subscription| subscription.id() == Some(id))
+    }
+
+    pub(super) fn note_event(&mut self, id: RequestId, line: &mut Line) {
+        let Some(at) = self.find(id) else { return };
+        let State::Opening { stored, .. } = &mut self.subscriptions[at].state else { return };
+        *stored += 1;
+        if *stored >= STORED_MAX && ask_for_less(line) {
+            self.restart(line);
+        }
+    }
+
+    pub(super) fn end(&mut self, id: RequestId, ending: Ending, line: &mut Line) {
+        let Some(at) = self.find(id) else { return };
+        let subscription = &mut self.subscriptions[at];
+        let now = line.now();
+        match ending {
+            Ending::Answered { .. } => {
+                if let State::Opening { stored, .. } = subscription.state
+                    && is_far_beyond(stored, subscription.filters.len())
+                {
+                    ask_for_less(line);
+                }
+                subscription.state = State::Live { id, since: now };
+                self.has_gap |= subscription.refusal.take().is_some();
+            }
+            Ending::Again => subscription.state = State::Closed { retry_at: now },
+            Ending::Refused(refused) => self.refuse(at, refused, line),
+        }
+    }
+
+    fn refuse(&mut self, at: usize, refused: Refused, line: &mut Line) {
+        line.trouble(format!("the live subscription is refused: {}", refused.text));
+        let now = line.now();
+        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
+        let subscription = &mut self.subscriptions[at];
+        if let State::Live { since, .. } = subscription.state {
+            if now >= since + BACKOFF_MAX {
+                subscription.backoff.reset();
+            } else if is_zero {
+                // Some relays end a subscription that asks for nothing stored right after its `EOSE`.
+                ask_for_less(line);
+            }
+        } else if subscription.refusal.is_none() && self.try_another_form(at, &refused, line) {
+            return self.restart(line);
+        }
+        let subscription = &mut self.subscriptions[at];
+        subscription.state = if refused.kind == Refusal::Auth {
+            State::Off
+        } else {
+            State::Closed { retry_at: now + subscription.backoff.next(self.jitter) }
+        };
+        subscription.refusal = Some(refused);
+    }
+
+    /// Changes what the relay may have disliked. False if nothing is left to change.
+    fn try_another_form(&mut self, at: usize, refused: &Refused, line: &mut Line) -> bool {
+        let filters = &self.subscriptions[at].filters;
+        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
+        match refused.kind {
+            Refusal::Final | Refusal::Unclear if is_zero => return ask_for_less(line),
+            Refusal::Final | Refusal::Unclear | Refusal::TooLarge if filters.len() > 1 => {
+                self.halvings += 1;
+                return true;
+            }
+            Refusal::LongList | Refusal::TooLarge => {}
+            _ => return false,
+        }
+        let mut lists = line.known().lists();
+        let Some(largest) = filters.iter().max_by_key(|it| it.value_count()) else { return false };
+        let Some(list) = List::to_blame(largest, &refused.text) else { return false };
+        lists.shorten(list, largest);
+        let is_few = self.filters.iter().all(|filter| lists.count(filter) <= PIECES_MAX);
+        if is_few {
+            line.known_mut().set_lists(lists);
+        }
+        is_few
+    }
+}
+
+/// Goes on to the next way of asking for no stored events. False if there is none.
+fn ask_for_less(line: &mut Line) -> bool {
+    let form = &mut line.known_mut().habits_mut().live_form;
+    let before = *form;
+    *form = if before == LiveForm::LimitZero { LiveForm::LimitOne } else { LiveForm::SinceNow };
+    *form != before
+}
+
+fn live(filter: &Filter, form: LiveForm, wall: Timestamp) -> Filter {
+    let limit = Some(u64::from(form != LiveForm::LimitZero));
+    let since =
+        if form == LiveForm::SinceNow { filter.since.max(Some(wall)) } else { filter.since };
+    Filter { limit, since, ..filter.clone() }
+}

@@ -1,0 +1,71 @@
+//! What a mirror keeps across restarts, so that it reads nothing twice.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::coverage::Covered;
+use super::peer::Habits;
+use super::span::Span;
+use super::window::PieceKey;
+
+/// What a mirror has learned about one upstream: how it behaves, which spans of time were read, and
+/// which events are not worth asking for.
+///
+/// It holds only what the local side had answered when [`Machine::record`](super::Machine::record) was
+/// called. Pass it to a later machine only if the local side still has all of that.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    pub(super) habits: Habits,
+    pub(super) pieces: BTreeMap<PieceKey, Covered>,
+    pub(super) state: State,
+    pub(super) ids: IdLists,
+}
+
+/// The circumstances under which a record was made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// The time of day at which the latest audit began.
+    pub audited_at: Option<u64>,
+    /// The same for the oldest of the outdated and withheld ids.
+    pub ids_since: Option<u64>,
+    /// The beginning of the ids whose presence at the upstream is checked next.
+    pub present_cursor: u64,
+    /// What was read, and whether events were withheld, without a login, which may show more.
+    pub anonymous_span: Option<Span>,
+    pub has_anonymous_ids: bool,
+    /// The rules of the local side have refused events.
+    pub has_blocked: bool,
+}
+
+/// The beginnings of ids, one after the other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct IdLists {
+    /// 16 bytes each.
+    #[serde(with = "base64_text")]
+    pub outdated: Vec<u8>,
+    /// 16 bytes each.
+    #[serde(with = "base64_text")]
+    pub withheld: Vec<u8>,
+    /// 8 bytes each.
+    #[serde(with = "base64_text")]
+    pub present: Vec<u8>,
+}
+
+mod base64_text {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+        STANDARD.decode(String::deserialize(from)?).map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,137 @@
+//! Passes what the relays report on to the other parts of the machine.
+
+use zeolite_proto::Event;
+
+use super::into_relay::IntoEvent;
+use super::peer::{DownloadEvent, PageEvent, PeerEvent, SessionEvent};
+use super::progress::{Cause, End};
+use super::transfers::Origin;
+use super::verdict::Observation;
+use super::{Link, Machine};
+
+impl Machine {
+    /// False if there were none.
+    pub(super) fn take_peer_events(&mut self) -> bool {
+        let mut are_any = false;
+        while self.link != Link::Over
+            && let Some(event) = self.peer.poll()
+        {
+            are_any = true;
+            self.take_peer_event(event);
+        }
+        are_any
+    }
+
+    fn take_peer_event(&mut self, event: PeerEvent) {
+        match event {
+            PeerEvent::Live(event) => self.receive(event, Origin::Live),
+            PeerEvent::Download(DownloadEvent::Came(event)) => self.receive(event, Origin::Fetched),
+            PeerEvent::Page(PageEvent::Came(event, piece)) => {
+                self.receive(event, Origin::Paged(piece))
+            }
+            PeerEvent::Unasked => self.transfers.counts_mut().unasked += 1,
+            PeerEvent::Download(DownloadEvent::Withheld(id)) => {
+                self.transfers.note_withheld(&id);
+                self.evidence.add(Observation::Withheld(1));
+                if !self.peer.is_logged_in() {
+                    self.memory.note_anonymous_id();
+                }
+            }
+            PeerEvent::Download(DownloadEvent::Unserved(_, refused)) => {
+                let (catch_up, mut work) = self.work();
+                catch_up.take_unserved(refused, &mut work);
+            }
+            PeerEvent::Lookup(event) => {
+                let (catch_up, mut work) = self.work();
+                catch_up.take_lookup(event, &mut work);
+            }
+            PeerEvent::Page(event) => self.take_page(event),
+            PeerEvent::Upload(event) => {
+                if let Some(observation) = self.transfers.note_upload(event) {
+                    self.evidence.add(observation);
+                }
+            }
+            PeerEvent::Session(event) => {
+                if matches!(event, SessionEvent::Answer(_)) {
+                    self.progress.method = Some("negentropy");
+                }
+                let (catch_up, mut work) = self.work();
+                catch_up.take_session(event, &mut work);
+            }
+            PeerEvent::Probed(probed) => {
+                let (catch_up, mut work) = self.work();
+                catch_up.take_probed(probed, &mut work);
+            }
+            PeerEvent::LoggedIn => self.logged_in(),
+            PeerEvent::LoginRefused { text, is_optional: true } => self.refused_login = Some(text),
+            PeerEvent::LoginRefused { text, .. } if self.settings.is_bounded() => {
+                self.evidence.add(Observation::LoginRefused(text.clone()));
+                self.finish(End::LoginRefused(text));
+            }
+            PeerEvent::LoginRefused { text, .. } => {
+                self.fail(format!("the login is refused: {text}"))
+            }
+            PeerEvent::Gap => {
+                self.memory.set_followed(None, &self.transfers);
+                self.schedule.note_gap();
+            }
+            PeerEvent::Fault(reason) => self.fail(reason),
+        }
+    }
+
+    pub(super) fn fail(&mut self, reason: String) {
+        if self.link == Link::Up {
+            self.reconnect(reason);
+        }
+    }
+
+    fn receive(&mut self, event: Event, origin: Origin) {
+        if self.is_local_lost {
+            return;
+        }
+        if !self.transfers.receive(event, origin) {
+            self.peer.note_unasked();
+        } else if origin == Origin::Live {
+            self.peer.note_gain();
+        }
+    }
+
+    fn take_page(&mut self, event: PageEvent) {
+        self.progress.method = Some("req");
+        match &event {
+            PageEvent::Asked => self.transfers.counts_mut().pages += 1,
+            PageEvent::Read(window, _) if !self.peer.is_logged_in() => {
+                self.memory.note_anonymous_span(window.span);
+            }
+            _ => {}
+        }
+        let (catch_up, mut work) = self.work();
+        catch_up.take_page(event, &mut work);
+    }
+
+    /// What was read on this connection before the login may lack events.
+    fn logged_in(&mut self) {
+        self.memory.log_in(&mut self.coverage, &mut self.transfers);
+        self.memory.set_followed(None, &self.transfers);
+        if self.evidence.first(Cause::PrivateKinds).is_some() {
+            self.evidence.forget(Cause::PrivateKinds);
+            self.catch_up.renew();
+            self.restart_catch_up();
+        }
+    }
+
+    pub(super) fn take_into_event(&mut self, event: IntoEvent) {
+        match event {
+            IntoEvent::Input(input) => self.take(input),
+            IntoEvent::Refusal(word) => {
+                *self.transfers.counts_mut().refused_here.entry(word).or_default() += 1;
+            }
+            IntoEvent::Observed(observation) => self.evidence.add(observation),
+            IntoEvent::Withheld(id) => {
+                self.transfers.note_withheld_here(&id);
+                self.evidence.add(Observation::Withheld(1));
+            }
+            IntoEvent::ShowsMore => self.schedule.note_gap(),
+        }
+    }
+}

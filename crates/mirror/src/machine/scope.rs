@@ -1,0 +1,175 @@
+//! What a mirror copies: its filters, and the deletions that come with them.
+
+use zeolite_proto::{EventRef, Filter, Kind};
+
+use super::lists::ListLimits;
+use super::window::{Role, Window};
+use crate::settings::Settings;
+
+/// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
+const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Scope {
+    filters: Vec<(Filter, Role)>,
+}
+
+impl Scope {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let mut filters = Vec::new();
+        for filter in settings.all_filters() {
+            let filter = Filter { limit: None, ..filter.clone() };
+            if let Some(deletions) = deletions(&filter, settings.vanish) {
+                let is_part = is_part_of(&deletions, &filter);
+                let role = if is_part { Role::EarlyDeletions } else { Role::OtherDeletions };
+                filters.push((deletions, role));
+            }
+            filters.push((filter, Role::Main));
+        }
+        filters.retain(|(filter, _)| !filter.matches_nothing());
+        Self { filters }
+    }
+
+    fn of(&self, wanted: Role) -> impl Iterator<Item = &Filter> {
+        self.filters.iter().filter(move |(_, role)| *role == wanted).map(|(filter, _)| filter)
+    }
+
+    /// Whether an event may come down.
+    pub(super) fn wants(&self, event: EventRef<'_>) -> bool {
+        self.filters.iter().rev().any(|(filter, _)| filter.matches(event))
+    }
+
+    /// Whether an event may go up.
+    pub(super) fn offers(&self, event: EventRef<'_>) -> bool {
+        self.of(Role::Main).any(|filter| filter.matches(event))
+    }
+
+    /// The same without deletions that the filters leave out.
+    pub(super) fn main_only(&self) -> Self {
+        Self { filters: self.of(Role::Main).map(|filter| (filter.clone(), Role::Main)).collect() }
+    }
+
+    /// Everything of one role, in pieces within the limits.
+    pub(super) fn windows(&self, role: Role, limits: ListLimits) -> Vec<Window> {
+        let pieces = self.of(role).flat_map(|filter| limits.split(filter));
+        pieces.filter_map(|piece| Window::new(&piece, role)).collect()
+    }
+
+    pub(super) fn count_pieces(&self, limits: ListLimits) -> usize {
+        self.of(Role::Main).map(|filter| limits.count(filter)).fold(0, usize::saturating_add)
+    }
+
+    /// Filters for the live subscription. Where one filter can stand for a main one and its
+    /// deletions, the authors are named once.
+    pub(super) fn live_filters(&self) -> Vec<Filter> {
+        let mut live: Vec<Filter> = self.of(Role::Main).cloned().collect();
+        for deletions in self.of(Role::OtherDeletions) {
+            let is_plain = |filter: &&mut Filter| {
+                filter.authors == deletions.authors
+                    && filter.tags.is_empty()
+                    && filter.ids.is_none()
+                    && filter.until.is_none()
+            };
+            let Some(filter) = live.iter_mut().find(is_plain) else {
+                live.push(deletions.clone());
+                continue;
+            };
+            filter.since = None;
+            if let Some(kinds) = filter.kinds.take() {
+                let all = kinds.iter().chain(deletions.kinds.iter().flatten());
+                filter.kinds = Filter::new().kinds(all.map(|kind| kind.0)).kinds;
+            }
+        }
+        live
+    }
+
+    pub(super) fn has_private_kinds(&self) -> bool {
+        self.of(Role::Main).any(|filter| private_part(filter).is_some())
+    }
+
+    /// Whether deletions by the authors of mirrored events are left behind.
+    pub(super) fn lacks_deletions(&self) -> bool {
+        let is_stored = |filter: &Filter| {
+            filter.kinds.iter().flatten().any(|kind| !kind.is_ephemeral() && *kind != Kind::VANISH)
+        };
+        self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
+            && !self.of(Role::Main).any(|it| it.authors.is_none() && admits(it, Kind::DELETION))
+    }
+}
+
+fn admits(filter: &Filter, kind: Kind) -> bool {
+    filter.kinds.as_deref().is_none_or(|kinds| kinds.contains(&kind))
+}
+
+/// The filter with only its private kinds; `None` if it has none.
+pub(super) fn private_part(filter: &Filter) -> Option<Filter> {
+    let kinds: Box<[Kind]> = PRIVATE_KINDS.into_iter().filter(|it| admits(filter, *it)).collect();
+    (!kinds.is_empty()).then(|| Filter { kinds: Some(kinds), ..filter.clone() })
+}
+
+/// The deletions (kind 5) and requests to vanish (kind 62) that are pulled before other events and
+/// followed live; `None` if there are none.
+///
+/// Only those of the filter's authors: a mirror of one author must not take over all deletions of an
+/// upstream. A filter without authors selects them by its own kinds. The filter's span does not apply
+/// if it names authors, since a deletion may be younger than its target.
+fn deletions(filter: &Filter, with_vanish: bool) -> Option<Filter> {
+    let deletions = if filter.authors.is_some() {
+        let mut kinds = vec![Kind::DELETION];
+        if with_vanish || admits(filter, Kind::VANISH) {
+            kinds.push(Kind::VANISH);
+        }
+        Filter { authors: filter.authors.clone(), kinds: Some(kinds.into()), ..Filter::default() }
+    } else {
+        let kinds = [Kind::DELETION, Kind::VANISH].into_iter().filter(|it| admits(filter, *it));
+        Filter { kinds: Some(kinds.collect()), ..filter.clone() }
+    };
+    (!deletions.matches_nothing()).then_some(deletions)
+}
+
+fn is_part_of(deletions: &Filter, filter: &Filter) -> bool {
+    deletions.kinds.iter().flatten().all(|kind| admits(filter, *kind))
+        && *deletions == Filter { kinds: deletions.kinds.clone(), ..filter.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(json: &str) -> Filter {
+        Filter::from_json(&json.replace("KEY", &"ab".repeat(32))).expect("a filter")
+    }
+
+    #[test]
+    fn deletions_are_those_of_the_authors_or_of_the_filter_itself() {
+        let of_author = r#"{"authors":["KEY"],"kinds":[5]}"#;
+        let with_vanish = r#"{"authors":["KEY"],"kinds":[5,62]}"#;
+        for (filter, vanish, expected) in [
+            ("{}", false, Some(r#"{"kinds":[5,62]}"#)),
+            (r#"{"kinds":[1]}"#, false, None),
+            (r#"{"kinds":[1]}"#, true, None),
+            (r#"{"kinds":[1,5]}"#, false, Some(r#"{"kinds":[5]}"#)),
+            (r#"{"kinds":[1,5,62],"since":7}"#, false, Some(r#"{"kinds":[5,62],"since":7}"#)),
+            (r#"{"authors":["KEY"],"kinds":[1],"since":7}"#, false, Some(of_author)),
+            (r#"{"authors":["KEY"],"kinds":[1]}"#, true, Some(with_vanish)),
+            (r#"{"authors":["KEY"]}"#, false, Some(with_vanish)),
+            (r#"{"authors":[]}"#, false, None),
+        ] {
+            assert_eq!(deletions(&read(filter), vanish), expected.map(read), "{filter}");
+        }
+    }
+
+    #[test]
+    fn live_filters_name_authors_once_where_they_can() {
+        let tagged = r##"{"authors":["KEY"],"kinds":[1],"#t":["a"]}"##;
+        for (filter, expected) in [
+            (r#"{"authors":["KEY"]}"#, &[r#"{"authors":["KEY"]}"#][..]),
+            (r#"{"authors":["KEY"],"kinds":[7]}"#, &[r#"{"authors":["KEY"],"kinds":[5,7]}"#]),
+            (tagged, &[tagged, r#"{"authors":["KEY"],"kinds":[5]}"#]),
+        ] {
+            let scope = Scope::new(&Settings { filter: read(filter), ..Settings::default() });
+            let expected: Vec<_> = expected.iter().copied().map(read).collect();
+            assert_eq!(scope.live_filters(), expected, "{filter}");
+        }
+    }
+}

@@ -1,0 +1,510 @@
+//! Checks a relay's NIP-77 set against its answers to `REQ`. Some relays build the set by an ordinary
+//! query, which cuts it, or without the login. Equal sets prove nothing then.
+//!
+//! 1. Sample the newest events by `REQ`.
+//! 2. Find the oldest events of the set, by asking about ever smaller ranges at its beginning.
+//! 3. Ask by `REQ` for all events up to their time.
+//! 4. Ask the set for each event that came. One that it lacks may be newer than the set. It is a
+//!    contradiction if a new set lacks it too, and the relay still serves it.
+//!
+//! Where the relay refuses step 3 or ignores its `until`, a set up to that time takes its place.
+
+use std::collections::HashSet;
+
+use zeolite_proto::{Event, EventId, Filter, Timestamp};
+use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, SetItem, Writer};
+
+use super::peer::{Peer, Probed, Refusal, Refused, SessionEvent};
+use super::scope::private_part;
+use super::span::Span;
+use super::window::{Item, Window};
+
+/// The newest events by which a set is checked at least.
+pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
+
+/// The oldest ids that are kept of a set, and how many of them are asked for at first and at most.
+const BOTTOM_IDS_MAX: usize = 4096;
+const ANCHORS_FIRST: usize = 2;
+const ANCHORS_MAX: usize = 64;
+
+/// The largest set that is kept if one answer lists it whole.
+const WHOLE_IDS_MAX: usize = 100_000;
+
+/// Each answer divides the range by 16.
+const DESCENTS_MAX: u32 = 16;
+
+/// The limit of a request for the oldest events, and the number of such requests.
+const OLDER_EVENTS: u64 = 500;
+const OLDER_PAGES_MAX: u32 = 4;
+
+/// The oldest events of one answer that the set is asked for.
+const WITNESSES_MAX: usize = 64;
+
+/// Events in one question. They take 80 bytes each, and the smallest frame has 4,096.
+const ASKED_MAX: usize = 32;
+
+/// An event of this age may have come while the set was compared.
+const NEW_S: u64 = 600;
+
+/// Sessions that end early until the set counts as unproven.
+const INTERRUPTIONS_MAX: u32 = 16;
+
+#[derive(Debug)]
+pub(super) enum Checked {
+    Whole,
+    /// The set that was compared lacks events that a later one has. `is_explained` if they are new.
+    Outdated {
+        is_explained: bool,
+    },
+    Contradicted(String),
+    /// The relay has not let itself be checked.
+    Unproven(Refused),
+}
+
+/// The beginning of a set.
+#[derive(Debug)]
+struct Bottom {
+    /// The oldest first. Empty if the set is.
+    ids: Vec<EventId>,
+    /// They all lie below this.
+    upper: Bound,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Descend {
+        below: Bound,
+        rounds: u32,
+    },
+    /// Learns the time of the oldest listed event, by asking for so many ids.
+    Anchor {
+        ids: usize,
+    },
+    Older {
+        until: u64,
+        pages: u32,
+    },
+    /// A set up to this time. `page` is the size of an answer that has ignored it and may be cut.
+    Narrow {
+        until: u64,
+        page: Option<usize>,
+    },
+    Members,
+    Confirm,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Awaited {
+    Nothing,
+    Sample,
+    /// A sample of private kinds, which the relay may refuse.
+    PrivateSample,
+    Probe,
+    Answer,
+}
+
+#[derive(Debug)]
+pub(super) struct SetCheck {
+    window: Window,
+    /// Samples that are still to be asked for, the last first.
+    samples: Vec<(Filter, Awaited)>,
+    stage: Stage,
+    awaited: Awaited,
+    /// Whether the relay has a session for the window.
+    is_open: bool,
+    interruptions: u32,
+    bottom: Option<Bottom>,
+    /// Whether the bottom was found by the check, and so is short.
+    has_descended: bool,
+    /// The relay has given an event by its id.
+    serves_ids: bool,
+    whole: Option<HashSet<EventId>>,
+    /// Events that were served, and of which it is open whether the set has them.
+    witnesses: Vec<Item>,
+    /// Those that it lacks.
+    suspects: Vec<Item>,
+    /// The time of the oldest event that the first set lacks, once a second one is asked.
+    oldest_suspect: Option<Timestamp>,
+    sample_refusal: Option<Refused>,
+    /// The verdict unless a contradiction is found.
+    doubt: Option<Refused>,
+    verdict: Option<Checked>,
+}
+
+impl SetCheck {
+    /// `is_open` if a session for the window is under way.
+    pub(super) fn new(window: Window, sample_events: u64, is_open: bool, peer: &Peer) -> Self {
+        let filter = window.filter().limit(sample_events);
+        let mut samples = Vec::new();
+        let habits = peer.known().habits();
+        // A relay that ignores limits makes every sample a large one.
+        if !habits.floods && (!habits.ignores_limit || sample_events > SAMPLE_EVENTS_MIN) {
+            let private = private_part(&filter).filter(|it| peer.is_logged_in() && *it != filter);
+            samples.extend(private.map(|private| (private, Awaited::PrivateSample)));
+            samples.push((filter, Awaited::Sample));
+        }
+        Self {
+            window,
+            samples,
+            stage: Stage::Descend { below: Bound::INFINITY, rounds: 0 },
+            awaited: Awaited::Nothing,
+            is_open,
+            interruptions: 0,
+            bottom: None,
+            has_descended: false,
+            serves_ids: false,
+            whole: None,
+            witnesses: Vec::new(),
+            suspects: Vec::new(),
+            oldest_suspect: None,
+            sample_refusal: None,
+            doubt: None,
+            verdict: None,
+        }
+    }
+
+    /// Learns from an answer to another question of the session.
+    pub(super) fn observe(&mut self, answer: &[u8]) {
+        let first = Ranges::new(answer).ok().and_then(|mut ranges| ranges.next());
+        let Some(range) = first.filter(|_| self.bottom.is_none()) else { return };
+        let Body::Ids(ids) = range.body else { return };
+        if range.upper.is_infinity() && ids.len() <= WHOLE_IDS_MAX {
+            self.whole = Some(ids.iter().copied().map(EventId).collect());
+        }
+        if range.upper.is_infinity() || !ids.is_empty() {
+            self.set_bottom(ids, range.upper);
+        }
+    }
+
+    fn set_bottom(&mut self, ids: &[[u8; 32]], upper: Bound) {
+        let ids: Vec<_> = ids.iter().take(BOTTOM_IDS_MAX).copied().map(EventId).collect();
+        self.stage = if ids.is_empty() {
+            Stage::Older { until: self.window.span.until, pages: 0 }
+        } else {
+            Stage::Anchor { ids: ANCHORS_FIRST }
+        };
+        self.bottom = Some(Bottom { ids, upper });
+    }
+
+    /// Asks for the next sample. This may go on beside other questions of the session.
+    pub(super) fn sample(&mut self, peer: &mut Peer) {
+        if self.awaited == Awaited::Nothing
+            && let Some((filter, awaited)) = self.samples.pop()
+        {
+            peer.probe(filter);
+            self.awaited = awaited;
+        }
+    }
+
+    /// Takes the next step, once the session is its own. Returns the verdict, once.
+    pub(super) fn pump(
+        &mut self,
+        peer: &mut Peer,
+        is_withheld: &dyn Fn(&EventId) -> bool,
+    ) -> Option<Checked> {
+        self.sample(peer);
+        while self.awaited == Awaited::Nothing && self.verdict.is_none() {
+            match self.stage {
+                Stage::Descend { below, .. } => {
+                    let mut question = Writer::default();
+                    // No range has this fingerprint, so the relay says more about the range.
+                    question.push(&below, &Body::Fingerprint(Fingerprint([0; 16])));
+                    self.ask(question, peer);
+                }
+                Stage::Anchor { ids } => self.ask_for_anchors(ids, peer, is_withheld),
+                Stage::Older { until, .. } => self.ask_for_older(until, peer),
+                Stage::Narrow { until, .. } => {
+                    peer.begin_session(self.up_to(until));
+                    self.is_open = true;
+                    let mut question = Writer::default();
+                    question.push(&Bound::INFINITY, &Body::Ids(&[]));
+                    self.ask(question, peer);
+                    self.is_open = false;
+                }
+                Stage::Members => self.ask_for_members(peer),
+                Stage::Confirm => {
+                    self.suspects.truncate(ANCHORS_MAX);
+                    self.probe(Filter::new().ids(self.suspects.iter().map(|(_, id)| id)), peer);
+                }
+            }
+        }
+        self.verdict.take()
+    }
+
+    fn ask(&mut self, question: Writer, peer: &mut Peer) {
+        if !std::mem::replace(&mut self.is_open, true) {
+            peer.begin_session(self.window.filter());
+        }
+        peer.ask(question.finish());
+        self.awaited = Awaited::Answer;
+    }
+
+    fn probe(&mut self, filter: Filter, peer: &mut Peer) {
+        let limit = filter.limit.unwrap_or(filter.value_count() as u64);
+        peer.probe(filter.limit(limit));
+        self.awaited = Awaited::Probe;
+    }
+
+    fn bottom_ids(&self) -> &[EventId] {
+        self.bottom.as_ref().map_or(&[], |bottom| &bottom.ids)
+    }
+
+    fn up_to(&self, until: u64) -> Filter {
+        // Some relays take an `until` of 0 for no bound.
+        let until = until.max(self.window.span.since).max(1);
+        self.window.over(Span { until, ..self.window.span }).filter()
+    }
+
+    fn ask_for_anchors(
+        &mut self,
+        ids: usize,
+        peer: &mut Peer,
+        is_withheld: &dyn Fn(&EventId) -> bool,
+    ) {
+        let anchors = self.bottom_ids().iter().filter(|id| !is_withheld(id)).take(ids);
+        let filter = Filter::new().ids(anchors);
+        if filter.matches_nothing() {
+            self.go_without_anchor();
+        } else {
+            self.probe(filter, peer);
+        }
+    }
+
+    /// The relay gives none of its oldest events, so the bound above them must do.
+    fn go_without_anchor(&mut self) {
+        let Some(Bottom { ids, upper }) = &self.bottom else { return };
+        self.stage = if ids.len() > ANCHORS_MAX && !self.has_descended {
+            Stage::Descend { below: Bound::INFINITY, rounds: 0 }
+        } else {
+            self.look_below(upper.timestamp.min(self.window.span.until))
+        };
+    }
+
+    fn look_below(&self, until: u64) -> Stage {
+        match self.sample_refusal {
+            Some(_) => Stage::Narrow { until, page: None },
+            None => Stage::Older { until, pages: 0 },
+        }
+    }
+
+    fn ask_for_older(&mut self, until: u64, peer: &mut Peer) {
+        if !self.bottom_ids().is_empty() {
+            return self.probe(self.up_to(until).limit(OLDER_EVENTS), peer);
+        }
+        // The set is empty, which any event contradicts.
+        if let Some(refused) = self.sample_refusal.take() {
+            self.verdict = Some(Checked::Unproven(refused));
+        } else if peer.known().habits().ignores_limit && self.witnesses.is_empty() {
+            self.probe(self.window.filter().limit(1), peer);
+        } else {
+            self.stage = Stage::Members;
+        }
+    }
+
+    fn ask_for_members(&mut self, peer: &mut Peer) {
+        if self.oldest_suspect.is_none() {
+            let listed: HashSet<EventId> = self.bottom_ids().iter().copied().collect();
+            self.witnesses.retain(|(_, id)| !listed.contains(id));
+        }
+        if let Some(whole) = self.whole.take() {
+            self.suspects.extend(self.witnesses.drain(..).filter(|(_, id)| !whole.contains(id)));
+        }
+        self.witnesses.sort_unstable();
+        self.witnesses.dedup();
+        if !self.witnesses.is_empty() {
+            let mut question = Writer::default();
+            for item in self.witnesses.iter().take(ASKED_MAX) {
+                let (lower, upper) = around(item);
+                question.push(&lower, &Body::Skip);
+                question.push(&upper, &Body::Ids(&[]));
+            }
+            self.ask(question, peer);
+        } else if self.suspects.is_empty() {
+            self.pass(peer);
+        } else if self.oldest_suspect.is_some() {
+            self.stage = Stage::Confirm;
+        } else {
+            self.witnesses = std::mem::take(&mut self.suspects);
+            self.oldest_suspect = self.witnesses.iter().map(|(time, _)| *time).min();
+            self.is_open = false;
+        }
+    }
+
+    fn pass(&mut self, peer: &Peer) {
+        self.verdict = Some(match (self.doubt.take(), self.oldest_suspect) {
+            (Some(doubt), _) => Checked::Unproven(doubt),
+            (None, Some(oldest)) => {
+                Checked::Outdated { is_explained: oldest.saturating_add(NEW_S) >= peer.wall() }
+            }
+            (None, None) => Checked::Whole,
+        });
+    }
+
+    fn fail(&mut self, why: &str) {
+        self.verdict = Some(Checked::Unproven(Refused::new(Refusal::Final, why)));
+    }
+
+    pub(super) fn take_probed(&mut self, probed: Probed, peer: &Peer) {
+        let awaited = std::mem::replace(&mut self.awaited, Awaited::Nothing);
+        match (awaited, probed, self.stage) {
+            (Awaited::Sample | Awaited::PrivateSample, Ok(events), _) => {
+                self.add_witnesses(&events)
+            }
+            (Awaited::PrivateSample, Err(_), _) => {}
+            (_, Err(refused), _) if matches!(refused.kind, Refusal::Auth | Refusal::LongList) => {
+                self.verdict = Some(Checked::Unproven(refused));
+            }
+            (Awaited::Sample, Err(refused), _) => self.sample_refusal = Some(refused),
+            (_, Ok(events), Stage::Anchor { ids }) => {
+                match events.iter().map(|event| event.created_at().0).min() {
+                    Some(oldest) => {
+                        self.serves_ids = true;
+                        self.stage = self.look_below(oldest);
+                    }
+                    None if ids < ANCHORS_MAX => self.stage = Stage::Anchor { ids: ANCHORS_MAX },
+                    None => self.go_without_anchor(),
+                }
+            }
+            (_, Ok(events), Stage::Older { until, pages }) => {
+                self.take_older(&events, until, pages, peer);
+            }
+            (_, Err(_), Stage::Older { until, .. }) if !self.bottom_ids().is_empty() => {
+                self.stage = Stage::Narrow { until, page: None };
+            }
+            (_, Ok(events), Stage::Confirm) => match events.first() {
+                Some(event) => {
+                    let how = format!("it serves the event {} and does not list it", event.id());
+                    self.verdict = Some(Checked::Contradicted(how));
+                }
+                None if !self.serves_ids => self.fail("it serves events that it does not list"),
+                // They were replaced or deleted meanwhile.
+                None => self.pass(peer),
+            },
+            (_, Err(refused), _) => self.verdict = Some(Checked::Unproven(refused)),
+            (_, Ok(_), _) => {}
+        }
+    }
+
+    fn add_witnesses(&mut self, events: &[Event]) {
+        let is_stored = |event: &&Event| !event.kind().is_ephemeral();
+        let items = events.iter().filter(is_stored).map(|event| (event.created_at(), event.id()));
+        let mut items: Vec<Item> =
+            items.filter(|(time, _)| self.window.span.contains(time.0)).collect();
+        // Of one second, relays cut off the highest ids.
+        items.sort_unstable_by_key(|(time, id)| (*time, std::cmp::Reverse(*id)));
+        self.witnesses.extend(items.into_iter().take(WITNESSES_MAX));
+    }
+
+    fn take_older(&mut self, events: &[Event], until: u64, pages: u32, peer: &Peer) {
+        self.add_witnesses(events);
+        self.stage = Stage::Members;
+        let times = || events.iter().map(|event| event.created_at().0);
+        let Some(oldest) = times().min().filter(|_| !self.bottom_ids().is_empty()) else { return };
+        if times().filter(|time| *time > until.max(1)).count() > 1 {
+            let may_be_cut = oldest <= until && peer.known().is_cap(events.len());
+            self.stage = Stage::Narrow { until, page: may_be_cut.then_some(events.len()) };
+        } else if events.len() == 1 || oldest <= self.window.span.since.max(1) {
+            // An answer of one event is not cut.
+        } else if pages < OLDER_PAGES_MAX {
+            self.stage = Stage::Older { until: oldest - 1, pages: pages + 1 };
+        } else {
+            self.doubt = Some(Refused::new(Refusal::Final, "its oldest events cannot be found"));
+        }
+    }
+
+    pub(super) fn take_session(&mut self, event: SessionEvent) {
+        let is_awaited = self.awaited == Awaited::Answer;
+        if is_awaited {
+            self.awaited = Awaited::Nothing;
+        }
+        match event {
+            SessionEvent::Answer(answer) => match Ranges::new(&answer) {
+                Ok(ranges) if is_awaited => self.take_answer(ranges),
+                Ok(_) => {}
+                Err(error) => self.fail(&error.to_string()),
+            },
+            // The set has grown since it was compared.
+            SessionEvent::Refused(Refused { kind: Refusal::TooLarge, .. })
+                if self.oldest_suspect.is_some() =>
+            {
+                self.verdict = Some(Checked::Outdated { is_explained: false });
+            }
+            SessionEvent::Refused(refused) if is_awaited && self.interruptions > 0 => {
+                self.verdict = Some(Checked::Unproven(refused));
+            }
+            _ if self.interruptions >= INTERRUPTIONS_MAX => self.fail("its sessions end early"),
+            // The relay may have ended the session while nothing was asked.
+            SessionEvent::Interrupted | SessionEvent::Refused(_) => {
+                self.interruptions += 1;
+                self.is_open = false;
+            }
+        }
+    }
+
+    fn take_answer(&mut self, ranges: Ranges<'_>) {
+        match self.stage {
+            Stage::Descend { below, rounds } => self.take_descent(ranges, below, rounds),
+            Stage::Narrow { page, .. } => {
+                let lists = ranges.filter_map(|range| match range.body {
+                    Body::Ids(ids) => Some(ids),
+                    Body::Skip | Body::Fingerprint(_) => None,
+                });
+                let ids: Vec<EventId> = lists.flatten().copied().map(EventId).collect();
+                self.stage = Stage::Members;
+                if ids.first().is_some_and(|oldest| !self.bottom_ids().contains(oldest)) {
+                    let how = "a set of older events has some that the set of all lacks";
+                    self.verdict = Some(Checked::Contradicted(how.to_owned()));
+                } else if page == Some(ids.len()) {
+                    let why = "it ignores `until`, and its set is as large as a full page";
+                    self.doubt = Some(Refused::new(Refusal::Final, why));
+                }
+            }
+            Stage::Members => self.take_members(&ranges),
+            Stage::Anchor { .. } | Stage::Older { .. } | Stage::Confirm => {}
+        }
+    }
+
+    fn take_descent(&mut self, mut ranges: Ranges<'_>, below: Bound, rounds: u32) {
+        self.has_descended = true;
+        let first = ranges.find(|range| !matches!(range.body, Body::Ids([]) | Body::Skip));
+        let rounds = rounds + 1;
+        match first.map(|range| (range.body, range.upper)) {
+            Some((Body::Ids(ids), upper)) => self.set_bottom(ids, upper),
+            None if below.is_infinity() => self.set_bottom(&[], below),
+            _ if rounds >= DESCENTS_MAX => self.fail("it does not list its oldest events"),
+            Some((_, upper)) => self.stage = Stage::Descend { below: upper, rounds },
+            // The set has changed.
+            None => self.stage = Stage::Descend { below: Bound::INFINITY, rounds },
+        }
+    }
+
+    fn take_members(&mut self, ranges: &Ranges<'_>) {
+        let asked = self.witnesses.len().min(ASKED_MAX);
+        let mut open = Vec::new();
+        for witness @ (time, id) in self.witnesses.drain(..asked) {
+            let item = SetItem { timestamp: time.0, id: id.0 };
+            match ranges.clone().find(|range| range.upper.is_above(&item)).map(|range| range.body) {
+                Some(Body::Ids(ids)) if ids.contains(&id.0) => {}
+                // The answer was cut before it.
+                Some(Body::Fingerprint(_)) => open.push(witness),
+                _ => self.suspects.push(witness),
+            }
+        }
+        if open.len() == asked {
+            self.fail("it does not say which events it lists");
+        }
+        self.witnesses.extend(open);
+    }
+}
+
+/// The bounds of the range that holds only this event.
+fn around((Timestamp(timestamp), EventId(id)): &Item) -> (Bound, Bound) {
+    let lower = Bound { timestamp: *timestamp, id: *id };
+    let Some(last) = id.iter().rposition(|byte| *byte < u8::MAX) else {
+        return (lower, Bound::at_time(timestamp + 1));
+    };
+    let mut upper = lower;
+    upper.id[last] += 1;
+    upper.id[last + 1..].fill(0);
+    (lower, upper)
+}

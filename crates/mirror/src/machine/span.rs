@@ -1,0 +1,220 @@
+//! Spans of `created_at`, and sets of them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::limits::CREATED_AT_MAX;
+use zeolite_proto::{Filter, Timestamp};
+
+/// When the protocol began, in November 2020. Nearly all events are younger, so splits begin there.
+const FIRST_EVENTS: u64 = 1_604_000_000;
+
+/// The seconds from `since` to `until`, both inclusive. It is never empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Span {
+    pub since: u64,
+    pub until: u64,
+}
+
+impl Span {
+    pub(crate) const ALL: Self = Self { since: 0, until: CREATED_AT_MAX };
+
+    pub(super) fn new(since: u64, until: u64) -> Option<Self> {
+        (since <= until).then_some(Self { since, until })
+    }
+
+    pub(super) fn second(time: u64) -> Self {
+        Self { since: time, until: time }
+    }
+
+    /// The time that a filter leaves, or `None` if it leaves none.
+    pub(super) fn of(filter: &Filter) -> Option<Self> {
+        let since = filter.since.map_or(0, |since| since.0);
+        let until = filter.until.map_or(CREATED_AT_MAX, |until| until.0.min(CREATED_AT_MAX));
+        Self::new(since, until)
+    }
+
+    pub(super) fn contains(self, time: u64) -> bool {
+        (self.since..=self.until).contains(&time)
+    }
+
+    pub(super) fn intersect(self, other: Self) -> Option<Self> {
+        Self::new(self.since.max(other.since), self.until.min(other.until))
+    }
+
+    /// The smallest span that contains both.
+    pub(crate) fn hull(self, other: Self) -> Self {
+        Self { since: self.since.min(other.since), until: self.until.max(other.until) }
+    }
+
+    /// The filter for this span. Edges that bound nothing are left out, since relays answer the
+    /// widest request best.
+    pub(super) fn bound(self, filter: &Filter) -> Filter {
+        let since = (self.since > 0).then_some(Timestamp(self.since));
+        let until = (self.until < CREATED_AT_MAX).then_some(Timestamp(self.until));
+        Filter { since, until, ..filter.clone() }
+    }
+
+    /// The part before the second `at`, which lies above `since`, and the part from it on.
+    pub(super) fn cut(self, at: u64) -> (Self, Self) {
+        debug_assert!(self.since < at && at <= self.until, "{at} cuts {self:?}");
+        (Self { until: at - 1, ..self }, Self { since: at, ..self })
+    }
+
+    /// Halves that should hold about as many events each, the older first; `None` for one second.
+    /// `wall` is the time of day: most events lie between the protocol's beginning and it.
+    pub(super) fn split(self, wall: Timestamp) -> Option<(Self, Self)> {
+        if self.since >= self.until {
+            return None;
+        }
+        let busy_since = self.since.max(FIRST_EVENTS);
+        let busy_until = self.until.min(wall.0);
+        let at = if busy_since < busy_until {
+            middle(busy_since, busy_until)
+        } else if self.since <= wall.0 && wall.0 < self.until {
+            wall.0 + 1
+        } else if self.since < FIRST_EVENTS && FIRST_EVENTS <= self.until {
+            FIRST_EVENTS
+        } else {
+            middle(self.since, self.until)
+        };
+        Some(self.cut(at))
+    }
+}
+
+/// The first second of the upper half.
+fn middle(since: u64, until: u64) -> u64 {
+    since + (until - since).div_ceil(2)
+}
+
+/// Names the events of the span, in the numbers that `--since` and `--until` take.
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.since, self.until) {
+            (0, CREATED_AT_MAX) => f.write_str("events of any time"),
+            (0, until) => write!(f, "events created until {until}"),
+            (since, CREATED_AT_MAX) => write!(f, "events created since {since}"),
+            (since, until) if since == until => write!(f, "events created at {since}"),
+            (since, until) => write!(f, "events created from {since} to {until}"),
+        }
+    }
+}
+
+/// A set of seconds. Its spans are sorted, and neither overlap nor touch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<Span>")]
+pub(super) struct Spans(Vec<Span>);
+
+impl From<Vec<Span>> for Spans {
+    fn from(spans: Vec<Span>) -> Self {
+        let mut set = Self::default();
+        for span in spans.into_iter().filter_map(|span| span.intersect(Span::ALL)) {
+            set.insert(span);
+        }
+        set
+    }
+}
+
+impl Spans {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The oldest first.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = Span> {
+        self.0.iter().copied()
+    }
+
+    pub(super) fn insert(&mut self, span: Span) {
+        let first = self.0.partition_point(|known| known.until + 1 < span.since);
+        let end = self.0.partition_point(|known| known.since <= span.until + 1);
+        let merged = self.0[first..end].iter().copied().fold(span, Span::hull);
+        self.0.splice(first..end, [merged]);
+    }
+
+    pub(super) fn remove(&mut self, span: Span) {
+        let first = self.0.partition_point(|known| known.until < span.since);
+        let end = self.0.partition_point(|known| known.since <= span.until);
+        let Some(hit) = self.0[first..end].iter().copied().reduce(Span::hull) else { return };
+        let older = span.since.checked_sub(1).and_then(|until| Span::new(hit.since, until));
+        let newer = Span::new(span.until + 1, hit.until);
+        self.0.splice(first..end, older.into_iter().chain(newer));
+    }
+
+    /// The parts of `span` that the set lacks.
+    pub(super) fn gaps(&self, span: Span) -> Self {
+        let mut gaps = Self(vec![span]);
+        for known in self.iter() {
+            gaps.remove(known);
+        }
+        gaps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    const WALL: Timestamp = Timestamp(1_800_000_000);
+
+    /// Splits cover the same seconds, and end at any single second after few steps.
+    #[test]
+    fn splits_cover_all_of_time() {
+        let edges = [0, 1, FIRST_EVENTS - 1, FIRST_EVENTS, WALL.0, WALL.0 + 1, CREATED_AT_MAX];
+        for crowded in edges.into_iter().chain([1_777_777_777]) {
+            let mut span = Span::ALL;
+            let mut splits = 0;
+            while let Some((older, newer)) = span.split(WALL) {
+                assert_eq!(older.since, span.since);
+                assert_eq!(older.until + 1, newer.since);
+                assert_eq!(newer.until, span.until);
+                span = if newer.contains(crowded) { newer } else { older };
+                splits += 1;
+            }
+            assert!(splits < 80, "{splits} splits to {crowded}");
+            assert_eq!(span, Span::second(crowded));
+        }
+    }
+
+    #[test]
+    fn only_edges_that_bound_something_are_in_the_filter() {
+        for (filter, expected) in [
+            (r#"{"kinds":[1]}"#, Some(r#"{"kinds":[1]}"#)),
+            (r#"{"since":5,"until":9}"#, Some(r#"{"since":5,"until":9}"#)),
+            (r#"{"until":18446744073709551615}"#, Some("{}")),
+            (r#"{"since":9,"until":5}"#, None),
+        ] {
+            let read = |json| Filter::from_json(json).expect("a filter");
+            let bound = Span::of(&read(filter)).map(|span| span.bound(&read(filter)));
+            assert_eq!(bound, expected.map(read), "{filter}");
+        }
+    }
+
+    #[test]
+    fn a_set_of_spans_equals_a_set_of_seconds() {
+        run_seeds("a_set_of_spans_equals_a_set_of_seconds", 50, |rng| {
+            let mut spans = Spans::default();
+            let mut seconds = [false; 40];
+            for _ in 0..30 {
+                let since = rng.random_range(0..40);
+                let span = Span { since, until: rng.random_range(since..40.min(since + 8)) };
+                let is_added = rng.random();
+                if is_added {
+                    spans.insert(span);
+                } else {
+                    spans.remove(span);
+                }
+                seconds[span.since as usize..=span.until as usize].fill(is_added);
+                let gaps = spans.gaps(Span { since: 0, until: 39 });
+                for (second, is_in) in (0..).zip(seconds) {
+                    assert_eq!(spans.iter().any(|span| span.contains(second)), is_in);
+                    assert_eq!(gaps.iter().any(|span| span.contains(second)), !is_in);
+                }
+                assert!(spans.0.windows(2).all(|pair| pair[0].until + 1 < pair[1].since));
+            }
+        });
+    }
+}

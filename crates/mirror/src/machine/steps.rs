@@ -1,0 +1,171 @@
+//! What the machine does after its inputs: it lets the parts work, begins and ends catch-ups, and
+//! publishes its progress.
+
+use super::interface::Effect;
+use super::peer::prefix;
+use super::progress::{Cause, End, Phase, Summary};
+use super::schedule::Due;
+use super::verdict::{Observation, conclude};
+use super::{Link, Machine};
+
+impl Machine {
+    pub(super) fn advance(&mut self) {
+        let now = self.peer.now();
+        self.transfers.set_now(now);
+        if let Some(into) = &mut self.into {
+            into.advance(now);
+            self.progress.trouble = into.take_trouble().or(self.progress.trouble.take());
+        }
+        while let Some(event) = self.into.as_mut().and_then(|into| into.poll()) {
+            self.take_into_event(event);
+        }
+        if self.link == Link::Up {
+            self.advance_connection();
+        }
+        if self.link == Link::Over {
+            return;
+        }
+        let events = self.transfers.take_pending();
+        if !events.is_empty() {
+            self.peer.push_effect(Effect::Ingest(events));
+        }
+        self.cover_followed(false);
+        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        self.note_progress();
+    }
+
+    fn advance_connection(&mut self) {
+        // Before, for what the catch-up waits for; after, for what it found.
+        self.peer.pump(self.transfers.room());
+        self.is_stale |= self.take_peer_events();
+        let is_settled =
+            self.peer.is_settled() && self.into.as_ref().is_none_or(|it| it.is_settled());
+        if self.link != Link::Up || !is_settled {
+            return;
+        }
+        if self.settings.live_only {
+            return self.peer.note_gain();
+        }
+        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        if !self.catch_up.is_running()
+            && let Some(due) = self.schedule.take_due(self.peer.now())
+        {
+            self.begin_catch_up(due);
+        }
+        let (catch_up, mut work) = self.work();
+        if catch_up.pump(&mut work) {
+            self.caught_up();
+            self.is_stale = true;
+        }
+        if self.link == Link::Up {
+            self.peer.pump(self.transfers.room());
+            self.is_stale |= self.take_peer_events();
+        }
+    }
+
+    fn begin_catch_up(&mut self, due: Due) {
+        if due == Due::Timer {
+            self.peer.renew();
+            self.into.iter_mut().for_each(|into| into.renew());
+            self.catch_up.renew();
+            self.transfers.forget_failures();
+            self.evidence.forget(Cause::NotAccepted);
+        }
+        let wall = self.peer.wall();
+        let occasion = self.memory.begin(wall, self.settings.audit_s, &mut self.transfers);
+        self.memory.set_followed(Some(wall), &self.transfers);
+        self.duplicates_before = self.transfers.counts().duplicate;
+        self.evidence.forget(Cause::PrivateKinds);
+        if !self.peer.is_logged_in() {
+            self.evidence.add(Observation::Anonymous);
+        }
+        let (catch_up, mut work) = self.work();
+        catch_up.begin(occasion, &mut work);
+    }
+
+    /// Drops the catch-up that is under way, and has another one begin.
+    pub(super) fn restart_catch_up(&mut self) {
+        let (catch_up, mut work) = self.work();
+        catch_up.cancel(&mut work);
+        self.schedule.note_gap();
+    }
+
+    pub(super) fn caught_up(&mut self) {
+        self.memory.end(self.peer.wall());
+        self.coverage.note_change();
+        if self.settings.is_bounded() && self.schedule.has_gap() {
+            return;
+        }
+        if let Some(text) = &self.refused_login {
+            self.evidence.add(Observation::LoginRefused(text.clone()));
+        }
+        let end = self.conclude();
+        if self.settings.is_bounded() {
+            return self.finish(end);
+        }
+        let now = self.peer.now();
+        if end.is_success() {
+            self.schedule.note_success(now);
+            return self.peer.note_gain();
+        }
+        self.peer.take_trouble();
+        self.progress.trouble = Some(end.to_string());
+        self.schedule.note_failure(now, self.transfers.counts().duplicate - self.duplicates_before);
+        if let End::LoginRefused(text) = end
+            && self.refused_login.is_none()
+            && prefix(&text) == "auth-required"
+        {
+            // The challenge or its answer was lost: the next connection gets another one.
+            self.fail(text);
+        }
+    }
+
+    /// Publishes the findings, and returns the result.
+    fn conclude(&mut self) -> End {
+        let mut evidence = self.evidence.clone();
+        if let Some(refused) = self.peer.live_refusal() {
+            evidence.add(Observation::LiveRefused(refused.text.clone()));
+        }
+        let (end, findings) = conclude(&self.settings, &self.scope, &evidence);
+        self.progress.findings = findings;
+        end
+    }
+
+    fn note_progress(&mut self) {
+        let phase = match self.link {
+            Link::Over => Phase::Finished,
+            Link::Down | Link::Parked => Phase::Connecting,
+            Link::Up if !self.peer.is_settled() => Phase::Tail,
+            Link::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
+            Link::Up if self.catch_up.is_running() => Phase::CatchUp,
+            Link::Up if self.schedule.has_gap() && !self.settings.live_only => Phase::CatchUp,
+            Link::Up => Phase::Live,
+        };
+        let trouble = self.peer.take_trouble();
+        let has_news =
+            self.evidence.take_change() || trouble.is_some() || phase != self.progress.phase;
+        if phase == Phase::Live && has_news {
+            self.conclude();
+        }
+        let progress = &mut self.progress;
+        progress.phase = phase;
+        progress.trouble = trouble.or(progress.trouble.take());
+        progress.counts.clone_from(self.transfers.counts());
+        let (down, up) = self.peer.waiting();
+        progress.need_waiting = down as u64;
+        progress.have_waiting = up as u64;
+    }
+
+    pub(super) fn finish(&mut self, end: End) {
+        if self.link == Link::Over {
+            return;
+        }
+        self.cover_followed(true);
+        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        self.conclude();
+        self.link = Link::Over;
+        self.note_progress();
+        let summary = Summary { end, counts: self.progress.counts.clone() };
+        self.peer.push_effect(Effect::Finished(Box::new(summary)));
+    }
+}

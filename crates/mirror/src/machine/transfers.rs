@@ -1,0 +1,433 @@
+//! Which events travel, and what became of them. The inbox is the only table of ids under way.
+
+mod inbox;
+mod ledger;
+
+use std::time::Duration;
+
+use zeolite_proto::{Event, EventId, Kind, Outcome};
+
+use self::inbox::{Entry, Inbox};
+pub(super) use self::inbox::{Origin, Ticket};
+use self::ledger::{Ledger, Mark};
+use super::peer::{Errand, Fate, Peer, Room, UploadEvent, prefix};
+use super::progress::Counts;
+use super::record::IdLists;
+use super::scope::Scope;
+use super::verdict::Observation;
+use crate::settings::{Direction, Settings};
+
+/// By how much the queue of live events may exceed its bound if no audit will find what is dropped.
+const LIVE_ONLY_QUEUE_TIMES: usize = 4;
+
+/// What a comparison has found that nothing explains.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Found {
+    pub differs: bool,
+    /// There was no room for all of it.
+    pub is_cut: bool,
+}
+
+pub(super) struct Transfers {
+    scope: Scope,
+    direction: Direction,
+    is_dry_run: bool,
+    is_live_only: bool,
+    inbox_events_max: usize,
+    inbox: Inbox,
+    ledger: Ledger,
+    counts: Counts,
+    /// Whether it is remembered which events the upstream has.
+    tracks_presence: bool,
+    /// The upstream wants a login before it takes any event, in this catch-up.
+    is_barred: bool,
+    /// Events that the local side has failed to store or to give.
+    local_failures: u64,
+}
+
+impl Transfers {
+    pub(super) fn new(settings: &Settings, scope: Scope) -> Self {
+        let inbox_events_max = settings.limits.ingest_events_max;
+        Self {
+            scope,
+            direction: settings.dir,
+            is_dry_run: settings.dry_run,
+            is_live_only: settings.live_only,
+            inbox_events_max,
+            inbox: Inbox::new(inbox_events_max),
+            ledger: Ledger::default(),
+            counts: Counts::default(),
+            tracks_presence: false,
+            is_barred: false,
+            local_failures: 0,
+        }
+    }
+
+    pub(super) fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    pub(super) fn counts_mut(&mut self) -> &mut Counts {
+        &mut self.counts
+    }
+
+    pub(super) fn set_now(&mut self, now: Duration) {
+        self.ledger.set_now(now);
+    }
+
+    pub(super) fn room(&self) -> Room {
+        self.inbox.room()
+    }
+
+    /// Whether the catch-up waits for the outcome of an event.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.inbox.is_awaited()
+    }
+
+    pub(super) fn take_pending(&mut self) -> Vec<Event> {
+        self.inbox.take_pending()
+    }
+
+    pub(super) fn take_ticket(&mut self) -> Ticket {
+        self.inbox.take_ticket()
+    }
+
+    pub(super) fn oldest_ticket(&self) -> Ticket {
+        self.inbox.oldest_ticket()
+    }
+
+    /// Forgets the events that the local side has not answered.
+    pub(super) fn lose_local(&mut self) {
+        self.inbox = Inbox::new(self.inbox_events_max);
+    }
+
+    /// Grows with every event that makes the sets more alike.
+    pub(super) fn moved(&self) -> u64 {
+        let counts = &self.counts;
+        let down = counts.stored + counts.outdated;
+        down + counts.accepted + counts.accepted_duplicate + counts.refused
+    }
+
+    pub(super) fn local_failures(&self) -> u64 {
+        self.local_failures
+    }
+}
+
+/// What is remembered.
+impl Transfers {
+    pub(super) fn begin_catch_up(&mut self) {
+        self.ledger.clear(Mark::Skipped);
+        self.is_barred = false;
+        if self.is_dry_run {
+            self.counts.need = 0;
+            self.counts.have = 0;
+        }
+    }
+
+    pub(super) fn begin_comparison(&mut self) {
+        self.ledger.clear(Mark::SeenLive);
+    }
+
+    /// Has the events sent again that the upstream has failed on.
+    pub(super) fn forget_failures(&mut self) {
+        self.ledger.clear(Mark::Failed);
+    }
+
+    pub(super) fn forget_withheld(&mut self) {
+        self.ledger.clear(Mark::Withheld);
+    }
+
+    pub(super) fn forget_outdated(&mut self) {
+        self.ledger.clear(Mark::Outdated);
+    }
+
+    pub(super) fn forget_blocked(&mut self) {
+        self.ledger.clear(Mark::Blocked);
+    }
+
+    pub(super) fn is_withheld(&self, id: &EventId) -> bool {
+        self.ledger.has(id, Mark::Withheld)
+    }
+
+    pub(super) fn track_presence(&mut self) {
+        self.tracks_presence = self.direction.is_up();
+    }
+
+    pub(super) fn note_present(&mut self, id: &EventId) {
+        if self.tracks_presence {
+            self.ledger.note_present(id);
+        }
+    }
+
+    /// The number of ids that the upstream is known to have.
+    pub(super) fn present(&self) -> u64 {
+        self.ledger.present()
+    }
+
+    /// Has the upstream asked again about the ids whose first eight bytes are chosen.
+    pub(super) fn doubt_present(&mut self, is_doubted: impl Fn(u64) -> bool) {
+        self.ledger.doubt_present(is_doubted);
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.ledger.changes()
+    }
+
+    pub(super) fn lists(&self) -> IdLists {
+        self.ledger.lists()
+    }
+
+    pub(super) fn restore(&mut self, lists: &IdLists) {
+        self.ledger.restore(lists);
+    }
+}
+
+/// From the upstream to the local side.
+impl Transfers {
+    /// Whether an id that only the upstream has should be fetched.
+    pub(super) fn is_needed(&self, id: &EventId) -> bool {
+        !self.ledger.is_refused_here(id)
+            && !self.is_withheld(id)
+            && !self.ledger.has(id, Mark::Skipped)
+    }
+
+    /// Begins to fetch what only the upstream has.
+    pub(super) fn fetch(&mut self, need: &[EventId], peer: &mut Peer) -> Found {
+        let mut found = Found::default();
+        let (waiting, _) = peer.waiting();
+        for id in need.iter().filter(|_| self.direction.is_down()) {
+            if !self.is_needed(id) {
+                continue;
+            }
+            found.differs = true;
+            if self.is_dry_run {
+                self.ledger.mark(id, Mark::Skipped);
+                self.counts.need += 1;
+            } else if !self.inbox.claim(id, Origin::Fetched) {
+                found.is_cut |= !peer.fetch(*id);
+            }
+        }
+        self.counts.need += (peer.waiting().0 - waiting) as u64;
+        found
+    }
+
+    /// Counts the listed events that are known to be withheld, once in a catch-up. Returns their number.
+    pub(super) fn count_withheld(&mut self, need: &[EventId]) -> u64 {
+        let before = self.counts.gone;
+        for id in need {
+            if self.is_withheld(id) && !self.ledger.has(id, Mark::Skipped) {
+                self.note_withheld(id);
+            }
+        }
+        self.counts.gone - before
+    }
+
+    pub(super) fn note_withheld(&mut self, id: &EventId) {
+        if !self.is_withheld(id) {
+            self.ledger.mark(id, Mark::Withheld);
+        }
+        self.ledger.mark(id, Mark::Skipped);
+        self.counts.gone += 1;
+    }
+
+    /// Passes an event on to the local side. False if it is not what the mirror copies.
+    pub(super) fn receive(&mut self, event: Event, origin: Origin) -> bool {
+        let id = event.id();
+        if event.kind() == Kind::AUTH || !self.scope.wants(event.view()) {
+            if origin == Origin::Fetched {
+                self.ledger.mark(&id, Mark::Skipped);
+            }
+            return false;
+        }
+        self.note_present(&id);
+        let is_known = match origin {
+            Origin::Fetched => false,
+            Origin::Paged(_) => self.is_dry_run || self.ledger.is_refused_here(&id),
+            Origin::Live => self.ledger.is_echo(&id) || self.ledger.is_refused_here(&id),
+        };
+        if is_known {
+            return true;
+        }
+        self.counts.received += 1;
+        if !event.kind().is_ephemeral() {
+            self.ledger.note_received(&id);
+        } else if origin == Origin::Live {
+            self.ledger.mark(&id, Mark::Ephemeral);
+        } else {
+            // The relay stores it for a while. Live subscribers here have had it already.
+            self.counts.outdated += 1;
+            self.ledger.mark(&id, Mark::Outdated);
+            return true;
+        }
+        if origin == Origin::Live {
+            self.ledger.mark(&id, Mark::SeenLive);
+        }
+        self.inbox.push(event, origin);
+        true
+    }
+
+    /// Notes what the local side did with an event. `None` if it was not on its way.
+    pub(super) fn note_ingested(&mut self, id: &EventId, outcome: &Outcome) -> Option<Entry> {
+        let entry = self.inbox.remove(id)?;
+        let counts = &mut self.counts;
+        let (count, mark) = match outcome {
+            Outcome::Stored => (&mut counts.stored, None),
+            Outcome::Ephemeral => (&mut counts.ephemeral, None),
+            // Listed as missing and yet here: it is here without being in the set.
+            Outcome::Duplicate if entry.origin == Origin::Fetched => {
+                (&mut counts.duplicate, Some(Mark::Blocked))
+            }
+            Outcome::Duplicate => (&mut counts.duplicate, None),
+            Outcome::Superseded | Outcome::Deleted | Outcome::Vanished | Outcome::Expired => {
+                (&mut counts.outdated, Some(Mark::Outdated))
+            }
+            // The same id may come again with a valid signature.
+            Outcome::Invalid(_) => (&mut counts.invalid, Some(Mark::Skipped)),
+            Outcome::Blocked(_) | Outcome::ShadowBlocked => {
+                (&mut counts.blocked, Some(Mark::Blocked))
+            }
+            Outcome::Full | Outcome::Failed => {
+                self.local_failures += 1;
+                (&mut counts.failed, None)
+            }
+        };
+        *count += 1;
+        if let Some(mark) = mark {
+            self.ledger.mark(id, mark);
+        }
+        Some(entry)
+    }
+}
+
+/// From the local side to the upstream.
+impl Transfers {
+    /// Whether it is open if the upstream has an event of the local side.
+    pub(super) fn is_unknown_there(&self, id: &EventId) -> bool {
+        !self.ledger.is_present(id) && !self.ledger.is_explained_there(id)
+    }
+
+    /// Notes that the relay in the place of the store lists an event and does not give it.
+    pub(super) fn note_withheld_here(&mut self, id: &EventId) {
+        self.ledger.mark(id, Mark::Refused);
+    }
+
+    /// Begins to send what only the local side has.
+    pub(super) fn send(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
+        let mut found = Found::default();
+        let (_, waiting) = peer.waiting();
+        for id in have.iter().filter(|_| self.direction.is_up() && !self.is_barred) {
+            if self.ledger.is_explained_there(id) || self.ledger.has(id, Mark::Skipped) {
+                continue;
+            }
+            found.differs = true;
+            if self.ledger.has(id, Mark::SeenLive) {
+                // The next comparison tells whether the relay lacks it.
+            } else if self.is_dry_run {
+                self.ledger.mark(id, Mark::Skipped);
+                self.counts.have += 1;
+            } else {
+                found.is_cut |= !peer.send_stored(*id);
+            }
+        }
+        self.counts.have += (peer.waiting().1 - waiting) as u64;
+        found
+    }
+
+    /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
+    pub(super) fn send_live(&mut self, event: Event, peer: &mut Peer) -> bool {
+        let id = event.id();
+        if !self.scope.offers(event.view()) {
+            return true;
+        }
+        if event.kind().is_ephemeral() {
+            if !self.ledger.has(&id, Mark::Ephemeral) && peer.send_ephemeral(&event) {
+                self.ledger.mark(&id, Mark::Ephemeral);
+            }
+            return true;
+        }
+        if self.ledger.has_moved(&id)
+            || self.inbox.contains(&id)
+            || self.ledger.has(&id, Mark::Refused)
+        {
+            return true;
+        }
+        let has_room = peer.may_queue(if self.is_live_only { LIVE_ONLY_QUEUE_TIMES } else { 1 });
+        if has_room {
+            peer.send(event);
+        }
+        has_room
+    }
+
+    /// Notes what became of an event at the upstream. Returns what that says about the result.
+    pub(super) fn note_upload(&mut self, event: UploadEvent) -> Option<Observation> {
+        match event {
+            UploadEvent::Sent => self.counts.sent += 1,
+            UploadEvent::EphemeralDropped => self.counts.ephemeral_dropped += 1,
+            UploadEvent::EphemeralAnswered(fate) => self.count_fate(&fate),
+            UploadEvent::Done { id, errand, fate } => {
+                self.count_fate(&fate);
+                return self.note_fate(id, errand, fate);
+            }
+        }
+        None
+    }
+
+    fn count_fate(&mut self, fate: &Fate) {
+        let counts = &mut self.counts;
+        match fate {
+            Fate::Accepted => counts.accepted += 1,
+            Fate::Duplicate | Fate::Superseded => counts.accepted_duplicate += 1,
+            Fate::Protected | Fate::Unread => {}
+            Fate::Refused(_) | Fate::TooLarge { .. } | Fate::Failed(_) | Fate::Barred(_) => {
+                counts.refused += 1;
+            }
+        }
+        if let Some(word) = refusal_word(fate) {
+            *counts.refused_there.entry(word).or_default() += 1;
+            // The policy program has kept it from being sent.
+            counts.sent = counts.sent.saturating_sub(u64::from(word == "policy"));
+        }
+    }
+
+    fn note_fate(&mut self, id: EventId, errand: Errand, fate: Fate) -> Option<Observation> {
+        let (mark, observation) = match fate {
+            Fate::Accepted | Fate::Duplicate => {
+                self.ledger.note_accepted(&id);
+                self.note_present(&id);
+                ((errand == Errand::Live).then_some(Mark::SeenLive), None)
+            }
+            Fate::Superseded => {
+                self.note_present(&id);
+                (Some(Mark::Refused), None)
+            }
+            Fate::Protected => (Some(Mark::Refused), None),
+            Fate::Refused(text) => (Some(Mark::Refused), Some(Observation::RefusedThere(text))),
+            Fate::TooLarge { bytes, .. } => {
+                (Some(Mark::Refused), Some(Observation::TooLarge { id, bytes }))
+            }
+            Fate::Failed(text) => (Some(Mark::Failed), Some(Observation::NotAccepted { id, text })),
+            Fate::Barred(text) => {
+                self.is_barred = true;
+                (None, Some(Observation::LoginWanted(text)))
+            }
+            Fate::Unread => {
+                self.local_failures += 1;
+                (None, None)
+            }
+        };
+        if let Some(mark) = mark {
+            self.ledger.mark(&id, mark);
+        }
+        observation
+    }
+}
+
+/// The word by which a relay's refusal of an event is counted.
+pub(super) fn refusal_word(fate: &Fate) -> Option<&'static str> {
+    match fate {
+        Fate::Superseded => Some("duplicate"),
+        Fate::TooLarge { prefix, .. } => prefix.or(Some("too-large")),
+        Fate::Refused(text) | Fate::Failed(text) | Fate::Barred(text) => Some(prefix(text)),
+        Fate::Accepted | Fate::Duplicate | Fate::Protected | Fate::Unread => None,
+    }
+}

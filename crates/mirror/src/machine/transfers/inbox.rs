@@ -1,0 +1,133 @@
+//! Events on their way into the local side. They are bounded by those who ask for events; live events
+//! are bounded by not reading the socket.
+
+use std::collections::{HashMap, VecDeque};
+
+use zeolite_proto::{Event, EventId};
+
+use crate::machine::limits::INGEST_BYTES_MAX;
+use crate::machine::peer::Room;
+use crate::machine::window::PieceKey;
+
+/// Why an event comes down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::machine) enum Origin {
+    /// A comparison found it missing. The catch-up waits for its outcome.
+    Fetched,
+    /// It is part of a page and may be there already. The catch-up waits for its outcome.
+    Paged(PieceKey),
+    /// It is new.
+    Live,
+}
+
+/// Stands for all events that were in the inbox at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::machine) struct Ticket(u64);
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::machine) struct Entry {
+    pub origin: Origin,
+    pub created_at: u64,
+    bytes: usize,
+    /// The first ticket that stands for it.
+    ticket: Ticket,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    events_max: usize,
+    pending: Vec<Event>,
+    unanswered: HashMap<EventId, Entry>,
+    bytes: usize,
+    /// Events that the catch-up waits for.
+    catch_up_events: usize,
+    /// The number of unanswered events for each ticket from `oldest` on. The last is not given out yet.
+    by_ticket: VecDeque<usize>,
+    oldest: Ticket,
+}
+
+impl Inbox {
+    pub(super) fn new(events_max: usize) -> Self {
+        Self { events_max, by_ticket: VecDeque::from([0]), ..Self::default() }
+    }
+
+    /// Adds an event, unless it is on its way already.
+    pub(super) fn push(&mut self, event: Event, origin: Origin) {
+        let id = event.id();
+        if self.claim(&id, origin) {
+            return;
+        }
+        let last = self.by_ticket.len() - 1;
+        let ticket = Ticket(self.oldest.0 + last as u64);
+        let bytes = event.record_bytes();
+        self.unanswered
+            .insert(id, Entry { origin, created_at: event.created_at().0, bytes, ticket });
+        self.by_ticket[last] += 1;
+        self.bytes += bytes;
+        self.catch_up_events += usize::from(origin != Origin::Live);
+        self.pending.push(event);
+    }
+
+    /// Whether the event is on its way already. If so, the catch-up waits for it from now on.
+    pub(super) fn claim(&mut self, id: &EventId, origin: Origin) -> bool {
+        let Some(entry) = self.unanswered.get_mut(id) else { return false };
+        if origin != Origin::Live && entry.origin == Origin::Live {
+            entry.origin = origin;
+            self.catch_up_events += 1;
+        }
+        true
+    }
+
+    pub(super) fn contains(&self, id: &EventId) -> bool {
+        self.unanswered.contains_key(id)
+    }
+
+    /// Removes an event that is answered. `None` if it was not on its way.
+    pub(super) fn remove(&mut self, id: &EventId) -> Option<Entry> {
+        let entry = self.unanswered.remove(id)?;
+        self.bytes -= entry.bytes;
+        self.catch_up_events -= usize::from(entry.origin != Origin::Live);
+        self.by_ticket[(entry.ticket.0 - self.oldest.0) as usize] -= 1;
+        self.drop_answered_tickets();
+        Some(entry)
+    }
+
+    fn drop_answered_tickets(&mut self) {
+        while self.by_ticket.len() > 1 && self.by_ticket[0] == 0 {
+            self.by_ticket.pop_front();
+            self.oldest.0 += 1;
+        }
+    }
+
+    pub(super) fn take_ticket(&mut self) -> Ticket {
+        self.by_ticket.push_back(0);
+        let ticket = Ticket(self.oldest.0 + self.by_ticket.len() as u64 - 2);
+        self.drop_answered_tickets();
+        ticket
+    }
+
+    /// The events of all earlier tickets are answered.
+    pub(super) fn oldest_ticket(&self) -> Ticket {
+        self.oldest
+    }
+
+    /// Hands over the events that were added since the last call.
+    pub(super) fn take_pending(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.pending)
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        self.catch_up_events > 0
+    }
+
+    /// At the bounds nothing more is asked for, and at twice the bounds the socket is not read.
+    pub(super) fn room(&self) -> Room {
+        let events = self.unanswered.len();
+        let has_bytes = self.bytes < INGEST_BYTES_MAX;
+        Room {
+            events: if has_bytes { self.events_max.saturating_sub(events) } else { 0 },
+            is_empty: events == 0,
+            is_read: events < 2 * self.events_max && self.bytes < 2 * INGEST_BYTES_MAX,
+        }
+    }
+}

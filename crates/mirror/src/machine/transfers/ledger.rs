@@ -1,0 +1,174 @@
+//! What is known about single events: why one side lacks them, and where they came from.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use zeolite_proto::EventId;
+
+use crate::machine::limits::{PRESENT_IDS_MAX, RECENT_IDS_MAX, REFUSED_IDS_MAX};
+use crate::machine::recent_ids::RecentIds;
+use crate::machine::record::IdLists;
+
+/// How long a running mirror remembers a refusal, and up to twice as long. Not for ever: what superseded
+/// an event may expire, a full relay gets room, rules change.
+const REFUSAL_KNOWN: Duration = Duration::from_secs(12 * 3600);
+
+/// How long an ephemeral event is remembered, and up to twice as long: far more than it takes through
+/// any number of relays.
+const EPHEMERAL_KNOWN: Duration = Duration::from_secs(60);
+
+/// How often an event is sent that the relay accepts and then does not list: it may have been lost, but
+/// a relay that hides events must not get them for ever.
+const ACCEPTED_MAX: u8 = 2;
+
+/// Why an event is on one side only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mark {
+    /// The local side has a newer version or a deletion, or the event has expired.
+    Outdated,
+    /// The local side refuses it by its rules.
+    Blocked,
+    /// The upstream lists it and does not give it.
+    Withheld,
+    /// It cannot be had in this catch-up.
+    Skipped,
+    /// The upstream refuses it.
+    Refused,
+    /// The upstream has failed on it since the latest audit.
+    Failed,
+    /// It went either way live since the latest comparison began, whose answers may be older.
+    SeenLive,
+    /// It is ephemeral, and recently went either way.
+    Ephemeral,
+}
+
+const MARKS: usize = Mark::Ephemeral as usize + 1;
+
+#[derive(Debug)]
+pub(super) struct Ledger {
+    marks: [RecentIds; MARKS],
+    /// Ids that came down recently (0), or that the upstream accepted so many times.
+    recent: RecentIds,
+    /// The beginnings of ids that an upstream without NIP-77 has shown or accepted.
+    present: HashSet<u64>,
+    /// Grows whenever [`Ledger::lists`] changes.
+    changes: u64,
+    /// Restored ids are as old as the machine.
+    started_at: Option<Duration>,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        let is_large = |mark| mark <= Mark::Failed as usize && mark != Mark::Skipped as usize;
+        let size = |mark| if is_large(mark) { REFUSED_IDS_MAX } else { RECENT_IDS_MAX };
+        Self {
+            marks: std::array::from_fn(|mark| RecentIds::new(size(mark))),
+            recent: RecentIds::new(RECENT_IDS_MAX),
+            present: HashSet::new(),
+            changes: 0,
+            started_at: None,
+        }
+    }
+}
+
+impl Ledger {
+    pub(super) fn mark(&mut self, id: &EventId, mark: Mark) {
+        self.marks[mark as usize].insert(id, 0);
+        self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));
+    }
+
+    pub(super) fn has(&self, id: &EventId, mark: Mark) -> bool {
+        self.marks[mark as usize].contains(id)
+    }
+
+    pub(super) fn clear(&mut self, mark: Mark) {
+        self.marks[mark as usize].clear();
+        self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));
+    }
+
+    /// Forgets what is too old.
+    pub(super) fn set_now(&mut self, now: Duration) {
+        let now = now - *self.started_at.get_or_insert(now);
+        self.marks[Mark::Ephemeral as usize].forget_after(EPHEMERAL_KNOWN, now);
+        for mark in [Mark::Outdated, Mark::Blocked, Mark::Withheld, Mark::Refused] {
+            self.marks[mark as usize].forget_after(REFUSAL_KNOWN, now);
+        }
+        self.recent.forget_after(REFUSAL_KNOWN, now);
+    }
+
+    pub(super) fn is_refused_here(&self, id: &EventId) -> bool {
+        self.has(id, Mark::Outdated) || self.has(id, Mark::Blocked)
+    }
+
+    /// Whether there is a reason why the upstream lacks this event.
+    pub(super) fn is_explained_there(&self, id: &EventId) -> bool {
+        self.has(id, Mark::Refused)
+            || self.has(id, Mark::Failed)
+            || self.recent.get(id).is_some_and(|accepted| accepted >= ACCEPTED_MAX)
+    }
+
+    pub(super) fn note_received(&mut self, id: &EventId) {
+        if !self.recent.contains(id) {
+            self.recent.insert(id, 0);
+        }
+    }
+
+    pub(super) fn note_accepted(&mut self, id: &EventId) {
+        let accepted = self.recent.get(id).unwrap_or(0);
+        self.recent.insert(id, accepted.saturating_add(1));
+    }
+
+    /// Whether it recently went either way.
+    pub(super) fn has_moved(&self, id: &EventId) -> bool {
+        self.recent.contains(id)
+    }
+
+    /// Whether it recently went up, and so comes back.
+    pub(super) fn is_echo(&self, id: &EventId) -> bool {
+        self.recent.get(id).is_some_and(|accepted| accepted > 0) || self.has(id, Mark::Ephemeral)
+    }
+
+    pub(super) fn note_present(&mut self, id: &EventId) {
+        if self.present.len() < PRESENT_IDS_MAX {
+            self.changes += u64::from(self.present.insert(beginning(id)));
+        }
+    }
+
+    pub(super) fn present(&self) -> u64 {
+        self.present.len() as u64
+    }
+
+    pub(super) fn is_present(&self, id: &EventId) -> bool {
+        self.present.contains(&beginning(id))
+    }
+
+    /// Forgets the presence of ids that begin with these bytes, so that it is checked again.
+    pub(super) fn doubt_present(&mut self, is_doubted: impl Fn(u64) -> bool) {
+        self.present.retain(|beginning| !is_doubted(*beginning));
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// What is kept across restarts.
+    pub(super) fn lists(&self) -> IdLists {
+        IdLists {
+            outdated: self.marks[Mark::Outdated as usize].to_bytes(),
+            withheld: self.marks[Mark::Withheld as usize].to_bytes(),
+            present: self.present.iter().flat_map(|beginning| beginning.to_be_bytes()).collect(),
+        }
+    }
+
+    pub(super) fn restore(&mut self, lists: &IdLists) {
+        self.marks[Mark::Outdated as usize].extend_from_bytes(&lists.outdated);
+        self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
+        let beginnings = lists.present.as_chunks().0.iter().take(PRESENT_IDS_MAX);
+        self.present.extend(beginnings.map(|bytes| u64::from_be_bytes(*bytes)));
+    }
+}
+
+/// Eight bytes: among two million ids, another one has the same beginning once in 10^13.
+fn beginning(id: &EventId) -> u64 {
+    u64::from_be_bytes(*id.0.first_chunk().expect("an id has 32 bytes"))
+}

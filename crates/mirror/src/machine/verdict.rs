@@ -1,0 +1,394 @@
+//! From what was observed at an upstream to the result of a mirror.
+//!
+//! The parts of a machine only add [`Observation`]s to the [`Evidence`]. [`conclude`] alone decides
+//! whether the mirror is complete, and what to tell its user.
+
+use std::collections::BTreeMap;
+
+use zeolite_proto::EventId;
+
+use super::peer::{Flaw, Refusal, Refused};
+use super::progress::{Cause, End, Finding};
+use super::scope::Scope;
+use super::span::Span;
+use crate::settings::{Direction, Mode, Settings};
+
+/// Observations of one cause that are kept. Further ones are only counted.
+const KEPT_MAX: usize = 10;
+
+/// Something that an upstream or the local side did. Texts are the relay's words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Observation {
+    /// Requests for these events were refused in every form.
+    Refused {
+        span: Span,
+        text: String,
+    },
+    DeletionsRefused(String),
+    /// The pages of this span have a flaw.
+    Unread {
+        span: Span,
+        flaw: Flaw,
+    },
+    /// The sets have differed in each of so many rounds, and nothing was moved.
+    StillDiffers {
+        span: Span,
+        rounds: u32,
+    },
+    NoNegentropy(Refused),
+    /// The set of this second is larger than one side compares.
+    SecondTooLarge {
+        second: u64,
+        text: String,
+    },
+    /// The NIP-77 set has disagreed with the answers to `REQ`.
+    Contradicted(String),
+    /// So many events were listed and not given.
+    Withheld(u64),
+    LoginWanted(String),
+    LoginRefused(String),
+    /// Events were read without a login.
+    Anonymous,
+    /// The upstream has shown at least one event, or none for a whole piece.
+    ShowedEvents,
+    ShowedNothing,
+    /// Spans that were read before were only skimmed.
+    Skimmed,
+    LocalFailed(String),
+    LiveRefused(String),
+    /// A new event was dropped, and no audit will find it.
+    LiveDropped,
+    TooLarge {
+        id: EventId,
+        bytes: usize,
+    },
+    /// The upstream has failed on an event.
+    NotAccepted {
+        id: EventId,
+        text: String,
+    },
+    /// The upstream does not want an event.
+    RefusedThere(String),
+}
+
+impl Observation {
+    fn cause(&self) -> Option<Cause> {
+        Some(match self {
+            Self::Refused { .. } => Cause::Refused,
+            Self::DeletionsRefused(_) => Cause::NoDeletions,
+            Self::Unread { flaw: Flaw::Dense, .. } => Cause::DenseSecond,
+            Self::Unread { flaw: Flaw::IgnoresUntil, .. } => Cause::IgnoresUntil,
+            Self::Unread { flaw: Flaw::Unsteady, .. } | Self::StillDiffers { .. } => {
+                Cause::Unsteady
+            }
+            Self::Unread { flaw: Flaw::Hidden | Flaw::OnlyNarrow, .. } => Cause::EmptyAnswers,
+            Self::NoNegentropy(_) => Cause::NoNegentropy,
+            Self::SecondTooLarge { .. } => Cause::LargeSet,
+            Self::Contradicted(_) => Cause::Contradicted,
+            Self::Withheld(_) => Cause::Withheld,
+            Self::LoginWanted(_) | Self::LoginRefused(_) => Cause::Login,
+            Self::Anonymous => Cause::PrivateKinds,
+            Self::ShowedEvents => return None,
+            Self::ShowedNothing => Cause::NothingShown,
+            Self::Skimmed => Cause::PastNotRead,
+            Self::LocalFailed(_) => Cause::LocalFailure,
+            Self::LiveRefused(_) | Self::LiveDropped => Cause::NotLive,
+            Self::TooLarge { .. } => Cause::TooLarge,
+            Self::NotAccepted { .. } => Cause::NotAccepted,
+            Self::RefusedThere(_) => Cause::RefusedThere,
+        })
+    }
+
+    /// How many events, seconds or spans it is about.
+    fn count(&self) -> u64 {
+        if let Self::Withheld(events) = self { *events } else { 1 }
+    }
+}
+
+/// The observations of one cause.
+#[derive(Clone, Debug, Default)]
+struct Observed {
+    /// The first ones. No two are equal.
+    kept: Vec<Observation>,
+    count: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evidence {
+    observed: BTreeMap<Cause, Observed>,
+    has_events: bool,
+    is_changed: bool,
+}
+
+impl Evidence {
+    pub(super) fn add(&mut self, observation: Observation) {
+        let Some(cause) = observation.cause() else {
+            self.has_events = true;
+            return;
+        };
+        self.is_changed = true;
+        let observed = self.observed.entry(cause).or_default();
+        let is_repeated = observed.kept.contains(&observation);
+        if !is_repeated || matches!(cause, Cause::Withheld | Cause::RefusedThere) {
+            observed.count += observation.count();
+        }
+        if !is_repeated && observed.kept.len() < KEPT_MAX {
+            observed.kept.push(observation);
+        }
+    }
+
+    /// Forgets what a new plan finds again if it is still so. Events that were not sent are not tried
+    /// in each.
+    pub(super) fn begin_catch_up(&mut self) {
+        let lasts = |cause| {
+            matches!(
+                cause,
+                Cause::TooLarge | Cause::NotAccepted | Cause::RefusedThere | Cause::PrivateKinds
+            )
+        };
+        self.observed.retain(|cause, _| lasts(*cause));
+    }
+
+    pub(super) fn forget(&mut self, cause: Cause) {
+        self.observed.remove(&cause);
+    }
+
+    /// Whether something was added since the last call.
+    pub(super) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
+    }
+
+    pub(super) fn first(&self, cause: Cause) -> Option<&Observation> {
+        self.kept(cause).first()
+    }
+
+    fn kept(&self, cause: Cause) -> &[Observation] {
+        self.observed.get(&cause).map_or(&[], |observed| &observed.kept)
+    }
+}
+
+/// The result, and all that its user should know, the gravest first.
+pub(super) fn conclude(
+    settings: &Settings,
+    scope: &Scope,
+    evidence: &Evidence,
+) -> (End, Vec<Finding>) {
+    let is_worth_telling = |cause: Cause| match cause {
+        Cause::NoNegentropy | Cause::LargeSet => settings.mode == Mode::Negentropy,
+        Cause::PrivateKinds => settings.dir.is_down() && scope.has_private_kinds(),
+        Cause::NothingShown => settings.dir.is_down() && !evidence.has_events,
+        _ => true,
+    };
+    let observed = evidence.observed.iter().filter(|(cause, _)| is_worth_telling(**cause));
+    let mut findings: Vec<Finding> =
+        observed.map(|(cause, observed)| describe(*cause, observed, settings)).collect();
+    if settings.dir != Direction::Up && scope.lacks_deletions() {
+        let what = "deletions are not copied, since the filter's kinds leave out 5".to_owned();
+        let advice = "add 5 to the kinds, or events that their authors delete stay here";
+        findings.push(Finding::new(Cause::NoDeletions, false, 1, what, advice));
+    }
+    findings.sort_by_key(|finding| !finding.is_failure);
+    (end(settings, evidence, &findings), findings)
+}
+
+fn end(settings: &Settings, evidence: &Evidence, findings: &[Finding]) -> End {
+    let Some(gravest) = findings.first().filter(|finding| finding.is_failure) else {
+        return if settings.dry_run { End::DryRun } else { End::Converged };
+    };
+    let logins = evidence.kept(Cause::Login);
+    let refused = logins.iter().find(|it| matches!(it, Observation::LoginRefused(_)));
+    match refused.or(evidence.kept(gravest.cause).first()) {
+        Some(
+            Observation::LoginWanted(text)
+            | Observation::LoginRefused(text)
+            | Observation::NoNegentropy(Refused { kind: Refusal::Auth, text }),
+        ) => match settings.auth_key_file {
+            Some(_) => End::LoginRefused(text.clone()),
+            None => End::AuthRequired(text.clone()),
+        },
+        Some(Observation::NoNegentropy(refused)) => End::NegentropyRefused(refused.text.clone()),
+        Some(Observation::LocalFailed(text)) => End::LocalFailed(text.clone()),
+        _ => End::Incomplete(gravest.what.clone()),
+    }
+}
+
+fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settings) -> Finding {
+    let is_failure = match cause {
+        // Pages have taken the place of the sets, if they may.
+        Cause::Contradicted => settings.mode == Mode::Negentropy,
+        Cause::NotLive => settings.live_only,
+        _ => cause < Cause::Contradicted,
+    };
+    let events = if *count == 1 { "1 event".to_owned() } else { format!("{count} events") };
+    let what = match cause {
+        Cause::Withheld => format!("the upstream withholds {events} that it lists"),
+        Cause::TooLarge => {
+            let names: Vec<String> = kept.iter().map(say).collect();
+            format!("skipped {events} above the other relay's limit: {}", names.join(", "))
+        }
+        Cause::RefusedThere => format!("the other side refuses {events}: {}", say(&kept[0])),
+        _ if *count > 1 => format!("{} (and {} more of this kind)", say(&kept[0]), count - 1),
+        _ => say(&kept[0]),
+    };
+    Finding::new(cause, is_failure, *count, what, advice(cause, settings))
+}
+
+fn say(observation: &Observation) -> String {
+    match observation {
+        Observation::Refused { span, text } => {
+            format!("{span} may be missing: the upstream refuses the request with \"{text}\"")
+        }
+        Observation::DeletionsRefused(text) => {
+            format!("deletions are not copied: the upstream refuses the request with \"{text}\"")
+        }
+        Observation::Unread { span, flaw } => {
+            let why = match flaw {
+                Flaw::Dense => "that second holds more events than a page",
+                Flaw::IgnoresUntil => "the upstream ignores `until`, so that no page begins there",
+                Flaw::Unsteady => "the upstream gives different answers to the same request",
+                Flaw::Hidden => "the upstream fills whole pages there with events that it hides",
+                Flaw::OnlyNarrow => {
+                    "the upstream shows nothing for this filter, and events for a narrower one"
+                }
+            };
+            format!("{span} may be missing: {why}")
+        }
+        Observation::StillDiffers { span, rounds } => {
+            format!("{span} still differ after {rounds} comparisons")
+        }
+        Observation::NoNegentropy(Refused { text, .. }) => {
+            format!("the upstream does not reconcile: \"{text}\"")
+        }
+        Observation::SecondTooLarge { second, text } => {
+            format!("{} cannot be compared: \"{text}\"", Span::second(*second))
+        }
+        Observation::Contradicted(how) => {
+            format!("the upstream's NIP-77 sets are not whole: {how}")
+        }
+        Observation::LoginWanted(text) => format!("the relay wants a login: \"{text}\""),
+        Observation::LoginRefused(text) => format!("the relay refuses the login: \"{text}\""),
+        Observation::Anonymous => {
+            "private messages (kinds 4 and 1059) need a login at most relays, and there was none"
+                .into()
+        }
+        Observation::ShowedNothing => "the upstream has shown no event at all".into(),
+        Observation::Skimmed => {
+            "what was read before was only sampled, so back-dated events may be missing".into()
+        }
+        Observation::LocalFailed(text) => format!("the local side has failed: {text}"),
+        Observation::LiveRefused(text) => format!("the live subscription is refused: \"{text}\""),
+        Observation::LiveDropped => "new events came faster than they could be passed on".into(),
+        Observation::TooLarge { id, bytes } => format!("{id} ({bytes} bytes)"),
+        Observation::NotAccepted { id, text } => {
+            format!("the event {id} was not taken: \"{text}\"")
+        }
+        Observation::RefusedThere(text) => format!("\"{text}\""),
+        Observation::Withheld(_) | Observation::ShowedEvents => String::new(),
+    }
+}
+
+fn advice(cause: Cause, settings: &Settings) -> &'static str {
+    let has_key = settings.auth_key_file.is_some();
+    match cause {
+        Cause::Login if has_key => "use a key that the relay admits, or kinds that need no login",
+        Cause::Login => "name a key with --auth-key-file, or kinds that need no login",
+        Cause::NoNegentropy | Cause::LargeSet => {
+            "leave out --mode negentropy, so that it is read page by page"
+        }
+        Cause::LocalFailure => "see its log, make room if it is full, and run the mirror again",
+        Cause::Refused => "try again later, or with a filter that names fewer kinds or authors",
+        Cause::IgnoresUntil | Cause::DenseSecond => {
+            "mirror fewer kinds or authors at a time, or import an export of that relay"
+        }
+        Cause::Unsteady => "run the mirror again: each run adds what it is shown",
+        Cause::EmptyAnswers | Cause::NothingShown => {
+            "if it has events, name kinds and authors in the filter: some relays ignore broad ones"
+        }
+        Cause::NotAccepted => "run the mirror again when that relay is well",
+        Cause::Contradicted if settings.mode == Mode::Negentropy => {
+            "leave out --mode negentropy, so that it is read page by page"
+        }
+        Cause::Contradicted => "nothing to do: it is read page by page; --full tries NIP-77 again",
+        Cause::NotLive if settings.live_only => "run the mirror once without --live-only",
+        Cause::NotLive => "nothing is lost: new events come with each comparison",
+        Cause::TooLarge => "raise that relay's limit for messages, or do without these events",
+        Cause::RefusedThere => "change the rules that refuse them, or do without these events",
+        Cause::Withheld | Cause::PrivateKinds if has_key => {
+            "a login shows only that key's messages; to move a relay whole, import its export"
+        }
+        Cause::Withheld => "they are usually private messages: log in with --auth-key-file",
+        Cause::PrivateKinds => {
+            "log in with --auth-key-file; to move a relay whole, use a privileged key or its export"
+        }
+        Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
+        Cause::PastNotRead => "--full reads everything again",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::Filter;
+
+    use super::*;
+
+    fn judge(settings: &Settings, observations: &[Observation]) -> (End, Vec<Cause>) {
+        let mut evidence = Evidence::default();
+        observations.iter().cloned().for_each(|observation| evidence.add(observation));
+        let (end, findings) = conclude(settings, &Scope::new(settings), &evidence);
+        (end, findings.iter().map(|finding| finding.cause).collect())
+    }
+
+    #[test]
+    fn only_explained_differences_leave_a_success() {
+        let id = EventId([7; 32]);
+        let unread = |flaw| Observation::Unread { span: Span::ALL, flaw };
+        for (observation, is_success) in [
+            (Observation::Refused { span: Span::ALL, text: "no".into() }, false),
+            (unread(Flaw::Dense), false),
+            (unread(Flaw::IgnoresUntil), false),
+            (unread(Flaw::Unsteady), false),
+            (unread(Flaw::Hidden), false),
+            (unread(Flaw::OnlyNarrow), false),
+            (Observation::StillDiffers { span: Span::ALL, rounds: 12 }, false),
+            (Observation::LoginWanted("auth-required".into()), false),
+            (Observation::LoginRefused("no".into()), false),
+            (Observation::LocalFailed("full".into()), false),
+            (Observation::NotAccepted { id, text: "error".into() }, false),
+            (Observation::Contradicted("cut".into()), true),
+            (Observation::Withheld(3), true),
+            (Observation::TooLarge { id, bytes: 200_000 }, true),
+            (Observation::RefusedThere("blocked".into()), true),
+            (Observation::Anonymous, true),
+            (Observation::ShowedNothing, true),
+            (Observation::Skimmed, true),
+        ] {
+            let (end, causes) = judge(&Settings::default(), std::slice::from_ref(&observation));
+            assert_eq!(end.is_success(), is_success, "{observation:?}");
+            assert_eq!(Some(causes[0]), observation.cause());
+        }
+    }
+
+    #[test]
+    fn doubts_about_negentropy_are_failures_only_if_nothing_else_is_allowed() {
+        let strict = Settings { mode: Mode::Negentropy, ..Settings::default() };
+        let refused = [Observation::NoNegentropy(Refused::new(Refusal::Final, "off"))];
+        assert_eq!(judge(&Settings::default(), &refused), (End::Converged, vec![]));
+        assert_eq!(judge(&strict, &refused).0, End::NegentropyRefused("off".into()));
+        assert!(!judge(&strict, &[Observation::Contradicted("cut".into())]).0.is_success());
+    }
+
+    #[test]
+    fn notes_follow_the_filter() {
+        for (filter, expected) in [
+            ("{}", &[Cause::PrivateKinds][..]),
+            (r#"{"kinds":[1,5]}"#, &[]),
+            (r#"{"kinds":[1]}"#, &[Cause::NoDeletions]),
+            (r#"{"kinds":[20001]}"#, &[]),
+            (r#"{"kinds":[5,1059]}"#, &[Cause::PrivateKinds]),
+        ] {
+            let filter = Filter::from_json(filter).expect("a filter");
+            let settings = Settings { filter, ..Settings::default() };
+            assert_eq!(judge(&settings, &[Observation::Anonymous]).1, expected);
+        }
+    }
+}

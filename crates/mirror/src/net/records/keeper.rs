@@ -1,0 +1,195 @@
+//! Loads the record of one mirror, keeps its machine informed about the store, and saves the record.
+
+use std::error::Error;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::Instant;
+use zeolite_proto::Filter;
+use zeolite_store::create_private_dir;
+
+use super::{
+    Records, Saved, StoreMark, VERSION, digest, record_paths, removals, remove_unused, replace_file,
+};
+use crate::machine::{Machine, Span};
+use crate::settings::Settings;
+
+/// How fast a record is rewritten at most. One of 100 kB is saved every second.
+const SAVED_BYTES_PER_S: u64 = 100_000;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+pub(in crate::net) struct RecordKeeper {
+    name: String,
+    path: PathBuf,
+    records: Records,
+    /// The bytes of the journal of removals that the machine has been told.
+    removals: u64,
+    /// [`Machine::record_changes`] at the latest save.
+    saved_changes: u64,
+    /// The save under way. It returns when the next one may begin.
+    saving: Option<JoinHandle<Result<Instant, Failure>>>,
+    next_save: Instant,
+    has_warned: bool,
+}
+
+impl RecordKeeper {
+    /// Lets the machine resume from its record, if there is one that the store bears out. `login` tells
+    /// keys apart, since each may be shown other events. `None` if no record can be kept.
+    pub(in crate::net) async fn load(
+        records: Records,
+        login: &str,
+        machine: &mut Machine,
+    ) -> Option<Self> {
+        let name = machine.settings().name.clone();
+        let path = records.dir().join(file_name(machine.settings(), login));
+        let reading = {
+            let (records, path, name) = (records.clone(), path.clone(), name.clone());
+            spawn_blocking(move || prepare(&records, &path, &name))
+        };
+        let (saved, removals) = match reading.await.ok()? {
+            Ok(prepared) => prepared,
+            Err(error) => {
+                let what = "a mirror cannot keep a record of what it has read";
+                tracing::warn!(mirror = %name, %error, dir = %records.dir().display(), "{what}");
+                return None;
+            }
+        };
+        let mut keeper = Self {
+            name,
+            path,
+            records: records.clone(),
+            removals,
+            saved_changes: 0,
+            saving: None,
+            next_save: Instant::now(),
+            has_warned: false,
+        };
+        if let Some(saved) = saved {
+            machine.resume(saved.record);
+            keeper.records.rules = saved.rules;
+            keeper.removals = saved.removals;
+            keeper.inform(records, machine);
+        }
+        Some(keeper)
+    }
+
+    /// Tells the machine what has changed in the store.
+    fn inform(&mut self, records: Records, machine: &mut Machine) {
+        if records.rules != self.records.rules {
+            machine.change_rules(self.records.rules.evicts);
+        }
+        self.records = records;
+        let dir = self.records.dir();
+        let (spans, bytes) = removals::read_after(&dir, self.removals).unwrap_or_else(|_| {
+            // Somebody has removed the directory. If it cannot be made, the next save says why.
+            _ = prepare_dir(&dir);
+            (vec![Span::ALL], 0)
+        });
+        spans.into_iter().for_each(|span| machine.forget(span));
+        self.removals = bytes;
+    }
+
+    /// To be called every second. Begins to save the record if it is worth it.
+    pub(in crate::net) async fn keep(&mut self, records: Records, machine: &mut Machine) {
+        self.inform(records, machine);
+        if self.saving.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.end_save().await;
+        }
+        if self.saving.is_none() && Instant::now() >= self.next_save {
+            self.begin_save(machine);
+        }
+    }
+
+    /// Saves the record at the end of the mirror.
+    pub(in crate::net) async fn close(mut self, machine: &Machine) {
+        self.end_save().await;
+        self.begin_save(machine);
+        self.end_save().await;
+    }
+
+    fn begin_save(&mut self, machine: &Machine) {
+        let changes = machine.record_changes();
+        if std::mem::replace(&mut self.saved_changes, changes) == changes {
+            return;
+        }
+        let record = machine.record();
+        let Records { store, rules } = self.records.clone();
+        let (path, removals) = (self.path.clone(), self.removals);
+        self.saving = Some(spawn_blocking(move || {
+            // The store has all events of the record by now.
+            let store = StoreMark::of(&store)?;
+            let json =
+                serde_json::to_vec(&Saved { version: VERSION, store, rules, removals, record })?;
+            replace_file(&path, &json)?;
+            Ok(Instant::now() + Duration::from_secs(json.len() as u64 / SAVED_BYTES_PER_S))
+        }));
+    }
+
+    async fn end_save(&mut self) {
+        let Some(saving) = self.saving.take() else { return };
+        match saving.await {
+            Ok(Ok(next_save)) => {
+                self.next_save = next_save;
+                self.has_warned = false;
+            }
+            Ok(Err(error)) => {
+                self.saved_changes = 0;
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    let what = "a mirror cannot keep a record of what it has read";
+                    tracing::warn!(mirror = %self.name, %error, file = %self.path.display(), "{what}");
+                }
+            }
+            // The runtime is ending.
+            Err(_) => {}
+        }
+    }
+}
+
+/// A hash, since the URL may hold a secret. The bounds of time are left out: an age gives other ones at
+/// each start.
+fn file_name(settings: &Settings, login: &str) -> String {
+    let timeless =
+        |filter: &Filter| Filter { since: None, until: None, ..filter.clone() }.to_string();
+    let filters: Vec<String> = settings.all_filters().iter().map(timeless).collect();
+    digest(format!("{} {login} {}", settings.url.url(), filters.join(" "))) + ".json"
+}
+
+/// Makes the directory and the journal. Without a journal no record can be trusted.
+fn prepare_dir(dir: &Path) -> io::Result<()> {
+    create_private_dir(dir)?;
+    if !removals::exists(dir) {
+        // Another mirror may be doing the same.
+        record_paths(dir)?.iter().for_each(|path| _ = fs::remove_file(path));
+        removals::create(dir)?;
+    }
+    Ok(())
+}
+
+/// Returns the record, if it can be trusted, and the bytes of the journal of removals.
+fn prepare(records: &Records, path: &Path, name: &str) -> Result<(Option<Saved>, u64), Failure> {
+    let dir = records.dir();
+    prepare_dir(&dir)?;
+    let (_, removals) = removals::read_after(&dir, u64::MAX)?;
+    let json = match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // Another mirror may be doing the same.
+            _ = remove_unused(&dir);
+            return Ok((None, removals));
+        }
+        json => json?,
+    };
+    let why = match serde_json::from_slice::<Saved>(&json) {
+        Ok(saved) if saved.version != VERSION => "it is of another version",
+        Ok(saved) if saved.store.is_past_of(&records.store)? => return Ok((Some(saved), removals)),
+        Ok(_) => "the store is older than the record, or another one",
+        Err(_) => "it is damaged, or of another version",
+    };
+    // The store may grow past it before the next save.
+    _ = fs::remove_file(path);
+    tracing::warn!(mirror = %name, why, "a mirror cannot use its record, and reads everything again");
+    Ok((None, removals))
+}

@@ -1,0 +1,114 @@
+//! The journal of removals: a line with two times for each span of which events were removed from the
+//! store. It is only appended to, so that a command can write it while mirrors read it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use zeolite_proto::Timestamp;
+
+use super::DIR;
+use crate::machine::Span;
+
+const FILE: &str = "removed";
+
+/// Removals of so few events are noted second by second, and larger ones as one span.
+const SECONDS_MAX: usize = 64;
+
+/// Tells the mirrors of a store that events of these times are removed from it, so that they fetch them
+/// again. Call it before the removal, and again after it if a mirror may be running.
+pub fn note_removal(store_dir: &Path, times: &[Timestamp]) -> io::Result<()> {
+    let mut file = match OpenOptions::new().append(true).open(store_dir.join(DIR).join(FILE)) {
+        // No mirror trusts a record without the journal.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    let line = |(since, until): (&Timestamp, &Timestamp)| format!("{since} {until}\n");
+    let lines: String = if times.len() <= SECONDS_MAX {
+        times.iter().zip(times).map(line).collect()
+    } else {
+        times.iter().min().zip(times.iter().max()).into_iter().map(line).collect()
+    };
+    file.write_all(lines.as_bytes())?;
+    file.sync_data()
+}
+
+pub(super) fn exists(dir: &Path) -> bool {
+    dir.join(FILE).exists()
+}
+
+pub(super) fn create(dir: &Path) -> io::Result<()> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(dir.join(FILE)).map(drop)
+}
+
+pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::copy(from.join(FILE), to.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        copied => copied.and_then(|_| File::open(to.join(FILE))?.sync_all()),
+    }
+}
+
+/// The spans that stand after so many bytes of the journal, and the bytes of all of it. What cannot be
+/// understood stands for all of time.
+pub(super) fn read_after(dir: &Path, bytes: u64) -> io::Result<(Vec<Span>, u64)> {
+    let path = dir.join(FILE);
+    let len = path.metadata()?.len();
+    if len <= bytes {
+        return Ok((if len < bytes { vec![Span::ALL] } else { Vec::new() }, len));
+    }
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(bytes))?;
+    let mut text = Vec::new();
+    let read = file.read_to_end(&mut text)?;
+    Ok((parse(&text), bytes + read as u64))
+}
+
+fn parse(text: &[u8]) -> Vec<Span> {
+    let span = |line: &[u8]| {
+        let (since, until) = str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
+        let span = Span { since: since.parse().ok()?, until: until.parse().ok()? };
+        (span.since <= span.until && span.until <= Span::ALL.until).then_some(span)
+    };
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    lines.map(|line| span(line).unwrap_or(Span::ALL)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    #[test]
+    fn every_noted_time_is_read_back_wherever_the_reader_begins() {
+        run_seeds("every_noted_time_is_read_back_wherever_the_reader_begins", 20, |rng| {
+            let store = tempfile::tempdir().expect("a directory");
+            let dir = store.path().join(DIR);
+            fs::create_dir(&dir).expect("a directory");
+            create(&dir).expect("a journal");
+            let mut read = 0;
+            for _ in 0..4 {
+                let count = rng.random_range(0..2 * SECONDS_MAX);
+                let times: Vec<_> =
+                    (0..count).map(|_| Timestamp(rng.random_range(0..1 << 32))).collect();
+                note_removal(store.path(), &times).expect("a note");
+                let (spans, len) = read_after(&dir, read).expect("the journal");
+                let is_in = |time: &Timestamp| {
+                    spans.iter().any(|it| (it.since..=it.until).contains(&time.0))
+                };
+                assert!(times.iter().all(is_in) && !spans.contains(&Span::ALL));
+                read = len;
+            }
+            assert_eq!(read_after(&dir, read + 1).expect("the journal").0, [Span::ALL]);
+        });
+    }
+
+    #[test]
+    fn a_damaged_line_stands_for_all_of_time() {
+        for text in [&b"5 17"[..], b"9 5\n", b"5\n", b"\0\0\0\n", b"1 99999999999999999\n"] {
+            assert_eq!(parse(text), [Span::ALL], "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The history of an upstream without NIP-77 is read once.
+
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng};
+use zeolite_mirror::{Cause, Direction, End, Settings};
+use zeolite_proto::{Event, Filter};
+use zeolite_testkit::{Factory, TestRng, run_seeds};
+
+use crate::simulator::WALL;
+use crate::store::parse;
+use crate::support::{HOUR, history, mirror, note, once};
+use crate::upstream_behaviour::Behaviour;
+
+const DAY_S: u64 = 24 * 3600;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn rng() -> TestRng {
+    TestRng::seed_from_u64(3)
+}
+
+fn paged() -> Behaviour {
+    Behaviour { results_max: 500, ..Behaviour::without_negentropy() }
+}
+
+#[test]
+fn restart_downloads_under_one_percent() {
+    let cut = Behaviour { set_events_max: 100, ..Behaviour::default() };
+    let unlimited = Behaviour { ignores_limit: true, results_max: u64::MAX, ..paged() };
+    let sinceless = Behaviour { ignores_since: true, ..paged() };
+    for behaviour in [paged(), Behaviour::default(), cut, unlimited, sinceless] {
+        for (step, is_once) in [(1, true), (10_000, true), (10_000, false)] {
+            let settings = Settings { once: is_once, ..Settings::default() };
+            let mut rng = rng();
+            let mut simulator =
+                mirror(settings.clone(), behaviour.clone(), &history(2000, step, &[1]), &mut rng);
+            simulator.run(HOUR / 10);
+            assert_eq!(simulator.stored(), 2000);
+            simulator.restart(settings, SECOND * 10);
+            simulator.run(HOUR / 5);
+            let served = simulator.upstream.served;
+            assert!(served < 20, "{served} events, step {step}, {behaviour:?}");
+            assert!(!simulator.machine.progress().is_incomplete());
+        }
+    }
+}
+
+#[test]
+fn first_reading_repeats_few_events() {
+    let mut rng = rng();
+    let mut simulator = mirror(once(), paged(), &history(5000, 100, &[1]), &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 5000));
+    assert!(simulator.upstream.served < 5200, "{}", simulator.upstream.served);
+}
+
+#[test]
+fn restart_finds_all_that_is_newer_than_the_history_and_says_what_it_skips() {
+    let events = history(2300, 1000, &[1]);
+    let mut rng = rng();
+    let mut simulator = mirror(once(), paged(), &events[301..], &mut rng);
+    simulator.end();
+    events[..300].iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+    simulator.upstream.store.publish(&note(WALL - 20 * DAY_S + 1, 1));
+    simulator.restart(once(), SECOND);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 2299));
+    assert!(simulator.finding(Cause::PastNotRead).is_some());
+    simulator.restart(Settings { full: true, ..once() }, SECOND);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 2300));
+    assert_eq!(simulator.finding(Cause::PastNotRead), None);
+}
+
+#[test]
+fn wider_bounds_read_only_what_they_add() {
+    let since = |days| {
+        let filter = Filter::new().since(zeolite_proto::Timestamp(WALL - days * DAY_S));
+        Settings { filter, ..once() }
+    };
+    let mut rng = rng();
+    let mut simulator = mirror(since(10), paged(), &history(3000, DAY_S / 100, &[1]), &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 1000));
+    simulator.restart(since(12), SECOND);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 1200));
+    assert!(simulator.upstream.served < 240, "{}", simulator.upstream.served);
+}
+
+#[test]
+fn audits_find_recent_events_soon_and_old_ones_within_a_month() {
+    let mut rng = rng();
+    let mut simulator =
+        mirror(Settings::default(), paged(), &history(3000, 10_000, &[1]), &mut rng);
+    simulator.run(HOUR / 2);
+    simulator.upstream.served = 0;
+    simulator.upstream.store.publish(&note(WALL - 2 * DAY_S, 1));
+    simulator.upstream.store.publish(&note(WALL - 300 * DAY_S, 1));
+    simulator.run(HOUR * 3 / 2);
+    assert_eq!(simulator.stored(), 3001);
+    assert!(simulator.upstream.served < 90, "{}", simulator.upstream.served);
+    simulator.run(HOUR * 24 * 5);
+    assert_eq!(simulator.stored(), 3002);
+}
+
+#[test]
+fn events_that_came_live_are_not_read_again() {
+    let mut rng = rng();
+    let mut simulator = mirror(Settings::default(), paged(), &history(10, 10, &[1]), &mut rng);
+    for at in 60..3000 {
+        simulator.publish_there_at(SECOND * at, note(WALL + u64::from(at), 1));
+    }
+    simulator.run(SECOND * 3001);
+    simulator.restart(once(), SECOND);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 2950));
+    assert!(simulator.upstream.served < 30, "{}", simulator.upstream.served);
+}
+
+/// The record of any moment holds only what the store has answered.
+#[test]
+fn kills_at_any_moment_lose_nothing_and_repeat_little() {
+    let events = history(1000, 7, &[1]);
+    run_seeds("kills_at_any_moment_lose_nothing_and_repeat_little", 12, |rng| {
+        let mut simulator = mirror(once(), Behaviour { results_max: 20, ..paged() }, &events, rng);
+        simulator.commit_time = Duration::from_millis(simulator.rng.random_range(1..60));
+        simulator.commit_events_max = simulator.rng.random_range(20..100);
+        for _ in 0..3 {
+            let life = Duration::from_millis(simulator.rng.random_range(0..500));
+            simulator.run(simulator.now() + life);
+            simulator.restart(once(), SECOND);
+        }
+        let before = simulator.stored();
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 1000));
+        assert!(simulator.counts().duplicate < 500, "{before}: {:?}", simulator.counts());
+    });
+}
+
+#[test]
+fn outdated_events_are_not_fetched_after_a_restart() {
+    let mut factory = Factory::unsigned(4);
+    let mut profiles = |at| -> Vec<Event> {
+        (0..50)
+            .map(|author| parse(&factory.draft(author).kind(0).at(at + author as u64).build()))
+            .collect()
+    };
+    let (old, new) = (profiles(WALL - 9000), profiles(WALL - 1000));
+    let mut rng = rng();
+    let mut simulator = mirror(once(), Behaviour::default(), &old, &mut rng);
+    new.iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!((simulator.end(), simulator.counts().outdated), (End::Converged, 50));
+    simulator.restart(once(), HOUR * 24);
+    assert_eq!((simulator.end(), simulator.counts().received), (End::Converged, 0));
+}
+
+#[test]
+fn cost_of_sending_follows_what_there_is_to_send() {
+    let events = history(2005, 100, &[1]);
+    let up = Settings { dir: Direction::Up, ..once() };
+    let mut rng = rng();
+    let mut simulator = mirror(up.clone(), paged(), &events[3..], &mut rng);
+    events[..5].iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, 3));
+    assert_eq!(simulator.upstream.served, 2);
+    // An old event that is imported while the mirror is stopped.
+    simulator.local.store.publish(&note(WALL - 100 * DAY_S, 1));
+    simulator.restart(up, SECOND);
+    assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, 1));
+    assert_eq!((simulator.upstream.served, simulator.unexplained(&Filter::default()).1), (0, 0));
+}
+
+#[test]
+fn history_that_can_never_be_read_whole_is_tried_seldom() {
+    let behaviour = Behaviour { loses_events: 4, ..paged() };
+    let mut rng = rng();
+    let mut simulator = mirror(Settings::default(), behaviour, &history(2000, 100, &[1]), &mut rng);
+    simulator.run(HOUR * 2);
+    assert!(simulator.upstream.served < 2 * 3600 * 12, "{}", simulator.upstream.served);
+}

@@ -1,0 +1,356 @@
+//! A short, empty or refused answer is no proof that there is nothing more.
+
+use std::time::Duration;
+
+use rand::SeedableRng;
+use zeolite_mirror::{Cause, Direction, End, Mode, Settings};
+use zeolite_proto::Filter;
+use zeolite_testkit::TestRng;
+
+use crate::simulator::{Simulator, WALL};
+use crate::support::{HOUR, crowd, history, ids, mirror, note, once};
+use crate::upstream_behaviour::{Behaviour, Style};
+
+fn rng() -> TestRng {
+    TestRng::seed_from_u64(1)
+}
+
+/// A relay with NIP-77 and one without.
+fn both_kinds() -> [Behaviour; 2] {
+    [Behaviour::default(), Behaviour::without_negentropy()]
+}
+
+#[test]
+fn cut_set_is_noticed_whatever_the_sink_holds() {
+    let events = history(300, 10, &[1]);
+    for (set_events_max, held) in [(100, 0), (100, 100), (100, 30), (299, 0), (299, 299), (0, 0)] {
+        let behaviour = Behaviour { set_events_max, results_max: 100, ..Behaviour::default() };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+        events[..held].iter().for_each(|event| _ = simulator.local.store.publish(event));
+        assert_eq!(
+            (simulator.end(), simulator.stored()),
+            (End::Converged, 300),
+            "{set_events_max} {held}"
+        );
+        assert!(simulator.finding(Cause::Contradicted).is_some());
+        let opens = simulator.upstream.neg_opens;
+        simulator.restart(once(), HOUR * 48);
+        assert_eq!((simulator.end(), simulator.upstream.neg_opens), (End::Converged, opens));
+    }
+}
+
+#[test]
+fn cut_set_is_a_failure_if_only_negentropy_is_allowed() {
+    let behaviour = Behaviour { set_events_max: 100, ..Behaviour::default() };
+    let mut rng = rng();
+    let strict = Settings { mode: Mode::Negentropy, ..once() };
+    let mut simulator = mirror(strict, behaviour, &history(300, 10, &[1]), &mut rng);
+    assert!(matches!(simulator.end(), End::Incomplete(_)));
+}
+
+#[test]
+fn cut_set_does_not_falsify_a_dry_run() {
+    let events = history(300, 10, &[1]);
+    let behaviour = Behaviour { set_events_max: 100, ..Behaviour::default() };
+    let mut rng = rng();
+    let dry = Settings { dry_run: true, dir: Direction::Both, ..Settings::default() };
+    let mut simulator = mirror(dry, behaviour, &events[..290], &mut rng);
+    events[50..].iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!(simulator.end(), End::DryRun);
+    assert_eq!((simulator.counts().need, simulator.counts().have), (50, 10));
+}
+
+#[test]
+fn cut_set_of_the_second_relay_hides_nothing_that_goes_up() {
+    let mut rng = rng();
+    let both = [Behaviour::default(), Behaviour { set_events_max: 100, ..Behaviour::default() }];
+    let mut simulator =
+        Simulator::between_relays(Settings { dir: Direction::Up, ..once() }, both, &mut rng);
+    let into = simulator.into.as_mut().expect("two relays");
+    history(300, 10, &[1]).iter().for_each(|event| _ = into.store.publish(event));
+    assert_eq!(
+        (simulator.end(), simulator.unexplained(&Filter::default())),
+        (End::Converged, (0, 0))
+    );
+}
+
+/// Events that come after the set was made are served and not listed too.
+#[test]
+fn busy_relay_is_not_taken_for_one_that_contradicts_itself() {
+    for seed in 0..20 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let mut simulator = mirror(once(), Behaviour::default(), &history(200, 10, &[1]), &mut rng);
+        for at in 0..100 {
+            simulator.publish_there_at(Duration::from_millis(5 * at), note(WALL, at as usize));
+        }
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!((simulator.finding(Cause::Contradicted), simulator.counts().pages), (None, 0));
+    }
+}
+
+#[test]
+fn private_messages_come_with_a_login_although_no_set_lists_them() {
+    let mut events = history(300, 10, &[1059]);
+    events.extend((0..100).map(|at| note(WALL - at, 1)));
+    for (kinds, expected) in [(Some(&[1059][..]), 300), (Some(&[1, 1059]), 400), (None, 400)] {
+        let filter =
+            kinds.map_or_else(Filter::new, |kinds| Filter::new().kinds(kinds.iter().copied()));
+        let behaviour = Behaviour { guards_private_kinds: true, ..Behaviour::default() };
+        let settings = Settings { filter, auth_key_file: Some("key".into()), ..once() };
+        let mut rng = rng();
+        let mut simulator = mirror(settings, behaviour, &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected), "{kinds:?}");
+        assert_eq!(simulator.finding(Cause::PrivateKinds), None);
+    }
+}
+
+#[test]
+fn withheld_events_are_explained_and_not_asked_for_after_a_restart() {
+    let events = history(200, 10, &[1, 4]);
+    let private = ids(events.iter().filter(|event| event.kind().0 == 4));
+    let behaviour = Behaviour { guards_private_kinds: true, ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+    for _ in 0..2 {
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 100));
+        assert_eq!(simulator.counts().gone, 100);
+        assert!(simulator.finding(Cause::Withheld).is_some_and(|what| what.contains("100")));
+        assert!(simulator.finding(Cause::PrivateKinds).is_some());
+        simulator.restart(once(), HOUR);
+    }
+    simulator.end();
+    let mut asked = simulator.upstream.asked.iter().flat_map(|filter| filter.ids.iter().flatten());
+    assert!(!asked.any(|id| private.contains(id)));
+}
+
+#[test]
+fn filter_with_too_many_values_is_split() {
+    let kinds: Vec<u16> = (100..130).collect();
+    let (notes, authors) = crowd(120);
+    let cases = [(history(300, 10, &kinds), Filter::new().kinds(kinds.clone())), (notes, authors)];
+    for style in [Style::Closed, Style::NoticeAndEose, Style::Notice] {
+        for (base, (events, filter)) in
+            both_kinds().into_iter().flat_map(|it| cases.clone().map(|case| (it.clone(), case)))
+        {
+            let behaviour = Behaviour { kinds_max: 10, authors_max: 25, style, ..base };
+            let case = format!("{style:?} {:?}", behaviour.negentropy);
+            let mut rng = rng();
+            let mut simulator = mirror(Settings { filter, ..once() }, behaviour, &events, &mut rng);
+            assert_eq!(
+                (simulator.end(), simulator.stored()),
+                (End::Converged, events.len()),
+                "{case}"
+            );
+            assert_eq!(simulator.counts().connections, 1, "{case}");
+        }
+    }
+}
+
+#[test]
+fn refusal_that_no_split_mends_is_quoted() {
+    for style in [Style::Closed, Style::NoticeAndEose, Style::Notice] {
+        for base in both_kinds() {
+            let behaviour = Behaviour { refuses_empty_filter: true, style, ..base };
+            let mut rng = rng();
+            let mut simulator = mirror(once(), behaviour, &history(30, 10, &[1]), &mut rng);
+            let end = simulator.end();
+            assert!(
+                matches!(&end, End::Incomplete(why) if why.contains("no empty filters")),
+                "{style:?}: {end}"
+            );
+            assert!(simulator.upstream.received < 100 && simulator.now() < Duration::from_secs(90));
+        }
+    }
+}
+
+#[test]
+fn empty_answer_that_a_narrower_filter_belies_is_a_failure() {
+    let behaviour = Behaviour {
+        refuses_empty_filter: true,
+        style: Style::Eose,
+        ..Behaviour::without_negentropy()
+    };
+    let mut rng = rng();
+    let mut simulator = mirror(once(), behaviour, &history(30, 10, &[1]), &mut rng);
+    assert!(!simulator.end().is_success());
+    assert!(simulator.finding(Cause::EmptyAnswers).is_some());
+}
+
+#[test]
+fn empty_relay_is_a_success_with_a_note() {
+    let mut rng = rng();
+    let mut simulator = mirror(once(), Behaviour::without_negentropy(), &[], &mut rng);
+    assert_eq!(simulator.end(), End::Converged);
+    assert!(simulator.finding(Cause::NothingShown).is_some());
+}
+
+#[test]
+fn authors_that_a_relay_does_not_read_are_asked_for_apart() {
+    let (events, filter) = crowd(250);
+    for (authors_read, base) in
+        [100, 64, 20].into_iter().flat_map(|it| both_kinds().map(|base| (it, base)))
+    {
+        let mut rng = rng();
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = mirror(settings, Behaviour { authors_read, ..base }, &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 250), "{authors_read}");
+    }
+}
+
+#[test]
+fn passing_error_is_waited_out_and_requests_grow_back() {
+    let events = history(2000, 10, &[1]);
+    for style in [Style::Closed, Style::NoticeAndEose, Style::Notice] {
+        for (base, start) in
+            both_kinds().into_iter().flat_map(|it| [0, 60].map(|start| (it.clone(), start)))
+        {
+            let outage = Duration::from_millis(start)..Duration::from_millis(start + 1000);
+            let mut rng = rng();
+            let mut simulator =
+                mirror(once(), Behaviour { outage, style, ..base }, &events, &mut rng);
+            assert_eq!(
+                (simulator.end(), simulator.stored()),
+                (End::Converged, 2000),
+                "{style:?} {start}"
+            );
+            let received = simulator.upstream.received;
+            assert!(received < 120, "{style:?} {start}: {received} messages");
+        }
+    }
+}
+
+#[test]
+fn lasting_error_ends_with_its_text_after_few_requests() {
+    for base in both_kinds() {
+        let behaviour = Behaviour { outage: Duration::from_millis(60)..HOUR * 99, ..base };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &history(2000, 10, &[1]), &mut rng);
+        assert!(matches!(simulator.end(), End::Incomplete(why) if why.contains("is restarting")));
+        assert!(
+            simulator.upstream.refusals.len() < 60 && simulator.now() < Duration::from_secs(180)
+        );
+    }
+}
+
+#[test]
+fn relay_that_ignores_until_is_copied_by_negentropy_or_named() {
+    let events = history(712, 10, &[1]);
+    let [with, without] =
+        both_kinds().map(|base| Behaviour { ignores_until: true, results_max: 500, ..base });
+    let mut rng = rng();
+    let mut simulator = mirror(once(), with, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 712));
+    let mut simulator = mirror(once(), without, &events, &mut rng);
+    assert!(matches!(simulator.end(), End::Incomplete(why) if why.contains("ignores `until`")));
+    assert_eq!(simulator.stored(), 500);
+}
+
+#[test]
+fn pages_are_whole_however_a_relay_reads_bounds_and_limits() {
+    let mut events = history(400, 1, &[1]);
+    events.extend((0..200).map(|at| note(WALL - 100 - 2 * at, 1)));
+    events.extend([note(0, 1), note(1, 1), note(WALL + 500, 1)]);
+    let base = Behaviour { results_max: 70, ..Behaviour::without_negentropy() };
+    for behaviour in [
+        Behaviour { has_exclusive_bounds: true, ..base.clone() },
+        Behaviour { takes_zero_for_no_bound: true, ..base.clone() },
+        Behaviour { ignores_since: true, ..base.clone() },
+        Behaviour { ignores_limit: true, ..base.clone() },
+        Behaviour { ignores_limit: true, results_max: u64::MAX, ..base.clone() },
+        Behaviour { sends_oldest_first: true, ..base.clone() },
+        Behaviour { greets: true, spells_differently: true, ..base.clone() },
+    ] {
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour.clone(), &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 603), "{behaviour:?}");
+    }
+}
+
+#[test]
+fn events_below_whole_pages_of_hidden_ones_are_found() {
+    let events = history(1000, 1, &[1]);
+    for runs in [&[(100, 250)][..], &[(100, 700)], &[(50, 200), (205, 400)]] {
+        let hidden = ids(runs.iter().flat_map(|(start, end)| &events[*start..*end]));
+        let expected = 1000 - hidden.len();
+        let behaviour = Behaviour { hidden, results_max: 100, ..Behaviour::without_negentropy() };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected), "{runs:?}");
+    }
+}
+
+#[test]
+fn answers_that_differ_are_named_or_made_up_for() {
+    let events = history(300, 10, &[1]);
+    let [with, without] = both_kinds().map(|base| Behaviour { loses_events: 5, ..base });
+    let mut rng = rng();
+    let mut simulator = mirror(once(), with, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300));
+    let mut simulator = mirror(once(), without, &events, &mut rng);
+    assert!(!simulator.end().is_success());
+    assert!(simulator.finding(Cause::Unsteady).is_some());
+}
+
+#[test]
+fn relay_that_gives_nothing_by_id_is_read_page_by_page() {
+    for style in [Style::Closed, Style::Eose] {
+        let behaviour = Behaviour { refuses_ids: true, style, ..Behaviour::default() };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &history(300, 10, &[1]), &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300), "{style:?}");
+    }
+}
+
+#[test]
+fn relay_that_hangs_up_before_the_login_is_waited_for() {
+    let behaviour = Behaviour { hangs_up_before_login: true, ..Behaviour::default() };
+    let settings = Settings { auth_key_file: Some("key".into()), ..once() };
+    for seed in 0..10 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let mut simulator =
+            mirror(settings.clone(), behaviour.clone(), &history(30, 10, &[1]), &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 30));
+    }
+}
+
+#[test]
+fn store_that_fails_on_a_few_events_is_no_success() {
+    for base in both_kinds() {
+        let mut rng = rng();
+        let mut simulator = mirror(once(), base, &history(20, 10, &[1]), &mut rng);
+        simulator.local.store.is_full = true;
+        assert!(matches!(simulator.end(), End::LocalFailed(_)));
+        simulator.local.store.is_full = false;
+        simulator.restart(once(), Duration::ZERO);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 20));
+    }
+}
+
+#[test]
+fn relay_that_fails_on_what_goes_up_is_no_success() {
+    for base in both_kinds() {
+        let mut rng = rng();
+        let mut simulator = mirror(Settings { dir: Direction::Up, ..once() }, base, &[], &mut rng);
+        history(300, 10, &[1]).iter().for_each(|event| _ = simulator.local.store.publish(event));
+        simulator.upstream.store.is_full = true;
+        assert!(
+            matches!(simulator.end(), End::Incomplete(why) if why.contains("the store is full"))
+        );
+        assert!(simulator.counts().sent < 600);
+    }
+}
+
+#[test]
+fn lists_are_checked_although_the_relay_fails_at_first() {
+    let (events, filter) = crowd(250);
+    for (seconds, base) in (1..40).flat_map(|it| both_kinds().map(|base| (it, base))) {
+        let mut rng = rng();
+        let outage = Duration::ZERO..Duration::from_secs(seconds);
+        let behaviour = Behaviour { authors_read: 40, outage, ..base };
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = mirror(settings, behaviour, &events, &mut rng);
+        let (is_success, stored) = (simulator.end().is_success(), simulator.stored());
+        assert_eq!(is_success, stored == 250, "{stored} events after {seconds} s");
+    }
+}

@@ -1,0 +1,82 @@
+//! Events, settings and runs that the tests of single cases share.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use zeolite_mirror::{Cause, Counts, End, Settings};
+use zeolite_proto::{Event, EventId, Filter, PubKey};
+use zeolite_testkit::{Factory, TestRng};
+
+use crate::simulator::{Simulator, WALL};
+use crate::store::parse;
+use crate::upstream_behaviour::Behaviour;
+
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
+/// Events of these kinds in turn, `step` seconds apart, the newest first.
+pub(crate) fn history(count: u64, step: u64, kinds: &[u16]) -> Vec<Event> {
+    let mut factory = Factory::unsigned(11);
+    let event = |at: u64| {
+        let draft = factory.draft(at as usize % 3).kind(kinds[at as usize % kinds.len()]);
+        parse(&draft.at(WALL - 100 - step * at).content(&at.to_string()).build())
+    };
+    (0..count).map(event).collect()
+}
+
+/// A note of about this size.
+pub(crate) fn note(created_at: u64, bytes: usize) -> Event {
+    parse(&Factory::unsigned(12).note(0, created_at, &".".repeat(bytes)))
+}
+
+/// A note of each of so many authors, and the filter of these.
+pub(crate) fn crowd(authors: usize) -> (Vec<Event>, Filter) {
+    let mut factory = Factory::unsigned(13);
+    let note = |at: usize| parse(&factory.note(at, WALL - 100 - at as u64, ""));
+    let events: Vec<Event> = (0..authors).map(note).collect();
+    let keys: Vec<PubKey> = events.iter().map(Event::pubkey).collect();
+    (events, Filter::new().authors(keys))
+}
+
+pub(crate) fn ids<'e>(events: impl IntoIterator<Item = &'e Event>) -> HashSet<EventId> {
+    events.into_iter().map(Event::id).collect()
+}
+
+pub(crate) fn once() -> Settings {
+    Settings { once: true, ..Settings::default() }
+}
+
+/// A mirror of an upstream with these events, before its start.
+pub(crate) fn mirror<'r>(
+    settings: Settings,
+    behaviour: Behaviour,
+    events: &[Event],
+    rng: &'r mut TestRng,
+) -> Simulator<'r> {
+    let mut simulator = Simulator::new(settings, behaviour, rng);
+    events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+    simulator
+}
+
+impl Simulator<'_> {
+    /// Runs a mirror to its end.
+    #[track_caller]
+    pub(crate) fn end(&mut self) -> End {
+        self.run(self.now() + HOUR * 10);
+        let summary = self.summary.as_ref();
+        summary.unwrap_or_else(|| panic!("no end: {:#?}", self.machine.progress())).end.clone()
+    }
+
+    pub(crate) fn counts(&self) -> &Counts {
+        &self.machine.progress().counts
+    }
+
+    pub(crate) fn stored(&self) -> usize {
+        self.local.store.query(&Filter::default()).len()
+    }
+
+    /// The text of the finding with this cause.
+    pub(crate) fn finding(&self, cause: Cause) -> Option<&str> {
+        let findings = &self.machine.progress().findings;
+        findings.iter().find(|finding| finding.cause == cause).map(|finding| &*finding.what)
+    }
+}

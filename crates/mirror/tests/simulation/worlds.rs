@@ -1,0 +1,248 @@
+//! Upstreams that are drawn from all behaviours, alone and combined. A mirror is complete or says that it
+//! is not, it ends, and it is polite. `just simulate-mirror` runs 10,000 worlds.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_mirror::{Cause, Direction, Mode, Settings};
+use zeolite_proto::{Event, Filter, Timestamp};
+use zeolite_testkit::{Factory, TestRng, run_seeds};
+
+use crate::simulator::{Simulator, WALL};
+use crate::store::parse;
+use crate::support::{ids, mirror, once};
+use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
+
+/// What `docs/mirroring.md` promises: the requests that are under way, and then five a second.
+const REFUSALS_PER_SECOND_MAX: usize = 20;
+
+const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
+
+/// The newest first.
+fn draw_events(rng: &mut TestRng) -> Vec<Event> {
+    let mut factory = Factory::unsigned(21);
+    let authors = *[3, 130].choose(rng).expect("two");
+    let step_max = *[2, 60, 100_000].choose(rng).expect("three");
+    let mut at = WALL - rng.random_range(0..1000);
+    let count = *[0, 1, 20, 150, 400].choose(rng).expect("five");
+    let event = |number: u32| {
+        at -= rng.random_range(0..=step_max);
+        let bytes = if rng.random_ratio(1, 60) { rng.random_range(0..150_000) } else { 0 };
+        let draft =
+            factory.draft(rng.random_range(0..authors)).kind(*KINDS.choose(rng).expect("some"));
+        parse(&draft.at(at).content(&format!("{number}{}", ".".repeat(bytes))).build())
+    };
+    (0..count).map(event).collect()
+}
+
+fn draw_filter(events: &[Event], rng: &mut TestRng) -> Filter {
+    let mut filter = Filter::new();
+    if rng.random_ratio(1, 3) {
+        filter = filter.kinds(KINDS);
+    }
+    if let Some(event) = events.choose(rng) {
+        if rng.random_ratio(1, 3) {
+            filter = filter.authors(events.iter().map(Event::pubkey));
+        }
+        match rng.random_range(0..8) {
+            0 => filter.since = Some(Timestamp(event.created_at().0 - 1)),
+            1 => filter.until = Some(Timestamp(event.created_at().0 + 1)),
+            _ => {}
+        }
+    }
+    filter
+}
+
+fn draw_negentropy(rng: &mut TestRng) -> Negentropy {
+    match rng.random_range(0..12) {
+        0..5 => Negentropy::UNLIMITED,
+        5 => Negentropy::Supported { cap: 60, states_cap: rng.random(), frame_bytes_max: 4096 },
+        6 => Negentropy::switched_off(),
+        7 => Negentropy::Silent,
+        8 => Negentropy::Drops,
+        _ => Behaviour::without_negentropy().negentropy,
+    }
+}
+
+/// Adds one of the faults.
+fn add_fault(behaviour: &mut Behaviour, events: &[Event], rng: &mut TestRng) {
+    match rng.random_range(0..27) {
+        0 => behaviour.set_events_max = *[0, 10, 100].choose(rng).expect("three"),
+        1 => behaviour.unlisted = ids(events.iter().filter(|event| event.kind().0 == 1)),
+        2 => behaviour.guards_private_kinds = true,
+        3 => behaviour.requires_login = true,
+        4 => behaviour.hangs_up_before_login = true,
+        5 => behaviour.kinds_max = 10,
+        6 => behaviour.authors_max = 30,
+        7 => behaviour.authors_read = *[100, 40].choose(rng).expect("two"),
+        8 => behaviour.refuses_empty_filter = true,
+        9 => {
+            let start = Duration::from_millis(rng.random_range(0..300));
+            behaviour.outage =
+                start..start + Duration::from_secs(*[1, 10, 9999].choose(rng).expect("three"));
+        }
+        10 => behaviour.ignores_until = true,
+        11 => behaviour.ignores_limit = true,
+        12 => behaviour.takes_zero_for_no_bound = true,
+        13 => {
+            behaviour.results_max = *[20, 100].choose(rng).expect("two");
+            behaviour.stated_results_max = *[None, Some(500)].choose(rng).expect("two");
+        }
+        14 => behaviour.hidden = ids(events.iter().filter(|_| rng.random_ratio(1, 4))),
+        15 => behaviour.hidden = ids(&events[events.len() / 8..events.len() / 2]),
+        16 => behaviour.loses_events = 3,
+        17 => behaviour.spells_differently = true,
+        18 => behaviour.greets = true,
+        19 => {
+            behaviour.message_bytes_max = 131_072;
+            behaviour.states_message_bytes_max = rng.random();
+            behaviour.oversize = *[Oversize::HangsUp, Oversize::Notice].choose(rng).expect("two");
+        }
+        20 => behaviour.unsent_bytes_max = 600_000,
+        21 => behaviour.messages_per_minute = *[20, 240].choose(rng).expect("two"),
+        22 => behaviour.subscriptions_max = 3,
+        23 => behaviour.drops = 30,
+        24 => behaviour.is_busy = 5,
+        25 => behaviour.refused = ids(events.iter().filter(|_| rng.random_ratio(1, 4))),
+        _ => {
+            // Only relays from before NIP-77 read bounds so.
+            behaviour.has_exclusive_bounds = true;
+            behaviour.negentropy = Behaviour::without_negentropy().negentropy;
+        }
+    }
+}
+
+/// The list of authors is cut, and the page by which the check looks at its second half shows no event.
+fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Event]) -> bool {
+    let authors: Vec<_> = filter.authors.iter().flat_map(|keys| keys.iter().copied()).collect();
+    let second_half = &authors[authors.len() / 2..];
+    let asked = &second_half[..second_half.len().min(behaviour.authors_read)];
+    let mut page = wanted.iter().filter(|event| asked.contains(&event.pubkey())).take(20);
+    authors.len() > behaviour.authors_read
+        && page.all(|event| behaviour.hidden.contains(&event.id()))
+}
+
+/// The cases that `docs/mirroring.md` lists as beyond any client. `wanted` are the upstream's matches.
+fn is_undetectable(
+    simulator: &Simulator<'_>,
+    filter: &Filter,
+    wanted: &[Event],
+    missing_here: usize,
+) -> bool {
+    let behaviour = &simulator.upstream.behaviour;
+    if missing_here == 0 {
+        // The connection was lost by chance each time that a large event was sent. It is named.
+        return behaviour.drops > 0 && simulator.finding(Cause::TooLarge).is_some();
+    }
+    let showed_nothing = simulator.finding(Cause::NothingShown).is_some();
+    let looks_empty = showed_nothing && !behaviour.hidden.is_empty();
+    // Two answers of a few events may well leave out the same ones.
+    let loses_the_same = behaviour.loses_events > 0 && wanted.len() < 50;
+    let is_unlisted = |event: &Event| {
+        behaviour.unlisted.contains(&event.id()) && !behaviour.hidden.contains(&event.id())
+    };
+    let is_set_short = behaviour.set_events_max < wanted.len() || wanted.iter().any(is_unlisted);
+    let cuts_both_ways = behaviour.ignores_until && is_set_short;
+    let escapes_the_sample =
+        wanted.iter().any(is_unlisted) && !wanted.iter().take(24).any(is_unlisted);
+    looks_empty
+        || loses_the_same
+        || cuts_both_ways
+        || escapes_the_sample
+        || escapes_the_list_check(behaviour, filter, wanted)
+}
+
+/// The events that the upstream would serve and the sink lacks, and the same the other way.
+fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
+    let upstream = &simulator.upstream;
+    let behaviour = &upstream.behaviour;
+    let local = &simulator.local.store;
+    let is_served = |event: &&Event| {
+        let is_locked = behaviour.guards_private_kinds
+            && settings.auth_key_file.is_none()
+            && [4, 1059].contains(&event.kind().0);
+        !behaviour.hidden.contains(&event.id()) && !is_locked
+    };
+    let is_taken = |event: &&Event| {
+        !behaviour.refused.contains(&event.id())
+            && event.message().len() <= behaviour.message_bytes_max
+    };
+    let there = upstream.store.query(&settings.filter);
+    let down = there.iter().filter(is_served).filter(|event| local.get(&event.id()).is_none());
+    let here = local.query(&settings.filter);
+    let up = here.iter().filter(is_taken).filter(|event| upstream.store.get(&event.id()).is_none());
+    (
+        if settings.dir.is_down() { down.count() } else { 0 },
+        if settings.dir.is_up() { up.count() } else { 0 },
+    )
+}
+
+#[test]
+fn no_run_claims_success_while_events_are_missing() {
+    let [runs, successes, excused] = [(); 3].map(|()| Cell::new(0));
+    run_seeds("no_run_claims_success_while_events_are_missing", 300, |rng| {
+        let events = draw_events(rng);
+        let mut behaviour = Behaviour::with(draw_negentropy(rng));
+        behaviour.style =
+            *[Style::Closed, Style::NoticeAndEose, Style::Notice].choose(rng).expect("three");
+        for _ in 0..rng.random_range(1..=5) {
+            add_fault(&mut behaviour, &events, rng);
+        }
+        let settings = Settings {
+            filter: draw_filter(&events, rng),
+            dir: *[Direction::Down, Direction::Down, Direction::Both, Direction::Up]
+                .choose(rng)
+                .expect("four"),
+            mode: if rng.random_ratio(1, 8) { Mode::Negentropy } else { Mode::Auto },
+            auth_key_file: rng.random_ratio(2, 3).then(|| "key".into()),
+            ..once()
+        };
+        let own = if settings.dir.is_up() { 4 } else { 0 };
+        let (ours, theirs): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|_| rng.random_ratio(own, 20));
+        let shared = rng.random_range(0..=theirs.len()) * usize::from(rng.random_ratio(1, 3));
+        let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        ours.iter()
+            .chain(&theirs[..shared])
+            .for_each(|event| _ = simulator.local.store.publish(event));
+        if simulator.rng.random_ratio(1, 4) {
+            let life = Duration::from_millis(simulator.rng.random_range(0..1500));
+            simulator.run(life);
+            simulator.restart(settings.clone(), Duration::from_secs(1));
+        }
+        let end = simulator.end();
+
+        let trace = || {
+            let Settings { dir, mode, auth_key_file, filter, .. } = &settings;
+            let asked =
+                format!("{dir:?} {mode:?} {auth_key_file:?} {} values", filter.value_count());
+            let faults = simulator.upstream.behaviour.faults();
+            format!("{end}\n{asked}\n{faults}\n{:?}", simulator.machine.progress())
+        };
+        let upstream = &simulator.upstream;
+        assert!(upstream.refusals_per_second() <= REFUSALS_PER_SECOND_MAX, "{}", trace());
+        assert!(upstream.received < 5000, "{} messages: {}", upstream.received, trace());
+        runs.set(runs.get() + 1);
+        if !end.is_success() {
+            return;
+        }
+        successes.set(successes.get() + 1);
+        let (down, up) = missing(&simulator, &settings);
+        if down + up > 0 {
+            let wanted = upstream.store.query(&settings.filter);
+            assert!(
+                is_undetectable(&simulator, &settings.filter, &wanted, down),
+                "{down} of {} missing here, {up} there: {}",
+                wanted.len(),
+                trace()
+            );
+            excused.set(excused.get() + 1);
+        }
+    });
+    let [runs, successes, excused] = [runs, successes, excused].map(Cell::into_inner);
+    println!("{runs} worlds, {successes} successes, of which {excused} miss undetectable events");
+    // A mirror that always fails would be honest too.
+    assert!(runs < 100 || (successes > runs / 2 && excused < runs / 20));
+}
