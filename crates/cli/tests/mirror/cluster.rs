@@ -26,7 +26,7 @@ const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abc
 const PUBLIC_URL: &str = "wss://relay.example";
 
 /// Below the ports that the system hands out, so it stays free while its process is down.
-fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let next =
         || 10_000 + (std::process::id() * 200 + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;

@@ -28,12 +28,24 @@ pub(crate) struct Behaviour {
     pub(crate) refuse: Option<fn(&Value) -> Option<&'static str>>,
     /// Whether it requires a login.
     pub(crate) policy: Option<LoginPolicy>,
+    /// Its NIP-77 sets hold only so many of the newest events.
+    pub(crate) set_events_max: Option<usize>,
+    /// A filter with more kinds gets a notice and an `EOSE`.
+    pub(crate) kinds_max: Option<usize>,
+    pub(crate) ignores_until: bool,
+}
+
+impl Behaviour {
+    pub(crate) fn without_negentropy() -> Self {
+        Self { neg_error: Some("blocked: sync is off"), ..Self::default() }
+    }
 }
 
 #[derive(Default)]
 struct State {
     events: Vec<Value>,
     asked: Vec<Value>,
+    served: usize,
 }
 
 /// A relay in a thread of the test; it ends with the process.
@@ -72,6 +84,11 @@ impl FakeRelay {
     /// The ids of what it holds.
     pub(crate) fn ids(&self) -> Ids {
         ids_of(&self.state.lock().expect("no thread failed").events)
+    }
+
+    /// The number of events that it has sent since the last call.
+    pub(crate) fn take_served(&self) -> usize {
+        std::mem::take(&mut self.state.lock().expect("no thread failed").served)
     }
 
     /// The number of messages with this verb that it received.
@@ -127,10 +144,22 @@ fn answer(
             state.events.push(event);
             vec![reply]
         }
-        Some("REQ") => match behaviour.closed {
-            Some(why) => vec![json!(["CLOSED", id, why])],
-            None => stored(id, &message[2], &state.events),
-        },
+        Some("REQ") => {
+            if let Some(why) = behaviour.closed {
+                return vec![json!(["CLOSED", id, why])];
+            }
+            let mut filter = message[2].clone();
+            let kinds = filter["kinds"].as_array().map_or(0, Vec::len);
+            if behaviour.kinds_max.is_some_and(|max| kinds > max) {
+                return vec![json!(["NOTICE", "too many kinds"]), json!(["EOSE", id])];
+            }
+            if behaviour.ignores_until {
+                filter.as_object_mut().expect("a filter").remove("until");
+            }
+            let replies = stored(id, &filter, &state.events);
+            state.served += replies.len() - 1;
+            replies
+        }
         Some("NEG-OPEN") => {
             if let Some(why) = behaviour.neg_error {
                 return vec![json!(["NEG-ERR", id, why])];
@@ -139,7 +168,10 @@ fn answer(
                 timestamp: at(event),
                 id: EventId::from_hex(&id_of(event)).expect("hex").0,
             });
-            *session = Some(SortedSet::new(items.collect()));
+            let mut items: Vec<SetItem> = items.collect();
+            items.sort_unstable_by_key(|item| Reverse(*item));
+            items.truncate(behaviour.set_events_max.unwrap_or(usize::MAX));
+            *session = Some(SortedSet::new(items));
             go_on(id, &message[3], session)
         }
         Some("NEG-MSG") => go_on(id, &message[2], session),

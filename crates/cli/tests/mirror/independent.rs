@@ -8,7 +8,7 @@ use nostr_sdk::prelude::{
 use serde_json::json;
 use zeolite_testkit::{PATIENCE, ids_of};
 
-use crate::support::{BASE, Ids, Mirror, Relay, ids_at, notes, publish};
+use crate::support::{BASE, Ids, Mirror, Relay, finding, ids_at, notes, publish};
 
 /// Enough for an answer over several frames, and more than one page.
 const EVENTS: u64 = 1200;
@@ -48,6 +48,23 @@ fn an_independent_relay_is_mirrored_every_way() {
     assert_eq!((&summary["stored"], &summary["accepted"]), (&json!(EVENTS), &json!(EVENTS)));
     let again = mirror.ok(&url, "--dry-run --dir both");
     assert_eq!((&again["offered_down"], &again["offered_up"]), (&json!(0), &json!(0)), "{again}");
+}
+
+#[test]
+fn history_of_an_independent_relay_is_read_once() {
+    let runtime = runtime();
+    let (_relay, url) = runtime.block_on(independent_relay());
+    let theirs = notes(34, BASE, EVENTS);
+    publish(&url, &theirs[..1100]);
+    let mirror = Mirror::new();
+    mirror.ok(&url, "--once --mode req");
+    let again = mirror.ok(&url, "--once --mode req");
+    assert!(again["received"].as_u64() < Some(11), "{again}");
+    publish(&url, &theirs[1100..]);
+    mirror.ok(&url, "--once --mode req");
+    assert_eq!(mirror.ids(), ids_of(&theirs));
+    let checked = mirror.ok(&url, "--once");
+    assert_eq!((finding(&checked, "contradicted"), &checked["pages"]), (None, &json!(0)));
 }
 
 /// The nostr-sdk crate reconciles with this relay in both directions.

@@ -9,10 +9,10 @@ use crate::login_policy::LoginPolicy;
 use crate::support::{BASE, Mirror, Relay, between, notes, publish};
 
 /// NIP-19's own example of a secret key.
-const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
+pub(crate) const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
 
 /// The public key that belongs to it.
-const KEY: &str = "7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e";
+pub(crate) const KEY: &str = "7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e";
 
 /// Messages beyond this are a storm.
 const ASKED_MAX: usize = 20;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
+use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, WsClient, ids_of};
@@ -69,11 +70,31 @@ impl Mirror {
         self.0.ok(&format!("--json --db db --from {url} {flags}")).json()
     }
 
+    /// Runs a command of `zeolite-relay` in the directory, which must succeed.
+    #[track_caller]
+    pub(crate) fn relay(&self, line: &str) -> CommandOutput {
+        let ran = CommandOutput::of(&mut self.0.command_of(RELAY, line));
+        assert_eq!(ran.code, 0, "{line}: {ran:?}");
+        ran
+    }
+
     /// The ids of the events in the directory.
     pub(crate) fn ids(&self) -> Ids {
-        let mut export = self.0.command_of(RELAY, "export --db db");
-        ids_of(&CommandOutput::of(&mut export).json_lines())
+        ids_of(&self.relay("export --db db").json_lines())
     }
+}
+
+/// The finding with this cause in a report.
+pub(crate) fn finding<'r>(report: &'r Value, cause: &str) -> Option<&'r Value> {
+    let findings = report["findings"].as_array().expect("a report has findings");
+    findings.iter().find(|finding| finding["cause"] == cause)
+}
+
+/// Writes a secret key that only its owner may read.
+pub(crate) fn write_key(dir: &TestDir, name: &str, secret: &str) {
+    dir.write(name, secret);
+    let private = std::fs::Permissions::from_mode(0o600);
+    std::fs::set_permissions(dir.path(name), private).expect("it is ours");
 }
 
 /// Notes by a few authors, one a second from `from` on.

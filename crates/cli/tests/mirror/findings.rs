@@ -1,0 +1,114 @@
+//! What a mirror says about events that it lacks: in the summary, in JSON, in the log and in a metric.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, eventually, ids_of};
+
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::logins::{KEY, NSEC};
+use crate::support::{BASE, Mirror, Relay, finding, ids_at, notes, publish, write_key};
+
+fn upstream(behaviour: Behaviour, events: &[Value]) -> FakeRelay {
+    let upstream = FakeRelay::start(behaviour);
+    upstream.hold(events);
+    upstream
+}
+
+#[test]
+fn cut_set_is_made_up_for_by_pages() {
+    let events = notes(81, BASE, 300);
+    let upstream =
+        upstream(Behaviour { set_events_max: Some(100), ..Behaviour::default() }, &events);
+    let mirror = Mirror::new();
+    let summary = mirror.ok(&upstream.url, "--once");
+    assert_eq!(mirror.ids(), ids_of(&events));
+    assert_eq!(finding(&summary, "contradicted").map(|it| &it["failure"]), Some(&json!(false)));
+    let opens = upstream.asked("NEG-OPEN");
+    mirror.ok(&upstream.url, "--once");
+    assert_eq!(upstream.asked("NEG-OPEN"), opens, "its sets are not trusted again");
+}
+
+#[test]
+fn notice_before_an_empty_answer_splits_the_filter_or_is_quoted() {
+    let events = notes(82, BASE, 300);
+    let flags = r#"--once --filter {"kinds":[0,1,2,3,4,5,6,7,8,9,10,11,12]}"#;
+    let with = |max| Behaviour { kinds_max: Some(max), ..Behaviour::without_negentropy() };
+    let mirror = Mirror::new();
+    mirror.ok(&upstream(with(10), &events).url, flags);
+    assert_eq!(mirror.ids(), ids_of(&events));
+    let ran = Mirror::new().run(&upstream(with(0), &events).url, flags);
+    assert_eq!((ran.code, &ran.json()["success"]), (1, &json!(false)), "{ran:?}");
+    assert!(ran.stderr.contains("too many kinds"), "{ran:?}");
+}
+
+#[test]
+fn incomplete_mirror_says_what_is_missing_why_and_what_to_try() {
+    let behaviour = Behaviour { ignores_until: true, ..Behaviour::without_negentropy() };
+    let upstream = upstream(behaviour, &notes(83, BASE, 712));
+    let what =
+        format!("events created until {} may be missing: the upstream ignores `until`", BASE + 212);
+    let ran = Mirror::new().0.run(&format!("--once --db db --from {}", upstream.url));
+    assert_eq!((ran.code, ran.count("stored")), (1, 500), "{ran:?}");
+    assert!(
+        ran.stderr.contains(&format!("missing: {what}")) && ran.stderr.contains("next: "),
+        "{ran:?}"
+    );
+
+    let report = Mirror::new().run(&upstream.url, "--once").json();
+    let found = finding(&report, "ignores_until").expect("a finding");
+    assert!(found["failure"] == true && found["advice"].is_string(), "{report}");
+
+    let relay = Relay::start(&format!("[[mirror]]\nname = \"m\"\nurl = \"{}\"\n", upstream.url));
+    relay.await_metric(
+        r#"zeolite_mirror_findings{mirror="m",cause="ignores_until",severity="failure"}"#,
+        1,
+    );
+    assert_eq!(relay.metric(r#"zeolite_mirror_live{mirror="m"}"#), 0);
+    eventually("the log has it", || {
+        relay.log().contains(&format!("a mirror is incomplete: {what}"))
+    });
+}
+
+#[test]
+fn private_messages_are_named_and_a_privileged_key_moves_them() {
+    let relay = Relay::start(&format!("[auth]\nprivileged_pubkeys = [\"{KEY}\"]\n"));
+    let mut factory = Factory::new(84);
+    let recipient = factory.pubkey(1);
+    let mut events = notes(84, BASE, 20);
+    events.extend(
+        (0..10).map(|at| factory.draft(0).kind(4).at(BASE + at).tag(&["p", &recipient]).build()),
+    );
+    publish(&relay.url, &events);
+    let mirror = Mirror::new();
+    let summary = mirror.ok(&relay.url, "--once");
+    assert!(summary["stored"] == 20 && finding(&summary, "private_kinds").is_some(), "{summary}");
+    write_key(&mirror.0, "key", NSEC);
+    let summary = mirror.ok(&relay.url, "--once --auth-key-file key");
+    assert_eq!((mirror.ids(), finding(&summary, "private_kinds")), (ids_of(&events), None));
+}
+
+#[test]
+fn filter_without_deletions_says_so_once() {
+    let upstream = upstream(Behaviour::default(), &notes(85, BASE, 5));
+    for (kinds, times) in [("1", 1), ("1,5", 0)] {
+        let flags =
+            format!("--once --db db --from {} --filter {{\"kinds\":[{kinds}]}}", upstream.url);
+        let ran = Mirror::new().0.ok(&flags);
+        assert_eq!(ran.stderr.matches("deletions are not copied").count(), times, "{ran:?}");
+    }
+}
+
+#[test]
+fn live_only_mirror_with_two_filters_copies_new_matches_alone() {
+    let upstream = Relay::start("");
+    publish(&upstream.url, &notes(86, BASE, 5));
+    let filters = r#"filters = ['{"kinds":[1]}', '{"kinds":[7]}']"#;
+    let table = format!(
+        "[[mirror]]\nname = \"m\"\nurl = \"{}\"\nlive_only = true\n{filters}\n",
+        upstream.url
+    );
+    let relay = Relay::start(&table);
+    relay.await_metric(r#"zeolite_mirror_live{mirror="m"}"#, 1);
+    let events = [9, 1, 7].map(|kind| Factory::new(87).draft(0).kind(kind).build());
+    publish(&upstream.url, &events);
+    eventually("the new matches are there", || ids_at(&relay.url) == ids_of(&events[1..]));
+}

@@ -1,0 +1,163 @@
+//! The record of what was read: it spares an upstream without NIP-77, and is never trusted beyond what
+//! the store holds.
+
+use std::fs;
+use std::process::Stdio;
+
+use serde_json::Value;
+use zeolite_testkit::{eventually, ids_of};
+
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::support::{BASE, Mirror, finding, notes};
+
+const EVENTS: u64 = 1500;
+
+/// An upstream without NIP-77, its events, and a mirror that has copied them.
+fn copied() -> (FakeRelay, Vec<Value>, Mirror) {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    let events = notes(91, BASE, EVENTS);
+    upstream.hold(&events);
+    let mirror = Mirror::new();
+    mirror.ok(&upstream.url, "--once");
+    upstream.take_served();
+    (upstream, events, mirror)
+}
+
+/// Runs the mirror, which must then have all events. Returns how many the upstream has sent.
+#[track_caller]
+fn served(upstream: &FakeRelay, mirror: &Mirror, flags: &str) -> u64 {
+    let summary = mirror.ok(&upstream.url, &format!("--once {flags}"));
+    assert_eq!(mirror.ids(), upstream.ids(), "{summary}");
+    upstream.take_served() as u64
+}
+
+fn replace_store(mirror: &Mirror, by: &str) {
+    fs::copy(mirror.0.path(by).join("data.mdb"), mirror.0.path("db/data.mdb")).expect("a copy");
+}
+
+#[test]
+fn restart_reads_little_and_the_flag_everything() {
+    let (upstream, _, mirror) = copied();
+    assert!(served(&upstream, &mirror, "") < EVENTS / 100);
+    upstream.hold(&notes(92, BASE - 100, 3));
+    let summary = mirror.ok(&upstream.url, "--once");
+    assert!(finding(&summary, "past_not_read").is_some(), "{summary}");
+    assert!(served(&upstream, &mirror, "--full") >= EVENTS);
+    assert!(served(&upstream, &mirror, "") < EVENTS / 100);
+}
+
+#[test]
+fn record_travels_with_a_backup_and_a_compacted_copy() {
+    let (upstream, _, mirror) = copied();
+    for command in ["backup", "compact"] {
+        mirror.relay(&format!("{command} --db db copy"));
+        fs::remove_dir_all(mirror.0.path("db")).expect("it is ours");
+        fs::rename(mirror.0.path("copy"), mirror.0.path("db")).expect("it is ours");
+        assert!(served(&upstream, &mirror, "") < EVENTS / 100, "{command}");
+    }
+}
+
+#[test]
+fn deleted_events_are_read_again_and_no_others() {
+    let (upstream, _, mirror) = copied();
+    let delete = |count: u64| {
+        mirror.relay(&format!(
+            "delete --db db {{\"since\":{},\"until\":{}}}",
+            BASE + 300,
+            BASE + 299 + count
+        ));
+    };
+    for count in [2, 200] {
+        delete(count);
+        assert!(served(&upstream, &mirror, "") < 2 * count + 30, "{count}");
+    }
+    delete(5);
+    mirror.relay("backup --db db copy");
+    fs::remove_dir_all(mirror.0.path("db")).expect("it is ours");
+    fs::rename(mirror.0.path("copy"), mirror.0.path("db")).expect("it is ours");
+    assert!(served(&upstream, &mirror, "") < 40);
+}
+
+/// Also after the older store has grown past the record, and for another store altogether.
+#[test]
+fn record_is_not_trusted_beyond_an_older_copy_of_the_store() {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    let events = notes(93, BASE, 600);
+    let (mirror, others) = (Mirror::new(), notes(94, BASE, 700));
+    upstream.hold(&events[300..]);
+    mirror.ok(&upstream.url, "--once");
+    mirror.relay("backup --db db old");
+    mirror.0.write_lines("others.ndjson", &others);
+    mirror.relay("import --db other others.ndjson");
+    upstream.hold(&events[..300]);
+    served(&upstream, &mirror, "--full");
+    replace_store(&mirror, "old");
+    served(&upstream, &mirror, "");
+    for store in ["old", "other"] {
+        replace_store(&mirror, store);
+        mirror.relay("import --db db others.ndjson");
+        mirror.ok(&upstream.url, "--once");
+        assert_eq!(mirror.ids(), &ids_of(&events) | &ids_of(&others), "{store}");
+    }
+}
+
+#[test]
+fn record_that_is_damaged_or_of_another_version_costs_one_reading() {
+    let (upstream, _, mirror) = copied();
+    let entries = fs::read_dir(mirror.0.path("db/mirrors")).expect("a directory");
+    let mut paths = entries.map(|entry| entry.expect("an entry").path());
+    let path = paths.find(|path| path.extension().is_some()).expect("a record");
+    let record = fs::read_to_string(&path).expect("a record");
+    for content in [&record[..record.len() / 2], &record.replace("\"version\":1", "\"version\":2")]
+    {
+        fs::write(&path, content).expect("it is ours");
+        assert!(served(&upstream, &mirror, "") >= EVENTS);
+    }
+    assert!(served(&upstream, &mirror, "") < EVENTS / 100);
+}
+
+#[test]
+fn events_that_former_rules_refused_are_read_again() {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    upstream.hold(&notes(95, BASE, 200));
+    let mirror = Mirror::new();
+    for _ in 0..2 {
+        mirror.ok(&upstream.url, "--once --set policy.kinds_denied=1");
+        assert!(mirror.ids().is_empty());
+    }
+    assert!(upstream.take_served() < 250);
+    served(&upstream, &mirror, "");
+}
+
+#[test]
+fn events_that_a_failing_policy_program_leaves_out_are_a_failure_and_read_again() {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    upstream.hold(&notes(97, BASE, 20));
+    let mirror = Mirror::new();
+    let flags = "--once --set policy.plugin=false";
+    for _ in 0..2 {
+        let ran = mirror.run(&upstream.url, flags);
+        assert!(ran.code == 1 && finding(&ran.json(), "local_failure").is_some(), "{ran:?}");
+    }
+}
+
+#[test]
+fn killed_mirror_goes_on_from_its_latest_record() {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    upstream.hold(&notes(96, BASE, EVENTS));
+    let mirror = Mirror::new();
+    let mut command = mirror.0.command(&format!("--db db --from {}", upstream.url));
+    let mut live = command.stderr(Stdio::null()).spawn().expect("it runs");
+    let is_whole = |entry: fs::DirEntry| {
+        fs::read_to_string(entry.path()).is_ok_and(|record| record.contains(r#"[{"since":0,"#))
+            && entry.path().extension().is_some_and(|extension| extension == "json")
+    };
+    let is_saved =
+        || fs::read_dir(mirror.0.path("db/mirrors")).is_ok_and(|it| it.flatten().any(is_whole));
+    let waited =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| eventually("a record", is_saved)));
+    live.kill().and_then(|()| live.wait()).expect("it is ours");
+    assert!(waited.is_ok());
+    upstream.take_served();
+    assert!(served(&upstream, &mirror, "") < EVENTS / 100);
+}

@@ -1,0 +1,158 @@
+//! Against strfry with the configuration that it ships. The tests need its program in `STRFRY_BIN`.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::process::{Child, Stdio};
+
+use serde_json::{Value, json};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, id_of, ids_of, now};
+
+use crate::cluster::free_port;
+use crate::logins::{KEY, NSEC};
+use crate::support::{Ids, Mirror, Relay, between, finding, ids_at, notes, publish, write_key};
+
+struct Strfry {
+    url: String,
+    dir: TestDir,
+    process: Child,
+}
+
+impl Strfry {
+    /// Starts one with these events. `None` if the program is missing.
+    fn start(events: &[Value], allows_logins: bool) -> Option<Self> {
+        let Ok(program) = std::env::var("STRFRY_BIN") else {
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            // Not `eprintln`, which Cargo hides for a test that passes.
+            _ = writeln!(std::io::stderr(), "SKIPPED: {test}: STRFRY_BIN is not set");
+            return None;
+        };
+        let dir = TestDir::new(program.leak());
+        let port = free_port();
+        let url = format!("ws://127.0.0.1:{port}");
+        // Everything else has its default. Logins work only where it knows its own URL.
+        let own = if allows_logins { &url } else { "" };
+        let relay = format!("port = {port}\nnofiles = 0\nauth {{ serviceUrl = \"{own}\" }}");
+        dir.write("strfry.conf", format!("db = \"./\"\nrelay {{\n{relay}\n}}\n"));
+        dir.write_lines("events.ndjson", events);
+        let input = std::fs::File::open(dir.path("events.ndjson")).expect("it was written");
+        let imported = CommandOutput::of(dir.command("--config=strfry.conf import").stdin(input));
+        assert_eq!(imported.code, 0, "{imported:?}");
+        let mut command = dir.command("--config=strfry.conf relay");
+        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
+        let strfry = Self { url, dir, process };
+        eventually("strfry listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        Some(strfry)
+    }
+
+    fn ids(&self) -> Ids {
+        ids_of(&self.dir.ok("--config=strfry.conf export").json_lines())
+    }
+}
+
+impl Drop for Strfry {
+    fn drop(&mut self) {
+        _ = self.process.kill();
+        _ = self.process.wait();
+    }
+}
+
+/// It refuses events that are older than three years.
+fn recently() -> u64 {
+    now() - 100_000
+}
+
+/// Gift wraps for the key of [`NSEC`].
+fn gift_wraps(count: u64) -> Vec<Value> {
+    let mut factory = Factory::new(101);
+    let wrap = |at| factory.draft(0).kind(1059).at(recently() - 5000 + at).tag(&["p", KEY]).build();
+    (0..count).map(wrap).collect()
+}
+
+#[test]
+fn gift_wraps_come_with_a_login_whatever_the_filter() {
+    let (wraps, notes) = (gift_wraps(300), notes(102, recently(), 700));
+    let Some(strfry) = Strfry::start(&[&wraps[..], &notes].concat(), true) else { return };
+    let own = json!({"kinds": [1059], "#p": [KEY]});
+    for (filter, expected) in [(own, 300), (json!({"kinds": [1, 1059]}), 1000), (json!({}), 1000)] {
+        let mirror = Mirror::new();
+        write_key(&mirror.0, "key", NSEC);
+        let summary =
+            mirror.ok(&strfry.url, &format!("--once --auth-key-file key --filter {filter}"));
+        assert_eq!(mirror.ids().len(), expected, "{filter}: {summary}");
+    }
+}
+
+#[test]
+fn withheld_messages_are_explained_and_a_refused_login_costs_only_them() {
+    let notes = notes(103, recently(), 700);
+    let Some(strfry) = Strfry::start(&[gift_wraps(300), notes.clone()].concat(), false) else {
+        return;
+    };
+    let mirror = Mirror::new();
+    for offered in [1000, 0] {
+        let summary = mirror.ok(&strfry.url, "--once");
+        assert_eq!((&summary["offered_down"], &summary["gone"]), (&json!(offered), &json!(300)));
+        assert!(finding(&summary, "withheld").is_some() && summary["pages"] == 0, "{summary}");
+    }
+    let mirror = Mirror::new();
+    write_key(&mirror.0, "key", NSEC);
+    let ran = mirror.run(&strfry.url, "--once --auth-key-file key");
+    assert_eq!((ran.code, mirror.ids()), (1, ids_of(&notes)), "{ran:?}");
+    assert!(ran.stderr.contains("serviceUrl"), "{ran:?}");
+}
+
+#[test]
+fn event_above_its_limit_is_skipped_on_the_way_up_and_into_it() {
+    let tags: Vec<Value> = (0..2100).map(|at| json!(["p", format!("{at:064x}")])).collect();
+    let contacts = Factory::new(104).draft(0).kind(3).at(recently() + 30).tags(tags.into()).build();
+    let notes = notes(105, recently(), 60);
+    let ours = Relay::start("");
+    publish(&ours.url, &[&notes[..], std::slice::from_ref(&contacts)].concat());
+    for is_into in [false, true] {
+        let Some(strfry) = Strfry::start(&[], false) else { return };
+        let ran = if is_into {
+            between(&ours.url, &strfry.url, "--once")
+        } else {
+            between(&strfry.url, &ours.url, "--once --dir up")
+        };
+        let summary = ran.json();
+        assert_eq!((ran.code, &summary["connections"]), (0, &json!(1)), "{ran:?}");
+        let named = finding(&summary, "too_large").and_then(|it| it["what"].as_str());
+        assert!(named.is_some_and(|what| what.contains(&id_of(&contacts))), "{summary}");
+        assert_eq!(strfry.ids(), ids_of(&notes));
+    }
+}
+
+#[test]
+fn ten_thousand_authors_are_copied_and_followed() {
+    let (old, new) = (notes(106, recently(), 50), notes(106, recently() + 100, 50));
+    let Some(strfry) = Strfry::start(&old, false) else { return };
+    let mut factory = Factory::new(106);
+    let authors: Vec<String> = (0..10_000).map(|at| factory.pubkey(at)).collect();
+    let filter = json!({"kinds": [1], "authors": authors});
+    let relay = Relay::start(&format!(
+        "[[mirror]]\nname = \"m\"\nurl = \"{}\"\nfilter = '{filter}'\n",
+        strfry.url
+    ));
+    relay.await_metric(r#"zeolite_mirror_live{mirror="m"}"#, 1);
+    publish(&strfry.url, &new);
+    eventually("all are there", || ids_at(&relay.url) == &ids_of(&old) | &ids_of(&new));
+    assert_eq!(relay.metric(r#"zeolite_mirror_connections_total{mirror="m"}"#), 1);
+}
+
+#[test]
+fn large_events_do_not_make_the_mirror_a_slow_client() {
+    let mut factory = Factory::new(107);
+    let start = recently();
+    let note = |at: u64| factory.note(0, start + at, &".".repeat(12_000 + 6 * at as usize));
+    let events: Vec<Value> = (0..3000).map(note).collect();
+    let Some(strfry) = Strfry::start(&events, false) else { return };
+    for mode in ["auto", "req"] {
+        let summary = Mirror::new().ok(&strfry.url, &format!("--once --mode {mode}"));
+        assert_eq!(
+            (&summary["stored"], &summary["connections"]),
+            (&json!(3000), &json!(1)),
+            "{summary}"
+        );
+    }
+}
