@@ -53,6 +53,7 @@ fn invalid_acceptance_is_refused() {
     for (right, wrong, expected) in [
         ("Accept: ", "Accept: x", "wrong Sec-WebSocket-Accept"),
         ("Upgrade: websocket", "Upgrade: h2c", "invalid headers"),
+        ("Connection: Upgrade", "Connection: keep-alive, upgraded", "invalid headers"),
         ("\r\n\r\n", "\r\nSec-WebSocket-Extensions: other\r\n\r\n", "invalid terms"),
         ("HTTP/1.1", "SSH-2.0", "does not speak HTTP"),
     ] {
@@ -63,6 +64,27 @@ fn invalid_acceptance_is_refused() {
         let mut connection = Connection::new(connector(&server.url()), false);
         let reason = block_on(connect(&mut connection)).expect_err("it is invalid");
         assert!(reason.contains(expected), "{reason}");
+    }
+}
+
+#[test]
+fn connection_header_may_be_a_list() {
+    for header in ["Connection: keep-alive, Upgrade", "connection:UPGRADE,Keep-Alive"] {
+        for piece_bytes in [1, 4096] {
+            let server = TcpServer::start(move |mut client, _| async move {
+                let usual = Head::read(&mut client).await?.acceptance("");
+                assert!(usual.contains("Connection: Upgrade"));
+                for piece in
+                    usual.replace("Connection: Upgrade", header).as_bytes().chunks(piece_bytes)
+                {
+                    client.write_all(piece).await?;
+                    tokio::task::yield_now().await;
+                }
+                Ok(())
+            });
+            let mut connection = Connection::new(connector(&server.url()), false);
+            block_on(connect(&mut connection)).expect("it is valid");
+        }
     }
 }
 

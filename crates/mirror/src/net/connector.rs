@@ -9,6 +9,7 @@
 //! - Clones of a connector share what it has learnt: the limits, the `line`, and `Retry-After`.
 //! - Errors name host and port only. The path of a URL may hold a secret.
 
+mod connection_header;
 mod dial;
 mod http;
 mod information;

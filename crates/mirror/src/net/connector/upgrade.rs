@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 use tokio_util::io::InspectReader;
 use zeolite_websocket::ClientCompression;
 
+use super::connection_header::PlainConnectionHeader;
 use super::{ConnectionError, Stream, http};
 use crate::address::RelayAddress;
 
 /// Bytes of an answer in which its headers are looked for. Proxies allow 4 to 16 kB.
-const HEAD_BYTES_MAX: usize = 32 << 10;
+pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// hyper takes no more either.
-const HEADERS_MAX: usize = 100;
+pub(super) const HEADERS_MAX: usize = 100;
 
 pub(super) struct Upgraded {
     pub stream: TokioIo<hyper::upgrade::Upgraded>,
@@ -48,7 +49,7 @@ pub(super) async fn upgrade(
     // The handshake drops the headers of a refusal, so the first bytes are copied as they pass.
     let received = Arc::new(Mutex::new(Vec::new()));
     let copy = Arc::downgrade(&received);
-    let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+    let stream = InspectReader::new(PlainConnectionHeader::new(stream), move |bytes: &[u8]| {
         if let Some(copy) = copy.upgrade() {
             let mut copy = copy.lock();
             let room = HEAD_BYTES_MAX - copy.len();

@@ -1,0 +1,106 @@
+//! RFC 6455 lets the `Connection` header of an acceptance be a list, such as `keep-alive, Upgrade`.
+//! The handshake of fastwebsockets takes only `Upgrade`, so the other tokens are blanked before it reads.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::upgrade::{HEAD_BYTES_MAX, HEADERS_MAX};
+
+const NAME: &[u8] = b"connection:";
+const TOKEN: &[u8] = b"upgrade";
+
+/// A stream whose first answer has `Upgrade` alone as its `Connection`, if that is among its tokens.
+pub(super) struct PlainConnectionHeader<S> {
+    stream: S,
+    /// What has been received and not yet read.
+    held: BytesMut,
+    has_head: bool,
+}
+
+impl<S> PlainConnectionHeader<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, held: BytesMut::new(), has_head: false }
+    }
+}
+
+/// The bytes of the head. It is 0 for what is no HTTP, and `None` while more must come.
+fn head_len(received: &[u8]) -> Option<usize> {
+    let mut fields = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    match httparse::Response::new(&mut fields).parse(received) {
+        Ok(httparse::Status::Complete(len)) => Some(len),
+        Ok(httparse::Status::Partial) if received.len() < HEAD_BYTES_MAX => None,
+        _ => Some(0),
+    }
+}
+
+fn blank_other_tokens(head: &mut [u8]) {
+    for line in head.split_mut(|byte| matches!(byte, b'\r' | b'\n')) {
+        let Some((name, value)) = line.split_at_mut_checked(NAME.len()) else { continue };
+        let mut tokens = value.split(|byte| *byte == b',');
+        if name.eq_ignore_ascii_case(NAME)
+            && tokens.any(|token| token.trim_ascii().eq_ignore_ascii_case(TOKEN))
+        {
+            value.fill(b' ');
+            value[..TOKEN.len()].copy_from_slice(TOKEN);
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PlainConnectionHeader<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { stream, held, has_head } = &mut *self;
+        while !*has_head {
+            let count =
+                ready!(tokio_util::io::poll_read_buf(Pin::new(&mut *stream), context, held))?;
+            if let Some(len) = head_len(held).or((count == 0).then_some(0)) {
+                blank_other_tokens(&mut held[..len]);
+                *has_head = true;
+            }
+        }
+        if held.is_empty() {
+            return Pin::new(stream).poll_read(context, into);
+        }
+        let count = held.len().min(into.remaining());
+        into.put_slice(&held[..count]);
+        held.advance(count);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PlainConnectionHeader<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
