@@ -94,9 +94,7 @@ fn explain_connect(error: &dyn Error) -> String {
     }
     let Some(cause) = io_cause(error) else { return format!("{error}; check the address") };
     let why = match cause.kind() {
-        ErrorKind::ConnectionRefused => {
-            "the connection is refused; check the port, and that it runs"
-        }
+        ErrorKind::ConnectionRefused => "Connection refused; check the port, and that it runs",
         ErrorKind::TimedOut => "no answer; check the address, and whether a firewall is in the way",
         ErrorKind::HostUnreachable
         | ErrorKind::NetworkUnreachable
