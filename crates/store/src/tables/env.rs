@@ -101,16 +101,36 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
     Ok((env, tables))
 }
 
-/// Opens what another process may be writing to. Creates nothing.
-pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
+/// The format of the store in `dir`, or `None` if there is no store. It is 0 after a conversion was
+/// interrupted. This changes nothing, and fails if the store is open in this process.
+pub fn format_of(dir: &Path) -> Result<Option<u32>, OpenError> {
+    let env = match open_env_to_read(dir) {
+        Err(OpenError::Missing(_)) => return Ok(None),
+        env => env?,
+    };
+    let txn = env.read_txn()?;
+    let format = env.open_databases_and_commit(txn, |opener, txn| {
+        let meta = opener.open_database::<Bytes, Bytes>(txn, Some("meta"))?;
+        let format = meta.map(|meta| meta::format(meta, txn)).transpose()?;
+        Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit(format))
+    })?;
+    Ok(format.unwrap_commit())
+}
+
+fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
     // Some systems have less address space than the default. With 0, LMDB maps as much as writers did,
     // or as they first tried to.
-    let env = open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)
+    open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)
         .or_else(|_| open_env(dir, 0, EnvFlags::READ_ONLY))
-        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, EnvFlags::READ_ONLY))?;
+        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, EnvFlags::READ_ONLY))
+}
+
+/// Opens what another process may be writing to. Creates nothing.
+pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
+    let env = open_env_to_read(dir)?;
     let txn = env.read_txn()?;
     let databases = env
         .open_databases_and_commit(txn, |opener, txn| {

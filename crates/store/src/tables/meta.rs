@@ -7,8 +7,8 @@ use zeolite_proto::{Kind, Seq};
 use super::{Tables, runs};
 use crate::error::{OpenError, ReadError};
 
-/// The format that this version reads and writes.
-pub(crate) const FORMAT_VERSION: u32 = 8;
+/// The format that this version writes.
+pub const FORMAT_VERSION: u32 = 8;
 
 /// The last format without checksums.
 const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
@@ -76,11 +76,15 @@ pub(super) fn create_or_upgrade(
     Ok(false)
 }
 
+pub(super) fn format(table: Database<'_, Bytes, Bytes>, txn: &RoTxn<'_>) -> Result<u32, OpenError> {
+    entry(table, txn, FORMAT).map(u32::from_be_bytes)
+}
+
 pub(super) fn check_format(
     table: Database<'_, Bytes, Bytes>,
     txn: &RoTxn<'_>,
 ) -> Result<(), OpenError> {
-    match u32::from_be_bytes(entry(table, txn, FORMAT)?) {
+    match format(table, txn)? {
         FORMAT_VERSION => Ok(()),
         found => Err(OpenError::Format { found, expected: FORMAT_VERSION }),
     }
