@@ -112,9 +112,9 @@ pub fn format_of(dir: &Path) -> Result<Option<u32>, OpenError> {
     let format = env.open_databases_and_commit(txn, |opener, txn| {
         let meta = opener.open_database::<Bytes, Bytes>(txn, Some("meta"))?;
         let format = meta.map(|meta| meta::format(meta, txn)).transpose()?;
-        Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit(format))
+        Ok::<_, OpenError>(CommitOrAbort::<(), _>::Abort(format))
     })?;
-    Ok(format.unwrap_commit())
+    Ok(format.unwrap_abort())
 }
 
 fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
