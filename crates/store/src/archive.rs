@@ -292,6 +292,9 @@ impl ArchiveWalk {
     ) -> Result<bool, ReadError> {
         let inner = &self.store.0;
         let (tables, txn) = (&inner.tables, inner.env.read_txn()?);
+        if !tables.archive_index.exists() {
+            return Ok(false);
+        }
         let mut meter = Meter::start(budget);
         let after = self.after;
         // Keys of recipients follow, which lead to the same events.

@@ -52,7 +52,7 @@ pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
-pub use self::maintenance::copy::CopyError;
+pub use self::maintenance::copy::{CopyError, CopySource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
 pub use self::options::{Durability, Exempt, Options, SliceBudget};
@@ -105,7 +105,8 @@ struct Inner {
 pub struct Store(Arc<Inner>);
 
 /// Opens a store for writing, and creates it if there is none. Only one process can hold it so;
-/// others may [read](Store::open_read_only) beside it.
+/// others may [read](Store::open_read_only) beside it. A store of an older format is converted, after a
+/// warning in the log.
 pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Committer), OpenError> {
     options.private_kinds.sort_unstable();
     options.private_kinds.dedup();
@@ -136,6 +137,9 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
 impl Store {
     /// Opens a store that another process may be writing to. It shows what was committed when it
     /// was opened or last [refreshed](Self::refresh), without what is removed later.
+    ///
+    /// A store of an older format is read as it is. For formats 1 to 4 that takes a walk over all
+    /// events, whose index keys are then in memory.
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let (env, tables) = open_readable(dir)?;
         let options = Options::default();
@@ -184,6 +188,9 @@ impl Store {
         }
         let txn = inner.env.read_txn()?;
         let meta = Meta::read(&inner.tables, &txn)?;
+        if inner.tables.rows.is_some() && meta.last_seq == inner.head.load().last_seq {
+            return Ok(());
+        }
         let head = rebuild_head(&inner.tables, &txn, &inner.keys, None, &meta)?;
         inner.head.update(|current| *current = head);
         Ok(())

@@ -1,7 +1,8 @@
 //! The LMDB tables, listed once. `docs/store-format.md` says how to add one.
 //!
-//! Opening for writing creates the tables that are missing. Copies hold all of them, `stats` lists
-//! all of them, and `check` looks at the form of every entry.
+//! Opening for writing creates the tables that are missing; a reader of an older format goes without
+//! them. Copies hold all tables, `stats` lists all of them, and `check` looks at the form of every
+//! entry.
 
 pub(crate) mod env;
 pub(crate) mod id_filter;
@@ -9,25 +10,31 @@ pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod meta;
 pub(crate) mod removed;
+pub(crate) mod rows;
 pub(crate) mod runs;
 pub(crate) mod stored_bytes;
 mod upgrade;
 
 use std::ops::Deref;
 
-use heed::Database;
 use heed::types::Bytes;
+use heed::{Database, RoTxn};
 use zeolite_proto::{Seq, Timestamp};
 
 use self::keys::{ADDRESS_KEY_BYTES, INDEX_KEY_BYTES, TIMELINE_ENTRY_BYTES, TIMELINE_KEY_BYTES};
+use self::meta::FORMAT_VERSION;
+use self::rows::RowTables;
 use self::runs::is_block;
 use crate::error::ReadError;
+
+type Handle = Database<'static, Bytes, Bytes>;
 
 /// A table, which is used like LMDB's handle for it.
 #[derive(Clone, Copy)]
 pub(crate) struct Table {
     pub(crate) name: &'static str,
-    database: Database<'static, Bytes, Bytes>,
+    /// `None` if the store's format has no such table. Only readers meet that.
+    database: Option<Handle>,
     /// Whether entries may have a key and a value of these lengths.
     has_form: fn(usize, usize) -> bool,
 }
@@ -40,13 +47,17 @@ macro_rules! tables {
             $($(#[$doc])* pub(crate) $name: Table,)*
             /// Records up to here have no checksum: they are from before the fourth format.
             pub(crate) unchecked_through: Seq,
+            /// Older than [`FORMAT_VERSION`] only for readers.
+            pub(crate) format: u32,
+            /// For readers of a format that has no runs.
+            pub(crate) rows: Option<RowTables>,
         }
 
         pub(crate) const NAMES: [&str; [$(stringify!($name)),*].len()] = [$(stringify!($name)),*];
 
         impl Tables {
             /// `databases` are in the order of [`NAMES`].
-            fn new(databases: [Database<'static, Bytes, Bytes>; NAMES.len()]) -> Self {
+            fn new(databases: [Option<Handle>; NAMES.len()]) -> Self {
                 let [$($name),*] = databases;
                 Self {
                     $($name: Table {
@@ -55,11 +66,15 @@ macro_rules! tables {
                         has_form: $has_form,
                     },)*
                     unchecked_through: Seq::ZERO,
+                    format: FORMAT_VERSION,
+                    rows: None,
                 }
             }
 
-            pub(crate) fn all(&self) -> [Table; NAMES.len()] {
-                [$(self.$name),*]
+            /// The tables that the store has.
+            pub(crate) fn all(&self) -> impl Iterator<Item = Table> + use<> {
+                let rows = self.rows.into_iter().flat_map(RowTables::all);
+                [$(self.$name),*].into_iter().chain(rows).filter(Table::exists)
             }
         }
     };
@@ -97,15 +112,36 @@ tables! {
     meta: |_, _| true,
 }
 
+impl Tables {
+    /// Whether the store has all tables of its format.
+    fn is_complete(&self) -> bool {
+        let of_every_format =
+            [self.log, self.deleted, self.deleted_address, self.vanished, self.vanishing];
+        match self.rows {
+            Some(rows) => of_every_format.iter().chain(&rows.all()).all(Table::exists),
+            None => self.all().count() == NAMES.len(),
+        }
+    }
+}
+
 impl Deref for Table {
-    type Target = Database<'static, Bytes, Bytes>;
+    type Target = Handle;
 
     fn deref(&self) -> &Self::Target {
-        &self.database
+        self.database.as_ref().expect("readers ask whether a table of a later format exists")
     }
 }
 
 impl Table {
+    pub(crate) fn exists(&self) -> bool {
+        self.database.is_some()
+    }
+
+    /// The number of entries, which is 0 if the table does not exist.
+    pub(crate) fn entries(&self, txn: &RoTxn<'_>) -> Result<u64, heed::Error> {
+        self.database.map_or(Ok(0), |database| database.len(txn))
+    }
+
     pub(crate) fn is_well_formed(&self, key: &[u8], value: &[u8]) -> bool {
         (self.has_form)(key.len(), value.len())
     }

@@ -32,7 +32,8 @@ pub(crate) fn rebuild_head(
 ) -> Result<Head, OpenError> {
     let mut head = Head { last_seq: meta.last_seq, ..Head::default() };
     let mut chunk = Vec::with_capacity(RECOVERY_RUN_EVENTS);
-    let after = seq_key(meta.indexed_through);
+    // Scans do not read the rows of old formats, so the head stands in for them.
+    let after = seq_key(if tables.rows.is_some() { Seq::ZERO } else { meta.indexed_through });
     let mut read_ahead = ReadAhead::default();
     for entry in tables.log.range(txn, &(Bound::Excluded(&after[..]), Bound::Unbounded))? {
         let (key, value) = entry?;

@@ -168,6 +168,9 @@ impl Check<'_, '_> {
         table: Table,
         mut visit: impl FnMut(&mut Self, &[u8], &[u8]) -> Result<(), ReadError>,
     ) -> Result<u64, ReadError> {
+        if !table.exists() {
+            return Ok(0);
+        }
         let is_first = !self.walked.contains(&table.name);
         self.walked.push(table.name);
         let total = table.len(&self.snapshot.txn)?;

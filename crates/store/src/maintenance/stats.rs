@@ -70,6 +70,7 @@ impl Store {
         };
         let meta = snapshot.meta()?;
         let tables = tables(&snapshot)?;
+        let graveyard = self.0.tables.rows.map(|rows| rows.graveyard.entries(&snapshot.txn));
         let env = &self.0.env;
         let file_bytes = env.real_disk_size()?;
         let page_bytes = u64::from(env.unnamed_database_stat().page_size);
@@ -88,8 +89,8 @@ impl Store {
             head_bytes: snapshot.head.bytes() as u64,
             stored_bytes: self.stored_bytes()?,
             index_runs: snapshot.runs.runs.len() as u64,
-            removed_events: snapshot.runs.removed,
-            archived_events: snapshot.inner.tables.archive.len(&snapshot.txn)?,
+            removed_events: snapshot.runs.removed + graveyard.transpose()?.unwrap_or(0),
+            archived_events: snapshot.inner.tables.archive.entries(&snapshot.txn)?,
             file_bytes,
             free_bytes: file_bytes.saturating_sub(used),
             map_bytes: env.info().map_size as u64,
@@ -125,7 +126,7 @@ fn kinds(snapshot: &Snapshot<'_>) -> Result<Vec<(Kind, u64)>, ReadError> {
 }
 
 fn tables(snapshot: &Snapshot<'_>) -> Result<Vec<TableStats>, ReadError> {
-    let stats = snapshot.inner.tables.all().into_iter().map(|table| {
+    let stats = snapshot.inner.tables.all().map(|table| {
         let stat = table.stat(&snapshot.txn)?;
         let (entries, bytes) = (stat.entries as u64, stat.non_free_page_size() as u64);
         Ok(TableStats { name: table.name, entries, bytes })

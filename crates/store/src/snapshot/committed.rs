@@ -43,7 +43,8 @@ impl Snapshot<'_> {
         &self,
     ) -> Result<impl Iterator<Item = Result<RemovedBlock<'_>, ReadError>>, ReadError> {
         let table = &self.inner.tables.removed;
-        Ok(table.iter(&self.txn)?.map(move |entry| {
+        let entries = table.exists().then(|| table.iter(&self.txn)).transpose()?;
+        Ok(entries.into_iter().flatten().map(move |entry| {
             let (key, bits) = entry?;
             let number = key.try_into().map(u64::from_be_bytes).map_err(|_| table.damaged())?;
             Ok(RemovedBlock { number, bits })

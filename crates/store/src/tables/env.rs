@@ -8,8 +8,9 @@ use std::path::Path;
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, RoTxn, WithoutTls};
 
-use super::meta::{self, Meta};
-use super::upgrade::{OLD_NAMES, upgrade};
+use super::meta::{self, FORMAT_WITHOUT_TIMES, Meta};
+use super::rows::{self, RowTables};
+use super::upgrade::upgrade;
 use super::{NAMES, Tables};
 use crate::error::OpenError;
 use crate::limits::{
@@ -32,24 +33,30 @@ pub(crate) struct WriterLock {
 
 impl WriterLock {
     pub(crate) fn take(dir: &Path) -> Result<Self, OpenError> {
+        let mut lock = Self::take_unnamed(dir)?;
+        let io = |source| OpenError::Io { path: dir.join(LOCK_FILE), source };
+        lock.file.set_len(0).and_then(|()| lock.file.rewind()).map_err(io)?;
+        writeln!(lock.file, "{}", std::process::id()).map_err(io)?;
+        Ok(lock)
+    }
+
+    /// Keeps writers out, and leaves the text of the file as it is.
+    pub(crate) fn take_unnamed(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let io = |source| OpenError::Io { path: path.clone(), source };
         let mut file =
             private_file().read(true).create(true).truncate(false).open(&path).map_err(io)?;
         match try_lock(&file) {
-            Ok(()) => {}
+            Ok(()) => Ok(Self { file }),
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
                 // A holder that has not written its pid yet is reported as 0.
                 let _ = file.read_to_string(&mut holder);
                 let pid = holder.trim().parse().unwrap_or(0);
-                return Err(OpenError::InUse { dir: dir.into(), pid });
+                Err(OpenError::InUse { dir: dir.into(), pid })
             }
-            Err(TryLockError::Error(source)) => return Err(io(source)),
+            Err(TryLockError::Error(source)) => Err(io(source)),
         }
-        file.set_len(0).and_then(|()| file.rewind()).map_err(io)?;
-        writeln!(file, "{}", std::process::id()).map_err(io)?;
-        Ok(Self { file })
     }
 }
 
@@ -90,11 +97,11 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
             }
             let databases: [_; NAMES.len()] = databases.try_into().expect("one for each name");
             let [.., meta] = &databases;
-            is_older = meta::create_or_upgrade(*meta, txn)?;
+            is_older = meta::create_or_upgrade(dir, *meta, txn)?;
             Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit(databases))
         })?
         .unwrap_commit();
-    let (env, tables) = with_meta(env, Tables::new(databases))?;
+    let (env, tables) = with_meta(env, Tables::new(databases.map(Some)))?;
     if is_older {
         upgrade(&env, &tables)?;
     }
@@ -117,7 +124,7 @@ pub fn format_of(dir: &Path) -> Result<Option<u32>, OpenError> {
     Ok(format.unwrap_abort())
 }
 
-fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
+pub(crate) fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
@@ -128,27 +135,30 @@ fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
         .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, EnvFlags::READ_ONLY))
 }
 
-/// Opens what another process may be writing to. Creates nothing.
+/// Opens what another process may be writing to, in whatever format up to today's. Creates nothing.
 pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
     let env = open_env_to_read(dir)?;
     let txn = env.read_txn()?;
-    let databases = env
-        .open_databases_and_commit(txn, |opener, txn| {
-            let mut databases = Vec::with_capacity(NAMES.len());
-            for name in NAMES {
-                databases.extend(opener.open_database::<Bytes, Bytes>(txn, Some(name))?);
-            }
-            if let Some(meta) = opener.open_database::<Bytes, Bytes>(txn, Some("meta"))? {
-                meta::check_format(meta, txn)?;
-            }
-            Ok::<_, OpenError>(match <[_; NAMES.len()]>::try_from(databases) {
-                Ok(databases) => CommitOrAbort::Commit(databases),
-                Err(_) => CommitOrAbort::Abort(()),
-            })
-        })?
-        .commit()
-        .ok_or_else(|| OpenError::Missing(dir.into()))?;
-    with_meta(env, Tables::new(databases))
+    let mut format = 0;
+    let opened = env.open_databases_and_commit(txn, |opener, txn| {
+        let open = |name| opener.open_database::<Bytes, Bytes>(txn, Some(name));
+        let meta = open("meta")?.ok_or_else(|| OpenError::Missing(dir.into()))?;
+        format = meta::known_format(meta, txn)?;
+        let mut databases = [None; NAMES.len()];
+        let mut row_databases = [None; rows::NAMES.len()];
+        let names = NAMES.into_iter().chain(rows::NAMES);
+        for (database, name) in databases.iter_mut().chain(&mut row_databases).zip(names) {
+            *database = open(name)?;
+        }
+        Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit((databases, row_databases)))
+    })?;
+    let (databases, row_databases) = opened.unwrap_commit();
+    let rows = (format < FORMAT_WITHOUT_TIMES).then(|| RowTables::new(row_databases));
+    let tables = Tables { format, rows, ..Tables::new(databases) };
+    if !tables.is_complete() {
+        return Err(OpenError::Missing(dir.into()));
+    }
+    with_meta(env, tables)
 }
 
 fn with_meta(env: Env, mut tables: Tables) -> Result<(Env, Tables), OpenError> {
@@ -162,7 +172,7 @@ fn with_meta(env: Env, mut tables: Tables) -> Result<(Env, Tables), OpenError> {
 fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenError> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     let map_bytes = map_bytes.next_multiple_of(MAP_STEP_BYTES);
-    let tables_max = NAMES.len() + OLD_NAMES.len();
+    let tables_max = NAMES.len() + rows::NAMES.len();
     options.map_size(map_bytes).max_dbs(tables_max as u32).max_readers(READERS_MAX);
     // SAFETY: the flags are those of `flags_of` or READ_ONLY; none of them (unlike NO_LOCK or
     // WRITE_MAP) lets safe code break LMDB's isolation.

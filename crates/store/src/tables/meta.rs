@@ -1,5 +1,7 @@
 //! The `meta` table: the format, the hash key, and how far log and indexes are.
 
+use std::path::Path;
+
 use heed::types::Bytes;
 use heed::{Database, RoTxn, RwTxn};
 use zeolite_proto::{Kind, Seq};
@@ -14,7 +16,7 @@ pub const FORMAT_VERSION: u32 = 8;
 const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
 
 /// The last format that did not know the newest event of a run.
-const FORMAT_WITHOUT_TIMES: u32 = 5;
+pub(super) const FORMAT_WITHOUT_TIMES: u32 = 5;
 
 /// The format of a store whose upgrade is not done.
 const FORMAT_BETWEEN: u32 = 0;
@@ -40,17 +42,19 @@ pub(crate) const STORED_BYTES: &str = "stored_bytes";
 /// See [`stored_bytes`](super::stored_bytes).
 pub(crate) const EXEMPT_BYTES: &str = "exempt_bytes";
 
-/// Fills the table of a new store. True if the store has an older format and needs an upgrade; no
-/// version reads it until that is done.
+/// Fills the table of a new store. True if the store has an older format and needs an upgrade, which
+/// any later opening continues.
 pub(super) fn create_or_upgrade(
+    dir: &Path,
     table: Database<'_, Bytes, Bytes>,
     txn: &mut RwTxn<'_>,
 ) -> Result<bool, OpenError> {
     if !table.is_empty(txn)? {
-        let found = match check_format(table, txn) {
-            Err(OpenError::Format { found: found @ ..FORMAT_VERSION, .. }) => found,
-            checked => return checked.map(|()| false),
-        };
+        let found = known_format(table, txn)?;
+        if found == FORMAT_VERSION {
+            return Ok(false);
+        }
+        announce_conversion(dir, found);
         if found == FORMAT_WITHOUT_TIMES {
             runs::add_times(table, txn)?;
         }
@@ -76,16 +80,31 @@ pub(super) fn create_or_upgrade(
     Ok(false)
 }
 
+/// Comes before the first commit of the conversion.
+fn announce_conversion(dir: &Path, found: u32) {
+    let what = match found {
+        FORMAT_BETWEEN => "continuing the interrupted conversion of the store".to_owned(),
+        found => format!("converting the store from format {found}"),
+    };
+    tracing::warn!(
+        "{what} to format {FORMAT_VERSION}, in {}. Earlier versions cannot open the result. To go \
+         back to one, restore a backup; without one, `export` the events with this version, `import` \
+         them into a new directory with the earlier one, and copy moderation.json there",
+        dir.display()
+    );
+}
+
 pub(super) fn format(table: Database<'_, Bytes, Bytes>, txn: &RoTxn<'_>) -> Result<u32, OpenError> {
     entry(table, txn, FORMAT).map(u32::from_be_bytes)
 }
 
-pub(super) fn check_format(
+/// Fails if a later version has written the store.
+pub(super) fn known_format(
     table: Database<'_, Bytes, Bytes>,
     txn: &RoTxn<'_>,
-) -> Result<(), OpenError> {
+) -> Result<u32, OpenError> {
     match format(table, txn)? {
-        FORMAT_VERSION => Ok(()),
+        found @ ..=FORMAT_VERSION => Ok(found),
         found => Err(OpenError::Format { found, expected: FORMAT_VERSION }),
     }
 }
@@ -110,7 +129,11 @@ pub(crate) struct Meta {
 
 impl Meta {
     pub(crate) fn read(tables: &Tables, txn: &RoTxn<'_>) -> Result<Self, OpenError> {
-        check_format(*tables.meta, txn)?;
+        // A writer may have converted the store since a reader opened it.
+        let found = format(*tables.meta, txn)?;
+        if found != tables.format {
+            return Err(OpenError::Format { found, expected: tables.format });
+        }
         Self::read_of_any_format(tables, txn)
     }
 
@@ -120,9 +143,17 @@ impl Meta {
             hash_key: entry(*tables.meta, txn, HASH_KEY)?,
             indexed_through: seq(INDEXED_THROUGH)?,
             last_seq: seq(LAST_SEQ)?,
-            unchecked_through: seq(UNCHECKED_THROUGH)?,
+            unchecked_through: match tables.format {
+                1..=FORMAT_WITHOUT_CHECKSUMS => Seq(u64::MAX),
+                _ => seq(UNCHECKED_THROUGH)?,
+            },
         })
     }
+}
+
+/// False in format 1, until a writer has made the `sums` table.
+pub(crate) fn has_sums(tables: &Tables, txn: &RoTxn<'_>) -> Result<bool, heed::Error> {
+    Ok(tables.meta.get(txn, PRIVATE_KINDS.as_bytes())?.is_some())
 }
 
 /// The kinds that the `sums` table counts as private.

@@ -85,7 +85,8 @@ impl<'t> Removed<'t> {
 
     #[cold]
     fn read(&mut self, row: u64) -> Result<Option<&'t [u8]>, ReadError> {
-        let bits = self.tables.removed.get(self.txn, &row.to_be_bytes())?;
+        let table = &self.tables.removed;
+        let bits = if table.exists() { table.get(self.txn, &row.to_be_bytes())? } else { None };
         self.rows.insert(row, bits);
         Ok(bits)
     }

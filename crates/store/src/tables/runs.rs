@@ -17,7 +17,7 @@ use self::block::{Block, KeyBlock};
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;
 use super::keys::{Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry};
-use super::meta::RUNS;
+use super::meta::{FORMAT_WITHOUT_TIMES, RUNS};
 use super::{Table, Tables};
 use crate::error::ReadError;
 use crate::system;
@@ -156,14 +156,18 @@ impl DiskRuns {
         };
         let damaged = || tables.meta.damaged();
         let (removed, runs) = bytes.split_first_chunk().ok_or_else(damaged)?;
-        let (runs, []) = runs.as_chunks::<DISK_RUN_BYTES>() else { return Err(damaged()) };
+        let has_times = tables.format != FORMAT_WITHOUT_TIMES;
+        let runs = runs.chunks_exact(if has_times { DISK_RUN_BYTES } else { DISK_RUN_BYTES - 8 });
+        if !runs.remainder().is_empty() {
+            return Err(damaged());
+        }
         let number = |bytes: &[u8]| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        let runs = runs.iter().map(|run| DiskRun {
+        let runs = runs.map(|run| DiskRun {
             id: number(&run[..4]) as u32,
             index_keys: number(&run[4..12]),
             timeline_entries: number(&run[12..20]),
             filter_bits: number(&run[20..28]),
-            newest: Timestamp(number(&run[28..])),
+            newest: Timestamp(if has_times { number(&run[28..]) } else { u64::MAX }),
         });
         Ok(Self { runs: runs.collect(), removed: u64::from_be_bytes(*removed) })
     }

@@ -124,6 +124,10 @@ fn kept(
     name: &str,
     rules: &[u8],
 ) -> Result<Option<u64>, ReadError> {
+    // Formats without runs count an event in another way.
+    if tables.rows.is_some() {
+        return Ok(None);
+    }
     let row = tables.meta.get(txn, name.as_bytes())?;
     let Some((sum, source)) = row.and_then(<[u8]>::split_first_chunk) else { return Ok(None) };
     let is_current = source == [rules, &log_state(tables, txn)?].concat();

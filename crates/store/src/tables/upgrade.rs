@@ -10,13 +10,10 @@ use zeolite_proto::{Seq, Timestamp};
 use super::keys::{IndexKey, TimelineEntry};
 use super::meta::{self, FORMAT, FORMAT_VERSION, Meta};
 use super::runs::{DiskRun, DiskRuns, RunEntry, append};
-use super::{Tables, removed};
+use super::{Tables, removed, rows};
 use crate::error::{OpenError, ReadError};
 use crate::limits::UPGRADE_SLICE_ENTRIES;
 use crate::tables::env::Env;
-
-/// The tables of earlier formats.
-pub(super) const OLD_NAMES: [&str; 3] = ["index", "timeline", "graveyard"];
 
 /// The first run, which nothing else writes before the upgrade is done.
 const RUN: u32 = 1;
@@ -27,14 +24,13 @@ pub(super) fn upgrade(env: &Env, tables: &Tables) -> Result<(), OpenError> {
     let txn = env.write_txn()?;
     let old = env.create_databases_and_commit(txn, |opener, txn| {
         let [index, timeline, graveyard] =
-            OLD_NAMES.map(|name| opener.create_database::<Bytes, Bytes>(txn, Some(name)));
+            rows::NAMES.map(|name| opener.create_database::<Bytes, Bytes>(txn, Some(name)));
         Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit([index?, timeline?, graveyard?]))
     })?;
     let [index, timeline, graveyard] = old.unwrap_commit();
     let txn = env.read_txn()?;
     let total = index.len(&txn)? + timeline.len(&txn)?;
     drop(txn);
-    tracing::info!(entries = total, "bringing the store to format {FORMAT_VERSION}, once");
     let mut txn = env.write_txn()?;
     mark_removed(graveyard, tables, &mut txn)?;
     txn.commit()?;

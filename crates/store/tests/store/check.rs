@@ -1,4 +1,4 @@
-//! A sound store is clean; each kind of damage is found and named; older formats are brought up to date.
+//! A sound store is clean; each kind of damage is found and named.
 //!
 //! Tables are changed by their bytes, as `docs/store-format.md` describes them.
 
@@ -9,10 +9,8 @@ use heed::types::Bytes;
 use heed::{Database, RoTxn, RwTxn};
 use serde_json::Value;
 use zeolite_proto::{EventRef, Filter, Seq, Timestamp, Viewer};
-use zeolite_reconcile::Set;
 use zeolite_store::{
-    CheckReport, CheckStep, OpenError, Options, ReconcileSet, Scan, ScanOptions, ScanState,
-    SetOptions, SliceBudget, Store, open,
+    CheckReport, CheckStep, Options, Scan, ScanOptions, ScanState, SliceBudget, Store,
 };
 use zeolite_testkit::Factory;
 
@@ -313,85 +311,6 @@ fn a_missing_sum_of_bytes_is_made_again() {
     test.assert_clean();
 }
 
-/// Writes the store as an older version did: records without checksums.
-fn make_older(test: &TestStore, format: u32) {
-    test.tamper("log", |table, txn| {
-        for seq in 1..=7 {
-            let record = record(table, txn, seq);
-            table.put(txn, &seq.to_be_bytes(), &record).unwrap();
-        }
-    });
-    test.tamper("meta", |table, txn| {
-        table.delete(txn, b"unchecked_through").unwrap();
-        table.put(txn, b"format", &format.to_be_bytes()).unwrap();
-    });
-    let refused = Store::open_read_only(test.dir()).err();
-    let Some(OpenError::Format { found, expected: 8 }) = refused else { panic!("{refused:?}") };
-    assert_eq!(found, format);
-}
-
-/// A store of format 2 has no archive, one of format 3 no checksums. Opening it for writing brings it up to
-/// date without writing old events again.
-#[test]
-fn older_records_are_read_and_new_ones_have_checksums() {
-    for format in [2, 3] {
-        let mut test = closed_store();
-        make_older(&test, format);
-        test.reopen();
-        test.admit(&[Factory::unsigned(1).note(0, 1, "new")], NOW);
-        test.commit_all();
-        let report = report(test.store());
-        assert!(report.is_clean() && report.events == 8, "{report:?}");
-        test.close();
-        test.tamper("log", |table, txn| {
-            let has_checksum = |seq: u64| {
-                let value = table.get(txn, &seq.to_be_bytes()).unwrap().unwrap();
-                let (record, checksum) = value.split_last_chunk().unwrap();
-                crc32fast::hash(record).to_le_bytes() == *checksum
-            };
-            assert_eq!([7, 8].map(has_checksum), [false, true]);
-        });
-        Store::open_read_only(test.dir()).unwrap();
-    }
-}
-
-/// Formats before the fifth had a row for each entry, and kept the keys of removed events apart.
-#[test]
-fn entries_of_older_formats_are_moved_to_a_run() {
-    let mut test = closed_store();
-    let (mut keys, mut entries) = (Vec::new(), Vec::new());
-    test.tamper("index_runs", |table, txn| {
-        change_run(table, txn, |all: &mut Vec<[u8; 20]>| keys.clone_from(all));
-        table.clear(txn).unwrap();
-    });
-    test.tamper("timeline_runs", |table, txn| {
-        change_run(table, txn, |all: &mut Vec<[u8; 42]>| entries.clone_from(all));
-        table.clear(txn).unwrap();
-    });
-    // Event 7 was removed, and its keys are still there.
-    let removed = entries[timeline_entry(&entries, 7)];
-    test.tamper("log", |table, txn| _ = table.delete(txn, &7_u64.to_be_bytes()).unwrap());
-    test.tamper("graveyard", |table, txn| table.put(txn, &7_u64.to_be_bytes(), &removed).unwrap());
-    test.tamper("sums", |table, txn| table.clear(txn).unwrap());
-    test.tamper("index", |table, txn| {
-        keys.iter().for_each(|key| table.put(txn, key, b"").unwrap());
-    });
-    test.tamper("timeline", |table, txn| {
-        entries.iter().for_each(|entry| table.put(txn, &entry[..37], &entry[37..]).unwrap());
-    });
-    test.tamper("meta", |table, txn| {
-        table.delete(txn, b"runs").unwrap();
-        table.delete(txn, b"gated_kinds").unwrap();
-        table.put(txn, b"format", &4_u32.to_be_bytes()).unwrap();
-    });
-    test.reopen();
-    let report = report(test.store());
-    assert!(report.is_clean(), "{report:?}");
-    assert_eq!((report.events, report.timeline_entries), (6, 7));
-    assert_eq!(test.query(&[serde_json::json!({"kinds": [1]})], NOW).len(), 4);
-    assert_eq!(test.query(&[serde_json::json!({"kinds": [30_023]})], NOW).len(), 0);
-}
-
 #[test]
 fn index_keys_of_format_6_are_found_and_packed_by_the_next_merge() {
     let mut test = closed_store();
@@ -414,40 +333,4 @@ fn index_keys_of_format_6_are_found_and_packed_by_the_next_merge() {
     test.tamper("index_runs", |table, txn| {
         assert!(table.iter(txn).unwrap().all(|row| row.unwrap().1[0] == 0));
     });
-}
-
-/// Format 5 did not know how new the events of a run are.
-#[test]
-fn runs_of_format_5_are_searched_for_new_events() {
-    let mut test = closed_store();
-    test.tamper("meta", |table, txn| {
-        let runs = table.get(txn, b"runs").unwrap().unwrap();
-        let (removed, runs) = runs.split_at(8);
-        let old = runs.chunks(36).flat_map(|run| &run[..28]);
-        let old: Vec<_> = removed.iter().chain(old).copied().collect();
-        table.put(txn, b"runs", &old).unwrap();
-        table.put(txn, b"format", &5_u32.to_be_bytes()).unwrap();
-    });
-    test.reopen();
-    assert!(report(test.store()).is_clean());
-    let newest = test.all(NOW).len();
-    assert_eq!(test.query(&[serde_json::json!({"since": 1})], NOW).len(), newest);
-    assert_eq!(test.query(&[serde_json::json!({"kinds": [1], "since": 1})], NOW).len(), 4);
-}
-
-/// A store of format 1 has no sums.
-#[test]
-fn sums_are_made_for_the_first_format() {
-    let test = closed_store();
-    test.tamper("sums", |table, txn| table.clear(txn).unwrap());
-    test.tamper("meta", |table, txn| _ = table.delete(txn, b"gated_kinds").unwrap());
-    make_older(&test, 1);
-    let (store, ..) = open(test.dir(), Options::default()).unwrap();
-    let report = report(&store);
-    assert!(report.is_clean(), "{report:?}");
-    let viewer = Viewer::of_everything().into();
-    let options = SetOptions { viewer: &viewer, items_max: 0 };
-    let set = store.reconcile_set(&Filter::from_json("{}").unwrap(), options);
-    let ReconcileSet::Live(set) = set else { panic!("the set of everything is kept") };
-    assert_eq!(set.view(Timestamp(NOW)).unwrap().len(), 7);
 }

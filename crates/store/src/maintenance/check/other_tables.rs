@@ -12,14 +12,19 @@ use crate::snapshot::Snapshot;
 use crate::sums::table::bucket;
 use crate::sums::{Bucket, ItemKey, SumItem, Tallies};
 use crate::tables::keys::{Family, IndexKey, TimelineEntry};
+use crate::tables::meta::has_sums;
 use crate::tables::runs::{RunEntry, Walk};
+use crate::tables::{Table, rows, seq_key};
 
 impl Check<'_, '_> {
     /// Compares the entries on disk with those that the log requires. Follows each of them if they
     /// are not the same.
     pub(super) fn runs(&mut self, expected: &Expected) -> Result<(), ReadError> {
+        let Snapshot { inner, txn, .. } = self.snapshot;
+        let index_rows = inner.tables.rows.map(|rows| rows.index);
+        let timeline_rows = inner.tables.rows.map(|rows| rows.timeline);
         let mut index = Fingerprint::default();
-        self.report.index_entries = self.entries::<IndexKey>(|check, key| {
+        self.report.index_entries = self.entries::<IndexKey>(index_rows, |check, key| {
             if Family::of(&key).is_none() {
                 check.add(Problem::Malformed("index_runs"));
             } else if check.is_settled(key.seq(), Problem::DanglingEntry)? {
@@ -28,24 +33,31 @@ impl Check<'_, '_> {
             Ok(())
         })?;
         let (mut timeline, mut sums, mut at) = (Fingerprint::default(), self.sums()?, 0);
-        self.report.timeline_entries = self.entries::<TimelineEntry>(|check, entry| {
-            if check.is_settled(entry.seq(), Problem::DanglingInTimeline)? {
-                timeline.add(&entry.0);
-                let item = check.sum_item(&entry)?;
-                while sums.get(at + 1).is_some_and(|next| next.edge <= item.key) {
-                    at += 1;
+        self.report.timeline_entries =
+            self.entries::<TimelineEntry>(timeline_rows, |check, entry| {
+                if check.is_settled(entry.seq(), Problem::DanglingInTimeline)? {
+                    timeline.add(&entry.0);
+                    let item = check.sum_item(&entry)?;
+                    while sums.get(at + 1).is_some_and(|next| next.edge <= item.key) {
+                        at += 1;
+                    }
+                    sums[at].tallies.take_out(&item);
                 }
-                sums[at].tallies.take_out(&item);
-            }
-            Ok(())
-        })?;
-        if timeline == expected.timeline {
+                Ok(())
+            })?;
+        if timeline == expected.timeline && has_sums(&inner.tables, txn)? {
             let wrong = sums.iter().filter(|left| left.tallies != Tallies::default()).count();
             if wrong > 0 {
                 self.add(Problem::WrongSums(wrong as u64));
             }
         }
         if (index, timeline) == (expected.index, expected.timeline) || self.is_unreadable {
+            return Ok(());
+        }
+        // Look-ups do not read rows, so they cannot tell which entry is wrong.
+        if let Some(rows) = inner.tables.rows {
+            let wrong = if index == expected.index { rows.timeline } else { rows.index };
+            self.add(Problem::Malformed(wrong.name));
             return Ok(());
         }
         self.find_all()?;
@@ -64,7 +76,7 @@ impl Check<'_, '_> {
         problem: fn(Seq) -> Problem,
         is_one_of: impl Fn(&T, &(Vec<IndexKey>, TimelineEntry)) -> bool,
     ) -> Result<(), ReadError> {
-        self.entries::<T>(|check, entry| {
+        self.entries::<T>(None, |check, entry| {
             let seq = entry.seq();
             if seq > check.meta.indexed_through || check.removed.contains(seq)? {
                 return Ok(());
@@ -82,14 +94,18 @@ impl Check<'_, '_> {
         Ok(())
     }
 
-    /// Passes on all entries of one type on disk, in order. Returns their number.
+    /// Passes on all entries of one type on disk, in order. Returns their number. Those in `rows`
+    /// follow the runs: a conversion moves the lowest ones first.
     fn entries<T: RunEntry>(
         &mut self,
+        rows: Option<Table>,
         mut visit: impl FnMut(&mut Self, T) -> Result<(), ReadError>,
     ) -> Result<u64, ReadError> {
         let Snapshot { inner, txn, runs, .. } = self.snapshot;
-        let table = T::table(&inner.tables).name;
-        let total = runs.clone().runs.iter_mut().map(|run| *T::count(run)).sum();
+        let table = rows.unwrap_or(*T::table(&inner.tables)).name;
+        let in_runs: u64 = runs.clone().runs.iter_mut().map(|run| *T::count(run)).sum();
+        let total = in_runs + rows.map_or(Ok(0), |rows| rows.entries(txn))?;
+        let rows = rows.map(|rows| rows::entries::<T>(rows, txn)).transpose()?;
         let (mut done, mut last) = (0, None);
         let range = T::LEAST..T::ABOVE_ALL;
         // The first blocks may be damaged too.
@@ -98,7 +114,7 @@ impl Check<'_, '_> {
                 Ok(walk) => (Some(walk), None),
                 Err(error) => (None, Some(Err(error))),
             };
-        for entry in walk.into_iter().flatten().chain(error) {
+        for entry in walk.into_iter().flatten().chain(error).chain(rows.into_iter().flatten()) {
             let entry = match entry {
                 Ok(entry) if Some(entry) > last => entry,
                 Err(error @ ReadError::Lmdb(_)) => return Err(error),
@@ -123,6 +139,11 @@ impl Check<'_, '_> {
     fn is_settled(&mut self, seq: Seq, problem: fn(Seq) -> Problem) -> Result<bool, ReadError> {
         if seq > self.meta.last_seq {
             self.add(problem(seq));
+        }
+        if let Some(rows) = self.snapshot.inner.tables.rows
+            && rows.graveyard.get(&self.snapshot.txn, &seq_key(seq))?.is_some()
+        {
+            return Ok(false);
         }
         Ok(seq <= self.meta.indexed_through && !self.removed.contains(seq)?)
     }

@@ -1,0 +1,50 @@
+//! The tables of formats 1 to 4, which have a row for each entry of the index and the timeline.
+//!
+//! A writer [moves](super::upgrade) the entries to a run. A reader leaves them where they are: it makes
+//! the entries of all events again, in memory, and only `check` and `stats` look at these tables.
+
+use heed::RoTxn;
+
+use super::runs::RunEntry;
+use super::{Handle, Table};
+use crate::error::ReadError;
+
+pub(super) const NAMES: [&str; 3] = ["index", "timeline", "graveyard"];
+
+#[derive(Clone, Copy)]
+pub(crate) struct RowTables {
+    /// Index key -> nothing.
+    pub(crate) index: Table,
+    /// Time, id -> seq.
+    pub(crate) timeline: Table,
+    /// Seq of a removed event -> the keys that it has left in the other two.
+    pub(crate) graveyard: Table,
+}
+
+impl RowTables {
+    /// `databases` are in the order of [`NAMES`].
+    pub(super) fn new([index, timeline, graveyard]: [Option<Handle>; 3]) -> Self {
+        // The form of an entry is checked where it is read.
+        let table = |name, database| Table { name, database, has_form: |_, _| true };
+        Self {
+            index: table(NAMES[0], index),
+            timeline: table(NAMES[1], timeline),
+            graveyard: table(NAMES[2], graveyard),
+        }
+    }
+
+    pub(super) fn all(self) -> [Table; 3] {
+        [self.index, self.timeline, self.graveyard]
+    }
+}
+
+/// The entries of `index` or `timeline`, in order.
+pub(crate) fn entries<'t, T: RunEntry>(
+    table: Table,
+    txn: &'t RoTxn<'_>,
+) -> Result<impl Iterator<Item = Result<T, ReadError>> + 't, ReadError> {
+    Ok(table.iter(txn)?.map(move |row| {
+        let (key, value) = row?;
+        T::read_from_bytes(&[key, value].concat()).map_err(|_| table.damaged())
+    }))
+}
