@@ -117,6 +117,8 @@ mod tests {
         let first = match method.params.split(' ').next() {
             Some("KIND") => json!(nth),
             Some("RANGE") => json!(["10.0.0.1", "10.0.0.1/32"][nth]),
+            Some("URL") => json!(["", "https://relay.example/icon.png"][nth]),
+            Some("TEXT") => json!(["", "text"][nth]),
             _ => json!(format!("{nth:064}")),
         };
         let params = json!([first, rng.random::<u8>().to_string()]);

@@ -6,7 +6,7 @@ use zeolite_proto::{EventId, PubKey};
 
 use crate::decisions::Decision;
 use crate::limits::REASON_BYTES_MAX;
-use crate::moderation::{Moderation, Reasons};
+use crate::moderation::{Moderation, Reasons, is_image_url};
 use crate::network::Network;
 
 /// One method: its name, its parameters for people, and its function.
@@ -86,15 +86,15 @@ pub static METHODS: [Method; 24] = [
     }),
     method("listbannedevents", "", |state, _| Ok(list("id", &state.banned_events))),
     method("changerelayname", "TEXT", |state, params| {
-        state.relay_name = Some(params.text()?);
+        state.relay_name = unless_empty(params.text()?);
         Ok(ChangeDocument)
     }),
     method("changerelaydescription", "TEXT", |state, params| {
-        state.relay_description = Some(params.text()?);
+        state.relay_description = unless_empty(params.text()?);
         Ok(ChangeDocument)
     }),
     method("changerelayicon", "URL", |state, params| {
-        state.relay_icon = Some(params.text()?);
+        state.relay_icon = unless_empty(params.image_url()?);
         Ok(ChangeDocument)
     }),
     method("allowkind", "KIND", |state, params| {
@@ -221,10 +221,21 @@ impl Params<'_> {
         self.first("a text", |value| Some(value.as_str()?.to_owned()))
     }
 
+    fn image_url(&self) -> Result<String, String> {
+        self.first("the URL of an image, such as https://relay.example/icon.png", |value| {
+            value.as_str().filter(|url| url.is_empty() || is_image_url(url)).map(str::to_owned)
+        })
+    }
+
     /// The optional second parameter.
     fn reason(&self) -> String {
         self.values.get(1).and_then(Value::as_str).map(shortened).unwrap_or_default()
     }
+}
+
+/// An empty text gives the choice back to the configuration.
+fn unless_empty(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
 }
 
 fn shortened(text: &str) -> String {
@@ -294,12 +305,15 @@ mod tests {
             assert_eq!(request(state, method, &params), Ok(expected), "{method} {params}");
         }
         assert_eq!(state.relay_name.as_deref(), Some("new"));
+        assert_eq!(request(state, "changerelayname", &json!([""])), Ok(ChangeDocument));
+        assert_eq!(state.relay_name, None);
     }
 
     #[test]
     fn refusals_say_what_is_expected() {
         let state = &mut Moderation::default();
         let a_key = "banpubkey: parameter 1 must be a public key: ";
+        let an_image = "changerelayicon: parameter 1 must be the URL of an image";
         for (method, params, words) in [
             ("banpubkey", json!([]), a_key),
             ("banpubkey", json!([key().to_uppercase()]), a_key),
@@ -307,6 +321,10 @@ mod tests {
             ("allowkind", json!([65_536]), "allowkind: parameter 1 must be a kind, 0 to 65535"),
             ("allowkind", json!([1.5]), "allowkind: parameter 1 must be a kind, 0 to 65535"),
             ("blockip", json!(["everyone"]), "blockip: parameter 1 must be an IP address"),
+            ("changerelayicon", json!(["javascript:alert(1)"]), an_image),
+            ("changerelayicon", json!([" JavaScript:alert(1)//https://"]), an_image),
+            ("changerelayicon", json!(["data:text/html,<script>"]), an_image),
+            ("changerelayicon", json!(["data:image/svg+xml,<svg onload=a()>"]), an_image),
             ("stats", json!([]), "unknown method \"stats\"; supportedmethods lists"),
         ] {
             let error = request(state, method, &params).expect_err(method);

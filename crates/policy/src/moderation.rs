@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::str::FromStr;
 
-use serde::de::{Error, IgnoredAny};
+use serde::de::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeolite_proto::{EventId, PubKey};
@@ -17,10 +17,30 @@ use crate::network::Network;
 /// Entries of a list, each with the reason that was given, or an empty text.
 pub(crate) type Reasons<K> = BTreeMap<K, String>;
 
-/// The decisions of administrators. Their JSON is kept in a file; an unknown member is an error, so
-/// that a file of a later version does not lose what this one does not know.
+/// The version of the file. A file without the member `version` has version 1, and is written without
+/// it: the releases refuse a member that they do not know, and operators must be able to go back.
+const VERSION: u64 = 1;
+
+/// A member whose name is so few edits from a known one is a typo, which would silently lift bans.
+const TYPO_EDITS_MAX: usize = 2;
+
+const MEMBERS: [&str; 11] = [
+    "banned_pubkeys",
+    "allowed_pubkeys",
+    "banned_events",
+    "allowed_events",
+    "allowed_kinds",
+    "disallowed_kinds",
+    "blocked_networks",
+    "relay_name",
+    "relay_description",
+    "relay_icon",
+    "decisions",
+];
+
+/// The decisions of administrators. Their JSON is kept in a file, with whatever else it holds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(default)]
 pub struct Moderation {
     #[serde(with = "entries")]
     pub banned_pubkeys: Reasons<PubKey>,
@@ -35,11 +55,6 @@ pub struct Moderation {
     pub disallowed_kinds: BTreeSet<u16>,
     #[serde(with = "entries")]
     pub(crate) blocked_networks: Reasons<Network>,
-    /// Earlier versions kept roles (NIP-43).
-    #[serde(skip_serializing)]
-    roles: IgnoredAny,
-    #[serde(skip_serializing)]
-    members: IgnoredAny,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relay_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,6 +64,12 @@ pub struct Moderation {
     /// In a cluster: the orders that led to all of the above.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub decisions: BTreeSet<Decision>,
+    /// Members that have no meaning here, such as `roles` and `members` (NIP-43).
+    #[serde(flatten)]
+    other_members: Map<String, Value>,
+    /// The same for entries of lists, by the list's name and the entry's `what`.
+    #[serde(skip)]
+    other_members_of_entries: BTreeMap<(String, String), Map<String, Value>>,
 }
 
 impl Moderation {
@@ -61,20 +82,67 @@ impl Moderation {
         self.blocked_networks.keys().any(|range| range.contains(address))
     }
 
+    /// The icon that an administrator has set, unless it could run a script.
+    pub fn safe_relay_icon(&self) -> Option<&str> {
+        self.relay_icon.as_deref().filter(|url| is_image_url(url))
+    }
+
+    /// The names of the file's members that are kept and have no effect.
+    pub fn unused_members(&self) -> impl Iterator<Item = &str> {
+        self.other_members.keys().map(String::as_str).filter(|name| *name != "version")
+    }
+
     pub fn to_json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("all keys are strings")
+        if self.other_members_of_entries.is_empty() {
+            return serde_json::to_string_pretty(self).expect("all keys are strings");
+        }
+        let mut file = serde_json::to_value(self).expect("all keys are strings");
+        for ((list, what), members) in &self.other_members_of_entries {
+            let entries = file[list].as_array_mut().into_iter().flatten();
+            let mut entries = entries.filter_map(Value::as_object_mut);
+            if let Some(entry) = entries.find(|entry| entry["what"] == **what) {
+                entry.extend(members.clone());
+            }
+        }
+        format!("{file:#}")
     }
 
     pub fn from_json(json: &str) -> Result<Self, serde_json::Error> {
         // Through a map, since serde would read a list as the members in their order.
         let members: Map<String, Value> = serde_json::from_str(json)?;
-        serde_json::from_value(members.into())
+        check_members(&members).map_err(serde_json::Error::custom)?;
+        let other_members_of_entries = entries::other_members(&members);
+        Ok(Self { other_members_of_entries, ..serde_json::from_value(members.into())? })
     }
+}
+
+/// Whether clients can show what the URL names without running a script.
+pub(crate) fn is_image_url(url: &str) -> bool {
+    let url = url.to_ascii_lowercase();
+    let is_bitmap = url.starts_with("data:image/") && !url.starts_with("data:image/svg");
+    url.starts_with("https://") || url.starts_with("http://") || is_bitmap
+}
+
+fn check_members(members: &Map<String, Value>) -> Result<(), String> {
+    if let Some(version) = members.get("version").filter(|version| **version != VERSION) {
+        return Err(format!(
+            "it has version {version} and this program reads version {VERSION}: use the program that \
+             wrote it"
+        ));
+    }
+    for name in members.keys().filter(|name| !MEMBERS.contains(&name.as_str())) {
+        let edits = |known: &&str| strsim::damerau_levenshtein(&name.to_lowercase(), known);
+        let nearest = MEMBERS.into_iter().min_by_key(edits);
+        if let Some(meant) = nearest.filter(|known| edits(known) <= TYPO_EDITS_MAX) {
+            return Err(format!("unknown field {name:?}; did you mean {meant:?}?"));
+        }
+    }
+    Ok(())
 }
 
 /// A list in the file: `[{"what": <key, event id or address range>, "reason": ".."}, ..]`.
 mod entries {
-    use super::{Display, Error, FromStr, Reasons};
+    use super::{BTreeMap, Display, Error, FromStr, MEMBERS, Map, Reasons, Value};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     #[derive(Serialize, Deserialize)]
@@ -106,6 +174,25 @@ mod entries {
         };
         entries.into_iter().map(read).collect()
     }
+
+    /// What the entries of a file have beside `what` and `reason`, by list and `what`.
+    pub(super) fn other_members(
+        file: &Map<String, Value>,
+    ) -> BTreeMap<(String, String), Map<String, Value>> {
+        let mut found = BTreeMap::new();
+        for list in MEMBERS {
+            for entry in file.get(list).and_then(Value::as_array).into_iter().flatten() {
+                let Some(mut members) = entry.as_object().cloned() else { continue };
+                members.remove("reason");
+                if let Some(Value::String(what)) = members.remove("what")
+                    && !members.is_empty()
+                {
+                    found.insert((list.to_owned(), what), members);
+                }
+            }
+        }
+        found
+    }
 }
 
 #[cfg(test)]
@@ -132,7 +219,6 @@ mod tests {
         assert_eq!(Moderation::from_json("{}").expect("empty"), Moderation::default());
     }
 
-    /// The form of the file, with the roles of earlier versions, which are ignored.
     #[test]
     fn files_of_earlier_versions_are_read() {
         let key = "ab".repeat(32);
@@ -148,6 +234,41 @@ mod tests {
         assert_eq!(state.relay_name.as_deref(), Some("a"));
     }
 
+    #[test]
+    fn what_has_no_meaning_here_is_written_back() {
+        let key = "ab".repeat(32);
+        let file = serde_json::json!({
+            "version": 1,
+            "roles": {"mod": {"label": "Moderator"}},
+            "members": {&key: ["mod"]},
+            "banned_words": ["spam"],
+            "banned_pubkeys": [{"what": key, "reason": "spam", "until": 7}],
+        });
+        let mut state = Moderation::from_json(&file.to_string()).expect("a file");
+        assert!(state.unused_members().eq(["banned_words", "members", "roles"]));
+        state.allowed_kinds.insert(7);
+        let written: Value = serde_json::from_str(&state.to_json()).expect("JSON");
+        for (name, value) in file.as_object().expect("an object") {
+            assert_eq!(written[name], *value, "{name}");
+        }
+    }
+
+    /// The releases refuse a file with any other member.
+    #[test]
+    fn file_has_the_known_members_and_no_others() {
+        let text = Some("text".to_owned());
+        let state = Moderation {
+            relay_name: text.clone(),
+            relay_description: text.clone(),
+            relay_icon: text,
+            decisions: [Decision::default()].into(),
+            ..Moderation::default()
+        };
+        let written: Map<_, _> = serde_json::from_str(&state.to_json()).expect("JSON");
+        let names: BTreeSet<_> = written.keys().map(String::as_str).collect();
+        assert_eq!(names, MEMBERS.into());
+    }
+
     /// A file that was edited wrongly, or written by a later version, is not read in part.
     #[test]
     fn damaged_files_are_refused() {
@@ -157,7 +278,9 @@ mod tests {
             r#"{"banned_pubkeys":[{"what":"abc"}]}"#,
             r#"{"blocked_networks":[{"what":"192.0.2.1/24"}]}"#,
             r#"{"allowed_kinds":[70000]}"#,
-            r#"{"banned_words":[]}"#,
+            r#"{"baned_pubkeys":[]}"#,
+            r#"{"bannedPubkeys":[]}"#,
+            r#"{"version":2}"#,
         ] {
             assert!(Moderation::from_json(json).is_err(), "{json}");
         }
