@@ -1,6 +1,7 @@
 //! Consumers read the log in order, and keep their position across restarts.
 //!
-//! The position is in `consumers/NAME.cursor`: a `Seq` in 8 big-endian bytes, overwritten in place.
+//! The position is in `consumers/NAME.cursor`: a `Seq` in 8 big-endian bytes and the file's version in
+//! one, overwritten in place. A file that ends after the `Seq` has version 1.
 //! It is not synced: a power cut can move it back, which repeats events and skips none.
 
 use std::fs::{self, File};
@@ -18,6 +19,7 @@ use crate::{Db, Error};
 
 const DIR: &str = "consumers";
 const EXTENSION: &str = "cursor";
+const VERSION: u8 = 1;
 
 /// Gives each stored event that matches at least once, in the order of arrival.
 ///
@@ -127,10 +129,16 @@ impl Cursor {
     fn open(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = [0; 8];
-        let done = match file.read_exact(&mut bytes) {
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Seq::ZERO,
-            read => read.map(|()| Seq(u64::from_be_bytes(bytes)))?,
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        let done = match bytes.split_first_chunk() {
+            None => Seq::ZERO,
+            Some((seq, [] | [VERSION])) => Seq(u64::from_be_bytes(*seq)),
+            Some((_, [version, ..])) => {
+                let name = path.file_name().unwrap_or_default().display();
+                let why = format!("{name} has version {version}, this one reads {VERSION}");
+                return Err(io::Error::new(ErrorKind::InvalidData, why));
+            }
         };
         Ok(Self { path: path.into(), file, done })
     }
@@ -141,7 +149,9 @@ impl Cursor {
 
     fn write(&mut self, done: Seq) -> io::Result<()> {
         self.file.rewind()?;
-        self.file.write_all(&done.0.to_be_bytes())?;
+        let mut bytes = [VERSION; 9];
+        bytes[..8].copy_from_slice(&done.0.to_be_bytes());
+        self.file.write_all(&bytes)?;
         self.done = done;
         Ok(())
     }
@@ -167,4 +177,19 @@ pub(crate) fn rewind_cursors(store_dir: &Path, end: Seq) -> Result<(), Error> {
         Ok(())
     };
     rewind().map_err(Error::at(&dir))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_is_read_with_this_version_or_none() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let path = dir.path().join("a.cursor");
+        for (version, expected) in [(&[][..], Some(Seq(7))), (&[1], Some(Seq(7))), (&[2], None)] {
+            fs::write(&path, [&7_u64.to_be_bytes(), version].concat()).expect("a file");
+            assert_eq!(Cursor::open(&path).ok().map(|cursor| cursor.done), expected);
+        }
+    }
 }
