@@ -7,13 +7,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use zeolite_policy::Retention;
 use zeolite_store::{Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store};
 
+pub use self::copy::FilesCopy;
 use crate::config::Config;
 
+mod copy;
 pub mod policy;
 pub mod retention_floor;
 pub mod secret_key;
@@ -22,7 +26,11 @@ pub mod secret_key;
 /// after a restart.
 pub const USED_REQUESTS_FILE: &str = "admin-used.json";
 
-/// The files that belong to a store beside its events.
+/// The version of the files in JSON that have no rule of their own. One without the member `version` has
+/// version 1.
+const FILE_VERSION: u64 = 1;
+
+/// Files that are written only beside events.
 const FILES: [&str; 3] = [policy::FILE, retention_floor::FILE, USED_REQUESTS_FILE];
 
 /// Opens the store to write, and creates it if there is none. Fails if only the events are missing:
@@ -69,10 +77,10 @@ pub fn open_to_read(config: &Config) -> anyhow::Result<Store> {
 }
 
 /// Adds what the user can do about it.
-fn advise(error: OpenError) -> anyhow::Error {
+pub fn advise(error: OpenError) -> anyhow::Error {
     let advice = match &error {
-        OpenError::Format { found, expected } if found < expected => {
-            "start the relay on it once, which brings it up to date"
+        OpenError::Format { found, expected } if found > expected => {
+            "a later version has converted it; use that version, or restore a backup of before"
         }
         error if error.is_damage() => {
             "it is damaged; restore a backup, or save what can still be read, see \
@@ -83,15 +91,9 @@ fn advise(error: OpenError) -> anyhow::Error {
     anyhow::Error::from(error).context(advice)
 }
 
-/// Copies the files beside the events. Decisions are written before they change events, so a copy
-/// that begins with the events misses none.
+/// Copies the files beside the events. [`FilesCopy`] does that in step with a copy of the events.
 pub fn copy_files(from: &Path, to: &Path) -> anyhow::Result<()> {
-    for name in FILES {
-        let copied = read_file(from, name)
-            .and_then(|text| text.map_or(Ok(()), |text| replace_file(to, name, &text)));
-        copied.with_context(|| format!("copy {}", from.join(name).display()))?;
-    }
-    Ok(())
+    FilesCopy::begin(from)?.finish(to)?.into_iter().next().map_or(Ok(()), Err)
 }
 
 /// The content of a file beside the events; `None` if there is none.
@@ -102,10 +104,22 @@ pub(crate) fn read_file(dir: &Path, name: &str) -> io::Result<Option<String>> {
     }
 }
 
-/// The same for a file in JSON.
+/// The same for a file with a JSON object. Fails if it has another version.
 pub(crate) fn read_json<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
-    let json = read_file(dir, name)?;
-    Ok(json.map(|json| serde_json::from_str(&json)).transpose()?)
+    let Some(json) = read_file(dir, name)? else { return Ok(None) };
+    let mut members: Map<String, Value> = serde_json::from_str(&json)?;
+    if let Some(version) = members.remove("version").filter(|version| *version != FILE_VERSION) {
+        let why = format!("it has version {version}, this program reads version {FILE_VERSION}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(Some(serde_json::from_value(members.into())?))
+}
+
+/// Writes a struct or a map for [`read_json`], as [`replace_file`] does.
+pub(crate) fn write_json(dir: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
+    let mut json = serde_json::to_value(content)?;
+    json["version"] = FILE_VERSION.into();
+    replace_file(dir, name, &json.to_string())
 }
 
 /// Replaces a file beside the events in one step: after a crash it has its old content or the
@@ -127,6 +141,24 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn json_is_read_with_this_version_or_none() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let path = dir.path().join("file");
+        let content = Map::from_iter([("a".to_owned(), Value::from(7))]);
+        write_json(dir.path(), "file", &content).expect("a file can be written");
+        assert_eq!(fs::read_to_string(&path).expect("it is there"), r#"{"a":7,"version":1}"#);
+        for (json, is_read) in [
+            (r#"{"a":7,"version":1}"#, true),
+            (r#"{"a":7}"#, true),
+            (r#"{"a":7,"version":2}"#, false),
+        ] {
+            fs::write(&path, json).expect("a file can be written");
+            let read = read_json(dir.path(), "file").ok().flatten();
+            assert_eq!(read, is_read.then(|| content.clone()), "{json}");
+        }
+    }
 
     /// Also where a crash left a file that others may read.
     #[test]

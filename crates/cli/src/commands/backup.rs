@@ -1,47 +1,53 @@
-//! `backup` and `compact`: copies of the store.
+//! `backup` and `compact`: copies of the store. A copy has the format of the store, so the version that
+//! wrote the store can open it.
 
 use anyhow::Context;
-use zeolite_mirror::RecordsCopy;
+use zeolite_store::{CopySource, FORMAT_VERSION, format_of};
 
-use super::store::{open_to_read, open_to_write};
-use super::{Exit, terminal};
+use super::store::open_to_write;
+use super::{Exit, in_use, terminal};
 use crate::args::OutArgs;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::copy_files;
+use zeolite_relay::data_dir::{FilesCopy, advise};
+
+const UNREADABLE: &str = "cannot read the store";
+
+const STOP_IT_FIRST: &str = "stop it first, since what it stores meanwhile would miss in the copy; \
+                             backup copies beside a running relay";
 
 /// Copies the store as of this moment, while a relay may write to it.
 pub(crate) fn backup(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
-    let records = read_records(config)?;
-    let bytes = open_to_read(config)?.backup(&args.out).context("the backup failed")?;
-    finish(args, config, records, bytes)
+    let source = CopySource::open(&config.db).map_err(advise).context(UNREADABLE)?;
+    copy(args, config, || source.backup(&args.out).context("the backup failed"))
 }
 
 /// Copies the store without its free pages. The copy is meant to replace the store, so no program
 /// may write to the store meanwhile.
 pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
-    // Opening to write makes a store where there is none; a mistyped path shall not.
-    drop(open_to_read(config)?);
-    let instead = "stop it first, since what it stores meanwhile would miss in the copy; \
-                   backup copies beside a running relay";
-    let (store, _admitter, mut committer) = open_to_write(config, instead)?;
+    const FAILED: &str = "compacting failed";
+    // Opening to write would convert an older store, and make one at a mistyped path.
+    if format_of(&config.db).map_err(advise).context(UNREADABLE)? != Some(FORMAT_VERSION) {
+        let source = CopySource::open_alone(&config.db).map_err(advise);
+        let source = source.map_err(|error| in_use(error, STOP_IT_FIRST)).context(UNREADABLE)?;
+        return copy(args, config, || source.compact(&args.out).context(FAILED));
+    }
+    let (store, _admitter, mut committer) = open_to_write(config, STOP_IT_FIRST)?;
     committer.flush_all()?;
-    let records = read_records(config)?;
-    let bytes = store.compact(&args.out).context("compacting failed")?;
-    finish(args, config, records, bytes)
+    copy(args, config, || store.compact(&args.out).context(FAILED))
 }
 
-fn read_records(config: &Config) -> anyhow::Result<RecordsCopy> {
-    RecordsCopy::read(&config.db).context("cannot read the records of mirrors")
-}
-
-fn finish(
+/// `copy_events` returns the bytes that it wrote.
+fn copy(
     args: &OutArgs,
     config: &Config,
-    records: RecordsCopy,
-    bytes: u64,
+    copy_events: impl FnOnce() -> anyhow::Result<u64>,
 ) -> anyhow::Result<Exit> {
-    records.write(&args.out).context("cannot copy the records of mirrors")?;
-    copy_files(&config.db, &args.out)?;
+    let files = FilesCopy::begin(&config.db)?;
+    let bytes = copy_events()?;
+    let failures = files.finish(&args.out)?;
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
-    Ok(Exit::Done)
+    for failure in &failures {
+        terminal::complain(format_args!("{failure:#}; the copy has all else"));
+    }
+    Ok(if failures.is_empty() { Exit::Done } else { Exit::Findings })
 }

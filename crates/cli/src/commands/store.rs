@@ -1,5 +1,6 @@
 //! The store for commands: opening it, reading much of it, and removing events.
 
+use std::io;
 use std::time::Duration;
 
 use zeolite_proto::{EventRef, Filter, Seq};
@@ -27,11 +28,13 @@ pub(crate) fn open_to_write(
     config: &Config,
     instead: &str,
 ) -> anyhow::Result<(Store, Admitter, Committer)> {
-    data_dir::open(&config.db, data_dir::store_options(config)).map_err(|error| {
-        match is_in_use(&error) {
-            true => anyhow::anyhow!("cannot write to the store: {error}; {instead}"),
-            false => error.context("cannot write to the store"),
-        }
+    // Commands have no log, and a conversion of the store reports to it.
+    let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false);
+    let log = log.without_time().with_level(false).with_target(false).finish();
+    let open = || data_dir::open(&config.db, data_dir::store_options(config));
+    tracing::subscriber::with_default(log, open).map_err(|error| match is_in_use(&error) {
+        true => anyhow::anyhow!("cannot write to the store: {error}; {instead}"),
+        false => error.context("cannot write to the store"),
     })
 }
 

@@ -63,6 +63,27 @@ fn copies_have_all_that_belongs_to_a_store() {
     }
 }
 
+#[test]
+fn copies_have_files_that_the_relay_does_not_know_but_no_earlier_copies() {
+    let dir = test_dir();
+    dir.ok("import --db store");
+    let names = ["relay.key", "consumers/indexer.cursor", "notes/of/the operator.bin"];
+    for name in names {
+        let path = dir.path("store").join(name);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("it can be made");
+        fs::write(path, [name.as_bytes(), b"\xff"].concat()).expect("it can be written");
+    }
+    for (command, copy) in [("backup", "store/copies/first"), ("compact", "store/copies/second")] {
+        dir.ok(&format!("{command} {copy} --db store"));
+        assert_private(&dir.path(copy));
+        for name in names {
+            let content = |db| fs::read(dir.path(db).join(name)).expect("it is there");
+            assert_eq!(content(copy), content("store"), "{name}");
+        }
+        assert!(!dir.path(copy).join("copies/first").exists());
+    }
+}
+
 /// A store whose events are gone is not taken for a new one; one that never had any is.
 #[test]
 fn lost_events_are_no_new_store() {

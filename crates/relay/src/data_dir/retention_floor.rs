@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::Timestamp;
 
-use crate::data_dir::{read_json, replace_file};
+use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
 pub const FILE: &str = "retention.json";
@@ -37,9 +37,7 @@ pub fn write(dir: &Path, bytes_max: u64, floor: Option<Timestamp>) -> io::Result
             _ => Ok(()),
         };
     };
-    let kept = Kept { bytes_max, floor: floor.0 };
-    let json = serde_json::to_string(&kept).expect("numbers can be written as JSON");
-    replace_file(dir, FILE, &json)
+    write_json(dir, FILE, &Kept { bytes_max, floor: floor.0 })
 }
 
 #[cfg(test)]

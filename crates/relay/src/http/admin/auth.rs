@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use zeolite_policy::{HTTP_AUTH_AGE_S_MAX, read_http_auth};
 use zeolite_proto::{PubKey, Timestamp};
 
-use crate::data_dir::{USED_REQUESTS_FILE as FILE, read_json, replace_file};
+use crate::data_dir::{USED_REQUESTS_FILE as FILE, read_json, write_json};
 use crate::jobs::cluster::Node;
 
 pub(super) struct AdminAuth {
@@ -46,8 +46,7 @@ impl AdminAuth {
         }
         used.retain(|_, at| now.0.abs_diff(*at) <= HTTP_AUTH_AGE_S_MAX);
         used.insert(signature.clone(), at.0);
-        let json = serde_json::to_string(&*used).expect("a map of texts becomes JSON");
-        replace_file(&self.dir, FILE, &json).inspect_err(|_| _ = used.remove(&signature))?;
+        write_json(&self.dir, FILE, &*used).inspect_err(|_| _ = used.remove(&signature))?;
         Ok(true)
     }
 

@@ -1,0 +1,136 @@
+//! Copies of everything in a store's directory but its events, also of files that this version does not
+//! know.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use zeolite_mirror::RecordsCopy;
+use zeolite_store::{DATA_FILE, create_private_dir};
+
+use super::FILES;
+
+/// The positions of consumers (`zeolite-db`).
+const CONSUMERS_DIR: &str = "consumers";
+
+/// What is not copied as a plain file.
+const LEFT_OUT: [&str; 8] = [
+    // These are copied in step with each other.
+    DATA_FILE,
+    "mirrors",
+    CONSUMERS_DIR,
+    // These belong to the running processes.
+    "lock.mdb",
+    "zeolite.lock",
+    // A copy builds its search index, and catches up with its cluster.
+    "search",
+    "cluster.json",
+    // This belongs to the file system, if the store has one of its own.
+    "lost+found",
+];
+
+/// A copy under way. Positions in the log are read before the events are copied, so that none lies ahead
+/// of them. Other files are read afterwards: decisions are written before they change events.
+pub struct FilesCopy {
+    from: PathBuf,
+    records: RecordsCopy,
+    /// The name and content of each file in the directory of consumers.
+    cursors: Vec<(PathBuf, Vec<u8>)>,
+}
+
+impl FilesCopy {
+    /// Call this before the events are copied.
+    pub fn begin(from: &Path) -> anyhow::Result<Self> {
+        let records = RecordsCopy::read(from).context("cannot read the records of mirrors")?;
+        let cursors = read_cursors(&from.join(CONSUMERS_DIR));
+        let cursors = cursors.context("cannot read the cursors of consumers")?;
+        Ok(Self { from: from.into(), records, cursors })
+    }
+
+    /// Call this after the events are copied. Returns an error for each foreign file that could not be
+    /// copied; the store works without these.
+    pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
+        self.records.write(to).context("cannot copy the records of mirrors")?;
+        write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
+            .context("cannot copy the cursors of consumers")?;
+        let mut failures = Vec::new();
+        for entry in fs::read_dir(&self.from)? {
+            let name = entry?.file_name();
+            // What `replace_file` has not finished.
+            let unfinished = name.to_str().and_then(|name| name.strip_suffix(".new"));
+            let is_own = |name: &str| FILES.contains(&name) || LEFT_OUT.contains(&name);
+            if LEFT_OUT.iter().any(|left_out| name == *left_out) || unfinished.is_some_and(is_own) {
+                continue;
+            }
+            let from = self.from.join(&name);
+            let copied = copy_entry(&from, &to.join(&name));
+            match copied.with_context(|| format!("cannot copy {}", from.display())) {
+                Err(error) if FILES.iter().any(|own| name == *own) => return Err(error),
+                copied => failures.extend(copied.err()),
+            }
+        }
+        File::open(to)?.sync_all()?;
+        Ok(failures)
+    }
+}
+
+fn read_cursors(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+    if !dir.is_dir() {
+        return Ok(Vec::new());
+    }
+    let mut cursors = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.path().is_file() {
+            cursors.push((entry.file_name().into(), fs::read(entry.path())?));
+        }
+    }
+    Ok(cursors)
+}
+
+fn write_cursors(cursors: &[(PathBuf, Vec<u8>)], dir: &Path) -> io::Result<()> {
+    if cursors.is_empty() {
+        return Ok(());
+    }
+    create_private_dir(dir)?;
+    for (name, content) in cursors {
+        write_private(&mut content.as_slice(), &dir.join(name), 0)?;
+    }
+    File::open(dir)?.sync_all()
+}
+
+/// Copies a file or a directory. A link to a file becomes a file, and any other link stays one. Sockets
+/// and other stores, such as earlier copies or this one, are left out.
+fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_file() {
+        let mut file = match File::open(from) {
+            // It was removed meanwhile.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            file => file?,
+        };
+        let mode = file.metadata()?.permissions().mode();
+        write_private(&mut file, to, mode)
+    } else if from.is_symlink() {
+        symlink(fs::read_link(from)?, to)
+    } else if from.is_dir() && !from.join(DATA_FILE).exists() {
+        create_private_dir(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_entry(&from.join(&name), &to.join(&name))?;
+        }
+        File::open(to)?.sync_all()
+    } else {
+        Ok(())
+    }
+}
+
+/// Only the owner gets rights. A program stays executable.
+fn write_private(content: &mut impl Read, to: &Path, original_mode: u32) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600 | original_mode & 0o100);
+    let mut file = options.open(to)?;
+    io::copy(content, &mut file)?;
+    file.sync_all()
+}
