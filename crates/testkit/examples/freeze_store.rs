@@ -1,0 +1,145 @@
+//! Has a released `zeolite-relay` write a small store, and packs it for the tests of later versions.
+//!
+//!     freeze_store PROGRAM OUT.tar.zst
+//!
+//! | in the archive | contents |
+//! |---|---|
+//! | `store/` | the directory of a relay that was killed, so its newest events are not in the index on disk |
+//! | `sent.ndjson` | all events that the relay was given |
+//! | `exported.ndjson`, `archived.ndjson` | what the release itself exports from that store |
+
+use std::error::Error;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, TestDir, eventually, id_of};
+
+/// The example of NIP-19, for the administrator and for the relay itself.
+const SECRET: &str = "67dea2ed018072d675f5415ecfaed7d2597555e202d85b3d65ea4e58d2d92ffa";
+const PUBLIC: &str = "7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e";
+
+const TIME: u64 = 1_700_000_000;
+
+/// Authors with a part of their own. Those before them are ordinary ones.
+const VANISHING: usize = 3;
+const BANNED: usize = 4;
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [program, out] = &args[..] else {
+        return Err("usage: freeze_store PROGRAM OUT.tar.zst".into());
+    };
+    let program = fs::canonicalize(program)?.display().to_string();
+    let dir = TestDir::new(program.leak());
+    // The first formats had no archive, and the very first no administrators.
+    let has_archive = dir.ok("export --help").stdout.contains("--archived");
+    let methods = dir.run("admin --help").stdout;
+    let mut config = "db = \"store\"\n".to_owned();
+    if has_archive {
+        config += "store.archive = true\n";
+    }
+    if !methods.is_empty() {
+        config += &format!("admin.pubkeys = [\"{PUBLIC}\"]\n");
+    }
+    dir.write("relay.toml", config);
+
+    let mut factory = Factory::new(8);
+    let first = round(&mut factory, 0);
+    let second = round(&mut factory, 1);
+    let mut last = round(&mut factory, 2);
+    last.extend(removals(&mut factory, &second));
+    for events in [&first, &second] {
+        dir.write_lines("sent.ndjson", events);
+        dir.ok("import sent.ndjson --strict --config relay.toml");
+    }
+    let has_roles = methods.contains("createrole");
+    for key_file in ["admin.key", "store/relay.key"].into_iter().take(1 + usize::from(has_roles)) {
+        dir.write(key_file, SECRET);
+        fs::set_permissions(dir.path(key_file), Permissions::from_mode(0o600))?;
+    }
+
+    let relay = dir.serve("store --config relay.toml");
+    let admin = |order: &str| dir.ok(&format!("admin --url {} --key admin.key {order}", relay.url));
+    relay.client().publish_all(&last);
+    if !methods.is_empty() {
+        let banned = [factory.pubkey(BANNED), id_of(&first[0])];
+        admin(&format!("banpubkey {} spam", banned[0]));
+        admin(&format!("banevent {} illegal", banned[1]));
+        admin("blockip 192.0.2.0/24 flood");
+        admin("changerelayname frozen");
+        eventually("what is banned is removed", || {
+            !dir.export("store").iter().any(|line| banned.iter().any(|it| line.contains(it)))
+        });
+    }
+    if has_roles {
+        admin("createrole mod Moderator");
+        admin(&format!("assignrole {PUBLIC} mod"));
+    }
+    // Its commit follows all that the relay had still to do.
+    last.push(factory.note(0, TIME, "the last one"));
+    relay.client().publish(&last[last.len() - 1]);
+    drop(relay);
+
+    dir.write_lines("sent.ndjson", &[first, second, last].concat());
+    dir.write("exported.ndjson", dir.ok("export --db store").stdout);
+    let archived = has_archive.then(|| dir.ok("export --archived --db store").stdout);
+    dir.write("archived.ndjson", archived.unwrap_or_default());
+    dir.ok("check --db store");
+    pack(&dir, File::create(out)?)
+}
+
+/// Events of all classes and of all forms of a record. Each round replaces versions of the one before.
+fn round(factory: &mut Factory, round: u64) -> Vec<Value> {
+    let mut events = Vec::new();
+    let friends = [factory.pubkey(0), factory.pubkey(1)];
+    for author in 0..=BANNED {
+        let follows = friends.each_ref().map(|key| json!(["p", key, "wss://relay.example"]));
+        let drafts = [
+            (1, json!([]), "a note about zeolite".to_owned()),
+            (1, json!([["t", "nostr"], ["p", friends[0]]]), "\"naïve\" 日本語\n\u{1}".to_owned()),
+            (1, json!([["expiration", "4102444800"]]), "until 2100".to_owned()),
+            (7, json!([["e", "ab".repeat(32)], ["k", "1"]]), "+".to_owned()),
+            (0, json!([]), json!({ "name": format!("author {author}") }).to_string()),
+            (3, json!(follows), String::new()),
+            (4, json!([["p", friends[1]]]), "c2VjcmV0".repeat(12) + "?iv=AAAAAAAAAAAAAAAAAAAAAA=="),
+            (1059, json!([["p", friends[1]]]), "d3JhcHBlZCB1".repeat(40)),
+            (30_023, json!([["d", "long"]]), "a page of its own ".repeat(300)),
+            (30_023, json!([["d", "short"]]), "an article".to_owned()),
+        ];
+        for (nth, (kind, tags, content)) in (0..).zip(drafts) {
+            let draft = factory.draft(author).at(TIME + 100 * round + nth);
+            events.push(draft.kind(kind).tags(tags).content(&content).build());
+        }
+    }
+    events
+}
+
+/// Requests that leave each kind of tombstone. `earlier` is a round.
+fn removals(factory: &mut Factory, earlier: &[Value]) -> Vec<Value> {
+    let address = format!("30023:{}:short", factory.pubkey(1));
+    let version = factory.draft(2).kind(10_002).at(TIME + 50).build();
+    let mut request = |author, kind, tag: &[&str]| {
+        factory.draft(author).kind(kind).at(TIME + 1_000).tag(tag).build()
+    };
+    let by_id = request(0, 5, &["e", &id_of(&earlier[1])]);
+    let by_address = request(1, 5, &["a", &address]);
+    let of_a_version = request(2, 5, &["e", &id_of(&version)]);
+    let vanish = request(VANISHING, 62, &["relay", "ALL_RELAYS"]);
+    vec![version, by_id, by_address, of_a_version, vanish]
+}
+
+fn pack(dir: &TestDir, out: File) -> Result<(), Box<dyn Error>> {
+    for of_a_process in ["lock.mdb", "zeolite.lock", "control.sock"] {
+        let _it_may_be_missing = fs::remove_file(dir.path("store").join(of_a_process));
+    }
+    let mut archive = tar::Builder::new(zstd::Encoder::new(out, 19)?);
+    archive.mode(tar::HeaderMode::Deterministic);
+    archive.sparse(false);
+    archive.append_dir_all("store", dir.path("store"))?;
+    for name in ["sent.ndjson", "exported.ndjson", "archived.ndjson"] {
+        archive.append_path_with_name(dir.path(name), name)?;
+    }
+    archive.into_inner()?.finish()?;
+    Ok(())
+}
