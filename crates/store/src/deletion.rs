@@ -7,6 +7,25 @@ use zeolite_proto::{
     Address, EventId, EventRef, Kind, PubKey, TagStr, Timestamp, normalise_relay_url,
 };
 
+/// What keeps deleted events out of a store, in a form that another store can
+/// [take over](crate::Admitter::add_tombstones).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Tombstone {
+    /// One event, if `deleter` is its author or the recipient of a gift wrap.
+    Event { id: EventId, deleter: PubKey },
+    /// The version of an address with this time and id, and all older ones.
+    Versions { address: Address, created_at: Timestamp, id: EventId },
+    /// All that a request to vanish of this time covers.
+    Vanish { author: PubKey, until: Timestamp },
+}
+
+impl Tombstone {
+    pub(crate) fn of_versions(address: Address, through: Version) -> Self {
+        Self::Versions { address, created_at: through.time, id: through.id }
+    }
+}
+
 /// A target of a deletion request.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {

@@ -6,7 +6,9 @@ use std::convert::Infallible;
 use zeolite_proto::{Address, EventId, EventRef, Kind, PubKey, Seq, Timestamp};
 
 use super::Snapshot;
-use crate::deletion::{AddressTombstone, Target, Version, named_targets};
+use crate::deletion::{
+    AddressTombstone, Target, Tombstone, Version, can_be_deleted, named_targets, owners,
+};
 use crate::error::ReadError;
 use crate::head::batch::{TombstoneKey, tombstone_key};
 use crate::head::run::InRun;
@@ -17,6 +19,33 @@ use crate::tables::keys::{AddressKey, IndexKey};
 use crate::tables::runs::Walk;
 
 impl Snapshot<'_> {
+    /// The tombstone for which the store refuses this event, if there is one.
+    pub fn tombstone_against(&self, event: EventRef<'_>) -> Result<Option<Tombstone>, ReadError> {
+        let version = Version::of(event);
+        let is_own_vanish = self.inner.own_urls.are_called_by(event);
+        for author in owners(event) {
+            if let Some(until) = self.vanished_until(&[author])?
+                && (version.time < until || (version.time == until && !is_own_vanish))
+            {
+                return Ok(Some(Tombstone::Vanish { author, until }));
+            }
+        }
+        if let Some(address) = event.address() {
+            let found = self.address_tombstone(&self.inner.keys.address_key(&address), &address)?;
+            if let Some(found) = found.filter(|found| found.covers(&version)) {
+                return Ok(Some(Tombstone::of_versions(address, found.through)));
+            }
+        }
+        if can_be_deleted(event.kind()) {
+            for deleter in owners(event) {
+                if self.is_tombstoned(&version.id, &[deleter])? {
+                    return Ok(Some(Tombstone::Event { id: version.id, deleter }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
     /// Whether one of `deleters`, which are sorted, asked for the deletion of this event.
     pub(crate) fn is_tombstoned(
         &self,

@@ -9,6 +9,7 @@ use super::draft::{Arrival, Draft};
 use super::tombstone_filter::TombstoneFilter;
 use super::vanish_job::VanishJobs;
 use crate::archive::ArchivePart;
+use crate::deletion::Tombstone;
 use crate::error::{ReadError, WriteError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::run::Run;
@@ -50,6 +51,8 @@ pub struct Admitter {
     tombstones: TombstoneFilter,
     /// Deletions that are not done.
     deferred: Vec<Arrival>,
+    /// See [`take_deleted_versions`](Self::take_deleted_versions).
+    deleted_versions: Vec<Tombstone>,
     /// The search for expired events continues after this key; `None` is its beginning. Events
     /// before it are removed.
     expired_through: Option<IndexKey>,
@@ -74,6 +77,7 @@ impl Admitter {
             last_seq: head.last_seq,
             next_number: 1,
             deferred: Vec::new(),
+            deleted_versions: Vec::new(),
             expired_through: None,
             has_expired: false,
             rollback: head.rollback,
@@ -135,6 +139,32 @@ impl Admitter {
             }
             Ok(Vec::new())
         })
+    }
+
+    /// Takes over tombstones of another store, and removes the events that they cover. Takes as many
+    /// off the list as one batch may carry out. A store that has used half of its reserve drops
+    /// those that find no event.
+    pub fn add_tombstones(
+        &mut self,
+        tombstones: &mut Vec<Tombstone>,
+        now: Timestamp,
+    ) -> Result<Admitted, WriteError> {
+        self.begin()?;
+        self.run(|draft, jobs| {
+            while !draft.is_spent()
+                && let Some(tombstone) = tombstones.pop()
+            {
+                draft.add_tombstone(&tombstone, now)?;
+            }
+            jobs.begin(draft)?;
+            Ok(Vec::new())
+        })
+    }
+
+    /// The tombstones of the versions that the last call deleted by their id. A store that gets only
+    /// the deletion request cannot derive them, and keeps older versions.
+    pub fn take_deleted_versions(&mut self) -> Vec<Tombstone> {
+        std::mem::take(&mut self.deleted_versions)
     }
 
     /// Takes events out of the archive for an operator.
@@ -199,6 +229,7 @@ impl Admitter {
         let mut draft = Draft::new(&snapshot, &self.tombstones, self.last_seq);
         let outcomes = fill(&mut draft, &mut self.jobs)?;
         let deferred = std::mem::take(&mut draft.deferred);
+        let deleted_versions = std::mem::take(&mut draft.deleted_versions);
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
         self.tombstones.add(&batch);
@@ -218,6 +249,7 @@ impl Admitter {
         let batch = Arc::new(batch);
         self.publish(&batch, run, sums)?;
         self.deferred.extend(deferred);
+        self.deleted_versions = deleted_versions;
         self.last_seq = batch.last_seq;
         self.next_number += 1;
         Ok(Admitted {

@@ -14,7 +14,8 @@ use super::free_space::removal_cost_max;
 use super::tombstone_filter::TombstoneFilter;
 use crate::archive::{ArchiveCause, ArchivePart};
 use crate::deletion::{
-    AddressTombstone, Target, Vanish, Version, is_vanished, may_delete, targets,
+    AddressTombstone, Target, Tombstone, Vanish, Version, is_vanished, may_delete,
+    targets,
 };
 use crate::error::ReadError;
 use crate::head::batch::{Batch, RemovedEvent, tombstone_key};
@@ -61,6 +62,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) new_vanishes: Vec<Vanish>,
     /// Deletions that have to go on in a later draft.
     pub(super) deferred: Vec<Arrival>,
+    /// The tombstones of versions that were deleted by their id.
+    pub(super) deleted_versions: Vec<Tombstone>,
     /// The remaining budget for removals that can wait.
     allowance: usize,
 }
@@ -82,6 +85,7 @@ impl<'a> Draft<'a> {
             changes: Batch { last_seq, ..Batch::default() },
             new_vanishes: Vec::new(),
             deferred: Vec::new(),
+            deleted_versions: Vec::new(),
             allowance: removal_cost_max(snapshot),
         }
     }
@@ -135,7 +139,7 @@ impl<'a> Draft<'a> {
                     self.remove(location, RemovalCause::Replaced);
                 }
                 if is_own_vanish {
-                    self.vanish(view);
+                    self.vanish(Vanish { author: view.pubkey(), until: view.created_at() });
                 }
                 self.push(arrival.event.into_inner(), address);
             }
@@ -145,10 +149,47 @@ impl<'a> Draft<'a> {
                 if self.is_tombstoned(&view.id(), &[address.author])? =>
             {
                 self.delete_versions(&address, Version::of(view))?;
+                self.deleted_versions.push(Tombstone::of_versions(address, Version::of(view)));
             }
             _ => {}
         }
         Ok(Some(outcome))
+    }
+
+    /// Takes over a tombstone of another store, and removes what it covers.
+    pub(super) fn add_tombstone(
+        &mut self,
+        tombstone: &Tombstone,
+        now: Timestamp,
+    ) -> Result<(), ReadError> {
+        self.spend(DELETION_TARGET_COST);
+        if !self.has_room_for_tombstone(tombstone)? {
+            return Ok(());
+        }
+        match *tombstone {
+            Tombstone::Event { id, deleter } => self.delete_event(&id, &deleter, now),
+            Tombstone::Versions { ref address, created_at, id } => {
+                self.delete_versions(address, Version { time: created_at, id })
+            }
+            Tombstone::Vanish { author, until } => {
+                if self.vanished_until(&[author])? < Some(until) {
+                    self.vanish(Vanish { author, until });
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// By the rule of [`Self::has_room_for`].
+    fn has_room_for_tombstone(&self, tombstone: &Tombstone) -> Result<bool, ReadError> {
+        if self.snapshot.inner.free_space().has_half_of_reserve() {
+            return Ok(true);
+        }
+        match tombstone {
+            Tombstone::Event { id, .. } => Ok(self.find_id(id)?.is_some()),
+            Tombstone::Versions { address, .. } => Ok(self.find_address(address)?.is_some()),
+            Tombstone::Vanish { author, .. } => self.has_events_by(author),
+        }
     }
 
     /// Requests to remove events may use the reserve, but the last half of it only if they make
@@ -251,10 +292,11 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         self.remove(location, RemovalCause::Deleted);
-        match address {
-            Some((address, version)) => self.put_address_tombstone(&address, version),
-            None => Ok(()),
+        if let Some((address, version)) = address {
+            self.put_address_tombstone(&address, version)?;
+            self.deleted_versions.push(Tombstone::of_versions(address, version));
         }
+        Ok(())
     }
 
     /// Deletes the versions of an address up to `through`, and keeps them out.
@@ -290,8 +332,7 @@ impl<'a> Draft<'a> {
     /// From here on nothing shows the events that the request covers.
     /// [`VanishJobs`](super::vanish_job::VanishJobs) remove the stored ones, [`Self::finish`] those
     /// of this draft.
-    fn vanish(&mut self, request: EventRef<'_>) {
-        let vanish = Vanish { author: request.pubkey(), until: request.created_at() };
+    fn vanish(&mut self, vanish: Vanish) {
         self.changes.vanished.insert(vanish.author, vanish.until);
         let earlier = self.new_vanishes.binary_search_by_key(&vanish.author, |v| v.author);
         match earlier {
