@@ -49,6 +49,7 @@ use parking_lot::Mutex;
 use zeolite_proto::EventId;
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
+pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
