@@ -20,3 +20,4 @@ mod set_views;
 mod sets;
 #[path = "../test_store/mod.rs"]
 mod test_store;
+mod tombstones;
