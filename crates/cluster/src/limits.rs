@@ -49,6 +49,13 @@ pub(crate) const SERVER_REPORT_MAX: Duration = Duration::from_millis(300);
 /// How often the servers' settings are checked: one may have been restarted with others.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
+/// How often the same error of a server is logged.
+pub(crate) const SERVER_ERROR_EVERY: Duration = Duration::from_secs(60);
+
+/// How long after refusing an event of another node the stores are compared again: enough for that
+/// node to pull the reason. The pause doubles while the difference lasts, up to `cluster.audit_s`.
+pub const RECHECK_AFTER: Duration = Duration::from_secs(5);
+
 /// The period of timers and of reading the consumer. Events do not wait for it: they also come by
 /// the plain subscription.
 pub(crate) const TICK: Duration = Duration::from_millis(100);

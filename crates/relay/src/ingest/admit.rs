@@ -12,13 +12,14 @@ use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::Moderation;
 use zeolite_proto::{Event, EventId, Kind, Outcome, Reason, Seq, Timestamp, Verified};
-use zeolite_store::{Admitted, Admitter, ArchivePart, PendingBatch, WriteError};
+use zeolite_store::{Admitted, Admitter, ArchivePart, PendingBatch, Tombstone, WriteError};
 
 use super::commit::CommitterIn;
 use super::origin::{Answer, Origin};
 use super::replicate::Replication;
 use super::verify::{Checked, CheckedSlice, Verifiers};
 use crate::data_dir::policy::PolicyState;
+use crate::jobs::cluster::TombstoneLog;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::recent::EphemeralCount;
@@ -40,6 +41,13 @@ pub(crate) enum AdmitterIn {
         parts: Vec<ArchivePart>,
         done: Sender<()>,
     },
+    /// Take over these tombstones of another node, in the same way.
+    AddTombstones {
+        tombstones: Vec<Tombstone>,
+        done: Sender<()>,
+    },
+    /// From now on, note the versions that are deleted by their id for the other nodes.
+    LogTombstones(Arc<TombstoneLog>),
     Expire(Timestamp),
 }
 
@@ -81,12 +89,36 @@ pub(crate) struct AdmitterThread {
 pub(crate) struct Removals {
     /// Of deletions that the store has not finished, to answer.
     origins: Vec<Origin>,
-    /// The removals requested by [`AdmitterIn::Remove`].
-    wanted: VecDeque<(Vec<Seq>, Sender<()>)>,
+    /// The removals that messages have requested.
+    wanted: VecDeque<(Removal, Sender<()>)>,
+    /// Set on the node of a cluster.
+    log: Option<Arc<TombstoneLog>>,
     /// By the timer: nothing expires by another clock.
     expired_at: Timestamp,
     /// Gets a message when the last batch is on disk.
     written: Option<Receiver<()>>,
+}
+
+enum Removal {
+    Events(Vec<Seq>),
+    Tombstones(Vec<Tombstone>),
+}
+
+impl Removal {
+    /// Carries out as much as one batch may.
+    fn go_on(&mut self, admitter: &mut Admitter) -> Result<Admitted, WriteError> {
+        match self {
+            Self::Events(seqs) => admitter.remove(seqs),
+            Self::Tombstones(tombstones) => admitter.add_tombstones(tombstones, clock::steady()),
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        match self {
+            Self::Events(seqs) => seqs.is_empty(),
+            Self::Tombstones(tombstones) => tombstones.is_empty(),
+        }
+    }
 }
 
 /// The events of one call to the store's admitter.
@@ -144,7 +176,13 @@ impl AdmitterThread {
                 self.removals.expired_at = now;
                 self.expire();
             }
-            AdmitterIn::Remove { seqs, done } => self.removals.wanted.push_back((seqs, done)),
+            AdmitterIn::Remove { seqs, done } => {
+                self.removals.wanted.push_back((Removal::Events(seqs), done));
+            }
+            AdmitterIn::AddTombstones { tombstones, done } => {
+                self.removals.wanted.push_back((Removal::Tombstones(tombstones), done));
+            }
+            AdmitterIn::LogTombstones(log) => self.removals.log = Some(log),
             AdmitterIn::WipeArchive { parts, done } => match self.admitter.wipe_archive(&parts) {
                 Ok(admitted) => self.commit(Some(admitted.pending), Vec::new(), Some(done)),
                 Err(error) => tracing::error!(%error, "the archive was not wiped"),
@@ -236,6 +274,9 @@ impl AdmitterThread {
 
     fn publish(&mut self, admitted: &Admitted, receipts: Vec<Receipt>, has_deletions: bool) {
         self.notice_rollback();
+        if let Some(log) = &self.removals.log {
+            log.add(&self.admitter.take_deleted_versions());
+        }
         if has_deletions {
             // After the admission, so that a verifier that reads the new count also sees the
             // deletion.
@@ -279,15 +320,15 @@ impl AdmitterThread {
     }
 
     fn go_on_removing(&mut self) {
-        if let Some((mut seqs, done)) = self.removals.wanted.pop_front() {
-            match self.admitter.remove(&mut seqs) {
+        if let Some((mut removal, done)) = self.removals.wanted.pop_front() {
+            match removal.go_on(&mut self.admitter) {
                 Ok(admitted) => {
                     // A known event may be gone, as after a deletion.
                     self.publish(&admitted, Vec::new(), true);
-                    let is_done = seqs.is_empty();
+                    let is_done = removal.is_done();
                     self.commit(Some(admitted.pending), Vec::new(), is_done.then(|| done.clone()));
                     if !is_done {
-                        self.removals.wanted.push_front((seqs, done));
+                        self.removals.wanted.push_front((removal, done));
                     }
                 }
                 Err(error) => tracing::error!(%error, "events were not removed"),
@@ -307,7 +348,9 @@ impl AdmitterThread {
                 let failed = |origin| Answer { origin, outcome: Outcome::Failed };
                 let answers = mem::take(origins).into_iter().map(failed).collect();
                 // The timer tries again.
-                self.removals = Removals { written: Some(never()), ..Removals::default() };
+                self.removals.wanted.clear();
+                self.removals.expired_at = Timestamp::default();
+                self.removals.written = Some(never());
                 return self.commit(None, answers, None);
             }
         };

@@ -2,12 +2,15 @@
 //! store, the decisions of administrators and the other nodes.
 
 mod peer;
+mod replica;
 mod requests;
 mod setup;
+mod tombstones;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -17,17 +20,18 @@ use tokio_util::sync::CancellationToken;
 use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamWorker};
 use zeolite_policy::{Decision, FollowUp, Moderation};
 use zeolite_proto::{Outcome, PubKey, Timestamp};
-use zeolite_store::{ArchivePart, Store};
+use zeolite_store::{ArchivePart, Store, Tombstone};
 
 pub(crate) use self::peer::NODE_QUERY;
 use self::peer::PeerNode;
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
+pub(crate) use self::tombstones::TombstoneLog;
 use super::mirrors::MirroredStore;
 use super::removal::Remover;
 use crate::config::Config;
-use crate::ingest::{AnswerTicket, Upstream};
+use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
@@ -45,6 +49,8 @@ pub(crate) struct Node {
     follower: MirroredStore,
     /// A hash of the decisions, with the state that it is of.
     digest: Mutex<(Arc<Moderation>, String)>,
+    tombstones: Arc<TombstoneLog>,
+    admitter: Sender<AdmitterIn>,
     app: Arc<AppState>,
     store: Store,
     remover: Remover,
@@ -61,8 +67,11 @@ impl Node {
         remover: Remover,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
+        let tombstones = Arc::new(TombstoneLog::open(core.store().dir())?);
+        let _stopping = core.admitter().send(AdmitterIn::LogTombstones(Arc::clone(&tombstones)));
         let others = settings.nodes.iter().filter(|other| *other != url).enumerate();
-        let peers = others.map(|(at, url)| PeerNode::new(at, url, settings, &secret, core));
+        let peers =
+            others.map(|(at, url)| PeerNode::new(at, url, settings, &secret, &tombstones, core));
         let peers = peers.collect::<anyhow::Result<Vec<_>>>()?;
         app.policy.change(Moderation::record_existing)?;
         let epoch = u64::from_ne_bytes(random_bytes());
@@ -81,6 +90,8 @@ impl Node {
             state,
             follower: MirroredStore::with_upstream(core, Upstream::node(url), settings.trust),
             digest: Mutex::default(),
+            tombstones,
+            admitter: core.admitter().clone(),
             app: Arc::clone(app),
             store: core.store().clone(),
             remover,
@@ -102,6 +113,7 @@ impl Node {
         for at in 0..self.peers.len() {
             self.spawn(|node| async move { node.peers[at].poll(&node).await });
             self.spawn(|node| async move { node.peers[at].pull_events(&node).await });
+            self.spawn(|node| async move { node.peers[at].recheck(&node).await });
         }
         self.spawn(|node| async move { node.report_health().await });
         self.spawn(|node| async move { node.save_checkpoints().await });
@@ -171,6 +183,14 @@ impl Node {
             let change = self.until(|state| state.status().is_complete != position.is_some());
             let _elapsed = timeout(CHECKPOINT_EVERY, change).await;
         }
+    }
+
+    /// Applies tombstones of another node, and keeps them for the others. Waits for the disk.
+    fn add_tombstones(&self, tombstones: &[Tombstone]) -> anyhow::Result<()> {
+        let message = |done| AdmitterIn::AddTombstones { tombstones: tombstones.to_vec(), done };
+        AdmitterIn::send_and_wait(&self.admitter, message)?;
+        self.tombstones.add(tombstones);
+        Ok(())
     }
 
     /// Applies decisions of other nodes. Writes to the disk.

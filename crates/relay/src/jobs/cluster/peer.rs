@@ -1,10 +1,12 @@
-//! Another node: polls its status, and pulls its decisions and events.
+//! Another node: polls its status, and pulls its decisions, tombstones and events.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::{Context, ensure};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT};
+use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT, RECHECK_AFTER};
 use zeolite_cluster::{NodeStatus, PullPlan};
 use zeolite_mirror::{
     Connector, End, LoginSigner, Mirror, Mode, Phase, Progress, Proxy, RelayAddress, Settings,
@@ -12,7 +14,9 @@ use zeolite_mirror::{
 };
 use zeolite_policy::Decision;
 
+use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
+use super::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use super::{Node, blocking};
 use crate::data_dir::secret_key::SecretKey;
 use crate::ingest::Upstream;
@@ -33,7 +37,16 @@ pub(super) struct PeerNode {
     upstream: Connector,
     settings: Settings,
     signer: LoginSigner,
-    store: MirroredStore,
+    store: Replica,
+    /// The stores may differ although a mirror has caught up.
+    is_in_doubt: Notify,
+}
+
+/// What was last pulled from a node.
+#[derive(Default)]
+struct Pulled {
+    digest: String,
+    tombstones: LogPosition,
 }
 
 impl PeerNode {
@@ -42,6 +55,7 @@ impl PeerNode {
         url: &str,
         cluster: &zeolite_cluster::Settings,
         secret: &Arc<SecretKey>,
+        tombstones: &Arc<TombstoneLog>,
         core: &Core,
     ) -> anyhow::Result<Self> {
         let connector = |url: &str| {
@@ -52,6 +66,7 @@ impl PeerNode {
         };
         let upstream = connector(&format!("{url}/?{NODE_QUERY}"))?;
         let (secret, name) = (Arc::clone(secret), url.to_owned());
+        let mirrored = MirroredStore::with_upstream(core, Upstream::node(url), cluster.trust);
         Ok(Self {
             at,
             url: url.to_owned(),
@@ -66,12 +81,13 @@ impl PeerNode {
             },
             upstream,
             signer: Arc::new(move |_, challenge| secret.sign_login(&name, challenge)),
-            store: MirroredStore::with_upstream(core, Upstream::node(url), cluster.trust),
+            store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
+            is_in_doubt: Notify::new(),
         })
     }
 
     pub(super) async fn poll(&self, node: &Node) {
-        let (mut pulled, mut last_error) = (String::new(), None);
+        let (mut pulled, mut last_error) = (Pulled::default(), None);
         for nth in 0_u64.. {
             let status = self.ask_status(node, nth == 0, &mut pulled).await;
             let error = status.as_ref().err().map(|error| format!("{error:#}"));
@@ -86,16 +102,16 @@ impl PeerNode {
         }
     }
 
-    /// Merges its decisions first, unless they are ours or those that were `pulled` last.
+    /// Merges its new decisions and tombstones first, so that this node is not healthy without them.
     async fn ask_status(
         &self,
         node: &Node,
         is_first: bool,
-        pulled: &mut String,
+        pulled: &mut Pulled,
     ) -> anyhow::Result<NodeStatus> {
-        let StatusAnswer { status, digest } =
+        let StatusAnswer { status, digest, tombstones } =
             node.ask(self, NodeRequest::Status { is_first }).await?;
-        if digest != *pulled && digest != blocking(|| node.digest()).await {
+        if digest != pulled.digest && digest != blocking(|| node.digest()).await {
             let mut decisions: Vec<Decision> = Vec::new();
             loop {
                 let request = NodeRequest::Decisions { skip: decisions.len() };
@@ -108,8 +124,33 @@ impl PeerNode {
             blocking(|| node.merge(&decisions)).await?;
         }
         // If its decisions changed between two pages, so has its digest.
-        *pulled = digest;
+        pulled.digest = digest;
+        if let Some(end) = tombstones {
+            self.pull_tombstones(node, &mut pulled.tombstones, end).await?;
+        }
         Ok(status)
+    }
+
+    /// Applies its log from `position` up to `end` at least. Tombstones that are in the own log are
+    /// applied too: the store may have lost them in a crash, or by a restore.
+    async fn pull_tombstones(
+        &self,
+        node: &Node,
+        position: &mut LogPosition,
+        end: LogPosition,
+    ) -> anyhow::Result<()> {
+        if position.epoch != end.epoch {
+            *position = LogPosition { offset: 0, ..end };
+        }
+        while position.offset < end.offset {
+            let page: LogPage = node.ask(self, NodeRequest::Tombstones(*position)).await?;
+            ensure!(page.next.epoch == end.epoch, "it has restarted");
+            let tombstones: Vec<_> = page.lines.iter().filter_map(|line| from_line(line)).collect();
+            let added = blocking(|| node.add_tombstones(&tombstones)).await;
+            added.context("its tombstones cannot be stored here")?;
+            *position = page.next;
+        }
+        Ok(())
     }
 
     /// Does what the plan for this node says.
@@ -120,7 +161,11 @@ impl PeerNode {
             tokio::select! {
                 () = node.until(|state| state.plan(self.at) != plan) => {}
                 () = self.follow(node), if is_following => {}
-                () = self.compare(node), if plan == PullPlan::Compare => {}
+                () = self.compare(node), if plan == PullPlan::Compare => {
+                    if self.store.has_refusals() {
+                        self.is_in_doubt.notify_one();
+                    }
+                }
             }
             if is_following {
                 node.state.send_modify(|state| state.set_followed(self.at, false));
@@ -130,15 +175,68 @@ impl PeerNode {
 
     /// Returns when the connection is lost. The mirror itself would wait up to a minute.
     async fn follow(&self, node: &Node) {
+        let mut was_incomplete = false;
         let end = self
             .run_mirror(node, self.settings.clone(), |progress| {
                 let is_live = progress.phase == Phase::Live;
-                node.state.send_modify(|state| state.set_followed(self.at, is_live));
+                let is_incomplete = is_live && progress.is_incomplete();
+                if (is_incomplete && !was_incomplete) || (is_live && self.store.has_refusals()) {
+                    self.is_in_doubt.notify_one();
+                }
+                was_incomplete = is_incomplete;
+                let is_equal = is_live && !is_incomplete;
+                node.state.send_modify(|state| state.set_followed(self.at, is_equal));
             })
             .await;
         tracing::warn!(node = self.url, %end, "the mirror of a node has ended");
         self.is_back.notify_one();
         sleep(HEARTBEAT).await;
+    }
+
+    /// Compares again after a doubt, until nothing is refused, and logs a difference that lasts. A
+    /// live mirror remembers a refusal for hours, while its reason can end: a newer version expires
+    /// or is removed, a ban is lifted.
+    pub(super) async fn recheck(&self, node: &Node) {
+        let pause_max = Duration::from_secs(self.settings.audit_s);
+        loop {
+            self.is_in_doubt.notified().await;
+            let mut earlier = self.store.take_refusals();
+            let mut pause = RECHECK_AFTER;
+            let mut was_logged = false;
+            loop {
+                sleep(pause).await;
+                node.until(|state| !state.is_unreachable(self.at)).await;
+                tokio::select! {
+                    () = self.compare(node) => {}
+                    () = node.until(|state| state.is_unreachable(self.at)) => continue,
+                }
+                let refused = self.store.take_refusals();
+                if refused.is_empty() {
+                    break;
+                }
+                was_logged |= self.log_difference(&earlier, &refused);
+                earlier = refused;
+                pause = pause_max.min(pause * 2);
+            }
+            if was_logged {
+                tracing::info!(node = self.url, "this node has all events of that node again");
+            }
+        }
+    }
+
+    /// False if no event was refused both times.
+    fn log_difference(&self, earlier: &Refusals, refused: &Refusals) -> bool {
+        let mut lasting = refused.iter().filter(|(id, _)| earlier.contains_key(id));
+        let Some((example, outcome)) = lasting.next() else { return false };
+        tracing::warn!(
+            node = self.url,
+            events_at_least = 1 + lasting.count(),
+            %example,
+            ?outcome,
+            "the nodes differ: that node keeps events that this one refuses; give both the same \
+             release, retention and relay.urls, or remove the events with `admin banevent`"
+        );
+        true
     }
 
     async fn compare(&self, node: &Node) {
@@ -163,7 +261,12 @@ impl PeerNode {
     }
 
     /// Runs a mirror for one connection. Dropping the future stops it in order.
-    async fn run_mirror(&self, node: &Node, settings: Settings, report: impl Fn(&Progress)) -> End {
+    async fn run_mirror(
+        &self,
+        node: &Node,
+        settings: Settings,
+        mut report: impl FnMut(&Progress),
+    ) -> End {
         let (sender, mut reports) = watch::channel(Progress::default());
         let mirror = Mirror {
             upstream: self.upstream.clone(),

@@ -22,6 +22,7 @@ use zeolite_proto::Timestamp;
 
 use super::Node;
 use super::peer::PeerNode;
+use super::tombstones::LogPosition;
 use crate::limits::DECISIONS_PAGE;
 use crate::system::{clock, random_bytes};
 
@@ -43,6 +44,8 @@ pub(super) enum NodeRequest {
         skip: usize,
     },
     Merge(Vec<Decision>),
+    /// A page of the log of tombstones, from this position on.
+    Tombstones(LogPosition),
     /// Marks an administrator's token as used (NIP-98). The answer says whether it was unused.
     Claim {
         signature: String,
@@ -54,6 +57,9 @@ pub(super) enum NodeRequest {
 pub(super) struct StatusAnswer {
     pub(super) status: NodeStatus,
     pub(super) digest: String,
+    /// The end of its log of tombstones. `None` from a release without one.
+    #[serde(default)]
+    pub(super) tombstones: Option<LogPosition>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -124,8 +130,11 @@ impl Node {
                     peer.is_back.notify_one();
                 }
                 let digest = self.digest();
-                json!(StatusAnswer { status: self.state.borrow().status(), digest })
+                // A node that is complete has pulled the tombstones before, so the status is read first.
+                let status = self.state.borrow().status();
+                json!(StatusAnswer { status, digest, tombstones: Some(self.tombstones.end()) })
             }
+            NodeRequest::Tombstones(from) => json!(self.tombstones.page(from)?),
             NodeRequest::Decisions { skip } => {
                 let policy = self.app.policy.current();
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);

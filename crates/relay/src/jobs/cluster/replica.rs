@@ -1,0 +1,116 @@
+//! The local store as the mirror of another node sees it. An event that the store refuses is a
+//! difference between the two, so it is remembered, and its tombstone is passed on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use zeolite_mirror::{LocalSet, LocalStore, ReconcileError};
+use zeolite_proto::{Event, EventId, Filter, Outcome};
+use zeolite_store::{ReadError, Store, Tombstone};
+
+use super::tombstones::{TombstoneLog, fits};
+use crate::jobs::mirrors::MirroredStore;
+
+/// Refusals that are remembered. Those with the lowest ids stay, so two comparisons keep the same.
+const REFUSALS_MAX: usize = 1_000;
+
+pub(super) type Refusals = BTreeMap<EventId, Outcome>;
+
+#[derive(Clone)]
+pub(super) struct Replica {
+    mirrored: MirroredStore,
+    store: Store,
+    tombstones: Arc<TombstoneLog>,
+    refusals: Arc<Mutex<Refusals>>,
+}
+
+impl Replica {
+    pub(super) fn new(
+        mirrored: MirroredStore,
+        store: Store,
+        tombstones: Arc<TombstoneLog>,
+    ) -> Self {
+        Self { mirrored, store, tombstones, refusals: Arc::default() }
+    }
+
+    pub(super) fn has_refusals(&self) -> bool {
+        !self.refusals.lock().is_empty()
+    }
+
+    pub(super) fn take_refusals(&self) -> Refusals {
+        std::mem::take(&mut self.refusals.lock())
+    }
+
+    /// Blocks.
+    fn note(&self, refused: Vec<(Event, Outcome)>) -> Result<(), ReadError> {
+        let mut deleted = Vec::new();
+        let mut refusals = self.refusals.lock();
+        for (event, outcome) in refused {
+            if matches!(outcome, Outcome::Deleted | Outcome::Vanished) {
+                deleted.push(event.clone());
+            }
+            refusals.insert(event.id(), outcome);
+            if refusals.len() > REFUSALS_MAX {
+                refusals.pop_last();
+            }
+        }
+        drop(refusals);
+        let snapshot = self.store.snapshot()?;
+        let mut tombstones = Vec::new();
+        for event in deleted.iter().map(Event::view) {
+            match snapshot.tombstone_against(event)? {
+                Some(tombstone) if fits(&tombstone) => tombstones.push(tombstone),
+                Some(_) => {
+                    tombstones.push(Tombstone::Event { id: event.id(), deleter: event.pubkey() });
+                }
+                None => {}
+            }
+        }
+        self.tombstones.add(&tombstones);
+        Ok(())
+    }
+}
+
+/// A full or failing store says nothing about the event, and the mirror reports that itself.
+fn is_refusal(outcome: &Outcome) -> bool {
+    !matches!(
+        outcome,
+        Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate | Outcome::Full | Outcome::Failed
+    )
+}
+
+impl LocalStore for Replica {
+    async fn submit(
+        &self,
+        events: Vec<Event>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
+        let outcomes = self.mirrored.submit_at(events.clone(), None).await;
+        let replica = self.clone();
+        async move {
+            let outcomes = outcomes.await;
+            let answered = events.into_iter().zip(outcomes.iter().cloned());
+            let refused: Vec<_> = answered.filter(|(_, outcome)| is_refusal(outcome)).collect();
+            if !refused.is_empty()
+                && let Ok(Err(error)) = spawn_blocking(move || replica.note(refused)).await
+            {
+                tracing::error!(%error, "tombstones cannot be read for another node");
+            }
+            outcomes
+        }
+    }
+
+    fn fetch(&self, ids: &[EventId], bytes_max: usize) -> Result<Vec<Option<Event>>, String> {
+        self.mirrored.fetch(ids, bytes_max)
+    }
+
+    fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
+        self.mirrored.set(filter)
+    }
+
+    fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
+        self.mirrored.follow(filter, events);
+    }
+}
