@@ -10,6 +10,8 @@
 
 mod bucket;
 mod follower;
+mod login;
+mod server_errors;
 mod servers;
 
 use std::convert::Infallible;

@@ -7,6 +7,7 @@ mod deletions;
 mod load;
 mod mirrors;
 mod nats;
+mod nats_login;
 mod stream;
 
 use std::fs::{self, Permissions};

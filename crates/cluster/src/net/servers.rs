@@ -11,6 +11,8 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::NatsError::{self, Misconfigured};
+use super::login::Login;
+use super::server_errors::ServerErrors;
 use super::{EVENTS, next, unavailable};
 use crate::limits::{
     ANSWER_MAX, BATCH_BYTES_MAX, FETCH_MESSAGES_MAX, HEARTBEAT, MESSAGE_OVERHEAD_BYTES, REPLICAS,
@@ -49,8 +51,13 @@ impl Servers {
     }
 
     pub(super) async fn connect(&self, name: &str) -> Result<Client, NatsError> {
+        let errors = ServerErrors::default();
         let mut options = ConnectOptions::new()
             .name(format!("zeolite {name}"))
+            .event_callback(move |event| {
+                errors.log(&event);
+                std::future::ready(())
+            })
             .no_echo()
             .ignore_discovered_servers()
             .ping_interval(HEARTBEAT)
@@ -63,13 +70,9 @@ impl Servers {
         if let Some(ca) = &self.settings.ca_file {
             options = options.add_root_certificates(ca.clone());
         }
-        options = match self.credentials.as_deref().map(str::trim) {
-            None => options,
-            Some(seed) if seed.starts_with("SU") => options.nkey(seed.to_owned()),
-            Some(credentials) => options.credentials(credentials).map_err(|_| {
-                Misconfigured("cluster.nats_key_file holds no seed (SU...) or credentials".into())
-            })?,
-        };
+        if let Some(file) = &self.credentials {
+            options = Login::parse(file)?.apply(options);
+        }
         options.connect(&self.settings.nats).await.map_err(|error| match error.kind() {
             ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
                 Misconfigured("NATS refuses the login; check cluster.nats_key_file".into())
