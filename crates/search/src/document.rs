@@ -3,12 +3,14 @@
 use std::cell::OnceCell;
 use std::hash::Hash;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::Value;
 use zeolite_filter_index::EventValues;
 use zeolite_proto::{EventRef, Kind, PrivateKinds, TagStr};
 
 use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX, UNITS_BYTES_MAX};
+use crate::recent::RecentTexts;
 use crate::text::Text;
 
 /// How many times the words of a title count.
@@ -64,12 +66,14 @@ pub fn default_kinds() -> Vec<u16> {
     kinds
 }
 
-/// The kinds whose text is searched.
+/// The kinds whose text is searched, and the texts that the searches in them share.
 #[derive(Debug, Default)]
 pub struct SearchKinds {
     /// Sorted.
     pub(crate) kinds: Vec<u16>,
     pub(crate) private: Arc<PrivateKinds>,
+    recent: RecentTexts,
+    tokenised: AtomicU64,
 }
 
 impl SearchKinds {
@@ -78,7 +82,12 @@ impl SearchKinds {
         let public = kinds.into_iter().filter(|kind| !private.cover(*kind));
         let mut kinds: Vec<_> = public.map(|kind| kind.0).collect();
         kinds.sort_unstable();
-        Self { kinds, private }
+        Self { kinds, private, ..Self::default() }
+    }
+
+    /// How many times an event was tokenised, for searches and for the index.
+    pub fn tokenised(&self) -> u64 {
+        self.tokenised.load(Ordering::Relaxed)
     }
 }
 
@@ -86,7 +95,8 @@ impl SearchKinds {
 pub struct Document<'a> {
     pub(crate) event: EventRef<'a>,
     pub(crate) kinds: &'a SearchKinds,
-    fields: OnceCell<Option<Fields>>,
+    is_shared: bool,
+    fields: OnceCell<Option<Arc<Fields>>>,
 }
 
 pub(crate) struct Fields {
@@ -98,7 +108,12 @@ pub(crate) struct Fields {
 
 impl<'a> Document<'a> {
     pub fn new(event: EventRef<'a>, kinds: &'a SearchKinds) -> Self {
-        Self { event, kinds, fields: OnceCell::new() }
+        Self { event, kinds, is_shared: false, fields: OnceCell::new() }
+    }
+
+    /// For a new event, which other live searches are about to match too. Its text is kept for them.
+    pub fn shared(event: EventRef<'a>, kinds: &'a SearchKinds) -> Self {
+        Self { is_shared: true, ..Self::new(event, kinds) }
     }
 
     /// The same event, as if its kind were not searched.
@@ -112,12 +127,27 @@ impl<'a> Document<'a> {
 
     /// `None` if its kind is not searched.
     pub(crate) fn fields(&self) -> Option<&Fields> {
-        let read = || self.has_searched_kind().then(|| Fields::read(self.event));
-        self.fields.get_or_init(read).as_ref()
+        self.fields.get_or_init(|| self.has_searched_kind().then(|| self.read())).as_deref()
+    }
+
+    fn read(&self) -> Arc<Fields> {
+        let tokenise = || {
+            self.kinds.tokenised.fetch_add(1, Ordering::Relaxed);
+            Fields::read(self.event)
+        };
+        if self.is_shared {
+            self.kinds.recent.get_or_read(self.event.id(), tokenise)
+        } else {
+            Arc::new(tokenise())
+        }
     }
 }
 
 impl Fields {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.text.memory_bytes() + self.titles.iter().map(Text::memory_bytes).sum::<usize>()
+    }
+
     fn read(event: EventRef<'_>) -> Self {
         let layout = LAYOUTS.iter().find(|layout| layout.kinds.contains(&event.kind().0));
         let layout = layout.unwrap_or(&LAYOUTS[0]);

@@ -6,6 +6,7 @@
 //! | `document` | which kinds are searched, and where their text is |
 //! | `query` | the syntax of `search`, and whether one event matches |
 //! | `request` | the filters of a `REQ`, for live events |
+//! | `recent` | tokenised texts that all live searches share |
 //! | `index` | the index on disk, the thread that writes it, and ranked results |
 //!
 //! The index only proposes events. Each is read from the store and matched by `query`, so an index
@@ -19,6 +20,7 @@ mod document;
 mod index;
 mod limits;
 mod query;
+mod recent;
 mod request;
 mod text;
 

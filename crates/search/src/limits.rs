@@ -60,6 +60,15 @@ pub(crate) const STEPS_PER_CHECK: usize = 4_096;
 /// Consecutive entries for which the postings of each word are read in one go, a byte each.
 pub(crate) const WINDOW_ENTRIES: usize = 1_024;
 
+// Live searches.
+
+/// Memory for the tokenised texts of recent events: about 300 notes of 28 kB.
+/// Searches that are held back catch up once a second.
+pub(crate) const RECENT_TEXT_BYTES_MAX: usize = 8 << 20;
+
+/// Memory of such an event beside its text.
+pub(crate) const RECENT_ENTRY_BYTES: usize = 256;
+
 // Indexing.
 
 /// A commit follows after this time, this many events, or this much memory, whichever is first.

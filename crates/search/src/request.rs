@@ -36,9 +36,10 @@ impl SearchRequest {
         })
     }
 
-    /// Whether any filter matches. A search needs all of its words.
+    /// Whether any filter matches. A search needs all of its words. Requests with the same
+    /// [`SearchKinds`] tokenise a recent event only once.
     pub fn matches(&self, event: EventRef<'_>) -> bool {
-        self.matches_prepared(&Matcher::new(event), &Document::new(event, &self.kinds))
+        self.matches_prepared(&Matcher::new(event), &Document::shared(event, &self.kinds))
     }
 
     /// The same for an event that many requests are matched against.

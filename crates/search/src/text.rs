@@ -53,6 +53,10 @@ impl Text {
         &self.0
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.0.capacity()
+    }
+
     pub(crate) fn contains(&self, phrase: &Self) -> bool {
         memmem::find(self.0.as_bytes(), phrase.0.as_bytes()).is_some()
     }
