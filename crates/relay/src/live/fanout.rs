@@ -176,6 +176,9 @@ struct EventWork {
     may_read: Option<bool>,
     steps_left: usize,
     was_offered: bool,
+    /// The filters that it was matched against.
+    #[cfg(test)]
+    matched: usize,
 }
 
 impl EventWork {
@@ -188,15 +191,24 @@ impl EventWork {
     ) -> Option<bool> {
         if let Some(search) = &subscription.search {
             self.steps_left = self.steps_left.checked_sub(search.steps(matcher, document))?;
+            #[cfg(test)]
+            self.count_matched(subscription.filters.len());
             return Some(search.matches_prepared(matcher, document));
         }
         for filter in subscription.filters.iter() {
             self.steps_left = self.steps_left.checked_sub(matcher.steps(filter))?;
+            #[cfg(test)]
+            self.count_matched(1);
             if matcher.satisfies(filter) {
                 return Some(true);
             }
         }
         Some(false)
+    }
+
+    #[cfg(test)]
+    fn count_matched(&mut self, filters: usize) {
+        self.matched += filters;
     }
 }
 
@@ -350,7 +362,7 @@ impl Fanout {
         let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
         let has_text = !self.searches.is_empty() && self.pay_for_text(event, order);
-        let document = Document::new(view, &self.search_kinds);
+        let document = Document::shared(view, &self.search_kinds);
         let document = if has_text { document } else { document.without_text() };
         let broadcast = Broadcast::new(event);
         self.events += 1;

@@ -1,6 +1,8 @@
 //! The bounds of the fan-out, and ephemeral events. `tests/live_simulation` checks that each
 //! subscription gets every stored event once.
 
+mod costs;
+
 use std::collections::HashMap;
 
 use serde_json::Value;
