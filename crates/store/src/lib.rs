@@ -14,6 +14,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `limits`, `options`, `error` | numbers with their arithmetic, choices of the caller, errors |
+//! | `work` | counts the steps of the writers |
 //! | `system` | file operations that differ between operating systems |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
 //! | `deletion` | which events a deletion or a request to vanish covers |
@@ -39,6 +40,7 @@ mod snapshot;
 mod sums;
 mod system;
 mod tables;
+mod work;
 mod write;
 
 use std::path::{Path, PathBuf};
@@ -68,6 +70,7 @@ pub use self::system::{create_private_dir, free_on_disk};
 pub use self::tables::env::DATA_FILE;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
+pub use self::work::Work;
 pub use self::write::admitter::{Admitted, Admitter};
 pub use self::write::committer::Committer;
 
