@@ -1,16 +1,13 @@
 //! Any bytes as events that strangers send to a store, and what they cost its two writers.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use zeolite_proto::{EventParser, Timestamp, Verified};
-use zeolite_store::{Durability, Options, open};
+use zeolite_store::{Admitted, Committer, Durability, Options, Work, open};
 use zeolite_testkit::Factory;
 
-/// CPU time of one call. A release build takes about 10 ms for the worst input that we know; this leaves
-/// room for a build without optimisation on a busy machine, and none for work that grows with what a
-/// stranger has stored.
-pub(crate) const CALL_MAX: Duration = Duration::from_millis(150);
+/// The most steps of one call, as `docs/threat-model.md` promises them.
+const ADMITTER_MAX: Steps = Steps { lookups: 8_192, keys: 8_192, tags: 32_768, rows: 0 };
+const COMMITTER_MAX: Steps = Steps { lookups: 0, keys: 65_536, tags: 0, rows: 4_096 };
 
 /// Events of one input.
 const EVENTS_MAX: usize = 24;
@@ -20,14 +17,65 @@ const TAGS_MAX: usize = 5_000;
 const NOW: u64 = 1_000;
 const KINDS: [u16; 8] = [1, 0, 30_023, 5, 5, 62, 1059, 1984];
 
+/// The highest count of each step in any one call.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Steps {
+    pub(crate) lookups: u64,
+    pub(crate) keys: u64,
+    pub(crate) tags: u64,
+    pub(crate) rows: u64,
+}
+
+impl Steps {
+    fn raise(&mut self, work: Work) {
+        self.lookups = self.lookups.max(work.lookups);
+        self.keys = self.keys.max(work.keys);
+        self.tags = self.tags.max(work.tags);
+        self.rows = self.rows.max(work.rows);
+    }
+
+    fn is_within(self, max: Self) -> bool {
+        self.lookups <= max.lookups
+            && self.keys <= max.keys
+            && self.tags <= max.tags
+            && self.rows <= max.rows
+    }
+}
+
 /// What an input costs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
-    /// The most expensive call to either writer.
-    pub(crate) longest: Duration,
-    /// Of all calls, for each byte of JSON.
-    #[allow(dead_code, reason = "only the fuzzer reads it")]
-    pub(crate) ns_per_byte: u64,
+    pub(crate) admitter: Steps,
+    pub(crate) committer: Steps,
+    /// The steps of all calls.
+    pub(crate) total: u64,
+    /// The JSON of the input.
+    pub(crate) bytes: u64,
+}
+
+impl Cost {
+    pub(crate) fn admit(&mut self, call: impl FnOnce() -> Admitted) -> Admitted {
+        let (admitted, work) = Work::measure(call);
+        self.admitter.raise(work);
+        self.add(work);
+        admitted
+    }
+
+    /// Without a batch, the committer goes on with its merges.
+    pub(crate) fn commit(&mut self, committer: &mut Committer, admitted: Option<Admitted>) {
+        let batches = admitted.into_iter().map(|admitted| admitted.pending).collect();
+        let ((), work) = Work::measure(|| committer.commit(batches).expect("a commit"));
+        self.committer.raise(work);
+        self.add(work);
+    }
+
+    pub(crate) fn is_as_promised(&self) -> bool {
+        self.admitter.is_within(ADMITTER_MAX) && self.committer.is_within(COMMITTER_MAX)
+    }
+
+    fn add(&mut self, work: Work) {
+        self.total += work.lookups + work.keys + work.tags + work.rows;
+    }
 }
 
 /// Five bytes are an event: kind, author, what its tags name, how many of them, and whether they differ.
@@ -37,36 +85,23 @@ pub(crate) fn cost(data: &[u8]) -> Cost {
         Options { durability: Durability::Fast, map_bytes: 1 << 30, ..Options::default() };
     let (_store, mut admitter, mut committer) = open(dir.path(), options).expect("a new store");
     let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
-    let (mut sent, mut bytes, mut total, mut longest) =
-        (Vec::new(), 0, Duration::ZERO, Duration::ZERO);
-    let mut measure = |from: Duration| {
-        let time = cpu_time() - from;
-        total += time;
-        longest = longest.max(time);
-    };
+    let mut sent = Vec::new();
+    let mut cost = Cost::default();
     for program in data.as_chunks::<5>().0.iter().take(EVENTS_MAX) {
         let json = event(&mut factory, &sent, *program);
         let text = json.to_string();
-        bytes += text.len() as u64;
+        cost.bytes += text.len() as u64;
         sent.push(json);
         let Ok(event) = parser.parse(&text) else { continue };
-        let mut events = vec![Verified::trusted(event)];
-        loop {
-            let start = cpu_time();
-            let admitted = match std::mem::take(&mut events) {
-                events if events.is_empty() => admitter.expire(Timestamp(NOW), 512),
-                events => admitter.admit(events, Timestamp(NOW)),
-            };
-            measure(start);
-            let start = cpu_time();
-            committer.commit(vec![admitted.expect("an admission").pending]).expect("a commit");
-            measure(start);
-            if !admitter.has_unfinished_removals() {
-                break;
-            }
+        let events = vec![Verified::trusted(event)];
+        let admitted = cost.admit(|| admitter.admit(events, Timestamp(NOW)).expect("an admission"));
+        cost.commit(&mut committer, Some(admitted));
+        while admitter.has_unfinished_removals() {
+            let admitted = cost.admit(|| admitter.expire(Timestamp(NOW), 512).expect("a slice"));
+            cost.commit(&mut committer, Some(admitted));
         }
     }
-    Cost { longest, ns_per_byte: total.as_nanos() as u64 / bytes.max(1) }
+    cost
 }
 
 fn event(factory: &mut Factory, sent: &[Value], program: [u8; 5]) -> Value {
@@ -92,13 +127,4 @@ fn event(factory: &mut Factory, sent: &[Value], program: [u8; 5]) -> Value {
         _ => tags[0].take(),
     };
     factory.draft(author).kind(kind).at(sent.len() as u64).tags(tags.into()).build()
-}
-
-/// CPU time of this thread so far.
-pub(crate) fn cpu_time() -> Duration {
-    // The system brings the count up to date when the thread stops running.
-    std::thread::sleep(Duration::from_nanos(1));
-    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux counts it");
-    let on_cpu = stat.split(' ').next().and_then(|ns| ns.parse().ok()).expect("a number");
-    Duration::from_nanos(on_cpu)
 }

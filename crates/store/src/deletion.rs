@@ -7,6 +7,8 @@ use zeolite_proto::{
     Address, EventId, EventRef, Kind, PubKey, TagStr, Timestamp, normalise_relay_url,
 };
 
+use crate::work::Step;
+
 /// What keeps deleted events out of a store, in a form that another store can
 /// [take over](crate::Admitter::add_tombstones).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,13 +48,17 @@ pub(crate) fn targets(request: EventRef<'_>) -> Vec<Target> {
 /// can delete them.
 pub(crate) fn named_targets(request: EventRef<'_>) -> impl Iterator<Item = Target> {
     let deleter = request.pubkey();
-    request.letter_tags().filter_map(move |(letter, value)| match (letter, value) {
+    counted_tags(request).filter_map(move |(letter, value)| match (letter, value) {
         (b'e', TagStr::Hex(id)) => Some(Target::Event(EventId(*id))),
         (b'a', value) => {
             Address::parse(value).filter(|address| address.author == deleter).map(Target::Address)
         }
         _ => None,
     })
+}
+
+pub(crate) fn counted_tags(event: EventRef<'_>) -> impl Iterator<Item = (u8, TagStr<'_>)> {
+    event.letter_tags().inspect(|_| Step::Tag.count(1))
 }
 
 pub(crate) fn may_delete(deleter: &PubKey, event: EventRef<'_>) -> bool {
@@ -72,7 +78,7 @@ pub(crate) fn owners(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
 
 /// The keys in the `p` tags of a gift wrap; none for other kinds.
 pub(crate) fn recipients(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
-    let tags = (event.kind() == Kind::GIFT_WRAP).then(|| event.letter_tags());
+    let tags = (event.kind() == Kind::GIFT_WRAP).then(|| counted_tags(event));
     tags.into_iter().flatten().filter_map(|(letter, value)| match value {
         TagStr::Hex(key) if letter == b'p' => Some(PubKey(*key)),
         _ => None,

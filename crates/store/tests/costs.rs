@@ -1,19 +1,18 @@
 //! The highest cost of one message for the two threads that handle the events of all clients.
 //!
-//! `cargo test --release -p zeolite-store --test costs -- --nocapture` prints the table.
+//! Steps are counted, so the result is the same on every machine.
+//! `cargo test -p zeolite-store --test costs -- --nocapture` prints the table.
 
 #[path = "../fuzz/input.rs"]
 mod input;
 mod test_store;
 
-use std::time::Duration;
-
-use input::{CALL_MAX, cost, cpu_time};
+use input::{Cost, cost};
 use rand::RngExt;
 use serde_json::{Value, json};
 use test_store::{TestStore, verified};
 use zeolite_proto::Timestamp;
-use zeolite_store::{Admitted, Durability, Options};
+use zeolite_store::{Durability, Options};
 use zeolite_testkit::{Factory, run_seeds};
 
 const NOW: u64 = 100_000;
@@ -196,59 +195,55 @@ fn store(test: &mut TestStore, events: &[Value]) {
     test.flush_all();
 }
 
-/// The most expensive call to either writer.
-#[derive(Default)]
-struct Costs {
-    admitter: Duration,
-    committer: Duration,
-}
-
-impl Costs {
-    /// Measures a case from the first call to the last that it causes.
-    fn of(case: &Case) -> Self {
-        let options =
-            Options { map_bytes: 1 << 32, durability: Durability::Fast, ..Options::default() };
-        let mut test = TestStore::new(options);
-        let batch = (case.prepare)(&mut test, &mut Factory::unsigned(1));
-        let batch = batch.iter().map(verified).collect();
-        let mut costs = Self::default();
-        let now = Timestamp(case.now);
-        costs.step(&mut test, |test| test.admitter().admit(batch, now).expect("admission"));
-        costs.step(&mut test, |test| test.admitter().expire(now, 512).expect("a slice"));
-        while test.admitter().has_unfinished_removals() {
-            costs.step(&mut test, |test| test.admitter().expire(now, 512).expect("a slice"));
+/// Measures a case from the first call to the last that it causes.
+fn cost_of(case: &Case) -> Cost {
+    let options =
+        Options { map_bytes: 1 << 32, durability: Durability::Fast, ..Options::default() };
+    let mut test = TestStore::new(options);
+    let batch = (case.prepare)(&mut test, &mut Factory::unsigned(1));
+    let batch = batch.iter().map(verified).collect();
+    let mut cost = Cost::default();
+    let now = Timestamp(case.now);
+    let admitted = cost.admit(|| test.admitter().admit(batch, now).expect("admission"));
+    cost.commit(test.committer(), Some(admitted));
+    loop {
+        let admitted = cost.admit(|| test.admitter().expire(now, 512).expect("a slice"));
+        cost.commit(test.committer(), Some(admitted));
+        if !test.admitter().has_unfinished_removals() {
+            break;
         }
-        while test.committer().has_more_to_do() {
-            let start = cpu_time();
-            test.committer().commit(Vec::new()).expect("a commit");
-            costs.committer = costs.committer.max(cpu_time() - start);
-        }
-        test.flush_all();
-        test.assert_clean();
-        costs
     }
-
-    fn step(&mut self, test: &mut TestStore, call: impl FnOnce(&mut TestStore) -> Admitted) {
-        let start = cpu_time();
-        let admitted = call(test);
-        let admitted_at = cpu_time();
-        test.committer().commit(vec![admitted.pending]).expect("a commit");
-        self.admitter = self.admitter.max(admitted_at - start);
-        self.committer = self.committer.max(cpu_time() - admitted_at);
+    while test.committer().has_more_to_do() {
+        cost.commit(test.committer(), None);
     }
+    test.flush_all();
+    test.assert_clean();
+    cost
 }
 
 #[test]
 fn no_message_keeps_a_writer_busy() {
-    println!("{:>9} {:>9}", "admitter", "committer");
+    println!("{:>23} {:>15}", "admitter", "committer");
+    println!("lookups    keys    tags    rows    keys");
+    let mut too_costly = Vec::new();
+    let mut all_steps = Vec::new();
     for case in CASES {
-        // The best of three: the machine has other things to do.
-        let mut runs = (0..3).map(|_| Costs::of(case));
-        let is_cheap = |costs: &Costs| costs.admitter.max(costs.committer) < CALL_MAX;
-        let costs = runs.find(is_cheap).unwrap_or_else(|| Costs::of(case));
-        let Costs { admitter, committer } = costs;
-        println!("{admitter:>9.1?} {committer:>9.1?}  {}", case.name);
-        assert!(is_cheap(&costs), "{}: {admitter:?} and {committer:?}", case.name);
+        let cost = cost_of(case);
+        let Cost { admitter, committer, .. } = cost;
+        let steps =
+            [admitter.lookups, admitter.keys, admitter.tags, committer.rows, committer.keys];
+        for count in steps {
+            print!("{count:>7} ");
+        }
+        println!(" {}", case.name);
+        all_steps.push(steps);
+        if !cost.is_as_promised() {
+            too_costly.push(case.name);
+        }
+    }
+    assert!(too_costly.is_empty(), "{too_costly:?}");
+    for column in 0..5 {
+        assert!(all_steps.iter().any(|steps| steps[column] > 0), "column {column} is not counted");
     }
 }
 
@@ -257,9 +252,8 @@ fn no_message_keeps_a_writer_busy() {
 fn random_events_keep_no_writer_busy() {
     run_seeds("random_events_keep_no_writer_busy", 20, |rng| {
         let data: [u8; 60] = rng.random();
-        // The best of three, as above.
-        let longest = || (0..3).map(|_| cost(&data).longest).find(|time| *time < CALL_MAX);
-        assert!(longest().is_some(), "{data:?}");
+        let cost = cost(&data);
+        assert!(cost.is_as_promised(), "{data:?}: {cost:?}");
     });
 }
 

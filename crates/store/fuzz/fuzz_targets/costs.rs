@@ -6,8 +6,8 @@ mod input;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let cost = input::cost(data);
-    assert!(cost.longest < input::CALL_MAX, "{:?} in one call", cost.longest);
-    reward(cost.ns_per_byte / 16);
+    assert!(cost.is_as_promised(), "{cost:?}");
+    reward(64 * cost.total / cost.bytes.max(1));
 });
 
 /// The fuzzer keeps inputs that run code more often than others did, and counts up to 128 in powers of two.

@@ -17,6 +17,7 @@ use crate::system::prefetch;
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{AddressKey, IndexKey};
 use crate::tables::runs::Walk;
+use crate::work::Step;
 
 impl Snapshot<'_> {
     /// The tombstone for which the store refuses this event, if there is one.
@@ -52,6 +53,7 @@ impl Snapshot<'_> {
         id: &EventId,
         deleters: &[PubKey],
     ) -> Result<bool, ReadError> {
+        Step::Lookup.count(1);
         if self.head.uncommitted.iter().any(|batch| has_tombstone(&batch.tombstones, id, deleters))
         {
             return Ok(true);
@@ -75,6 +77,7 @@ impl Snapshot<'_> {
         key: &AddressKey,
         address: &Address,
     ) -> Result<Option<AddressTombstone>, ReadError> {
+        Step::Lookup.count(1);
         let mut uncommitted = self.head.uncommitted.iter().rev();
         if let Some(found) = uncommitted.find_map(|batch| batch.address_tombstones.get(key)) {
             return Ok(Some(*found));
@@ -109,6 +112,7 @@ impl Snapshot<'_> {
 
     /// The time of the newest request to vanish by one of these keys, which are sorted.
     pub(crate) fn vanished_until(&self, keys: &[PubKey]) -> Result<Option<Timestamp>, ReadError> {
+        Step::Lookup.count(1);
         let uncommitted = self.head.uncommitted.iter();
         let uncommitted =
             uncommitted.filter_map(|batch| newest_vanish(&batch.vanished, keys)).max();
@@ -137,6 +141,7 @@ impl Snapshot<'_> {
         is_live: impl Fn(Seq, EventRef<'_>) -> bool,
         removed_through: impl Fn() -> Result<Option<Version>, ReadError>,
     ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
+        Step::Lookup.count(1);
         let prefix = self.inner.keys.address(address);
         let (tables, mut on_disk) = (&self.inner.tables, Vec::new());
         for run in &self.runs.runs {
@@ -150,6 +155,7 @@ impl Snapshot<'_> {
         let mut least = range.start;
         for (at, key) in keys.into_iter().enumerate() {
             let key = key?;
+            Step::Key.count(1);
             if at == ADDRESS_LOOK_KEYS
                 && let Some(removed) = removed_through()?
             {
@@ -233,6 +239,7 @@ fn greatest_of<T: Ord, E>(
     while let Some(key) = keys.first()
         && let Some((found, value)) = at_least(key)?
     {
+        Step::Lookup.count(1);
         keys = &keys[keys.partition_point(|key| *key < found)..];
         if let Some(rest) = keys.strip_prefix(&[found]) {
             greatest = greatest.max(Some(value));

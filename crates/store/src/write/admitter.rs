@@ -21,6 +21,7 @@ use crate::sums::change::Change;
 use crate::tables::env::WriterLock;
 use crate::tables::keys::IndexKey;
 use crate::tables::stored_bytes::StoredBytes;
+use crate::work::Step;
 use crate::{Inner, Store};
 
 /// The result of a call to the admitter.
@@ -115,6 +116,7 @@ impl Admitter {
         self.begin()?;
         self.run(|draft, jobs| {
             draft.reserve(events.len());
+            Step::Lookup.count(events.len());
             let stored = draft.snapshot.contains_each(events.iter().map(|event| event.view()))?;
             let events = events.into_iter().zip(times).zip(stored);
             let outcomes = events
@@ -242,6 +244,7 @@ impl Admitter {
             });
             Run::new(&inner.keys, events, batch.last_seq)
         });
+        Step::Key.count(run.as_ref().map_or(0, Run::keys));
         batch.key_bytes = run.as_ref().map_or(0, Run::bytes);
         batch.sum_changes = sum_changes(&inner, &batch, run.as_ref());
         let sums = snapshot.sums_after(&batch.sum_changes)?;
@@ -329,6 +332,8 @@ fn remove_expired(
             return Ok(true);
         }
         keys += 1;
+        Step::Key.count(1);
+        Step::Lookup.count(1);
         *through = Some(key);
         if let Some(event) = snapshot.get(key.seq())?.filter(|event| event.is_expired(now)) {
             draft.remove_stored(key.seq(), event, RemovalCause::Expired);

@@ -24,6 +24,7 @@ use crate::tables::removed::{self, Removed};
 use crate::tables::runs::DiskRuns;
 use crate::tables::stored_bytes::StoredBytes;
 use crate::tables::{Tables, seq_key};
+use crate::work::Step;
 use crate::{Inner, Store};
 
 /// Makes batches durable: one LMDB transaction for all that are waiting, with a slice of a merge,
@@ -227,6 +228,7 @@ impl Committer {
         // The size of a removed event depends on its tags, which fill many pages in a contact list.
         let record = |event: &RemovedEvent| inner.tables.log.get(txn, &seq_key(event.seq)).ok()?;
         prefetch(batch.removed.iter().filter_map(record).filter(|it| it.len() > PAGE_BYTES));
+        Step::Row.count(batch.events.len() + batch.removed.len());
         let mut value = Vec::new();
         for (seq, event) in batch.events.iter() {
             inner.tables.append_event(txn, *seq, event.view(), &mut value)?;
@@ -377,6 +379,8 @@ fn remove_from_log(
 }
 
 fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Result<(), ReadError> {
+    Step::Row.count(batch.tombstones.len() + batch.address_tombstones.len());
+    Step::Row.count(batch.vanished.len() + batch.vanishing.len());
     for key in &batch.tombstones {
         tables.deleted.put(txn, key, &[])?;
     }

@@ -14,7 +14,7 @@ use super::free_space::removal_cost_max;
 use super::tombstone_filter::TombstoneFilter;
 use crate::archive::{ArchiveCause, ArchivePart};
 use crate::deletion::{
-    AddressTombstone, Target, Tombstone, Vanish, Version, is_vanished, may_delete,
+    AddressTombstone, Target, Tombstone, Vanish, Version, counted_tags, is_vanished, may_delete,
     targets,
 };
 use crate::error::ReadError;
@@ -24,6 +24,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::sums::{ItemKey, SumItem};
 use crate::tables::keys::FIVE_BYTES_MAX;
+use crate::work::Step;
 
 /// Where a live event was found.
 enum Location {
@@ -413,6 +414,7 @@ impl<'a> Draft<'a> {
         if let Some(at) = self.by_id.get(id) {
             return Ok(self.event_here(*at).map(|event| (Location::Draft(*at), event)));
         }
+        Step::Lookup.count(1);
         let found = self.snapshot.by_id(id)?;
         let found = found.filter(|(seq, event)| !self.removes(*seq) && !self.is_vanished(*event));
         Ok(found.map(|(seq, event)| (self.stored(seq, event), event)))
@@ -457,7 +459,7 @@ impl<'a> Draft<'a> {
 /// The cost of removing an event: reading its tags, and as much as others cost for its record and
 /// its part of the sums.
 fn removal_cost(event: EventRef<'_>) -> usize {
-    REMOVAL_COST_OF_EVENT + event.letter_tags().count()
+    REMOVAL_COST_OF_EVENT + counted_tags(event).count()
 }
 
 impl Lookups for Draft<'_> {

@@ -23,6 +23,7 @@ use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey, KeyMaker, TimelineEntry};
 use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRun, DiskRuns, Walk, append, prefetch, take_through};
 use crate::tables::{Tables, id_filter};
+use crate::work::Step;
 
 pub(super) struct Merge {
     /// The run that is written.
@@ -224,6 +225,7 @@ impl Merge {
             kept.truncate(end);
         }
         drop(walk);
+        Step::Key.count(written.taken);
         if let Some(last) = &written.last {
             for input in &self.inputs {
                 let taken = take_through(tables, txn, *input, last)?;

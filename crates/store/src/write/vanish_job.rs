@@ -13,6 +13,7 @@ use crate::error::ReadError;
 use crate::limits::{REFILL_KEYS_MAX, VANISH_SLICE_KEYS, VANISH_WALK_COST};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Family, IndexKey, KeyMaker};
+use crate::work::Step;
 
 struct Job {
     vanish: Vanish,
@@ -42,6 +43,8 @@ impl Job {
             let cost = if is_mention { VANISH_WALK_COST } else { 1 };
             let max = REFILL_KEYS_MAX.min(looks_left.div_ceil(cost));
             let has_more = snapshot.index_below(below, &least, max, &mut keys)?;
+            Step::Lookup.count(1);
+            Step::Key.count(keys.len());
             *looks_left = looks_left.saturating_sub((cost * keys.len()).max(VANISH_WALK_COST));
             for key in &keys {
                 if draft.is_spent() {
@@ -62,6 +65,7 @@ impl Job {
 
 /// By the index of kinds. Most mentions are in other events, and each would be a read from the disk.
 fn is_gift_wrap(key: &IndexKey, snapshot: &Snapshot<'_>) -> Result<bool, ReadError> {
+    Step::Lookup.count(1);
     let prefix = snapshot.inner.keys.kind(Kind::GIFT_WRAP);
     let wanted = key.with_prefix(prefix);
     let mut keys = snapshot.forward(wanted..prefix.above(key.time()))?.into_iter();
@@ -73,6 +77,7 @@ fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Res
     if draft.removes(seq) {
         return Ok(());
     }
+    Step::Lookup.count(1);
     if let Some(stored) = snapshot.with_vanished(seq)?
         && is_vanished(&[vanish], stored.event, &snapshot.inner.own_urls)
     {
