@@ -14,6 +14,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `limits`, `options`, `error` | numbers with their arithmetic, choices of the caller, errors |
+//! | `work` | counts the steps of the writers |
 //! | `system` | file operations that differ between operating systems |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
 //! | `deletion` | which events a deletion or a request to vanish covers |
@@ -39,6 +40,7 @@ mod snapshot;
 mod sums;
 mod system;
 mod tables;
+mod work;
 mod write;
 
 use std::path::{Path, PathBuf};
@@ -49,6 +51,7 @@ use parking_lot::Mutex;
 use zeolite_proto::EventId;
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
+pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
@@ -68,6 +71,7 @@ pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
+pub use self::work::Work;
 pub use self::write::admitter::{Admitted, Admitter};
 pub use self::write::committer::Committer;
 

@@ -3,9 +3,11 @@
 //! Tests that need `nats-server` say that they are skipped if it is missing or too old. The recipes
 //! for long runs set variables that begin with `CLUSTER_`.
 
+mod deletions;
 mod load;
 mod mirrors;
 mod nats;
+mod nats_login;
 mod stream;
 
 use std::fs::{self, Permissions};

@@ -9,6 +9,7 @@ use super::draft::{Arrival, Draft};
 use super::tombstone_filter::TombstoneFilter;
 use super::vanish_job::VanishJobs;
 use crate::archive::ArchivePart;
+use crate::deletion::Tombstone;
 use crate::error::{ReadError, WriteError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::run::Run;
@@ -20,6 +21,7 @@ use crate::sums::change::Change;
 use crate::tables::env::WriterLock;
 use crate::tables::keys::IndexKey;
 use crate::tables::stored_bytes::StoredBytes;
+use crate::work::Step;
 use crate::{Inner, Store};
 
 /// The result of a call to the admitter.
@@ -50,6 +52,8 @@ pub struct Admitter {
     tombstones: TombstoneFilter,
     /// Deletions that are not done.
     deferred: Vec<Arrival>,
+    /// See [`take_deleted_versions`](Self::take_deleted_versions).
+    deleted_versions: Vec<Tombstone>,
     /// The search for expired events continues after this key; `None` is its beginning. Events
     /// before it are removed.
     expired_through: Option<IndexKey>,
@@ -74,6 +78,7 @@ impl Admitter {
             last_seq: head.last_seq,
             next_number: 1,
             deferred: Vec::new(),
+            deleted_versions: Vec::new(),
             expired_through: None,
             has_expired: false,
             rollback: head.rollback,
@@ -111,6 +116,7 @@ impl Admitter {
         self.begin()?;
         self.run(|draft, jobs| {
             draft.reserve(events.len());
+            Step::Lookup.count(events.len());
             let stored = draft.snapshot.contains_each(events.iter().map(|event| event.view()))?;
             let events = events.into_iter().zip(times).zip(stored);
             let outcomes = events
@@ -135,6 +141,32 @@ impl Admitter {
             }
             Ok(Vec::new())
         })
+    }
+
+    /// Takes over tombstones of another store, and removes the events that they cover. Takes as many
+    /// off the list as one batch may carry out. A store that has used half of its reserve drops
+    /// those that find no event.
+    pub fn add_tombstones(
+        &mut self,
+        tombstones: &mut Vec<Tombstone>,
+        now: Timestamp,
+    ) -> Result<Admitted, WriteError> {
+        self.begin()?;
+        self.run(|draft, jobs| {
+            while !draft.is_spent()
+                && let Some(tombstone) = tombstones.pop()
+            {
+                draft.add_tombstone(&tombstone, now)?;
+            }
+            jobs.begin(draft)?;
+            Ok(Vec::new())
+        })
+    }
+
+    /// The tombstones of the versions that the last call deleted by their id. A store that gets only
+    /// the deletion request cannot derive them, and keeps older versions.
+    pub fn take_deleted_versions(&mut self) -> Vec<Tombstone> {
+        std::mem::take(&mut self.deleted_versions)
     }
 
     /// Takes events out of the archive for an operator.
@@ -199,6 +231,7 @@ impl Admitter {
         let mut draft = Draft::new(&snapshot, &self.tombstones, self.last_seq);
         let outcomes = fill(&mut draft, &mut self.jobs)?;
         let deferred = std::mem::take(&mut draft.deferred);
+        let deleted_versions = std::mem::take(&mut draft.deleted_versions);
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
         self.tombstones.add(&batch);
@@ -211,6 +244,7 @@ impl Admitter {
             });
             Run::new(&inner.keys, events, batch.last_seq)
         });
+        Step::Key.count(run.as_ref().map_or(0, Run::keys));
         batch.key_bytes = run.as_ref().map_or(0, Run::bytes);
         batch.sum_changes = sum_changes(&inner, &batch, run.as_ref());
         let sums = snapshot.sums_after(&batch.sum_changes)?;
@@ -218,6 +252,7 @@ impl Admitter {
         let batch = Arc::new(batch);
         self.publish(&batch, run, sums)?;
         self.deferred.extend(deferred);
+        self.deleted_versions = deleted_versions;
         self.last_seq = batch.last_seq;
         self.next_number += 1;
         Ok(Admitted {
@@ -297,6 +332,8 @@ fn remove_expired(
             return Ok(true);
         }
         keys += 1;
+        Step::Key.count(1);
+        Step::Lookup.count(1);
         *through = Some(key);
         if let Some(event) = snapshot.get(key.seq())?.filter(|event| event.is_expired(now)) {
             draft.remove_stored(key.seq(), event, RemovalCause::Expired);
