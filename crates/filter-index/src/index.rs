@@ -16,6 +16,7 @@ pub struct FilterIndex<S> {
     /// How many keys of each family are filed. An event tries only its keys of families that have
     /// any.
     filed: [usize; 256],
+    len: usize,
     inserts: u64,
     lookups: u64,
     scratch: Vec<Key>,
@@ -58,10 +59,39 @@ impl<S> FilterIndex<S> {
             postings: Postings::new(),
             keyer: Keyer::default(),
             filed: [0; 256],
+            len: 0,
             inserts: 0,
             lookups: 0,
             scratch: Vec::new(),
         }
+    }
+
+    /// The number of subscribers.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is no subscriber.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The subscriber with this handle. `None` if it was removed.
+    pub fn get(&self, handle: Handle) -> Option<&S> {
+        let slot = self.slots.get(handle.slot)?;
+        (slot.insert == handle.insert).then_some(&slot.subscriber)
+    }
+
+    /// The subscriber with this handle, to change it. It stays filed under the filters that it was
+    /// inserted with.
+    pub fn get_mut(&mut self, handle: Handle) -> Option<&mut S> {
+        let slot = self.slots.get_mut(handle.slot)?;
+        (slot.insert == handle.insert).then_some(&mut slot.subscriber)
+    }
+
+    /// All subscribers with their handles, in no particular order.
+    pub fn iter(&self) -> Iter<'_, S> {
+        Iter { slots: &self.slots, next_slot: 0, left: self.len }
     }
 
     /// Adds a subscriber, who wants every event that satisfies one of `filters`.
@@ -71,6 +101,7 @@ impl<S> FilterIndex<S> {
             self.keyer.push_filter_keys(filter, &self.postings, &mut keys);
         }
         distinct(&mut keys);
+        self.len += 1;
         self.inserts += 1;
         let insert = self.inserts;
         let filings = Box::default();
@@ -87,7 +118,7 @@ impl<S> FilterIndex<S> {
 
     /// Removes a subscriber. `None` if it is not in the index any more.
     pub fn remove(&mut self, handle: Handle) -> Option<S> {
-        self.slots.get(handle.slot).filter(|slot| slot.insert == handle.insert)?;
+        self.get(handle)?;
         // Removing one filing may move another one of the same subscriber, so the slot goes last.
         for at in 0.. {
             let Some(filing) = self.filing(handle.slot, at) else { break };
@@ -97,6 +128,7 @@ impl<S> FilterIndex<S> {
                 owner.filings[moved.filing as usize].position = filing.position;
             }
         }
+        self.len -= 1;
         self.slots.remove(handle.slot).map(|slot| slot.subscriber)
     }
 
@@ -152,6 +184,44 @@ impl<S> FilterIndex<S> {
         keys.clear();
         keys.shrink_to(SCRATCH_KEYS_MAX);
         self.scratch = keys;
+    }
+}
+
+/// The subscribers of a [`FilterIndex`], with their handles.
+pub struct Iter<'a, S> {
+    slots: &'a Slots<Slot<S>>,
+    next_slot: u32,
+    left: usize,
+}
+
+impl<'a, S> Iterator for Iter<'a, S> {
+    type Item = (Handle, &'a S);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.left > 0 {
+            let number = self.next_slot;
+            self.next_slot += 1;
+            if let Some(slot) = self.slots.get(number) {
+                self.left -= 1;
+                return Some((Handle { slot: number, insert: slot.insert }, &slot.subscriber));
+            }
+        }
+        None
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.left, Some(self.left))
+    }
+}
+
+impl<S> ExactSizeIterator for Iter<'_, S> {}
+
+impl<'a, S> IntoIterator for &'a FilterIndex<S> {
+    type Item = (Handle, &'a S);
+    type IntoIter = Iter<'a, S>;
+
+    fn into_iter(self) -> Iter<'a, S> {
+        self.iter()
     }
 }
 

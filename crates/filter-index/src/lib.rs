@@ -57,5 +57,5 @@ mod limits;
 mod postings;
 mod slots;
 
-pub use index::{FilterIndex, Handle};
+pub use index::{FilterIndex, Handle, Iter};
 pub use keys::{EventValues, FilterLists};

@@ -1,6 +1,6 @@
 //! The index against a loop over all filters, with a matcher that shares no code with the product.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -53,12 +53,30 @@ impl Tested {
         let found = self.index.remove(removed.handle).map(|(number, _)| number);
         assert_eq!(found, Some(removed.number));
         self.gone.push(removed.handle);
+        self.check_contents();
     }
 
     /// A removed handle has no effect, even if its slot is used again.
     fn remove_again(&mut self, rng: &mut TestRng) {
         if let Some(gone) = self.gone.choose(rng) {
+            assert_eq!(self.index.get(*gone), None);
+            assert_eq!(self.index.get_mut(*gone), None);
             assert_eq!(self.index.remove(*gone), None);
+        }
+    }
+
+    /// The index holds exactly the subscribers that were inserted and not removed.
+    fn check_contents(&mut self) {
+        assert_eq!(self.index.len(), self.subscriptions.len());
+        assert_eq!(self.index.is_empty(), self.subscriptions.is_empty());
+        let mut listed = HashSet::new();
+        for (handle, (number, _)) in &self.index {
+            assert!(listed.insert((handle, *number)), "listed twice");
+        }
+        assert_eq!(listed, self.subscriptions.iter().map(|it| (it.handle, it.number)).collect());
+        for Subscription { handle, number, .. } in &self.subscriptions {
+            assert_eq!(self.index.get(*handle).map(|found| found.0), Some(*number));
+            assert_eq!(self.index.get_mut(*handle).map(|found| found.0), Some(*number));
         }
     }
 
