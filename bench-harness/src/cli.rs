@@ -57,6 +57,13 @@ pub enum Command {
         #[arg(long, value_name = "FILE")]
         engine_file: Vec<PathBuf>,
     },
+    /// Write the report of a results folder again
+    Report {
+        dir: PathBuf,
+        /// Describes a scenario of these results that is not built in; may be repeated
+        #[arg(long, value_name = "FILE")]
+        scenario_file: Vec<PathBuf>,
+    },
     /// Say what changed between two results folders, beyond noise
     Cmp { old: PathBuf, new: PathBuf },
     /// Starts every process of the harness

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use zeolite_bench::cli::{Cli, Command};
-use zeolite_bench::{cmp, engine, generator, process, results, run, scenario};
+use zeolite_bench::{cmp, engine, generator, process, report, results, run, scenario};
 
 fn main() -> ExitCode {
     execute(Cli::parse()).unwrap_or_else(|error| {
@@ -31,6 +31,9 @@ fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
                 let sets = scenario.sets.join(", ");
                 println!("  {:16} {sets:14} {}", scenario.name, scenario.title);
             }
+        }
+        Command::Report { dir, scenario_file } => {
+            print!("{}", report::rewrite(&dir, &scenario::load(&scenario_file)?)?);
         }
         Command::Cmp { old, new } => {
             let (old, new) = (results::Results::read(&old)?, results::Results::read(&new)?);

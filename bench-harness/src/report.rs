@@ -29,6 +29,18 @@ pub fn write(dir: &Path, scenarios: &[Scenario]) -> anyhow::Result<String> {
     Ok(format!("{text}\nReport: {}\n", dir.join("report.md").display()))
 }
 
+/// Like [`write()`] for a finished run. Fails if the new report would leave out a scenario.
+pub fn rewrite(dir: &Path, scenarios: &[Scenario]) -> anyhow::Result<String> {
+    for row in Results::read(dir)?.rows {
+        anyhow::ensure!(
+            scenarios.iter().any(|scenario| scenario.name == row.report.scenario),
+            "the scenario {} is not built in: name its file with --scenario-file",
+            row.report.scenario
+        );
+    }
+    write(dir, scenarios)
+}
+
 /// The rows of one case and one engine, from all rounds.
 #[derive(Debug)]
 pub struct Group<'a> {

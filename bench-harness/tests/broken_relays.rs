@@ -133,3 +133,18 @@ fn a_relay_is_killed_and_started_again_while_the_load_goes_on() {
     assert_success(&rig.command(&["good"]).output().unwrap());
     assert_eq!(std::fs::read_to_string(starts).unwrap(), "up\nup\n");
 }
+
+#[test]
+fn report_is_written_again_only_with_all_of_its_scenarios() {
+    let rig = Rig::new();
+    rig.engine("exits", "exit 7");
+    rig.scenario(30, 200, "");
+    assert_success(&rig.command(&["exits"]).output().unwrap());
+    let page = rig.page();
+    std::fs::remove_file(rig.path("out/report.md")).unwrap();
+    let mut report = std::process::Command::new(support::BENCH);
+    let refused = report.arg("report").arg(rig.path("out")).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--scenario-file"), "{refused:?}");
+    assert_success(&report.arg("--scenario-file").arg(rig.path("tiny.toml")).output().unwrap());
+    assert_eq!(rig.page(), page);
+}
