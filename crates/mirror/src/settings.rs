@@ -63,7 +63,7 @@ settings! { pub struct Settings {
     /// The earliest created_at that is mirrored.
     since: Option<u64>, optional(time());
     /// The latest created_at that is mirrored.
-    until: Option<u64>, optional(time());
+    until: Option<u64>, optional(end_time());
     /// How differences are found: NIP-77 and else paged REQ, only NIP-77, or only paged REQ.
     mode: Mode = "auto", one_of(&[
         ("auto", Mode::Auto), ("negentropy", Mode::Negentropy), ("req", Mode::Req)]);
@@ -152,10 +152,19 @@ fn time() -> Form<u64> {
     })
 }
 
+/// A number beyond all dates stands for no end.
+fn end_time() -> Form<u64> {
+    let time = time();
+    from_text(time.accepts, move |text| match text.parse::<u64>() {
+        Ok(seconds) => Some(seconds.min(CREATED_AT_MAX)),
+        Err(_) => (time.read)(&text.into()).ok(),
+    })
+}
+
 fn parse_time(text: &str, now: u64) -> Option<u64> {
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 604_800)];
     let Some((_, seconds)) = units.into_iter().find(|(unit, _)| text.ends_with(*unit)) else {
-        return text.parse().ok().filter(|time| *time <= CREATED_AT_MAX);
+        return text.replace('_', "").parse().ok().filter(|time| *time <= CREATED_AT_MAX);
     };
     let age = text[..text.len() - 1].parse::<u64>().ok()?.checked_mul(seconds)?;
     Some(now.saturating_sub(age))
