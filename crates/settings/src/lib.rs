@@ -169,7 +169,7 @@ pub fn pubkey() -> Form<PubKey> {
 }
 
 pub fn kind() -> Form<Kind> {
-    from_text("a kind, 0 to 65535", |text| text.parse().ok().map(Kind))
+    from_text("a kind, 0 to 65535", |text| text.replace('_', "").parse().ok().map(Kind))
 }
 
 pub fn integer<T>(min: T, max: T) -> Form<T>
