@@ -1,6 +1,7 @@
 //! The configuration. `Config` mirrors the file: the setting `store.archive` is
 //! `config.store.archive`.
 
+mod names;
 mod resolve;
 mod tables;
 #[cfg(test)]
@@ -125,11 +126,6 @@ impl Resolved {
             if values.is_some_and(|(value, bound)| value > bound) {
                 faults.push(format!("{}: {one} is above {other}", self.source(&[one, other])));
             }
-        }
-        let (one, other) = ("store.events_bytes_max", "limits.created_at_future_s_max");
-        if self.number(one).is_some() && self.number(other).is_none() {
-            // Otherwise events that are dated far ahead would outlive all others.
-            faults.push(format!("{}: {one} needs {other}", self.source(&[one, other])));
         }
         let (one, other) = ("tls.certificate_file", "tls.key_file");
         if self.values.contains_key(one) != self.values.contains_key(other) {

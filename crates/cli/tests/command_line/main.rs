@@ -14,6 +14,7 @@ mod failing_disk;
 mod import;
 mod limits;
 mod logs;
+mod postdated;
 mod reload;
 mod remote;
 mod retention;

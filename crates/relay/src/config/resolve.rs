@@ -10,6 +10,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use zeolite_settings::{Setting, Table, Value};
 
+use super::names::{RETIRED, Successor, hint};
 use super::{ARRAYS, Config, Resolved};
 
 const PREFIX: &str = "ZEOLITE_";
@@ -22,17 +23,6 @@ pub(crate) const UPGRADE_VARIABLE: &str = "ZEOLITE_UPGRADE";
 /// Variables with our prefix that are no settings: the administrator's key, and the seeds of tests.
 const OTHER_VARIABLES: [&str; 5] =
     ["ZEOLITE_ADMIN_KEY", FILE_VARIABLE, UPGRADE_VARIABLE, "ZEOLITE_SEED", "ZEOLITE_SEEDS"];
-
-/// Names of earlier versions, which are still accepted, and the present ones. `None`: it has no
-/// effect any more.
-const OLD_NAMES: [(&str, Option<&str>); 3] = [
-    ("store.mapped_bytes_max", None),
-    ("auth.gated_kinds", Some("auth.private_kinds")),
-    ("auth.keepers", Some("auth.privileged_pubkeys")),
-];
-
-/// Unknown names that are at least so similar to a setting's are taken for a typing error.
-const SIMILARITY_MIN: f64 = 0.8;
 
 /// A value for a setting.
 pub(super) struct Given {
@@ -106,13 +96,19 @@ pub(super) fn resolve(
     let default = |setting: &Setting<'_>| Some((setting.key.clone(), setting.default.clone()?));
     let mut values: BTreeMap<_, _> = settings.iter().filter_map(default).collect();
     for mut given in given {
-        if let Some((old, new)) = OLD_NAMES.iter().find(|(old, _)| given.is_for(old)) {
-            let Some(new) = new else {
-                warnings.push(format!("{}: {old} has no effect any more; remove it", given.source));
-                continue;
-            };
-            warnings.push(format!("{}: {old} is now called {new}", given.source));
-            given.name = (*new).to_owned();
+        if let Some((old, successor)) = RETIRED.iter().find(|(old, _)| given.is_for(old)) {
+            let source = &given.source;
+            match successor {
+                Successor::Renamed(new) => {
+                    warnings.push(format!("{source}: {old} is now called {new}"));
+                    given.name = (*new).to_owned();
+                }
+                Successor::None { why } => {
+                    warnings
+                        .push(format!("{source}: {old} has no effect any more: {why}; remove it"));
+                    continue;
+                }
+            }
         }
         let setting = settings.iter_mut().find(|setting| given.is_for(&setting.key));
         let Given { name, value, source } = given;
@@ -142,17 +138,6 @@ pub(super) fn resolve(
         faults = resolved.complete();
     }
     if faults.is_empty() { Ok(resolved) } else { Err(faults) }
-}
-
-/// Names the setting that was probably meant: one with a similar name, in whatever table.
-fn hint(name: &str, settings: &[Setting<'_>]) -> String {
-    let name = name.rsplit('.').next().unwrap_or(name);
-    let ranked = settings.iter().map(|setting| (strsim::jaro(name, setting.name), setting));
-    // Of equal ones the first: `listen` before `metrics.listen`.
-    match ranked.rev().max_by(|(one, _), (other, _)| one.total_cmp(other)) {
-        Some((SIMILARITY_MIN.., meant)) => format!("; did you mean {}?", meant.key),
-        _ => String::new(),
-    }
 }
 
 /// The values of a file in the order of its lines, and the line of each table. The settings of a

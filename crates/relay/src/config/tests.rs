@@ -83,10 +83,6 @@ fn errors_are_explained() {
         ("store.map_bytes = \"10 GB\"", "1: store.map_bytes must be a size from 1 MiB to 64 TiB"),
         ("policy.kinds = 70000", "1: policy.kinds must be "),
         ("policy.accept_mentions = true", "1: policy.accept_mentions needs policy.authors_only"),
-        (
-            "store.events_bytes_max = \"1 GiB\"\nlimits.created_at_future_s_max = \"any\"",
-            "1: store.events_bytes_max needs limits.created_at_future_s_max",
-        ),
         ("[kind]\nkind = 1\ntags_max = true", "3: kind.0.tags_max must be "),
         ("[[kind]]\nkind = 1\n[[kind]]\nkind = 1", "3: kind.1: kind 1 is there twice"),
         (&mirror(&mirror("")), "3: mirror.1: the name \"a\" is there twice"),
@@ -117,7 +113,8 @@ fn old_and_unknown_names_are_accepted_with_a_warning() {
     assert_eq!((private_kinds.len(), privileged_pubkeys.len()), (1, 1));
     let expected = [
         "a.toml:2: auth.keepers is now called auth.privileged_pubkeys",
-        "a.toml:4: store.mapped_bytes_max has no effect any more; remove it",
+        "a.toml:4: store.mapped_bytes_max has no effect any more: the system decides what stays in \
+         memory; remove it",
         "flag: auth.gated_kinds is now called auth.private_kinds",
         "flag: no such setting; it is ignored",
     ];

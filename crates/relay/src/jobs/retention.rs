@@ -25,6 +25,13 @@ use crate::metrics::Metrics;
 const SLICE: SliceBudget =
     SliceBudget { events_max: PURGE_SLICE_EVENTS, time_max: Duration::from_millis(20) };
 
+/// An event that is dated further ahead than this is postdated: no wrong time zone explains it.
+const POSTDATED_S: u64 = 86_400;
+
+/// Postdated events never become the oldest, so they could occupy a full store for good. Those
+/// beyond this fraction of `store.events_bytes_max` are removed before any others.
+const POSTDATED_FRACTION: u64 = 4;
+
 pub struct Pass<'a> {
     pub store: &'a Store,
     pub retention: &'a Retention,
@@ -221,7 +228,53 @@ impl Run<'_, '_> {
         };
         let excess = retention.excess_bytes(stored_bytes.saturating_sub(exempt_bytes));
         let mut plan = SizePlan::new(excess, now);
-        Ok(self.size_by_date(&mut plan)? && self.size_by_arrival(&mut plan)?)
+        let cutoff = if excess > 0 { self.postdated_cutoff()? } else { None };
+        if let Some(cutoff) = cutoff
+            && !self.size_of_postdated(&mut plan, cutoff)?
+        {
+            return Ok(false);
+        }
+        Ok(self.size_by_date(&mut plan)? && self.size_by_arrival(&mut plan, cutoff)?)
+    }
+
+    /// The date from which postdated events exceed their part of the store, if they do.
+    fn postdated_cutoff(&self) -> Result<Option<Timestamp>, ReadError> {
+        let pass = self.pass;
+        let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX) / POSTDATED_FRACTION;
+        let mut walk = OldestFirst::new(pass.store, pass.now.saturating_add(POSTDATED_S));
+        let mut bytes = 0;
+        let mut cutoff = None;
+        loop {
+            let has_more = walk.slice(SLICE, &mut |_, event| {
+                if pass.size_fate(event) == Fate::Free {
+                    bytes += event_bytes(event);
+                }
+                cutoff = (bytes > bytes_max).then(|| event.created_at());
+                cutoff.is_none()
+            })?;
+            if cutoff.is_some() || !has_more {
+                return Ok(cutoff);
+            }
+        }
+    }
+
+    /// Removes events that are dated at `cutoff` or later.
+    fn size_of_postdated(
+        &mut self,
+        plan: &mut SizePlan,
+        cutoff: Timestamp,
+    ) -> anyhow::Result<bool> {
+        let pass = self.pass;
+        let mut walk = OldestFirst::new(pass.store, cutoff);
+        self.slices(Cause::Size, |slice, _| {
+            let has_more = walk.slice(SLICE, &mut |seq, event| {
+                if plan.by_arrival(event, pass.size_fate(event), event_bytes(event)) {
+                    slice.push(seq, event);
+                }
+                plan.left_bytes() > 0
+            })?;
+            Ok(has_more && plan.left_bytes() > 0)
+        })
     }
 
     /// Removes the oldest events that are not new.
@@ -250,8 +303,13 @@ impl Run<'_, '_> {
         Ok(true)
     }
 
-    /// Removes the new events that came first.
-    fn size_by_arrival(&mut self, plan: &mut SizePlan) -> anyhow::Result<bool> {
+    /// Removes the new events that came first. Those from `cutoff` on are counted already, but a dry
+    /// run still finds them.
+    fn size_by_arrival(
+        &mut self,
+        plan: &mut SizePlan,
+        cutoff: Option<Timestamp>,
+    ) -> anyhow::Result<bool> {
         let pass = self.pass;
         let through = pass.store.snapshot()?.ceiling();
         if plan.left_bytes() == 0 || self.report.next.after >= through {
@@ -260,7 +318,9 @@ impl Run<'_, '_> {
         self.slices(Cause::Size, |slice, report| {
             let after = report.next.after;
             report.next.after = pass.store.read_log(after, through, SLICE, &mut |seq, event| {
-                if plan.by_arrival(event, pass.size_fate(event), event_bytes(event)) {
+                let is_counted = pass.is_dry && cutoff.is_some_and(|at| event.created_at() >= at);
+                if !is_counted && plan.by_arrival(event, pass.size_fate(event), event_bytes(event))
+                {
                     slice.push(seq, event);
                 }
                 plan.left_bytes() > 0

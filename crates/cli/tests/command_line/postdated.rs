@@ -1,0 +1,61 @@
+//! A store with a bounded size that accepts any date in the future.
+
+use serde_json::Value;
+use zeolite_testkit::{Factory, TestDir, now};
+
+use crate::support::test_dir;
+
+const SETTINGS: &str =
+    "--set store.events_bytes_max=1MiB --set limits.created_at_future_s_max=any --db store";
+
+const YEAR: u64 = 365 * 86_400;
+
+/// Imports groups of notes of 10 kB, each with an author of its own, a number and a first date.
+fn imported(groups: &[(u64, u64)]) -> TestDir {
+    let dir = test_dir();
+    let mut factory = Factory::new(1);
+    let mut notes = Vec::new();
+    for (author, (count, date)) in groups.iter().enumerate() {
+        for at in 0..*count {
+            notes.push(factory.draft(author).at(date + at).padded_to(10_000).build());
+        }
+    }
+    dir.write_lines("notes.ndjson", &notes);
+    dir.ok(&format!("import notes.ndjson {SETTINGS}"));
+    dir
+}
+
+/// Applies retention, and returns how many past and future events are left.
+fn retain(dir: &TestDir) -> (usize, usize) {
+    let foretold = dir.ok(&format!("retention --json --dry-run {SETTINGS}")).json();
+    let done = dir.ok(&format!("retention --json {SETTINGS}")).json();
+    assert_eq!(foretold["size"], done["size"]);
+    let left_bytes =
+        done["stored_bytes"].as_u64().unwrap() - done["size"]["bytes"].as_u64().unwrap();
+    assert!(left_bytes <= 1 << 20, "{done}");
+    let left = dir.ok("export --db store").json_lines();
+    let is_past = |event: &&Value| event["created_at"].as_u64().unwrap() <= now();
+    let past = left.iter().filter(is_past).count();
+    (past, left.len() - past)
+}
+
+#[test]
+fn postdated_events_do_not_push_out_all_others() {
+    let dir = imported(&[(50, now() - YEAR), (150, now() + YEAR)]);
+    let (past, future) = retain(&dir);
+    assert_eq!(past, 50);
+    assert!(future > 20, "only the excess goes, but {future} of 150 are left");
+}
+
+#[test]
+fn a_few_postdated_events_outlive_the_oldest() {
+    let dir = imported(&[(10, now() + YEAR), (150, now() - YEAR)]);
+    assert_eq!(retain(&dir).1, 10);
+}
+
+#[test]
+fn dry_run_counts_postdated_events_once_when_new_events_go_too() {
+    let dir = imported(&[(40, now() + YEAR), (150, now() - 300)]);
+    let (past, future) = retain(&dir);
+    assert!(past < 150 && future == 0, "{past} and {future} are left");
+}

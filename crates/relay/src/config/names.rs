@@ -1,0 +1,48 @@
+//! Names that are no settings: those that a release had, and misspelt ones.
+
+use zeolite_settings::Setting;
+
+/// What became of a setting that a release had.
+pub(super) enum Successor {
+    /// Its value goes to this setting.
+    Renamed(&'static str),
+    /// Its value is ignored.
+    None { why: &'static str },
+}
+
+const FED_FROM_THE_STORE: Successor =
+    Successor::None { why: "a client that lags is fed from the store, up to live.lag_events_max" };
+
+/// Settings that are accepted with a warning. An entry is never removed.
+pub(super) const RETIRED: [(&str, Successor); 5] = [
+    ("auth.gated_kinds", Successor::Renamed("auth.private_kinds")),
+    ("auth.keepers", Successor::Renamed("auth.privileged_pubkeys")),
+    ("live.recent_bytes_max", FED_FROM_THE_STORE),
+    ("live.recent_events_max", FED_FROM_THE_STORE),
+    ("store.mapped_bytes_max", Successor::None { why: "the system decides what stays in memory" }),
+];
+
+/// The beginnings of the keys that remove data. A user who follows a wrong hint must lose nothing.
+const REMOVING: [&str; 4] =
+    ["store.events_bytes_max", "store.archive_age_s_max", "retention.", "cluster.stream_bytes_max"];
+
+/// Unknown names that are at least so similar to a setting's are taken for a typing error.
+const SIMILARITY_MIN: f64 = 0.8;
+
+/// Names the setting that was probably meant: one with a similar name, in whatever table. If that
+/// one removes data, the next best would mislead, so the hint points to the list of all.
+pub(super) fn hint(name: &str, settings: &[Setting<'_>]) -> String {
+    let name = name.rsplit('.').next().unwrap_or(name);
+    let ranked = settings.iter().map(|setting| (strsim::jaro(name, setting.name), &setting.key));
+    // Of equal ones the first: `listen` before `metrics.listen`.
+    match ranked.rev().max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+        Some((SIMILARITY_MIN.., meant)) if !removes_data(meant) => {
+            format!("; did you mean {meant}?")
+        }
+        _ => "; `zeolite-relay config --example` explains every setting".to_owned(),
+    }
+}
+
+fn removes_data(key: &str) -> bool {
+    REMOVING.iter().any(|beginning| key.starts_with(beginning))
+}
