@@ -38,7 +38,11 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
         remove(config, retention, &mut done)?
     };
     bar.finish_and_clear();
-    let text = if args.json { to_json(&report, args) } else { render(&report, retention, args) };
+    let text = if args.json {
+        to_json(&report, retention, args)
+    } else {
+        render(&report, retention, args)
+    };
     terminal::print(text)?;
     Ok(if report.is_cut_short { Exit::Interrupted } else { Exit::Done })
 }
@@ -69,6 +73,16 @@ fn remove(
     Ok(report)
 }
 
+/// What the store would still have to lose to fit `store.events_bytes_max` if every event were gone
+/// that may go.
+fn kept_excess_bytes(report: &Report, retention: &Retention) -> u64 {
+    let Some(exempt_bytes) = report.exempt_bytes else { return 0 };
+    let too_old_bytes = report.rules.iter().map(|share| share.bytes).sum();
+    let stored_bytes = report.stored_bytes.saturating_sub(too_old_bytes);
+    let removable_bytes = stored_bytes.saturating_sub(exempt_bytes);
+    retention.excess_bytes(stored_bytes).saturating_sub(removable_bytes)
+}
+
 fn render(report: &Report, retention: &Retention, args: &RetentionArgs) -> String {
     let total = report.total();
     let done = if args.dry_run { "would be removed" } else { "removed" };
@@ -92,13 +106,17 @@ fn render(report: &Report, retention: &Retention, args: &RetentionArgs) -> Strin
     if let Some(exempt) = report.exempt_bytes {
         lines.push(format!("{exempt:>12} bytes of them by events that are kept whatever the size"));
     }
+    let kept = kept_excess_bytes(report, retention);
+    if kept > 0 {
+        lines.push(format!("{kept:>12} bytes are too much and stay: the rules keep them"));
+    }
     if report.is_cut_short {
         lines.push("interrupted: what is counted above is done; run it again for the rest".into());
     }
     lines.join("\n")
 }
 
-fn to_json(report: &Report, args: &RetentionArgs) -> String {
+fn to_json(report: &Report, retention: &Retention, args: &RetentionArgs) -> String {
     let rules: Vec<_> = (report.rules.iter().zip(1..))
         .map(|(share, rule)| json!({"rule": rule, "events": share.events, "bytes": share.bytes}))
         .collect();
@@ -109,6 +127,7 @@ fn to_json(report: &Report, args: &RetentionArgs) -> String {
         "archive": {"events": report.archive.events, "bytes": report.archive.bytes},
         "stored_bytes": report.stored_bytes,
         "exempt_bytes": report.exempt_bytes,
+        "kept_excess_bytes": kept_excess_bytes(report, retention),
         "interrupted": report.is_cut_short,
     })
     .to_string()

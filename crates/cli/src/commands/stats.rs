@@ -28,6 +28,8 @@ fn render(stats: &Stats, exempt_bytes: Option<u64>) -> String {
         format!("head.bytes {}", stats.head_bytes),
         format!("index.runs {}", stats.index_runs),
         format!("index.removed_events {}", stats.removed_events),
+        // The same figure under the name that scripts of store format 3 read.
+        format!("graveyard.events {}", stats.removed_events),
         format!("archived.events {}", stats.archived_events),
         format!("stored.bytes {}", stats.stored_bytes),
         format!("file.bytes {}", stats.file_bytes),

@@ -14,6 +14,7 @@ mod failing_disk;
 mod import;
 mod limits;
 mod logs;
+mod old_outputs;
 mod postdated;
 mod reload;
 mod remote;

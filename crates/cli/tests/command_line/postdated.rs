@@ -30,11 +30,11 @@ fn retain(dir: &TestDir) -> (usize, usize) {
     let foretold = dir.ok(&format!("retention --json --dry-run {SETTINGS}")).json();
     let done = dir.ok(&format!("retention --json {SETTINGS}")).json();
     assert_eq!(foretold["size"], done["size"]);
-    let left_bytes =
-        done["stored_bytes"].as_u64().unwrap() - done["size"]["bytes"].as_u64().unwrap();
+    let left_bytes = done["stored_bytes"].as_u64().expect("a number")
+        - done["size"]["bytes"].as_u64().expect("a number");
     assert!(left_bytes <= 1 << 20, "{done}");
     let left = dir.ok("export --db store").json_lines();
-    let is_past = |event: &&Value| event["created_at"].as_u64().unwrap() <= now();
+    let is_past = |event: &&Value| event["created_at"].as_u64().expect("a number") <= now();
     let past = left.iter().filter(is_past).count();
     (past, left.len() - past)
 }

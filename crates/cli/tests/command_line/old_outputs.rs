@@ -1,0 +1,43 @@
+//! Figures that scripts read under the names of the first release.
+
+use zeolite_testkit::{Factory, TestDir};
+
+use crate::support::{TIME, test_dir};
+
+/// A store with notes of two authors: 1.5 MB of the first, and a tenth of that of the second.
+fn imported(factory: &mut Factory) -> TestDir {
+    let dir = test_dir();
+    let notes: Vec<_> = (0..165)
+        .map(|at| factory.draft(usize::from(at >= 150)).at(TIME + at).padded_to(10_000).build())
+        .collect();
+    dir.write_lines("notes.ndjson", &notes);
+    dir.ok("import notes.ndjson --db store");
+    dir
+}
+
+#[test]
+fn kept_excess_bytes_is_what_the_rules_keep_beyond_the_size() {
+    let mut factory = Factory::new(1);
+    let dir = imported(&mut factory);
+    let line =
+        "retention --dry-run --db store --config rules.toml --set store.events_bytes_max=1MiB";
+    dir.write("rules.toml", format!("[[retention]]\nauthors = [\"{}\"]", factory.pubkey(1)));
+    assert_eq!(dir.ok(&format!("{line} --json")).json()["kept_excess_bytes"], 0);
+
+    dir.write("rules.toml", format!("[[retention]]\nauthors = [\"{}\"]", factory.pubkey(0)));
+    let report = dir.ok(&format!("{line} --json")).json();
+    // A pass aims at fifteen sixteenths of the size.
+    let excess = report["exempt_bytes"].as_u64().unwrap() - (15 << 16);
+    assert_eq!(report["kept_excess_bytes"], excess);
+    assert_eq!(dir.ok(line).count("bytes are too much and stay: the rules keep them"), excess);
+}
+
+#[test]
+fn graveyard_events_counts_removed_events_that_are_still_indexed() {
+    let mut factory = Factory::new(1);
+    let dir = imported(&mut factory);
+    let has_line = |line: &str| dir.ok("stats --db store").stdout.lines().any(|it| it == line);
+    assert!(has_line("graveyard.events 0"));
+    dir.ok(&format!("delete --db store {{\"until\":{}}}", TIME + 2));
+    assert!(has_line("graveyard.events 3"));
+}
