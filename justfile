@@ -32,6 +32,15 @@ ci:
 release *ARCHS:
     scripts/deploy/release.sh {{ARCHS}}
 
+# The Rust API of the library crates against a release; installs cargo-semver-checks if it is missing
+check-api RELEASE="22e9b1c":
+    cargo semver-checks --version || cargo install --locked cargo-semver-checks
+    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
+
+# Record for the tests what the programs of a release offer: `just freeze-release 22e9b1c target/release`
+freeze-release COMMIT PROGRAMS:
+    cargo run -p zeolite-cli --example freeze-release -- {{COMMIT}} {{PROGRAMS}}
+
 # Relays against each other
 # ------------------------
 # strfry takes part when it is on PATH or in STRFRY_BIN.
@@ -151,3 +160,40 @@ check-page:
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm. Browsers: `just check-clients chromium firefox`
 check-clients *CLIENTS:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay {{CLIENTS}}
+
+# Names that a release had
+# ------------------------
+
+[private]
+build-relay: build-programs
+[private]
+bench-all *ARGS: (bench "all" ARGS)
+[private]
+bench-churn: (bench "churn")
+[private]
+bench-conns: (bench "connections")
+[private]
+bench-fanout: (bench "fanout")
+[private]
+bench-import: (bench "transfer")
+[private]
+bench-ingest: (bench "ingest")
+[private]
+bench-pairs: (bench-sync "1000000")
+[private]
+bench-query: (bench "query")
+[private]
+bench-slow: (bench "slow")
+[private]
+bench-sockets: (bench "fanout" "ingest" "query" "connections" "slow")
+[private]
+bench-schnorr: bench-bip340
+[private]
+differential-schnorr: differential-bip340
+[private]
+fuzz-schnorr: fuzz-bip340
+[private]
+check-nostr-tools: (check-clients "nostr-tools")
+[private]
+bench-report DIR: build-programs
+    target/release/zeolite-bench report {{DIR}}
