@@ -1,0 +1,49 @@
+//! Writes the folder of a release beside this file, from the programs that were built from its
+//! commit: `just freeze-release COMMIT DIR_OF_PROGRAMS`.
+
+mod observe;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, bail, ensure};
+use zeolite_testkit::CommandOutput;
+
+use crate::observe::Programs;
+
+fn main() -> anyhow::Result<()> {
+    let [commit, dir] = &std::env::args().skip(1).collect::<Vec<_>>()[..] else {
+        bail!("usage: freeze-release COMMIT DIR_OF_PROGRAMS");
+    };
+    let programs =
+        Programs { relay: program(dir, "zeolite-relay")?, mirror: program(dir, "zeolite-mirror")? };
+    let justfile =
+        CommandOutput::of(Command::new("git").args(["show", &format!("{commit}:justfile")]));
+    ensure!(justfile.code == 0, "read the justfile of {commit}: {}", justfile.stderr);
+
+    let interface = observe::interface(programs, &justfile.stdout);
+    let mut files = vec![
+        ("interface.txt", interface.into_iter().map(|line| line + "\n").collect()),
+        ("default.toml", programs.dir().ok("config").stdout),
+        ("full.toml", observe::settings::full_configuration(programs)),
+    ];
+    let example = programs.dir().run("config --example");
+    if example.code == 0 {
+        files.push(("example.toml", example.stdout));
+    }
+
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/frozen").join(commit);
+    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    for (name, text) in files {
+        fs::write(folder.join(name), text).with_context(|| format!("write {name}"))?;
+    }
+    Ok(())
+}
+
+/// The path is absolute, since the programs run in other directories.
+fn program(dir: &str, name: &str) -> anyhow::Result<&'static str> {
+    let path = Path::new(dir).join(name).canonicalize();
+    let path = path.with_context(|| format!("find {name} in {dir}"))?;
+    Ok(path.to_str().context("the path is not UTF-8")?.to_owned().leak())
+}

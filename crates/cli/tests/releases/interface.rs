@@ -1,0 +1,68 @@
+//! Nothing that a release offered vanishes.
+
+use std::collections::BTreeSet;
+
+use crate::{TODAY, observe, read, releases};
+
+const JUSTFILE: &str = include_str!("../../../../justfile");
+const CHANGELOG: &str = include_str!("../../../../CHANGELOG.md");
+
+/// The only release that has lost anything.
+const FIRST_RELEASE: &str = "a30e3b8";
+
+/// Something that [`FIRST_RELEASE`] had and that stays gone.
+struct Gone {
+    /// The end of its lines in `interface.txt`.
+    ending: &'static str,
+    /// One row of a table in `CHANGELOG.md` has these two.
+    name: &'static str,
+    replacement: &'static str,
+}
+
+const fn gone(ending: &'static str, name: &'static str, replacement: &'static str) -> Gone {
+    Gone { ending, name, replacement }
+}
+
+const GONE: &[Gone] = &[
+    gone("method createrole", "`createrole`", "`allowpubkey`"),
+    gone("admin createrole: 0", "`createrole`", "`allowpubkey`"),
+    gone("method editrole", "`editrole`", "`allowpubkey`"),
+    gone("admin editrole: 0", "`editrole`", "`allowpubkey`"),
+    gone("method deleterole", "`deleterole`", "`unallowpubkey`"),
+    gone("admin deleterole: 0", "`deleterole`", "`unallowpubkey`"),
+    gone("method assignrole", "`assignrole`", "`allowpubkey`"),
+    gone("method unassignrole", "`unassignrole`", "`unallowpubkey`"),
+    gone("NIP-11: .self", "`self`", "`pubkey`"),
+    gone(" quantile", "`quantile`", "`histogram_quantile("),
+    gone(" summary", "type `summary`", "`histogram`"),
+];
+
+#[test]
+fn nothing_that_a_release_offered_has_vanished() {
+    let today = observe::interface(TODAY, JUSTFILE);
+    let mut vanished = Vec::new();
+    let mut unused: BTreeSet<_> = GONE.iter().map(|gone| gone.ending).collect();
+    for release in releases() {
+        let name = release.file_name().unwrap().display();
+        let lines = read(&release.join("interface.txt"));
+        for line in lines.lines().filter(|line| !today.contains(*line)) {
+            match GONE.iter().find(|gone| line.ends_with(gone.ending)) {
+                Some(gone) if release.ends_with(FIRST_RELEASE) => _ = unused.remove(gone.ending),
+                _ => vanished.push(format!("{name}: {line}")),
+            }
+        }
+    }
+    assert!(vanished.is_empty(), "bring these back:\n{}", vanished.join("\n"));
+    assert!(unused.is_empty(), "these are not gone; remove the exceptions: {unused:?}");
+}
+
+#[test]
+fn changelog_names_what_is_gone_with_its_replacement() {
+    for Gone { name, replacement, .. } in GONE {
+        let is_named = CHANGELOG.lines().any(|row| match row.split_once(" | ") {
+            Some((gone, instead)) => gone.contains(name) && instead.contains(replacement),
+            None => false,
+        });
+        assert!(is_named, "CHANGELOG.md has no row with {name} and {replacement}");
+    }
+}

@@ -1,0 +1,106 @@
+//! Lists what a pair of programs offers to scripts, by running them. The same code observes a
+//! release when it is frozen, and today's programs in the test.
+//!
+//! The list has one line for each thing, without values that differ from run to run.
+
+mod commands;
+mod help;
+mod running;
+pub(crate) mod settings;
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::Value;
+use zeolite_testkit::TestDir;
+
+/// NIP-19's example of a secret key. Its public key is the administrator in the samples.
+const SECRET: &str = "67dea2ed018072d675f5415ecfaed7d2597555e202d85b3d65ea4e58d2d92ffa";
+
+const ACCEPT_ALL: &str = r#"while read -r line; do
+  id=${line#*\"id\":\"}
+  echo "{\"id\":\"${id%%\"*}\",\"action\":\"accept\"}"
+done
+"#;
+
+/// The absolute paths of the programs.
+#[derive(Clone, Copy)]
+pub(crate) struct Programs {
+    pub relay: &'static str,
+    pub mirror: &'static str,
+}
+
+impl Programs {
+    /// A directory with the files that the samples name.
+    pub(crate) fn dir(self) -> TestDir {
+        let dir = TestDir::new(self.relay);
+        let tls = rcgen::generate_simple_self_signed(["localhost".to_owned()]);
+        let tls = tls.expect("a certificate can be made");
+        let nats_seed = nkeys::KeyPair::new_user().seed().expect("a new key has a seed");
+        for (name, text) in [
+            ("policy.sh", ACCEPT_ALL),
+            ("secret.key", SECRET),
+            ("nats.key", &nats_seed),
+            ("certificate.pem", &tls.cert.pem()),
+            ("key.pem", &tls.signing_key.serialize_pem()),
+        ] {
+            dir.write(name, text);
+            let private = std::fs::Permissions::from_mode(0o600);
+            std::fs::set_permissions(dir.path(name), private).expect("the file is ours");
+        }
+        dir
+    }
+}
+
+#[derive(Default)]
+struct Interface(BTreeSet<String>);
+
+impl Interface {
+    fn add(&mut self, line: String) {
+        self.0.insert(line);
+    }
+
+    /// Adds the path of each member, at any depth: `.rules[].events`.
+    fn add_members(&mut self, source: &str, path: &str, value: &Value) {
+        match value {
+            Value::Object(members) => {
+                for (name, member) in members {
+                    let path = format!("{path}.{name}");
+                    self.add(format!("member {source}: {path}"));
+                    self.add_members(source, &path, member);
+                }
+            }
+            Value::Array(entries) => {
+                for entry in entries {
+                    self.add_members(source, &format!("{path}[]"), entry);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+pub(crate) fn interface(programs: Programs, justfile: &str) -> BTreeSet<String> {
+    let mut interface = Interface::default();
+    help::observe(programs, &mut interface);
+    settings::observe(programs, &mut interface);
+    commands::observe(programs, &mut interface);
+    running::observe(programs, &mut interface);
+    for name in justfile.lines().filter_map(recipe_name) {
+        interface.add(format!("recipe {name}"));
+    }
+    interface.0
+}
+
+/// Read from the text, since the tests do not need `just`. Bodies are indented, and comments and
+/// attributes begin with a sign.
+fn recipe_name(line: &str) -> Option<&str> {
+    if !line.starts_with(|c: char| c.is_ascii_lowercase()) {
+        return None;
+    }
+    match line.strip_prefix("alias ") {
+        Some(alias) => alias.split(' ').next(),
+        None if line.contains(":=") => None,
+        None => line.split([' ', ':']).next(),
+    }
+}

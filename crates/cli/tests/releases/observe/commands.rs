@@ -1,0 +1,92 @@
+//! Exit codes and outputs of commands that end by themselves.
+
+use serde_json::Value;
+use zeolite_testkit::{CommandOutput, Factory};
+
+use super::{Interface, Programs};
+
+/// They run in this order on one store.
+const LINES: &[&str] = &[
+    "stats",
+    "import notes.ndjson",
+    "import notes.ndjson --no-verify --policy",
+    "import broken.ndjson",
+    "import broken.ndjson --strict",
+    "import missing.ndjson",
+    "export",
+    "export --order newest",
+    "export --order stored --out all.ndjson.zst",
+    "export --archived",
+    "export --salvage",
+    "import all.ndjson.zst --protected",
+    "scan {}",
+    "scan {} --count",
+    "scan {} --explain",
+    "scan {\"kind\":1}",
+    "delete {\"kinds\":[7]} --dry-run",
+    "delete {\"kinds\":[7]}",
+    "delete {}",
+    "delete",
+    "retention",
+    "retention --config rules.toml --dry-run",
+    "retention --config rules.toml --dry-run --json",
+    "retention --config rules.toml --json",
+    "stats --config rules.toml",
+    "check",
+    "compact compacted",
+    "backup copy",
+    "backup copy",
+    "reload",
+    "config --set no.such=1",
+    "config --config missing.toml",
+    "manuals share",
+];
+
+const RULES: &str =
+    "store.events_bytes_max = \"1 GiB\"\n[[retention]]\nkinds = [6]\nage_s_max = 60";
+
+pub(super) fn observe(programs: Programs, interface: &mut Interface) {
+    let dir = programs.dir();
+    let mut factory = Factory::new(1);
+    dir.write_lines("notes.ndjson", &[1, 6, 7].map(|kind| factory.draft(0).kind(kind).build()));
+    dir.write("broken.ndjson", "{}\n");
+    dir.write("rules.toml", RULES);
+    for line in LINES {
+        let output = dir.run(line);
+        let is_unknown = ["unexpected argument", "unrecognized subcommand"];
+        if !is_unknown.iter().any(|error| output.stderr.contains(error)) {
+            add_output(&format!("zeolite-relay {line}"), &output, interface);
+            add_figures(line, &output, interface);
+        }
+    }
+}
+
+/// Adds the exit code, and the members of the lines that are JSON.
+pub(super) fn add_output(command: &str, output: &CommandOutput, interface: &mut Interface) {
+    interface.add(format!("exit {command}: {}", output.code));
+    for value in output.stdout.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+        interface.add_members(command, "", &value);
+    }
+}
+
+/// Adds the names of the figures in a text. `stats` prints a name before its number, and the other
+/// commands print it behind.
+fn add_figures(line: &str, output: &CommandOutput, interface: &mut Interface) {
+    let command = line.split(' ').next().unwrap_or(line);
+    if output.code != 0 {
+        return;
+    }
+    for text in output.stdout.lines().chain(output.stderr.lines()) {
+        let Some((first, rest)) = text.trim().split_once(' ') else { continue };
+        if command == "stats" {
+            // Which tables there are belongs to the format of the store.
+            let name = match first.split('.').collect::<Vec<_>>()[..] {
+                ["table", _, figure] => format!("table.NAME.{figure}"),
+                _ => first.to_owned(),
+            };
+            interface.add(format!("figure stats: {name}"));
+        } else if first.parse::<u64>().is_ok() && !rest.contains(|c: char| c.is_ascii_digit()) {
+            interface.add(format!("figure {command}: {rest}"));
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Commands, flags and exit codes, as `--help` names them.
+
+use zeolite_testkit::{CommandOutput, TestDir};
+
+use super::{Interface, Programs};
+
+pub(super) fn observe(programs: Programs, interface: &mut Interface) {
+    let dir = TestDir::new(programs.relay);
+    for (name, program) in [("zeolite-relay", programs.relay), ("zeolite-mirror", programs.mirror)]
+    {
+        let help = CommandOutput::of(&mut dir.command_of(program, "--help")).stdout;
+        add_flags(name, &help, interface);
+        for code in first_words(&help, "Exit codes:") {
+            interface.add(format!("exit-code {name} {code}"));
+        }
+        for command in first_words(&help, "Commands:") {
+            interface.add(format!("command {name} {command}"));
+            let mut help = dir.command_of(program, &format!("{command} --help"));
+            let help = CommandOutput::of(&mut help).stdout;
+            add_flags(&format!("{name} {command}"), &help, interface);
+        }
+    }
+}
+
+/// The first word of each entry below a heading. Further lines of an entry are indented deeper.
+fn first_words<'a>(help: &'a str, heading: &'a str) -> impl Iterator<Item = &'a str> {
+    let section = help.lines().skip_while(move |line| *line != heading).skip(1);
+    let entries = section.map_while(|line| line.strip_prefix("  "));
+    entries.filter_map(|entry| entry.split(' ').next()).filter(|word| !word.is_empty())
+}
+
+/// A flag stands at the start of a line, as `  -h, --help` or `      --db <DIR>`.
+fn add_flags(command: &str, help: &str, interface: &mut Interface) {
+    for line in help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"))
+    {
+        for word in line.split_whitespace().take_while(|word| word.starts_with('-')) {
+            let flag = word.split([',', '[', '=']).next().unwrap_or(word);
+            interface.add(format!("flag {command} {flag}"));
+        }
+    }
+}

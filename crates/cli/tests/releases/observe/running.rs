@@ -1,0 +1,177 @@
+//! A running relay and a running mirror: routes, metrics, NIP-11, NIP-86 and the mirror's reports.
+
+use serde_json::Value;
+use zeolite_testkit::{
+    CommandOutput, Factory, RelayEndpoint, RelayProcess, TestDir, eventually, exchange, id_of,
+};
+
+use super::commands::add_output;
+use super::settings::{SAMPLES, aimed_at, known_part};
+use super::{Interface, Programs, SECRET};
+
+/// A server does not list its routes, so these are tried: a request line, and its headers.
+const REQUESTS: &[(&str, &str)] = &[
+    ("GET /", "Accept: text/html"),
+    ("HEAD /", "Accept: text/html"),
+    ("GET /", "Accept: application/nostr+json"),
+    ("HEAD /", "Accept: application/nostr+json"),
+    ("OPTIONS /", "Accept: */*"),
+    ("POST /", "Content-Type: application/nostr+json+rpc"),
+    ("GET /health", "Accept: */*"),
+    ("HEAD /health", "Accept: */*"),
+    ("GET /metrics", "Accept: */*"),
+    ("HEAD /metrics", "Accept: */*"),
+];
+
+/// Labels whose values are no names.
+const OPEN_LABELS: [&str; 4] = ["le", "quantile", "version", "mirror"];
+
+pub(super) fn observe(programs: Programs, interface: &mut Interface) {
+    let dir = programs.dir();
+    let upstream = dir.serve("upstream");
+    dir.write("relay.toml", aimed_at(&known_part(&dir, SAMPLES), upstream.addr));
+    let mut relay = dir.serve("db --config relay.toml");
+
+    // Lists and histograms must not be empty. The client stays, so that it is listed too.
+    let mut factory = Factory::new(1);
+    let note = factory.draft(0).with_id_prefix("0");
+    let report = factory.draft(1).kind(1984).tag(&["e", &id_of(&note), "spam"]);
+    let report = report.tag(&["p", note["pubkey"].as_str().expect("a key")]).with_id_prefix("0");
+    let mut client = relay.client();
+    client.publish_all(&[note, report]);
+
+    observe_mirror(programs, &dir, &relay, interface);
+    observe_methods(&dir, &relay, &mut factory, interface);
+    add_routes("zeolite-relay", &relay, interface);
+    interface.add_members("NIP-11", "", &relay.document());
+    let health = body(&relay.get("/health", "")).trim().to_owned();
+    interface.add(format!("text zeolite-relay /health: {health}"));
+    eventually("the series of retention exist", || {
+        relay.find_metric("zeolite_retention_removed_total{rule=\"archive\"}").is_some()
+    });
+    add_metrics("zeolite-relay", &relay, interface);
+    drop(client);
+    add_exit_at("TERM", "zeolite-relay", &mut relay, interface);
+}
+
+fn observe_mirror(
+    programs: Programs,
+    dir: &TestDir,
+    relay: &RelayEndpoint,
+    interface: &mut Interface,
+) {
+    for flags in [
+        "--once",
+        "--dry-run --dir both",
+        "--once --dir up --mode negentropy",
+        "--once --dir down --mode req --since 1000 --until 1d",
+        "--once --mode auto --filter {\"kinds\":[1]}",
+        "--once --filter {\"kind\":1}",
+    ] {
+        let line = format!("--from {} --db copy --json {flags}", relay.url);
+        let output = CommandOutput::of(&mut dir.command_of(programs.mirror, &line));
+        // Its JSON is left out: whether a short run reports progress is a matter of time.
+        interface.add(format!("exit zeolite-mirror {flags}: {}", output.code));
+    }
+
+    let mut command = dir.command_of("sh", "-c");
+    command.args(["exec \"$0\" \"$@\" > reports.ndjson", programs.mirror, "--from", &relay.url]);
+    command.args("--db live --json --listen 127.0.0.1:0 --set log=debug".split(' '));
+    let mut mirror = RelayProcess::start(&mut command);
+    let reports = || std::fs::read_to_string(dir.path("reports.ndjson")).expect("it is written");
+    eventually("the mirror is live", || reports().contains("\"phase\":\"live\""));
+    add_routes("zeolite-mirror", &mirror, interface);
+    add_metrics("zeolite-mirror", &mirror, interface);
+    add_exit_at("INT", "zeolite-mirror", &mut mirror, interface);
+    for line in reports().lines() {
+        let report: Value = serde_json::from_str(line).expect("a report is JSON");
+        let kind = report["type"].as_str().expect("a report has a type");
+        interface.add_members(&format!("zeolite-mirror --json {kind}"), "", &report);
+    }
+}
+
+/// Calls every method that the relay names. Those that list come last, when there is something to
+/// list.
+fn observe_methods(
+    dir: &TestDir,
+    relay: &RelayEndpoint,
+    factory: &mut Factory,
+    interface: &mut Interface,
+) {
+    let call = |words: &str| {
+        let mut command = dir.command(&format!("admin --url {} {words}", relay.url));
+        CommandOutput::of(command.env("ZEOLITE_ADMIN_KEY", SECRET))
+    };
+    let supported = call("supportedmethods").json_lines();
+    let mut methods: Vec<_> = supported.iter().filter_map(Value::as_str).collect();
+    methods.sort_by_key(|method| method.starts_with("list"));
+    for (number, method) in methods.into_iter().enumerate() {
+        interface.add(format!("method {method}"));
+        // Each has a subject of its own, so that none undoes another.
+        let hex = factory.pubkey(2 + number);
+        let params = match method {
+            _ if method.starts_with("list") => String::new(),
+            _ if method.ends_with("pubkey") || method.ends_with("event") => format!("{hex} why"),
+            _ if method.ends_with("kind") => format!("{}", 100 + number),
+            _ if method.ends_with("ip") => format!("192.0.2.{number} why"),
+            _ if method.ends_with("role") => "id label description 1 1".to_owned(),
+            _ => "https://relay.example/text".to_owned(),
+        };
+        let output = call(&format!("{method} {params}"));
+        if output.code == 0 {
+            add_output(&format!("zeolite-relay admin {method}"), &output, interface);
+        }
+    }
+}
+
+fn add_routes(program: &str, server: &RelayEndpoint, interface: &mut Interface) {
+    let upgrade = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==";
+    for (request, headers) in REQUESTS.iter().chain(&[("GET /", upgrade)]) {
+        let text = format!("{request} HTTP/1.1\r\nHost: x\r\n{headers}\r\n\r\n");
+        let head = exchange(&mut server.raw(), text);
+        let status = head.split(' ').nth(1).expect("a status");
+        let media_type = head.lines().find_map(|line| line.strip_prefix("content-type: "));
+        let media_type = media_type.and_then(|it| it.split(';').next()).unwrap_or("no body");
+        let header = headers.lines().next().unwrap_or_default();
+        if !matches!(status, "404" | "405") {
+            interface.add(format!("route {program} {request} ({header}): {status} {media_type}"));
+        }
+    }
+    if let Ok(health) = serde_json::from_str(body(&server.get("/health", ""))) {
+        interface.add_members(&format!("{program} /health"), "", &health);
+    }
+}
+
+fn add_metrics(program: &str, server: &RelayEndpoint, interface: &mut Interface) {
+    eventually("the series of mirrors exist", || {
+        server.get("/metrics", "").contains("\nzeolite_mirror_events_total{")
+    });
+    for line in body(&server.get("/metrics", "")).lines() {
+        if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+            interface.add(format!("metric-type {program} {name_and_type}"));
+        } else if let Some((series, _)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) {
+            interface.add(format!("metric {program} {}", without_open_values(series)));
+        }
+    }
+}
+
+/// `name{a="x",le="1"}` becomes `name a="x" le`.
+fn without_open_values(series: &str) -> String {
+    let parts = series.trim_end_matches('}').split(['{', ',']);
+    let parts = parts.map(|part| match part.split_once('=') {
+        Some((label, _)) if OPEN_LABELS.contains(&label) => label,
+        _ => part,
+    });
+    parts.collect::<Vec<_>>().join(" ")
+}
+
+fn add_exit_at(signal: &str, program: &str, process: &mut RelayProcess, interface: &mut Interface) {
+    process.signal(signal);
+    let code = process.wait().code().expect("the program handles the signal");
+    interface.add(format!("exit {program} at SIG{signal}: {code}"));
+}
+
+fn body(answer: &str) -> &str {
+    answer.split_once("\r\n\r\n").expect("an answer of HTTP").1
+}
