@@ -16,6 +16,7 @@ mod limits;
 mod logs;
 mod old_outputs;
 mod postdated;
+mod released_stores;
 mod reload;
 mod remote;
 mod retention;

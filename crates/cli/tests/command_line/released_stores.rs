@@ -1,0 +1,266 @@
+//! Stores that the released programs wrote, one for each format. `just freeze-store` makes one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rand::RngExt;
+use serde_json::{Value, json};
+use zeolite_store::{FORMAT_VERSION, format_of};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, id_of, ids_of, oracle_matches, run_seeds};
+
+use crate::support::{TIME, sorted, test_dir};
+
+const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
+
+/// A directory with `store` and the lists of its events.
+pub(crate) fn released(format: u32) -> TestDir {
+    let dir = test_dir();
+    let path =
+        format!("{}/../store/tests/released/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+    let file = File::open(path).expect("each format has a store: see CONTRIBUTING.md");
+    let mut archive = tar::Archive::new(zstd::Decoder::new(file).expect("zstd"));
+    archive.unpack(dir.path("")).expect("an archive");
+    assert_eq!(format_in(&dir, "store"), format);
+    dir
+}
+
+fn format_in(dir: &TestDir, db: &str) -> u32 {
+    format_of(&dir.path(db)).expect("the store is sound").expect("there is a store")
+}
+
+fn lines(dir: &TestDir, name: &str) -> Vec<String> {
+    fs::read_to_string(dir.path(name)).expect("a list").lines().map(str::to_owned).collect()
+}
+
+fn events(dir: &TestDir, name: &str) -> Vec<Value> {
+    lines(dir, name).iter().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+}
+
+/// The content of all files below a directory, but for the locks.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else if !path.ends_with("lock.mdb") && !path.ends_with("zeolite.lock") {
+            found.insert(path.clone(), fs::read(path).expect("a file"));
+        }
+    }
+    found
+}
+
+/// The store has what the release exported from it, and no damage.
+#[track_caller]
+fn assert_whole(dir: &TestDir, db: &str) {
+    assert_eq!(dir.export(db), lines(dir, "exported.ndjson"));
+    assert_eq!(dir.export(&format!("{db} --archived")), lines(dir, "archived.ndjson"));
+    let check = dir.ok(&format!("check --db {db}"));
+    assert_eq!(check.count("events"), lines(dir, "exported.ndjson").len() as u64);
+    assert!(check.count("timeline entries") > 0, "{check:?}");
+}
+
+/// Each index finds what a naive search finds.
+#[track_caller]
+fn assert_indexed(dir: &TestDir) {
+    let stored = events(dir, "exported.ndjson");
+    let author = &stored[0]["pubkey"];
+    for filter in [
+        json!({ "since": TIME + 5, "until": TIME + 205 }),
+        json!({ "ids": ids_of(&events(dir, "sent.ndjson")) }),
+        json!({ "kinds": [0, 7, 1059, 30_023] }),
+        json!({ "authors": [author] }),
+        json!({ "authors": [author], "kinds": [1] }),
+        json!({ "#p": [author] }),
+        json!({ "#t": ["nostr"] }),
+    ] {
+        let found = dir.ok(&format!("scan --db store {filter}")).json_lines();
+        let expected = ids_of(stored.iter().filter(|event| oracle_matches(event, &filter)));
+        assert!(!expected.is_empty() && found.len() == expected.len(), "{filter}");
+        assert_eq!(ids_of(&found), expected, "{filter}");
+    }
+}
+
+fn figure(stats: &CommandOutput, name: &str) -> usize {
+    let mut values =
+        stats.stdout.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    values.next().expect("stats has it").parse().expect("a number")
+}
+
+#[test]
+fn commands_that_read_work_on_every_format_and_change_nothing() {
+    let empty = test_dir();
+    let upstream = empty.serve("store");
+    for format in 1..=FORMAT_VERSION {
+        let dir = released(format);
+        let before = files(&dir.path("store"));
+        let stored = events(&dir, "exported.ndjson");
+        assert_whole(&dir, "store");
+        assert_indexed(&dir);
+        let stats = dir.ok("stats --db store");
+        assert_eq!(figure(&stats, "events"), stored.len());
+        assert!(figure(&stats, "indexed_through") < figure(&stats, "last_seq"), "{format}");
+        assert_eq!(figure(&stats, "archived.events") > 0, format >= 3);
+        let deletion = dir.ok("delete --dry-run --db store {}");
+        assert_eq!(deletion.count("events would be removed"), stored.len() as u64);
+        dir.ok("retention --dry-run --db store --set store.events_bytes_max=1GiB");
+        let salvaged = dir.export("store --salvage");
+        assert_eq!(sorted(salvaged), sorted(lines(&dir, "exported.ndjson")));
+        let line = format!("--from {} --db store --dir both --dry-run --json", upstream.url);
+        let mirror = CommandOutput::of(&mut dir.command_of(MIRROR, &line));
+        assert_eq!(
+            (mirror.code, &mirror.json()["offered_up"]),
+            (0, &json!(stored.len())),
+            "{mirror:?}"
+        );
+        dir.ok("backup --db store backup");
+        // A store of today's format is brought into order before it is compacted.
+        if format < FORMAT_VERSION {
+            dir.ok("compact --db store compact");
+            assert_eq!(format_in(&dir, "compact"), format);
+            assert_whole(&dir, "compact");
+        }
+        assert_eq!(format_in(&dir, "backup"), format);
+        assert_whole(&dir, "backup");
+        assert!(files(&dir.path("store")) == before, "format {format} was changed");
+    }
+}
+
+#[test]
+fn conversion_is_announced_once_and_keeps_everything() {
+    for format in 1..=FORMAT_VERSION {
+        let dir = released(format);
+        let said = dir.ok("import --db store").stderr;
+        let first = said.lines().next().expect("a summary");
+        let is_announced = first.contains(&format!("from format {format} to format"));
+        assert_eq!(is_announced && first.contains("To go back"), format < FORMAT_VERSION, "{said}");
+        assert_eq!(format_in(&dir, "store"), FORMAT_VERSION);
+        assert_whole(&dir, "store");
+        assert_indexed(&dir);
+        assert!(!dir.ok("import --db store").stderr.contains("format"));
+    }
+}
+
+#[test]
+fn relay_on_a_released_store_obeys_its_tombstones_and_bans() {
+    for format in 1..=FORMAT_VERSION {
+        let dir = released(format);
+        let relay = dir.serve("store --set store.archive=true");
+        assert_eq!(relay.log().contains("To go back"), format < FORMAT_VERSION, "{}", relay.log());
+        let mut client = relay.client();
+        let stored = ids_of(&events(&dir, "exported.ndjson"));
+        let sent = events(&dir, "sent.ndjson");
+        assert!(sent.iter().filter(|event| !stored.contains(&id_of(event))).count() > 50);
+        for event in &sent {
+            client.try_publish(event).expect("an answer");
+        }
+        assert_whole(&dir, "store");
+        client.publish(&Factory::new(1).note(0, TIME, "with a checksum"));
+        assert_eq!(dir.ok("check --db store").count("events"), stored.len() as u64 + 1);
+        if format > 1 {
+            assert_eq!(relay.document()["name"], "frozen");
+            assert!(dir.ok("admin --db store listblockedips").stdout.contains("192.0.2.0/24"));
+        }
+    }
+}
+
+#[test]
+fn roles_and_the_relays_key_outlive_administration_and_copies() {
+    let dir = released(3);
+    let moderation = |db: &str| -> Value {
+        let json = fs::read(dir.path(db).join("moderation.json")).expect("a file");
+        serde_json::from_slice(&json).expect("JSON")
+    };
+    let before = moderation("store");
+    let relay = dir.serve("store");
+    dir.ok("admin --db store disallowkind 7");
+    dir.ok("backup --db store backup");
+    drop(relay);
+    dir.ok("compact --db store compact");
+    for db in ["store", "backup", "compact"] {
+        let after = moderation(db);
+        assert_eq!(after["disallowed_kinds"], json!([7]));
+        for member in ["roles", "members", "banned_pubkeys"] {
+            assert!(!before[member].is_null() && after[member] == before[member], "{member}");
+        }
+        assert!(dir.path(db).join("relay.key").exists(), "{db}");
+    }
+}
+
+#[test]
+fn check_finds_a_changed_row_in_the_index_of_format_3() {
+    let dir = released(3);
+    let id = id_of(&events(&dir, "exported.ndjson")[0]);
+    let mut key = [1; 15];
+    faster_hex::hex_decode(&id.as_bytes()[..28], &mut key[1..]).expect("an id is hex");
+    let mut data = fs::read(dir.path("store/data.mdb")).expect("a file");
+    // Free pages have copies of the key.
+    for at in memchr::memmem::find_iter(&data.clone(), &key) {
+        data[at + 14] ^= 1;
+    }
+    dir.write("store/data.mdb", data);
+    let check = dir.run("check --db store");
+    assert_eq!((check.code, check.count("problems")), (3, 1), "{check:?}");
+}
+
+/// Kills an import so long after it has announced the conversion. Returns the format that it left.
+fn kill_conversion(dir: &TestDir, after: Duration) -> u32 {
+    let mut command = dir.command("import --db store");
+    command.stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the program runs");
+    let mut said = BufReader::new(child.stderr.take().expect("it is piped")).lines();
+    assert!(said.next().is_some_and(|line| line.expect("text").contains("To go back")));
+    std::thread::sleep(after);
+    child.kill().expect("it waits for its input");
+    child.wait().expect("it is a child");
+    format_in(dir, "store")
+}
+
+#[test]
+fn conversion_that_is_killed_at_any_moment_loses_nothing() {
+    run_seeds("conversion_that_is_killed_at_any_moment_loses_nothing", 1, |rng| {
+        let mut left = BTreeSet::new();
+        for format in 1..FORMAT_VERSION {
+            let mut dir = released(format);
+            // The delay follows the speed of the machine: it grows until kills come too late.
+            let mut delay_us = 200;
+            let mut kills = 0;
+            while kills < 5 || (format <= 4 && !left.contains(&(format, 0))) {
+                kills += 1;
+                assert!(kills < 500, "no kill hit the conversion of format {format}");
+                let found =
+                    kill_conversion(&dir, Duration::from_micros(rng.random_range(0..delay_us)));
+                left.insert((format, found));
+                assert_whole(&dir, "store");
+                if found == FORMAT_VERSION {
+                    dir.ok("import --db store");
+                    assert_whole(&dir, "store");
+                    dir = released(format);
+                    delay_us = delay_us / 2 + 1;
+                } else {
+                    delay_us *= 2;
+                }
+            }
+            dir.ok("import --db store");
+            assert_whole(&dir, "store");
+            assert_indexed(&dir);
+        }
+    });
+}
+
+#[test]
+fn dry_run_of_a_mirror_makes_no_store_and_works_beside_a_relay() {
+    let dir = test_dir();
+    let relay = dir.serve("store");
+    relay.client().publish(&Factory::new(1).note(0, TIME, "here"));
+    for (db, needed) in [("none", 1), ("store", 0)] {
+        let line = format!("--from {} --db {db} --dry-run --json", relay.url);
+        let ran = CommandOutput::of(&mut dir.command_of(MIRROR, &line));
+        assert_eq!((ran.code, &ran.json()["offered_down"]), (0, &json!(needed)), "{ran:?}");
+    }
+    assert!(!dir.path("none").exists());
+}
