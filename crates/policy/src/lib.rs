@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod decisions;
+mod exemptions;
 mod http_auth;
 mod limits;
 mod management;

@@ -35,3 +35,23 @@ pub(crate) const FOLLOWED_KEYS_MAX: usize = 400_000;
 
 /// Members in an answer to `listmembers`, of up to 250 bytes each.
 pub(crate) const LISTED_MEMBERS_MAX: usize = 1_000;
+
+/// Bytes of text in a deletion or a request to vanish that needs an exemption: a legal notice of 500
+/// words, or a reason and 100 relays.
+pub(crate) const REQUEST_TEXT_BYTES_MAX: usize = 4 << 10;
+
+/// Bytes of an encrypted content that are no text: 65,535 bytes under NIP-44, with version, nonce,
+/// length, padding and MAC, in base64.
+pub(crate) const ENCRYPTED_BYTES_MAX: usize = 87_472;
+
+/// Bytes of a relay hint that may be repeated for free. Usual ones have 15 to 40.
+pub(crate) const HINT_BYTES_MAX: usize = 64;
+
+/// Bytes of the identifier (`d`) in an address that a deletion names for free: a long title.
+pub(crate) const IDENTIFIER_BYTES_MAX: usize = 128;
+
+/// The same for all its addresses together: 900 UUIDs.
+pub(crate) const IDENTIFIERS_BYTES_MAX: usize = 32 << 10;
+
+/// Targets of a stranger's deletion that are looked up in the store, before its signature is verified.
+pub(crate) const LOOKED_UP_TARGETS_MAX: usize = 100;

@@ -9,7 +9,7 @@ use zeolite_proto::{EventRef, Filter, Kind, PubKey, TagStr};
 use crate::limits::{FOLLOWED_KEYS_MAX, LISTED_MEMBERS_MAX};
 use crate::rules::{Policy, Rules};
 
-const CONTACTS: Kind = Kind(3);
+pub(crate) const CONTACTS: Kind = Kind(3);
 
 /// The keys that `policy.follows_of` leads to.
 #[derive(Debug, Default)]

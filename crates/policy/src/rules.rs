@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use zeolite_proto::{
-    EventRef, Kind, KindClass, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits,
+    EventRef, Filter, Kind, KindClass, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits,
 };
 use zeolite_settings::*;
 
+use crate::exemptions::{content_text_bytes, names_relay, tags_text_bytes, target_filters};
+use crate::limits::REQUEST_TEXT_BYTES_MAX;
 use crate::members::Follows;
 use crate::moderation::Moderation;
 use crate::plugin::FailMode;
@@ -33,6 +35,9 @@ settings! { pub struct Rules {
     /// Kinds that everyone may write, even with authors_only: by default relay lists.
     // Others need to find them (NIP-17, NIP-65).
     kinds_open: BTreeSet<Kind> = vec![10_002, 10_050], list(kind());
+    /// Bytes of text in content and tags that a non-member may write: open kinds, mentions, gift wraps.
+    // A zap receipt has 1 to 5 kB, and a list of 200 relays 7 kB.
+    stranger_bytes_max: usize = "8 KiB", size("1 KiB", "64 MiB");
     /// Leading zero bits that an event's id needs (NIP-13).
     work_bits_min: u32 = 0, integer(0, 256);
     /// A command that is asked about each event, by the line protocol of strfry's plug-ins.
@@ -50,6 +55,8 @@ settings! { pub struct Rules {
         of_kinds: Vec<KindRule> = Vec::new();
         /// Events that it would remove at once are refused.
         retention: Retention = Retention::default();
+        /// The URLs by which requests to vanish name this relay.
+        own_urls: Vec<String> = Vec::new();
     }
 } }
 
@@ -90,27 +97,107 @@ pub struct Policy {
     pub floor: Option<Timestamp>,
 }
 
+/// Why an author may write an event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    /// As a member, or because the relay is open to all.
+    Full,
+    /// Only by an exemption for such events.
+    Exempt,
+}
+
 impl Policy {
     /// Whether the relay accepts this event; called before its signature is checked.
     ///
-    /// Requests to vanish are always accepted (NIP-62). Gift wraps have throw-away keys as authors,
-    /// so their recipients decide (NIP-59).
+    /// Short requests to vanish from this relay are always accepted (NIP-62). Gift wraps have
+    /// throw-away keys as authors, so their recipients decide (NIP-59).
     pub fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
+        self.judge_with_store(event, now, |_| false)
+    }
+
+    /// As [`Self::judge`], and authors who may not write can delete what they have stored (NIP-09).
+    /// `has_match` tells whether a stored event matches one of the filters.
+    pub fn judge_with_store(
+        &self,
+        event: EventRef<'_>,
+        now: Timestamp,
+        has_match: impl FnOnce(&[Filter]) -> bool,
+    ) -> Result<(), Reason> {
         if event.kind() == Kind::VANISH {
-            return Ok(());
+            self.judge_vanish(event, now)
+        } else {
+            self.judge_by_rules(event, now, has_match)
         }
+    }
+
+    /// A request that is long or for other relays has no exemption, and is judged like any event.
+    fn judge_vanish(&self, request: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
+        let no_exemption = if names_relay(request, &self.rules.own_urls) {
+            match judge_request_text(request) {
+                Ok(()) => return Ok(()),
+                Err(too_long) => too_long,
+            }
+        } else {
+            Reason::blocked("this request to vanish names neither this relay nor ALL_RELAYS")
+        };
+        // The policy program is not asked about this kind, so it could not refuse it.
+        if self.rules.plugin.is_none() && self.judge_by_rules(request, now, |_| false).is_ok() {
+            Ok(())
+        } else {
+            Err(no_exemption)
+        }
+    }
+
+    fn judge_by_rules(
+        &self,
+        event: EventRef<'_>,
+        now: Timestamp,
+        has_match: impl FnOnce(&[Filter]) -> bool,
+    ) -> Result<(), Reason> {
+        let kind = event.kind();
         if self.moderation.banned_events.contains_key(&event.id()) {
             return Err(Reason::blocked("this event is banned here"));
         }
-        self.judge_kind(event.kind())?;
-        self.judge_author(event)?;
+        self.judge_kind(kind)?;
+        let permission = match self.judge_author(event) {
+            Err(_) if kind == Kind::DELETION && has_match(&target_filters(event)) => {
+                Permission::Exempt
+            }
+            judged => judged?,
+        };
         self.judge_age(event, now)?;
-        let rule = self.rules.of_kinds.iter().find(|rule| rule.kind == event.kind());
+        let rule = self.rules.of_kinds.iter().find(|rule| rule.kind == kind);
         if let Some(rule) = rule {
             rule.judge(event, now)?;
         }
+        self.judge_text(event, permission, rule)?;
         let of_kind = rule.and_then(|rule| rule.work_bits_min);
         judge_work(event, of_kind.unwrap_or(self.rules.work_bits_min))
+    }
+
+    /// Bounds the text of an event that is accepted or kept only by an exemption.
+    fn judge_text(
+        &self,
+        event: EventRef<'_>,
+        permission: Permission,
+        rule: Option<&KindRule>,
+    ) -> Result<(), Reason> {
+        let is_exempt = permission == Permission::Exempt;
+        if matches!(event.kind(), Kind::DELETION | Kind::VANISH) {
+            // Retention never removes these kinds.
+            if is_exempt || !self.rules.retention.keeps_all() {
+                judge_request_text(event)?;
+            }
+        } else if is_exempt {
+            let has_own_limit = rule.is_some_and(|rule| rule.content_bytes_max.is_some());
+            let content_bytes = if has_own_limit { 0 } else { content_text_bytes(event) };
+            let max = self.rules.stranger_bytes_max;
+            if content_bytes + tags_text_bytes(event) > max {
+                let text = format!("only members may write more than {max} bytes of text here");
+                return Err(Reason::new(Prefix::Restricted, text));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses what retention would remove. Otherwise a mirror would fetch it again with each sync.
@@ -135,15 +222,20 @@ impl Policy {
         }
     }
 
-    fn judge_author(&self, event: EventRef<'_>) -> Result<(), Reason> {
+    fn judge_author(&self, event: EventRef<'_>) -> Result<Permission, Reason> {
         let (rules, kind, author) = (&self.rules, event.kind(), event.pubkey());
-        if !kind.is_gift_wrap() && self.is_denied(&author) {
+        let is_denied = self.is_denied(&author);
+        if is_denied && !kind.is_gift_wrap() {
             return Err(Reason::blocked("this author may not write here"));
         }
-        if !rules.authors_only || rules.kinds_open.contains(&kind) {
-            return Ok(());
+        if !rules.authors_only {
+            return Ok(if is_denied { Permission::Exempt } else { Permission::Full });
         }
         let is_member = self.membership(&author).is_some();
+        let permission = if is_member { Permission::Full } else { Permission::Exempt };
+        if rules.kinds_open.contains(&kind) {
+            return Ok(permission);
+        }
         // Contact lists and mute lists tag members without addressing them.
         let may_mention = rules.accept_mentions && kind.class() != KindClass::Replaceable;
         let (is_allowed, text) = if kind.is_gift_wrap() {
@@ -153,8 +245,20 @@ impl Policy {
         } else {
             (is_member, "only members may write here")
         };
-        if is_allowed { Ok(()) } else { Err(Reason::new(Prefix::Restricted, text)) }
+        if is_allowed { Ok(permission) } else { Err(Reason::new(Prefix::Restricted, text)) }
     }
+}
+
+/// For deletions and requests to vanish.
+fn judge_request_text(request: EventRef<'_>) -> Result<(), Reason> {
+    if request.content_bytes() + tags_text_bytes(request) <= REQUEST_TEXT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Reason::blocked(format!(
+        "a request of kind {} may have {REQUEST_TEXT_BYTES_MAX} bytes of text in content and tags; \
+         shorten or split it",
+        request.kind()
+    )))
 }
 
 impl KindRule {

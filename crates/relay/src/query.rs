@@ -7,10 +7,11 @@ mod job;
 pub(crate) mod reconcile;
 mod scheduler;
 
+use std::sync::Arc;
 use std::time::Instant;
 
-use zeolite_proto::{Filter, SubId};
-use zeolite_store::{ScanOptions, SliceBudget, Store};
+use zeolite_proto::{Filter, SubId, Viewer};
+use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
 
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
 pub(crate) use self::scheduler::QueryScheduler;
@@ -23,7 +24,7 @@ use crate::system::clock;
 pub(crate) struct QueryContext {
     pub(crate) store: Store,
     #[cfg(feature = "search")]
-    pub(crate) search: Option<std::sync::Arc<zeolite_search::SearchIndex>>,
+    pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
     pub(crate) options: ScanOptions,
     /// Whether `EOSE` may have a third element (NIP-67). Nostrify 0.55 and nostr-fetch 0.17 wait
     /// for ever after one.
@@ -76,4 +77,19 @@ pub(crate) fn work(
         }
         scheduler.finish(&conn, job, &status);
     }
+}
+
+/// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the
+/// filters must name their events by id or address.
+pub(crate) fn has_match(store: &Store, filters: &[Filter], viewer: &Arc<Viewer>) -> bool {
+    let mut is_found = false;
+    let mut scan = Scan::new(store, filters, ScanOptions::default(), viewer);
+    let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, _| {
+        is_found = true;
+        false
+    });
+    if let Err(error) = scanned {
+        tracing::error!(%error, "query failed");
+    }
+    is_found
 }

@@ -1,0 +1,169 @@
+//! What an event may carry if it is accepted or kept only by an exemption from the rules.
+//!
+//! | exemption | for | text |
+//! |---|---|---|
+//! | from all rules | requests to vanish that name this relay | `REQUEST_TEXT_BYTES_MAX` |
+//! | from retention | deletions, requests to vanish | the same |
+//! | from membership | deletions of stored events | the same |
+//! | from membership | open kinds, mentions, gift wraps | `policy.stranger_bytes_max` |
+//!
+//! Text is all content and all tags, except what the kind exists for: the targets of a deletion, the
+//! keys of a contact list, an encrypted message.
+
+use std::collections::HashSet;
+
+use zeolite_proto::{
+    Address, EventId, EventRef, Filter, Kind, TagRef, TagStr, normalise_relay_url,
+};
+
+use crate::limits::{
+    ENCRYPTED_BYTES_MAX, HINT_BYTES_MAX, IDENTIFIER_BYTES_MAX, IDENTIFIERS_BYTES_MAX,
+    LOOKED_UP_TARGETS_MAX,
+};
+use crate::members::CONTACTS;
+
+/// Kinds whose content is a ciphertext: direct messages (NIP-04), group messages (NIP-EE), gift
+/// wraps (NIP-59), wallet messages (NIP-47) and messages to signers (NIP-46).
+const ENCRYPTED_KINDS: [u16; 9] = [4, 445, 1059, 21_059, 23_194, 23_195, 23_196, 23_197, 24_133];
+
+/// Whether a request to vanish is addressed to the relay with these URLs (NIP-62).
+pub(crate) fn names_relay(request: EventRef<'_>, own_urls: &[String]) -> bool {
+    let own_urls: Vec<_> = own_urls.iter().filter_map(|url| normalise_relay_url(url)).collect();
+    request.tags_named(b"relay").any(|tag| match tag.value() {
+        Some(TagStr::Text(b"ALL_RELAYS")) => true,
+        Some(TagStr::Text(url)) => {
+            let url = std::str::from_utf8(url).ok().and_then(normalise_relay_url);
+            url.is_some_and(|url| own_urls.contains(&url))
+        }
+        _ => false,
+    })
+}
+
+/// Filters for the author's own events among the first targets of a deletion (NIP-09).
+pub(crate) fn target_filters(deletion: EventRef<'_>) -> Vec<Filter> {
+    let author = deletion.pubkey();
+    let own = || Filter::new().authors([author]);
+    let mut ids = Vec::new();
+    let mut filters = Vec::new();
+    let targets = deletion.letter_tags().filter(|(letter, _)| matches!(letter, b'e' | b'a'));
+    for (letter, value) in targets.take(LOOKED_UP_TARGETS_MAX) {
+        if let (b'e', TagStr::Hex(id)) = (letter, value) {
+            ids.push(EventId(*id));
+        } else if letter == b'a'
+            && let Some(address) = Address::parse(value)
+            && address.author == author
+        {
+            let mut filter = own().kinds([address.kind.0]).until(deletion.created_at());
+            if !address.d.is_empty() {
+                filter = filter.tag('d', [String::from_utf8_lossy(&address.d)]);
+            }
+            filters.push(filter.limit(1));
+        }
+    }
+    if !ids.is_empty() {
+        filters.push(own().ids(ids));
+    }
+    filters
+}
+
+/// The bytes of text in the content.
+pub(crate) fn content_text_bytes(event: EventRef<'_>) -> usize {
+    let bytes = event.content_bytes();
+    // NIP-04 appends "?iv=" and more base64.
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=?".contains(byte);
+    if ENCRYPTED_KINDS.contains(&event.kind().0) && event.content().iter().all(is_base64) {
+        bytes.saturating_sub(ENCRYPTED_BYTES_MAX)
+    } else {
+        bytes
+    }
+}
+
+/// The bytes of text in the tags. Each tag and each string counts one more, so that empty ones are
+/// not free.
+pub(crate) fn tags_text_bytes(event: EventRef<'_>) -> usize {
+    let mut references =
+        References { event, hints: HashSet::new(), identifiers_left: IDENTIFIERS_BYTES_MAX };
+    let mut bytes = 0;
+    for tag in event.tags() {
+        if references.includes(tag) {
+            bytes += references.text_bytes(tag);
+        } else {
+            bytes += 1 + tag.strings().map(string_bytes).sum::<usize>();
+        }
+    }
+    bytes
+}
+
+fn string_bytes(string: TagStr<'_>) -> usize {
+    match string {
+        TagStr::Hex(bytes) => 1 + 2 * bytes.len(),
+        TagStr::Text(text) => 1 + text.len(),
+    }
+}
+
+/// The tags by which a deletion names its targets, or a contact list its keys.
+struct References<'a> {
+    event: EventRef<'a>,
+    hints: HashSet<&'a [u8]>,
+    /// Bytes of identifiers in addresses that are still free.
+    identifiers_left: usize,
+}
+
+impl<'a> References<'a> {
+    fn includes(&mut self, tag: TagRef<'_>) -> bool {
+        let (Some(TagStr::Text(name)), Some(value)) = (tag.name(), tag.value()) else {
+            return false;
+        };
+        match (self.event.kind(), name, value) {
+            (CONTACTS, b"p", TagStr::Hex(_)) | (Kind::DELETION, b"e" | b"p", TagStr::Hex(_)) => {
+                true
+            }
+            (Kind::DELETION, b"k", TagStr::Text(kind)) => {
+                kind.len() <= "65535".len() && kind.iter().all(u8::is_ascii_digit)
+            }
+            (Kind::DELETION, b"a", TagStr::Text(address)) => self.includes_address(address),
+            _ => false,
+        }
+    }
+
+    /// The identifier of an address is the author's own text, so only a limited amount is free.
+    fn includes_address(&mut self, text: &[u8]) -> bool {
+        let address = Address::parse(TagStr::Text(text));
+        if address.is_none_or(|address| address.author != self.event.pubkey()) {
+            return false;
+        }
+        // A kind, a key and two colons.
+        let bytes = text.len().saturating_sub(5 + 64 + 2);
+        let is_free = bytes <= IDENTIFIER_BYTES_MAX.min(self.identifiers_left);
+        if is_free {
+            self.identifiers_left -= bytes;
+        }
+        is_free
+    }
+
+    /// The text behind the value. A relay hint counts once, however many tags repeat it.
+    fn text_bytes(&mut self, tag: TagRef<'a>) -> usize {
+        let mut bytes = 0;
+        for (at, string) in tag.strings().enumerate().skip(2) {
+            let is_free = match (at, string) {
+                (2..=4, TagStr::Text(b"")) => true,
+                (2, TagStr::Text(hint)) => is_hint(hint) && !self.hints.insert(hint),
+                (3..=4, TagStr::Hex(key)) => *key == self.event.pubkey().0,
+                _ => false,
+            };
+            if !is_free {
+                bytes += string_bytes(string);
+            }
+        }
+        bytes
+    }
+}
+
+fn is_hint(text: &[u8]) -> bool {
+    (text.starts_with(b"wss://") || text.starts_with(b"ws://"))
+        && text.len() <= HINT_BYTES_MAX
+        && text.iter().all(u8::is_ascii_graphic)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,176 @@
+use serde_json::{Value, json};
+use zeolite_proto::{Event, EventParser, Kind, PubKey, Timestamp};
+use zeolite_testkit::Factory;
+
+use crate::{KindRule, Policy, Retention, Rules};
+
+const MEMBER: usize = 0;
+const STRANGER: usize = 1;
+const DENIED: usize = 2;
+
+fn key(author: usize) -> PubKey {
+    Factory::unsigned(1).pubkey(author).parse().unwrap()
+}
+
+fn event(kind: u16, author: usize, content: &str, tags: Vec<Value>) -> Event {
+    let mut factory = Factory::unsigned(1);
+    let draft = factory.draft(author).kind(kind).content(content).tags(tags.into());
+    EventParser::new().parse(&draft.json()).unwrap()
+}
+
+fn for_members(open: &[u16]) -> Rules {
+    Rules {
+        authors_only: true,
+        authors: [key(MEMBER)].into(),
+        authors_denied: [key(DENIED)].into(),
+        kinds_open: open.iter().copied().map(Kind).collect(),
+        own_urls: vec!["wss://relay.example".to_owned()],
+        ..Rules::default()
+    }
+}
+
+fn with_size() -> Rules {
+    let retention = Retention { bytes_max: Some(1 << 30), ..Retention::default() };
+    Rules { retention, ..Rules::default() }
+}
+
+fn accepts(rules: &Rules, event: &Event) -> bool {
+    let policy = Policy { rules: rules.clone().into(), ..Policy::default() };
+    policy.judge(event.view(), Timestamp(0)).is_ok()
+}
+
+fn many(count: usize, tag: impl Fn(usize) -> Value) -> Vec<Value> {
+    (0..count).map(tag).collect()
+}
+
+fn id(number: usize) -> String {
+    format!("{number:064x}")
+}
+
+/// Each way to carry at least 100 kB of text: its name, the content and the tags.
+fn bulk(author: usize) -> Vec<(&'static str, String, Vec<Value>)> {
+    let (long, short) = ("buy now ".repeat(15_000), "buy-now-".repeat(6));
+    let address = |kind: u16, d: &str| json!(["a", format!("{kind}:{}:{d}", key(author))]);
+    let in_tags = [
+        ("one tag", vec![json!(["alt", long])]),
+        ("name of a tag", vec![json!([long])]),
+        ("many tags", many(2_500, |_| json!(["t", short]))),
+        ("empty strings", vec![json!(vec![""; 40_000])]),
+        ("relay tags", many(2_500, |at| json!(["relay", format!("wss://{short}{at}")]))),
+        ("false ids", many(2_500, |_| json!(["e", short]))),
+        ("false kinds", many(2_500, |_| json!(["k", short]))),
+        ("long hint", vec![json!(["e", id(1), long])]),
+        ("false hints", many(2_500, |at| json!(["e", id(at), short]))),
+        ("many hints", many(2_500, |at| json!(["e", id(at), format!("wss://{short}{at}")]))),
+        ("markers", many(2_500, |at| json!(["p", id(at), "", short]))),
+        ("long identifier", vec![address(30_023, &long)]),
+        ("many identifiers", many(2_500, |at| address(30_023, &format!("{short}{at}")))),
+        ("ignored identifier", vec![address(0, &long)]),
+    ];
+    let mut ways: Vec<_> = in_tags.map(|(name, tags)| (name, String::new(), tags)).into();
+    ways.push(("content", long, Vec::new()));
+    ways.push(("base64", "QUJD".repeat(30_000), Vec::new()));
+    ways
+}
+
+#[test]
+fn no_exemption_carries_bulk_text() {
+    let here = json!(["relay", "ALL_RELAYS"]);
+    let to_member = json!(["p", key(MEMBER)]);
+    let mentions = Rules { accept_mentions: true, ..for_members(&[]) };
+    let program = Rules { plugin: Some("filter".to_owned()), ..Rules::default() };
+    let one_denied = Rules { authors_denied: [key(DENIED)].into(), ..Rules::default() };
+    for (rules, kind, author, tag) in [
+        (for_members(&[]), 62, STRANGER, &here),
+        (for_members(&[62]), 62, STRANGER, &here),
+        (one_denied.clone(), 62, DENIED, &here),
+        (Rules { work_bits_min: 200, ..Rules::default() }, 62, STRANGER, &here),
+        (Rules { kinds: [Kind(1)].into(), ..Rules::default() }, 62, STRANGER, &here),
+        (program, 62, STRANGER, &here),
+        (with_size(), 62, STRANGER, &here),
+        (with_size(), 5, STRANGER, &here),
+        (for_members(&[5]), 5, STRANGER, &here),
+        (for_members(&[3]), 3, STRANGER, &here),
+        (for_members(&[10_002]), 10_002, STRANGER, &here),
+        (for_members(&[24_133]), 24_133, STRANGER, &here),
+        (for_members(&[]), 1059, STRANGER, &to_member),
+        (one_denied, 1059, DENIED, &to_member),
+        (mentions.clone(), 1, STRANGER, &to_member),
+        (mentions, 5, STRANGER, &to_member),
+    ] {
+        assert!(accepts(&rules, &event(kind, author, "a reason", vec![tag.clone()])), "{kind}");
+        for (way, content, mut tags) in bulk(author) {
+            tags.push(tag.clone());
+            assert!(!accepts(&rules, &event(kind, author, &content, tags)), "{kind}: {way}");
+        }
+    }
+}
+
+#[test]
+fn event_that_needs_no_exemption_may_be_long() {
+    let long = "word ".repeat(20_000);
+    for kind in [5, 62, 1059, 10_002] {
+        let tags = || vec![json!(["relay", "ALL_RELAYS"]), json!(["p", key(MEMBER)])];
+        assert!(accepts(&Rules::default(), &event(kind, STRANGER, &long, tags())), "{kind}");
+        assert!(accepts(&for_members(&[10_002]), &event(kind, MEMBER, &long, tags())), "{kind}");
+    }
+}
+
+#[test]
+fn only_a_request_to_vanish_from_this_relay_is_exempt() {
+    let program = Rules { plugin: Some("filter".to_owned()), ..for_members(&[]) };
+    let notice = "Please erase my data. ".repeat(100);
+    for (url, is_exempt) in [
+        ("ALL_RELAYS", true),
+        ("WSS://Relay.Example:443/", true),
+        ("wss://other.example", false),
+        ("all_relays", false),
+    ] {
+        let mut tags = many(30, |at| json!(["relay", format!("wss://relay{at}.example")]));
+        tags.push(json!(["relay", url]));
+        let request = |author| event(62, author, &notice, tags.clone());
+        assert_eq!(accepts(&for_members(&[]), &request(STRANGER)), is_exempt, "{url}");
+        assert_eq!(accepts(&for_members(&[]), &request(DENIED)), is_exempt, "{url}");
+        assert_eq!(accepts(&program, &request(MEMBER)), is_exempt, "{url}");
+        assert!(accepts(&for_members(&[]), &request(MEMBER)), "{url}");
+    }
+}
+
+#[test]
+fn ordinary_events_of_strangers_are_accepted() {
+    let hint = |at: usize| format!("wss://relay{}.example", at % 20);
+    let address = |at| json!(["a", format!("30023:{}:{at:036}", key(STRANGER))]);
+    let with_kinds = many(5_000, |at| match at % 2 {
+        0 => json!(["e", id(at), hint(at), "", key(STRANGER)]),
+        _ => json!(["k", "30023"]),
+    });
+    let longest_message = "QUJD".repeat(87_472 / 4);
+    let to_member = || vec![json!(["p", key(MEMBER), hint(0)])];
+    let receipt =
+        vec![json!(["bolt11", "x".repeat(700)]), json!(["description", "x".repeat(5_000)])];
+    let rules = for_members(&[3, 5, 9735, 10_002, 24_133]);
+    for (kind, content, tags) in [
+        (5, "posted by accident", many(5_000, |at| json!(["e", id(at)]))),
+        (5, "", with_kinds),
+        (5, "", many(900, address)),
+        (3, "", many(5_000, |at| json!(["p", id(at), hint(at), ""]))),
+        (10_002, "", many(200, |at| json!(["r", hint(at), "write"]))),
+        (9735, "", receipt),
+        (1059, &longest_message, to_member()),
+        (24_133, &longest_message, to_member()),
+        (24_133, &format!("{}?iv=QUJDQUJDQUJDQUJDQUJDQQ==", "QUJD".repeat(9_000)), to_member()),
+    ] {
+        assert!(accepts(&rules, &event(kind, STRANGER, content, tags)), "{kind}");
+    }
+}
+
+#[test]
+fn operator_can_allow_strangers_more() {
+    let article = event(30_023, STRANGER, &"word ".repeat(10_000), Vec::new());
+    let rule =
+        KindRule { kind: Kind(30_023), content_bytes_max: Some(50_000), ..KindRule::default() };
+    let open = || for_members(&[30_023]);
+    assert!(!accepts(&open(), &article));
+    assert!(accepts(&Rules { stranger_bytes_max: 50_000, ..open() }, &article));
+    assert!(accepts(&Rules { of_kinds: vec![rule], ..open() }, &article));
+}
