@@ -234,7 +234,8 @@ impl Config {
             bytes_max: self.store.events_bytes_max.map(|bytes| bytes as u64),
             archive_age_s_max: self.store.archive_age_s_max,
         };
-        Rules { of_kinds: self.kind.clone(), retention, ..self.policy.clone() }
+        let own_urls = self.relay.urls.clone();
+        Rules { of_kinds: self.kind.clone(), retention, own_urls, ..self.policy.clone() }
     }
 
     pub(crate) fn rules_digest(&self) -> RulesDigest {

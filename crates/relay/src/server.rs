@@ -234,6 +234,7 @@ async fn close_connections(app: &AppState) {
 
 pub struct AppState {
     pub(crate) session: Arc<SessionLimits>,
+    pub(crate) store: Store,
     pub(crate) ingest: Ingest,
     pub(crate) scheduler: Arc<QueryScheduler>,
     pub(crate) reconciliations: Arc<Reconciliations>,

@@ -116,6 +116,7 @@ pub(super) fn start(
     let events_max = config.server.ingest_events_max;
     let app = Arc::new(AppState {
         session: Arc::new(config.session_limits()),
+        store: store.clone(),
         ingest: Ingest::new(Arc::clone(&queue), events_max, Arc::clone(&metrics)),
         scheduler: Arc::clone(&scheduler),
         reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(&metrics)),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, Settings, stored_set};
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
-use zeolite_session::{Publisher, SessionLimits, check_event};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp, Viewer};
+use zeolite_session::{Publisher, check_event};
 use zeolite_store::{ReadError, Store};
 
 use super::follow;
@@ -15,6 +15,7 @@ use super::link::{CoreLink, Leases};
 use crate::config::Config;
 use crate::ingest::Upstream;
 use crate::limits::JSON_BYTES_PER_RECORD_BYTE_MAX;
+use crate::query::has_match;
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 
@@ -102,7 +103,7 @@ impl MirroredStore {
             let checked = if self.upstream.is_node {
                 check_replica(&policy, event)
             } else {
-                check(&config.limits, &policy, event, now, publisher)
+                check(config, &self.store, &policy, event, now, publisher)
             };
             if checked.is_ok() {
                 accepted.push(event.clone());
@@ -176,18 +177,23 @@ fn check_replica(policy: &Policy, event: &Event) -> Result<(), Outcome> {
 }
 
 fn check(
-    limits: &SessionLimits,
+    config: &Config,
+    store: &Store,
     policy: &Policy,
     event: &Event,
     now: Timestamp,
     publisher: Publisher<'_>,
 ) -> Result<(), Outcome> {
+    let limits = &config.limits;
     if !fits_in_message(event, limits.message_bytes_max) {
         return Err(Outcome::Blocked(Reason::blocked("the event is too long")));
     }
     let view = event.view();
+    let is_stored = |filters: &[Filter]| {
+        has_match(store, filters, &Arc::new(Viewer::anonymous(config.private_kinds())))
+    };
     let checked = check_event(limits, view, now, publisher)
-        .and_then(|()| policy.judge(view, clock::steady()));
+        .and_then(|()| policy.judge_with_store(view, clock::steady(), is_stored));
     checked.map_err(Outcome::refused)
 }
 
