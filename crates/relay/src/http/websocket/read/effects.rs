@@ -14,7 +14,7 @@ use super::{ConnReader, End};
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
-use crate::query::{Job, JobOwner};
+use crate::query::{Job, JobOwner, has_match};
 use crate::system::clock;
 
 impl ConnReader<'_> {
@@ -99,10 +99,7 @@ impl ConnReader<'_> {
             }
             Effect::Ingest(event) => {
                 let is_paid = self.state.is_event_paid || self.limiter().pay_event();
-                let judged = match is_paid {
-                    true => self.app.policy.current().judge(event.view(), clock::steady()),
-                    false => Err(too_fast()),
-                };
+                let judged = if is_paid { self.judge(&event) } else { Err(too_fast()) };
                 if let Err(reason) = judged {
                     self.refuse(&event.view().id().to_string(), reason, input);
                 } else if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
@@ -126,6 +123,14 @@ impl ConnReader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The look-up sees only what the client may read, so the answer to a forged deletion tells
+    /// nothing of private events.
+    fn judge(&self, event: &Event) -> Result<(), Reason> {
+        let is_stored =
+            |filters: &[Filter]| has_match(&self.app.store, filters, &self.conn.login.viewer());
+        self.app.policy.current().judge_with_store(event.view(), clock::steady(), is_stored)
     }
 
     /// A login costs what an event costs. Its signature takes a tenth of a millisecond of this

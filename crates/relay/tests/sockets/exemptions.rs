@@ -1,0 +1,81 @@
+//! Deletions and requests to vanish by authors who may not write.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, id_of};
+
+use crate::support::{TIME, TestRelay, check_refused, count, pubkey, relay_in};
+
+const FORMER_MEMBER: usize = 1;
+const ONLY_MEMBERS: &str = "restricted: only members may write here";
+
+/// A relay for author 0, whose store has these events from the time when it was open.
+fn closed_relay(dir: &tempfile::TempDir, stored: &[Value]) -> TestRelay {
+    let open = relay_in(dir.path(), |_| {});
+    open.client().publish_all(stored);
+    open.stop();
+    relay_in(dir.path(), |config| {
+        config.relay.urls = vec!["wss://relay.example".to_owned()];
+        config.policy.authors_only = true;
+        config.policy.authors = [pubkey(0)].into();
+        config.policy.authors_denied = [pubkey(2)].into();
+    })
+}
+
+#[test]
+fn denied_author_can_vanish_but_not_advertise() {
+    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let relay = closed_relay(&dir, &[factory.note(2, TIME, "old")]);
+    let mut client = relay.client();
+    let mut request = |url, content: &str| {
+        factory.draft(2).kind(62).at(TIME + 1).tag(&["relay", url]).content(content).build()
+    };
+    let long = "buy now ".repeat(30_000);
+    for refused in [request("wss://other.example", "buy"), request("ALL_RELAYS", &long)] {
+        let (is_accepted, reason) = client.try_publish(&refused).unwrap();
+        assert!(!is_accepted && reason.starts_with("blocked: "), "{reason}");
+    }
+    assert_eq!(count(&mut client, &json!({"kinds": [1]})), 1);
+    let real = request("wss://relay.example/", "Please erase my data.");
+    client.publish(&real);
+    assert_eq!(client.query("all", &json!({})), [real]);
+}
+
+#[test]
+fn former_member_can_delete_only_what_is_stored() {
+    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let note = factory.note(FORMER_MEMBER, TIME, "old");
+    let article = factory.draft(FORMER_MEMBER).kind(30_023).at(TIME).tag(&["d", "x"]).build();
+    let of_member = factory.note(0, TIME, "stays");
+    let relay = closed_relay(&dir, &[note.clone(), article, of_member.clone()]);
+    let mut client = relay.client();
+    let address = |d| format!("30023:{}:{d}", pubkey(FORMER_MEMBER));
+    let mut deletion = |tag: &[&str], content: &str| {
+        factory.draft(FORMER_MEMBER).kind(5).at(TIME + 1).tag(tag).content(content).build()
+    };
+    for tag in
+        [["e", &id_of(&of_member)], ["e", &"ab".repeat(32)], ["a", &address("y")], ["t", "x"]]
+    {
+        check_refused(&mut client, &deletion(&tag, "buy"), ONLY_MEMBERS);
+    }
+    let long = deletion(&["e", &id_of(&note)], &"buy now ".repeat(30_000));
+    assert!(!client.try_publish(&long).unwrap().0);
+    client.publish(&deletion(&["e", &id_of(&note)], "a mistake"));
+    client.publish(&deletion(&["a", &address("x")], ""));
+    assert_eq!(client.query("rest", &json!({"kinds": [1, 30_023]})), [of_member]);
+}
+
+#[test]
+fn deletion_finds_a_private_event_only_after_a_login() {
+    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let to = pubkey(0).to_string();
+    let message = factory.draft(FORMER_MEMBER).kind(4).at(TIME).tag(&["p", &to]).build();
+    let deletion = factory.draft(FORMER_MEMBER).kind(5).tag(&["e", &id_of(&message)]).build();
+    let relay = closed_relay(&dir, &[message]);
+    let mut client = relay.client();
+    check_refused(&mut client, &deletion, ONLY_MEMBERS);
+    let challenge = client.challenge();
+    let login = factory.login(FORMER_MEMBER, "wss://relay.example", &challenge);
+    client.send(&json!(["AUTH", login]));
+    assert_eq!(client.answer()[2], true);
+    client.publish(&deletion);
+}
