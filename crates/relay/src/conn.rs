@@ -8,6 +8,8 @@ pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
 pub(crate) mod registry;
+pub(crate) mod send_limit;
+pub(crate) mod sockets;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
@@ -16,10 +18,11 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use zeolite_websocket::Compression;
 
-use crate::conn::clients::ClientInfo;
+use crate::conn::clients::{ClientInfo, ClientQuota};
 use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, Login};
 use crate::conn::outbox::{Outbox, OutboxBounds, SubscriptionToken};
+use crate::conn::send_limit::{SendLimit, Throttled};
 use crate::limits::{LOOKS_PER_S, PROVEN_SIGNATURES, SILENT_PINGS_MAX};
 
 /// A connection of this process. A number is never used twice.
@@ -46,6 +49,7 @@ pub(crate) struct Conn {
     /// Bytes that were read and belong to no whole message yet.
     pub(crate) unread_bytes: AtomicUsize,
     pub(crate) subscription_bytes: AtomicUsize,
+    pub(crate) throttled: Throttled,
     /// Seconds since the client sent anything.
     silent_s: AtomicU16,
     /// Seconds since anything was sent to it.
@@ -59,17 +63,20 @@ impl Conn {
         auth: &Arc<AuthService>,
         bounds: impl Into<Arc<OutboxBounds>>,
     ) -> Self {
+        let send_limit = client.quota.as_ref().and_then(ClientQuota::send_limit);
+        let outbox = Outbox::new(bounds).with_send_limit(send_limit.cloned());
         Self {
             id,
             client,
             login: Login::new(auth),
-            outbox: Outbox::new(bounds),
+            outbox,
             compression: OnceLock::new(),
             signatures: SignatureRecord::default(),
             usage: Usage::default(),
             job_done: Notify::new(),
             unread_bytes: AtomicUsize::new(0),
             subscription_bytes: AtomicUsize::new(0),
+            throttled: Throttled::default(),
             silent_s: AtomicU16::new(0),
             idle_s: AtomicU16::new(0),
         }
@@ -93,6 +100,12 @@ impl Conn {
         self.outbox.results(token, frames)
     }
 
+    /// `None`: no limit, as for another node of the cluster.
+    pub(crate) fn send_limit(&self) -> Option<&SendLimit> {
+        let limit = self.client.quota.as_ref()?.send_limit()?;
+        (!self.login.is_node()).then_some(limit)
+    }
+
     /// The client sent something, or reads.
     pub(crate) fn mark_alive(&self) {
         self.silent_s.store(0, Ordering::Relaxed);
@@ -105,6 +118,11 @@ impl Conn {
     /// After a broadcast all clients are idle since the same moment, so some are pinged up to a
     /// fifth earlier.
     pub(crate) fn keep_alive(&self, ping_s: u16) {
+        if self.throttled.is_recent() {
+            // A ping waits behind all else.
+            self.mark_alive();
+            self.throttled.tick();
+        }
         let silent_s = self.silent_s.fetch_add(1, Ordering::Relaxed) + 1;
         if silent_s >= SILENT_PINGS_MAX * ping_s {
             return self.outbox.close(1001, "no answer to pings");

@@ -2,21 +2,25 @@
 //! monitors.
 
 mod admin;
+mod exposure;
 mod monitor;
 mod nip11;
+mod overflow;
 mod page;
 mod proxies;
+mod send_queue;
 pub(crate) mod tls;
 mod websocket;
 
 use std::convert::Infallible;
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use fastwebsockets::upgrade::{UpgradeFut, is_upgrade_request, upgrade};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use hyper::body::{Body, Bytes, Incoming};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -34,16 +38,19 @@ use zeolite_websocket::Compression;
 
 use self::admin::Admin;
 pub use self::monitor::Monitor;
+use self::overflow::{Overflow, OverflowPermit};
 use self::proxies::ProxyWarnings;
 use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
-use crate::conn::registry::ConnectionGuard;
+use crate::conn::send_limit::SendLimit;
+use crate::conn::sockets::ConnectionGuard;
 use crate::jobs::cluster::{self, Node};
 use crate::jobs::mirrors::MirrorStatus;
 use crate::jobs::removal::Remover;
 use crate::limits::{
-    ACCEPT_PAUSE, ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX, SUSPEND_HANDSHAKES_MAX,
+    ACCEPT_PAUSE, ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX, OVERFLOW_REQUEST_MAX,
+    SUSPEND_HANDSHAKES_MAX,
 };
 use crate::server::suspend::{PendingInput, SuspendedConn};
 use crate::server::{AppState, Core};
@@ -57,6 +64,7 @@ pub(crate) struct HttpState {
     pub(crate) admin: Admin,
     auth: Arc<AuthService>,
     proxy_warnings: ProxyWarnings,
+    overflow: Overflow,
 }
 
 impl HttpState {
@@ -68,6 +76,9 @@ impl HttpState {
         remover: Remover,
         node: Option<Arc<Node>>,
     ) -> Self {
+        if let Some(warning) = exposure::warning(&config, addr) {
+            tracing::warn!("{warning}");
+        }
         let own_urls = own_urls(&config, addr);
         let admin = Admin::new(&config, own_urls.clone(), core, remover, node.clone());
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
@@ -78,6 +89,7 @@ impl HttpState {
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
             proxy_warnings: ProxyWarnings::new(),
+            overflow: Overflow::default(),
             config,
         }
     }
@@ -135,8 +147,9 @@ pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: Suspended
         Ok(socket) => socket,
         Err(error) => return tracing::error!(%error, "a connection could not be resumed"),
     };
+    send_queue::bound(&socket, &http.config.server);
     let (conn, input) = suspended.state.restore(app, &http.auth);
-    let guard = app.registry.guard_without_limit();
+    let guard = app.registry.sockets.resume(conn.client.address);
     tokio::spawn(websocket::run(Arc::clone(app), guard, conn, socket, input.into()));
 }
 
@@ -160,16 +173,19 @@ pub(crate) async fn accept(
         };
         match accepted {
             Ok((socket, from)) => {
-                if let Some((socket, guard, client)) =
-                    let_in(socket, from.ip(), tls.as_ref(), &app, &http)
-                {
-                    handshakes.spawn(serve(
-                        Arc::clone(&app),
-                        Arc::clone(&http),
-                        socket,
-                        guard,
-                        client,
-                    ));
+                let peer = from.ip();
+                let Some((socket, admission)) = let_in(socket, peer, tls.as_ref(), &app, &http)
+                else {
+                    continue;
+                };
+                let (app, http) = (Arc::clone(&app), Arc::clone(&http));
+                match admission {
+                    Admission::Client(guard, client) => {
+                        handshakes.spawn(serve(app, http, socket, guard, client));
+                    }
+                    Admission::HealthOnly(permit) => {
+                        handshakes.spawn(overflow::serve(app, http, socket, permit));
+                    }
                 }
             }
             // The peer left before it was accepted.
@@ -189,6 +205,12 @@ pub(crate) async fn accept(
     handshakes.shutdown().await;
 }
 
+enum Admission {
+    Client(ConnectionGuard, ClientInfo),
+    /// The relay has no room for it.
+    HealthOnly(OverflowPermit),
+}
+
 /// Registers a new socket and starts its TLS. `None` if it is refused.
 fn let_in(
     mut socket: TcpStream,
@@ -196,38 +218,49 @@ fn let_in(
     tls: Option<&Tls>,
     app: &AppState,
     http: &HttpState,
-) -> Option<(TcpStream, ConnectionGuard, ClientInfo)> {
+) -> Option<(TcpStream, Admission)> {
     // Without it a CLOSE, which has no answer, holds back the next REQ for 40 ms.
     socket.set_nodelay(true).ok()?;
     let is_blocked = app.policy.current().moderation.is_address_blocked(peer);
-    let Some((guard, client)) = (!is_blocked).then(|| register(app, http, peer)).flatten() else {
+    let Some(admission) = (!is_blocked).then(|| register(app, http, peer)).flatten() else {
         app.metrics.connections_refused.increment(1);
         if !is_blocked && tls.is_none() {
-            // A new socket has room for this.
-            let _best_effort = socket.try_write(FULL);
+            // A new socket has room for this. Tokio would not write before it has polled it.
+            let _best_effort = socket.into_std().and_then(|mut socket| socket.write(FULL));
         }
         return None;
     };
+    send_queue::bound(&socket, &http.config.server);
     if let Some((certificate, tasks)) = tls {
-        let handshake_max = Duration::from_secs(http.config.server.handshake_s_max);
+        let handshake_max = match admission {
+            Admission::Client(..) => Duration::from_secs(http.config.server.handshake_s_max),
+            Admission::HealthOnly(_) => OVERFLOW_REQUEST_MAX,
+        };
         let plain = tasks.terminate(socket, certificate, handshake_max);
         socket = plain.inspect_err(|error| tracing::error!(%error, "TLS cannot start")).ok()?;
+        send_queue::bound(&socket, &http.config.server);
     }
-    Some((socket, guard, client))
+    Some((socket, admission))
 }
 
 /// `None` if the relay or this client has too many connections. A trusted proxy has no limit: its
 /// clients are registered when it names them.
-fn register(
-    app: &AppState,
-    http: &HttpState,
-    address: IpAddr,
-) -> Option<(ConnectionGuard, ClientInfo)> {
-    let quota = match http.config.clients.trusts(address) {
-        true => None,
-        false => Some(app.clients.register(address)?),
-    };
-    Some((app.registry.guard()?, ClientInfo { address, quota }))
+fn register(app: &AppState, http: &HttpState, address: IpAddr) -> Option<Admission> {
+    let is_proxy = http.config.clients.trusts(address);
+    let quota = if is_proxy { None } else { Some(app.clients.register(address)?) };
+    let guard = app.registry.sockets.open().and_then(|mut guard| {
+        if !is_proxy {
+            guard.assign(address)?;
+        }
+        Ok(guard)
+    });
+    match guard {
+        Ok(guard) => Some(Admission::Client(guard, ClientInfo { address, quota })),
+        Err(full) => {
+            http.overflow.log(full, address, app.registry.connections_max());
+            http.overflow.permit(address).map(Admission::HealthOnly)
+        }
+    }
 }
 
 /// Serves one socket: HTTP for `server.handshake_s_max`, then, if it asked for an upgrade,
@@ -242,9 +275,10 @@ async fn serve(
     peer: ClientInfo,
 ) {
     let upgrading = Mutex::new(None);
+    let guard = Mutex::new(guard);
     let address = peer.address;
     let service = service_fn(|mut request| {
-        let (app, http, upgrading) = (&app, &http, &upgrading);
+        let (app, http, guard, upgrading) = (&app, &http, &guard, &upgrading);
         async move {
             Ok::<_, Infallible>(
                 if !http.config.admin.pubkeys.is_empty() && is_admin_request(&request) {
@@ -252,7 +286,11 @@ async fn serve(
                 } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
                     answer_node(http, request).await
                 } else {
-                    answer(app, http, address, &mut request, upgrading)
+                    let answer = answer(app, http, address, &mut request, guard, upgrading);
+                    if let Some(limit) = send_limit(app, http, address, &request) {
+                        limit.pay(answer.body().size_hint().lower() as usize).await;
+                    }
+                    answer
                 },
             )
         }
@@ -280,8 +318,21 @@ async fn serve(
             conn.greet_node();
         }
         let input = PendingInput { unread: early.into(), ..PendingInput::default() };
-        tokio::spawn(websocket::run(app, guard, conn, socket, input.into()));
+        tokio::spawn(websocket::run(app, guard.into_inner(), conn, socket, input.into()));
     }
+}
+
+/// The limit that the answer to this request counts against. Monitors never wait.
+fn send_limit(
+    app: &AppState,
+    http: &HttpState,
+    peer: IpAddr,
+    request: &Request<Incoming>,
+) -> Option<Arc<SendLimit>> {
+    if request.method() == Method::HEAD || matches!(request.uri().path(), "/health" | "/metrics") {
+        return None;
+    }
+    app.clients.send_limit(http.config.clients.client_behind(peer, request.headers()))
 }
 
 struct Upgrade {
@@ -305,11 +356,14 @@ fn answer(
     http: &HttpState,
     peer: IpAddr,
     request: &mut Request<Incoming>,
+    guard: &Mutex<ConnectionGuard>,
     upgrading: &Mutex<Option<Upgrade>>,
 ) -> Answer {
     let is_upgrade = is_upgrade_request(request);
     match (request.method(), request.uri().path()) {
-        (&Method::GET, "/") if is_upgrade => start_upgrade(app, http, peer, request, upgrading),
+        (&Method::GET, "/") if is_upgrade => {
+            start_upgrade(app, http, peer, request, guard, upgrading)
+        }
         (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "the relay is at /\n"),
         (&Method::OPTIONS, "/") => with_cors(empty(StatusCode::NO_CONTENT)),
         (&Method::GET | &Method::HEAD, "/") if wants_document(request.headers()) => {
@@ -334,6 +388,7 @@ fn start_upgrade(
     http: &HttpState,
     peer: IpAddr,
     request: &mut Request<Incoming>,
+    guard: &Mutex<ConnectionGuard>,
     upgrading: &Mutex<Option<Upgrade>>,
 ) -> Answer {
     const VERSION: HeaderValue = HeaderValue::from_static("13");
@@ -342,7 +397,7 @@ fn start_upgrade(
         answer.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, VERSION);
         return answer;
     }
-    let client = match client_of_proxy(app, http, peer, request.headers()) {
+    let client = match client_of_proxy(app, http, peer, request.headers(), &mut guard.lock()) {
         Ok(client) => client,
         Err(refusal) => {
             app.metrics.connections_refused.increment(1);
@@ -367,6 +422,7 @@ fn client_of_proxy(
     http: &HttpState,
     peer: IpAddr,
     headers: &HeaderMap,
+    guard: &mut ConnectionGuard,
 ) -> Result<Option<ClientInfo>, Box<Answer>> {
     http.proxy_warnings.check(&http.config, peer, headers);
     if !http.config.clients.trusts(peer) {
@@ -376,10 +432,14 @@ fn client_of_proxy(
     if app.policy.current().moderation.is_address_blocked(address) {
         return Err(text(StatusCode::FORBIDDEN, "this address is blocked\n").into());
     }
-    match app.clients.register(address) {
-        Some(quota) => Ok(Some(ClientInfo { address, quota: Some(quota) })),
-        None => Err(text(StatusCode::TOO_MANY_REQUESTS, "too many connections\n").into()),
+    let Some(quota) = app.clients.register(address) else {
+        return Err(text(StatusCode::TOO_MANY_REQUESTS, "too many connections\n").into());
+    };
+    if let Err(full) = guard.assign(address) {
+        http.overflow.log(full, address, app.registry.connections_max());
+        return Err(with_close(text(StatusCode::SERVICE_UNAVAILABLE, "the relay is full\n")).into());
     }
+    Ok(Some(ClientInfo { address, quota: Some(quota) }))
 }
 
 /// NIP-86.

@@ -10,6 +10,44 @@ pub(crate) const DESCRIPTORS_RESERVED: u64 = 64;
 /// File descriptors of a client with TLS: its socket and a socket pair.
 pub(crate) const TLS_DESCRIPTORS: u64 = 3;
 
+/// The fraction of all sockets that is kept for addresses that hold few: 1,024 by default. A proxy
+/// that does not name its clients loses no more.
+pub(crate) const RESERVED_SOCKETS_SHARE: usize = 16;
+
+/// The least that are kept, unless that is more than a quarter of all.
+pub(crate) const RESERVED_SOCKETS_MIN: usize = 32;
+
+/// Sockets up to which an address holds few: a household's apps.
+pub(crate) const FEW_SOCKETS: usize = 4;
+
+/// One /48 of IPv6 may take this fraction of the reserve.
+pub(crate) const RESERVE_SHARE_OF_SITE: usize = 8;
+
+/// Sockets beyond the limit that may ask for `/health` at once. With TLS they take 24 of the
+/// reserved file descriptors.
+pub(crate) const OVERFLOW_SOCKETS_MAX: usize = 8;
+
+/// How long such a socket may take for its request: three round trips around the world.
+pub(crate) const OVERFLOW_REQUEST_MAX: Duration = Duration::from_secs(1);
+
+/// The time between two log lines that say that the relay is full.
+pub(crate) const FULL_LOG_PERIOD: Duration = Duration::from_secs(60);
+
+/// Bytes that the kernel holds unsent for a socket: its share of `server.client_memory_bytes_max`,
+/// 64 KiB by default, within these bounds. The kernel may add one packet of up to 64 KiB.
+pub(crate) const UNSENT_BYTES_MIN: usize = 32 << 10;
+pub(crate) const UNSENT_BYTES_MAX: usize = 128 << 10;
+
+/// Turns a second in which the connections of an address share `clients.sent_bytes_per_s`. Behind 100
+/// busy connections an `OK` waits for half a second.
+pub(crate) const SEND_PORTIONS_PER_S: u64 = 200;
+
+/// How often a writer that waits for its turn looks whether its connection ends.
+pub(crate) const THROTTLE_LOOK_PERIOD: Duration = Duration::from_millis(250);
+
+/// Seconds after such a wait in which a connection still counts as throttled.
+pub(crate) const THROTTLED_S: u8 = 5;
+
 /// The most that one TLS record holds.
 pub(crate) const TLS_RECORD_BYTES: usize = 16 << 10;
 

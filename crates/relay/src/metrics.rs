@@ -108,7 +108,8 @@ series! {
     /// how long one slice of a read of the store took; others wait meanwhile
     query_slice_seconds: Histogram = "zeolite_query_slice_seconds",
     /// what clients wanted beyond what one address may spend (`clients.*`). By `what`: `events` and
-    /// `queries` that were refused, times that reading paused for `bytes`
+    /// `queries` that were refused, times that reading paused for `bytes`, times that writing
+    /// paused for `sent_bytes`
     over_budget: OverBudgetCounters = "zeolite_over_budget_total",
     /// live delivery. By `outcome`: `delivered`, `lagged` (times a subscription fell behind its
     /// outbox), `held_back` (times one got an event a second later, as its connection had many
@@ -292,7 +293,7 @@ counters!(ClassCounters by "class": regular, replaceable, addressable, ephemeral
 counters!(RefusalCounters by "reason": invalid, blocked, restricted, rate_limited, auth_required,
     pow, duplicate, error, other);
 counters!(JobCounters by "kind": query, count, replay, reconcile);
-counters!(OverBudgetCounters by "what": events, queries, bytes);
+counters!(OverBudgetCounters by "what": events, queries, bytes, sent_bytes);
 counters!(LiveCounters by "outcome": delivered, lagged, held_back, ended, ephemeral_dropped);
 counters!(PolicyFaultCounters by "fault": late, died, garbage, unasked);
 counters!(ReconcileErrorCounters by "reason": too_many, memory, unsettled, idle, invalid, failed);

@@ -19,6 +19,8 @@ mod remote;
 mod retention;
 mod round_trip;
 mod stop;
+#[cfg(target_os = "linux")]
+mod strangers;
 mod support;
 mod tls;
 mod upgrade;

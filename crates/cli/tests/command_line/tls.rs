@@ -83,3 +83,36 @@ fn clients_that_do_not_speak_tls_are_closed() {
         assert!(!answer.starts_with(b"HTTP"));
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn kernel_holds_little_for_a_client_that_does_not_read() {
+    let dir = test_dir();
+    let (key, trust) = issue(&dir);
+    dir.write("key.pem", key);
+    dir.write_lines("notes", &crate::strangers::large_notes());
+    dir.ok("import notes --db db");
+    let relay = dir.serve(TLS);
+    let mut client = connect(&relay, &trust).unwrap();
+    client.send(Message::text(json!(["REQ", "all", {}]).to_string())).unwrap();
+    crate::strangers::check_send_queues(&relay, 1);
+    assert!((0..40).all(|_| receive(&mut client)[0] == "EVENT"));
+}
+
+#[test]
+fn full_relay_answers_health() {
+    let dir = test_dir();
+    let (key, trust) = issue(&dir);
+    dir.write("key.pem", key);
+    let relay = dir.serve(&format!("{TLS} --set server.connections_max=1"));
+    let _only = connect(&relay, &trust).unwrap();
+    // A busy machine may miss the second that such a socket gets.
+    eventually("it answers", || {
+        let session = ClientConnection::new(Arc::clone(&trust), "localhost".try_into().unwrap());
+        let mut socket = StreamOwned::new(session.unwrap(), relay.raw());
+        let mut status = [0; 12];
+        socket.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").is_ok()
+            && socket.read_exact(&mut status).is_ok()
+            && status == *b"HTTP/1.1 200"
+    });
+}

@@ -117,7 +117,7 @@ impl Fee {
 }
 
 settings! { pub struct ServerConfig {
-    /// Open sockets; further ones are refused.
+    /// Open sockets; further ones are refused. The last are kept for addresses that hold few.
     connections_max: usize = 16_384, integer(1, 1_000_000);
     /// Seconds in which a new socket must finish its HTTP request.
     handshake_s_max: u64 = 10, integer(1, 600);
@@ -229,6 +229,10 @@ settings! { pub struct ClientsConfig {
     bytes_per_s: Option<u64> = "any", bound();
     /// Bytes that are read at once after a pause.
     bytes_burst: u64 = 16 << 20, positive();
+    /// Bytes a second that are sent to one address; more are sent later.
+    sent_bytes_per_s: Option<u64> = "any", bound();
+    /// Bytes that are sent to it at once after a pause.
+    sent_bytes_burst: u64 = 4 << 20, positive();
     /// Events a second of one connection, which count for its address as well.
     connection_events_per_s: Option<u64> = "any", bound();
     /// Events that it may send at once after a pause.

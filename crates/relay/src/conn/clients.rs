@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use zeolite_policy::{TokenBucket, client_group};
 
 use crate::config::ClientsConfig;
+use crate::conn::send_limit::SendLimit;
 use crate::limits::CLIENTS_MAX;
 
 #[derive(Clone, Copy)]
@@ -25,10 +26,16 @@ pub(crate) enum Resource {
 /// The remaining budget of a connection, or of an address (of IPv6, a /64), by [`Resource`].
 type Buckets = [Mutex<TokenBucket>; 3];
 
+/// What the connections of an address share.
+struct AddressBudget {
+    buckets: Buckets,
+    send_limit: Option<Arc<SendLimit>>,
+}
+
 /// All clients that are connected, or have spent more than has been refilled since.
 pub(crate) struct Clients {
     shared: Arc<Shared>,
-    by_group: Mutex<HashMap<IpAddr, Arc<Buckets>>>,
+    by_group: Mutex<HashMap<IpAddr, Arc<AddressBudget>>>,
 }
 
 struct Shared {
@@ -46,7 +53,7 @@ pub(crate) struct ClientInfo {
 /// The budget of one connection. Dropping it unregisters the connection.
 pub(crate) struct ClientQuota {
     own: Buckets,
-    of_address: Arc<Buckets>,
+    of_address: Arc<AddressBudget>,
     shared: Arc<Shared>,
 }
 
@@ -67,30 +74,56 @@ impl Clients {
         address: IpAddr,
         connections_max: Option<usize>,
     ) -> Option<ClientQuota> {
-        let group = client_group(address);
         let mut by_group = self.by_group.lock();
+        let budget = self.budget(&mut by_group, address);
+        // Each connection holds one reference, and the table another.
+        let connections = Arc::strong_count(budget) - 1;
+        (connections < connections_max.unwrap_or(usize::MAX)).then(|| {
+            let (of_address, shared) = (Arc::clone(budget), Arc::clone(&self.shared));
+            ClientQuota { own: Buckets::default(), of_address, shared }
+        })
+    }
+
+    /// The limit of an address, without registering a connection.
+    pub(crate) fn send_limit(&self, address: IpAddr) -> Option<Arc<SendLimit>> {
+        self.shared.limits.sent_bytes_per_s?;
+        self.budget(&mut self.by_group.lock(), address).send_limit.clone()
+    }
+
+    fn budget<'a>(
+        &self,
+        by_group: &'a mut HashMap<IpAddr, Arc<AddressBudget>>,
+        address: IpAddr,
+    ) -> &'a Arc<AddressBudget> {
+        let group = client_group(address);
         let is_full = by_group.len() >= CLIENTS_MAX && !by_group.contains_key(&group);
         let group = if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group };
-        let buckets = by_group.entry(group).or_default();
-        // Each connection holds one reference, and the table another.
-        let connections = Arc::strong_count(buckets) - 1;
-        (connections < connections_max.unwrap_or(usize::MAX)).then(|| {
-            let (of_address, shared) = (Arc::clone(buckets), Arc::clone(&self.shared));
-            ClientQuota { own: Buckets::default(), of_address, shared }
+        by_group.entry(group).or_insert_with(|| {
+            let limits = &self.shared.limits;
+            let new_limit = |per_s| Arc::new(SendLimit::new(per_s, limits.sent_bytes_burst));
+            let send_limit = limits.sent_bytes_per_s.map(new_limit);
+            Arc::new(AddressBudget { buckets: Buckets::default(), send_limit })
         })
     }
 
     /// Forgets clients that have left and whose buckets are full. To be called from time to time.
     pub(crate) fn sweep(&self) {
         let now = self.shared.start.elapsed();
-        self.by_group.lock().retain(|_, buckets| {
-            let is_full = |bucket: &Mutex<TokenBucket>| bucket.lock().is_full(now);
-            Arc::strong_count(buckets) > 1 || !buckets.iter().all(is_full)
+        let is_full = |bucket: &Mutex<TokenBucket>| bucket.lock().is_full(now);
+        let is_in_use = |limit: &Arc<SendLimit>| Arc::strong_count(limit) > 1 || !limit.is_unused();
+        self.by_group.lock().retain(|_, budget| {
+            Arc::strong_count(budget) > 1
+                || !budget.buckets.iter().all(is_full)
+                || budget.send_limit.as_ref().is_some_and(is_in_use)
         });
     }
 }
 
 impl ClientQuota {
+    pub(super) fn send_limit(&self) -> Option<&Arc<SendLimit>> {
+        self.of_address.send_limit.as_ref()
+    }
+
     pub(crate) fn limits_events(&self) -> bool {
         self.buckets(Resource::Events).iter().any(|(rate, ..)| rate.is_some())
     }
@@ -126,7 +159,7 @@ impl ClientQuota {
     /// `None` for no limit, and its size.
     fn buckets(&self, resource: Resource) -> [(Option<u64>, u64, &Mutex<TokenBucket>); 2] {
         let own = &self.own[resource as usize];
-        let shared = &self.of_address[resource as usize];
+        let shared = &self.of_address.buckets[resource as usize];
         let limits = &self.shared.limits;
         match resource {
             Resource::Events => [
@@ -209,6 +242,21 @@ mod tests {
         drop(clients.register(address("192.0.2.2")));
         clients.sweep();
         assert_eq!(clients.by_group.lock().len(), 1, "a client with full buckets is forgotten");
+    }
+
+    #[test]
+    fn reconnecting_refills_no_send_limit() {
+        let clients = Clients::new(ClientsConfig {
+            sent_bytes_per_s: Some(1),
+            sent_bytes_burst: 10_000,
+            ..ClientsConfig::default()
+        });
+        let pays = |from: &str| {
+            clients.sweep();
+            clients.register(address(from)).unwrap().send_limit().unwrap().try_pay(9_000)
+        };
+        let addresses = ["2001:db8::1", "2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"];
+        assert_eq!(addresses.map(pays), [true, false, false, true]);
     }
 
     #[test]

@@ -39,6 +39,7 @@ use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
 use self::tasks::ReaderPhase;
+use crate::conn::send_limit::SendLimit;
 use crate::limits::{
     COALESCE_BYTES_MAX, INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION, SCAN_SLICE_BYTES,
 };
@@ -62,12 +63,15 @@ impl OutboxBounds {
     /// answer leaves room for the live feed, and a thousand clients that ask for everything and
     /// read nothing take 200 MB. More does not make reading faster, as less stays in the
     /// processor's cache. A worker refills one half while the writer empties the other.
+    ///
+    /// Replies may fill it all: a script that reads no `OK` before it has sent 10,000 events finds
+    /// little room for them in the kernel.
     pub(crate) fn new(live_bytes_max: usize) -> Self {
         Self {
             results_high_bytes: live_bytes_max / 8,
             low_bytes: live_bytes_max / 16,
             live_bytes_max,
-            reply_bytes_max: live_bytes_max / 8,
+            reply_bytes_max: live_bytes_max,
             ingest_bytes_max: INGEST_BYTES_MAX / INGEST_SHARE_OF_CONNECTION,
         }
     }
@@ -196,6 +200,7 @@ struct State {
     does_lag_wait: bool,
     ended: Vec<SubKey>,
     socket: Option<Arc<OwnedWriteHalf>>,
+    send_limit: Option<Arc<SendLimit>>,
 }
 
 pub(crate) struct Outbox {
@@ -231,9 +236,10 @@ impl State {
 
     fn may_reader_go_on(&self, bounds: &OutboxBounds) -> bool {
         let replies = self.reply_bytes + self.taken_reply_bytes;
+        let replies_max = bounds.reply_bytes_max.min(self.waiting_bytes_max);
         !self.is_open()
             || self.reader != ReaderPhase::Running
-            || (replies <= bounds.reply_bytes_max && self.ingest_bytes <= bounds.ingest_bytes_max)
+            || (replies <= replies_max && self.ingest_bytes <= bounds.ingest_bytes_max)
     }
 
     /// True if the reader waits and has to be woken.
@@ -246,7 +252,9 @@ impl State {
     /// Hands what waits to the socket of an idle writer, and returns how many bytes it took. The
     /// writer finds out what is wrong with a broken socket.
     fn send(&mut self) -> usize {
-        let socket = self.socket.as_ref().filter(|_| self.is_writer_idle);
+        let is_paid =
+            || self.send_limit.as_ref().is_none_or(|limit| limit.try_pay(self.pending.len()));
+        let socket = self.socket.as_ref().filter(|_| self.is_writer_idle && is_paid());
         let sent = socket.and_then(|socket| socket.try_write(&self.pending).ok()).unwrap_or(0);
         self.was_sent |= sent > 0;
         self.sent_bytes += sent as u64;
@@ -277,6 +285,12 @@ impl Outbox {
             filled: Notify::new(),
             reader_may_go_on: Notify::new(),
         }
+    }
+
+    /// Frames that the limit does not allow at once are left to the writer.
+    pub(super) fn with_send_limit(mut self, limit: Option<Arc<SendLimit>>) -> Self {
+        self.state.get_mut().send_limit = limit;
+        self
     }
 
     /// Changes the state, and wakes the writer if that gave it something to do.

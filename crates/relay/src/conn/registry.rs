@@ -13,13 +13,13 @@ use tokio_util::sync::CancellationToken;
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
 use crate::conn::outbox::OutboxBounds;
+use crate::conn::sockets::Sockets;
 use crate::conn::{Conn, ConnId};
 use crate::limits::LOOKS_PER_S;
 
 pub(crate) struct Registry {
-    connections_max: usize,
-    /// Each socket holds a reference, also before it has upgraded to WebSocket.
-    sockets: Arc<()>,
+    /// All sockets, also before they have upgraded to WebSocket.
+    pub(crate) sockets: Arc<Sockets>,
     next_id: AtomicU64,
     outbox: Arc<OutboxBounds>,
     /// The present limit for bytes that wait for one socket, if it is below that of the outbox.
@@ -31,15 +31,10 @@ pub(crate) struct Registry {
     pub(crate) stop_writers: CancellationToken,
 }
 
-pub(crate) struct ConnectionGuard {
-    _socket: Arc<()>,
-}
-
 impl Registry {
     pub(crate) fn new(connections_max: usize, outbox: OutboxBounds) -> Self {
         Self {
-            connections_max,
-            sockets: Arc::default(),
+            sockets: Sockets::new(connections_max),
             next_id: AtomicU64::new(1),
             outbox: outbox.into(),
             waiting_bytes_max: AtomicUsize::new(usize::MAX),
@@ -48,16 +43,6 @@ impl Registry {
             is_stopping: AtomicBool::new(false),
             stop_writers: CancellationToken::new(),
         }
-    }
-
-    /// Counts one more socket until the guard is dropped, unless there are too many.
-    pub(crate) fn guard(&self) -> Option<ConnectionGuard> {
-        let guard = self.guard_without_limit();
-        (Arc::strong_count(&self.sockets) - 1 <= self.connections_max).then_some(guard)
-    }
-
-    pub(crate) fn guard_without_limit(&self) -> ConnectionGuard {
-        ConnectionGuard { _socket: Arc::clone(&self.sockets) }
     }
 
     pub(crate) fn register(&self, client: ClientInfo, auth: &Arc<AuthService>) -> Arc<Conn> {
@@ -113,7 +98,7 @@ impl Registry {
     }
 
     pub(crate) fn connections_max(&self) -> usize {
-        self.connections_max
+        self.sockets.max()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -239,6 +224,20 @@ mod tests {
             }
         }
         assert!(pings.iter().all(|pings| *pings == 1), "each client once in {PING_S} s");
+    }
+
+    #[test]
+    fn silent_client_is_closed_only_once_it_is_not_throttled() {
+        let mut fixture = Fixture::new(1);
+        for is_throttled in [true, false] {
+            for _ in 0..u64::from(5 * PING_S) * LOOKS_PER_S {
+                if is_throttled {
+                    fixture.conns[0].throttled.mark();
+                }
+                fixture.look();
+            }
+            assert_eq!(fixture.conns[0].outbox.is_closing(), !is_throttled);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod rate_limiter;
 mod read;
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use hyper::header::{HeaderMap, SEC_WEBSOCKET_EXTENSIONS};
@@ -15,8 +16,9 @@ use zeolite_websocket::Compression;
 
 use crate::conn::Conn;
 use crate::conn::outbox::{Drained, Taken};
-use crate::conn::registry::ConnectionGuard;
-use crate::limits::{CLOSE_LINGER_MAX, WRITE_STALL_MAX};
+use crate::conn::send_limit::SendLimit;
+use crate::conn::sockets::ConnectionGuard;
+use crate::limits::{CLOSE_LINGER_MAX, THROTTLE_LOOK_PERIOD, WRITE_STALL_MAX};
 use crate::live::fanout::FanoutIn;
 use crate::server::AppState;
 use crate::server::suspend::{PendingInput, StoppedConn};
@@ -120,16 +122,59 @@ async fn write_all(
     socket: &OwnedWriteHalf,
     bytes: &[u8],
 ) -> io::Result<()> {
+    let Some(limit) = conn.send_limit() else { return write_paid(app, conn, socket, bytes).await };
+    for portion in bytes.chunks(limit.portion_bytes()) {
+        if !limit.try_pay(portion.len()) {
+            Box::pin(wait_for_limit(app, conn, limit, portion.len())).await?;
+        }
+        write_paid(app, conn, socket, portion).await?;
+    }
+    Ok(())
+}
+
+/// The limit holds for a closing connection too, or closing would be a way around it. Only a relay
+/// that stops sends its last answers at once.
+async fn wait_for_limit(
+    app: &AppState,
+    conn: &Conn,
+    limit: &SendLimit,
+    bytes: usize,
+) -> io::Result<()> {
+    app.metrics.over_budget.sent_bytes.increment(1);
+    let start = Instant::now();
+    let mut paid = pin!(limit.pay(bytes));
+    while !app.registry.is_stopping() {
+        conn.throttled.mark();
+        if timeout(THROTTLE_LOOK_PERIOD, &mut paid).await.is_ok() {
+            break;
+        }
+        if conn.outbox.is_closing() && start.elapsed() >= CLOSE_LINGER_MAX {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+    }
+    Ok(())
+}
+
+async fn write_paid(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    bytes: &[u8],
+) -> io::Result<()> {
     let mut rest = bytes;
     while !rest.is_empty() {
-        let written = write_in_time(conn, socket, rest).await?;
+        let written = match socket.try_write(rest) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let written = write_in_time(conn, socket, rest).await?;
+                // The socket was full and has room again: the client reads, if only slowly. Its
+                // answers to pings may wait behind what it has not read.
+                conn.mark_alive();
+                written
+            }
+            written => written?,
+        };
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
-        }
-        if rest.len() < bytes.len() {
-            // The socket was full and has room again: the client reads, if only slowly. Its answers
-            // to pings may wait behind what it has not read.
-            conn.mark_alive();
         }
         rest = &rest[written..];
         app.metrics.sent_bytes.increment(written as u64);

@@ -100,7 +100,11 @@ impl Reconciliations {
     pub(crate) fn end_idle(&self, now: Instant) {
         let idle_max = Duration::from_secs(self.bounds.idle_s_max);
         let is_idle = |one: &&Arc<Reconciliation>| {
-            let messages = one.messages.lock();
+            let mut messages = one.messages.lock();
+            if one.conn.throttled.is_recent() {
+                // The answer may still wait in the outbox.
+                messages.last = now;
+            }
             messages.unanswered == 0 && now.saturating_duration_since(messages.last) >= idle_max
         };
         let idle: Vec<_> = self.open.lock().values().filter(is_idle).cloned().collect();

@@ -19,7 +19,7 @@ use crate::support::{TIME, TestRelay, relay};
 
 impl TestRelay {
     /// A socket from this address of 127.0.0.0/8.
-    fn socket_at(&self, source: &str) -> TcpStream {
+    pub(crate) fn socket_at(&self, source: &str) -> TcpStream {
         let source: IpAddr = source.parse().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let socket = runtime.block_on(async {
@@ -33,12 +33,12 @@ impl TestRelay {
     }
 
     /// A client at this address, if it is let in.
-    fn client_at(&self, source: &str) -> tungstenite::Result<WsClient> {
+    pub(crate) fn client_at(&self, source: &str) -> tungstenite::Result<WsClient> {
         WsClient::upgrade(&self.url, self.socket_at(source))
     }
 
     /// A client at this address that sends one more header in its handshake.
-    fn client_with(
+    pub(crate) fn client_with(
         &self,
         source: &str,
         (name, value): (&'static str, &str),

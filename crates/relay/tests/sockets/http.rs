@@ -1,10 +1,9 @@
 //! HTTP on the relay's address.
 
 use std::io::{Read, Write};
-use std::time::Duration;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, eventually, exchange, now};
+use zeolite_testkit::{Factory, WsClient, eventually, exchange, now};
 
 use crate::support::{TIME, relay};
 
@@ -97,11 +96,7 @@ fn connections_beyond_the_cap_get_503() {
     relay.raw().read_to_string(&mut answer).unwrap();
     check(&answer, "503", &[]);
     drop(first);
-    eventually("room again", || {
-        let socket = relay.raw();
-        socket.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
-        socket.peek(&mut [0]).is_err()
-    });
+    eventually("room again", || WsClient::try_connect(&relay.url).is_ok());
 }
 
 #[test]

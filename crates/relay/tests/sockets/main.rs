@@ -9,7 +9,9 @@ mod basic;
 mod clients;
 mod compression;
 mod document;
+mod exemptions;
 mod frames;
+mod full;
 mod hidden;
 mod hll;
 mod http;
@@ -23,6 +25,7 @@ mod reconcile;
 mod retention;
 #[cfg(feature = "search")]
 mod search;
+mod sent_bytes;
 mod slow;
 mod stop;
 mod stored_then_live;

@@ -54,7 +54,7 @@ impl Fanout {
     /// Brings a subscription that has everything up to `stored_seq` to the cursor, or as far as it
     /// goes.
     pub(super) fn catch_up(&mut self, slot: Slot, stored_seq: Seq) {
-        if self.is_too_far(stored_seq) {
+        if self.is_too_far(stored_seq) && !self.slot(slot).is_throttled() {
             return self.end_too_slow(slot);
         }
         let live = self.slots[slot as usize].as_mut().expect("a known slot is filled");
@@ -106,6 +106,13 @@ impl Fanout {
             let at = self.next_look % self.slots.len();
             self.next_look = at + 1;
             self.measure_lag(at);
+            if let Some(live) = &mut self.slots[at]
+                && let Phase::Lagging { stored_seq, .. } = live.phase
+                && live.is_throttled()
+            {
+                live.phase = Phase::Lagging { stored_seq, since: now };
+                continue;
+            }
             let lag_max = self.bounds.lag_max;
             match self.slots[at].as_ref().map(|live| live.phase) {
                 Some(Phase::Lagging { stored_seq, since })
@@ -144,6 +151,13 @@ impl Fanout {
         let reason = "too slow: the client reads less than it subscribed to";
         self.slot(slot).subscription.end_with(Reason::error(reason));
         self.remove(slot);
+    }
+}
+
+impl LiveSubscription {
+    /// Whether it lags because of the relay's own limit. It is then not ended, however far behind.
+    fn is_throttled(&self) -> bool {
+        self.subscription.conn.throttled.is_recent()
     }
 }
 

@@ -1,0 +1,117 @@
+//! Sockets for which the relay has no room: they are logged, and `/health` is still answered.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use zeolite_policy::client_group;
+
+use super::{FULL, HttpState};
+use crate::conn::sockets::Full;
+use crate::limits::{
+    FEW_SOCKETS, FULL_LOG_PERIOD, HTTP_BUFFER_BYTES_MAX, OVERFLOW_REQUEST_MAX, OVERFLOW_SOCKETS_MAX,
+};
+use crate::server::AppState;
+
+#[derive(Default)]
+pub(super) struct Overflow {
+    /// The client of each socket that may still ask for `/health`.
+    waiting: Arc<Mutex<Vec<IpAddr>>>,
+    /// By [`Full`].
+    lines: [Mutex<LastLine>; 2],
+}
+
+#[derive(Default)]
+struct LastLine {
+    at: Option<Instant>,
+    refused_since: u64,
+}
+
+/// Counts one socket beyond the limit until it is dropped.
+pub(super) struct OverflowPermit {
+    waiting: Arc<Mutex<Vec<IpAddr>>>,
+    client: IpAddr,
+}
+
+impl Overflow {
+    /// Logs the first refusal, and then one in each [`FULL_LOG_PERIOD`].
+    pub(super) fn log(&self, full: Full, client: IpAddr, sockets_max: usize) {
+        let mut line = self.lines[full as usize].lock();
+        line.refused_since += 1;
+        if line.at.is_some_and(|at| at.elapsed() < FULL_LOG_PERIOD) {
+            return;
+        }
+        line.at = Some(Instant::now());
+        let refused = std::mem::take(&mut line.refused_since);
+        let text = match full {
+            Full::ForAll => "the relay is full and refuses connections",
+            Full::ForAddress => {
+                "the relay is nearly full and refuses addresses that hold many sockets"
+            }
+        };
+        tracing::warn!(
+            client = %client.to_canonical(),
+            refused,
+            sockets_max,
+            "{text}; raise server.connections_max, or set clients.connections_max"
+        );
+    }
+
+    /// `None` if too many sockets wait, of all addresses or of this one.
+    pub(super) fn permit(&self, address: IpAddr) -> Option<OverflowPermit> {
+        let client = client_group(address);
+        let mut waiting = self.waiting.lock();
+        let of_client = waiting.iter().filter(|other| **other == client).count();
+        if waiting.len() >= OVERFLOW_SOCKETS_MAX || of_client >= FEW_SOCKETS {
+            return None;
+        }
+        waiting.push(client);
+        Some(OverflowPermit { waiting: Arc::clone(&self.waiting), client })
+    }
+}
+
+impl Drop for OverflowPermit {
+    fn drop(&mut self) {
+        let mut waiting = self.waiting.lock();
+        let at = waiting.iter().position(|other| *other == self.client);
+        waiting.swap_remove(at.expect("a permit is listed until it is dropped"));
+    }
+}
+
+/// Answers one request for `/health`, and anything else with 503.
+pub(super) async fn serve(
+    app: Arc<AppState>,
+    http: Arc<HttpState>,
+    mut socket: TcpStream,
+    _permit: OverflowPermit,
+) {
+    if !asks_for_health(&socket).await {
+        app.metrics.connections_refused.increment(1);
+        // A socket that is dropped with unread bytes is reset, and the answer may be lost.
+        let _request = socket.try_read(&mut vec![0; HTTP_BUFFER_BYTES_MAX]);
+        let _best_effort = timeout(OVERFLOW_REQUEST_MAX, socket.write_all(FULL)).await;
+        return;
+    }
+    let monitor = &http.monitor;
+    let service =
+        service_fn(|request| async move { Ok::<_, Infallible>(monitor.answer(&request)) });
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        .max_buf_size(HTTP_BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(socket), service);
+    let _client_is_slow = timeout(OVERFLOW_REQUEST_MAX, connection).await;
+}
+
+async fn asks_for_health(socket: &TcpStream) -> bool {
+    let mut start = [0; 16];
+    let _stays_empty = timeout(OVERFLOW_REQUEST_MAX, socket.peek(&mut start)).await;
+    start.starts_with(b"GET /health") || start.starts_with(b"HEAD /health")
+}

@@ -1,0 +1,62 @@
+//! A relay whose sockets run out.
+
+use tokio_tungstenite::tungstenite;
+use zeolite_testkit::{WsClient, eventually, exchange};
+
+use crate::support::{TestRelay, relay};
+
+const SOCKETS: usize = 32;
+const RESERVED: usize = 8;
+
+/// Connects until the relay answers with 503.
+fn fill(connect: impl Fn(usize) -> tungstenite::Result<WsClient>) -> Vec<WsClient> {
+    let mut clients = Vec::new();
+    loop {
+        match connect(clients.len()) {
+            Ok(client) => clients.push(client),
+            Err(tungstenite::Error::Http(answer)) if answer.status() == 503 => return clients,
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+fn status(relay: &TestRelay, from: &str, path: &str) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    exchange(&mut relay.socket_at(from), request)["HTTP/1.1 ".len()..][..3].to_owned()
+}
+
+#[test]
+fn one_address_leaves_room_for_others_and_health_always_answers() {
+    let relay = relay(|config| config.server.connections_max = SOCKETS);
+    let greedy = fill(|_| relay.client_at("127.0.0.2"));
+    assert_eq!(greedy.len(), SOCKETS - RESERVED);
+    assert_eq!(status(&relay, "127.0.0.2", "/health"), "200");
+    let others = fill(|at| relay.client_at(&format!("127.0.1.{}", at + 1)));
+    assert_eq!(others.len(), RESERVED);
+    assert_eq!(status(&relay, "127.0.0.3", "/health"), "200");
+    assert_eq!(status(&relay, "127.0.0.3", "/"), "503");
+    drop(greedy);
+    eventually("room again", || relay.client_at("127.0.0.2").is_ok());
+}
+
+#[test]
+fn sockets_that_say_nothing_leave_room_too() {
+    let relay = relay(|config| {
+        config.server.connections_max = SOCKETS;
+        config.server.handshake_s_max = 600;
+    });
+    let _silent: Vec<_> = (0..2 * SOCKETS).map(|_| relay.socket_at("127.0.0.2")).collect();
+    assert!(relay.client_at("127.0.0.3").is_ok());
+}
+
+#[test]
+fn clients_behind_a_trusted_proxy_are_told_apart() {
+    let relay = relay(|config| {
+        config.server.connections_max = SOCKETS;
+        config.clients.trusted_proxies = vec!["127.0.0.9".parse().unwrap()];
+    });
+    let connect = |client: &str| relay.client_with("127.0.0.9", ("x-forwarded-for", client));
+    let greedy = fill(|at| connect(&format!("2001:db8::{at:x}")));
+    assert_eq!(greedy.len(), SOCKETS - RESERVED);
+    assert!(connect("2001:db8:0:1::1").is_ok() && connect("198.51.100.1").is_ok());
+}
