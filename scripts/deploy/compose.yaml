@@ -15,6 +15,12 @@ services:
       ZEOLITE_RELAY_URLS: wss://${DOMAIN:?write DOMAIN=relay.example into .env}
       # The subnet below.
       ZEOLITE_CLIENTS_TRUSTED_PROXIES: 172.30.74.0/24
+      # For each address of a client.
+      ZEOLITE_CLIENTS_CONNECTIONS_MAX: "100"
+      ZEOLITE_CLIENTS_EVENTS_PER_S: "20"
+      ZEOLITE_CLIENTS_QUERIES_PER_S: "200"
+      ZEOLITE_CLIENTS_BYTES_PER_S: "1000000"
+      ZEOLITE_CLIENTS_SENT_BYTES_PER_S: "5000000"
     volumes:
       - events:/data
     read_only: true
