@@ -26,6 +26,7 @@ const SERVERS: &str = "servers";
 const STREAM_ID: &[u8] = b"stream";
 
 /// How to reach the NATS servers, and what they must offer.
+#[derive(Clone)]
 pub struct Servers {
     pub settings: Settings,
     pub key: ClusterKey,

@@ -56,14 +56,14 @@ impl Node {
     /// Prepares the node. It runs while the core serves.
     pub(crate) fn start(
         config: &Config,
-        Identity { address, secret, servers }: Identity,
+        Identity { address, secret, servers, peers }: Identity,
         core: &Core,
         remover: Remover,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
-        let others = settings.nodes.iter().filter(|other| *other != url).enumerate();
-        let peers = others.map(|(at, url)| PeerNode::new(at, url, settings, &secret, core));
-        let peers = peers.collect::<anyhow::Result<Vec<_>>>()?;
+        let peers = peers.into_iter().enumerate();
+        let peers = peers.map(|(at, route)| PeerNode::new(at, route, settings, &secret, core));
+        let peers: Vec<_> = peers.collect();
         app.policy.change(Moderation::record_existing)?;
         let epoch = u64::from_ne_bytes(random_bytes());
         let saved = NodeCheckpoint::load(core.store(), url)?;

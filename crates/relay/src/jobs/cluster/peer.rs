@@ -36,26 +36,43 @@ pub(super) struct PeerNode {
     store: MirroredStore,
 }
 
-impl PeerNode {
-    pub(super) fn new(
-        at: usize,
-        url: &str,
-        cluster: &zeolite_cluster::Settings,
-        secret: &Arc<SecretKey>,
-        core: &Core,
-    ) -> anyhow::Result<Self> {
+/// The ways to another node, with the certificate authorities of `cluster.ca_file`.
+#[derive(Clone)]
+pub(super) struct PeerRoute {
+    url: String,
+    requests: Connector,
+    upstream: Connector,
+}
+
+impl PeerRoute {
+    pub(super) fn load(url: &str, cluster: &zeolite_cluster::Settings) -> anyhow::Result<Self> {
         let connector = |url: &str| {
             let address = RelayAddress::parse(url)?;
             let connector = Connector::new(address, cluster.ca_file.as_deref(), ANSWER_MAX)?;
             // A proxy of the environment is for the way out, not for the way between nodes.
             anyhow::Ok(connector.with_proxy(Proxy::NONE))
         };
-        let upstream = connector(&format!("{url}/?{NODE_QUERY}"))?;
-        let (secret, name) = (Arc::clone(secret), url.to_owned());
         Ok(Self {
-            at,
             url: url.to_owned(),
             requests: connector(&format!("{url}{PATH}"))?,
+            upstream: connector(&format!("{url}/?{NODE_QUERY}"))?,
+        })
+    }
+}
+
+impl PeerNode {
+    pub(super) fn new(
+        at: usize,
+        PeerRoute { url, requests, upstream }: PeerRoute,
+        cluster: &zeolite_cluster::Settings,
+        secret: &Arc<SecretKey>,
+        core: &Core,
+    ) -> Self {
+        let (secret, name) = (Arc::clone(secret), url.clone());
+        Self {
+            at,
+            url: url.clone(),
+            requests,
             is_back: Notify::new(),
             settings: Settings {
                 url: upstream.address.clone(),
@@ -66,8 +83,8 @@ impl PeerNode {
             },
             upstream,
             signer: Arc::new(move |_, challenge| secret.sign_login(&name, challenge)),
-            store: MirroredStore::with_upstream(core, Upstream::node(url), cluster.trust),
-        })
+            store: MirroredStore::with_upstream(core, Upstream::node(&url), cluster.trust),
+        }
     }
 
     pub(super) async fn poll(&self, node: &Node) {

@@ -10,14 +10,18 @@ use zeolite_cluster::{Servers, Settings, StreamPosition};
 use zeolite_mirror::RelayAddress;
 use zeolite_store::Store;
 
+use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
 use crate::data_dir::{read_json, replace_file};
 
+/// With it a node can be started any number of times, without reading a file.
+#[derive(Clone)]
 pub(crate) struct Identity {
     pub(super) address: RelayAddress,
     pub(crate) secret: Arc<SecretKey>,
     pub(super) servers: Option<Servers>,
+    pub(super) peers: Vec<PeerRoute>,
 }
 
 impl Identity {
@@ -34,7 +38,9 @@ impl Identity {
             event_bytes_max: config.limits.message_bytes_max,
         };
         let address = own_address(settings, config.listen)?;
-        Ok(Some(Self { address, secret, servers: settings.has_stream().then_some(servers) }))
+        let others = settings.nodes.iter().filter(|url| *url != address.url());
+        let peers = others.map(|url| PeerRoute::load(url, settings)).collect::<Result<_, _>>()?;
+        Ok(Some(Self { address, secret, servers: settings.has_stream().then_some(servers), peers }))
     }
 }
 
