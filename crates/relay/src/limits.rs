@@ -314,8 +314,11 @@ pub(crate) const UPGRADE_HELLO_MAX: Duration = Duration::from_secs(30);
 /// How long it may take to open the store. With other private kinds it reads all events.
 pub(crate) const UPGRADE_OPEN_MAX: Duration = Duration::from_secs(300);
 
-/// How long a command may pause within its request. Other commands and signals wait meanwhile.
+/// How long a command may take to send its request, or to read its answer.
 pub(crate) const CONTROL_REQUEST_MAX: Duration = Duration::from_secs(10);
+
+/// How long other commands, or a stop, wait for a command that neither sends nor reads.
+pub(crate) const CONTROL_TURN: Duration = Duration::from_millis(500);
 
 // Retention and time.
 
