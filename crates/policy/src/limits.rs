@@ -1,5 +1,7 @@
 //! The limits of this crate, each with its arithmetic.
 
+use std::time::Duration;
+
 /// Seconds by which the `created_at` of an HTTP authorisation may differ from the clock, either
 /// way (NIP-98 suggests 60).
 pub const HTTP_AUTH_AGE_S_MAX: u64 = 60;
@@ -10,6 +12,14 @@ pub(crate) const REASON_BYTES_MAX: usize = 256;
 
 /// Bytes of a policy program's message that reach a client; the rest is cut.
 pub(crate) const PLUGIN_MESSAGE_BYTES_MAX: usize = 512;
+
+/// How long a policy program must run to count as working, if the one before it ended without an open
+/// question. An interpreter finds a syntax error or a missing module sooner.
+pub(crate) const PLUGIN_SUSPECT_AFTER_END: Duration = Duration::from_secs(1);
+
+/// The same if the one before it failed to answer. Only an answer proves that the new one works, but a
+/// load balancer sends no events to a relay that is not healthy.
+pub(crate) const PLUGIN_SUSPECT_AFTER_REFUSALS: Duration = Duration::from_secs(10);
 
 /// Seconds for which an event counts as new: it is neither refused as too old for the store's size
 /// nor removed before what arrived earlier. Clocks are wrong by minutes, and clients send late what

@@ -8,9 +8,12 @@
 //!           ask                        answer
 //! Down ------------> Up  <---------------------------- pending, up to
 //!  ^   start          |                                 `plugin_pending_max`; the others wait
-//!  |                  | late, dead, or an invalid answer: kill
+//!  |                  | silent for too long, or dead: kill
 //!  +---- pause -------+ what is pending and waiting: by `FailMode`
 //! ```
+//!
+//! Time that a question waits behind others does not count: the child is late if it gives no answer
+//! at all. Lines that are no answers are skipped, and do not extend its time.
 
 mod protocol;
 #[cfg(test)]
@@ -24,6 +27,7 @@ use std::time::Duration;
 use zeolite_proto::{EventId, Reason};
 
 use self::protocol::read_answer;
+use crate::limits::{PLUGIN_SUSPECT_AFTER_END, PLUGIN_SUSPECT_AFTER_REFUSALS};
 use crate::rules::Rules;
 
 /// The decision about events when the child does not answer.
@@ -65,10 +69,11 @@ pub enum PluginEffect {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PluginFault {
+    /// It gave no answer at all in time, or it passed over a question.
     Late,
     /// It ended, or could not be started.
     Died,
-    /// It wrote a line that is not an answer.
+    /// It wrote a line that is not an answer. The line is skipped.
     Garbage,
     /// It answered a question that was not asked. The answer is ignored.
     Unasked,
@@ -94,18 +99,24 @@ pub struct PluginState {
     rules: Rules,
     child: Child,
     pause: Duration,
+    /// When the child was started, or gave its last answer.
+    active_at: Duration,
+    /// After a failure: for how long a new child must run to count as working without an answer.
+    suspect_for: Option<Duration>,
     pending: VecDeque<Question>,
     waiting: VecDeque<(u64, EventId, Vec<u8>)>,
     effects: VecDeque<PluginEffect>,
 }
 
 impl PluginState {
-    /// The first question starts the child.
+    /// The first question starts the child, unless [`Self::start_if_due`] does.
     pub fn new(rules: Rules) -> Self {
         Self {
             rules,
             child: Child::Down { from: Duration::ZERO },
             pause: PAUSE_MIN,
+            active_at: Duration::ZERO,
+            suspect_for: None,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
             effects: VecDeque::new(),
@@ -115,15 +126,33 @@ impl PluginState {
     /// Asks about an event; `line` is the whole question. Each token gets one ruling. The number of
     /// waiting questions has no bound here: the caller bounds it.
     pub fn ask(&mut self, now: Duration, token: u64, id: EventId, line: Vec<u8>) {
-        if let Child::Down { from } = self.child {
-            if now < from {
-                return self.rule_without(token);
-            }
-            self.child = Child::Up;
-            self.effects.push_back(PluginEffect::Start);
+        self.start_if_due(now);
+        if matches!(self.child, Child::Down { .. }) {
+            return self.rule_without(token);
         }
         self.waiting.push_back((token, id, line));
         self.write(now);
+    }
+
+    /// Starts a child without a question, if there is none and the pause is over.
+    pub fn start_if_due(&mut self, now: Duration) {
+        if matches!(self.child, Child::Down { from } if now >= from) {
+            self.child = Child::Up;
+            self.active_at = now;
+            self.effects.push_back(PluginEffect::Start);
+        }
+    }
+
+    /// The caller has carried out [`PluginEffect::Start`]. The time that it took to do so does not
+    /// count against the child.
+    pub fn started(&mut self, now: Duration) {
+        self.active_at = now;
+    }
+
+    /// Whether the last child has failed, and no new one has proved to work: by an answer, or by
+    /// running for a while if nothing is asked.
+    pub fn is_failing(&self) -> bool {
+        self.suspect_for.is_some()
     }
 
     pub fn answered(&mut self, now: Duration, line: &[u8]) {
@@ -131,16 +160,24 @@ impl PluginState {
             return;
         }
         let Some((id, ruling)) = read_answer(line) else {
-            return self.fail(now, PluginFault::Garbage);
+            return self.effects.push_back(PluginEffect::Fault(PluginFault::Garbage));
         };
         // Most answers come in the order of the questions.
         let Some(at) = self.pending.iter().position(|question| question.id == id) else {
             return self.effects.push_back(PluginEffect::Fault(PluginFault::Unasked));
         };
+        let Question { token, asked, .. } = self.pending.remove(at).expect("it was just found");
         self.pause = PAUSE_MIN;
-        if let Some(Question { token, .. }) = self.pending.remove(at) {
+        self.active_at = now;
+        if let Some(ruling) = ruling {
+            self.suspect_for = None;
             self.effects.push_back(PluginEffect::Ruled { token, ruling });
+        } else {
+            self.suspect_for = Some(PLUGIN_SUSPECT_AFTER_REFUSALS);
+            self.effects.push_back(PluginEffect::Fault(PluginFault::Garbage));
+            self.rule_without(token);
         }
+        self.rule_passed_over(asked);
         if self.pending.is_empty() && matches!(self.child, Child::Leaving) {
             self.child = Child::Up;
             self.effects.extend([PluginEffect::Kill, PluginEffect::Start]);
@@ -158,6 +195,9 @@ impl PluginState {
     /// The program has changed: a new child replaces this one when all pending questions are
     /// answered.
     pub fn reload(&mut self, now: Duration) {
+        if self.is_failing() {
+            self.suspect_for = Some(PLUGIN_SUSPECT_AFTER_END);
+        }
         match self.child {
             Child::Down { .. } => self.child = Child::Down { from: now },
             Child::Up | Child::Leaving if self.pending.is_empty() => {
@@ -173,6 +213,10 @@ impl PluginState {
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             self.fail(now, PluginFault::Late);
         }
+        let is_idle = matches!(self.child, Child::Up) && self.pending.is_empty();
+        if is_idle && self.suspect_for.is_some_and(|time| now >= self.active_at + time) {
+            self.suspect_for = None;
+        }
     }
 
     /// Ends the child permanently. Open questions are decided by [`FailMode`].
@@ -182,15 +226,29 @@ impl PluginState {
         self.rule_all_without();
     }
 
-    /// The time at which the oldest pending question is late.
+    /// The time at which the child is late if it gives no answer until then.
     pub fn deadline(&self) -> Option<Duration> {
         // Questions are written in order, so the first is the oldest.
-        let answer_max = Duration::from_millis(self.rules.plugin_answer_ms_max);
-        self.pending.front().map(|question| question.asked + answer_max)
+        let oldest = self.pending.front()?;
+        Some(oldest.asked.max(self.active_at) + self.answer_max())
     }
 
     pub fn poll(&mut self) -> Option<PluginEffect> {
         self.effects.pop_front()
+    }
+
+    fn answer_max(&self) -> Duration {
+        Duration::from_millis(self.rules.plugin_answer_ms_max)
+    }
+
+    /// The child has answered a question of the time `asked`. It has passed over those that are much
+    /// older. They would wait for as long as other answers come, and hold up the events behind them.
+    fn rule_passed_over(&mut self, asked: Duration) {
+        let answer_max = self.answer_max();
+        while let Some(question) = self.pending.pop_front_if(|it| it.asked + answer_max < asked) {
+            self.effects.push_back(PluginEffect::Fault(PluginFault::Late));
+            self.rule_without(question.token);
+        }
     }
 
     fn write(&mut self, now: Duration) {
@@ -211,6 +269,11 @@ impl PluginState {
     /// Ends the child until the pause is over. Open questions are decided by [`FailMode`].
     fn fail(&mut self, now: Duration, fault: PluginFault) {
         self.effects.extend([PluginEffect::Fault(fault), PluginEffect::Kill]);
+        self.suspect_for = Some(if self.pending.is_empty() {
+            PLUGIN_SUSPECT_AFTER_END
+        } else {
+            PLUGIN_SUSPECT_AFTER_REFUSALS
+        });
         self.child = Child::Down { from: now + self.pause };
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         self.rule_all_without();

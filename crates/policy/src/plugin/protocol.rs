@@ -66,17 +66,17 @@ struct Answer {
     msg: Option<String>,
 }
 
-/// Reads a line; `None` if it is not an answer.
-pub(super) fn read_answer(line: &[u8]) -> Option<(EventId, Ruling)> {
+/// Reads a line; `None` if it is not an answer. An answer with an unknown action has no ruling.
+pub(super) fn read_answer(line: &[u8]) -> Option<(EventId, Option<Ruling>)> {
     let answer: Answer = serde_json::from_slice(line).ok()?;
     let id = EventId::from_hex(&answer.id).ok()?;
     let ruling = match answer.action.as_str() {
         "accept" => Ruling::Accept,
         "reject" => Ruling::Reject(reason(answer.msg.as_deref().unwrap_or_default())),
         "shadowReject" => Ruling::ShadowReject,
-        _ => return None,
+        _ => return Some((id, None)),
     };
-    Some((id, ruling))
+    Some((id, Some(ruling)))
 }
 
 /// A reason begins with a standard word (NIP-01). Most policies give one.
@@ -156,7 +156,11 @@ mod tests {
             (r#""msg":"accept""#, None),
         ] {
             let line = format!(r#"{{"id":"{id}",{rest}}}"#);
-            assert_eq!(read_answer(line.as_bytes()).map(|(_, ruling)| ruling), expected, "{line}");
+            assert_eq!(
+                read_answer(line.as_bytes()).and_then(|(_, ruling)| ruling),
+                expected,
+                "{line}"
+            );
         }
         for line in ["", "accept", "{}", "[]", r#"{"id":"x","action":"accept"}"#, "\u{0}"] {
             assert_eq!(read_answer(line.as_bytes()), None, "{line:?}");

@@ -27,6 +27,9 @@ fn run(fail: FailMode, script: &str) -> String {
             "reload" => state.reload(now),
             "tick" => state.tick(now),
             "stop" => state.stop(),
+            "start" => state.start_if_due(now),
+            "started" => state.started(now),
+            "health" => effects.push(if state.is_failing() { "failing" } else { "working" }.into()),
             action => {
                 let line = format!(r#"{{"id":"{}","action":"{action}"}}"#, id(number));
                 state.answered(now, line.as_bytes());
@@ -67,12 +70,42 @@ fn each_question_gets_one_ruling() {
             "start, write 1, write 2, 2 accept, unasked, unasked, 1 accept",
         ),
         (
-            "garbage is not waited for",
+            "a line that is no answer is skipped",
             "0 ask 1, 1 garbage, 2 accept 1, 200 ask 2",
-            "start, write 1, garbage, kill, 1 error, start, write 2",
+            "start, write 1, garbage, 1 accept, write 2",
         ),
         (
-            "nor is a child that ended",
+            "such lines do not extend the time",
+            "0 ask 1, 900 garbage, 950 accept 9, 1000 tick",
+            "start, write 1, garbage, unasked, late, kill, 1 error",
+        ),
+        (
+            "an unknown action fails only its own event",
+            "0 ask 1, 0 ask 2, 1 maybe 1, 2 accept 2",
+            "start, write 1, write 2, garbage, 1 error, 2 accept",
+        ),
+        (
+            "waiting behind other questions does not count",
+            "0 ask 1, 0 ask 2, 0 ask 3, 900 accept 1, 1799 tick, 1800 accept 2, 2799 tick, 2800 tick",
+            "start, write 1, write 2, write 3, 1 accept, 2 accept, late, kill, 3 error",
+        ),
+        (
+            "nor does waiting for questions that were answered first",
+            "0 ask 1, 0 ask 2, 0 ask 3, 900 accept 3, 1800 accept 2, 2700 tick, 2700 accept 1",
+            "start, write 1, write 2, write 3, 3 accept, 2 accept, 1 accept",
+        ),
+        (
+            "nor does the time that the start took",
+            "0 ask 1, 900 started, 1899 tick, 1899 accept 1",
+            "start, write 1, 1 accept",
+        ),
+        (
+            "a question that is passed over does not wait for ever",
+            "0 ask 1, 600 ask 2, 601 accept 2, 1200 tick, 1200 ask 3, 1201 accept 3",
+            "start, write 1, write 2, 2 accept, write 3, 3 accept, late, 1 error",
+        ),
+        (
+            "a child that ended is not waited for",
             "0 ask 1, 1 died, 2 accept 1, 200 ask 2",
             "start, write 1, died, kill, 1 error, start, write 2",
         ),
@@ -108,4 +141,41 @@ fn a_silent_child_is_replaced() {
                     write 8, 8 accept, died, kill, 9 error, start, write 10";
     assert_eq!(run(FailMode::Closed, script), expected);
     assert_eq!(run(FailMode::Open, script), expected.replace("error", "accept"));
+}
+
+#[test]
+fn child_is_failing_until_a_new_one_proves_to_work() {
+    for (name, script, expected) in [
+        (
+            "by an answer",
+            "0 health, 0 ask 1, 1 died, 200 ask 2, 200 health, 201 reject 2, 201 health",
+            "working, failing, working",
+        ),
+        (
+            "by running, after one that ended by itself",
+            "0 start, 1 died, 5000 tick, 5000 health, 5000 start, 5999 tick, 5999 health, \
+             6000 tick, 6000 health",
+            "failing, failing, working",
+        ),
+        (
+            "by running for longer, after one that failed an event",
+            "0 ask 1, 1000 tick, 2000 start, 11999 tick, 11999 health, 12000 tick, 12000 health",
+            "failing, working",
+        ),
+        (
+            "unless the program has changed",
+            "0 ask 1, 1 died, 2 reload, 2 start, 1002 tick, 1002 health",
+            "working",
+        ),
+        (
+            "not while a question is open",
+            "0 start, 1 died, 200 start, 1100 ask 1, 1500 tick, 1500 health",
+            "failing",
+        ),
+        ("not by unknown actions", "0 ask 1, 1 maybe 1, 1 health", "failing"),
+    ] {
+        let effects = run(FailMode::Closed, script);
+        let health = effects.split(", ").filter(|word| ["working", "failing"].contains(word));
+        assert_eq!(health.collect::<Vec<_>>().join(", "), expected, "{name}");
+    }
 }
