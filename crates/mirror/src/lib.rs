@@ -8,6 +8,8 @@
 mod address;
 mod machine;
 mod net;
+#[doc(hidden)]
+pub mod program;
 mod proxy;
 mod settings;
 

@@ -22,13 +22,13 @@ use zeolite_policy::{
 };
 use zeolite_proto::{EventId, FromRelay, Timestamp};
 
-use self::program::{Program, ProgramFile};
+use self::program::Program;
 use super::until;
 use crate::machine::Input;
+use crate::program::{ProgramFile, SkippedLines};
 use crate::settings::Settings;
 
-/// Questions without an answer. A program that answers one by one may take 230 ms for each within
-/// the default time of 15 s.
+/// Questions without an answer: enough to keep a program busy.
 const ASKED_MAX: usize = 64;
 
 /// Bytes of messages that wait for their question. The machine sends at most 16 MiB of records
@@ -58,8 +58,11 @@ pub(super) struct UpPolicy {
     state: PluginState,
     start: Instant,
     program: Option<Program>,
+    /// The program before it, which may still be ending.
+    terminated: Option<Program>,
     file: Option<ProgramFile>,
-    /// Why the program does not run, from its failure until its next start.
+    skipped: SkippedLines,
+    /// Why events are decided without the program, from its fault until its next start or line.
     failure: Option<&'static str>,
     waiting: VecDeque<HeldEvent>,
     waiting_bytes: usize,
@@ -86,6 +89,8 @@ impl UpPolicy {
             state: PluginState::new(rules),
             start: Instant::now(),
             program: None,
+            terminated: None,
+            skipped: SkippedLines::default(),
             failure: None,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
@@ -167,6 +172,9 @@ impl UpPolicy {
             self.state.died(now);
         }
         for line in lines {
+            if self.program.is_some() {
+                self.failure = None;
+            }
             self.state.answered(now, line);
             self.carry_out(line);
         }
@@ -182,17 +190,29 @@ impl UpPolicy {
                         program.write(lines);
                     }
                 }
-                PluginEffect::Kill => self.program = None,
+                PluginEffect::Kill => self.terminate_program(),
                 PluginEffect::Ruled { token, ruling } => self.rule(token, &ruling, answer),
-                PluginEffect::Fault(fault) => self.note_fault(fault),
+                PluginEffect::Fault(fault) => self.note_fault(fault, answer),
             }
+        }
+    }
+
+    fn terminate_program(&mut self) {
+        if let Some(mut program) = self.program.take() {
+            program.terminate();
+            self.terminated = Some(program);
         }
     }
 
     fn start_program(&mut self) {
         self.failure = None;
+        // This waits for it: two at once could overwrite each other's files.
+        self.terminated = None;
         match Program::start(&self.command) {
-            Ok(program) => self.program = Some(program),
+            Ok(program) => {
+                self.program = Some(program);
+                self.state.started(self.start.elapsed());
+            }
             Err(error) => {
                 let what = "the policy program cannot be started";
                 tracing::error!(%error, command = self.command, "{what}");
@@ -201,15 +221,20 @@ impl UpPolicy {
         }
     }
 
-    fn note_fault(&mut self, fault: PluginFault) {
+    fn note_fault(&mut self, fault: PluginFault, line: &[u8]) {
         let why = match fault {
             PluginFault::Late => "it gave no answer in time",
             PluginFault::Died => "it has ended",
-            PluginFault::Garbage => "it wrote a line that is no answer",
+            PluginFault::Garbage => {
+                self.skipped.log(line);
+                // If the line has an unknown action, its event is refused.
+                self.failure = Some("it wrote a line that is no answer");
+                return;
+            }
             // A question that lacks its answer for this reason will be late.
             PluginFault::Unasked => return,
         };
-        let what = "the policy program of a mirror failed and is restarted";
+        let what = "the policy program of a mirror failed";
         tracing::warn!(command = self.command, why, "{what}");
         self.failure = Some(why);
     }
@@ -309,6 +334,8 @@ mod tests {
                 "policy: refused without a reason".into(),
             ),
             (answering(r#""action":"maybe""#), 120, failed("it wrote a line that is no answer")),
+            (format!("echo loaded; {}", answering(r#""action":"accept""#)), 120, message(1)),
+            (format!("echo loaded; {}", rejecting(r#""msg":"no""#)), 120, "policy: no".into()),
             ("exit 0".into(), 120, failed("it has ended")),
             ("cat >/dev/null; true".into(), 1, failed("it gave no answer in time")),
         ] {

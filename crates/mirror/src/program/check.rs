@@ -1,0 +1,98 @@
+//! Finds out whether a policy program can run, before events depend on it.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{ChildStderr, Stdio};
+use std::time::Duration;
+
+use rustix::io::ioctl_fionbio;
+
+use super::SHELL;
+use super::process::{Process, shell};
+
+/// Bytes of a script in which the system looks for the interpreter.
+const FIRST_LINE_BYTES_MAX: u64 = 256;
+
+/// How long a program must run to pass its trial. An interpreter finds a syntax error or a missing
+/// module sooner. Each start and reload takes this long, while clients are served.
+const TRIAL: Duration = Duration::from_secs(1);
+
+/// Bytes that are read of the standard error of a program that has ended: a full pipe.
+const ERROR_BYTES_MAX: u64 = 64 << 10;
+
+/// Lines of it that are shown. Python names the cause last, and Node above its stack.
+const ERROR_LINES_MAX: usize = 20;
+
+/// Says why the program of `command` cannot be started. It is not run, so a command that begins with
+/// syntax of the shell always passes.
+pub fn check_command(command: &str) -> Result<(), String> {
+    let Some(program) = program_of(command) else { return Ok(()) };
+    if program.contains('/') { check_file(program) } else { check_name(program) }
+}
+
+/// The same, and runs the program for a moment without a question. It fails if it ends by itself.
+pub fn try_command(command: &str) -> Result<(), String> {
+    check_command(command)?;
+    let started = Process::start_with(command, Stdio::piped());
+    let (mut process, pipes) = started.map_err(|error| format!("{SHELL}: {error}"))?;
+    let Some(status) = process.wait_at_most(TRIAL) else {
+        // Before its input is closed, so that it ends as it does at a stop.
+        process.terminate();
+        return Ok(());
+    };
+    let errors = pipes.stderr.map(last_lines).unwrap_or_default();
+    Err(format!("it ends at once ({status}), and must wait for questions on its input{errors}"))
+}
+
+/// Each on a new line, indented.
+fn last_lines(stderr: ChildStderr) -> String {
+    let mut bytes = Vec::new();
+    // A child of the program may keep the pipe open.
+    if ioctl_fionbio(&stderr, true).is_ok() {
+        let _keeps_what_was_read = stderr.take(ERROR_BYTES_MAX).read_to_end(&mut bytes);
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    let skipped = text.lines().count().saturating_sub(ERROR_LINES_MAX);
+    text.lines().skip(skipped).map(|line| format!("\n  {line}")).collect()
+}
+
+/// The first word after any variables, if the shell takes it as it stands.
+fn program_of(command: &str) -> Option<&str> {
+    let is_plain = |word: &str| word.chars().all(|c| c.is_alphanumeric() || "/._-+=".contains(c));
+    let words = command.split_whitespace();
+    let mut words = words.take_while(|word| is_plain(word) && !word.starts_with("PATH="));
+    words.find(|word| !word.contains('='))
+}
+
+fn check_file(path: &str) -> Result<(), String> {
+    let file = Path::new(path).metadata().ok().filter(|file| file.is_file());
+    let file = file.ok_or_else(|| format!("there is no file {path}"))?;
+    if file.permissions().mode() & 0o111 == 0 {
+        return Err(format!("{path} is not executable; run chmod +x on it"));
+    }
+    match interpreter_of(path) {
+        Some(interpreter) if !Path::new(&interpreter).is_file() => {
+            Err(format!("the first line of {path} names {interpreter:?}, which is not there"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn interpreter_of(script: &str) -> Option<String> {
+    let mut head = Vec::new();
+    File::open(script).ok()?.take(FIRST_LINE_BYTES_MAX).read_to_end(&mut head).ok()?;
+    let line = String::from_utf8_lossy(head.strip_prefix(b"#!")?);
+    line.trim_start_matches([' ', '\t']).split([' ', '\t', '\n']).next().map(str::to_owned)
+}
+
+/// Only the shell knows its keywords and built-in commands.
+fn check_name(name: &str) -> Result<(), String> {
+    let lookup = shell("command -v \"$0\"").arg(name).stdin(Stdio::null()).output();
+    match lookup {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(_) => Err(format!("{name} is not in PATH; write ./{name} for a file in this directory")),
+        Err(error) => Err(format!("{SHELL}: {error}")),
+    }
+}
