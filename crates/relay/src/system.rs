@@ -2,6 +2,7 @@
 
 pub mod clock;
 pub mod crash;
+pub mod escape;
 pub mod log;
 pub(crate) mod systemd;
 

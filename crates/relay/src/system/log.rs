@@ -22,6 +22,7 @@ use tracing_subscriber::layer::{self, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
+use super::escape::escape_controls;
 use crate::config::{Config, LogFormat};
 
 /// Lines that wait for the writing thread: about a megabyte.
@@ -100,9 +101,15 @@ struct Output {
 
 impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(line);
         let written = match self.file.load_full() {
-            Some(path) => open(&path).and_then(|mut file| file.write_all(line)),
-            None => io::stderr().write_all(line),
+            Some(path) => {
+                open(&path).and_then(|mut file| file.write_all(escape_controls(&text).as_bytes()))
+            }
+            None if io::stderr().is_terminal() => {
+                io::stderr().write_all(escape_except_colours(&text).as_bytes())
+            }
+            None => io::stderr().write_all(escape_controls(&text).as_bytes()),
         };
         if written.is_err() {
             FAILED_LINES.fetch_add(1, Ordering::Relaxed);
@@ -113,6 +120,19 @@ impl Write for Output {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Keeps the sequences with which the formatter styles a line: ESC, `[`, a number, `m`.
+fn escape_except_colours(line: &str) -> String {
+    let mut parts = line.split('\u{1b}');
+    let mut escaped = escape_controls(parts.next().unwrap_or_default()).into_owned();
+    for part in parts {
+        let code = part.strip_prefix('[').and_then(|rest| rest.split_once('m'));
+        let is_colour = code.is_some_and(|(number, _)| number.parse::<u8>().is_ok());
+        escaped.push_str(if is_colour { "\u{1b}" } else { r"\u001b" });
+        escaped.push_str(&escape_controls(part));
+    }
+    escaped
 }
 
 /// Passes an error only if the same place in the code has reported none for [`ERROR_PERIOD`]: a
@@ -145,6 +165,12 @@ impl<S: Subscriber> layer::Filter<S> for RepeatedErrors {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_colours_reach_a_terminal() {
+        let line = "\u{1b}[32mINFO\u{1b}[0m \u{1b}[2Jm\u{9b}\n";
+        assert_eq!(escape_except_colours(line), "\u{1b}[32mINFO\u{1b}[0m \\u001b[2Jm\\u009b\n");
+    }
 
     #[test]
     fn repeated_error_passes_once_a_minute() {
