@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::net::TcpListener;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
@@ -32,6 +33,7 @@ use crate::config::Config;
 pub use crate::http::Monitor;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{HttpState, Tls, accept};
+use crate::ingest::plugin::try_program;
 use crate::jobs::cluster::{Identity, Node};
 use crate::jobs::mirrors::{self, MirrorStatus};
 use crate::jobs::removal::Remover;
@@ -52,10 +54,13 @@ pub async fn ignore_hangups() {
 /// and the relay, which runs until it is stopped or dropped.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
     let (listener, certificate) = (listen(config.listen)?, Certificate::load(&config.tls)?);
+    let identity = Identity::load(&config)?;
+    try_program(&config.policy)?;
     let start_mirrors = |core: &Core| {
         core.config().mirror.iter().map(|settings| mirrors::start(core, settings)).collect()
     };
-    let mut relay = Relay::open(config, &listener, &mut None, Inherited::default(), start_mirrors)?;
+    let mut relay =
+        Relay::open(config, identity, &listener, &mut None, Inherited::default(), start_mirrors)?;
     let tasks = TlsTasks::new(relay.core.runtime().handle());
     relay.serve(Vec::new(), certificate.zip(Some(tasks)));
     Ok((listener.local_addr()?, relay.core))
@@ -67,6 +72,11 @@ fn listen(addr: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
     rustix::net::listen(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
+}
+
+fn listen_for_metrics(addr: SocketAddr, runtime: &Runtime) -> anyhow::Result<TcpListener> {
+    let listener = runtime.block_on(TcpListener::bind(addr));
+    listener.with_context(|| format!("listen on {addr} (metrics.listen)"))
 }
 
 /// A relay with one configuration. A reload replaces it.
@@ -88,6 +98,7 @@ impl Relay {
     /// if that is still open.
     fn open(
         mut config: Config,
+        identity: Option<Identity>,
         listener: &std::net::TcpListener,
         store: &mut Option<OpenStore>,
         inherited: Inherited,
@@ -95,7 +106,6 @@ impl Relay {
     ) -> anyhow::Result<Self> {
         let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
         let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
-        let identity = Identity::load(&config)?;
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let mut core = Core::open(&config, connections_max, store.take(), inherited)?;
         match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
@@ -116,16 +126,19 @@ impl Relay {
         core: &Core,
         prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
-        let remover = Remover::start(core).context("start administration")?;
-        let node = identity.map(|identity| Node::start(&config, identity, core, remover.clone()));
-        let node = node.transpose()?;
         let listener =
             core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
         let addr = listener.local_addr().context("read the listening address")?;
-        if let Some(addr) = config.metrics.listen {
-            let listener = core.runtime().block_on(TcpListener::bind(addr));
-            let listener =
-                listener.with_context(|| format!("listen on {addr} (metrics.listen)"))?;
+        let metrics_listener = config
+            .metrics
+            .listen
+            .map(|addr| listen_for_metrics(addr, core.runtime()))
+            .transpose()?;
+        // After the sockets, since it removes what `moderation.json` bans.
+        let remover = Remover::start(core).context("start administration")?;
+        let node = identity.map(|identity| Node::start(&config, identity, core, remover.clone()));
+        let node = node.transpose()?;
+        if let Some(listener) = metrics_listener {
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
             core.spawn(Monitor::of_relay(core, node.clone()).serve(listener));
         }

@@ -5,6 +5,7 @@ pub(crate) mod suspend;
 mod threads;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -27,6 +28,7 @@ use crate::config::{Config, RulesDigest};
 use crate::conn::clients::Clients;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
+use crate::ingest::plugin::try_program;
 use crate::ingest::{AdmitterIn, AnswerTicket, Ingest};
 use crate::limits::{
     ACTIVITY_SAMPLE_S, EPHEMERALS_FOLLOWED_MAX, LOG_PERIOD_S, MIRRORS_END_MAX, RETURN_MEMORY_S,
@@ -51,6 +53,8 @@ pub(crate) struct Inherited {
     pub(crate) newest: watch::Sender<Seq>,
     /// Every ephemeral event, for mirrors that send them up.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
+    /// The policy in force, if the configuration stays the same. Without it, its files are read.
+    pub(crate) policy: Option<Arc<PolicyState>>,
 }
 
 impl Default for Inherited {
@@ -59,6 +63,7 @@ impl Default for Inherited {
             metrics: Arc::default(),
             newest: watch::Sender::default(),
             ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
+            policy: None,
         }
     }
 }
@@ -81,6 +86,7 @@ pub struct Core {
 
 impl Core {
     pub fn start(config: &Config, connections_max: usize) -> anyhow::Result<Self> {
+        try_program(&config.policy)?;
         let core = Self::open(config, connections_max, None, Inherited::default())?;
         core.start_jobs();
         Ok(core)
@@ -253,6 +259,8 @@ pub struct AppState {
     pub(crate) stopped: Mutex<Vec<StoppedConn>>,
     pub(crate) clients: Clients,
     pub(crate) policy: Arc<PolicyState>,
+    /// Whether events are refused because the policy program fails.
+    pub(crate) plugin_refuses_all: Arc<AtomicBool>,
     pub metrics: Arc<Metrics>,
 }
 

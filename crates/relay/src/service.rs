@@ -5,14 +5,19 @@
 //! does not start, this process starts one with the configuration that it had. Sockets stay open
 //! throughout, so clients notice only a pause. Mirrors continue through a reload as long as the store
 //! stays open.
+//!
+//! Files are read and checked before the connections are suspended, and the way back needs none of
+//! them: see `setup`.
 
 mod channel;
+mod commands;
 pub mod control;
 mod handover;
+mod setup;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
-use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,20 +28,20 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use self::channel::Channel;
+use self::commands::{Caller, Commands};
 use self::control::Request;
 use self::handover::{Handover, Predecessor, Successor};
-use crate::config::{Config, Resolved};
+use self::setup::{Setup, check_decisions, check_store_file};
+use crate::config::Resolved;
 use crate::data_dir::store_options;
-use crate::http::tls::{Certificate, TlsTasks};
-use crate::jobs::cluster::check_servers;
-use crate::jobs::mirrors::{MirrorSet, MirrorSetup};
+use crate::http::tls::TlsTasks;
+use crate::jobs::mirrors::MirrorSet;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::server::suspend::SuspendedConn;
 use crate::server::{Core, Inherited, OpenStore, return_memory};
 use crate::system::log::Log;
 use crate::system::systemd;
-use crate::{Relay, listen};
+use crate::{Relay, listen, listen_for_metrics};
 
 /// Reads the configuration again.
 pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
@@ -64,14 +69,13 @@ struct Service<'a> {
     relay: Option<Relay>,
     /// Set by an upgrade.
     successor: Option<Successor>,
-    resolved: Resolved,
+    setup: Rc<Setup>,
     load: Loader<'a>,
     listener: TcpListener,
     addr: SocketAddr,
     /// `None` if the store's file system cannot hold a socket.
     control: Option<UnixListener>,
-    certificate: Option<Arc<Certificate>>,
-    mirror_setups: Arc<[MirrorSetup]>,
+    commands: Commands,
     inherited: Inherited,
     stop: CancellationToken,
     hangups: unix::Signal,
@@ -84,14 +88,14 @@ struct Service<'a> {
 enum Input {
     Stop,
     Hangup,
-    Command(Channel),
+    Command(Caller, anyhow::Result<Request>),
     /// A thread has panicked, or the store must be opened again.
     Failure,
 }
 
 impl<'a> Service<'a> {
     fn start(
-        mut resolved: Resolved,
+        resolved: Resolved,
         load: Loader<'a>,
         mut predecessor: Option<&mut Predecessor>,
     ) -> anyhow::Result<Self> {
@@ -102,13 +106,11 @@ impl<'a> Service<'a> {
         let runtime =
             runtime.thread_name("service").enable_all().build().context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
-        let certificate = Certificate::load(&resolved.config.tls)?;
-        let mirror_setups = MirrorSetup::load_all(&resolved)?.into();
-        check_servers(&resolved.config, &runtime)?;
+        let mut setup = Setup::load(resolved, &runtime)?;
         let Handover { listener, control, connections } = match &mut predecessor {
-            Some(predecessor) => predecessor.take_over(&mut resolved.config)?,
+            Some(predecessor) => predecessor.take_over(&mut setup)?,
             None => Handover {
-                listener: listen(resolved.config.listen)?,
+                listener: listen(setup.config().listen)?,
                 control: None,
                 connections: Vec::new(),
             },
@@ -121,26 +123,25 @@ impl<'a> Service<'a> {
             inherited: Inherited::default(),
             stop: CancellationToken::new(),
             tls: TlsTasks::new(runtime.handle()),
-            resolved,
+            setup: Rc::new(setup),
             load,
             listener,
             control,
-            certificate,
-            mirror_setups,
+            commands: Commands::default(),
             hangups,
             runtime,
             log,
         };
         let relay = service.open_as_before(&mut None)?;
         // Only the process that holds the store may replace the socket.
-        service.control = service.control.or_else(|| control::listen(&service.resolved.config.db));
+        service.control = service.control.or_else(|| control::listen(&service.setup.config().db));
         stop_on_signal(&service.runtime, service.stop.clone())?;
         match predecessor {
             Some(predecessor) => predecessor.report_ready(service.stop.clone())?,
             None => systemd::notify("READY=1"),
         }
         service.resume(relay, connections);
-        let (addr, scheme) = (service.addr, service.resolved.config.tls.scheme());
+        let (addr, scheme) = (service.addr, service.setup.config().tls.scheme());
         tracing::info!(%addr, "listening on {scheme}://{addr}");
         Ok(service)
     }
@@ -148,22 +149,30 @@ impl<'a> Service<'a> {
     /// See [`Relay::open`] for `store`.
     fn open(
         &mut self,
-        config: Config,
-        setups: &[MirrorSetup],
+        setup: &Setup,
+        inherited: Inherited,
         store: &mut Option<OpenStore>,
     ) -> anyhow::Result<Relay> {
         if store.is_none() {
             // LMDB cannot be opened twice in one process.
             self.mirrors.stop();
         }
-        let prepare_mirrors = |core: &Core| self.mirrors.update(core, setups);
-        Relay::open(config, &self.listener, store, self.inherited.clone(), prepare_mirrors)
+        let config = setup.config().clone();
+        let prepare_mirrors = |core: &Core| self.mirrors.update(core, &setup.mirrors);
+        Relay::open(
+            config,
+            setup.identity.clone(),
+            &self.listener,
+            store,
+            inherited,
+            prepare_mirrors,
+        )
     }
 
-    /// Opens a relay with the configuration in force.
+    /// Opens a relay with the configuration and the policy in force, which are in memory.
     fn open_as_before(&mut self, store: &mut Option<OpenStore>) -> anyhow::Result<Relay> {
-        let setups = Arc::clone(&self.mirror_setups);
-        self.open(self.resolved.config.clone(), &setups, store)
+        let setup = Rc::clone(&self.setup);
+        self.open(&setup, self.inherited.clone(), store)
     }
 
     /// The same, with patience: a killed process, or a task of the stopped relay, may hold the store
@@ -181,9 +190,10 @@ impl<'a> Service<'a> {
     fn resume(&mut self, mut relay: Relay, connections: Vec<SuspendedConn>) {
         relay.serve(
             connections,
-            self.certificate.clone().map(|certificate| (certificate, self.tls.clone())),
+            self.setup.certificate.clone().map(|certificate| (certificate, self.tls.clone())),
         );
         self.mirrors.resume(&relay.core);
+        self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
         self.relay = Some(relay);
     }
 
@@ -219,14 +229,16 @@ impl<'a> Service<'a> {
                     () = self.stop.cancelled() => Input::Stop,
                     () = relay.core.failed.cancelled() => Input::Failure,
                     _ = self.hangups.recv() => Input::Hangup,
-                    channel = control::accept(self.control.as_ref()) => Input::Command(channel),
+                    (caller, request) = self.commands.next(self.control.as_ref()) => {
+                        Input::Command(caller, request)
+                    }
                 }
             });
             match input {
                 Input::Stop => {
                     tracing::info!("stopping; a second signal stops at once");
                     systemd::notify("STOPPING=1");
-                    control::remove(&self.resolved.config.db);
+                    control::remove(&self.setup.config().db);
                     self.mirrors.stop();
                     drop(self.listener);
                     self.relay = None;
@@ -245,10 +257,9 @@ impl<'a> Service<'a> {
                     self.resume(relay, Vec::new());
                 }
                 Input::Hangup => _ = self.change("reload", Self::reload),
-                Input::Command(mut channel) => {
-                    let answer = channel.receive().and_then(|request| self.answer(request));
-                    let _may_have_left =
-                        channel.send(&answer.map_err(|error| format!("{error:#}")));
+                Input::Command(caller, request) => {
+                    let answer = request.and_then(|request| self.answer(request));
+                    self.runtime.block_on(caller.answer(answer, &self.stop));
                 }
             }
         }
@@ -292,14 +303,21 @@ impl<'a> Service<'a> {
     fn reload(&mut self) -> anyhow::Result<String> {
         let mut resolved = (self.load)()?;
         let mut report = resolved.warnings.clone();
-        let old = &self.resolved.config;
+        let old = self.setup.config();
         report.extend(resolved.config.keep_fixed(old.listen, &old.db));
-        let certificate = Certificate::load(&resolved.config.tls)?;
-        Log::check(&resolved.config)?;
-        check_policy_program(&resolved.config)?;
-        let setups = MirrorSetup::load_all(&resolved)?;
-        check_servers(&resolved.config, &self.runtime)?;
-        let keeps_store = store_options(&resolved.config) == store_options(old);
+        let setup = Setup::load(resolved, &self.runtime)?;
+        let config = setup.config();
+        check_decisions(config)?;
+        // On the same port, the socket of the running relay may be in the way.
+        if let Some(addr) = config.metrics.listen
+            && old.metrics.listen.is_none_or(|old| old.port() != addr.port())
+        {
+            listen_for_metrics(addr, &self.runtime)?;
+        }
+        check_store_file(&config.db)?;
+        // Last, since it creates the file.
+        Log::check(config)?;
+        let keeps_store = store_options(config) == store_options(old);
 
         if !keeps_store {
             // Before the pause, so that clients do not wait for it.
@@ -307,31 +325,32 @@ impl<'a> Service<'a> {
         }
         let (connections, store, start) = self.suspend()?;
         let mut store = store.filter(|_| keeps_store);
-        let relay = match self.open(resolved.config.clone(), &setups, &mut store) {
+        let inherited = Inherited { policy: None, ..self.inherited.clone() };
+        let relay = match self.open(&setup, inherited, &mut store) {
             Ok(relay) => relay,
             Err(error) => {
                 let store = store.filter(|_| keeps_store);
                 return Err(self.roll_back(connections, store, error));
             }
         };
-        let changed = resolved.changed_since(&self.resolved).join(", ");
+        let changed = setup.resolved.changed_since(&self.setup.resolved).join(", ");
         let changed = if changed.is_empty() { "no setting" } else { &changed };
         report
             .push(format!("reloaded; changed: {changed}; {}", describe_pause(&connections, start)));
-        self.log.configure(&resolved.config);
-        (self.resolved, self.certificate) = (resolved, certificate);
-        self.mirror_setups = setups.into();
+        self.log.configure(config);
+        self.setup = Rc::new(setup);
         self.resume(relay, connections);
         Ok(report.join("\n"))
     }
 
     /// Returns a report for the operator.
     fn upgrade(&mut self) -> anyhow::Result<String> {
+        check_store_file(&self.setup.config().db)?;
         let mut successor = Successor::start()?;
         self.mirrors.stop();
         let (connections, store, start) = self.suspend()?;
         drop(store);
-        let (config, control) = (&self.resolved.config, self.control.as_ref());
+        let (config, control) = (self.setup.config(), self.control.as_ref());
         if let Err(error) = successor.hand_over(config, &self.listener, control, &connections) {
             // This ends it, and so frees the store.
             let error = successor.abort(error);
@@ -351,7 +370,7 @@ impl<'a> Service<'a> {
     /// passes signals on.
     fn retire(mut self) -> anyhow::Result<()> {
         let successor = self.successor.context("the relay could not start again; see the log")?;
-        drop((self.listener, self.control, self.inherited));
+        drop((self.listener, self.control, self.commands, self.inherited));
         return_memory();
         let mut process = successor.process;
         let pid =
@@ -383,18 +402,6 @@ impl<'a> Service<'a> {
 
 fn describe_pause(connections: &[SuspendedConn], start: Instant) -> String {
     format!("{} connections paused for {} ms", connections.len(), start.elapsed().as_millis())
-}
-
-/// A mistyped path would make a relay that worked refuse every event.
-fn check_policy_program(config: &Config) -> anyhow::Result<()> {
-    let Some(program) = config.policy.plugin.iter().flat_map(|command| command.split(' ')).next()
-    else {
-        return Ok(());
-    };
-    let is_path =
-        program.contains('/') && program.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
-    ensure!(!is_path || Path::new(program).is_file(), "policy.plugin: there is no file {program}");
-    Ok(())
 }
 
 /// The first SIGINT or SIGTERM cancels `stop`. A second one ends the process.

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -86,12 +87,19 @@ impl Monitor {
 
     fn health(&self) -> Answer {
         let fault = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
+        let fault = fault.or_else(|| self.plugin_fault());
         let fault = fault.or_else(|| Some(self.node.as_ref()?.fault()?.to_owned()));
         match (fault, &self.mirror) {
             (Some(fault), _) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
             (None, Some(mirror)) => text(StatusCode::OK, mirror.line() + "\n"),
             (None, None) => text(StatusCode::OK, "ok\n"),
         }
+    }
+
+    fn plugin_fault(&self) -> Option<String> {
+        let (app, _) = self.core.as_ref()?;
+        let refuses_all = app.plugin_refuses_all.load(Ordering::Relaxed);
+        refuses_all.then(|| "the policy program fails, so events are refused".to_owned())
     }
 
     /// Sets the gauges that are measured only on request.

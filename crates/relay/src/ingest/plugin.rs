@@ -7,13 +7,17 @@
 mod child;
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
+use anyhow::anyhow;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustc_hash::FxBuildHasher;
-use zeolite_policy::{PluginEffect, PluginFault, PluginState, Rules, Ruling, push_question};
+use zeolite_mirror::program::{Process, ProgramFile, SkippedLines, try_command};
+use zeolite_policy::{
+    FailMode, PluginEffect, PluginFault, PluginState, Rules, Ruling, push_question,
+};
 use zeolite_proto::{Kind, Outcome};
 
 use self::child::{Child, FromChild};
@@ -23,8 +27,14 @@ use crate::limits::PLUGIN_ANSWERS_WAITING;
 use crate::metrics::Metrics;
 use crate::system::clock;
 
-/// How often the program's file is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often an idle thread checks whether the program must be started again.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Fails if the program of `policy.plugin` cannot run. It runs the program for a second.
+pub(crate) fn try_program(rules: &Rules) -> anyhow::Result<()> {
+    let tried = rules.plugin.as_deref().map_or(Ok(()), try_command);
+    tried.map_err(|why| anyhow!("policy.plugin cannot be started: {why}"))
+}
 
 pub(crate) struct PluginThread {
     /// For the shell.
@@ -32,8 +42,14 @@ pub(crate) struct PluginThread {
     pending_max: usize,
     state: PluginState,
     child: Option<Child>,
+    /// The child before it, which may still be ending.
+    terminated: Option<Process>,
     generation: u64,
-    file: Option<WatchedFile>,
+    file: Option<ProgramFile>,
+    skipped: SkippedLines,
+    fail_mode: FailMode,
+    /// Whether events are refused because the program fails.
+    refuses_all: Arc<AtomicBool>,
     start: Instant,
     /// By token.
     questions: HashMap<u64, Question, FxBuildHasher>,
@@ -63,14 +79,19 @@ impl PluginThread {
         rules: Rules,
         admitter: Sender<AdmitterIn>,
         metrics: Arc<Metrics>,
+        refuses_all: Arc<AtomicBool>,
     ) -> Self {
         Self {
             command: command.to_owned(),
             pending_max: rules.plugin_pending_max,
+            fail_mode: rules.plugin_fail,
+            refuses_all,
             state: PluginState::new(rules),
             child: None,
+            terminated: None,
+            skipped: SkippedLines::default(),
             generation: 0,
-            file: WatchedFile::of(command),
+            file: ProgramFile::of(command),
             start: Instant::now(),
             questions: HashMap::default(),
             next_token: 0,
@@ -87,6 +108,8 @@ impl PluginThread {
         let never = crossbeam_channel::never();
         let mut inbox = inbox;
         while !(std::ptr::eq(inbox, &never) && self.slices.is_empty()) {
+            self.state.start_if_due(self.start.elapsed());
+            self.carry_out(&[]);
             let answers = self.from_child.1.clone();
             crossbeam_channel::select! {
                 recv(inbox) -> message => match message {
@@ -98,15 +121,20 @@ impl PluginThread {
                     }
                 },
                 recv(answers) -> answer => {
-                    for answer in answer.into_iter().chain(answers.try_iter()) {
+                    if let Ok(answer) = answer {
                         self.receive(&answer);
                     }
                 }
                 default(self.time_left()) => {}
             }
-            self.state.tick(self.start.elapsed());
+            // Answers that waited for this thread are not late. A program may write without end.
+            let now = self.start.elapsed();
+            for answer in answers.try_iter().take(PLUGIN_ANSWERS_WAITING) {
+                self.receive(&answer);
+            }
+            self.state.tick(now);
             self.reload_if_changed();
-            self.carry_out();
+            self.carry_out(&[]);
         }
     }
 
@@ -146,14 +174,23 @@ impl PluginThread {
         let now = self.start.elapsed();
         let generation = self.generation;
         match answer {
-            FromChild::Line(from, line) if *from == generation => self.state.answered(now, line),
-            FromChild::Gone(from) if *from == generation => self.state.died(now),
+            FromChild::Line(from, line) if *from == generation => {
+                self.state.answered(now, line);
+                self.carry_out(line);
+            }
+            FromChild::Gone(from) if *from == generation => {
+                self.state.died(now);
+                self.carry_out(&[]);
+            }
             FromChild::Line(..) | FromChild::Gone(_) => {}
         }
-        self.carry_out();
     }
 
-    fn carry_out(&mut self) {
+    /// `line` is the line of the program that has caused the effects, if there is one.
+    fn carry_out(&mut self, line: &[u8]) {
+        // Before the rulings, so that `/health` agrees with the answers that clients have.
+        let refuses_all = self.fail_mode == FailMode::Closed && self.state.is_failing();
+        self.refuses_all.store(refuses_all, Ordering::Relaxed);
         while let Some(effect) = self.state.poll() {
             match effect {
                 PluginEffect::Start => self.start_child(),
@@ -162,18 +199,27 @@ impl PluginThread {
                         self.state.died(self.start.elapsed());
                     }
                 }
-                PluginEffect::Kill => self.child = None,
+                PluginEffect::Kill => {
+                    if let Some(child) = self.child.take() {
+                        self.terminated = Some(child.terminate());
+                    }
+                }
                 PluginEffect::Ruled { token, ruling } => self.rule(token, ruling),
-                PluginEffect::Fault(fault) => self.log(fault),
+                PluginEffect::Fault(fault) => self.log(fault, line),
             }
         }
     }
 
     fn start_child(&mut self) {
+        // This waits for it: two at once could overwrite each other's files.
+        self.terminated = None;
         self.generation += 1;
         let to_thread = self.from_child.0.clone();
         match Child::start(&self.command, self.generation, self.pending_max, to_thread) {
-            Ok(child) => self.child = Some(child),
+            Ok(child) => {
+                self.child = Some(child);
+                self.state.started(self.start.elapsed());
+            }
             Err(error) => {
                 tracing::error!(%error, command = self.command, "the policy cannot be started");
                 self.state.died(self.start.elapsed());
@@ -207,55 +253,25 @@ impl PluginThread {
         let _stopping = self.admitter.send(message);
     }
 
-    fn log(&self, fault: PluginFault) {
+    fn log(&mut self, fault: PluginFault, line: &[u8]) {
         let faults = &self.metrics.policy_faults;
         let (counter, what) = match fault {
-            PluginFault::Late => (&faults.late, "gave no answer in time and is restarted"),
+            PluginFault::Late => (&faults.late, "gave no answer in time"),
             PluginFault::Died => (&faults.died, "ended and is restarted"),
-            PluginFault::Garbage => {
-                (&faults.garbage, "wrote a line that is no answer and is restarted")
-            }
             PluginFault::Unasked => (&faults.unasked, "answered what it was not asked"),
+            PluginFault::Garbage => {
+                faults.garbage.increment(1);
+                return self.skipped.log(line);
+            }
         };
         counter.increment(1);
         tracing::warn!(command = self.command, "the policy {what}");
     }
 
     fn reload_if_changed(&mut self) {
-        if self.file.as_mut().is_some_and(WatchedFile::has_changed) {
+        if self.file.as_mut().is_some_and(ProgramFile::has_changed) {
             tracing::info!(command = self.command, "the policy has changed and is restarted");
             self.state.reload(self.start.elapsed());
         }
     }
-}
-
-/// The program's file, if the command is nothing but its path. As with strfry, a policy is
-/// restarted when it is edited.
-struct WatchedFile {
-    path: PathBuf,
-    modified: Option<SystemTime>,
-    looked: Instant,
-}
-
-impl WatchedFile {
-    fn of(command: &str) -> Option<Self> {
-        let path = Path::new(command);
-        let is_path = !command.contains(char::is_whitespace) && path.is_file();
-        let looked = Instant::now();
-        is_path.then(|| Self { path: path.into(), modified: modified(path), looked })
-    }
-
-    fn has_changed(&mut self) -> bool {
-        if self.looked.elapsed() < LOOK_EVERY {
-            return false;
-        }
-        self.looked = Instant::now();
-        // A file that is missing for a moment is being replaced.
-        let Some(modified) = modified(&self.path) else { return false };
-        self.modified.replace(modified) != Some(modified)
-    }
-}
-
-fn modified(path: &Path) -> Option<SystemTime> {
-    path.metadata().and_then(|file| file.modified()).ok()
 }

@@ -17,7 +17,7 @@ pub(crate) use setup::MirrorSetup;
 pub use status::MirrorStatus;
 pub use store::MirroredStore;
 
-use self::setup::Dialer;
+use self::setup::{Dialer, try_up_plugin};
 use crate::server::Core;
 
 /// Prepares a configured mirror. It runs while the core serves.
@@ -42,6 +42,7 @@ pub fn mirror(
     target: Target<MirroredStore>,
     ca: Option<&Path>,
 ) -> anyhow::Result<(Mirror<MirroredStore>, MirrorStatus)> {
+    try_up_plugin(&settings)?;
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
 }
 

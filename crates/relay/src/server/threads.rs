@@ -78,7 +78,7 @@ pub(super) struct Threads {
 pub(super) fn start(
     config: &Config,
     (store, admitter, mut committer): OpenStore,
-    Inherited { metrics, newest: set_newest, ephemeral_feed }: Inherited,
+    Inherited { metrics, newest: set_newest, ephemeral_feed, policy }: Inherited,
     connections_max: usize,
 ) -> anyhow::Result<Threads> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -88,7 +88,10 @@ pub(super) fn start(
 
     metrics.stored_bytes.set(committer.stored_bytes() as f64);
     metrics.archived_events.set(committer.archived_events() as f64);
-    let policy = Arc::new(PolicyState::open(config.rules(), &config.db)?);
+    let policy = match policy {
+        Some(policy) => policy,
+        None => Arc::new(PolicyState::open(config.rules(), &config.db)?),
+    };
     let contacts = ContactLists::load(&store, &policy).context("read the contact lists")?;
     let queue = Arc::new(Queue::new(cores));
     let scheduler = Arc::new(QueryScheduler::default());
@@ -132,6 +135,7 @@ pub(super) fn start(
         clients: Clients::new(config.clients.clone()),
         registry: Registry::new(connections_max, OutboxBounds::new(config.live.outbox_bytes_max)),
         policy: Arc::clone(&policy),
+        plugin_refuses_all: Arc::default(),
         metrics: Arc::clone(&metrics),
     });
     let verifiers = Arc::new(Verifiers {
@@ -192,7 +196,9 @@ pub(super) fn start(
         Some(command) => {
             let (to_plugin, plugin_inbox) = bounded(PLUGIN_INBOX_SLICES);
             let (admitter, metrics) = (to_admitter.clone(), Arc::clone(&metrics));
-            let plugin = PluginThread::new(command, config.policy.clone(), admitter, metrics);
+            let refuses_all = Arc::clone(&app.plugin_refuses_all);
+            let plugin =
+                PluginThread::new(command, config.policy.clone(), admitter, metrics, refuses_all);
             threads.start("plugin", move || plugin.run(&plugin_inbox))?;
             to_plugin
         }

@@ -16,6 +16,7 @@ use rustix::net::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const ENDED: &str = "the other process ended without an answer";
 
@@ -32,9 +33,7 @@ impl Channel {
     }
 
     pub(super) fn send(&mut self, message: &impl Serialize) -> anyhow::Result<()> {
-        let json = serde_json::to_vec(message)?;
-        self.0.write_all(&(json.len() as u64).to_be_bytes()).map_err(explain)?;
-        self.0.write_all(&json).map_err(explain)
+        self.0.write_all(&encode(message)?).map_err(explain)
     }
 
     pub(super) fn receive<T: DeserializeOwned>(&mut self) -> anyhow::Result<T> {
@@ -43,9 +42,7 @@ impl Channel {
         let length = u64::from_be_bytes(length);
         json.try_reserve_exact(length.try_into()?)?;
         (&self.0).take(length).read_to_end(&mut json).map_err(explain)?;
-        ensure!(json.len() as u64 == length, ENDED);
-        serde_json::from_slice(&json)
-            .context("unknown message; the versions of the programs may differ")
+        decode(&json, length)
     }
 
     pub(super) fn send_descriptor(&mut self, descriptor: impl AsFd) -> anyhow::Result<()> {
@@ -73,6 +70,36 @@ impl Channel {
         fcntl_setfd(&descriptor, FdFlags::CLOEXEC)?;
         Ok(descriptor)
     }
+}
+
+/// [`Channel::send`] for a task.
+pub(super) async fn send_async(
+    socket: &mut tokio::net::UnixStream,
+    message: &impl Serialize,
+) -> anyhow::Result<()> {
+    socket.write_all(&encode(message)?).await.map_err(explain)
+}
+
+/// [`Channel::receive`] for a task.
+pub(super) async fn receive_async<T: DeserializeOwned>(
+    socket: &mut tokio::net::UnixStream,
+) -> anyhow::Result<T> {
+    let length = socket.read_u64().await.map_err(explain)?;
+    let mut json = Vec::new();
+    json.try_reserve_exact(length.try_into()?)?;
+    socket.take(length).read_to_end(&mut json).await.map_err(explain)?;
+    decode(&json, length)
+}
+
+fn encode(message: &impl Serialize) -> anyhow::Result<Vec<u8>> {
+    let json = serde_json::to_vec(message)?;
+    Ok([&(json.len() as u64).to_be_bytes()[..], &json].concat())
+}
+
+/// `length` is what the other process has announced.
+fn decode<T: DeserializeOwned>(json: &[u8], length: u64) -> anyhow::Result<T> {
+    ensure!(json.len() as u64 == length, ENDED);
+    serde_json::from_slice(json).context("unknown message; the versions of the programs may differ")
 }
 
 fn explain(error: io::Error) -> anyhow::Error {

@@ -12,7 +12,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,7 +22,6 @@ use zeolite_store::ArchivePart;
 
 use super::channel::Channel;
 use crate::ingest::{AdmitterIn, Upstream};
-use crate::limits::{ACCEPT_PAUSE, CONTROL_REQUEST_MAX};
 use crate::server::Core;
 
 const FILE: &str = "control.sock";
@@ -127,32 +126,6 @@ pub(super) fn listen(dir: &Path) -> Option<UnixListener> {
 
 pub(super) fn remove(dir: &Path) {
     let _there_is_none = fs::remove_file(dir.join(FILE));
-}
-
-/// Waits for an authorised command.
-pub(super) async fn accept(listener: Option<&UnixListener>) -> Channel {
-    let Some(listener) = listener else { return std::future::pending().await };
-    loop {
-        match try_accept(listener).await {
-            Ok(channel) => return channel,
-            Err(error) => tracing::error!(%error, "a command was not accepted"),
-        }
-        tokio::time::sleep(ACCEPT_PAUSE).await;
-    }
-}
-
-async fn try_accept(listener: &UnixListener) -> anyhow::Result<Channel> {
-    let (socket, _) = tokio::net::UnixListener::from_std(listener.try_clone()?)?.accept().await?;
-    // The socket exists for a moment before it has its mode.
-    let user = socket.peer_cred()?.uid();
-    ensure!(
-        [0, rustix::process::geteuid().as_raw()].contains(&user),
-        "user {user} is not the relay's"
-    );
-    let channel = Channel(socket.into_std()?);
-    channel.0.set_nonblocking(false)?;
-    channel.set_timeout(CONTROL_REQUEST_MAX)?;
-    Ok(channel)
 }
 
 /// The events take turns with those of clients, and reach live subscriptions.

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! old process                                     new process
-//! serves                                          reads configuration and certificate
+//! serves                                          reads and checks all files, and the store's format
 //!                              <---- Hello ----
 //! suspends, closes the store
 //!                              ---- Offer, sockets, connections ---->
@@ -31,10 +31,12 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
+use zeolite_mirror::program::close_descriptors_on_exec;
 
 use super::channel::Channel;
-use super::check_policy_program;
+use super::setup::{Setup, check_decisions, check_store_format};
 use crate::config::{Config, UPGRADE_VARIABLE};
+use crate::jobs::cluster::Identity;
 use crate::limits::{UPGRADE_HELLO_MAX, UPGRADE_OPEN_MAX};
 use crate::server::suspend::SuspendedConn;
 use crate::system::systemd;
@@ -99,6 +101,7 @@ impl Successor {
             command = Command::new("/bin/sh");
             command.args(["-c", DETACH]).arg(&program);
         }
+        close_descriptors_on_exec();
         let mut process = command
             .args(arguments)
             .env(UPGRADE_VARIABLE, "1")
@@ -180,14 +183,17 @@ impl Predecessor {
     }
 
     /// Clients wait from this call until [`Self::report_ready`].
-    pub(super) fn take_over(&mut self, config: &mut Config) -> anyhow::Result<Handover> {
-        check_policy_program(config)?;
+    pub(super) fn take_over(&mut self, setup: &mut Setup) -> anyhow::Result<Handover> {
+        let config = &mut setup.resolved.config;
+        check_store_format(&config.db)?;
+        check_decisions(config)?;
         let channel = &mut self.0;
         let (version, pid) = (env!("CARGO_PKG_VERSION").to_owned(), std::process::id());
         let hello = Hello { protocol: PROTOCOL, version, pid };
         channel.send(&Ok::<_, String>(hello))?;
         let offer: Offer = channel.receive()?;
-        for warning in config.keep_fixed(offer.listen, &offer.db) {
+        let warnings = config.keep_fixed(offer.listen, &offer.db);
+        for warning in &warnings {
             tracing::warn!("{warning}");
         }
         let listener = channel.receive_descriptor()?.into();
@@ -196,6 +202,11 @@ impl Predecessor {
         for _ in 0..offer.connections {
             let socket = channel.receive_descriptor()?.into();
             connections.push(SuspendedConn { socket, state: channel.receive()? });
+        }
+        // The checks were of another store or address. The old process reads an error only now.
+        if !warnings.is_empty() {
+            check_store_format(&config.db)?;
+            setup.identity = Identity::load(config)?;
         }
         Ok(Handover { listener, control: control.map(Into::into), connections })
     }

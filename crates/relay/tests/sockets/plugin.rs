@@ -123,15 +123,15 @@ const ACCEPT: &str = r#"echo "{\"id\":\"$id\",\"action\":\"accept\"}""#;
 /// Every event gets its `OK` in time, and queries do not wait.
 #[test]
 fn broken_policy_fails_as_configured() {
-    let garbage = format!("echo oops; {ACCEPT}");
+    let unknown = ACCEPT.replace("accept", "maybe");
     let sleepy = format!("sleep 100; {ACCEPT}");
     for (name, command, fault) in [
         ("reads nothing", "sleep 100".to_owned(), "late"),
         ("answers nothing", "sh -c 'cat >/dev/null'".to_owned(), "late"),
         ("answers late", each(&sleepy), "late"),
-        ("writes garbage", each(&garbage), "garbage"),
-        ("ends", "true".to_owned(), "died"),
-        ("is not there", "no-such-program-here".to_owned(), "died"),
+        ("writes only other lines", "yes".to_owned(), "late"),
+        ("answers with an unknown action", each(&unknown), "garbage"),
+        ("ends", "read -r question".to_owned(), "died"),
         ("closes its output", "exec >&-; sleep 100".to_owned(), "died"),
     ] {
         for (fail, expected) in [
@@ -158,8 +158,23 @@ fn broken_policy_fails_as_configured() {
             }
             let series = format!("zeolite_policy_faults_total{{fault=\"{fault}\"}}");
             assert!(relay.metric(&series) >= 1, "{name}, {fail:?}");
+            let is_healthy = relay.get("/health", "").starts_with("HTTP/1.1 200");
+            assert_eq!(is_healthy, fail == FailMode::Open, "{name}");
         }
     }
+}
+
+/// The burst takes longer than one answer may.
+#[test]
+fn slow_policy_accepts_a_whole_burst() {
+    let relay = relay(|config| {
+        config.policy.plugin = Some(each(&format!("sleep 0.02; {ACCEPT}")));
+        config.policy.plugin_answer_ms_max = 3_000;
+    });
+    let mut factory = Factory::new(1);
+    let notes: Vec<_> = (0..200).map(|at| factory.note(0, TIME + at, "x")).collect();
+    relay.client().publish_all(&notes);
+    assert_eq!(relay.metric("zeolite_policy_faults_total{fault=\"late\"}"), 0);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Reads what a mirror needs from files. All that can fail happens here, before a reload pauses the
 //! relay.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use tokio::sync::watch;
+use zeolite_mirror::program::try_command;
 use zeolite_mirror::{Connector, LoginSigner, Mirror, Progress, Settings, Target};
 use zeolite_proto::PubKey;
 
@@ -30,7 +32,12 @@ pub(super) struct MirrorIdentity {
 
 impl MirrorSetup {
     pub(crate) fn load_all(resolved: &Resolved) -> anyhow::Result<Vec<Self>> {
+        // Each trial takes a second, and many mirrors may have the same program.
+        let mut tried = BTreeSet::new();
         let load = |(at, settings): (usize, &Settings)| {
+            if tried.insert(settings.up_plugin.clone()) {
+                try_up_plugin(settings).with_context(|| format!("mirror.{at}"))?;
+            }
             let dialer = Dialer::load(settings, None).with_context(|| format!("mirror.{at}"))?;
             let login = dialer.key.as_ref().map(|key| key.pubkey());
             let identity = MirrorIdentity { table: resolved.written_mirror(at), login };
@@ -38,6 +45,12 @@ impl MirrorSetup {
         };
         resolved.config.mirror.iter().enumerate().map(load).collect()
     }
+}
+
+/// Fails if the program of `up_plugin` cannot run. It runs the program for a second.
+pub(super) fn try_up_plugin(settings: &Settings) -> anyhow::Result<()> {
+    let tried = settings.up_plugin.as_deref().map_or(Ok(()), try_command);
+    tried.map_err(|why| anyhow!("up_plugin cannot be started: {why}"))
 }
 
 /// The way to an upstream, and the key to log in with.
@@ -49,7 +62,6 @@ pub(super) struct Dialer {
 
 impl Dialer {
     pub(super) fn load(settings: &Settings, ca: Option<&Path>) -> anyhow::Result<Self> {
-        settings.check_up_plugin()?;
         let key = settings.auth_key_file.as_deref().map(SecretKey::read_private).transpose()?;
         let timeout = Duration::from_secs(settings.timeout_s);
         let upstream =

@@ -146,7 +146,7 @@ impl LocalStore for MirroredStore {
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
-        let Inherited { metrics, newest, ephemeral_feed } = &self.inherited;
+        let Inherited { metrics, newest, ephemeral_feed, .. } = &self.inherited;
         let followed =
             follow::stored(self.store.clone(), newest.subscribe(), filter.clone(), events.clone());
         tokio::spawn(async {

@@ -1,0 +1,80 @@
+//! Reads and checks what a relay needs, while the relay before it still serves.
+
+use std::fs::File;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use tokio::runtime::Runtime;
+use zeolite_store::{DATA_FILE, FORMAT_VERSION, format_of};
+
+use crate::config::{Config, Resolved};
+use crate::data_dir::policy::PolicyState;
+use crate::http::tls::Certificate;
+use crate::ingest::plugin::try_program;
+use crate::jobs::cluster::{Identity, check_servers};
+use crate::jobs::mirrors::MirrorSetup;
+
+/// A configuration with the content of the files that it names. A relay can be opened from it any
+/// number of times, whatever has happened to the files.
+pub(super) struct Setup {
+    pub(super) resolved: Resolved,
+    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) identity: Option<Identity>,
+    pub(super) mirrors: Vec<MirrorSetup>,
+}
+
+impl Setup {
+    /// It may take seconds: it tries the policy programs, and waits for NATS.
+    pub(super) fn load(resolved: Resolved, runtime: &Runtime) -> anyhow::Result<Self> {
+        let config = &resolved.config;
+        let certificate = Certificate::load(&config.tls)?;
+        let identity = Identity::load(config)?;
+        // The client of NATS reads it only when it connects, and then retries for ever.
+        if let Some(path) = &config.cluster.ca_file
+            && identity.is_some()
+        {
+            File::open(path)
+                .with_context(|| format!("cannot read cluster.ca_file {}", path.display()))?;
+        }
+        let mirrors = MirrorSetup::load_all(&resolved)?;
+        try_program(&config.policy)?;
+        check_servers(config, runtime)?;
+        Ok(Self { resolved, certificate, identity, mirrors })
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.resolved.config
+    }
+}
+
+/// Fails if the decisions of administrators cannot be read. What it reads is not kept, since they may
+/// decide more until the relay is suspended.
+pub(super) fn check_decisions(config: &Config) -> anyhow::Result<()> {
+    PolicyState::open(config.rules(), &config.db).map(drop)
+}
+
+/// Fails if this process could not open its store again after closing it.
+pub(super) fn check_store_file(dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(DATA_FILE);
+    let file = File::options().read(true).write(true).open(&path);
+    file.map(drop).with_context(|| format!("{} could not be opened again", path.display()))
+}
+
+/// Fails unless this program can open the store as it is. After a conversion the old process could not
+/// continue if the upgrade failed.
+pub(super) fn check_store_format(dir: &Path) -> anyhow::Result<()> {
+    let shown = dir.display();
+    match format_of(dir).with_context(|| format!("read the format of the store {shown}"))? {
+        None | Some(FORMAT_VERSION) => Ok(()),
+        Some(found @ ..FORMAT_VERSION) => bail!(
+            "the store {shown} has format {found}, and this program would convert it to format \
+             {FORMAT_VERSION}, which the running one cannot read. Back up the store with \
+             `zeolite-relay backup`, then restart the relay"
+        ),
+        Some(found) => bail!(
+            "the store {shown} has format {found}, and this program reads formats up to \
+             {FORMAT_VERSION}. Install the newer program again, or restore a backup in an older format"
+        ),
+    }
+}
