@@ -45,6 +45,9 @@ shows every setting and where its value came from.
 While a relay uses the store, every command works except compact and retention. import, delete and
 admin go through that relay.
 
+A mistake in the configuration file is only a warning for admin, backup, check, export, scan, stats and
+delete --dry-run, if it is certain which store is meant.
+
 Exit codes:
   0  done
   1  failed; standard error says why
@@ -126,7 +129,7 @@ pub enum Command {
 
 const RELOAD_HELP: &str = "\
 The relay reads the file that it was started with. All changes apply, or none if one is wrong. Only
-listen and db need a restart. Connections stay open; mirrors and the policy program start again.
+listen and db need a restart. Connections stay open. Changed mirrors and the policy program start again.
 
 Run this as the relay's user or as root. --config or --db only say where the relay's store is.
 
@@ -136,7 +139,8 @@ Example:
 const UPGRADE_HELP: &str = "\
 Install the new program at the path of the old one first. The relay runs its command line again, and
 passes its connections to the new process, with their logins and subscriptions. If the new program
-does not start, the old one continues and the exit code is 1.
+does not start, the old one continues and the exit code is 1. So it does if the new program would have
+to convert the store: then make a backup, and restart the relay.
 
 Run this as the relay's user or as root. --config or --db only say where the relay's store is.
 
@@ -204,6 +208,9 @@ needs no key.
 From elsewhere, --url must be one of the relay's relay.urls, and your public key one of its
 admin.pubkeys. The secret key, 64 hex digits or nsec1..., is read from the file named by --key, which
 only you may read (chmod 600), or from the variable ZEOLITE_ADMIN_KEY. It is sent nowhere.
+
+With a key and without --url, the request goes to the relay that runs on the store. If there is none, it
+goes to the address of the setting listen, by default ws://127.0.0.1:7447.
 
 Examples:
   zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam

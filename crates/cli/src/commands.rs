@@ -8,6 +8,7 @@ mod export;
 mod filters;
 mod import;
 mod manuals;
+mod mistakes;
 mod retention;
 mod stats;
 mod store;
@@ -54,7 +55,9 @@ pub fn main(cli: Cli) -> ExitCode {
     let Settings { db, config, set } = &cli.settings;
     let flags =
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
-    let resolved = flags().and_then(|flags| configure(config.as_deref(), set, &flags));
+    let resolved = flags().and_then(|flags| {
+        configure(config.as_deref(), set, &flags).or_else(|error| mistakes::tolerate(&cli, error))
+    });
     let load = || config::load(config.as_deref(), set, &flags()?);
     finish("zeolite-relay", resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
 }
@@ -96,7 +99,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Admin(args)) => admin::run(args, config),
         Some(Command::Config { example }) => {
             let text = if *example { config::example() } else { resolved.to_toml() };
-            terminal::print(text.trim_end()).map(|()| Exit::Done)
+            terminal::print_verbatim(text.trim_end()).map(|()| Exit::Done)
         }
     }
 }

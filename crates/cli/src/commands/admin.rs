@@ -1,6 +1,7 @@
 //! `admin`: gives an order to a running relay (NIP-86): over its control socket, or over HTTP and
 //! signed with the operator's key (NIP-98).
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -30,10 +31,37 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let body = body(&args.method, &args.params).to_string();
-    let Some(url) = &args.url else {
-        let relay = running_relay(config).context("without --url, admin needs a local relay")?;
-        return print(relay.administer(body)?);
-    };
+    if let Some(url) = &args.url {
+        return send_signed(args, url, body);
+    }
+    let has_key = args.key.is_some() || std::env::var_os(KEY_VARIABLE).is_some();
+    match running_relay(config) {
+        Ok(relay) => print(relay.administer(body)?),
+        Err(_) if has_key => {
+            let url = local_url(config);
+            terminal::say(format_args!(
+                "sending the signed request to {url}; --url names another relay"
+            ));
+            send_signed(args, &url, body)
+        }
+        Err(error) => Err(error.context("without --url or --key, admin needs a local relay")),
+    }
+}
+
+/// The URL of `listen` from this machine.
+fn local_url(config: &Config) -> String {
+    let mut address = config.listen;
+    if address.ip().is_unspecified() {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    let scheme = if config.tls.key_file.is_some() { "wss" } else { "ws" };
+    format!("{scheme}://{address}")
+}
+
+fn send_signed(args: &AdminArgs, url: &str, body: String) -> anyhow::Result<Exit> {
     let address = RelayAddress::parse(url)?;
     let key = match &args.key {
         Some(path) => SecretKey::read_private(path)?,
@@ -94,4 +122,19 @@ fn print(result: Value) -> anyhow::Result<Exit> {
         other => terminal::print(other)?,
     }
     Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_url_is_that_of_listen() {
+        let mut config = Config::default();
+        assert_eq!(local_url(&config), "ws://127.0.0.1:7447");
+        for (listen, url) in [("0.0.0.0:80", "ws://127.0.0.1:80"), ("[::]:80", "ws://[::1]:80")] {
+            config.listen = listen.parse().unwrap();
+            assert_eq!(local_url(&config), url);
+        }
+    }
 }

@@ -48,7 +48,7 @@ pub(crate) fn scan(args: &ScanArgs, config: &Config) -> anyhow::Result<Exit> {
     } else if args.explain {
         terminal::print(explain(&store, &filters)?)?;
     } else {
-        write(Walk::newest_first(&store, &filters), Sink::stdout(Compression::None)?)?;
+        write(Walk::newest_first(&store, &filters), Sink::escaped_stdout())?;
     }
     Ok(ending(&store))
 }

@@ -1,5 +1,5 @@
 //! What the commands have to do with the terminal: results go to standard output, all else to standard
-//! error, and signals interrupt.
+//! error, and signals interrupt. Any text may quote a stranger, so control characters are escaped.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
@@ -11,6 +11,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use zeolite_relay::system::escape::escape_controls;
 
 /// Time after which a progress bar appears: short runs end without one.
 const QUIET: Duration = Duration::from_secs(2);
@@ -18,6 +19,11 @@ const QUIET: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(200);
 
 pub(crate) fn print(text: impl Display) -> anyhow::Result<()> {
+    print_verbatim(&escape_controls(&text.to_string()))
+}
+
+/// For the operator's own text, in a format in which an escape could change a value.
+pub(crate) fn print_verbatim(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     until_closed(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     Ok(())
@@ -25,7 +31,7 @@ pub(crate) fn print(text: impl Display) -> anyhow::Result<()> {
 
 /// Prints to standard error. A closed standard error is ignored.
 pub(crate) fn say(text: impl Display) {
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", escape_controls(&text.to_string()));
 }
 
 pub(crate) fn complain(error: impl Display) {

@@ -1,12 +1,14 @@
 //! The output of an export: standard output or a new file, plain or compressed.
 
+use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use flate2::write::GzEncoder;
+use zeolite_relay::system::escape::escape_controls;
 
 /// zstd's own default: about 500 MB/s, a fifth of the size.
 const ZSTD_LEVEL: i32 = 3;
@@ -42,12 +44,23 @@ struct Unfinished {
 
 enum Encoder {
     Plain(BufWriter<Box<dyn Write>>),
+    /// For people to read: control characters are escaped.
+    Escaped(io::Stdout),
     Zstd(zstd::Encoder<'static, BufWriter<Box<dyn Write>>>),
     Gzip(GzEncoder<BufWriter<Box<dyn Write>>>),
 }
 
 impl Sink {
+    /// Standard output, for text that may reach a terminal through a pipe.
+    pub(crate) fn escaped_stdout() -> Self {
+        Self { encoder: Encoder::Escaped(io::stdout()), file: None }
+    }
+
+    /// Only a terminal gets escapes.
     pub(crate) fn stdout(compression: Compression) -> io::Result<Self> {
+        if compression == Compression::None && io::stdout().is_terminal() {
+            return Ok(Self::escaped_stdout());
+        }
         let encoder = Encoder::new(Box::new(io::stdout()), compression)?;
         Ok(Self { encoder, file: None })
     }
@@ -68,9 +81,15 @@ impl Sink {
         Ok(Self { encoder, file: Some(Unfinished { file, part, path: path.to_owned() }) })
     }
 
+    /// `bytes` must be whole lines.
     pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.encoder {
             Encoder::Plain(out) => out.write_all(bytes),
+            Encoder::Escaped(out) => {
+                let text = simdutf8::basic::from_utf8(bytes)
+                    .map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed);
+                out.write_all(escape_controls(&text).as_bytes())
+            }
             Encoder::Zstd(out) => out.write_all(bytes),
             Encoder::Gzip(out) => out.write_all(bytes),
         }
@@ -79,6 +98,7 @@ impl Sink {
     pub(crate) fn finish(self) -> io::Result<()> {
         match self.encoder {
             Encoder::Plain(mut out) => out.flush(),
+            Encoder::Escaped(mut out) => out.flush(),
             Encoder::Zstd(out) => out.finish().and_then(|mut out| out.flush()),
             Encoder::Gzip(out) => out.finish().and_then(|mut out| out.flush()),
         }?;

@@ -1,0 +1,183 @@
+//! Lets commands that need only the store's directory work although the configuration file has a
+//! mistake. An operator needs `admin` and `backup` most while something is wrong.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use anyhow::anyhow;
+use zeolite_relay::config::{self, Resolved};
+use zeolite_store::DATA_FILE;
+
+use super::terminal;
+use crate::args::{Cli, Command, Settings};
+
+/// What a command needs of the configuration.
+enum Need {
+    Nothing,
+    Store,
+    Everything,
+}
+
+/// What a file with mistakes says about `db`.
+#[derive(Debug, PartialEq, Eq)]
+enum Db {
+    Set(PathBuf),
+    NotSet,
+    /// The mistake may concern it.
+    Unclear,
+}
+
+/// Returns the configuration without the file, except for its `db`. Returns `error` if the command
+/// needs more, or if the store is not certain.
+pub(super) fn tolerate(cli: &Cli, error: anyhow::Error) -> anyhow::Result<Resolved> {
+    let need = need(cli.command.as_ref());
+    if matches!(need, Need::Everything) {
+        return Err(error);
+    }
+    let Settings { db, set, .. } = &cli.settings;
+    // A mistake in a flag or a variable is one of this very call.
+    let Ok(mut resolved) = config::load(Some(Path::new("/dev/null")), set, &[("db", db.as_ref())])
+    else {
+        return Err(error);
+    };
+    if matches!(need, Need::Nothing) {
+        terminal::say(format_args!("warning: {error:#}\nthis command does not need it"));
+        return Ok(resolved);
+    }
+    let Some(db) = find_store(&cli.settings, &resolved.config.db) else {
+        return Err(anyhow!("{error:#}\nrepair it, or name the store with --db"));
+    };
+    terminal::say(format_args!(
+        "warning: {error:#}\nusing the store {} without the other settings of the file",
+        db.display()
+    ));
+    resolved.config.db = db;
+    Ok(resolved)
+}
+
+fn need(command: Option<&Command>) -> Need {
+    match command {
+        Some(Command::Manuals { .. } | Command::Config { example: true }) => Need::Nothing,
+        Some(Command::Admin(args)) if args.url.is_some() => Need::Nothing,
+        Some(Command::Delete(args)) if args.dry_run => Need::Store,
+        Some(
+            Command::Admin(_)
+            | Command::Backup(_)
+            | Command::Check
+            | Command::Export(_)
+            | Command::Scan(_)
+            | Command::Stats,
+        ) => Need::Store,
+        _ => Need::Everything,
+    }
+}
+
+/// `without_file` is the value of `db` by flags, variables and its default.
+fn find_store(settings: &Settings, without_file: &Path) -> Option<PathBuf> {
+    let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
+    let has_variable = env::vars_os().any(|(name, _)| name.eq_ignore_ascii_case("ZEOLITE_DB"));
+    if settings.db.is_some() || settings.set.iter().any(is_db) || has_variable {
+        return Some(without_file.into());
+    }
+    let path = settings.config.clone().or_else(|| env::var_os("ZEOLITE_CONFIG").map(Into::into))?;
+    let bytes = fs::read(path).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let db = match read_db(&text) {
+        Db::Set(db) => db,
+        Db::NotSet if !names_a_store(&text) => without_file.into(),
+        Db::NotSet | Db::Unclear => return None,
+    };
+    is_store(&db).then_some(db)
+}
+
+fn is_store(dir: &Path) -> bool {
+    dir.join(DATA_FILE).exists()
+}
+
+/// Whether a word of the file is the directory of a store, under whatever key.
+fn names_a_store(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let mut words = lines.flat_map(|line| line.split(['"', '\'', '='])).map(str::trim);
+    words.any(|word| !word.is_empty() && is_store(Path::new(word)))
+}
+
+fn read_db(text: &str) -> Db {
+    if let Some(db) = db_of_toml(text) {
+        return Db::Set(db);
+    }
+    // The file may be no TOML, so its lines are read one by one.
+    let mut found = Db::NotSet;
+    let mut is_top_level = true;
+    for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
+        if has_key_like_db(line) {
+            match db_of_toml(line) {
+                Some(db) if is_top_level && found == Db::NotSet => found = Db::Set(db),
+                _ => return Db::Unclear,
+            }
+        }
+        // What follows belongs to a table, or may belong to a text of several lines.
+        if line.starts_with('[') || line.contains("\"\"\"") || line.contains("'''") {
+            is_top_level = false;
+        }
+    }
+    found
+}
+
+fn db_of_toml(text: &str) -> Option<PathBuf> {
+    let table: toml::Table = text.parse().ok()?;
+    table.get("db")?.as_str().filter(|db| !db.is_empty()).map(Into::into)
+}
+
+/// True for `db`, and for mistakes such as `bd`, `DB`, `store.db` and `db_path`.
+fn has_key_like_db(line: &str) -> bool {
+    let key = line.split(['=', ':', ' ', '\t']).next().unwrap_or_default();
+    let name = key.rsplit('.').next().unwrap_or(key).trim_matches(['"', '\'']).to_lowercase();
+    // Longer words are no such mistakes: a list may have a public key on each line.
+    (name.len() <= 8 && name.contains("db")) || (name.len() <= 2 && name.contains(['d', 'b']))
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn db_is_read_only_where_it_is_certain() {
+        let set = || Db::Set("/a".into());
+        for (text, expected) in [
+            ("db = '/a'\nlisen = 1", set()),
+            ("listen = \"open\n\"db\" = \"/a\" # here\n[relay", set()),
+            ("# db = '/b'\ndb='/a'\n[limits]\nfilters_max =", set()),
+            ("lisen = 1\n[relay]\nname = 'db'", Db::NotSet),
+            ("db = '/a", Db::Unclear),
+            ("db: '/a'", Db::Unclear),
+            ("db = 7", Db::Unclear),
+            ("bd = '/a'", Db::Unclear),
+            ("DB = '/a'", Db::Unclear),
+            ("store.db = '/a'", Db::Unclear),
+            ("[store]\ndb = '/a'", Db::Unclear),
+            ("db = '/a'\ndb = '/b'", Db::Unclear),
+            ("relay.description = '''\ndb = '/b'", Db::Unclear),
+        ] {
+            assert_eq!(read_db(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn mistakes_on_other_lines_give_no_other_store() {
+        let mut random = StdRng::seed_from_u64(1);
+        for _ in 0..2_000 {
+            let mut parts =
+                ["log = 'info'\n# db = '/old'", "[relay]\nname = \"x\""].map(String::from);
+            let part = &mut parts[random.random_range(0..2)];
+            let wrong = ["", "'", "\"", "[", "=", "x", "\n"][random.random_range(0..7)];
+            let at = random.random_range(0..part.len());
+            part.replace_range(at..=at, wrong);
+            let text = format!("{}\ndb = '/a'\n{}", parts[0], parts[1]);
+            let found = read_db(&text);
+            assert!(found == Db::Set("/a".into()) || found == Db::Unclear, "{text}: {found:?}");
+        }
+    }
+}
