@@ -134,7 +134,9 @@ fn events_that_a_failing_policy_program_leaves_out_are_a_failure_and_read_again(
     let upstream = FakeRelay::start(Behaviour::without_negentropy());
     upstream.hold(&notes(97, BASE, 20));
     let mirror = Mirror::new();
-    let flags = "--once --set policy.plugin=false";
+    // It ends at its first question.
+    mirror.0.write("a.toml", "policy.plugin = 'read -r question'");
+    let flags = "--once --config a.toml";
     for _ in 0..2 {
         let ran = mirror.run(&upstream.url, flags);
         assert!(ran.code == 1 && finding(&ran.json(), "local_failure").is_some(), "{ran:?}");

@@ -229,7 +229,6 @@ fn failed_reload_leaves_mirrors_connected() {
     let relay = Reloadable::start(&table("m", &upstream.url, ""));
     relay.await_live("m");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    // The address fails during the pause, the others before it.
     let address = format!("metrics.listen = '{}'\n", taken.local_addr().unwrap());
     for (seed, config, reason) in [
         (1, address + &table("m", &upstream.url, "timeout_s = 31"), "metrics.listen"),

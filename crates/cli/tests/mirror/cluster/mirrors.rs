@@ -44,7 +44,7 @@ fn all_kinds_cross_once_and_only_to_holders_of_the_key() {
 
     // Its own rules do not keep a node from being a full replica.
     cluster.kill(2);
-    cluster.flags[2] = "--set policy.authors_only=true --set policy.plugin=false".into();
+    cluster.flags[2] = "--set policy.authors_only=true --set policy.plugin=cat".into();
     cluster.start(2);
     cluster.await_health(2, "ok");
     assert_eq!(cluster.ids(2).len(), stored.len());
