@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use zeolite_testkit::CommandOutput;
 
+use crate::policy_program::write_with_mode;
 use crate::support::{NSEC, PUBLIC, admin, test_dir};
 
 /// NIP-86, NIP-98: orders are signed, carried out and shown; each is good for once,
@@ -38,4 +39,20 @@ fn orders_are_signed_and_carried_out() {
     assert_eq!(admin(&dir, &relay.url, &["listbannedpubkeys"]).stdout, listed);
     let stranger = CommandOutput::of(dir.command(&bare).env("ZEOLITE_ADMIN_KEY", "11".repeat(32)));
     refused(stranger, "no administrator");
+}
+
+#[test]
+fn key_without_url_reaches_the_local_relay() {
+    let dir = test_dir();
+    write_with_mode(&dir, "admin.key", NSEC, 0o600);
+    let relay = dir.serve(&format!("db --set admin.pubkeys={PUBLIC}"));
+    // No relay runs on the default store, so the request goes to the address.
+    let line = format!("admin --set listen={}", relay.addr);
+    let banned = "aa".repeat(32);
+    assert_eq!(dir.ok(&format!("{line} --key admin.key banpubkey {banned}")).stdout, "done\n");
+    let mut by_variable = dir.command(&format!("{line} listbannedpubkeys"));
+    assert!(CommandOutput::of(by_variable.env("ZEOLITE_ADMIN_KEY", NSEC)).stdout.contains(&banned));
+    let by_store = dir.ok(&format!("{line} --db db --key admin.key listbannedpubkeys"));
+    assert!(by_store.stdout.contains(&banned) && by_store.stderr.is_empty(), "{by_store:?}");
+    assert_eq!(dir.run(&format!("{line} listbannedpubkeys")).code, 1);
 }

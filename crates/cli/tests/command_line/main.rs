@@ -9,11 +9,16 @@ mod corpus;
 mod crash;
 mod damage;
 mod delete;
+mod escapes;
+mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod import;
 mod limits;
 mod logs;
+mod mistakes;
+mod package;
+mod policy_program;
 mod reload;
 mod remote;
 mod retention;

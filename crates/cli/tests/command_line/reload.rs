@@ -14,7 +14,7 @@ fn names_limits_rules_and_policy_program_change_for_open_connections() {
     let relay = dir.serve("db --config a.toml");
     let (mut factory, mut client) = (Factory::new(1), relay.client());
     client.publish(&factory.draft(0).kind(7).build());
-    dir.write("policy.sh", "#!/bin/sh\nexit 1");
+    dir.write("policy.sh", "#!/bin/sh\nread -r question");
     std::fs::set_permissions(dir.path("policy.sh"), PermissionsExt::from_mode(0o700)).unwrap();
     dir.write("a.toml", "relay.name = 'new'\nlimits.content_chars_max = 3\n[policy]\nkinds_denied = [7]\nplugin = './policy.sh'");
     let report = dir.ok("reload --db db").stdout;
@@ -95,7 +95,6 @@ fn one_mistake_changes_nothing() {
         ("policy.plugin = './missing.py -v'", "no file ./missing.py"),
         ("[tls]\ncertificate_file = 'a.toml'\nkey_file = 'a.toml'", "has no certificate"),
         ("[[mirror]]\nurl = 'ws://127.0.0.1:1'\nauth_key_file = 'missing.key'", "missing.key"),
-        // This one is found after the connections were suspended.
         (&format!("metrics.listen = '{}'", relay.addr), "metrics.listen"),
     ] {
         dir.write("a.toml", format!("relay.name = 'new'\n{mistake}\n[[retention]]\nage_s_max = 1"));

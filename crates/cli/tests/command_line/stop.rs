@@ -1,6 +1,7 @@
 //! The end of the relay's process: signals, a log that cannot be written, few descriptors.
 
-use std::io::Read;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,21 @@ fn sigterm_under_load_loses_nothing_that_was_acknowledged() {
     let mut reader = relay.client();
     for ids in acknowledged.chunks(400) {
         assert_eq!(reader.query("ids", &json!({"ids": ids})).len(), ids.len());
+    }
+}
+
+/// A relay that waited for them would tell them that their time is over.
+#[test]
+fn silent_clients_of_the_control_socket_hold_up_neither_commands_nor_the_stop() {
+    let dir = test_dir();
+    let mut relay = dir.serve("db");
+    let mut clients = [(); 2].map(|()| UnixStream::connect(dir.path("db/control.sock")).unwrap());
+    clients[1].write_all(b"\0\0\0\0\0\0\0\x08\"Rel").unwrap();
+    dir.ok("admin listbannedpubkeys --db db");
+    relay.signal("TERM");
+    assert!(relay.wait().success());
+    for client in clients {
+        assert_eq!(std::io::read_to_string(client).unwrap(), "");
     }
 }
 

@@ -1,0 +1,46 @@
+//! The control characters of strangers do not reach a terminal.
+
+use serde_json::json;
+use zeolite_testkit::{Factory, eventually};
+
+use crate::support::{TIME, test_dir};
+
+const HOSTILE: &str = "a\u{9b}2J\u{202e}\u{2066}\u{7f}\u{1b}[Hé";
+const ESCAPED: &str = r"a\u009b2J\u202e\u2066\u007f\u001b[Hé";
+
+#[test]
+fn scan_admin_errors_and_the_log_escape_and_an_export_keeps_its_bytes() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let mut factory = Factory::new(1);
+    let note = factory.note(0, TIME, HOSTILE);
+    let id = note["id"].as_str().unwrap();
+    let report = factory.draft(1).kind(1984).tag(&["e", id, HOSTILE]).build();
+    relay.client().publish_all(&[note.clone(), report]);
+
+    let scan = dir.ok(r#"scan {"kinds":[1]} --db db"#);
+    assert!(scan.stdout.contains(ESCAPED), "{scan:?}");
+    assert_eq!(scan.json(), note);
+    let reports = dir.ok("admin listeventsneedingmoderation --db db");
+    assert!(reports.stdout.contains(ESCAPED), "{reports:?}");
+    assert_eq!(reports.json()["reason"], json!(HOSTILE));
+    let failed = dir.run(&format!("scan {HOSTILE} --db db"));
+    assert!(failed.stderr.contains(ESCAPED), "{failed:?}");
+    dir.ok(&format!("admin banpubkey {} {HOSTILE} --db db", factory.pubkey(2)));
+    eventually("the log has the request", || relay.log().contains(ESCAPED));
+
+    assert!(dir.export("db")[0].contains("a\u{9b}2J\u{202e}"));
+}
+
+/// `script` of util-linux runs a command in a terminal of its own.
+#[cfg(target_os = "linux")]
+#[test]
+fn export_to_a_terminal_escapes() {
+    let dir = test_dir();
+    dir.write_lines("events", &[Factory::new(1).note(0, TIME, HOSTILE)]);
+    dir.ok("import events --db db");
+    let export = format!("'{}' export --db db", env!("CARGO_BIN_EXE_zeolite-relay"));
+    let mut command = dir.command_of("script", "--quiet --return /dev/null --command");
+    let shown = zeolite_testkit::CommandOutput::of(command.arg(export));
+    assert!(shown.code == 0 && shown.stdout.contains(ESCAPED), "{shown:?}");
+}

@@ -1,0 +1,44 @@
+//! Commands beside a running relay whose configuration file has a mistake.
+
+use zeolite_testkit::Factory;
+
+use crate::support::{TIME, test_dir};
+
+#[test]
+fn commands_that_need_only_the_store_warn_and_others_refuse() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    relay.client().publish(&Factory::new(1).note(0, TIME, "x"));
+    let mistakes = ["lisen = 1", "limits.filters_max = 'many'", "[relay\nname = 'x"];
+    for (at, mistake) in mistakes.iter().enumerate() {
+        dir.write("a.toml", format!("db = 'db'\n{mistake}"));
+        let backup = format!("backup copy{at}");
+        let dry_run = r#"delete {"kinds":[1]} --dry-run"#;
+        for line in
+            ["admin listbannedpubkeys", &backup, "export", "scan {}", "stats", "check", dry_run]
+        {
+            let ran = dir.ok(&format!("{line} --config a.toml"));
+            assert!(ran.stderr.contains("warning") && ran.stderr.contains("a.toml:2"), "{ran:?}");
+        }
+        assert_eq!(dir.export(&format!("copy{at}")).len(), 1);
+        for line in ["import", r#"delete {"kinds":[1]}"#, "retention", "compact out", "config"] {
+            let ran = dir.run(&format!("{line} --config a.toml"));
+            assert!(ran.code == 2 && ran.stderr.contains("a.toml:2"), "{line}: {ran:?}");
+        }
+    }
+}
+
+#[test]
+fn store_is_never_guessed() {
+    let dir = test_dir();
+    let _relays = [dir.serve("meant"), dir.serve("zeolite-data")];
+    for text in ["bd = 'meant'", "db = 'meant", "[store]\ndb = 'meant'", "database = 'meant'"] {
+        dir.write("a.toml", text);
+        let ran = dir.run("admin listbannedpubkeys --config a.toml");
+        assert!(ran.code == 2 && ran.stderr.contains("--db"), "{text}: {ran:?}");
+        dir.ok("admin listbannedpubkeys --config a.toml --db meant");
+    }
+    dir.write("a.toml", "lisen = 1");
+    let ran = dir.ok("admin listbannedpubkeys --config a.toml");
+    assert!(ran.stderr.contains("using the store ./zeolite-data"), "{ran:?}");
+}
