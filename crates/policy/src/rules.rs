@@ -40,10 +40,9 @@ settings! { pub struct Rules {
     /// Whether events are refused (closed) or accepted (open) while it does not answer.
     plugin_fail: FailMode = "closed",
         one_of(&[("closed", FailMode::Closed), ("open", FailMode::Open)]);
-    /// Milliseconds that one answer may take before the command is started anew.
+    /// Milliseconds without any answer after which the command is started anew.
     plugin_answer_ms_max: u64 = 5_000, integer(10, 600_000);
     /// Questions that it is asked before it has answered the first of them.
-    // One that answers each in 5 ms, one by one, answers 1,000 within the time.
     plugin_pending_max: usize = 1_000, integer(1, 100_000);
     fields {
         /// At most one for each kind.

@@ -74,7 +74,7 @@ groups:
           description: If zeolite_query_slice_seconds is high, add memory for the file cache. Else set clients.queries_per_s.
 
       - alert: ZeolitePolicyProgramFailing
-        expr: increase(zeolite_policy_faults_total[5m]) > 0
+        expr: increase(zeolite_policy_faults_total{fault!="garbage"}[5m]) > 0
         for: 10m
         labels: { severity: critical }
         annotations:
