@@ -59,6 +59,11 @@ fn table(name: &str, url: &str, more: &str) -> String {
     format!("[[mirror]]\nname = '{name}'\nurl = '{url}'\ndir = 'both'\n{more}\n")
 }
 
+/// With this setting in force, a reload finds only during the pause that `taken` is taken.
+fn metrics_beside(taken: &TcpListener) -> String {
+    format!("metrics.listen = '127.0.0.97:{}'\n", taken.local_addr().expect("it is bound").port())
+}
+
 fn fake_relay() -> FakeRelay {
     FakeRelay::start(Behaviour::default())
 }
@@ -226,9 +231,10 @@ fn mirror_restarts_only_if_its_key_file_has_another_key() {
 #[test]
 fn failed_reload_leaves_mirrors_connected() {
     let upstream = fake_relay();
-    let relay = Reloadable::start(&table("m", &upstream.url, ""));
-    relay.await_live("m");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let relay = Reloadable::start(&(metrics_beside(&taken) + &table("m", &upstream.url, "")));
+    relay.await_live("m");
+    // The address fails during the pause, the others before it.
     let address = format!("metrics.listen = '{}'\n", taken.local_addr().unwrap());
     for (seed, config, reason) in [
         (1, address + &table("m", &upstream.url, "timeout_s = 31"), "metrics.listen"),
@@ -252,7 +258,7 @@ fn mirrors_end_in_order_and_start_again_when_the_store_is_opened_again() {
     let failing = format!("metrics.listen = '{}'", taken.local_addr().unwrap());
     let ends = |relay: &Reloadable| relay.process.log().matches("finished").count();
     for (nth, command, settings, code) in [
-        (1, "reload", "store.map_bytes = '2 GiB'".to_owned(), 0),
+        (1, "reload", metrics_beside(&taken) + "store.map_bytes = '2 GiB'", 0),
         (2, "reload", format!("store.map_bytes = '3 GiB'\n{failing}"), 1),
         (3, "upgrade", failing.clone(), 1),
         (4, "upgrade", String::new(), 0),
