@@ -14,6 +14,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `limits`, `options`, `error` | numbers with their arithmetic, choices of the caller, errors |
+//! | `work` | counts the steps of the writers |
 //! | `system` | file operations that differ between operating systems |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
 //! | `deletion` | which events a deletion or a request to vanish covers |
@@ -39,6 +40,7 @@ mod snapshot;
 mod sums;
 mod system;
 mod tables;
+mod work;
 mod write;
 
 use std::path::{Path, PathBuf};
@@ -49,10 +51,11 @@ use parking_lot::Mutex;
 use zeolite_proto::EventId;
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
+pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
-pub use self::maintenance::copy::CopyError;
+pub use self::maintenance::copy::{CopyError, CopySource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
 pub use self::options::{Durability, Exempt, Options, SliceBudget};
@@ -68,6 +71,7 @@ pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
+pub use self::work::Work;
 pub use self::write::admitter::{Admitted, Admitter};
 pub use self::write::committer::Committer;
 
@@ -105,7 +109,8 @@ struct Inner {
 pub struct Store(Arc<Inner>);
 
 /// Opens a store for writing, and creates it if there is none. Only one process can hold it so;
-/// others may [read](Store::open_read_only) beside it.
+/// others may [read](Store::open_read_only) beside it. A store of an older format is converted, after a
+/// warning in the log.
 pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Committer), OpenError> {
     options.private_kinds.sort_unstable();
     options.private_kinds.dedup();
@@ -136,6 +141,9 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
 impl Store {
     /// Opens a store that another process may be writing to. It shows what was committed when it
     /// was opened or last [refreshed](Self::refresh), without what is removed later.
+    ///
+    /// A store of an older format is read as it is. For formats 1 to 4 that takes a walk over all
+    /// events, whose index keys are then in memory.
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let (env, tables) = open_readable(dir)?;
         let options = Options::default();
@@ -184,6 +192,9 @@ impl Store {
         }
         let txn = inner.env.read_txn()?;
         let meta = Meta::read(&inner.tables, &txn)?;
+        if inner.tables.rows.is_some() && meta.last_seq == inner.head.load().last_seq {
+            return Ok(());
+        }
         let head = rebuild_head(&inner.tables, &txn, &inner.keys, None, &meta)?;
         inner.head.update(|current| *current = head);
         Ok(())
