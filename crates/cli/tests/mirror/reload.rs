@@ -1,14 +1,16 @@
 //! The mirrors of a relay through reloads, upgrades and stops.
 
 use std::fs::{self, Permissions};
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, id_of, ids_of, now};
+use zeolite_testkit::{
+    Factory, RelayEndpoint, RelayProcess, TestDir, eventually, id_of, ids_of, now,
+};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Ids, Relay, ids_at, notes, publish};
@@ -18,6 +20,7 @@ const UNLIMITED: &str = "query.default_limit = 'unlimited'\nquery.max_limit = 'u
 /// A relay whose configuration the test changes.
 struct Reloadable {
     process: RelayProcess,
+    metrics: RelayEndpoint,
     dir: TestDir,
 }
 
@@ -25,7 +28,18 @@ impl Reloadable {
     fn start(config: &str) -> Self {
         let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
         dir.write("a.toml", format!("{UNLIMITED}{config}"));
-        Self { process: dir.serve("db --config a.toml"), dir }
+        let process = dir.serve("db --config a.toml");
+        Self { metrics: RelayEndpoint::new(process.addr), process, dir }
+    }
+
+    /// Serves metrics on the port of `taken`, so that a reload finds only during its pause that this
+    /// address is taken. Also returns the setting.
+    fn start_beside(taken: &TcpListener, config: &str) -> (Self, String) {
+        let port = taken.local_addr().expect("it is bound").port();
+        let address = SocketAddr::from(([127, 0, 0, 97], port));
+        let setting = format!("metrics.listen = '{address}'\n");
+        let relay = Self::start(&format!("{setting}{config}"));
+        (Self { metrics: RelayEndpoint::new(address), ..relay }, setting)
     }
 
     fn configure(&self, config: &str) {
@@ -38,11 +52,11 @@ impl Reloadable {
     }
 
     fn await_live(&self, name: &str) {
-        self.process.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
+        self.metrics.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
     }
 
     fn connections(&self, name: &str) -> u64 {
-        self.process.metric(&format!("zeolite_mirror_connections_total{{mirror=\"{name}\"}}"))
+        self.metrics.metric(&format!("zeolite_mirror_connections_total{{mirror=\"{name}\"}}"))
     }
 
     /// Returns when a new event has passed the mirrors to these upstreams.
@@ -57,11 +71,6 @@ impl Reloadable {
 
 fn table(name: &str, url: &str, more: &str) -> String {
     format!("[[mirror]]\nname = '{name}'\nurl = '{url}'\ndir = 'both'\n{more}\n")
-}
-
-/// With this setting in force, a reload finds only during the pause that `taken` is taken.
-fn metrics_beside(taken: &TcpListener) -> String {
-    format!("metrics.listen = '127.0.0.97:{}'\n", taken.local_addr().expect("it is bound").port())
 }
 
 fn fake_relay() -> FakeRelay {
@@ -232,7 +241,7 @@ fn mirror_restarts_only_if_its_key_file_has_another_key() {
 fn failed_reload_leaves_mirrors_connected() {
     let upstream = fake_relay();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let relay = Reloadable::start(&(metrics_beside(&taken) + &table("m", &upstream.url, "")));
+    let (relay, _) = Reloadable::start_beside(&taken, &table("m", &upstream.url, ""));
     relay.await_live("m");
     // The address fails during the pause, the others before it.
     let address = format!("metrics.listen = '{}'\n", taken.local_addr().unwrap());
@@ -253,12 +262,12 @@ fn failed_reload_leaves_mirrors_connected() {
 fn mirrors_end_in_order_and_start_again_when_the_store_is_opened_again() {
     let upstream = fake_relay();
     let mirror = table("m", &upstream.url, "");
-    let mut relay = Reloadable::start(&mirror);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (mut relay, metrics) = Reloadable::start_beside(&taken, &mirror);
     let failing = format!("metrics.listen = '{}'", taken.local_addr().unwrap());
     let ends = |relay: &Reloadable| relay.process.log().matches("finished").count();
     for (nth, command, settings, code) in [
-        (1, "reload", metrics_beside(&taken) + "store.map_bytes = '2 GiB'", 0),
+        (1, "reload", metrics + "store.map_bytes = '2 GiB'", 0),
         (2, "reload", format!("store.map_bytes = '3 GiB'\n{failing}"), 1),
         (3, "upgrade", failing.clone(), 1),
         (4, "upgrade", String::new(), 0),
