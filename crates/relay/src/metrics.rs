@@ -147,7 +147,7 @@ series! {
     /// how long the policy program took for one event
     policy_seconds: Histogram = "zeolite_policy_seconds",
     /// what went wrong with the policy program. By `fault`: `late`, `died`, `garbage` (a line that
-    /// is no answer; after these three it is restarted), `unasked` (an answer to no question)
+    /// is no answer, and is skipped), `unasked` (an answer to no question)
     policy_faults: PolicyFaultCounters = "zeolite_policy_faults_total",
     /// open reconciliations (NIP-77)
     reconciliations: Gauge = "zeolite_reconciliations",
