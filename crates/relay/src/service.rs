@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::commands::{Caller, Commands};
 use self::control::Request;
 use self::handover::{Handover, Predecessor, Successor};
-use self::setup::{Setup, check_decisions, check_store_file};
+use self::setup::{Setup, check_files_beside_store, check_store_file};
 use crate::config::Resolved;
 use crate::data_dir::store_options;
 use crate::http::tls::TlsTasks;
@@ -307,7 +307,7 @@ impl<'a> Service<'a> {
         report.extend(resolved.config.keep_fixed(old.listen, &old.db));
         let setup = Setup::load(resolved, &self.runtime)?;
         let config = setup.config();
-        check_decisions(config)?;
+        check_files_beside_store(config)?;
         // On the same port, the socket of the running relay may be in the way.
         if let Some(addr) = config.metrics.listen
             && old.metrics.listen.is_none_or(|old| old.port() != addr.port())

@@ -10,6 +10,9 @@ use zeolite_testkit::{Factory, RelayProcess, TestDir};
 use crate::policy_program::{ACCEPT_ALL, write_with_mode};
 use crate::support::{SECRET, TIME, test_dir};
 
+/// A directory in its place cannot be read, not even by root.
+const TOMBSTONES: &str = "db/cluster-tombstones.jsonl";
+
 /// A relay that needs files of every kind, and has banned author 1.
 struct Fixture {
     relay: RelayProcess,
@@ -89,6 +92,10 @@ fn broken_file_is_found_before_connections_are_suspended() {
         }
         fs::rename(dir.path("away"), dir.path(name)).unwrap();
     }
+    fs::create_dir(dir.path(TOMBSTONES)).unwrap();
+    for command in ["reload", "upgrade"] {
+        assert!(!fixture.check_fails(command, TOMBSTONES), "{command}");
+    }
 }
 
 #[test]
@@ -98,6 +105,7 @@ fn way_back_needs_no_file() {
     for name in ["mirror.key", "cluster.key", "ca.pem"] {
         fs::remove_file(dir.path(name)).unwrap();
     }
+    fs::create_dir(dir.path(TOMBSTONES)).unwrap();
     dir.write("a.toml", format!("db = 'db'\n{}", fixture.fails_late));
     // It is valid, lifts the ban in force, and must not apply.
     dir.write("db/moderation.json", "{}");

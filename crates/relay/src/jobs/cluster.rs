@@ -62,12 +62,18 @@ impl Node {
     /// Prepares the node. It runs while the core serves.
     pub(crate) fn start(
         config: &Config,
-        Identity { address, secret, servers, peers }: Identity,
+        Identity { address, secret, servers, peers, tombstones }: Identity,
         core: &Core,
         remover: Remover,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
-        let tombstones = Arc::new(TombstoneLog::open(core.store().dir())?);
+        let tombstones = match tombstones.get() {
+            Some(log) => Arc::clone(log),
+            None => {
+                let log = Arc::new(TombstoneLog::open(core.store().dir())?);
+                Arc::clone(tombstones.get_or_init(|| log))
+            }
+        };
         let _stopping = core.admitter().send(AdmitterIn::LogTombstones(Arc::clone(&tombstones)));
         let peers = peers.into_iter().enumerate();
         let peers =

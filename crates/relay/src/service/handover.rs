@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_mirror::program::close_descriptors_on_exec;
 
 use super::channel::Channel;
-use super::setup::{Setup, check_decisions, check_store_format};
+use super::setup::{Setup, check_files_beside_store, check_store_format};
 use crate::config::{Config, UPGRADE_VARIABLE};
 use crate::jobs::cluster::Identity;
 use crate::limits::{UPGRADE_HELLO_MAX, UPGRADE_OPEN_MAX};
@@ -186,7 +186,7 @@ impl Predecessor {
     pub(super) fn take_over(&mut self, setup: &mut Setup) -> anyhow::Result<Handover> {
         let config = &mut setup.resolved.config;
         check_store_format(&config.db)?;
-        check_decisions(config)?;
+        check_files_beside_store(config)?;
         let channel = &mut self.0;
         let (version, pid) = (env!("CARGO_PKG_VERSION").to_owned(), std::process::id());
         let hello = Hello { protocol: PROTOCOL, version, pid };

@@ -12,7 +12,7 @@ use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::try_program;
-use crate::jobs::cluster::{Identity, check_servers};
+use crate::jobs::cluster::{Identity, TombstoneLog, check_servers};
 use crate::jobs::mirrors::MirrorSetup;
 
 /// A configuration with the content of the files that it names. A relay can be opened from it any
@@ -48,10 +48,14 @@ impl Setup {
     }
 }
 
-/// Fails if the decisions of administrators cannot be read. What it reads is not kept, since they may
-/// decide more until the relay is suspended.
-pub(super) fn check_decisions(config: &Config) -> anyhow::Result<()> {
-    PolicyState::open(config.rules(), &config.db).map(drop)
+/// Fails if a file beside the store cannot be read. What it reads is not kept, since the running relay
+/// may change the files until it is suspended.
+pub(super) fn check_files_beside_store(config: &Config) -> anyhow::Result<()> {
+    PolicyState::open(config.rules(), &config.db)?;
+    if config.cluster.is_on() {
+        TombstoneLog::open(&config.db)?;
+    }
+    Ok(())
 }
 
 /// Fails if this process could not open its store again after closing it.

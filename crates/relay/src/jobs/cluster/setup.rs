@@ -1,7 +1,7 @@
 //! What a node reads at its start: which node it is, its keys, and where it stopped.
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use zeolite_cluster::{Servers, Settings, StreamPosition};
 use zeolite_mirror::RelayAddress;
 use zeolite_store::Store;
 
+use super::TombstoneLog;
 use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
@@ -22,6 +23,8 @@ pub(crate) struct Identity {
     pub(crate) secret: Arc<SecretKey>,
     pub(super) servers: Option<Servers>,
     pub(super) peers: Vec<PeerRoute>,
+    /// The first start opens it, since the node before may add to it until then.
+    pub(super) tombstones: Arc<OnceLock<Arc<TombstoneLog>>>,
 }
 
 impl Identity {
@@ -40,7 +43,8 @@ impl Identity {
         let address = own_address(settings, config.listen)?;
         let others = settings.nodes.iter().filter(|url| *url != address.url());
         let peers = others.map(|url| PeerRoute::load(url, settings)).collect::<Result<_, _>>()?;
-        Ok(Some(Self { address, secret, servers: settings.has_stream().then_some(servers), peers }))
+        let servers = settings.has_stream().then_some(servers);
+        Ok(Some(Self { address, secret, servers, peers, tombstones: Arc::default() }))
     }
 }
 

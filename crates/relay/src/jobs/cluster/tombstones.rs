@@ -72,7 +72,7 @@ struct Written {
 
 impl TombstoneLog {
     /// The file is created with its first tombstone.
-    pub(super) fn open(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
         let log = Self {
             path: dir.join(FILE),
             epoch: u64::from_ne_bytes(random_bytes()),
