@@ -9,12 +9,17 @@ mod corpus;
 mod crash;
 mod damage;
 mod delete;
+mod escapes;
+mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod import;
 mod limits;
 mod logs;
+mod mistakes;
 mod old_outputs;
+mod package;
+mod policy_program;
 mod postdated;
 mod released_stores;
 mod reload;

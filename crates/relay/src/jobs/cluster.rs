@@ -62,17 +62,23 @@ impl Node {
     /// Prepares the node. It runs while the core serves.
     pub(crate) fn start(
         config: &Config,
-        Identity { address, secret, servers }: Identity,
+        Identity { address, secret, servers, peers, tombstones }: Identity,
         core: &Core,
         remover: Remover,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
-        let tombstones = Arc::new(TombstoneLog::open(core.store().dir())?);
+        let tombstones = match tombstones.get() {
+            Some(log) => Arc::clone(log),
+            None => {
+                let log = Arc::new(TombstoneLog::open(core.store().dir())?);
+                Arc::clone(tombstones.get_or_init(|| log))
+            }
+        };
         let _stopping = core.admitter().send(AdmitterIn::LogTombstones(Arc::clone(&tombstones)));
-        let others = settings.nodes.iter().filter(|other| *other != url).enumerate();
+        let peers = peers.into_iter().enumerate();
         let peers =
-            others.map(|(at, url)| PeerNode::new(at, url, settings, &secret, &tombstones, core));
-        let peers = peers.collect::<anyhow::Result<Vec<_>>>()?;
+            peers.map(|(at, route)| PeerNode::new(at, route, settings, &secret, &tombstones, core));
+        let peers: Vec<_> = peers.collect();
         app.policy.change(Moderation::record_existing)?;
         let epoch = u64::from_ne_bytes(random_bytes());
         let saved = NodeCheckpoint::load(core.store(), url)?;

@@ -49,28 +49,45 @@ struct Pulled {
     tombstones: LogPosition,
 }
 
-impl PeerNode {
-    pub(super) fn new(
-        at: usize,
-        url: &str,
-        cluster: &zeolite_cluster::Settings,
-        secret: &Arc<SecretKey>,
-        tombstones: &Arc<TombstoneLog>,
-        core: &Core,
-    ) -> anyhow::Result<Self> {
+/// The ways to another node, with the certificate authorities of `cluster.ca_file`.
+#[derive(Clone)]
+pub(super) struct PeerRoute {
+    url: String,
+    requests: Connector,
+    upstream: Connector,
+}
+
+impl PeerRoute {
+    pub(super) fn load(url: &str, cluster: &zeolite_cluster::Settings) -> anyhow::Result<Self> {
         let connector = |url: &str| {
             let address = RelayAddress::parse(url)?;
             let connector = Connector::new(address, cluster.ca_file.as_deref(), ANSWER_MAX)?;
             // A proxy of the environment is for the way out, not for the way between nodes.
             anyhow::Ok(connector.with_proxy(Proxy::NONE))
         };
-        let upstream = connector(&format!("{url}/?{NODE_QUERY}"))?;
-        let (secret, name) = (Arc::clone(secret), url.to_owned());
-        let mirrored = MirroredStore::with_upstream(core, Upstream::node(url), cluster.trust);
         Ok(Self {
-            at,
             url: url.to_owned(),
             requests: connector(&format!("{url}{PATH}"))?,
+            upstream: connector(&format!("{url}/?{NODE_QUERY}"))?,
+        })
+    }
+}
+
+impl PeerNode {
+    pub(super) fn new(
+        at: usize,
+        PeerRoute { url, requests, upstream }: PeerRoute,
+        cluster: &zeolite_cluster::Settings,
+        secret: &Arc<SecretKey>,
+        tombstones: &Arc<TombstoneLog>,
+        core: &Core,
+    ) -> Self {
+        let mirrored = MirroredStore::with_upstream(core, Upstream::node(&url), cluster.trust);
+        let (secret, name) = (Arc::clone(secret), url.clone());
+        Self {
+            at,
+            url,
+            requests,
             is_back: Notify::new(),
             settings: Settings {
                 url: upstream.address.clone(),
@@ -83,7 +100,7 @@ impl PeerNode {
             signer: Arc::new(move |_, challenge| secret.sign_login(&name, challenge)),
             store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
             is_in_doubt: Notify::new(),
-        })
+        }
     }
 
     pub(super) async fn poll(&self, node: &Node) {

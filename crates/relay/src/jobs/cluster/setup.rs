@@ -1,7 +1,7 @@
 //! What a node reads at its start: which node it is, its keys, and where it stopped.
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
@@ -10,14 +10,21 @@ use zeolite_cluster::{Servers, Settings, StreamPosition};
 use zeolite_mirror::RelayAddress;
 use zeolite_store::Store;
 
+use super::TombstoneLog;
+use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
 use crate::data_dir::{read_json, replace_file};
 
+/// With it a node can be started any number of times, without reading a file.
+#[derive(Clone)]
 pub(crate) struct Identity {
     pub(super) address: RelayAddress,
     pub(crate) secret: Arc<SecretKey>,
     pub(super) servers: Option<Servers>,
+    pub(super) peers: Vec<PeerRoute>,
+    /// The first start opens it, since the node before may add to it until then.
+    pub(super) tombstones: Arc<OnceLock<Arc<TombstoneLog>>>,
 }
 
 impl Identity {
@@ -34,7 +41,10 @@ impl Identity {
             event_bytes_max: config.limits.message_bytes_max,
         };
         let address = own_address(settings, config.listen)?;
-        Ok(Some(Self { address, secret, servers: settings.has_stream().then_some(servers) }))
+        let others = settings.nodes.iter().filter(|url| *url != address.url());
+        let peers = others.map(|url| PeerRoute::load(url, settings)).collect::<Result<_, _>>()?;
+        let servers = settings.has_stream().then_some(servers);
+        Ok(Some(Self { address, secret, servers, peers, tombstones: Arc::default() }))
     }
 }
 
