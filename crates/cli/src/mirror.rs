@@ -1,6 +1,7 @@
 //! The program `zeolite-mirror`: one mirror, into a store or between two relays.
 
 pub mod args;
+mod read_only;
 mod report;
 
 use std::process::ExitCode;
@@ -10,16 +11,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use zeolite_mirror::{Connector, Proxy, Settings, Target};
+use zeolite_mirror::{Connector, LocalStore, Proxy, Settings, Summary, Target};
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
-use zeolite_relay::jobs::mirrors::{MirroredStore, mirror};
+use zeolite_relay::jobs::mirrors::{MirroredStore, mirror_into};
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::server::Core;
 use zeolite_relay::system::crash;
 use zeolite_relay::system::log::Log;
 
 use self::args::MirrorCli;
+use self::read_only::ReadOnlyStore;
 use self::report::Reporter;
 use crate::commands::{Exit, FAILED, configure, finish, in_use, terminal};
 
@@ -42,53 +44,74 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
     let is_default = config.log == Config::default().log;
     let log = if is_default { "warn" } else { &config.log }.to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
-    let ca = cli.ca.as_deref();
-
-    // Between two relays nothing is kept here: no store and none of its threads.
-    let core = cli.into.is_none().then(|| Core::start(config, 0)).transpose();
-    let core = core.map_err(|error| in_use(error, HELD))?;
-    let mut own = None;
-    let (target, runtime, metrics) = match &core {
-        Some(core) => {
-            let target = Target::Store(MirroredStore::new(core, &settings));
-            (target, core.runtime(), &core.app().metrics)
-        }
-        None => {
-            let runtime = Runtime::new().context("start the runtime")?;
-            let (runtime, metrics) = &*own.insert((runtime, Arc::new(Metrics::default())));
-            let into = cli.into.clone().context("--into is missing")?;
+    if cli.into.is_none() && !settings.dry_run {
+        let core = Core::start(config, 0).map_err(|error| in_use(error, HELD))?;
+        let target = Target::Store(MirroredStore::new(&core, &settings));
+        let ended = drive(cli, settings, target, core.runtime(), Some(&core), start);
+        // This commits everything before it is reported.
+        drop(core);
+        return ended?.report();
+    }
+    // Nothing is kept here, so none of the threads of a store run.
+    let target = match cli.into.clone() {
+        Some(into) => {
             let timeout = Duration::from_secs(settings.timeout_s);
             // The proxy for a distant upstream, such as Tor, cannot reach a relay on this machine.
             let is_direct = into.is_loopback() && !settings.url.is_loopback();
             let proxy = if is_direct { Proxy::NONE } else { settings.proxy.clone() };
-            (Target::Relay(Connector::new(into, ca, timeout)?.with_proxy(proxy)), runtime, metrics)
+            Target::Relay(Connector::new(into, cli.ca.as_deref(), timeout)?.with_proxy(proxy))
         }
+        None => Target::Store(ReadOnlyStore::open(config)?),
     };
-    let (mirror, status) = mirror(settings, target, ca)?;
+    let runtime = Runtime::new().context("start the runtime")?;
+    let ended = drive(cli, settings, target, &runtime, None, start);
+    // A look-up of a host name may still be under way.
+    runtime.shutdown_background();
+    ended?.report()
+}
+
+/// Runs the mirror to its end. `core` is that of the target, if it has one.
+fn drive<S: LocalStore>(
+    cli: &MirrorCli,
+    settings: Settings,
+    target: Target<S>,
+    runtime: &Runtime,
+    core: Option<&Core>,
+    start: Instant,
+) -> anyhow::Result<Ended> {
+    let metrics: Arc<Metrics> =
+        core.map(|core| Arc::clone(&core.app().metrics)).unwrap_or_default();
+    let (mirror, status) = mirror_into(settings, target, cli.ca.as_deref())?;
     let stop = terminal::stop_on_signal(runtime)?;
     runtime.spawn(zeolite_relay::ignore_hangups());
     let reporter = Reporter::new(cli.json, status.clone(), start);
-    runtime.spawn(status.clone().watch(metrics));
+    runtime.spawn(status.clone().watch(&metrics));
     runtime.spawn(reporter.clone().watch());
     if let Some(address) = cli.listen {
         let listener = runtime.block_on(TcpListener::bind(address));
         let listener = listener.with_context(|| format!("listen on {address}"))?;
         let address = listener.local_addr().context("read the listening address")?;
         tracing::info!(%address, "serving /metrics and /health");
-        runtime.spawn(Monitor::new(metrics, core.as_ref(), Some(status)).serve(listener));
+        runtime.spawn(Monitor::new(&metrics, core, Some(status)).serve(listener));
     }
-    let failed = core.as_ref().map(|core| core.failed.clone()).unwrap_or_default();
+    let failed = core.map(|core| core.failed.clone()).unwrap_or_default();
     let summary = runtime.block_on(failed.run_until_cancelled(mirror.run(stop.clone())));
-    // This commits everything before it is reported.
-    drop(core);
-    if let Some((runtime, _)) = own {
-        // A look-up of a host name may still be under way.
-        runtime.shutdown_background();
-    }
     let summary = summary.context("a thread panicked or the store failed; see the log")?;
-    reporter.finish(&summary)?;
-    if !summary.end.is_success() {
-        bail!("{}", summary.end);
+    Ok(Ended { reporter, summary, was_interrupted: stop.is_cancelled() })
+}
+
+struct Ended {
+    reporter: Reporter,
+    summary: Summary,
+    was_interrupted: bool,
+}
+
+impl Ended {
+    fn report(self) -> anyhow::Result<Exit> {
+        self.reporter.finish(&self.summary)?;
+        if !self.summary.end.is_success() {
+            bail!("{}", self.summary.end);
+        }
+        Ok(if self.was_interrupted { Exit::Interrupted } else { Exit::Done })
     }
-    Ok(if stop.is_cancelled() { Exit::Interrupted } else { Exit::Done })
 }

@@ -42,6 +42,15 @@ pub fn mirror(
     target: Target<MirroredStore>,
     ca: Option<&Path>,
 ) -> anyhow::Result<(Mirror<MirroredStore>, MirrorStatus)> {
+    mirror_into(settings, target, ca)
+}
+
+/// The same for any local side.
+pub fn mirror_into<S>(
+    settings: Settings,
+    target: Target<S>,
+    ca: Option<&Path>,
+) -> anyhow::Result<(Mirror<S>, MirrorStatus)> {
     try_up_plugin(&settings)?;
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
 }

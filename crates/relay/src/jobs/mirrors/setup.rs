@@ -12,7 +12,7 @@ use zeolite_mirror::program::try_command;
 use zeolite_mirror::{Connector, LoginSigner, Mirror, Progress, Settings, Target};
 use zeolite_proto::PubKey;
 
-use super::{MirrorStatus, MirroredStore};
+use super::MirrorStatus;
 use crate::config::{Resolved, WrittenMirror};
 use crate::data_dir::secret_key::SecretKey;
 
@@ -69,11 +69,11 @@ impl Dialer {
         Ok(Self { upstream, key: key.map(Arc::new) })
     }
 
-    pub(super) fn into_mirror(
+    pub(super) fn into_mirror<S>(
         self,
         settings: Settings,
-        target: Target<MirroredStore>,
-    ) -> (Mirror<MirroredStore>, MirrorStatus) {
+        target: Target<S>,
+    ) -> (Mirror<S>, MirrorStatus) {
         let (sender, progress) = watch::channel(Progress::default());
         let status = MirrorStatus { settings: settings.clone(), progress };
         let signer = self.key.map(signer);
