@@ -57,6 +57,18 @@ fn program_that_cannot_run_is_refused_at_start_reload_and_upgrade() {
 }
 
 #[test]
+fn program_that_allows_one_instance_does_not_block_a_reload() {
+    let dir = test_dir();
+    let lock = "mkdir lock || { echo 'Address already in use' >&2; exit 1; }";
+    let relay =
+        serve_with(&dir, &format!("{lock}\ntrap 'rmdir lock' EXIT\ntrap exit TERM\n{ACCEPT_ALL}"));
+    let mut client = relay.client();
+    client.publish(&Factory::new(1).note(0, TIME, "before"));
+    dir.ok("reload --db db");
+    client.publish(&Factory::new(1).note(0, TIME, "after"));
+}
+
+#[test]
 fn program_of_a_mirror_that_ends_at_once_is_refused() {
     let dir = test_dir();
     dir.write("a.toml", "");

@@ -25,6 +25,10 @@ const ERROR_BYTES_MAX: u64 = 64 << 10;
 /// Lines of it that are shown. Python names the cause last, and Node above its stack.
 const ERROR_LINES_MAX: usize = 20;
 
+/// What a program says, in lower case, that ends because the one in use holds its port or its lock.
+const SECOND_INSTANCE: [&str; 5] =
+    ["already in use", "eaddrinuse", "already running", "is locked", "temporarily unavailable"];
+
 /// Says why the program of `command` cannot be started. It is not run, so a command that begins with
 /// syntax of the shell always passes.
 pub fn check_command(command: &str) -> Result<(), String> {
@@ -32,7 +36,8 @@ pub fn check_command(command: &str) -> Result<(), String> {
     if program.contains('/') { check_file(program) } else { check_name(program) }
 }
 
-/// The same, and runs the program for a moment without a question. It fails if it ends by itself.
+/// The same, and runs the program for a moment without a question. It fails if it ends by itself,
+/// unless it says that another instance is in its way.
 pub fn try_command(command: &str) -> Result<(), String> {
     check_command(command)?;
     let started = Process::start_with(command, Stdio::piped());
@@ -43,6 +48,10 @@ pub fn try_command(command: &str) -> Result<(), String> {
         return Ok(());
     };
     let errors = pipes.stderr.map(last_lines).unwrap_or_default();
+    if SECOND_INSTANCE.iter().any(|words| errors.to_lowercase().contains(words)) {
+        tracing::warn!(?errors, "the policy program cannot be tried beside another instance");
+        return Ok(());
+    }
     Err(format!("it ends at once ({status}), and must wait for questions on its input{errors}"))
 }
 
