@@ -202,6 +202,9 @@ fn admin_help() -> String {
 }
 
 const ADMIN_HELP: &str = "\
+A name, description or icon that is set here overrides the configuration. An empty one ('') gives it
+back.
+
 On the relay's machine, run this as the relay's user or as root, with its --config or --db. That
 needs no key.
 

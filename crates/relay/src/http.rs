@@ -79,6 +79,7 @@ impl HttpState {
         if let Some(warning) = exposure::warning(&config, addr) {
             tracing::warn!("{warning}");
         }
+        warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);
         let own_urls = own_urls(&config, addr);
         let admin = Admin::new(&config, own_urls.clone(), core, remover, node.clone());
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
@@ -105,15 +106,31 @@ impl HttpState {
     fn relay_texts(&self, moderation: &Moderation) -> RelayConfig {
         let mut texts = self.config.relay.clone();
         for (text, change) in [
-            (&mut texts.name, &moderation.relay_name),
-            (&mut texts.description, &moderation.relay_description),
-            (&mut texts.icon, &moderation.relay_icon),
+            (&mut texts.name, moderation.relay_name.as_deref()),
+            (&mut texts.description, moderation.relay_description.as_deref()),
+            (&mut texts.icon, moderation.safe_relay_icon()),
         ] {
-            if let Some(change) = change {
-                *text = Some(change.to_owned()).filter(|text| !text.is_empty());
+            if let Some(change) = change.filter(|change| !change.is_empty()) {
+                *text = Some(change.to_owned());
             }
         }
         texts
+    }
+}
+
+/// An edit of such a setting has no effect, which nothing else would tell.
+fn warn_of_overridden_texts(texts: &RelayConfig, moderation: &Moderation) {
+    for (name, text, change) in [
+        ("name", &texts.name, &moderation.relay_name),
+        ("description", &texts.description, &moderation.relay_description),
+        ("icon", &texts.icon, &moderation.relay_icon),
+    ] {
+        if text.is_some() && text != change && change.as_ref().is_some_and(|it| !it.is_empty()) {
+            tracing::warn!(
+                "relay.{name} has no effect, since an administrator has set another; to use the \
+                 setting, run `zeolite-relay admin changerelay{name} ''`"
+            );
+        }
     }
 }
 

@@ -56,3 +56,13 @@ fn key_without_url_reaches_the_local_relay() {
     assert!(by_store.stdout.contains(&banned) && by_store.stderr.is_empty(), "{by_store:?}");
     assert_eq!(dir.run(&format!("{line} listbannedpubkeys")).code, 1);
 }
+
+#[test]
+fn stored_icon_with_a_script_is_not_shown_and_an_overridden_name_is_logged() {
+    let dir = test_dir();
+    dir.ok("import --db store");
+    dir.write("store/moderation.json", r#"{"relay_icon":"javascript:a()","relay_name":"ours"}"#);
+    let relay = dir.serve("store --set relay.name=theirs");
+    assert!(relay.document()["icon"].is_null());
+    assert!(relay.log().contains("relay.name has no effect"), "{}", relay.log());
+}

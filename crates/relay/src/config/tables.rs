@@ -279,5 +279,9 @@ fn is_uri(text: &str) -> bool {
     let is_word =
         |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let parts = text.split_once(':').filter(|_| !text.contains(char::is_whitespace));
-    parts.is_some_and(|(scheme, rest)| is_word(scheme) && !rest.is_empty())
+    // The page and clients show it as a link.
+    let runs_scripts = |scheme: &str| {
+        ["javascript", "vbscript", "data", "blob"].contains(&scheme.to_ascii_lowercase().as_str())
+    };
+    parts.is_some_and(|(scheme, rest)| is_word(scheme) && !runs_scripts(scheme) && !rest.is_empty())
 }

@@ -78,6 +78,8 @@ fn errors_are_explained() {
         ("log = \"loud=very=much\"", "1: log must be "),
         ("relay.pubkey = \"npub1x\"", "1: relay.pubkey must be "),
         ("relay.contact = \"me\"", "1: relay.contact must be "),
+        ("relay.contact = \"JavaScript:alert(1)\"", "1: relay.contact must be "),
+        ("relay.contact = \"data:text/html,a\"", "1: relay.contact must be "),
         ("relay.icon = \"icon.png\"", "1: relay.icon must be "),
         ("server.connections_max = 0", "1: server.connections_max must be "),
         ("store.map_bytes = \"10 GB\"", "1: store.map_bytes must be a size from 1 MiB to 64 TiB"),

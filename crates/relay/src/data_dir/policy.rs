@@ -40,6 +40,12 @@ impl PolicyState {
         Ok(Self { current, dir: dir.into(), changing: Mutex::new(()) })
     }
 
+    pub(crate) fn log_unused_members(&self) {
+        for member in self.current().moderation.unused_members() {
+            tracing::warn!(member, "{FILE} has a member without effect here; it is kept");
+        }
+    }
+
     pub fn current(&self) -> Guard<Arc<Policy>> {
         self.current.load()
     }

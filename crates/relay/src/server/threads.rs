@@ -92,6 +92,7 @@ pub(super) fn start(
         Some(policy) => policy,
         None => Arc::new(PolicyState::open(config.rules(), &config.db)?),
     };
+    policy.log_unused_members();
     let contacts = ContactLists::load(&store, &policy).context("read the contact lists")?;
     let queue = Arc::new(Queue::new(cores));
     let scheduler = Arc::new(QueryScheduler::default());

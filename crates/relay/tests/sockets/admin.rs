@@ -141,6 +141,18 @@ fn document_and_page_show_a_new_name_at_once() {
 }
 
 #[test]
+fn empty_name_gives_the_name_back_to_the_configuration() {
+    let relay = relay(|config| {
+        configure(config);
+        config.relay.name = Some("of the file".into());
+    });
+    for (name, shown) in [("of an administrator", "of an administrator"), ("", "of the file")] {
+        command(&relay, "changerelayname", json!([name]));
+        assert_eq!(relay.document()["name"], shown);
+    }
+}
+
+#[test]
 fn blocked_address_loses_its_connections_and_gets_no_new_ones() {
     let relay = relay(configure);
     let mut client = relay.client();

@@ -14,7 +14,7 @@ use super::TombstoneLog;
 use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
-use crate::data_dir::{read_json, replace_file};
+use crate::data_dir::{read_json, write_json};
 
 /// With it a node can be started any number of times, without reading a file.
 #[derive(Clone)]
@@ -105,7 +105,6 @@ impl NodeCheckpoint {
     pub(super) fn save(store: &Store, node: &str, position: &StreamPosition) -> anyhow::Result<()> {
         let seq = store.snapshot()?.committed_seq()?.0;
         let saved = Self { node: node.into(), store: store.id(), seq, position: position.clone() };
-        replace_file(store.dir(), FILE, &serde_json::to_string(&saved)?)
-            .with_context(|| format!("{FILE} cannot be written"))
+        write_json(store.dir(), FILE, &saved).with_context(|| format!("{FILE} cannot be written"))
     }
 }
