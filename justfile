@@ -41,6 +41,10 @@ check-api RELEASE="22e9b1c":
 freeze-release COMMIT PROGRAMS:
     cargo run -p zeolite-cli --example freeze-release -- {{COMMIT}} {{PROGRAMS}}
 
+# Have a release write a store for the tests: `just freeze-store 8 target/release`
+freeze-store FORMAT PROGRAMS:
+    cargo run -p zeolite-testkit --example freeze_store -- {{PROGRAMS}}/zeolite-relay crates/store/tests/released/format-{{FORMAT}}.tar.zst
+
 # Relays against each other
 # ------------------------
 # strfry takes part when it is on PATH or in STRFRY_BIN.
