@@ -52,6 +52,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
         &[
             "zeolite-proto",
             "bip340-batch",
+            "zeolite-reconcile",
             "zeolite-store",
             "zeolite-policy",
             "zeolite-session",

@@ -60,7 +60,7 @@ fn the_policy_is_asked_by_choice() {
     events.extend((0..3).map(|at| factory.note(1, TIME + at, "of one who is banned")));
     events.extend((0..2).map(|at| factory.draft(2).kind(7).at(TIME + at).build()));
     events.push(factory.note(2, 5, "from the first day"));
-    events.push(factory.draft(1).kind(62).at(9).tag(&["relay", "ws://other.example"]).build());
+    events.push(factory.draft(1).kind(62).at(9).tag(&["relay", "ALL_RELAYS"]).build());
     dir.write_lines("events.ndjson", &events);
     dir.write(
         "rules.toml",
