@@ -28,6 +28,7 @@ const EXAMPLES: &str = "\
 Examples:
   zeolite-relay                                        serve on ws://127.0.0.1:7447, store in ./zeolite-data
   zeolite-relay --listen 0.0.0.0:7447 --db /srv/relay  serve elsewhere
+  zeolite-relay status                                 show whether it runs, and how it is doing
   zeolite-relay import events.jsonl.zst more.jsonl     add events to the store
   zeolite-relay import --to ws://127.0.0.1:7447 -      send standard input through a running relay
   zeolite-relay export --out backup.jsonl.zst          write every event, importable again
@@ -103,6 +104,14 @@ pub enum Command {
     /// Remove what the configured retention does not keep, or show what that is
     #[command(after_long_help = RETENTION_HELP)]
     Retention(RetentionArgs),
+    /// Say whether the relay runs, and how it and its mirrors are doing
+    ///
+    /// The exit code is 3 if no relay runs on the store, or if it is not healthy.
+    Status {
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+    },
     /// Print what the store holds
     Stats,
     /// Verify the store: checksums and every cross reference
@@ -227,6 +236,9 @@ pub struct AdminArgs {
     /// Its parameters
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     pub params: Vec<String>,
+    /// Only say how many events a ban would remove, or how many connections blockip would close
+    #[arg(long)]
+    pub dry_run: bool,
     /// The ws:// or wss:// URL of a relay elsewhere [default: the relay that runs on the store]
     #[arg(long, value_name = "URL")]
     pub url: Option<String>,

@@ -11,6 +11,7 @@ mod manuals;
 mod mistakes;
 mod retention;
 mod stats;
+mod status;
 mod store;
 pub(crate) mod terminal;
 
@@ -92,6 +93,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Delete(args)) => delete::run(args, config),
         Some(Command::Retention(args)) => retention::run(args, config),
         Some(Command::Manuals { dir }) => manuals::run(dir),
+        Some(Command::Status { json }) => status::run(*json, config),
         Some(Command::Stats) => stats::run(config),
         Some(Command::Check) => check::run(config),
         Some(Command::Compact(args)) => backup::compact(args, config),

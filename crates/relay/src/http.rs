@@ -9,6 +9,7 @@ mod overflow;
 mod page;
 mod proxies;
 mod send_queue;
+pub(crate) mod status;
 pub(crate) mod tls;
 mod websocket;
 

@@ -271,6 +271,7 @@ impl<'a> Service<'a> {
         Ok(match request {
             Request::Reload => json!(self.change("reload", Self::reload)?),
             Request::Upgrade => json!(self.change("upgrade", Self::upgrade)?),
+            Request::Status => json!(relay.http.status(relay.core.app(), self.addr)),
             Request::Admin(body) => relay.http.administer(&body).map_err(anyhow::Error::msg)?,
             Request::Import { events, is_trusted } => {
                 json!(control::import(&relay.core, &events, is_trusted)?)

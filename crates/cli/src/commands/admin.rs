@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
@@ -19,6 +19,7 @@ use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::secret_key::SecretKey;
+use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::system::clock;
 use zeolite_relay::system::random_bytes;
 
@@ -29,23 +30,93 @@ const HTTP_AUTH: Kind = Kind(27_235);
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
+/// The methods that remove stored events.
+const BANS: [&str; 2] = ["banpubkey", "banevent"];
+
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
-    let body = body(&args.method, &args.params).to_string();
-    if let Some(url) = &args.url {
-        return send_signed(args, url, body);
-    }
-    let has_key = args.key.is_some() || std::env::var_os(KEY_VARIABLE).is_some();
-    match running_relay(config) {
-        Ok(relay) => print(relay.administer(body)?),
-        Err(_) if has_key => {
-            let url = local_url(config);
-            terminal::say(format_args!(
-                "sending the signed request to {url}; --url names another relay"
-            ));
-            send_signed(args, &url, body)
+    let relay = Relay::find(args, config)?;
+    let request = body(&args.method, &args.params);
+    if args.dry_run {
+        let effects = relay.ask(&dry_run_of(&request))?;
+        let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?;
+        terminal::print(format_args!("{} events would be removed", effects["events"]))?;
+        if args.method == "blockip" {
+            terminal::print(format_args!(
+                "{} connections would be closed",
+                effects["connections"]
+            ))?;
         }
-        Err(error) => Err(error.context("without --url or --key, admin needs a local relay")),
+        return Ok(Exit::Done);
     }
+    let is_ban = BANS.contains(&args.method.as_str());
+    // Other relays do not know this method, and the ban itself reports any other refusal.
+    let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
+    print(relay.ask(&request)?.map_err(anyhow::Error::msg)?)?;
+    if let Some(events) = effects.and_then(|effects| effects["events"].as_u64()) {
+        terminal::say(format_args!("{events} events are being removed"));
+    }
+    Ok(Exit::Done)
+}
+
+/// The way to the relay that is administered.
+enum Relay {
+    Local(RunningRelay),
+    Remote { url: String, key: SecretKey, connector: Box<Connector> },
+}
+
+/// The result of a request, or the relay's refusal.
+type Reply = Result<Value, String>;
+
+impl Relay {
+    fn find(args: &AdminArgs, config: &Config) -> anyhow::Result<Self> {
+        if let Some(url) = &args.url {
+            return Self::remote(args, url.clone());
+        }
+        let has_key = args.key.is_some() || std::env::var_os(KEY_VARIABLE).is_some();
+        match running_relay(config) {
+            Ok(relay) => Ok(Self::Local(relay)),
+            Err(_) if has_key => {
+                let url = local_url(config);
+                terminal::say(format_args!(
+                    "sending the signed request to {url}; --url names another relay"
+                ));
+                Self::remote(args, url)
+            }
+            Err(error) => Err(error.context("without --url or --key, admin needs a local relay")),
+        }
+    }
+
+    fn remote(args: &AdminArgs, url: String) -> anyhow::Result<Self> {
+        let address = RelayAddress::parse(&url)?;
+        let key = match &args.key {
+            Some(path) => SecretKey::read_private(path)?,
+            None => SecretKey::parse(&std::env::var(KEY_VARIABLE).with_context(|| {
+                format!("no key: name its file with --key, or set {KEY_VARIABLE}")
+            })?)?,
+        };
+        let connector = Connector::new(address, args.ca.as_deref(), ANSWER_MAX)?.into();
+        Ok(Self::Remote { url, key, connector })
+    }
+
+    fn ask(&self, request: &Value) -> anyhow::Result<Reply> {
+        let body = request.to_string();
+        match self {
+            Self::Local(relay) => Ok(relay.administer(body).map_err(|error| format!("{error:#}"))),
+            Self::Remote { url, key, connector } => {
+                let token = token(key, url, body.as_bytes());
+                let token = HeaderValue::from_str(&token).context("the token is base64")?;
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let (status, answer) = runtime.block_on(connector.order(token, body.into()))?;
+                Ok(read_reply(&connector.address, status, &answer))
+            }
+        }
+    }
+}
+
+fn dry_run_of(request: &Value) -> Value {
+    let params = request["params"].as_array().into_iter().flatten();
+    let params: Vec<_> = std::iter::once(&request["method"]).chain(params).collect();
+    json!({ "method": "dryrun", "params": params })
 }
 
 /// The URL of `listen` from this machine.
@@ -59,22 +130,6 @@ fn local_url(config: &Config) -> String {
     }
     let scheme = if config.tls.key_file.is_some() { "wss" } else { "ws" };
     format!("{scheme}://{address}")
-}
-
-fn send_signed(args: &AdminArgs, url: &str, body: String) -> anyhow::Result<Exit> {
-    let address = RelayAddress::parse(url)?;
-    let key = match &args.key {
-        Some(path) => SecretKey::read_private(path)?,
-        None => SecretKey::parse(&std::env::var(KEY_VARIABLE).with_context(|| {
-            format!("no key: name its file with --key, or set {KEY_VARIABLE}")
-        })?)?,
-    };
-    let token = token(&key, url, body.as_bytes());
-    let token = HeaderValue::from_str(&token).context("the token is base64")?;
-    let connector = Connector::new(address, args.ca.as_deref(), ANSWER_MAX)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (status, answer) = runtime.block_on(connector.order(token, body.into()))?;
-    report(&connector.address, status, &answer)
 }
 
 /// Kinds become numbers, and `npub1...` and `note1...` become hex, as NIP-86 wants them.
@@ -100,20 +155,23 @@ fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {
     format!("Nostr {}", STANDARD.encode(event.to_string()))
 }
 
-fn report(address: &RelayAddress, status: StatusCode, answer: &[u8]) -> anyhow::Result<Exit> {
-    let Ok(mut answer) = serde_json::from_slice::<Value>(answer) else {
-        bail!(
+fn read_reply(address: &RelayAddress, status: StatusCode, answer: &[u8]) -> Reply {
+    let Ok(Value::Object(mut answer)) = serde_json::from_slice(answer) else {
+        return Err(format!(
             "{address} answered {status} and no JSON: it may offer no administration, which needs its \
              setting admin.pubkeys"
-        );
+        ));
     };
-    if let Some(error) = answer["error"].as_str() {
-        bail!("{address} refused: {error}");
+    match (answer.remove("error"), answer.remove("result")) {
+        (Some(Value::String(error)), _) if !error.is_empty() => {
+            Err(format!("{address} refused: {error}"))
+        }
+        (_, Some(result)) if status.is_success() => Ok(result),
+        _ => Err(format!("{address} answered {status} and no result")),
     }
-    print(answer["result"].take())
 }
 
-fn print(result: Value) -> anyhow::Result<Exit> {
+fn print(result: Value) -> anyhow::Result<()> {
     match result {
         Value::Array(entries) => {
             terminal::print(entries.iter().map(Value::to_string).collect::<Vec<_>>().join("\n"))?;
@@ -121,7 +179,7 @@ fn print(result: Value) -> anyhow::Result<Exit> {
         Value::Bool(true) => terminal::print("done")?,
         other => terminal::print(other)?,
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 #[cfg(test)]

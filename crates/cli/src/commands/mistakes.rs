@@ -66,7 +66,8 @@ fn need(command: Option<&Command>) -> Need {
             | Command::Check
             | Command::Export(_)
             | Command::Scan(_)
-            | Command::Stats,
+            | Command::Stats
+            | Command::Status { .. },
         ) => Need::Store,
         _ => Need::Everything,
     }

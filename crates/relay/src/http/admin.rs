@@ -1,6 +1,7 @@
 //! Administration over HTTP (NIP-86), authorised by signed events (NIP-98).
 
 mod auth;
+mod dry_run;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -114,6 +115,9 @@ impl Admin {
     }
 
     pub(super) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
+        if let Some(request) = dry_run::asked_about(body) {
+            return dry_run::effects(&self.app, &request);
+        }
         match self.decide(&[body])? {
             FollowUp::Done | FollowUp::ChangeDocument => {}
             FollowUp::Answer(list) => return Ok(list),

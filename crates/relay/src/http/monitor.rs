@@ -85,11 +85,15 @@ impl Monitor {
         }
     }
 
-    fn health(&self) -> Answer {
+    /// Why `/health` does not answer 200.
+    pub(super) fn fault(&self) -> Option<String> {
         let fault = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
         let fault = fault.or_else(|| self.plugin_fault());
-        let fault = fault.or_else(|| Some(self.node.as_ref()?.fault()?.to_owned()));
-        match (fault, &self.mirror) {
+        fault.or_else(|| Some(self.node.as_ref()?.fault()?.to_owned()))
+    }
+
+    fn health(&self) -> Answer {
+        match (self.fault(), &self.mirror) {
             (Some(fault), _) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
             (None, Some(mirror)) => text(StatusCode::OK, mirror.line() + "\n"),
             (None, None) => text(StatusCode::OK, "ok\n"),

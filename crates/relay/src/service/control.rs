@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use serde::de::DeserializeOwned;
@@ -21,15 +22,20 @@ use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 use zeolite_store::ArchivePart;
 
 use super::channel::Channel;
+pub use crate::http::status::{MirrorSummary, RelayStatus};
 use crate::ingest::{AdmitterIn, Upstream};
 use crate::server::Core;
 
 const FILE: &str = "control.sock";
 
+/// A reload before it in the queue takes a few seconds at most, unless it reads the whole store.
+const STATUS_ANSWER_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     Reload,
     Upgrade,
+    Status,
     /// A request of NIP-86.
     Admin(String),
     Import {
@@ -72,6 +78,13 @@ impl RunningRelay {
         self.ask(&Request::Upgrade)
     }
 
+    /// Fails if the relay does not answer in time, or is of a release without this request.
+    pub fn status(&self) -> anyhow::Result<RelayStatus> {
+        let channel = self.connect()?;
+        channel.set_timeout(STATUS_ANSWER_MAX)?;
+        exchange(channel, &Request::Status)
+    }
+
     /// Returns the result of a request of NIP-86.
     pub fn administer(&self, request: String) -> anyhow::Result<Value> {
         self.ask(&Request::Admin(request))
@@ -94,11 +107,18 @@ impl RunningRelay {
     }
 
     fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
-        let socket = with_path(&self.dir, UnixStream::connect);
-        let mut channel = Channel(socket.context("the relay has stopped; run the command again")?);
-        channel.send(request)?;
-        channel.receive::<Result<T, String>>()?.map_err(anyhow::Error::msg)
+        exchange(self.connect()?, request)
     }
+
+    fn connect(&self) -> anyhow::Result<Channel> {
+        let socket = with_path(&self.dir, UnixStream::connect);
+        socket.map(Channel).context("the relay has stopped; run the command again")
+    }
+}
+
+fn exchange<T: DeserializeOwned>(mut channel: Channel, request: &Request) -> anyhow::Result<T> {
+    channel.send(request)?;
+    channel.receive::<Result<T, String>>()?.map_err(anyhow::Error::msg)
 }
 
 /// The path of a socket may have about 100 bytes. Linux has a short name for an open directory.

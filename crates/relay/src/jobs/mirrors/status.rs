@@ -83,12 +83,16 @@ impl MirrorStatus {
 
     /// One line for the operator.
     pub fn line(&self) -> String {
+        let trouble = self.progress.borrow().trouble.as_deref().map(|why| format!(" ({why})"));
+        self.state() + &trouble.unwrap_or_default()
+    }
+
+    /// Its direction, upstream and phase.
+    pub(crate) fn state(&self) -> String {
         let progress = self.progress.borrow();
-        let trouble = progress.trouble.as_deref().map(|why| format!(" ({why})"));
-        let trouble = trouble.unwrap_or_default();
         let is_incomplete = progress.phase == Phase::Live && progress.is_incomplete();
         let phase = if is_incomplete { "live, incomplete" } else { progress.phase.name() };
-        format!("{} {}: {phase}{trouble}", self.direction(), self.settings.url)
+        format!("{} {}: {phase}", self.direction(), self.settings.url)
     }
 
     /// Keeps the metrics up to date, and logs each new phase, until it is dropped. The series of
