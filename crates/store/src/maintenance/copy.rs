@@ -50,12 +50,15 @@ pub struct CopySource {
 impl CopySource {
     /// Another process may write to the store meanwhile.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
-        Ok(Self { env: open_env_to_read(dir)?, _lock: None })
+        let env = open_env_to_read(dir)?;
+        // Only the first transaction finds out that another process has the same id.
+        drop(env.read_txn()?);
+        Ok(Self { env, _lock: None })
     }
 
     /// Fails if a process writes to the store, and keeps writers out while it lives.
     pub fn open_alone(dir: &Path) -> Result<Self, OpenError> {
-        let env = open_env_to_read(dir)?;
+        let Self { env, .. } = Self::open(dir)?;
         Ok(Self { env, _lock: Some(WriterLock::take_unnamed(dir)?) })
     }
 
