@@ -51,7 +51,7 @@ impl PartialEq for Written {
 
 impl Eq for Written {}
 
-/// A condition on the tags with one letter: `#x` (any value) or `&x` (all values).
+/// A condition on the tags with one letter: `#x` (any value) or `&x` (all values, NIP-91).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagFilter {
     /// The tag's name, a-z or A-Z.

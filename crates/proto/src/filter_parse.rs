@@ -109,8 +109,27 @@ impl<'de> Visitor<'de> for FilterVisitor {
                 }
             }
         }
+        drop_required_alternatives(&mut tags);
         filter.tags = tags.into_boxed_slice();
         Ok(filter)
+    }
+}
+
+/// NIP-91: clients repeat the values of `&t` in `#t`, for relays that do not know `&t`. There they
+/// are no alternatives. A `#t` without other values stays, since `&t` implies it.
+fn drop_required_alternatives(tags: &mut [TagFilter]) {
+    for at in 0..tags.len() {
+        if !tags[at].all {
+            continue;
+        }
+        let required = &tags[at];
+        let is_alternatives = |tag: &TagFilter| tag.letter == required.letter && !tag.all;
+        let Some(any) = tags.iter().position(is_alternatives) else { continue };
+        let others = tags[any].values.iter().filter(|value| !required.has(value.view()));
+        let others: Box<[TagValue]> = others.cloned().collect();
+        if !others.is_empty() {
+            tags[any].values = others;
+        }
     }
 }
 

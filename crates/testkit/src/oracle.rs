@@ -405,17 +405,21 @@ pub fn oracle_matches(event: &Value, filter: &Value) -> bool {
         "since" => seconds(&event["created_at"]) >= seconds(wanted),
         "until" => seconds(&event["created_at"]) <= seconds(wanted),
         "limit" | "search" => true,
-        tag => tag_condition(event, tag, wanted),
+        tag => tag_condition(event, filter, tag, wanted),
     })
 }
 
-fn tag_condition(event: &Value, member: &str, wanted: &Value) -> bool {
+fn tag_condition(event: &Value, filter: &Value, member: &str, wanted: &Value) -> bool {
     let wanted = wanted.as_array().expect("a tag condition is a list");
     let (sign, letter) = member.split_at(1);
     assert!(letter.len() == 1 && letter.chars().all(|c| c.is_ascii_alphabetic()), "{member}");
     let on_event = |value: &Value| has_tag(event, letter, value);
+    // NIP-91: a value that `&` requires is no alternative of `#`.
+    let required = filter.get(format!("&{letter}"));
+    let is_required = |value: &Value| required.is_some_and(|required| one_of(required, value));
     match sign {
-        "#" => wanted.iter().any(on_event),
+        "#" if wanted.iter().all(is_required) => !wanted.is_empty(),
+        "#" => wanted.iter().any(|value| !is_required(value) && on_event(value)),
         "&" => !wanted.is_empty() && wanted.iter().all(on_event),
         _ => panic!("no filter member is called {member}"),
     }
