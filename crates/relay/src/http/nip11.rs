@@ -10,7 +10,7 @@ use zeolite_proto::limits::SUB_ID_CHARS_MAX;
 use crate::config::{Config, Fee, FeePurpose, RelayConfig};
 
 /// NIPs that are supported with every configuration.
-const SUPPORTED_NIPS: [u16; 9] = [1, 2, 9, 11, 40, 42, 45, 62, 70];
+const SUPPORTED_NIPS: [u16; 10] = [1, 2, 9, 11, 40, 42, 45, 62, 70, 91];
 
 pub(super) fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
     let is_private = |kind: Kind| config.auth.private_kinds.contains(&kind);

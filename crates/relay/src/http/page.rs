@@ -58,7 +58,8 @@ struct Page<'a> {
     terms: Vec<Term>,
     /// Texts and targets.
     links: Vec<(String, String)>,
-    nips: Vec<String>,
+    /// Numbers and targets.
+    nips: Vec<(String, String)>,
     activity: ActivityView,
 }
 
@@ -100,7 +101,7 @@ fn document(
         url: relay_url(config, headers),
         terms: terms::describe(config, &policy),
         links: links(&texts),
-        nips: nips.iter().map(|nip| format!("{nip:02}")).collect(),
+        nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
         activity,
     };
     let mut answer = content("text/html; charset=utf-8", page.to_string().into());
@@ -127,6 +128,15 @@ fn relay_url(config: &Config, headers: &HeaderMap) -> String {
     let is_secure = header("x-forwarded-proto") == Some("https");
     let scheme = if is_secure { "wss" } else { config.tls.scheme() };
     configured.cloned().unwrap_or_else(|| format!("{scheme}://{host}"))
+}
+
+fn nip_url(nip: u16) -> String {
+    const REPOSITORY: &str = "https://github.com/nostr-protocol/nips";
+    match nip {
+        // A proposal, which has no file on the main branch.
+        91 => format!("{REPOSITORY}/pull/2252"),
+        _ => format!("{REPOSITORY}/blob/master/{nip:02}.md"),
+    }
 }
 
 fn links(texts: &RelayConfig) -> Vec<(String, String)> {

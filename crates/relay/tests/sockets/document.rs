@@ -318,6 +318,20 @@ const FEATURES: &[Feature] = &[
         );
         answer.starts_with("HTTP/1.1 401")
     }),
+    // All values of `&t` are needed, and one of the other values of `#t`.
+    (91, |relay| {
+        let (mut client, mut factory) = (relay.client(), Factory::new(9));
+        let notes = ["tea green japan", "tea green", "tea japan"].map(|topics| {
+            worked(&mut factory, 1, topics.split(' ').map(|topic| json!(["t", topic])).collect())
+        });
+        let filter = json!({"&t": ["tea", "green"], "#t": ["tea", "green", "china", "japan"]});
+        let mut subscriber = relay.client();
+        subscriber.query("live", &filter);
+        notes.iter().rev().for_each(|note| client.publish(note));
+        subscriber.recv()[2] == notes[0]
+            && count(&mut client, &filter) == 1
+            && client.query("q", &filter) == notes[..1]
+    }),
 ];
 
 /// An event of author 0 with the little work that some of these relays ask for.
