@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
 use zeolite_session::LoginTerms;
-use zeolite_websocket::Compression;
+use zeolite_websocket::{Compression, breaks_compression};
 
 use self::admin::Admin;
 pub use self::monitor::Monitor;
@@ -423,14 +423,22 @@ fn start_upgrade(
     };
     match upgrade(&mut *request) {
         Ok((mut answer, socket)) => {
-            let negotiate = || websocket::negotiate(request.headers(), answer.headers_mut());
-            let compression = http.config.server.compression.then(negotiate).flatten();
+            let compression = if may_compress(&http.config, request.headers()) {
+                websocket::negotiate(request.headers(), answer.headers_mut())
+            } else {
+                None
+            };
             let claims_node = request.uri().query() == Some(cluster::NODE_QUERY);
             *upgrading.lock() = Some(Upgrade { socket, client, compression, claims_node });
             answer.map(|_| Full::default())
         }
         Err(_) => text(StatusCode::BAD_REQUEST, "not a WebSocket handshake\n"),
     }
+}
+
+fn may_compress(config: &Config, headers: &HeaderMap) -> bool {
+    let user_agent = headers.get(header::USER_AGENT).map_or(&[][..], HeaderValue::as_bytes);
+    config.server.compression && !breaks_compression(&String::from_utf8_lossy(user_agent))
 }
 
 /// Registers the client that a trusted proxy names; `None` if the peer is no such proxy.

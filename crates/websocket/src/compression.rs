@@ -8,10 +8,12 @@
 mod client;
 #[cfg(test)]
 mod tests;
+mod user_agent;
 
 use zlib_rs::{Inflate, InflateFlush, Status};
 
 pub use self::client::ClientCompression;
+pub use self::user_agent::breaks_compression;
 use crate::deflate::{Deflater, WINDOW_BITS_MAX};
 use crate::{Decoder, FrameError, Message, Opcode, Role, push_frame};
 

@@ -9,7 +9,9 @@ mod decode;
 mod deflate;
 mod encode;
 
-pub use compression::{ClientCompression, Compression, Inflater, compress_suffix, prefix_header};
+pub use compression::{
+    ClientCompression, Compression, Inflater, breaks_compression, compress_suffix, prefix_header,
+};
 pub use decode::{Close, Decoder, FrameError, Message, Role};
 pub use encode::{Opcode, push_close, push_frame, push_head, push_masked, push_text};
 

@@ -165,3 +165,19 @@ fn offer_is_declined_if_compression_is_off() {
     assert!(!client.handshake.contains("deflate"), "{}", client.handshake);
     client.check_closed_after(&frame(true, TEXT | COMPRESSED, &deflate(b"[]")), 1002);
 }
+
+#[test]
+fn offer_of_a_browser_that_breaks_compression_is_declined() {
+    let relay = relay(|_| {});
+    let note = Factory::new(1).note(0, TIME, &"tea ".repeat(500));
+    relay.client().publish(&note);
+    for (version, is_compressed) in [("15.3", false), ("15.4", true)] {
+        let header =
+            format!("\r\nUser-Agent: AppleWebKit/605.1.15 Version/{version} Safari/605.1.15");
+        let mut client = Client::connect(&relay, &header);
+        assert_eq!(client.handshake.contains("permessage-deflate"), is_compressed, "{version}");
+        client.socket.write_all(&frame(true, TEXT, br#"["REQ","q",{}]"#)).unwrap();
+        let (message, percent) = client.recv();
+        assert_eq!((&message[2], percent < 100), (&note, is_compressed), "{version}");
+    }
+}
