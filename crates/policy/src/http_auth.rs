@@ -3,7 +3,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
-use zeolite_proto::{Event, EventParser, EventRef, Kind, TagStr, Timestamp, normalise_relay_url};
+use zeolite_proto::{
+    Event, EventParser, EventRef, Kind, TagStr, Timestamp, relay_url_without_query,
+};
 
 use crate::limits::HTTP_AUTH_AGE_S_MAX;
 
@@ -55,11 +57,11 @@ fn decode(header: Option<&str>) -> Result<Event, &'static str> {
     event.ok_or("the authorisation is not an event in base64")
 }
 
-/// Any spelling of a URL of ours is accepted; `ws` and `http` are the same.
+/// Any spelling of a URL of ours is accepted, with any query; `ws` and `http` are the same.
 fn is_for_url(event: EventRef<'_>, own_urls: &[String]) -> bool {
     let Some(TagStr::Text(url)) = event.tag_value(b"u") else { return false };
-    let url = std::str::from_utf8(url).ok().and_then(normalise_relay_url);
-    url.is_some_and(|url| own_urls.contains(&url))
+    let url = std::str::from_utf8(url).ok().and_then(relay_url_without_query);
+    url.is_some() && own_urls.iter().any(|own| relay_url_without_query(own) == url)
 }
 
 #[cfg(test)]
@@ -106,6 +108,7 @@ mod tests {
             ("good", header(27_235, NOW, &good_tags()), None),
             ("any case", header(27_235, NOW, &good_tags()).replace("Nostr", "nostr"), None),
             ("ws spelling", with(0, "wss://RELAY.example:443"), None),
+            ("a query", with(0, "https://relay.example/?a=b"), None),
             ("60 s old", header(27_235, NOW - 60, &good_tags()), None),
             ("61 s old", header(27_235, NOW - 61, &good_tags()), Some("within 60 s")),
             ("61 s ahead", header(27_235, NOW + 61, &good_tags()), Some("within 60 s")),

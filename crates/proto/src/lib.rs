@@ -45,5 +45,5 @@ pub use outcome::{Outcome, Prefix, Reason, RemovalCause};
 pub use parse::{EventError, EventParser};
 pub use record::{Address, EventRef, RecordError, TagRef, TagStr};
 pub use relay_msg::{EoseHint, RelayMsg};
-pub use relay_url::normalise_relay_url;
+pub use relay_url::{normalise_relay_url, relay_url_without_query};
 pub use visibility::{PrivateKinds, Reach, Recipients, Viewer};

@@ -17,9 +17,27 @@ pub fn normalise_relay_url(url: &str) -> Option<String> {
     is_plain.then(|| format!("{scheme}://{host}{}", path.trim_end_matches('/')))
 }
 
+/// The same without query and fragment, which do not choose the relay: a client may add them to
+/// any of its URLs, and then names that URL in a login (NIP-42) or a signed request (NIP-98).
+pub fn relay_url_without_query(url: &str) -> Option<String> {
+    normalise_relay_url(url.split(['?', '#']).next()?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn query_and_fragment_are_left_out() {
+        for (url, expected) in [
+            ("wss://relay.example?a=/b", Some("wss://relay.example")),
+            ("https://Relay.example/inbox/?a=b#c", Some("wss://relay.example/inbox")),
+            ("wss://other.example#@relay.example", Some("wss://other.example")),
+            ("?wss://relay.example", None),
+        ] {
+            assert_eq!(relay_url_without_query(url).as_deref(), expected, "{url}");
+        }
+    }
 
     /// NIP-42: case, default port and trailing slash do not matter; all else does.
     #[test]
