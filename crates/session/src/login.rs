@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use zeolite_proto::{
     EventRef, Filter, Kind, Prefix, PubKey, Reach, Reason, TagRef, Timestamp, Viewer,
-    normalise_relay_url,
+    relay_url_without_query,
 };
 use zeolite_settings::*;
 
@@ -129,7 +129,7 @@ impl Logins {
     /// The scheme does not matter, since a proxy may have ended TLS.
     fn is_own(&self, url: &str) -> bool {
         let name = |url: &str| {
-            let url = normalise_relay_url(url)?;
+            let url = relay_url_without_query(url)?;
             url.split_once("://").map(|(_, rest)| rest.to_owned())
         };
         let named = name(url);
