@@ -7,6 +7,7 @@ mod monitor;
 mod nip11;
 mod overflow;
 mod page;
+mod paths;
 mod proxies;
 mod send_queue;
 pub(crate) mod tls;
@@ -39,6 +40,7 @@ use zeolite_websocket::{Compression, breaks_compression};
 use self::admin::Admin;
 pub use self::monitor::Monitor;
 use self::overflow::{Overflow, OverflowPermit};
+use self::paths::RelayPaths;
 use self::proxies::ProxyWarnings;
 use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
@@ -63,6 +65,7 @@ pub(crate) struct HttpState {
     mirrors: Vec<MirrorStatus>,
     pub(crate) admin: Admin,
     auth: Arc<AuthService>,
+    paths: RelayPaths,
     proxy_warnings: ProxyWarnings,
     overflow: Overflow,
 }
@@ -89,6 +92,7 @@ impl HttpState {
             mirrors,
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
+            paths: RelayPaths::new(&config.relay.urls),
             proxy_warnings: ProxyWarnings::new(),
             overflow: Overflow::default(),
             config,
@@ -298,7 +302,7 @@ async fn serve(
         let (app, http, guard, upgrading) = (&app, &http, &guard, &upgrading);
         async move {
             Ok::<_, Infallible>(
-                if !http.config.admin.pubkeys.is_empty() && is_admin_request(&request) {
+                if !http.config.admin.pubkeys.is_empty() && is_admin_request(http, &request) {
                     answer_admin(http, request).await
                 } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
                     answer_node(http, request).await
@@ -378,25 +382,25 @@ fn answer(
 ) -> Answer {
     let is_upgrade = is_upgrade_request(request);
     match (request.method(), request.uri().path()) {
-        (&Method::GET, "/") if is_upgrade => {
+        (_, "/metrics") if !is_upgrade => monitor::refusal(&http.config, peer, request.headers())
+            .unwrap_or_else(|| http.monitor.answer(request)),
+        (_, "/health") if !is_upgrade => http.monitor.answer(request),
+        (_, path) if !http.paths.contain(path) => text(StatusCode::NOT_FOUND, paths::NOT_FOUND),
+        (&Method::GET, _) if is_upgrade => {
             start_upgrade(app, http, peer, request, guard, upgrading)
         }
-        (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "the relay is at /\n"),
-        (&Method::OPTIONS, "/") => with_cors(empty(StatusCode::NO_CONTENT)),
-        (&Method::GET | &Method::HEAD, "/") if wants_document(request.headers()) => {
+        (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "a WebSocket begins with GET\n"),
+        (&Method::OPTIONS, _) => with_cors(empty(StatusCode::NO_CONTENT)),
+        (&Method::GET | &Method::HEAD, _) if wants_document(request.headers()) => {
             let policy = app.policy.current();
             let texts = http.relay_texts(&policy.moderation);
             let document = nip11::document(&http.config, &texts, &policy.rules);
             with_close(with_cors(content(nip11::MEDIA_TYPE, document.into())))
         }
-        (&Method::GET | &Method::HEAD, "/") => {
+        (&Method::GET | &Method::HEAD, _) => {
             with_close(with_cors(page::answer(app, http, request)))
         }
-        (_, "/") => empty(StatusCode::METHOD_NOT_ALLOWED),
-        (_, "/metrics") => monitor::refusal(&http.config, peer, request.headers())
-            .unwrap_or_else(|| http.monitor.answer(request)),
-        (_, "/health") => http.monitor.answer(request),
-        _ => text(StatusCode::NOT_FOUND, "nothing here; the relay is at /\n"),
+        _ => empty(StatusCode::METHOD_NOT_ALLOWED),
     }
 }
 
@@ -468,12 +472,12 @@ fn client_of_proxy(
 }
 
 /// NIP-86.
-fn is_admin_request(request: &Request<Incoming>) -> bool {
+fn is_admin_request(http: &HttpState, request: &Request<Incoming>) -> bool {
     let media_type = request.headers().get(header::CONTENT_TYPE);
     let media_type = media_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
     let media_type = media_type.split(';').next().unwrap_or_default().trim();
     request.method() == Method::POST
-        && request.uri().path() == "/"
+        && http.paths.contain(request.uri().path())
         && media_type.eq_ignore_ascii_case(admin::MEDIA_TYPE)
 }
 

@@ -8,13 +8,13 @@ use std::sync::LazyLock;
 use askama::Template;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use hyper::{Request, Uri};
 use sha2::{Digest, Sha256};
 
 use self::activity::ActivityView;
 use self::terms::Term;
-use super::{Answer, HttpState, content, nip11};
+use super::{Answer, HttpState, content, nip11, paths};
 use crate::config::{Config, RelayConfig};
 use crate::server::AppState;
 
@@ -69,7 +69,7 @@ pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) 
     let mut answer = if request.uri().query() == Some("activity") {
         content("application/json", serde_json::json!(activity).to_string().into())
     } else {
-        document(app, http, request.headers(), activity)
+        document(app, http, request, activity)
     };
     for (name, value) in [
         (header::CACHE_CONTROL, "no-store"),
@@ -82,10 +82,10 @@ pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) 
     answer
 }
 
-fn document(
+fn document<B>(
     app: &AppState,
     http: &HttpState,
-    headers: &HeaderMap,
+    request: &Request<B>,
     activity: ActivityView,
 ) -> Answer {
     let (config, policy) = (&http.config, app.policy.current());
@@ -98,7 +98,7 @@ fn document(
         name: texts.name.as_deref().unwrap_or("zeolite"),
         description: texts.description.as_deref().unwrap_or_default(),
         icon,
-        url: relay_url(config, headers),
+        url: relay_url(config, request),
         terms: terms::describe(config, &policy),
         links: links(&texts),
         nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
@@ -119,12 +119,14 @@ fn origin(url: &str) -> Option<String> {
     (is_plain && matches!(scheme, "http" | "https")).then(|| format!("{scheme}://{host}"))
 }
 
-/// The configured URL with the host of the request, else the first one, else the URL of the request.
-fn relay_url(config: &Config, headers: &HeaderMap) -> String {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+/// The configured URL that is most like the request, by host and then by path. Without any, the URL
+/// of the request.
+fn relay_url<B>(config: &Config, request: &Request<B>) -> String {
+    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     let host = header("host").map_or_else(|| config.listen.to_string(), str::to_owned);
-    let urls = &config.relay.urls;
-    let configured = urls.iter().find(|url| url.split('/').nth(2) == Some(&host)).or(urls.first());
+    let configured = config.relay.urls.iter().min_by_key(|url| {
+        (url.split('/').nth(2) != Some(&host), !paths::has_path(url, request.uri().path()))
+    });
     let is_secure = header("x-forwarded-proto") == Some("https");
     let scheme = if is_secure { "wss" } else { config.tls.scheme() };
     configured.cloned().unwrap_or_else(|| format!("{scheme}://{host}"))
@@ -197,7 +199,7 @@ mod tests {
             config.relay.urls = urls.iter().map(ToString::to_string).collect();
             let request =
                 Request::get("/").header("host", host).header("x-forwarded-proto", scheme);
-            assert_eq!(relay_url(&config, request.headers_ref().unwrap()), expected);
+            assert_eq!(relay_url(&config, &request.body(()).unwrap()), expected);
         }
     }
 }

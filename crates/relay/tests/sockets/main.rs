@@ -19,6 +19,7 @@ mod independent_client;
 mod members;
 mod oracle;
 mod page;
+mod paths;
 mod plugin;
 mod privacy;
 mod reconcile;

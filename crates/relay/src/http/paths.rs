@@ -1,0 +1,55 @@
+//! The paths at which the relay answers: `/`, and those of `relay.urls`.
+
+use percent_encoding::percent_decode_str;
+use zeolite_proto::relay_url_without_query;
+
+/// The answer at any other path.
+pub(super) const NOT_FOUND: &str = "no relay is at this path. It answers at / and at the paths of \
+                                    its setting relay.urls, where its operator can add this URL\n";
+
+/// Each in the form of [`comparable`].
+pub(super) struct RelayPaths(Vec<Vec<u8>>);
+
+impl RelayPaths {
+    /// `/` is always among them: a proxy may remove the path.
+    pub(super) fn new(urls: &[String]) -> Self {
+        let paths = urls.iter().filter_map(|url| path_of(url));
+        Self(paths.chain([comparable("/")]).collect())
+    }
+
+    pub(super) fn contain(&self, path: &str) -> bool {
+        self.0.contains(&comparable(path))
+    }
+}
+
+pub(super) fn has_path(url: &str, path: &str) -> bool {
+    path_of(url) == Some(comparable(path))
+}
+
+fn path_of(url: &str) -> Option<Vec<u8>> {
+    let url = relay_url_without_query(url)?;
+    let (_, rest) = url.split_once("://")?;
+    Some(comparable(rest.find('/').map_or("", |at| &rest[at..])))
+}
+
+/// Without a trailing slash and without escapes, which clients add.
+fn comparable(path: &str) -> Vec<u8> {
+    percent_decode_str(path.trim_end_matches('/')).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_of_urls_are_found_in_any_spelling() {
+        let urls = ["wss://a.example/inbox", "ws://b.onion:81/v1/nostr/?key=/x", "wss://c/café"];
+        let paths = RelayPaths::new(&urls.map(str::to_owned));
+        for path in ["/", "/inbox", "/inbox/", "/v1/nostr", "/v1/nostr/", "/caf%C3%A9"] {
+            assert!(paths.contain(path), "{path}");
+        }
+        for path in ["/Inbox", "/inbox/more", "/inboxes", "/v1", "/x", "/a.example", "*"] {
+            assert!(!paths.contain(path), "{path}");
+        }
+    }
+}
