@@ -232,6 +232,10 @@ pub(crate) const FANOUT_INBOX_MESSAGES: usize = 8192;
 /// to 7,000 keys, as many as fit into a message, takes 1 ms.
 pub(crate) const FANOUT_OTHERS_MAX: Duration = Duration::from_millis(2);
 
+/// Filters and list entries of a connection that is gone which leave the filter index at once: about
+/// as many as one subscription can have.
+pub(crate) const DISCONNECT_ENTRIES_MAX: usize = 8_192;
+
 /// Bytes of the newest events that the fan-out keeps, and that it matches for one message, so that
 /// a subscription whose query has just ended can catch up: 600 events of 400 bytes take 20 us for
 /// one filter. The worst events (thousands of short tags) take 14 ns a byte, 4 ms in all. Query

@@ -50,6 +50,7 @@ pub(crate) fn run(
     };
     let mut others = VecDeque::new();
     loop {
+        others.extend(fanout.leaving.drain(..).map(FanoutIn::Disconnect));
         if let Some(due) = fanout.next_flush().filter(|_| others.is_empty() && inbox.is_empty()) {
             let due = (started + due).into();
             match timers.block_on(async { timeout_at(due, inbox.recv()).await }) {

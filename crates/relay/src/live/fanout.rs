@@ -40,7 +40,9 @@ use zeolite_session::SubKey;
 pub(crate) use self::coalesce::Coalescer;
 use crate::conn::ConnId;
 use crate::conn::outbox::{Flush, Offer};
-use crate::limits::{AT_ONCE_EVENTS_MAX, OFFER_STEPS, PROMPT_RECEIVERS, TICK_TEXT_BYTES_MAX};
+use crate::limits::{
+    AT_ONCE_EVENTS_MAX, DISCONNECT_ENTRIES_MAX, OFFER_STEPS, PROMPT_RECEIVERS, TICK_TEXT_BYTES_MAX,
+};
 use crate::live::recent::{RecentEphemerals, RecentEvents};
 use crate::live::subscription::{Broadcast, Subscription};
 use crate::metrics::activity::Receipt;
@@ -217,6 +219,9 @@ type Slot = u32;
 pub(crate) struct Fanout {
     /// Jobs for the query workers, which the caller takes.
     pub(crate) replays: Vec<Replay>,
+    /// Connections that are gone and still have subscriptions here. The caller takes them, and
+    /// repeats their [`FanoutIn::Disconnect`].
+    pub(crate) leaving: Vec<ConnId>,
     /// For the caller to take.
     pub(crate) stats: FanoutStats,
     bounds: FanoutBounds,
@@ -255,6 +260,7 @@ impl Fanout {
     pub(crate) fn new(bounds: FanoutBounds, private_kinds: Arc<PrivateKinds>, cursor: Seq) -> Self {
         Self {
             replays: Vec::new(),
+            leaving: Vec::new(),
             stats: FanoutStats::default(),
             bounds,
             private_kinds,
@@ -338,12 +344,7 @@ impl Fanout {
                     self.remove(slot);
                 }
             }
-            FanoutIn::Disconnect(conn) => {
-                for slot in self.slots_of(conn) {
-                    self.remove(slot);
-                }
-                self.work.remove(&conn);
-            }
+            FanoutIn::Disconnect(conn) => self.disconnect(conn),
             FanoutIn::Resumed(permits) => drop(permits),
             FanoutIn::Tick(now) => self.tick(now),
         }
@@ -458,6 +459,20 @@ impl Fanout {
 
     fn slot(&self, slot: Slot) -> &LiveSubscription {
         self.slots[slot as usize].as_ref().expect("a known slot is filled")
+    }
+
+    /// Removes the subscriptions of a connection, or a part of them if they have long lists.
+    fn disconnect(&mut self, conn: ConnId) {
+        let mut entries = 0;
+        for slot in self.slots_of(conn) {
+            if entries >= DISCONNECT_ENTRIES_MAX {
+                return self.leaving.push(conn);
+            }
+            let filters = self.slot(slot).subscription.filters.iter();
+            entries += filters.map(|filter| 1 + filter.value_count()).sum::<usize>();
+            self.remove(slot);
+        }
+        self.work.remove(&conn);
     }
 
     fn remove(&mut self, slot: Slot) {

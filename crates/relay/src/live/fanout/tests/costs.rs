@@ -25,8 +25,8 @@ fn event_costs_each_connection_a_bounded_number_of_matches_and_copies() {
     for filters in [
         &["{}"][..],
         &[r#"{"search":"1"}"#],
-        &[r#"{"since":9999999999}"#; 50],
-        &[r#"{"search":"-1"}"#; 50],
+        &[r#"{"since":9999999999}"#; 200],
+        &[r#"{"search":"-1"}"#; 200],
     ] {
         let mut fixture = fixture();
         for conn in 0..3 {
@@ -45,6 +45,24 @@ fn event_costs_each_connection_a_bounded_number_of_matches_and_copies() {
             assert!(copies <= COPIES_MAX, "{}: {copies} copies", filters[0]);
         }
     }
+}
+
+#[test]
+fn connection_with_long_lists_leaves_in_parts() {
+    let mut fixture = fixture();
+    let kinds: Vec<_> = (0..2_000).collect();
+    let filter = format!(r#"{{"kinds":{kinds:?}}}"#);
+    for key in 0..12 {
+        let subscription = fixture.subscription(1, key, &[&filter]);
+        fixture.attach_after(&subscription, 0, 0);
+    }
+    fixture.fanout.leaving.push(ConnId(1));
+    let mut left = Vec::new();
+    while let Some(conn) = fixture.fanout.leaving.pop() {
+        fixture.handle(FanoutIn::Disconnect(conn));
+        left.push(fixture.fanout.subscriptions());
+    }
+    assert_eq!(left, [7, 2, 0]);
 }
 
 /// A short note is matched by the fan-out, a long one by the query workers. Half of the searches
