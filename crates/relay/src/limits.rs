@@ -303,6 +303,10 @@ pub(crate) const SCAN_SLICE_EVENTS_MAX: usize = 512;
 /// Bytes of results added to an outbox at once: one write to the socket.
 pub(crate) const SCAN_SLICE_BYTES: usize = 64 << 10;
 
+/// Index walks above which a query is large: of 250 bytes each, they take 256 kB. A connection scans
+/// for one large query at a time.
+pub(crate) const SMALL_QUERY_WALKS_MAX: usize = 1_024;
+
 /// `COUNT`s of one connection that wait. With more, the connection is not read.
 pub(crate) const COUNTS_WAITING_MAX: usize = 16;
 

@@ -14,6 +14,7 @@ use zeolite_websocket::push_text;
 use super::reconcile::ReconcileJob;
 use super::{QueryContext, request_text};
 use crate::conn::Conn;
+use crate::limits::SMALL_QUERY_WALKS_MAX;
 use crate::live::fanout::{FanoutIn, Replay};
 use crate::live::subscription::Subscription;
 
@@ -51,6 +52,7 @@ pub(crate) struct Query {
     ephemeral_seq: u64,
     /// Made in the first slice: what is admitted before that is part of the stored events.
     scan: Option<StoredScan>,
+    is_large: bool,
 }
 
 enum StoredScan {
@@ -66,18 +68,21 @@ pub(crate) struct Count {
     viewer: Arc<Viewer>,
     /// Made in the first slice.
     stored: Option<StoredCount>,
+    is_large: bool,
 }
 
 impl Job {
     pub(crate) fn query(subscription: Arc<Subscription>, ephemeral_seq: u64) -> Self {
         let viewer = subscription.conn.login.viewer();
         let received = Instant::now();
-        Self::Query(Query { received, subscription, viewer, ephemeral_seq, scan: None })
+        let is_large = is_large(&subscription.filters);
+        Self::Query(Query { received, subscription, viewer, ephemeral_seq, scan: None, is_large })
     }
 
     pub(crate) fn count(conn: &Arc<Conn>, sub: SubId, filters: Arc<[Filter]>) -> Self {
         let (conn, viewer) = (Arc::clone(conn), conn.login.viewer());
-        Self::Count(Count { conn, sub, filters, viewer, stored: None })
+        let is_large = is_large(&filters);
+        Self::Count(Count { conn, sub, filters, viewer, stored: None, is_large })
     }
 
     /// The message that asks for this job again, unless the job belongs to a subscription.
@@ -94,6 +99,13 @@ impl Job {
             #[cfg(feature = "search")]
             Self::Query(Query { scan: Some(StoredScan::Search(scan)), .. }) => scan.is_searching(),
             _ => false,
+        }
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        match self {
+            Self::Query(Query { is_large, .. }) | Self::Count(Count { is_large, .. }) => *is_large,
+            Self::Replay(_) | Self::Reconcile(_) => false,
         }
     }
 
@@ -170,7 +182,7 @@ impl Query {
 
 impl Count {
     fn run(&mut self, context: &mut QueryContext, now: Timestamp) -> JobStatus {
-        let Self { conn, sub, filters, viewer, stored } = self;
+        let Self { conn, sub, filters, viewer, stored, .. } = self;
         if conn.outbox.is_closing() {
             return JobStatus::Done(None);
         }
@@ -222,6 +234,16 @@ fn replay_slice(
     let replayed =
         subscription.results(frames).then_some(FanoutIn::Replayed { conn, key, reached: *through });
     Ok(JobStatus::Done(replayed))
+}
+
+/// Whether a scan may hold many walks: one for each value, or for each pair of author and kind.
+fn is_large(filters: &[Filter]) -> bool {
+    let walks = |filter: &Filter| {
+        let authors = filter.authors.as_deref().map_or(0, <[_]>::len);
+        let kinds = filter.kinds.as_deref().map_or(0, <[_]>::len);
+        filter.value_count().max(authors * kinds).max(1)
+    };
+    filters.iter().map(walks).sum::<usize>() > SMALL_QUERY_WALKS_MAX
 }
 
 fn push_event(frames: &mut Vec<u8>, subscription: &Subscription, event: EventRef<'_>) {

@@ -137,6 +137,11 @@ impl QueryScheduler {
             JobStatus::Done(_) => conn.job_done.notify_one(),
             // So a connection holds the memory of one search, not of one for each subscription.
             JobStatus::More if job.is_searching() => queue.jobs.push_front(job),
+            // The same for scans with many walks. Small ones take turns with it.
+            JobStatus::More if job.is_large() => {
+                queue.jobs.push_front(job);
+                queue.jobs.make_contiguous().sort_by_key(Job::is_large);
+            }
             JobStatus::More => queue.jobs.push_back(job),
             JobStatus::Parked => {
                 queue.jobs.push_front(job);
@@ -185,5 +190,32 @@ impl State {
             self.queues.remove(&id);
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{Filter, SubId};
+
+    use super::*;
+
+    #[test]
+    fn large_queries_of_a_connection_run_one_after_the_other() {
+        let (scheduler, conn) = (QueryScheduler::default(), Conn::for_tests(1));
+        for (name, kinds) in [("A", 2_000), ("B", 2_000), ("c", 1)] {
+            let filters = [Filter::new().kinds(0..kinds)].into();
+            scheduler.push(&conn, Job::count(&conn, SubId::new(name).unwrap(), filters));
+        }
+        // Each takes three slices.
+        let mut turns = String::new();
+        while let Some((conn, job)) = scheduler.try_next() {
+            let request = job.request().unwrap();
+            let name = request.split('"').nth(3).unwrap();
+            turns.push_str(name);
+            let is_done = turns.matches(name).count() == 3;
+            let status = if is_done { JobStatus::Done(None) } else { JobStatus::More };
+            scheduler.finish(&conn, job, &status);
+        }
+        assert_eq!(turns, "AcAcABcBB");
     }
 }
