@@ -170,7 +170,7 @@ impl fmt::Debug for Subscription {
 }
 
 /// Memory of a filter and of its entries in the filter index, about.
-fn filter_bytes(filter: &Filter) -> usize {
+pub(crate) fn filter_bytes(filter: &Filter) -> usize {
     fn list<T>(entries: &[T]) -> usize {
         size_of_val(entries) + entries.len() * INDEXED_ENTRY_BYTES
     }

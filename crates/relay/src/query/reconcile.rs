@@ -22,6 +22,7 @@ use crate::config::NegentropyConfig;
 use crate::conn::outbox::SubscriptionToken;
 use crate::conn::{Conn, ConnId};
 use crate::limits::NEG_SHARE_OF_CONNECTION;
+use crate::live::subscription::filter_bytes;
 use crate::metrics::Metrics;
 
 pub(crate) struct Reconciliations {
@@ -80,6 +81,7 @@ impl Reconciliations {
         sub: SubId,
         filter: Filter,
     ) -> Arc<Reconciliation> {
+        conn.subscription_bytes.fetch_add(filter_bytes(&filter), Ordering::Relaxed);
         let opened = Arc::new(Reconciliation {
             all: Arc::clone(self),
             conn: Arc::clone(conn),
@@ -130,6 +132,12 @@ impl Reconciliations {
     }
 }
 
+impl Drop for Reconciliation {
+    fn drop(&mut self) {
+        self.conn.subscription_bytes.fetch_sub(filter_bytes(&self.filter), Ordering::Relaxed);
+    }
+}
+
 impl Reconciliation {
     /// False once it was closed, replaced or ended.
     pub(crate) fn is_active(&self) -> bool {
@@ -163,5 +171,22 @@ impl Reconciliation {
         if let Some(mut set) = self.set.try_lock() {
             *set = ItemSet::None;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_counts_as_memory_of_its_connection_until_the_end() {
+        let all = Reconciliations::new(NegentropyConfig::default(), Arc::default());
+        let conn = Conn::for_tests(1);
+        let filter = Filter::new().tag('t', 0..1_000);
+        let opened = all.open(&conn, NegKey(1), SubId::new("n").unwrap(), filter);
+        assert!(conn.subscription_bytes.load(Ordering::Relaxed) > 32_000);
+        opened.end();
+        drop(opened);
+        assert_eq!(conn.subscription_bytes.load(Ordering::Relaxed), 0);
     }
 }
