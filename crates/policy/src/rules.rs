@@ -46,7 +46,7 @@ settings! { pub struct Rules {
     plugin_fail: FailMode = "closed",
         one_of(&[("closed", FailMode::Closed), ("open", FailMode::Open)]);
     /// Milliseconds without any answer after which the command is started anew.
-    plugin_answer_ms_max: u64 = 5_000, integer(10, 600_000);
+    plugin_answer_ms_max: u64 = 10_000, integer(10, 600_000);
     /// Questions that it is asked before it has answered the first of them.
     plugin_pending_max: usize = 1_000, integer(1, 100_000);
     fields {

@@ -16,16 +16,16 @@ settings! { pub struct SessionLimits {
     // ever for one that was refused. An entry here takes 32 bytes and the id's own.
     subscriptions_max: usize = 500, integer(1, 100_000);
     /// Filters in one REQ or COUNT.
-    // Each is a scan of its own: a connection can ask for 25,000 scans at once, and no more; they
-    // take turns with those of others.
-    filters_max: usize = 50, integer(1, 10_000);
+    // As many as strfry takes. Each is a scan of its own; they take turns with those of others.
+    filters_max: usize = 200, integer(1, 10_000);
     /// List entries in the filters of all open subscriptions of one connection.
-    // They live in memory: 20,000 entries of 32 bytes, and about twice that in the filter index,
-    // make 2 MB for the greediest connection. A follow list of 5,000 fits four times.
-    filter_values_max: usize = 20_000, integer(1, 100_000_000);
+    // strfry takes 200 subscriptions of 128 KiB, which hold 391,000 keys. At 100 bytes each, the
+    // greediest connection has 40 MB of `server.client_memory_bytes_max`.
+    filter_values_max: usize = 400_000, integer(1, 100_000_000);
     /// Tags of one event.
-    // A follow list has one for each key.
-    event_tags_max: usize = 5_000, integer(1, 1_000_000);
+    // A follow list has one of 73 bytes for each key, so the default message holds 7,177. The work
+    // that `docs/threat-model.md` promises for one event holds up to this number.
+    event_tags_max: usize = 7_200, integer(1, 1_000_000);
     /// Unicode characters in the content of one event.
     // Half of the default message, so that text which doubles in JSON still fits.
     content_chars_max: usize = 262_144, integer(1, 64 << 20);

@@ -12,7 +12,7 @@ const COMMITTER_MAX: Steps = Steps { lookups: 0, keys: 65_536, tags: 0, rows: 4_
 /// Events of one input.
 const EVENTS_MAX: usize = 24;
 /// As many tags as an event may have.
-const TAGS_MAX: usize = 5_000;
+const TAGS_MAX: usize = 7_200;
 
 const NOW: u64 = 1_000;
 const KINDS: [u16; 8] = [1, 0, 30_023, 5, 5, 62, 1059, 1984];

@@ -169,8 +169,8 @@ pub(crate) const REFILL_KEYS_MAX: usize = 256;
 /// Groups of one candidate index that the planner reads from: 16 refills are about 30 us.
 pub(crate) const PROBED_GROUPS_MAX: usize = 16;
 
-/// Groups of all candidate indexes of one filter that the planner reads from. A REQ has up to 50
-/// filters, which are planned in one go: 3,200 refills are about 10 ms.
+/// Groups of all candidate indexes of one filter that the planner reads from. A slice plans at least one
+/// filter: 64 refills are about 0.2 ms.
 pub(crate) const PROBES_MAX: usize = 4 * PROBED_GROUPS_MAX;
 
 /// Author and kind pairs up to which that index is considered. A walk takes about 250 bytes, so one

@@ -17,7 +17,7 @@ use zeolite_testkit::{Factory, run_seeds};
 
 const NOW: u64 = 100_000;
 /// As many tags as an event may have.
-const TAGS: usize = 5_000;
+const TAGS: usize = 7_200;
 
 /// An input that is as expensive as the limits allow.
 struct Case {
@@ -30,7 +30,7 @@ struct Case {
 
 const CASES: &[Case] = &[
     Case {
-        name: "a deletion of 5,000 events",
+        name: "a deletion of 7,200 events",
         prepare: |test, factory| {
             let notes: Vec<_> = (0..TAGS as u64).map(|at| factory.note(0, at, "note")).collect();
             store(test, &notes);
@@ -39,7 +39,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a deletion of 5,000 events that are not here",
+        name: "a deletion of 7,200 events that are not here",
         prepare: |_, factory| {
             let notes: Vec<_> = (0..TAGS as u64).map(|at| factory.note(0, at, "note")).collect();
             vec![deletion(factory, ids("e", &notes))]
@@ -47,7 +47,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a deletion of 5,000 addresses",
+        name: "a deletion of 7,200 addresses",
         prepare: |test, factory| {
             let articles: Vec<_> =
                 (0..TAGS).map(|d| article(factory, 100, &d.to_string())).collect();
@@ -59,7 +59,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a deletion that names an address with 4,000 replaced versions 5,000 times",
+        name: "a deletion that names an address with 4,000 replaced versions 7,200 times",
         prepare: |test, factory| {
             for at in 0..4_000 {
                 let version = article(factory, at, "x");
@@ -75,7 +75,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "200 requests to vanish, and a deletion that names a large gift wrap 5,000 times",
+        name: "200 requests to vanish, and a deletion that names a large gift wrap 7,200 times",
         prepare: |test, factory| {
             let wrap = wrap(factory, 1, None);
             store(test, std::slice::from_ref(&wrap));
@@ -86,7 +86,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a deletion of 40 gift wraps by the last of their 5,000 recipients",
+        name: "a deletion of 40 gift wraps by the last of their 7,200 recipients",
         prepare: |test, factory| {
             let wraps: Vec<_> = (0..40).map(|at| wrap(factory, at, Some(0))).collect();
             store(test, &wraps);
@@ -95,7 +95,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a gift wrap to 5,000 recipients, of whom 1,000 vanished and 1,000 deleted it before it came",
+        name: "a gift wrap to 7,200 recipients, of whom 1,000 vanished and 1,000 deleted it before it came",
         prepare: |test, factory| {
             let recipients: Vec<_> = (0..TAGS).map(|author| factory.pubkey(author)).collect();
             let tags: Vec<_> = recipients.iter().map(|key| json!(["p", key])).collect();
@@ -121,7 +121,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "a request to vanish by the author of 40 events with 5,000 tags",
+        name: "a request to vanish by the author of 40 events with 7,200 tags",
         prepare: |test, factory| {
             let notes: Vec<_> = (0..40).map(|at| tagged(factory, at, None)).collect();
             store(test, &notes);
@@ -143,7 +143,7 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
-        name: "40 events with 5,000 tags that expire in one second",
+        name: "40 events with 7,200 tags that expire in one second",
         prepare: |test, factory| {
             let notes: Vec<_> = (0..40).map(|at| tagged(factory, at, Some(NOW + 1))).collect();
             store(test, &notes);
@@ -257,7 +257,7 @@ fn random_events_keep_no_writer_busy() {
     });
 }
 
-/// Each commit brings 200,000 keys, six times as many as it writes when the head is merely full.
+/// Each commit brings 288,000 keys, nine times as many as it writes when the head is merely full.
 #[test]
 fn head_stays_within_its_bound_whatever_a_commit_brings() {
     let head_bytes_max = 16 << 20;

@@ -194,7 +194,7 @@ settings! { pub struct NegentropyConfig {
     /// Whether clients may reconcile (NIP-77).
     enabled: bool = true, switch();
     /// Open reconciliations of one connection.
-    sessions_max: usize = 16, integer(1, 1_000);
+    sessions_max: usize = 200, integer(1, 1_000);
     /// Events of a filter's set; spans of time, and everything, have no bound.
     items_max: usize = 1_000_000, integer(1, 100_000_000);
     /// Bytes of one answer, before hex doubles them.
@@ -224,7 +224,8 @@ settings! { pub struct ClientsConfig {
     /// Cost of the queries of one address a second; more are refused.
     queries_per_s: Option<u64> = "any", bound();
     /// Cost of queries that it may ask at once after a pause.
-    queries_burst: u64 = 1_000, positive();
+    // A request that costs more is never served. A COUNT of 200 broad filters costs 4,000.
+    queries_burst: u64 = 5_000, positive();
     /// Bytes a second that are read from one address; more are read later.
     bytes_per_s: Option<u64> = "any", bound();
     /// Bytes that are read at once after a pause.
@@ -240,7 +241,7 @@ settings! { pub struct ClientsConfig {
     /// Cost of one connection's queries a second.
     connection_queries_per_s: Option<u64> = "any", bound();
     /// Cost of queries that it may ask at once after a pause.
-    connection_queries_burst: u64 = 1_000, positive();
+    connection_queries_burst: u64 = 5_000, positive();
     /// Bytes a second that are read from one connection.
     connection_bytes_per_s: Option<u64> = "any", bound();
     /// Bytes that are read from it at once after a pause.

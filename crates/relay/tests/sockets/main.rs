@@ -8,6 +8,7 @@ mod archive;
 mod basic;
 mod clients;
 mod compression;
+mod defaults;
 mod document;
 mod exemptions;
 mod frames;
