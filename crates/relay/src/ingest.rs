@@ -13,7 +13,7 @@ mod queue;
 mod replicate;
 mod verify;
 
-pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals};
+pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
 pub(crate) use commit::commit;
 pub(crate) use origin::Upstream;
 pub(crate) use queue::{Ingest, Queue, SubmissionBatch};

@@ -247,6 +247,13 @@ pub(crate) const EPHEMERALS_KEPT_MAX: usize = 1024;
 
 pub(crate) const EPHEMERALS_KEPT_BYTES_MAX: usize = 4 << 20;
 
+/// Memory of an event that is kept for late subscribers, beside its record: 90 bytes of the event,
+/// and two entries of 56 in collections that may be half empty.
+pub(crate) const KEPT_EVENT_OVERHEAD_BYTES: usize = 320;
+
+/// Such events that a query takes under one lock.
+pub(crate) const KEPT_EVENTS_READ_MAX: usize = 64;
+
 /// Work for one event and one connection on the fan-out thread, in steps of 10 to 30 ns: 60 copies,
 /// or 2,000 filters that do not match.
 pub(crate) const EVENT_STEPS_MAX: usize = 2_048;

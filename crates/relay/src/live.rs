@@ -1,6 +1,7 @@
 //! The live feed: the thread that gives each new event to the subscriptions that want it.
 
 pub(crate) mod fanout;
+pub(crate) mod kept;
 pub(crate) mod recent;
 pub(crate) mod subscription;
 

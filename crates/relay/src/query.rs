@@ -6,6 +6,7 @@
 mod job;
 pub(crate) mod reconcile;
 mod scheduler;
+mod with_kept;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,6 +16,7 @@ use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
 
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
 pub(crate) use self::scheduler::QueryScheduler;
+pub(crate) use self::with_kept::KeptSource;
 use crate::config::QueryConfig;
 use crate::limits::{SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX};
 use crate::live::fanout::FanoutSender;
@@ -25,6 +27,8 @@ pub(crate) struct QueryContext {
     pub(crate) store: Store,
     #[cfg(feature = "search")]
     pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
+    /// `None` if no ephemeral events are kept.
+    pub(crate) kept: Option<KeptSource>,
     pub(crate) options: ScanOptions,
     /// Whether `EOSE` may have a third element (NIP-67). Nostrify 0.55 and nostr-fetch 0.17 wait
     /// for ever after one.
@@ -41,6 +45,7 @@ impl QueryContext {
             store: store.clone(),
             #[cfg(feature = "search")]
             search: None,
+            kept: None,
             options: ScanOptions { default_limit, max_limit },
             eose_hint,
             budget: SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX },

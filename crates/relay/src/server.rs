@@ -35,6 +35,7 @@ use crate::limits::{
     STOP_ANSWERS_MAX, STOP_MAX,
 };
 use crate::live::fanout::{FanoutIn, FanoutSender};
+use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::QueryScheduler;
@@ -55,6 +56,8 @@ pub(crate) struct Inherited {
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     /// The policy in force, if the configuration stays the same. Without it, its files are read.
     pub(crate) policy: Option<Arc<PolicyState>>,
+    /// The events that the core before kept for late subscribers.
+    pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
 }
 
 impl Default for Inherited {
@@ -64,6 +67,7 @@ impl Default for Inherited {
             newest: watch::Sender::default(),
             ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
             policy: None,
+            kept_ephemerals: None,
         }
     }
 }
@@ -116,7 +120,8 @@ impl Core {
             running: Some((runtime, threads)),
             config: Arc::new(config.clone()),
             rules_digest: Arc::new(config.rules_digest()),
-            inherited,
+            // The threads have their own copy.
+            inherited: Inherited { kept_ephemerals: None, ..inherited },
             mirrors: TaskTracker::new(),
             serving: CancellationToken::new(),
             stopping,
@@ -250,6 +255,7 @@ pub struct AppState {
     pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
+    pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
     /// Events for the stream, in a cluster that has one.
     pub(crate) publish_queue: Option<Arc<PublishQueue<AnswerTicket>>>,
     /// The newest event that was fanned out.

@@ -194,6 +194,7 @@ impl<'a> Service<'a> {
         );
         self.mirrors.resume(&relay.core);
         self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
+        self.inherited.kept_ephemerals.clone_from(&relay.core.app().kept_ephemerals);
         self.relay = Some(relay);
     }
 

@@ -186,6 +186,10 @@ settings! { pub struct LiveConfig {
     lag_s_max: u64 = 300, integer(1, 86_400);
     /// Under load, milliseconds that an event with many receivers may wait to share a write; 0 is never.
     coalesce_ms_max: u64 = 40, integer(0, 1_000);
+    /// Seconds that ephemeral events are kept in memory for clients that subscribe late; 0 is off.
+    ephemeral_keep_s: u64 = 0, integer(0, 86_400);
+    /// Memory for those events; above it, the oldest go.
+    ephemeral_bytes_max: usize = "32 MiB", size("1 KiB", "1 TiB");
 } }
 
 // An answer of 500,000 bytes is a message of 1 MB, which fits a client's usual 1 MiB and our

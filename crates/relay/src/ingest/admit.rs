@@ -22,6 +22,7 @@ use crate::data_dir::policy::PolicyState;
 use crate::jobs::cluster::TombstoneLog;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
+use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
 use crate::metrics::activity::Receipt;
 use crate::system::clock;
@@ -72,6 +73,8 @@ pub(crate) struct AdmitterThread {
     pub(crate) ephemerals: EphemeralCount,
     /// Ephemeral events of the last minute or two.
     pub(crate) known_ephemerals: RecentIds,
+    /// For clients that subscribe late, if the operator wants that.
+    pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
     /// To the mirrors that send them up.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     pub(crate) committer: Sender<CommitterIn>,
@@ -173,6 +176,9 @@ impl AdmitterThread {
             AdmitterIn::Checked(slice) => _ = slices.waiting.insert(slice.number, slice),
             AdmitterIn::Expire(now) => {
                 self.known_ephemerals.forget_after(EPHEMERALS_KNOWN, self.start.elapsed());
+                if let Some(kept) = &self.kept_ephemerals {
+                    kept.trim(Instant::now());
+                }
                 self.removals.expired_at = now;
                 self.expire();
             }
@@ -196,7 +202,8 @@ impl AdmitterThread {
         let moderation = Arc::clone(&self.policy.current().moderation);
         while batch.origins.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
-                batch.add(slice, &moderation, &mut self.known_ephemerals);
+                let kept = self.kept_ephemerals.as_deref();
+                batch.add(slice, &moderation, &mut self.known_ephemerals, kept);
             } else if let Ok(message) = inbox.try_recv() {
                 self.take(message, slices);
             } else {
@@ -213,6 +220,10 @@ impl AdmitterThread {
             let (is_from_node, receipts) = (origin.is_from_node(), vec![origin.receipt]);
             if let Some(replication) = self.replication.as_ref().filter(|_| !is_from_node) {
                 replication.publish_ephemeral(now, &event);
+            }
+            if let Some(kept) = &self.kept_ephemerals {
+                // Before it is counted, so that a query that sees the count finds the event.
+                kept.insert(event.view(), self.ephemerals.get() + 1, Instant::now());
             }
             let number = self.ephemerals.count_one();
             let _nobody_follows = self.ephemeral_feed.send(event.clone());
@@ -382,7 +393,13 @@ impl Batch {
         stored.map(|((origin, _), _)| origin.receipt).collect()
     }
 
-    fn add(&mut self, slice: CheckedSlice, moderation: &Moderation, known: &mut RecentIds) {
+    fn add(
+        &mut self,
+        slice: CheckedSlice,
+        moderation: &Moderation,
+        known: &mut RecentIds,
+        kept: Option<&KeptEphemerals>,
+    ) {
         for (origin, checked) in slice.events {
             let outcome = match checked {
                 Checked::Refused(outcome) => Some(outcome),
@@ -396,7 +413,8 @@ impl Batch {
                 }
                 // They are not stored, so mirrors could send them in a circle.
                 Checked::Valid(event) if event.view().kind().is_ephemeral() => {
-                    let is_known = known.contains(&origin.id);
+                    let is_known = known.contains(&origin.id)
+                        || kept.is_some_and(|kept| kept.contains(event.view()));
                     if !is_known {
                         known.insert(&origin.id, 0);
                         self.ephemeral.push((event.into_inner(), self.origins.len()));
@@ -414,7 +432,7 @@ impl Batch {
 }
 
 /// Gift wraps have throw-away authors, and requests to vanish are always accepted.
-fn is_banned(event: &Event, moderation: &Moderation) -> bool {
+pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
     let view = event.view();
     let has_author =
         !matches!(view.kind(), Kind::VANISH | Kind::GIFT_WRAP | Kind::EPHEMERAL_GIFT_WRAP);

@@ -12,6 +12,7 @@ use zeolite_store::{Count as StoredCount, ReadError, Scan, ScanState, SliceBudge
 use zeolite_websocket::push_text;
 
 use super::reconcile::ReconcileJob;
+use super::with_kept::{ScanWithKept, may_want_kept};
 use super::{QueryContext, request_text};
 use crate::conn::Conn;
 use crate::limits::SMALL_QUERY_WALKS_MAX;
@@ -57,6 +58,7 @@ pub(crate) struct Query {
 
 enum StoredScan {
     Plain(Scan),
+    WithKept(Box<ScanWithKept>),
     #[cfg(feature = "search")]
     Search(Box<SearchScan>),
 }
@@ -149,6 +151,13 @@ impl Query {
                 let scan = SearchScan::new(index, request, *options, viewer);
                 return StoredScan::Search(Box::new(scan));
             }
+            if let Some(kept) = &context.kept
+                && may_want_kept(subscription)
+            {
+                let filters = &subscription.filters;
+                let scan = ScanWithKept::new(kept, filters, *options, viewer, *ephemeral_seq);
+                return StoredScan::WithKept(Box::new(scan));
+            }
             StoredScan::Plain(Scan::new(store, &subscription.filters, *options, viewer))
         });
         let slice_bytes = subscription.conn.outbox.slice_bytes();
@@ -158,6 +167,7 @@ impl Query {
         };
         let (state, stored_seq) = match scan {
             StoredScan::Plain(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+            StoredScan::WithKept(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
             #[cfg(feature = "search")]
             StoredScan::Search(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
         };

@@ -54,9 +54,10 @@ use crate::limits::{
 };
 use crate::live;
 use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
+use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
 use crate::query::reconcile::Reconciliations;
-use crate::query::{self, Job, QueryContext, QueryScheduler};
+use crate::query::{self, Job, KeptSource, QueryContext, QueryScheduler};
 use crate::system::clock::DeletionClock;
 
 pub(super) struct Threads {
@@ -78,7 +79,7 @@ pub(super) struct Threads {
 pub(super) fn start(
     config: &Config,
     (store, admitter, mut committer): OpenStore,
-    Inherited { metrics, newest: set_newest, ephemeral_feed, policy }: Inherited,
+    Inherited { metrics, newest: set_newest, ephemeral_feed, policy, kept_ephemerals }: Inherited,
     connections_max: usize,
 ) -> anyhow::Result<Threads> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -117,6 +118,16 @@ pub(super) fn start(
         .unzip();
 
     let ephemerals = EphemeralCount::default();
+    let kept_ephemerals = if connections_max > 0 {
+        KeptEphemerals::new(&config.live, kept_ephemerals.as_deref(), Instant::now()).map(Arc::new)
+    } else {
+        None
+    };
+    let kept = kept_ephemerals.clone().map(|events| KeptSource {
+        events,
+        policy: Arc::clone(&policy),
+        store: store.clone(),
+    });
     let events_max = config.server.ingest_events_max;
     let app = Arc::new(AppState {
         session: Arc::new(config.session_limits()),
@@ -129,6 +140,7 @@ pub(super) fn start(
         search,
         fanout: to_fanout.clone(),
         ephemerals: ephemerals.clone(),
+        kept_ephemerals: kept_ephemerals.clone(),
         // `zeolite-mirror` is no node, whatever its configuration says.
         publish_queue: (config.cluster.has_stream() && connections_max > 0).then(Arc::default),
         newest: set_newest.subscribe(),
@@ -153,6 +165,7 @@ pub(super) fn start(
         fanout: to_fanout.clone(),
         ephemerals,
         known_ephemerals: RecentIds::new(EPHEMERALS_KNOWN_MAX),
+        kept_ephemerals,
         ephemeral_feed,
         committer: to_committer,
         replication: app.publish_queue.clone().map(|queue| Replication {
@@ -212,7 +225,9 @@ pub(super) fn start(
     drop(checked);
     for at in 0..query_workers {
         let (scheduler, fanout) = (Arc::clone(&scheduler), to_fanout.clone());
-        let (context, metrics) = (QueryContext::new(&config.query, &store), Arc::clone(&metrics));
+        let metrics = Arc::clone(&metrics);
+        let context =
+            QueryContext { kept: kept.clone(), ..QueryContext::new(&config.query, &store) };
         #[cfg(feature = "search")]
         let context = QueryContext { search: app.search.clone(), ..context };
         threads.start(format!("query-{at}"), move || {

@@ -42,6 +42,7 @@ fn replay(kinds: &[u16], private_kinds: PrivateKinds, through: u64) -> (Seq, usi
         store,
         #[cfg(feature = "search")]
         search: None,
+        kept: None,
         options: ScanOptions::default(),
         eose_hint: false,
         budget: SliceBudget::UNLIMITED,

@@ -126,6 +126,7 @@ impl<'r> Simulation<'r> {
             store: store.clone(),
             #[cfg(feature = "search")]
             search: None,
+            kept: None,
             options: scan_options,
             eose_hint: true,
             budget,

@@ -69,8 +69,12 @@ fn keeping(config: &Config, retention: &Retention) -> Vec<String> {
         "Deleted and replaced events stay in the operator's archive{}.",
         archived.unwrap_or_default()
     );
+    let keep_s = config.live.ephemeral_keep_s;
+    let ephemeral = format!("Ephemeral events: up to {}.", duration(keep_s));
     let rules = retention.rules.iter().map(retention_rule);
-    rules.chain(applying([(true, rest), (config.store.archive, &archive)])).collect()
+    rules
+        .chain(applying([(true, rest), (config.store.archive, &archive), (keep_s > 0, &ephemeral)]))
+        .collect()
 }
 
 fn retention_rule(rule: &RetentionRule) -> String {

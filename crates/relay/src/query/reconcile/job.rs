@@ -253,6 +253,7 @@ mod tests {
             store,
             #[cfg(feature = "search")]
             search: None,
+            kept: None,
             options,
             eose_hint: false,
             budget,

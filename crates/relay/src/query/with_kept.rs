@@ -1,0 +1,258 @@
+//! The answer to a `REQ` where ephemeral events are kept: those and the stored ones in one order,
+//! and under one limit for each filter.
+//!
+//! ```text
+//! scan of the store --> stored --+
+//!                                +--> the newer one --> limits --> sink
+//! kept events --------> kept ----+
+//! ```
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use zeolite_proto::{Event, EventRef, Filter, Seq, TagStr, Timestamp, Viewer};
+use zeolite_store::{ReadError, Scan, ScanOptions, ScanState, SliceBudget, Store};
+
+use crate::data_dir::policy::PolicyState;
+use crate::ingest::is_banned;
+use crate::live::kept::{AnswerOrder, KeptEphemerals, KeptEvent};
+use crate::live::subscription::Subscription;
+
+type Sink<'a> = dyn FnMut(Seq, EventRef<'_>) -> bool + 'a;
+
+/// The kept events, and what tells whether one was banned or deleted since it came.
+#[derive(Clone)]
+pub(crate) struct KeptSource {
+    pub(crate) events: Arc<KeptEphemerals>,
+    pub(crate) policy: Arc<PolicyState>,
+    pub(crate) store: Store,
+}
+
+pub(super) struct ScanWithKept {
+    source: KeptSource,
+    viewer: Arc<Viewer>,
+    /// Ephemeral events with higher numbers are delivered live.
+    ephemeral_seq: u64,
+    limits: Limits,
+    scan: Scan,
+    scan_state: ScanState,
+    /// Where to read on in the kept events; `None` at their end.
+    cursor: Option<Bound<AnswerOrder>>,
+    /// The next kept event that is wanted.
+    kept: Option<Event>,
+    /// A stored event that has to wait for it.
+    stored: Option<(Seq, Event)>,
+}
+
+/// Nodes of a cluster have had these events live, and the answer to a search has another order.
+pub(super) fn may_want_kept(subscription: &Subscription) -> bool {
+    let may_match = |filter: &Filter| {
+        filter.kinds.as_deref().is_none_or(|kinds| kinds.iter().any(|kind| kind.is_ephemeral()))
+    };
+    subscription.filters.iter().any(may_match)
+        && subscription.search.is_none()
+        && !subscription.conn.login.claims_node()
+}
+
+impl ScanWithKept {
+    pub(super) fn new(
+        source: &KeptSource,
+        filters: &Arc<[Filter]>,
+        options: ScanOptions,
+        viewer: &Arc<Viewer>,
+        ephemeral_seq: u64,
+    ) -> Self {
+        Self {
+            source: source.clone(),
+            viewer: Arc::clone(viewer),
+            ephemeral_seq,
+            limits: Limits::new(filters, options),
+            scan: Scan::new(&source.store, filters, options, viewer),
+            scan_state: ScanState::More,
+            cursor: Some(Bound::Unbounded),
+            kept: None,
+            stored: None,
+        }
+    }
+
+    pub(super) fn ceiling(&self) -> Seq {
+        self.scan.ceiling()
+    }
+
+    /// As [`Scan::slice`]. Kept events have [`Seq::ZERO`].
+    pub(super) fn slice(
+        &mut self,
+        now: Timestamp,
+        budget: SliceBudget,
+        sink: &mut Sink<'_>,
+    ) -> Result<ScanState, ReadError> {
+        let start = Instant::now();
+        let is_late = || start.elapsed() >= budget.time_max;
+        loop {
+            let has_room = if self.kept.is_none() && self.cursor.is_some() {
+                self.find_kept(now, is_late)?;
+                true
+            } else if let Some((seq, event)) = self.take_next() {
+                !self.limits.take(seq, event.view()) || sink(seq, event.view())
+            } else if let ScanState::Done { complete } = self.scan_state {
+                return Ok(ScanState::Done { complete: complete && !self.limits.is_cut() });
+            } else {
+                self.scan_store(now, budget, sink)?
+            };
+            if !has_room || is_late() {
+                return Ok(ScanState::More);
+            }
+        }
+    }
+
+    /// The event whose turn it is; `None` if only the store can tell, or nothing is left.
+    fn take_next(&mut self) -> Option<(Seq, Event)> {
+        let is_kept_next = match &self.stored {
+            Some((_, stored)) => precedes(self.kept.as_ref(), stored.view()),
+            None => self.scan_state != ScanState::More,
+        };
+        if is_kept_next { Some((Seq::ZERO, self.kept.take()?)) } else { self.stored.take() }
+    }
+
+    /// Gives stored events up to the next kept one. False if the slice has to end.
+    fn scan_store(
+        &mut self,
+        now: Timestamp,
+        budget: SliceBudget,
+        sink: &mut Sink<'_>,
+    ) -> Result<bool, ReadError> {
+        let Self { scan, limits, kept, stored, .. } = self;
+        let mut has_room = true;
+        self.scan_state = scan.slice(now, budget, &mut |seq, event| {
+            if precedes(kept.as_ref(), event) {
+                *stored = Some((seq, Event::from_stored(event)));
+                return false;
+            }
+            has_room = !limits.take(seq, event) || sink(seq, event);
+            has_room
+        })?;
+        self.limits.first_ceiling.get_or_insert(self.scan.ceiling());
+        Ok(has_room && (self.stored.is_some() || self.scan_state != ScanState::More))
+    }
+
+    /// Moves the cursor on by at least one event, and to the next wanted one at most.
+    fn find_kept(&mut self, now: Timestamp, is_late: impl Fn() -> bool) -> Result<(), ReadError> {
+        let Some(from) = self.cursor.take() else { return Ok(()) };
+        for kept in self.source.events.read(from) {
+            let view = kept.event.view();
+            if !self.limits.may_take_older(view.created_at()) {
+                self.cursor = None;
+                break;
+            }
+            self.cursor = Some(Bound::Excluded(AnswerOrder::of(view)));
+            if self.is_wanted(&kept, now)? {
+                self.kept = Some(kept.event);
+                break;
+            }
+            if is_late() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, kept: &KeptEvent, now: Timestamp) -> Result<bool, ReadError> {
+        let view = kept.event.view();
+        Ok(kept.number <= self.ephemeral_seq
+            && self.limits.filters.iter().any(|filter| filter.matches(view))
+            && self.viewer.may_read(view)
+            && !has_expired(view, now)
+            && !is_banned(&kept.event, &self.source.policy.current().moderation)
+            && self.source.store.snapshot()?.tombstone_against(view)?.is_none())
+    }
+}
+
+/// [`EventRef::is_expired`] is false for ephemeral events, which are delivered live in any case
+/// (NIP-40). But a wallet must not get a request late that its sender has let expire.
+fn has_expired(event: EventRef<'_>, now: Timestamp) -> bool {
+    let Some(TagStr::Text(text)) = event.tag_value(b"expiration") else { return false };
+    String::from_utf8_lossy(text).parse().is_ok_and(|at| now >= Timestamp(at))
+}
+
+fn precedes(kept: Option<&Event>, stored: EventRef<'_>) -> bool {
+    kept.is_some_and(|kept| AnswerOrder::of(kept.view()) < AnswerOrder::of(stored))
+}
+
+/// What is left of the limits of the filters, by the rules of [`ScanOptions`].
+struct Limits {
+    filters: Arc<[Filter]>,
+    /// One for each filter.
+    left: Vec<Left>,
+    /// The scan's ceiling after its first slice.
+    first_ceiling: Option<Seq>,
+}
+
+#[derive(Default)]
+struct Left {
+    events: u64,
+    /// How many more may follow that are of the last one's second.
+    rest_of_second: u64,
+    /// That second, once the limit is reached.
+    last_second: Option<Timestamp>,
+    has_kept: bool,
+}
+
+impl Limits {
+    fn new(filters: &Arc<[Filter]>, options: ScanOptions) -> Self {
+        let left = filters.iter().map(|filter| Left::new(filter, options)).collect();
+        Self { filters: Arc::clone(filters), left, first_ceiling: None }
+    }
+
+    /// Counts the next event of the answer. False if no filter has room for it.
+    fn take(&mut self, seq: Seq, event: EventRef<'_>) -> bool {
+        // The scan raises its ceiling over such an event, so the fan-out will not deliver it.
+        let mut is_taken = self.first_ceiling.is_some_and(|ceiling| seq > ceiling);
+        for (filter, left) in self.filters.iter().zip(&mut self.left) {
+            if left.has_room(event.created_at()) && filter.matches(event) {
+                left.take(event);
+                is_taken = true;
+            }
+        }
+        is_taken
+    }
+
+    /// Whether an event of this time or an older one may still be given.
+    fn may_take_older(&self, time: Timestamp) -> bool {
+        let mut filters = self.filters.iter().zip(&self.left);
+        filters.any(|(filter, left)| left.has_room(time) && filter.since <= Some(time))
+    }
+
+    /// Whether kept events helped to reach a limit. The scan knows of the other cases.
+    fn is_cut(&self) -> bool {
+        self.left.iter().any(|left| left.has_kept && left.last_second.is_some())
+    }
+}
+
+impl Left {
+    fn new(filter: &Filter, options: ScanOptions) -> Self {
+        let max = options.max_limit.unwrap_or(u64::MAX);
+        let (events, rest_of_second) = match filter.limit {
+            Some(limit) if limit < max => (limit, 0),
+            None if !filter.names_events() => (options.default_limit.unwrap_or(max), max),
+            _ => (max, max),
+        };
+        Self { events, rest_of_second, ..Self::default() }
+    }
+
+    fn has_room(&self, time: Timestamp) -> bool {
+        self.events > 0 && self.last_second.is_none_or(|last| time >= last)
+    }
+
+    fn take(&mut self, event: EventRef<'_>) {
+        self.has_kept |= event.kind().is_ephemeral();
+        self.events -= 1;
+        if self.events == 0 {
+            self.events = std::mem::take(&mut self.rest_of_second);
+            self.last_second = Some(event.created_at());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,84 @@
+use std::time::Duration;
+
+use rand::RngExt;
+use serde_json::{Value, json};
+use zeolite_policy::Rules;
+use zeolite_proto::{EventParser, Verified};
+use zeolite_store::{Durability, Options};
+use zeolite_testkit::{Factory, OracleLimits, OracleStore, run_seeds};
+
+use super::*;
+use crate::config::LiveConfig;
+
+const STORED: u64 = 1;
+const EPHEMERAL: u64 = 20_001;
+/// Stands for [`EPHEMERAL`] in the oracle, which stores no ephemeral events.
+const STAND_IN: u64 = 2;
+
+#[test]
+fn answer_is_that_of_a_store_with_all_events_however_it_is_sliced() {
+    run_seeds("answer_is_that_of_a_store_with_all_events_however_it_is_sliced", 20, |rng| {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { durability: Durability::Fast, ..Options::default() };
+        let (store, mut admitter, _committer) = zeolite_store::open(dir.path(), options).unwrap();
+        let config = LiveConfig { ephemeral_keep_s: 300, ..LiveConfig::default() };
+        let start = Instant::now();
+        let source = KeptSource {
+            events: KeptEphemerals::new(&config, None, start).unwrap().into(),
+            policy: PolicyState::open(Rules::default(), dir.path()).unwrap().into(),
+            store,
+        };
+        let mut oracle = OracleStore::new(&[]).with_limits(OracleLimits { default: 5, max: 9 });
+        let options = ScanOptions { default_limit: Some(5), max_limit: Some(9) };
+        let mut factory = Factory::unsigned(1);
+        let ephemeral_seq = rng.random_range(0..200);
+        for number in 1..200 {
+            let kind = if rng.random() { STORED } else { EPHEMERAL };
+            let topic = rng.random_range(0..20).to_string();
+            let draft = factory.draft(0).kind(kind as u16).at(rng.random_range(1..50));
+            let mut json = draft.tag(&["t", &topic]).content(&number.to_string()).build();
+            let event = EventParser::new().parse(&json.to_string()).unwrap();
+            if kind == STORED {
+                admitter.admit(vec![Verified::trusted(event)], Timestamp(0)).unwrap();
+            } else {
+                source.events.insert(event.view(), number, start);
+                if number <= ephemeral_seq {
+                    json["kind"] = STAND_IN.into();
+                }
+            }
+            oracle.publish(&json, 0);
+        }
+        for _ in 0..50 {
+            let mut filters: Vec<Value> = vec![json!({}); rng.random_range(1..4)];
+            for filter in &mut filters {
+                for (member, value) in [
+                    (
+                        "kinds",
+                        if rng.random() { json!([STORED]) } else { json!([EPHEMERAL, STAND_IN]) },
+                    ),
+                    ("#t", json!([rng.random_range(0..20).to_string()])),
+                    ("since", rng.random_range(0..50).into()),
+                    ("until", rng.random_range(0..50).into()),
+                    ("limit", rng.random_range(0..12).into()),
+                ] {
+                    if rng.random() {
+                        filter[member] = value;
+                    }
+                }
+            }
+            let parsed = filters.iter().map(|json| Filter::from_json(&json.to_string()).unwrap());
+            let viewer = Viewer::of_everything().into();
+            let mut scan =
+                ScanWithKept::new(&source, &parsed.collect(), options, &viewer, ephemeral_seq);
+            let time_max = if rng.random() { Duration::ZERO } else { Duration::from_secs(60) };
+            let budget = SliceBudget { events_max: rng.random_range(1..9), time_max };
+            let mut ids = Vec::new();
+            let mut sink = |_, event: EventRef<'_>| {
+                ids.push(event.id().to_string());
+                rng.random()
+            };
+            while scan.slice(Timestamp(0), budget, &mut sink).unwrap() == ScanState::More {}
+            assert_eq!(ids, oracle.query(&filters, 0), "{filters:?}");
+        }
+    });
+}
