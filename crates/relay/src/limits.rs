@@ -232,6 +232,10 @@ pub(crate) const FANOUT_INBOX_MESSAGES: usize = 8192;
 /// to 7,000 keys, as many as fit into a message, takes 1 ms.
 pub(crate) const FANOUT_OTHERS_MAX: Duration = Duration::from_millis(2);
 
+/// Filters and list entries of a connection that is gone which leave the filter index at once: about
+/// as many as one subscription can have.
+pub(crate) const DISCONNECT_ENTRIES_MAX: usize = 8_192;
+
 /// Bytes of the newest events that the fan-out keeps, and that it matches for one message, so that
 /// a subscription whose query has just ended can catch up: 600 events of 400 bytes take 20 us for
 /// one filter. The worst events (thousands of short tags) take 14 ns a byte, 4 ms in all. Query
@@ -242,6 +246,13 @@ pub(crate) const RECENT_BYTES_MAX: usize = 256 << 10;
 pub(crate) const EPHEMERALS_KEPT_MAX: usize = 1024;
 
 pub(crate) const EPHEMERALS_KEPT_BYTES_MAX: usize = 4 << 20;
+
+/// Memory of an event that is kept for late subscribers, beside its record: 90 bytes of the event,
+/// and two entries of 56 in collections that may be half empty.
+pub(crate) const KEPT_EVENT_OVERHEAD_BYTES: usize = 320;
+
+/// Such events that a query takes under one lock.
+pub(crate) const KEPT_EVENTS_READ_MAX: usize = 64;
 
 /// Work for one event and one connection on the fan-out thread, in steps of 10 to 30 ns: 60 copies,
 /// or 2,000 filters that do not match.
@@ -298,6 +309,10 @@ pub(crate) const SCAN_SLICE_EVENTS_MAX: usize = 512;
 
 /// Bytes of results added to an outbox at once: one write to the socket.
 pub(crate) const SCAN_SLICE_BYTES: usize = 64 << 10;
+
+/// Index walks above which a query is large: of 250 bytes each, they take 256 kB. A connection scans
+/// for one large query at a time.
+pub(crate) const SMALL_QUERY_WALKS_MAX: usize = 1_024;
 
 /// `COUNT`s of one connection that wait. With more, the connection is not read.
 pub(crate) const COUNTS_WAITING_MAX: usize = 16;

@@ -1,6 +1,7 @@
 //! The live feed: the thread that gives each new event to the subscriptions that want it.
 
 pub(crate) mod fanout;
+pub(crate) mod kept;
 pub(crate) mod recent;
 pub(crate) mod subscription;
 
@@ -50,6 +51,7 @@ pub(crate) fn run(
     };
     let mut others = VecDeque::new();
     loop {
+        others.extend(fanout.leaving.drain(..).map(FanoutIn::Disconnect));
         if let Some(due) = fanout.next_flush().filter(|_| others.is_empty() && inbox.is_empty()) {
             let due = (started + due).into();
             match timers.block_on(async { timeout_at(due, inbox.recv()).await }) {
