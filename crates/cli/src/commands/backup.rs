@@ -5,7 +5,7 @@ use anyhow::Context;
 use zeolite_store::{CopySource, FORMAT_VERSION, format_of};
 
 use super::store::open_to_write;
-use super::{Exit, in_use, terminal};
+use super::{Exit, disk, in_use, terminal};
 use crate::args::OutArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{FilesCopy, advise};
@@ -43,8 +43,10 @@ fn copy(
     copy_events: impl FnOnce() -> anyhow::Result<u64>,
 ) -> anyhow::Result<Exit> {
     let files = FilesCopy::begin(&config.db)?;
-    let bytes = copy_events()?;
-    let failures = files.finish(&args.out)?;
+    let explain = |error| disk::explain_full(error, &args.out);
+    let bytes = copy_events().map_err(explain)?;
+    let failures = files.finish(&args.out).map_err(explain)?;
+    let failures: Vec<_> = failures.into_iter().map(explain).collect();
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
     for failure in &failures {
         terminal::complain(format_args!("{failure:#}; the copy has all else"));
