@@ -2,44 +2,98 @@
 
 use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
+use std::mem::ManuallyDrop;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use bzip2::write::BzEncoder;
 use flate2::write::GzEncoder;
+use lz4_flex::frame::{FrameEncoder, FrameInfo};
+use lzma_rust2::{XzOptions, XzWriter};
 use zeolite_relay::system::escape::escape_controls;
 
 /// zstd's own default: about 500 MB/s, a fifth of the size.
 const ZSTD_LEVEL: i32 = 3;
+
+/// The highest level of xz's fast mode. Much of an event is hex, in which a longer search finds nothing.
+const XZ_LEVEL: u32 = 3;
+
+/// Endings of archives and other formats that are not written.
+const FOREIGN_ENDINGS: &[&str] = &[
+    "7z", "age", "br", "bz", "bz3", "cab", "deflate", "gpg", "lz", "lzma", "lzo", "parquet", "rar",
+    "snappy", "sqlite", "sqlite3", "sz", "tar", "taz", "tbz", "tbz2", "tgz", "tlz", "txz", "tzst",
+    "z", "zip", "zipx", "zlib", "zz",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
     None,
     Zstd,
     Gzip,
+    Xz,
+    Bzip2,
+    Lz4,
 }
 
 impl Compression {
     /// By the extension of the file.
     pub(crate) fn of_name(path: Option<&Path>) -> Self {
-        match path.and_then(Path::extension).and_then(|suffix| suffix.to_str()) {
+        match path.and_then(ending).as_deref() {
             Some("zst" | "zstd") => Self::Zstd,
-            Some("gz") => Self::Gzip,
+            Some("gz" | "gzip") => Self::Gzip,
+            Some("xz") => Self::Xz,
+            Some("bz2" | "bzip2") => Self::Bzip2,
+            Some("lz4") => Self::Lz4,
             _ => Self::None,
         }
     }
 }
 
+fn ending(path: &Path) -> Option<String> {
+    let name = path.file_name()?.to_string_lossy();
+    let (_, ending) = name.rsplit_once('.')?;
+    Some(ending.to_ascii_lowercase())
+}
+
+/// Fails if the name promises another format than the file would have.
+fn check_name(path: &Path, compression: Compression) -> anyhow::Result<()> {
+    let name = path.display();
+    let named = Compression::of_name(Some(path));
+    ensure!(
+        named == Compression::None || named == compression,
+        "the ending of {name} names another compression than the flag; leave the flag out"
+    );
+    // As in `.tar.gz`.
+    let content = if named == Compression::None { path.into() } else { path.with_extension("") };
+    match ending(&content) {
+        Some(ending) if FOREIGN_ENDINGS.contains(&ending.as_str()) => anyhow::bail!(
+            "{name}: export does not write .{ending}; end the name with .ndjson, or with .ndjson.zst, \
+             .gz, .xz, .bz2 or .lz4"
+        ),
+        _ => Ok(()),
+    }
+}
+
 pub(crate) struct Sink {
-    encoder: Encoder,
+    /// Some encoders close their stream when they are dropped, after which a failed export would look
+    /// complete.
+    encoder: ManuallyDrop<Encoder>,
     file: Option<Unfinished>,
 }
 
+/// A file that is removed unless it has got its name.
 struct Unfinished {
     file: File,
     part: PathBuf,
     path: PathBuf,
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        let _gone_if_renamed = std::fs::remove_file(&self.part);
+    }
 }
 
 enum Encoder {
@@ -48,12 +102,15 @@ enum Encoder {
     Escaped(io::Stdout),
     Zstd(zstd::Encoder<'static, BufWriter<Box<dyn Write>>>),
     Gzip(GzEncoder<BufWriter<Box<dyn Write>>>),
+    Xz(Box<XzWriter<BufWriter<Box<dyn Write>>>>),
+    Bzip2(BzEncoder<BufWriter<Box<dyn Write>>>),
+    Lz4(Box<FrameEncoder<BufWriter<Box<dyn Write>>>>),
 }
 
 impl Sink {
     /// Standard output, for text that may reach a terminal through a pipe.
     pub(crate) fn escaped_stdout() -> Self {
-        Self { encoder: Encoder::Escaped(io::stdout()), file: None }
+        Self { encoder: ManuallyDrop::new(Encoder::Escaped(io::stdout())), file: None }
     }
 
     /// Only a terminal gets escapes.
@@ -62,12 +119,13 @@ impl Sink {
             return Ok(Self::escaped_stdout());
         }
         let encoder = Encoder::new(Box::new(io::stdout()), compression)?;
-        Ok(Self { encoder, file: None })
+        Ok(Self { encoder: ManuallyDrop::new(encoder), file: None })
     }
 
     /// Writes a new file under a temporary name and renames it at the end, so that an interrupted
     /// export is not taken for a complete one. An existing file is an error.
     pub(crate) fn create(path: &Path, compression: Compression) -> anyhow::Result<Self> {
+        check_name(path, compression)?;
         ensure!(!path.exists(), "{} exists already", path.display());
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
@@ -76,14 +134,15 @@ impl Sink {
         // The export may contain private events.
         let mut options = File::options();
         let options = options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&part).with_context(named)?;
-        let encoder = Encoder::new(Box::new(file.try_clone()?), compression)?;
-        Ok(Self { encoder, file: Some(Unfinished { file, part, path: path.to_owned() }) })
+        let file = options.open(&part).map_err(explain_full).with_context(named)?;
+        let file = Unfinished { file, part, path: path.to_owned() };
+        let encoder = Encoder::new(Box::new(file.file.try_clone()?), compression)?;
+        Ok(Self { encoder: ManuallyDrop::new(encoder), file: Some(file) })
     }
 
     /// `bytes` must be whole lines.
     pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match &mut self.encoder {
+        let written = match &mut *self.encoder {
             Encoder::Plain(out) => out.write_all(bytes),
             Encoder::Escaped(out) => {
                 let text = simdutf8::basic::from_utf8(bytes)
@@ -92,24 +151,26 @@ impl Sink {
             }
             Encoder::Zstd(out) => out.write_all(bytes),
             Encoder::Gzip(out) => out.write_all(bytes),
-        }
+            Encoder::Xz(out) => out.write_all(bytes),
+            Encoder::Bzip2(out) => out.write_all(bytes),
+            Encoder::Lz4(out) => out.write_all(bytes),
+        };
+        written.map_err(explain_full)
     }
 
     pub(crate) fn finish(self) -> io::Result<()> {
-        match self.encoder {
-            Encoder::Plain(mut out) => out.flush(),
-            Encoder::Escaped(mut out) => out.flush(),
-            Encoder::Zstd(out) => out.finish().and_then(|mut out| out.flush()),
-            Encoder::Gzip(out) => out.finish().and_then(|mut out| out.flush()),
-        }?;
-        match self.file {
-            Some(Unfinished { file, part, path }) => {
-                file.sync_all()?;
-                std::fs::rename(part, path)
-            }
-            None => Ok(()),
-        }
+        ManuallyDrop::into_inner(self.encoder).finish().map_err(explain_full)?;
+        let Some(Unfinished { file, part, path }) = &self.file else { return Ok(()) };
+        file.sync_all().and_then(|()| std::fs::rename(part, path)).map_err(explain_full)
     }
+}
+
+fn explain_full(error: io::Error) -> io::Error {
+    if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        return error;
+    }
+    let text = format!("the disk is full: {error}; make room, or export to another disk");
+    io::Error::new(error.kind(), text)
 }
 
 impl Encoder {
@@ -119,6 +180,26 @@ impl Encoder {
             Compression::None => Self::Plain(out),
             Compression::Zstd => Self::Zstd(zstd::Encoder::new(out, ZSTD_LEVEL)?),
             Compression::Gzip => Self::Gzip(GzEncoder::new(out, flate2::Compression::default())),
+            Compression::Xz => {
+                Self::Xz(Box::new(XzWriter::new(out, XzOptions::with_preset(XZ_LEVEL))?))
+            }
+            Compression::Bzip2 => Self::Bzip2(BzEncoder::new(out, bzip2::Compression::best())),
+            Compression::Lz4 => {
+                let frame = FrameInfo::new().content_checksum(true);
+                Self::Lz4(Box::new(FrameEncoder::with_frame_info(frame, out)))
+            }
         })
+    }
+
+    fn finish(self) -> io::Result<()> {
+        match self {
+            Self::Plain(mut out) => out.flush(),
+            Self::Escaped(mut out) => out.flush(),
+            Self::Zstd(out) => out.finish()?.flush(),
+            Self::Gzip(out) => out.finish()?.flush(),
+            Self::Xz(out) => out.finish()?.flush(),
+            Self::Bzip2(out) => out.finish()?.flush(),
+            Self::Lz4(out) => out.finish()?.flush(),
+        }
     }
 }
