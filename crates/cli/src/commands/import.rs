@@ -1,25 +1,28 @@
 //! `import`: events from files into the store, or through a running relay.
 //!
 //! ```text
-//! file -> decompress -> cut -> [parse, check, verify] -> admit -> commit     (local)
-//!                              [parse, check]         -> socket -> OK        (remote)
-//!                              [parse, check]         -> control socket      (running)
+//! file -> unpack -> scan -> [parse, check, verify] -> admit -> commit     (local)
+//!                           [parse, check]         -> socket -> OK        (remote)
+//!                           [parse, check]         -> control socket      (running)
 //! ```
 //!
 //! One thread reads. A few more than there are cores work on chunks, whose results are taken in the order of
 //! the input.
 
 mod check;
+mod chunk;
 mod input;
-mod lines;
 mod local;
+mod lookahead;
 mod refusal;
 mod remote;
 mod running;
+mod scan;
 mod size_limit;
 mod tally;
 mod window;
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,9 +35,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use self::lines::Chunk;
-use self::tally::Tally;
-use super::{Exit, terminal};
+use self::chunk::{Chunk, Chunker};
+use self::scan::Scanner;
+use self::tally::{Finding, Tally};
+use super::{Exit, disk, terminal};
 use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::RunningRelay;
@@ -70,7 +74,13 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
         }
     });
     import.bar.finish_and_clear();
-    report(ended?, args, start, import.stop.is_cancelled())
+    let explain = |error| match args.to {
+        Some(_) => error,
+        None => disk::explain_full(error, &config.db),
+    };
+    let mut ended = ended.map_err(explain)?;
+    ended.result = ended.result.map_err(explain);
+    report(ended, &import, start)
 }
 
 fn cores() -> usize {
@@ -102,25 +112,23 @@ impl Import<'_> {
     fn read<T: Send + 'static>(
         &self,
         chunk_bytes_max: usize,
-        work: impl Fn(&Chunk) -> T + Send + Sync + 'static,
+        work: impl Fn(Chunk) -> T + Send + Sync + 'static,
     ) -> io::Result<Results<T>> {
         let (sender, ordered) = mpsc::channel(cores() + SPARE_CHUNKS);
         let (work, runtime, bar) = (Arc::new(work), Handle::current(), self.bar.clone());
         let files = self.args.files.clone();
-        let line_bytes_max = check::line_bytes_max(&self.config.limits);
+        let event_bytes_max = self.config.limits.message_bytes_max;
         let read_all = move || {
             let mut pass_on = |chunk: Chunk| {
                 let work = Arc::clone(&work);
-                let result = runtime.spawn_blocking(move || work(&chunk));
+                let result = runtime.spawn_blocking(move || work(chunk));
                 sender.blocking_send(result).is_ok()
             };
+            let mut scanner = Scanner::new(event_bytes_max);
+            let mut chunker = Chunker::new(chunk_bytes_max, &mut pass_on);
             for (file, path) in files.iter().enumerate() {
-                let input = input::open(path, &bar);
-                let read = input.and_then(|mut input| {
-                    lines::read(&mut *input, file, line_bytes_max, chunk_bytes_max, &mut pass_on)
-                });
-                if let Err(error) = read {
-                    pass_on(Chunk::unread(file, &error));
+                if input::read(path, file, &mut scanner, &mut chunker, &bar).is_err() {
+                    return;
                 }
             }
         };
@@ -171,32 +179,48 @@ fn input_names(args: &ImportArgs) -> Vec<String> {
     args.files.iter().map(name).collect()
 }
 
-fn report(
-    ended: Ended,
-    args: &ImportArgs,
-    start: Instant,
-    is_stopped: bool,
-) -> anyhow::Result<Exit> {
+/// Where the events go. A store is named in full, since its default is relative.
+fn destination(import: &Import<'_>) -> String {
+    if let Some(url) = &import.args.to {
+        return format!("the relay {url}");
+    }
+    let db = &import.config.db;
+    format!("the store {}", std::path::absolute(db).as_deref().unwrap_or(db).display())
+}
+
+fn report(ended: Ended, import: &Import<'_>, start: Instant) -> anyhow::Result<Exit> {
+    let args = import.args;
     let Ended { tally, result } = ended;
     let names = input_names(args);
     let seconds = start.elapsed().as_secs_f64();
     let rate = tally.total() as f64 / seconds.max(f64::EPSILON);
     terminal::say(tally.summary(&names));
-    terminal::say(format_args!("{rate:>12.0} events/s in {seconds:.2} s"));
-    let is_interrupted = is_stopped && result.is_ok();
+    let destination = destination(import);
+    terminal::say(format_args!("{rate:>12.0} events/s in {seconds:.2} s, into {destination}"));
+    let is_interrupted = import.stop.is_cancelled() && result.is_ok();
     if is_interrupted {
         terminal::say(
             "interrupted: what is counted above is done; run the command again for the rest",
         );
     }
-    for (file, error) in &tally.unread {
-        terminal::say(format_args!("{}: {error}", names[*file]));
+    for (file, _, text) in &tally.findings {
+        terminal::say(format_args!("{}: {text}", names[*file]));
     }
     result?;
     if is_interrupted {
         return Ok(Exit::Interrupted);
     }
-    let (failed, all) = (tally.unread.len(), names.len());
+    let inputs_with = |wanted: Finding| {
+        let findings = tally.findings.iter().filter(|(_, finding, _)| *finding == wanted);
+        findings.map(|(file, ..)| file).collect::<BTreeSet<_>>().len()
+    };
+    let all = names.len();
+    let failed = inputs_with(Finding::Unread);
     anyhow::ensure!(failed == 0, "{failed} of {all} inputs could not be read to the end");
-    Ok(if args.strict && tally.refused_total() > 0 { Exit::Findings } else { Exit::Done })
+    if args.strict && tally.refused_total() > 0 {
+        return Ok(Exit::Findings);
+    }
+    let failed = inputs_with(Finding::NoEvent);
+    anyhow::ensure!(failed == 0, "{failed} of {all} inputs had no readable event");
+    Ok(Exit::Done)
 }

@@ -13,6 +13,7 @@ mod escapes;
 mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
+mod files;
 mod import;
 mod limits;
 mod logs;

@@ -37,6 +37,16 @@ const GONE: &[Gone] = &[
     gone(" summary", "type `summary`", "`histogram`"),
 ];
 
+/// Wrong results of releases, each with the right one.
+const CORRECTED: &[(&str, &str)] = &[
+    // The file has no event.
+    ("exit zeolite-relay import broken.ndjson: 0", "exit zeolite-relay import broken.ndjson: 1"),
+];
+
+fn corrected(line: &str) -> &str {
+    CORRECTED.iter().find(|(wrong, _)| *wrong == line).map_or(line, |(_, right)| right)
+}
+
 #[test]
 fn nothing_that_a_release_offered_has_vanished() {
     let today = observe::interface(TODAY, JUSTFILE);
@@ -45,7 +55,7 @@ fn nothing_that_a_release_offered_has_vanished() {
     for release in releases() {
         let name = release.file_name().unwrap().display();
         let lines = read(&release.join("interface.txt"));
-        for line in lines.lines().filter(|line| !today.contains(*line)) {
+        for line in lines.lines().map(corrected).filter(|line| !today.contains(*line)) {
             match GONE.iter().find(|gone| line.ends_with(gone.ending)) {
                 Some(gone) if release.ends_with(FIRST_RELEASE) => _ = unused.remove(gone.ending),
                 _ => vanished.push(format!("{name}: {line}")),

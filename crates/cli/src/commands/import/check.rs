@@ -2,22 +2,19 @@
 
 use anyhow::Context;
 use bip340_batch::Verifier;
-use serde_json::value::RawValue;
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventParser, EventRef, Outcome, Reason, Timestamp, Verified};
+use zeolite_proto::{Event, EventRef, Outcome, Reason, Timestamp, Verified};
 use zeolite_session::{Publisher, SessionLimits, check_event};
 use zeolite_store::Store;
 
 use super::Import;
-use super::lines::Chunk;
+use super::chunk::{Chunk, Item};
+use super::scan::{Found, Scanner};
 use super::tally::{Place, Tally};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::policy::PolicyState;
 use zeolite_relay::jobs::members::ContactLists;
 use zeolite_relay::system::clock::now;
-
-/// Bytes of a message beside its event: `["EVENT","` and a subscription id of 64 characters.
-const MESSAGE_HEAD_BYTES_MAX: usize = 300;
 
 /// A smaller store is usually cached, and preloading would only repeat the look-ups.
 const PRELOADED_STORE_BYTES_MIN: usize = 2 << 30;
@@ -59,52 +56,36 @@ pub(super) fn load_policy(config: &Config, store: &Store) -> anyhow::Result<Poli
     Ok(Policy::clone(&state.current()))
 }
 
-/// How much of a line is read: one byte more than allowed shows that it is too long.
-pub(super) fn line_bytes_max(limits: &SessionLimits) -> usize {
-    limits.message_bytes_max + MESSAGE_HEAD_BYTES_MAX + 1
-}
-
 /// Parses a chunk, and takes out what a relay would refuse or never store.
-pub(super) fn parse(chunk: &Chunk, gate: &Gate) -> Checked<Event> {
-    let (mut parser, now) = (EventParser::new(), now());
-    let (mut tally, mut events) = (Tally::default(), Vec::new());
-    for (place, line) in chunk.lines() {
-        match parse_line(line, &mut parser, gate, now) {
-            Ok(event) => events.extend(event.map(|event| (place, event))),
-            Err(outcome) => tally.add(outcome, place),
+pub(super) fn parse(chunk: Chunk, gate: &Gate) -> Checked<Event> {
+    let mut scanner = Scanner::new(gate.limits.message_bytes_max);
+    let now = now();
+    let mut checked = Checked { tally: chunk.tally, events: Vec::with_capacity(chunk.items.len()) };
+    for (place, item) in chunk.items {
+        match item {
+            Item::Event(event) => checked.judge(event, place, gate, now),
+            Item::Line(range) => scanner.scan_line(&chunk.text[range], |found| match found {
+                Found::Event(event, _) => checked.judge(event, place.clone(), gate, now),
+                Found::Damaged(reason) | Found::Other(reason) => {
+                    checked.tally.refuse(&reason, place.clone());
+                }
+                Found::Line(_) => unreachable!("a line has no second line"),
+            }),
         }
     }
-    tally.unread.extend(chunk.unread.clone());
-    Checked { tally, events }
+    checked
 }
 
-/// `None` for a message that has no event.
-fn parse_line(
-    line: &[u8],
-    parser: &mut EventParser,
-    gate: &Gate,
-    now: Timestamp,
-) -> Result<Option<Event>, Outcome> {
-    let invalid = |text: String| Outcome::Invalid(Reason::invalid(text));
-    let mut text = line;
-    if line.starts_with(b"[") && line.len() < line_bytes_max(&gate.limits) {
-        let elements: Vec<&RawValue> =
-            serde_json::from_slice(line).map_err(|_| invalid("the event is cut off".into()))?;
-        let mut elements = elements.iter().map(|element| element.get());
-        let Some(event) = elements.find(|text| text.starts_with('{')) else { return Ok(None) };
-        text = event.as_bytes();
+impl Checked<Event> {
+    fn judge(&mut self, event: Event, place: Place, gate: &Gate, now: Timestamp) {
+        if event.view().kind().is_ephemeral() {
+            return self.tally.add(Outcome::Ephemeral, place);
+        }
+        match gate.judge(event.view(), now) {
+            Ok(()) => self.events.push((place, event)),
+            Err(reason) => self.tally.add(Outcome::refused(reason), place),
+        }
     }
-    let bytes_max = gate.limits.message_bytes_max;
-    if text.len() > bytes_max {
-        return Err(invalid(format!("event is longer than {bytes_max} bytes")));
-    }
-    let text = simdutf8::basic::from_utf8(text).map_err(|_| invalid("line is not UTF-8".into()))?;
-    let event = parser.parse(text).map_err(|error| Outcome::refused(error.into()))?;
-    if event.view().kind().is_ephemeral() {
-        return Err(Outcome::Ephemeral);
-    }
-    gate.judge(event.view(), now).map_err(Outcome::refused)?;
-    Ok(Some(event))
 }
 
 /// Brings the stored events that these replace or delete into memory, if the store is large.

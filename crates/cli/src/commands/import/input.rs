@@ -1,105 +1,264 @@
-//! Opens and decompresses an input.
+//! Reads one input: takes off its layers, each recognised by its content, and scans the texts in it.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+mod archive;
+mod decompress;
+mod file;
+mod format;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
+use std::io::{self, ErrorKind, Read, Seek};
+use std::mem;
 use std::path::Path;
+use std::sync::Arc;
 
-use flate2::read::MultiGzDecoder;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use indicatif::ProgressBar;
+
+use self::file::UncachedFile;
+use self::format::{Format, HEAD_BYTES, NO_EVENT, advice_without_events};
+use super::chunk::Chunker;
+use super::lookahead::Lookahead;
+use super::scan::{Found, Scanner};
+use super::tally::{Finding, Place, Tally, printable};
 
 pub(crate) const STDIN: &str = "-";
 
-/// Buffer before and behind the decompressor. Large enough that a system call is rare next to
-/// the parsing of the about 300 events in it.
-const BUFFER_BYTES: usize = 256 * 1024;
+/// Compressions, archives and encodings within each other. Each may take 128 MiB.
+const LAYERS_MAX: usize = 6;
 
-/// Bytes that leave the cache at once.
-const CACHED_BYTES: u64 = 8 << 20;
+/// Causes that are told apart among the entries of an archive. They may quote the input.
+const CAUSES_MAX: usize = 8;
 
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
-
-/// Opens a file, or standard input for `-`. `bar` counts what was read, still compressed.
-pub(crate) fn open(path: &Path, bar: &ProgressBar) -> io::Result<Box<dyn BufRead + Send>> {
-    let raw: Box<dyn Read + Send> = if path.as_os_str() == STDIN {
-        Box::new(io::stdin())
-    } else {
-        let file = File::open(path)?;
-        if file.metadata()?.is_dir() {
-            return Err(io::Error::other("is a directory"));
-        }
-        Box::new(UncachedFile { file, read_bytes: 0 })
+/// Reads the input with the index `file` to its end. What goes wrong is in the tally of its last chunk.
+/// Fails only if the chunker does.
+pub(super) fn read(
+    path: &Path,
+    file: usize,
+    scanner: &mut Scanner,
+    chunker: &mut Chunker<'_>,
+    bar: &ProgressBar,
+) -> io::Result<()> {
+    let mut input = Input {
+        file,
+        scanner,
+        chunker,
+        has_events: false,
+        advice: None,
+        skipped: Entries::default(),
+        unread: BTreeMap::new(),
     };
-    decompress(bar.wrap_read(raw))
+    let result = input.read_file(path, bar);
+    input.finish(result)
 }
 
-/// A file whose pages leave the system's cache once they are read. They would displace those of the store.
-struct UncachedFile {
-    file: File,
-    read_bytes: u64,
+struct Input<'a, 'sink> {
+    file: usize,
+    scanner: &'a mut Scanner,
+    chunker: &'a mut Chunker<'sink>,
+    has_events: bool,
+    /// What to do about the first text that had content and no event.
+    advice: Option<&'static str>,
+    /// Entries that hold something other than events, such as a README.
+    skipped: Entries,
+    /// Entries that could not be read, by the cause.
+    unread: BTreeMap<String, Entries>,
 }
 
-impl Read for UncachedFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (read, part) = (self.file.read(buffer)?, self.read_bytes / CACHED_BYTES);
-        self.read_bytes += read as u64;
-        if self.read_bytes / CACHED_BYTES > part {
-            #[cfg(target_os = "linux")]
-            let _only_advice = rustix::fs::fadvise(
-                &self.file,
-                part * CACHED_BYTES,
-                CACHED_BYTES.try_into().ok(),
-                rustix::fs::Advice::DontNeed,
-            );
+/// Where in an input a stream comes from.
+#[derive(Clone, Default)]
+struct Origin {
+    entry: Option<Arc<str>>,
+    layers: usize,
+}
+
+impl Input<'_, '_> {
+    fn read_file(&mut self, path: &Path, bar: &ProgressBar) -> io::Result<()> {
+        let file = file::open(path)?;
+        let mut stream = Lookahead::new(UncachedFile::new(&file, bar));
+        if Format::of(stream.peek(HEAD_BYTES)) == Format::Zip && file.metadata()?.is_file() {
+            return self
+                .read_zip(UncachedFile::new(&file, bar), &Origin { entry: None, layers: 1 });
         }
-        Ok(read)
+        self.read_stream(stream, &Origin::default())
     }
-}
 
-/// Recognises zstd and gzip by their first bytes.
-pub(crate) fn decompress(
-    mut raw: impl Read + Send + 'static,
-) -> io::Result<Box<dyn BufRead + Send>> {
-    let mut magic = Vec::with_capacity(ZSTD_MAGIC.len());
-    raw.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut magic)?;
-    let whole = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(raw));
-    Ok(if magic == ZSTD_MAGIC {
-        let decoder = zstd::Decoder::with_buffer(whole)?;
-        Box::new(BufReader::with_capacity(BUFFER_BYTES, decoder))
-    } else if magic.starts_with(&GZIP_MAGIC) {
-        Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(whole)))
-    } else {
-        Box::new(whole)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write;
-
-    use super::*;
-
-    /// Files of all three sorts, of any length, and several archives put one behind the other.
-    #[test]
-    fn compression_is_found_by_its_first_bytes() {
-        let gzip = |text: &str| {
-            let level = flate2::Compression::fast();
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), level);
-            encoder.write_all(text.as_bytes()).expect("writes to memory");
-            encoder.finish().expect("writes to memory")
-        };
-        let zstd = |text: &str| zstd::encode_all(text.as_bytes(), 1).expect("writes to memory");
-        for text in ["", "{", "{}\n", &"{\"a\":1}\n".repeat(100_000)] {
-            for (bytes, times) in [
-                (text.as_bytes().to_vec(), 1),
-                (gzip(text), 1),
-                (zstd(text), 1),
-                (gzip(text).repeat(2), 2),
-                (zstd(text).repeat(2), 2),
-            ] {
-                let input = decompress(io::Cursor::new(bytes)).expect("opens");
-                assert_eq!(io::read_to_string(input).expect("reads"), text.repeat(times));
+    fn read_stream(&mut self, mut stream: Lookahead<'_>, origin: &Origin) -> io::Result<()> {
+        let inner = Origin { layers: origin.layers + 1, ..origin.clone() };
+        match Format::of(stream.peek(HEAD_BYTES)) {
+            Format::Text => self.read_text(stream, origin),
+            Format::Foreign(advice) => Err(explained(advice)),
+            _ if inner.layers > LAYERS_MAX => Err(explained(format!(
+                "has more than {LAYERS_MAX} layers of archives and compression; unpack the outer ones"
+            ))),
+            Format::Utf16(encoding) => {
+                let text = DecodeReaderBytesBuilder::new().encoding(Some(encoding)).build(stream);
+                self.read_text(Lookahead::new(text), &inner)
+            }
+            Format::Compressed(compression) => {
+                let result = self.read_stream(compression.decompress(stream)?, &inner);
+                result.map_err(|error| damaged(compression.name(), error))
+            }
+            Format::Zip => self.read_zip(archive::spool(stream)?, &inner),
+            Format::Tar => {
+                let result = archive::walk_tar(stream, &mut |name, content| {
+                    self.read_entry("tar", name, content, &inner)
+                });
+                result.map_err(|error| damaged("tar", error))
             }
         }
     }
+
+    fn read_zip(&mut self, file: impl Read + Seek, origin: &Origin) -> io::Result<()> {
+        archive::walk_zip(file, &mut |name, content| self.read_entry("zip", name, content, origin))
+    }
+
+    /// An entry that cannot be read costs nothing of the others.
+    fn read_entry(
+        &mut self,
+        format: &str,
+        name: &str,
+        content: io::Result<&mut dyn Read>,
+        archive: &Origin,
+    ) -> io::Result<()> {
+        let name = match &archive.entry {
+            Some(outer) => format!("{outer}/{}", printable(name)),
+            None => printable(name),
+        };
+        let origin = Origin { entry: Some(name.as_str().into()), layers: archive.layers };
+        let result = content.and_then(|content| self.read_stream(Lookahead::new(content), &origin));
+        if let Err(error) = result {
+            let mut cause = damaged(format, error).to_string();
+            if self.unread.len() >= CAUSES_MAX && !self.unread.contains_key(&cause) {
+                cause = "cannot be read for other reasons".to_owned();
+            }
+            self.unread.entry(cause).or_default().add(&name);
+        }
+        self.chunker.check_open()
+    }
+
+    fn read_text(&mut self, mut text: Lookahead<'_>, origin: &Origin) -> io::Result<()> {
+        let advice = advice_without_events(text.peek(HEAD_BYTES));
+        // The lines of an entry count only if it turns out to be a file of events.
+        let mut is_counted = origin.entry.is_none();
+        let mut held_back = Tally::default();
+        let mut has_events = false;
+        let scanned = self.scanner.scan(&mut text, &mut |line, found| {
+            let place = Place { file: self.file, entry: origin.entry.clone(), line };
+            if !is_counted && !matches!(found, Found::Other(_)) {
+                is_counted = true;
+                self.chunker.tally().merge(mem::take(&mut held_back));
+            }
+            match found {
+                Found::Line(line) => self.chunker.push_line(place, line),
+                Found::Event(event, bytes) => {
+                    has_events = true;
+                    self.chunker.push_event(place, event, bytes)
+                }
+                Found::Other(reason) if !is_counted => {
+                    held_back.refuse(&reason, place);
+                    Ok(())
+                }
+                Found::Damaged(reason) | Found::Other(reason) => {
+                    self.chunker.refuse(place, &reason)
+                }
+            }
+        })?;
+        self.has_events |= has_events;
+        text.take_error()?;
+        if !has_events && scanned.has_content {
+            self.advice.get_or_insert(advice);
+            if let Some(name) = &origin.entry {
+                self.skipped.add(name);
+            }
+        }
+        match scanned.cut_off_at {
+            Some(line) if has_events => Err(explained(format!(
+                "the array is damaged or cut off at line {line}; the events before that are read"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn finish(self, result: io::Result<()>) -> io::Result<()> {
+        let mut findings = Vec::new();
+        if self.skipped.count > 0 {
+            findings.push((Finding::Note, format!("no event is in {}", self.skipped)));
+        }
+        let is_whole = result.is_ok() && self.unread.is_empty();
+        for (cause, entries) in self.unread {
+            findings.push((Finding::Unread, format!("{entries}: {cause}")));
+        }
+        if let Err(error) = result {
+            findings.push((Finding::Unread, error.to_string()));
+        }
+        if is_whole
+            && !self.has_events
+            && let Some(advice) = self.advice
+        {
+            let advice = if self.skipped.count > 1 { NO_EVENT } else { advice };
+            findings.push((Finding::NoEvent, format!("no event was found; {advice}")));
+        }
+        let findings = findings.into_iter().map(|(finding, text)| (self.file, finding, text));
+        self.chunker.tally().findings.extend(findings);
+        self.chunker.flush()
+    }
+}
+
+/// Some entries of an archive.
+#[derive(Default)]
+struct Entries {
+    first: String,
+    count: u64,
+}
+
+impl Entries {
+    fn add(&mut self, name: &str) {
+        if self.count == 0 {
+            name.clone_into(&mut self.first);
+        }
+        self.count += 1;
+    }
+}
+
+impl fmt::Display for Entries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.count {
+            0 | 1 => f.write_str(&self.first),
+            count => write!(f, "{} and {} more", self.first, count - 1),
+        }
+    }
+}
+
+/// An error that names its cause and the next step, to which outer layers add nothing.
+#[derive(Debug)]
+struct Explained(String);
+
+impl fmt::Display for Explained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl Error for Explained {}
+
+fn explained(text: impl Into<String>) -> io::Error {
+    io::Error::other(Explained(text.into()))
+}
+
+/// Explains the error of a library that reads this format.
+fn damaged(format: &str, error: io::Error) -> io::Error {
+    let is_explained = error.get_ref().is_some_and(|inner| inner.is::<Explained>());
+    if is_explained || error.raw_os_error().is_some() {
+        return error;
+    }
+    let cause = printable(&error.to_string());
+    explained(if error.kind() == ErrorKind::OutOfMemory {
+        format!("needs too much memory; unpack it: `{format} -dc FILE | zeolite-relay import`")
+    } else if cause.contains("requires too much memory") {
+        "needs too much memory; unpack it: `zstd -dc --long=31 FILE | zeolite-relay import`".into()
+    } else {
+        format!("the {format} data is damaged or cut off ({cause}); copy the file again")
+    })
 }

@@ -13,7 +13,8 @@ use super::check::{Checked, Gate, load_policy, parse, preload, verify};
 use super::tally::{Place, Tally};
 use super::{Ended, Import, show};
 use crate::commands::store::open_to_write;
-use crate::commands::terminal;
+use crate::commands::{disk, terminal};
+use zeolite_relay::config::Config;
 use zeolite_relay::system::clock::now;
 
 /// Public keys whose curve points are cached: most authors come again and again.
@@ -43,7 +44,7 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     let policy = args.policy.then(|| load_policy(config, &store)).transpose()?;
     let gate = Gate::new(import, policy);
     let chunk_bytes = store.reserve_bytes() / CHUNKS_PER_RESERVE;
-    let check = move |chunk: &_| {
+    let check = move |chunk| {
         let checked = verify(parse(chunk, &gate), verifier.as_ref(), &store);
         preload(&checked.events, &store);
         checked
@@ -58,7 +59,7 @@ pub(super) async fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     while admitted.is_ok()
         && let Some(checked) = results.next().await
     {
-        admitted = admit(&mut admitter, checked, &commits).await;
+        admitted = admit(&mut admitter, checked, &commits, config).await;
     }
     if admitted.is_ok() {
         admitted = finish_removals(&mut admitter, &commits).await;
@@ -73,6 +74,7 @@ async fn admit(
     admitter: &mut Admitter,
     checked: Checked<Verified<Event>>,
     commits: &Sender<Commit>,
+    config: &Config,
 ) -> anyhow::Result<()> {
     let Checked { mut tally, events } = checked;
     let (places, events): (Vec<Place>, Vec<_>) = events.into_iter().unzip();
@@ -88,7 +90,7 @@ async fn admit(
     }
     commits.send((admitted.pending, tally)).await.context("the committer stopped")?;
     finish_removals(admitter, commits).await?;
-    ensure!(!is_full, "the store is full: raise store.map_bytes, or make room with delete");
+    ensure!(!is_full, disk::why_store_is_full(config));
     Ok(())
 }
 

@@ -6,6 +6,8 @@ use zeolite_proto::{Event, Outcome};
 use super::check::{Checked, Gate, load_policy, parse};
 use super::tally::Tally;
 use super::{Ended, Import, show};
+use crate::commands::disk;
+use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::open_to_read;
 use zeolite_relay::service::control::RunningRelay;
 
@@ -22,7 +24,7 @@ pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Re
     while result.is_ok()
         && let Some(checked) = results.next().await
     {
-        result = send(relay, checked, args.no_verify, &mut tally);
+        result = send(relay, config, checked, args.no_verify, &mut tally);
         show(tally.total(), bar);
     }
     Ok(Ended { tally, result })
@@ -30,6 +32,7 @@ pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Re
 
 fn send(
     relay: &RunningRelay,
+    config: &Config,
     checked: Checked<Event>,
     is_trusted: bool,
     tally: &mut Tally,
@@ -38,7 +41,8 @@ fn send(
     let (places, events): (Vec<_>, Vec<_>) = checked.events.into_iter().unzip();
     for (place, outcome) in places.into_iter().zip(relay.import(&events, is_trusted)?) {
         match outcome {
-            Outcome::Full => bail!("the store is full: raise store.map_bytes, or delete events"),
+            Outcome::Full => bail!(disk::why_store_is_full(config)),
+            Outcome::Failed if disk::is_full(&config.db) => bail!(disk::full(&config.db)),
             Outcome::Failed => bail!("the relay cannot write to the store; its log says why"),
             outcome => tally.add(outcome, place),
         }

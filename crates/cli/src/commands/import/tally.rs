@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::sync::Arc;
 
 use zeolite_proto::Outcome;
 
@@ -15,12 +16,25 @@ const PLACES_MAX: usize = 5;
 const REASONS_MAX: usize = 64;
 
 /// A line of one of the inputs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// Index of the input.
     pub(crate) file: usize,
+    /// The file within the input, if that is an archive.
+    pub(crate) entry: Option<Arc<str>>,
     /// From 1.
     pub(crate) line: u64,
+}
+
+/// What there is to say about an input as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    /// It could not be read to the end.
+    Unread,
+    /// It has content and no readable event.
+    NoEvent,
+    /// This is no failure.
+    Note,
 }
 
 /// Lines that were refused for one reason.
@@ -37,8 +51,8 @@ pub(crate) struct Tally {
     /// Lines that were not refused, by the name of their outcome.
     counts: BTreeMap<&'static str, u64>,
     refused: BTreeMap<String, Refused>,
-    /// Inputs, by their index, that could not be read to the end, and why.
-    pub(crate) unread: Vec<(usize, String)>,
+    /// A few for each input, with its index and a text.
+    pub(crate) findings: Vec<(usize, Finding, String)>,
 }
 
 impl Tally {
@@ -49,11 +63,9 @@ impl Tally {
         }
     }
 
-    /// Counts a line that was refused. The reason may quote a peer or a file, so it is made safe for a
-    /// terminal: short, on one line, without control characters.
+    /// Counts a line that was refused.
     pub(crate) fn refuse(&mut self, reason: &dyn Display, place: Place) {
-        let plain = |c: char| if c.is_control() { ' ' } else { c };
-        let reason = reason.to_string().chars().take(REASON_CHARS_MAX).map(plain).collect();
+        let reason = printable(&reason.to_string());
         self.merge_refused(reason, Refused { count: 1, first: vec![place] });
     }
 
@@ -64,7 +76,7 @@ impl Tally {
         for (reason, refused) in other.refused {
             self.merge_refused(reason, refused);
         }
-        self.unread.extend(other.unread);
+        self.findings.extend(other.findings);
     }
 
     fn merge_refused(&mut self, mut reason: String, new: Refused) {
@@ -73,8 +85,12 @@ impl Tally {
         }
         let refused = self.refused.entry(reason).or_default();
         refused.count += new.count;
-        let room = PLACES_MAX - refused.first.len();
-        refused.first.extend(new.first.into_iter().take(room));
+        refused.first.extend(new.first);
+        // The reader refuses lines before a worker gets to earlier ones.
+        if refused.first.iter().all(|place| place.entry.is_none()) {
+            refused.first.sort_by_key(|place| (place.file, place.line));
+        }
+        refused.first.truncate(PLACES_MAX);
     }
 
     pub(crate) fn total(&self) -> u64 {
@@ -111,11 +127,20 @@ impl Tally {
     }
 }
 
+/// Makes a text that may quote a peer or a file safe for a terminal: short, on one line, without control
+/// characters.
+pub(super) fn printable(text: &str) -> String {
+    let plain = |c: char| if c.is_control() { ' ' } else { c };
+    text.chars().take(REASON_CHARS_MAX).map(plain).collect()
+}
+
 impl Place {
-    pub(super) fn name(self, names: &[String]) -> String {
-        match names {
-            [_] => format!("line {}", self.line),
-            names => format!("{}:{}", names[self.file], self.line),
+    pub(super) fn name(&self, names: &[String]) -> String {
+        match (names, &self.entry) {
+            ([_], None) => format!("line {}", self.line),
+            ([_], Some(entry)) => format!("{entry}:{}", self.line),
+            (names, None) => format!("{}:{}", names[self.file], self.line),
+            (names, Some(entry)) => format!("{}/{entry}:{}", names[self.file], self.line),
         }
     }
 }
@@ -125,7 +150,7 @@ mod tests {
     use super::*;
 
     fn place(line: u64) -> Place {
-        Place { file: 0, line }
+        Place { file: 0, entry: None, line }
     }
 
     #[test]

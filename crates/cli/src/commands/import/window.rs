@@ -166,7 +166,7 @@ impl Window {
             let fit = self.size_limit.fit(self.queue.front()?.bytes);
             let Fit::TooLarge(bound) = fit else { return Some(fit) };
             if let Entry { place: Some(place), event, bytes, .. } = self.queue.pop_front()? {
-                self.tally.refuse(&"too large for the relay", place);
+                self.tally.refuse(&"too large for the relay", place.clone());
                 self.skipped.push(Skipped { id: event.id(), place, bytes, bound });
             }
         }
@@ -213,7 +213,7 @@ impl Window {
             }
             _ => {}
         }
-        if let Some(place) = entry.place {
+        if let Some(place) = entry.place.clone() {
             self.count(accepted, text, place);
         }
         if self.smallest_answered.as_ref().is_none_or(|smallest| entry.bytes < smallest.bytes) {
@@ -311,7 +311,10 @@ mod tests {
         let mut parser = EventParser::new();
         let mut event = |line| {
             let json = factory.note(0, line, "").to_string();
-            (Place { file: 0, line }, parser.parse(&json).expect("the factory makes events"))
+            (
+                Place { file: 0, entry: None, line },
+                parser.parse(&json).expect("the factory makes events"),
+            )
         };
         (1..=count).map(&mut event).collect()
     }

@@ -1,0 +1,120 @@
+//! Gathers what the reader finds into chunks for the workers. Holds one chunk in memory at most.
+
+use std::io::{self, ErrorKind};
+use std::mem;
+use std::ops::Range;
+
+use zeolite_proto::{Event, Reason};
+
+use super::tally::{Place, Tally};
+
+/// Events in a chunk. A chunk is what one worker parses and verifies in one go, and what the
+/// admitter takes in one step: signatures, index keys and commits all cost less in large batches.
+const CHUNK_EVENTS_MAX: usize = 4096;
+
+/// Bytes in a chunk, one more event aside: 1,900 events as on public relays.
+const CHUNK_BYTES_MAX: usize = 4 << 20;
+
+/// A part of one input.
+#[derive(Default)]
+pub(super) struct Chunk {
+    pub(super) text: Vec<u8>,
+    pub(super) items: Vec<(Place, Item)>,
+    /// What the reader has refused, or could not read.
+    pub(super) tally: Tally,
+}
+
+pub(super) enum Item {
+    /// A line in the chunk's text, which a worker parses.
+    Line(Range<usize>),
+    Event(Event),
+}
+
+/// Its methods fail when the sink wants no more.
+pub(super) struct Chunker<'a> {
+    sink: &'a mut dyn FnMut(Chunk) -> bool,
+    bytes_max: usize,
+    chunk: Chunk,
+    bytes: usize,
+    /// The items and refusals in the chunk.
+    count: usize,
+    is_open: bool,
+}
+
+impl<'a> Chunker<'a> {
+    /// `sink` takes each chunk and answers whether it wants more.
+    pub(super) fn new(bytes_max: usize, sink: &'a mut dyn FnMut(Chunk) -> bool) -> Self {
+        let bytes_max = bytes_max.min(CHUNK_BYTES_MAX);
+        Self { sink, bytes_max, chunk: Chunk::default(), bytes: 0, count: 0, is_open: true }
+    }
+
+    pub(super) fn push_line(&mut self, place: Place, line: &[u8]) -> io::Result<()> {
+        let start = self.chunk.text.len();
+        self.chunk.text.extend_from_slice(line);
+        self.chunk.items.push((place, Item::Line(start..self.chunk.text.len())));
+        self.grow(line.len())
+    }
+
+    /// `bytes` is the length of its JSON.
+    pub(super) fn push_event(
+        &mut self,
+        place: Place,
+        event: Event,
+        bytes: usize,
+    ) -> io::Result<()> {
+        self.chunk.items.push((place, Item::Event(event)));
+        self.grow(bytes)
+    }
+
+    pub(super) fn refuse(&mut self, place: Place, reason: &Reason) -> io::Result<()> {
+        self.chunk.tally.refuse(reason, place);
+        self.grow(0)
+    }
+
+    pub(super) fn tally(&mut self) -> &mut Tally {
+        &mut self.chunk.tally
+    }
+
+    fn grow(&mut self, bytes: usize) -> io::Result<()> {
+        self.bytes += bytes;
+        self.count += 1;
+        if self.count >= CHUNK_EVENTS_MAX || self.bytes >= self.bytes_max {
+            let capacity = self.chunk.text.capacity();
+            self.flush()?;
+            self.chunk.text.reserve_exact(capacity);
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        let chunk = mem::take(&mut self.chunk);
+        self.bytes = 0;
+        self.count = 0;
+        if !chunk.items.is_empty() || chunk.tally != Tally::default() {
+            self.is_open = self.is_open && (self.sink)(chunk);
+        }
+        self.check_open()
+    }
+
+    pub(super) fn check_open(&self) -> io::Result<()> {
+        if self.is_open { Ok(()) } else { Err(ErrorKind::BrokenPipe.into()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_ends_when_nothing_more_is_wanted() {
+        let mut chunks = 0;
+        let mut sink = |_| {
+            chunks += 1;
+            chunks < 3
+        };
+        let mut chunker = Chunker::new(usize::MAX, &mut sink);
+        let place = Place { file: 0, entry: None, line: 1 };
+        let taken = (0..).take_while(|_| chunker.push_line(place.clone(), b"{}").is_ok()).count();
+        assert_eq!(taken, 3 * CHUNK_EVENTS_MAX - 1);
+    }
+}

@@ -1,0 +1,126 @@
+//! Walks through the files of zip and tar archives. Their names are only shown, never opened.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, BufReader, ErrorKind, Read, Seek};
+
+use zip::ZipArchive;
+use zip::result::ZipError;
+
+use super::explained;
+
+/// A zip archive has its directory at the end, so one from a stream is kept in a temporary file. A
+/// compressed stream could fill the disk.
+const SPOOLED_GIB_MAX: u64 = 2;
+
+/// The library holds long names and extended headers in memory.
+const TAR_HEADER_BYTES_MAX: u64 = 4 << 20;
+
+const TAR_BLOCK_BYTES: u64 = 512;
+
+/// Takes the name of a file, and its content or why there is none. An error ends the walk.
+pub(super) type Visit<'a> = dyn FnMut(&str, io::Result<&mut dyn Read>) -> io::Result<()> + 'a;
+
+/// Copies a stream into a file without a name.
+pub(super) fn spool(input: impl Read) -> io::Result<File> {
+    let failed = |error: io::Error| {
+        let dir = std::env::temp_dir();
+        let cause = match error.kind() {
+            ErrorKind::StorageFull => "the disk is full".to_owned(),
+            _ => error.to_string(),
+        };
+        explained(format!(
+            "the zip archive cannot be copied to {}: {cause}; import it as a file, or set TMPDIR",
+            dir.display()
+        ))
+    };
+    let mut file = tempfile::tempfile().map_err(failed)?;
+    let mut input = input.take(SPOOLED_GIB_MAX << 30);
+    io::copy(&mut input, &mut file)
+        .map_err(|error| if error.raw_os_error().is_some() { failed(error) } else { error })?;
+    if input.limit() == 0 {
+        return Err(explained(format!(
+            "a zip archive in a pipe or in another archive may have {SPOOLED_GIB_MAX} GiB; \
+             save it as a file, and import that"
+        )));
+    }
+    Ok(file)
+}
+
+pub(super) fn walk_zip(file: impl Read + Seek, visit: &mut Visit<'_>) -> io::Result<()> {
+    let mut archive = ZipArchive::new(BufReader::new(file)).map_err(|error| {
+        explained(format!(
+            "the zip archive is damaged or cut off ({error}); copy it again, or save what is left: \
+             `zip -FF FILE --out repaired.zip`"
+        ))
+    })?;
+    for index in 0..archive.len() {
+        let name = archive.name_for_index(index).unwrap_or_default().to_owned();
+        if is_metadata(&name) {
+            continue;
+        }
+        match archive.by_index(index) {
+            Ok(entry) if entry.is_dir() || entry.is_symlink() => {}
+            Ok(mut entry) => visit(&name, Ok(&mut entry))?,
+            Err(error) => visit(&name, Err(entry_error(error)))?,
+        }
+    }
+    Ok(())
+}
+
+fn entry_error(error: ZipError) -> io::Error {
+    match error {
+        ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => explained(
+            "is encrypted; unpack the zip archive with its password: `unzip FILE`, or `7z x FILE`",
+        ),
+        ZipError::Io(_) | ZipError::InvalidArchive(_) => error.into(),
+        _ => explained("is compressed by a rare method; unpack the zip archive: `7z x FILE`"),
+    }
+}
+
+pub(super) fn walk_tar(input: impl Read, visit: &mut Visit<'_>) -> io::Result<()> {
+    let allowed = Cell::new(0);
+    let mut archive = tar::Archive::new(Rationed { input, allowed: &allowed });
+    // Archives may stand one behind the other, and a decompressor checks its sum at the very end.
+    archive.set_ignore_zeros(true);
+    let mut entries = archive.entries()?;
+    loop {
+        allowed.set(TAR_HEADER_BYTES_MAX);
+        let Some(entry) = entries.next() else { break };
+        let mut entry = entry?;
+        allowed.set(u64::MAX);
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        let kind = entry.header().entry_type();
+        if (kind.is_file() || kind.is_gnu_sparse()) && !is_metadata(&name) {
+            visit(&name, Ok(&mut entry))?;
+        }
+        io::copy(&mut entry, &mut io::sink())?;
+    }
+    if TAR_HEADER_BYTES_MAX - allowed.get() < TAR_BLOCK_BYTES {
+        return Err(io::Error::other("its closing blocks are missing"));
+    }
+    Ok(())
+}
+
+/// Fails when more is read than allowed.
+struct Rationed<'a, R> {
+    input: R,
+    allowed: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Rationed<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(buffer)?;
+        let left = self.allowed.get().checked_sub(read as u64);
+        self.allowed.set(left.ok_or_else(|| io::Error::other("a header is too long"))?);
+        Ok(read)
+    }
+}
+
+/// What macOS, Windows and `pg_dump` add to an archive.
+fn is_metadata(path: &str) -> bool {
+    let name = path.rsplit(['/', '\\']).next().unwrap_or(path);
+    path.split(['/', '\\']).any(|part| part == "__MACOSX")
+        || name.starts_with("._")
+        || [".DS_Store", "Thumbs.db", "desktop.ini", "toc.dat"].contains(&name)
+}

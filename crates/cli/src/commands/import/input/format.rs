@@ -1,0 +1,186 @@
+//! Recognises a file by its first bytes, and knows what to do with those that are not read.
+
+use std::io;
+use std::path::Path;
+
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
+
+/// The header of a tar archive, which is the longest that is needed.
+pub(super) const HEAD_BYTES: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Text,
+    Utf16(&'static Encoding),
+    Compressed(Compression),
+    Zip,
+    Tar,
+    /// What it is, and how to get its events.
+    Foreign(&'static str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Compression {
+    Gzip,
+    Zstd,
+    Xz,
+    Bzip2,
+    Lz4,
+}
+
+const LMDB: &str = "is an LMDB database; export it with the relay that wrote it, and import that: \
+                    `strfry export`, or `zeolite-relay export --db DIRECTORY`";
+
+const UTF_32: &str =
+    "is UTF-32; convert it: `iconv -f UTF-32 -t UTF-8 FILE | zeolite-relay import`";
+
+/// The offset of a signature, the signature, and the advice. Databases hold pieces of JSON, which must
+/// not be taken for all their events.
+const FOREIGN: &[(usize, &[u8], &str)] = &[
+    (
+        0,
+        b"7z\xbc\xaf\x27\x1c",
+        "is a 7z archive; unpack it: `7z x -so FILE | zeolite-relay import`",
+    ),
+    (
+        0,
+        b"Rar!\x1a\x07",
+        "is a rar archive; unpack it: `unrar p -inul FILE | zeolite-relay import`",
+    ),
+    (
+        0,
+        b"PK\x07\x08",
+        "is a part of a split zip archive; join it: `zip -s 0 FILE --out whole.zip`",
+    ),
+    (0, b"LZIP", "is compressed by lzip; unpack it: `lzip -dc FILE | zeolite-relay import`"),
+    (0, b"\x5d\0\0", "is compressed by lzma; unpack it: `xz -dc FILE | zeolite-relay import`"),
+    (0, b"\x1f\x9d", "is packed by compress; unpack it: `gzip -dc FILE | zeolite-relay import`"),
+    (0, b"\x89LZO", "is compressed by lzop; unpack it: `lzop -dc FILE | zeolite-relay import`"),
+    (
+        0,
+        b"\x02\x21\x4c\x18",
+        "has the legacy format of lz4; unpack it: `lz4 -dc FILE | zeolite-relay import`",
+    ),
+    (
+        0,
+        b"SQLite format 3\0",
+        "is an SQLite database; select the JSON of its events, for nostr-rs-relay: \
+         `sqlite3 FILE 'select content from event where hidden is not true' | zeolite-relay import`",
+    ),
+    (
+        0,
+        b"PGDMP",
+        "is a PostgreSQL dump in the custom format of pg_dump; if a column holds whole events: \
+         `pg_restore --data-only -f - FILE | zeolite-relay import`; if not, restore it and export \
+         with the relay that wrote it",
+    ),
+    (
+        0,
+        b"PAR1",
+        "is a Parquet file; convert it: \
+         `duckdb -c \"copy (from 'FILE') to 'events.json'\"`, and import events.json",
+    ),
+    (
+        8,
+        b"DUCK",
+        "is a DuckDB database; export its table: \
+         `duckdb FILE -c \"copy TABLE to 'events.json'\"`, and import events.json",
+    ),
+    (16, b"\xde\xc0\xef\xbe", LMDB),
+    (16, b"\xed\xda\x0c\xed", "is a Bolt database; export it with the relay that wrote it"),
+    (0, b"age-encryption.org/", "is encrypted; decrypt it: `age -d FILE | zeolite-relay import`"),
+    (
+        0,
+        b"-----BEGIN PGP MESSAGE",
+        "is encrypted; decrypt it: `gpg -d FILE | zeolite-relay import`",
+    ),
+    (0, b"\xff\xfe\0\0", UTF_32),
+    (0, b"\0\0\xfe\xff", UTF_32),
+    (
+        0,
+        b"version https://git-lfs.",
+        "is a Git LFS pointer, not the file itself; fetch that with `git lfs pull`",
+    ),
+];
+
+impl Format {
+    pub(super) fn of(head: &[u8]) -> Self {
+        // It begins with the name of an entry, which may look like anything.
+        if is_tar(head) {
+            return Self::Tar;
+        }
+        for (offset, signature, advice) in FOREIGN {
+            if head.get(*offset..).is_some_and(|rest| rest.starts_with(signature)) {
+                return Self::Foreign(advice);
+            }
+        }
+        match head {
+            [0x1f, 0x8b, ..] => Self::Compressed(Compression::Gzip),
+            // pzstd begins with a frame that is to be skipped.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+                Self::Compressed(Compression::Zstd)
+            }
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Self::Compressed(Compression::Xz),
+            [b'B', b'Z', b'h', b'1'..=b'9', ..] => Self::Compressed(Compression::Bzip2),
+            [0x04, 0x22, 0x4d, 0x18, ..] => Self::Compressed(Compression::Lz4),
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Self::Zip,
+            [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => Self::Utf16(UTF_16LE),
+            [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Self::Utf16(UTF_16BE),
+            _ => Self::Text,
+        }
+    }
+}
+
+/// The oldest form of tar has no signature, but all have a checksum.
+fn is_tar(head: &[u8]) -> bool {
+    let Some(block) = head.get(..HEAD_BYTES) else { return false };
+    let header = tar::Header::from_byte_slice(block);
+    let mut right = header.clone();
+    right.set_cksum();
+    block.contains(&0) && header.cksum().is_ok_and(|sum| right.cksum().ok() == Some(sum))
+}
+
+pub(super) const NO_EVENT: &str = "import reads signed events as JSON objects with id, pubkey, \
+                                   created_at, kind, tags, content and sig";
+
+/// What a text without events seems to be, and the next step.
+pub(super) fn advice_without_events(head: &[u8]) -> &'static str {
+    let text = String::from_utf8_lossy(&head[..head.len().min(HEAD_BYTES)]).to_lowercase();
+    let has = |word: &str| text.contains(word);
+    if has("\0") {
+        "it is a binary file of an unknown format; `file FILE` may tell what unpacks it"
+    } else if has("<!doctype html") || has("<html") {
+        "it is an HTML page; download the raw file instead, as by `curl -L -o FILE URL`"
+    } else if has("\x1b[") {
+        "it has the colours of a terminal; write it without them, as by `jq -M`"
+    } else if has("{'") {
+        "it has single quotes, as Python prints; write the events with json.dumps"
+    } else if has("\\x7b22") {
+        "it has JSON as hex; select convert_from(COLUMN, 'UTF8') in psql"
+    } else if has("database dump") || has("mysql dump") || has("create table") {
+        "it is an SQL dump without a column of whole events; restore it, and export with the \
+         relay that wrote it"
+    } else {
+        NO_EVENT
+    }
+}
+
+pub(super) fn directory_error(path: &Path) -> io::Error {
+    let name = path.display().to_string();
+    io::Error::other(if path.join("zeolite.lock").exists() {
+        format!(
+            "is a directory with a store of zeolite, in LMDB; export it: \
+             `zeolite-relay export --db {name} | zeolite-relay import --protected`"
+        )
+    } else if path.join("data.mdb").exists() {
+        format!("is a directory that {}", LMDB.replace("DIRECTORY", &name))
+    } else if path.join("toc.dat").exists() {
+        format!(
+            "is a directory of pg_dump; unpack it: \
+             `pg_restore --data-only -f - {name} | zeolite-relay import`"
+        )
+    } else {
+        let files = path.join("*");
+        format!("is a directory; name its files: `zeolite-relay import {}`", files.display())
+    })
+}

@@ -1,0 +1,84 @@
+//! A buffer that shows as much of a stream as is asked for.
+
+use std::io::{self, BufRead, ErrorKind, Read};
+
+/// Enough for most events in a string, each of which gets a buffer.
+const FIRST_BYTES: usize = 4 << 10;
+
+/// The buffer of a long stream grows to this size unasked, so that a system call is rare next to the
+/// parsing of the about 300 events in it.
+const USUAL_BYTES: usize = 256 << 10;
+
+/// An error ends the stream, and is reported after the bytes that came before it.
+pub(super) struct Lookahead<'a> {
+    source: Box<dyn Read + 'a>,
+    buffer: Vec<u8>,
+    start: usize,
+    end: usize,
+    has_ended: bool,
+    error: Option<io::Error>,
+}
+
+impl<'a> Lookahead<'a> {
+    pub(super) fn new(source: impl Read + 'a) -> Self {
+        let source = Box::new(source);
+        Self { source, buffer: Vec::new(), start: 0, end: 0, has_ended: false, error: None }
+    }
+
+    /// The next bytes. They are fewer than `bytes_min` only at the end of the stream.
+    pub(super) fn peek(&mut self, bytes_min: usize) -> &[u8] {
+        if self.end - self.start < bytes_min && !self.has_ended {
+            self.fill(bytes_min);
+        }
+        &self.buffer[self.start..self.end]
+    }
+
+    fn fill(&mut self, bytes_min: usize) {
+        let was_full = self.end == self.buffer.len();
+        self.buffer.copy_within(self.start..self.end, 0);
+        self.end -= self.start;
+        self.start = 0;
+        let grown = if was_full { 2 * self.buffer.len() } else { 0 };
+        let length = grown.clamp(FIRST_BYTES, USUAL_BYTES).max(bytes_min);
+        if length > self.buffer.len() {
+            self.buffer.resize(length, 0);
+        }
+        while self.end < bytes_min && !self.has_ended {
+            match self.source.read(&mut self.buffer[self.end..]) {
+                Ok(0) => self.has_ended = true,
+                Ok(read) => self.end += read,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => {
+                    self.has_ended = true;
+                    self.error = Some(error);
+                }
+            }
+        }
+    }
+
+    /// Fails, once, if an error has ended the stream.
+    pub(super) fn take_error(&mut self) -> io::Result<()> {
+        self.error.take().map_or(Ok(()), Err)
+    }
+}
+
+impl BufRead for Lookahead<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.peek(1).is_empty() {
+            self.take_error()?;
+        }
+        Ok(self.peek(1))
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.start += bytes;
+    }
+}
+
+impl Read for Lookahead<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.fill_buf()?.read(buffer)?;
+        self.consume(read);
+        Ok(read)
+    }
+}

@@ -1,0 +1,445 @@
+//! Finds the events in a text, whatever stands around them.
+//!
+//! Every `{` outside an event may begin one:
+//!
+//! | what begins there | what happens |
+//! |---|---|
+//! | an event | it is parsed. Events in its strings, as in a repost, are not taken |
+//! | another object, or a message | the events in it are taken |
+//! | an object in a string or a field of CSV | the field is unquoted and scanned |
+//! | an event that is damaged | it is refused, and the scan goes on right behind the `{` |
+//!
+//! Nothing depends on the brackets and quotes before a `{`, so damage costs only what it has hit. The id
+//! of an event is its hash, so a wrong guess about quoting or encoding gives no event.
+
+mod probe;
+mod quoting;
+mod surroundings;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::io::{self, BufRead};
+
+use zeolite_proto::{Event, EventError, EventParser, Reason};
+
+use self::probe::{End, Probe};
+use self::quoting::{Field, Quoting};
+use self::surroundings::Surroundings;
+use super::lookahead::Lookahead;
+
+/// Objects and strings within each other that are searched: all that a probe reads, and some strings.
+const NESTING_MAX: usize = probe::DEPTH_MAX + 8;
+
+/// What indentation and escapes may add to twice the size of an event.
+const LAYOUT_BYTES_MAX: usize = 4 << 20;
+
+/// Bytes that show how an object is quoted, or that an array is a message.
+const HEAD_BYTES: usize = 256;
+
+/// Files have it in the middle if they were put one behind the other.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+const CUT_OFF: &str = "the event is cut off";
+const MALFORMED: &str = "the event is not valid JSON";
+
+pub(super) enum Found<'a> {
+    /// An event, and the length of its JSON.
+    Event(Event, usize),
+    /// A line that looks like one JSON value, for [`Scanner::scan_line`].
+    Line(&'a [u8]),
+    /// Something that is meant as an event.
+    Damaged(Reason),
+    /// A line or a value that is something else.
+    Other(Reason),
+}
+
+/// Takes what was found, with its line. An error ends the scan.
+pub(super) type Sink<'a> = dyn FnMut(u64, Found<'_>) -> io::Result<()> + 'a;
+
+pub(super) struct Scanned {
+    /// False for blanks and empty arrays.
+    pub(super) has_content: bool,
+    /// The last line, if the text ends within a list of events.
+    pub(super) cut_off_at: Option<u64>,
+}
+
+pub(super) struct Scanner {
+    parser: EventParser,
+    event_bytes_max: usize,
+}
+
+impl Scanner {
+    pub(super) fn new(event_bytes_max: usize) -> Self {
+        Self { parser: EventParser::new(), event_bytes_max }
+    }
+
+    /// Scans a text to its end. After the first event, plain lines are passed on unparsed, so that several
+    /// threads can share that work.
+    pub(super) fn scan(
+        &mut self,
+        input: &mut Lookahead<'_>,
+        sink: &mut Sink<'_>,
+    ) -> io::Result<Scanned> {
+        Scan::new(self, input, sink, 0).run()
+    }
+
+    /// Scans a [`Found::Line`], and finds no other in it.
+    pub(super) fn scan_line(&mut self, line: &[u8], mut take: impl FnMut(Found<'_>)) {
+        if let Ok(text) = simdutf8::basic::from_utf8(line)
+            && let Ok(event) = self.parser.parse(text)
+        {
+            return take(Found::Event(event, line.len()));
+        }
+        let mut sink = |_, found: Found<'_>| {
+            take(found);
+            Ok(())
+        };
+        self.scan(&mut Lookahead::new(line), &mut sink).expect("the sink does not fail");
+    }
+
+    /// Passes on the events and damaged events in a part of a text. Returns whether there were any.
+    fn scan_part(
+        &mut self,
+        mut part: Lookahead<'_>,
+        nesting: usize,
+        sink: &mut Sink<'_>,
+    ) -> io::Result<bool> {
+        let mut has_any = false;
+        let mut sink = |line, found: Found<'_>| {
+            if matches!(found, Found::Other(_)) {
+                return Ok(());
+            }
+            has_any = true;
+            sink(line, found)
+        };
+        Scan::new(self, &mut part, &mut sink, nesting + 1).run()?;
+        Ok(has_any)
+    }
+
+    fn parse(&mut self, json: &[u8]) -> Result<Event, Reason> {
+        let text = match simdutf8::basic::from_utf8(json) {
+            Ok(text) => Cow::Borrowed(text),
+            Err(_) => encoding_rs::WINDOWS_1252.decode_without_bom_handling(json).0,
+        };
+        let parsed = self.parser.parse(&text);
+        let is_too_long = |json: &[u8]| json.len() > self.event_bytes_max;
+        match parsed {
+            // The layout does not count.
+            Ok(event) if !is_too_long(json) || !is_too_long(event.json()) => Ok(event),
+            Err(_) if matches!(text, Cow::Owned(_)) => Err(Reason::invalid("line is not UTF-8")),
+            Err(error) if !is_too_long(json) => Err(reason(error)),
+            _ => Err(self.too_long()),
+        }
+    }
+
+    fn too_long(&self) -> Reason {
+        Reason::invalid(format!("event is longer than {} bytes", self.event_bytes_max))
+    }
+
+    /// The most of one value that is held in memory.
+    fn value_bytes_max(&self) -> usize {
+        2 * self.event_bytes_max + LAYOUT_BYTES_MAX
+    }
+}
+
+/// Leaves out what the parser quotes from the input, so that one cause has one text.
+fn reason(error: EventError) -> Reason {
+    let EventError::Json(text) = &error else { return error.into() };
+    match text.rsplit_once(", expected ") {
+        Some((_, expected)) => Reason::invalid(format!("expected {expected}")),
+        None => Reason::invalid(MALFORMED),
+    }
+}
+
+/// One pass over a text.
+struct Scan<'a, 'input, 'sink> {
+    scanner: &'a mut Scanner,
+    input: &'a mut Lookahead<'input>,
+    sink: &'a mut Sink<'sink>,
+    nesting: usize,
+    line: u64,
+    around: Surroundings,
+    has_event: bool,
+    /// The last line of the latest damaged event, in whose strings no events are sought.
+    damaged_through: u64,
+}
+
+impl<'a, 'input, 'sink> Scan<'a, 'input, 'sink> {
+    fn new(
+        scanner: &'a mut Scanner,
+        input: &'a mut Lookahead<'input>,
+        sink: &'a mut Sink<'sink>,
+        nesting: usize,
+    ) -> Self {
+        let around = Surroundings::default();
+        Self {
+            scanner,
+            input,
+            sink,
+            nesting,
+            line: 1,
+            around,
+            has_event: false,
+            damaged_through: 0,
+        }
+    }
+
+    fn run(mut self) -> io::Result<Scanned> {
+        loop {
+            match self.input.peek("false".len()) {
+                [] => break,
+                [b'\r', b'\n', ..] => self.input.consume(1),
+                [b'\n' | b'\r', ..] => {
+                    self.input.consume(1);
+                    self.end_line()?;
+                    self.line += 1;
+                    self.pass_on_plain_line()?;
+                }
+                [b'{', ..] => self.read_object()?,
+                [b'[', ..] => self.read_array()?,
+                [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => self.skip_word(4),
+                [b'f', b'a', b'l', b's', b'e', ..] => self.skip_word(5),
+                text if text.starts_with(BYTE_ORDER_MARK) => {
+                    self.input.consume(BYTE_ORDER_MARK.len());
+                }
+                [_, ..] => self.skip_byte(),
+            }
+        }
+        self.end_line()?;
+        let cut_off_at = self.around.is_in_list().then_some(self.line);
+        Ok(Scanned { has_content: self.around.had_content(), cut_off_at })
+    }
+
+    fn skip_byte(&mut self) {
+        self.around.take(self.input.peek(1)[0]);
+        self.input.consume(1);
+    }
+
+    /// Skips `true`, `false` or `null`, which count like a number.
+    fn skip_word(&mut self, length: usize) {
+        self.around.take(b'0');
+        self.input.consume(length);
+    }
+
+    fn skip_value(&mut self, length: usize) {
+        self.line += line_breaks(&self.input.peek(length)[..length]);
+        self.input.consume(length);
+    }
+
+    fn end_line(&mut self) -> io::Result<()> {
+        if self.around.end_line() && self.line > self.damaged_through {
+            (self.sink)(self.line, Found::Other(Reason::invalid("the line has no event")))?;
+        }
+        Ok(())
+    }
+
+    /// The fast path, which looks only at the ends of a line.
+    fn pass_on_plain_line(&mut self) -> io::Result<()> {
+        if self.nesting > 0 || !self.has_event || !self.around.is_outside_brackets() {
+            return Ok(());
+        }
+        let Some(length) = self.line_length() else { return Ok(()) };
+        let line = &self.input.peek(length)[..length];
+        if let [b'{', b'"', .., b'}'] | [b'[', b'"', .., b']'] = line {
+            (self.sink)(self.line, Found::Line(line))?;
+            self.around.take_counted();
+            self.input.consume(length);
+        }
+        Ok(())
+    }
+
+    /// `None` if the line is longer than an event may be, or has no line break.
+    fn line_length(&mut self) -> Option<usize> {
+        let bytes_max = self.scanner.event_bytes_max;
+        let mut searched = 0;
+        while searched <= bytes_max {
+            let text = self.input.peek(2 * searched + 1);
+            match memchr::memchr2(b'\n', b'\r', &text[searched..]) {
+                Some(at) => return Some(searched + at).filter(|length| *length <= bytes_max),
+                None if text.len() == searched => break,
+                None => searched = text.len(),
+            }
+        }
+        None
+    }
+
+    /// Also returns whether the value is too long to be held.
+    fn probe(&mut self) -> (Probe, bool) {
+        let bytes_max = self.scanner.value_bytes_max();
+        let mut wanted = HEAD_BYTES;
+        loop {
+            let text = self.input.peek(wanted);
+            let probe = Probe::of(text);
+            if probe.end != End::Unfinished || text.len() < wanted {
+                return (probe, false);
+            }
+            if text.len() >= bytes_max {
+                return (probe, true);
+            }
+            wanted = bytes_max.min(2 * text.len());
+        }
+    }
+
+    fn head(&mut self) -> &[u8] {
+        let text = self.input.peek(HEAD_BYTES);
+        &text[..text.len().min(HEAD_BYTES)]
+    }
+
+    /// A message is read as a whole. Other arrays may have any length, and are only surroundings.
+    fn read_array(&mut self) -> io::Result<()> {
+        let Some(is_event) = message_name(self.head()).map(|name| name == b"EVENT") else {
+            self.skip_byte();
+            return Ok(());
+        };
+        let (probe, _) = self.probe();
+        if probe.end != End::Complete {
+            // Its bracket opens no list: a line that is cut off costs only its own event.
+            self.input.consume(1);
+            return Ok(());
+        }
+        if !self.scan_inside(probe.length)? && is_event {
+            (self.sink)(self.line, Found::Damaged(Reason::invalid("the message has no event")))?;
+        }
+        self.around.take_counted();
+        self.skip_value(probe.length);
+        Ok(())
+    }
+
+    fn read_object(&mut self) -> io::Result<()> {
+        if let Some(quoting) = Quoting::of_object(self.head()) {
+            return self.read_field(quoting);
+        }
+        let (probe, is_too_long) = self.probe();
+        if probe.end != End::Complete {
+            return self.read_incomplete(&probe, is_too_long);
+        }
+        let reason = match self.scanner.parse(&self.input.peek(probe.length)[..probe.length]) {
+            Ok(event) => return self.take_event(event, probe.length),
+            Err(reason) => reason,
+        };
+        if let Some((event, length)) = self.parse_as_quoted(&probe) {
+            return self.take_event(event, length);
+        }
+        if !probe.is_event() && self.scan_inside(probe.length)? {
+            self.around.take_counted();
+        } else if probe.event_members() >= 3 {
+            (self.sink)(self.line, Found::Damaged(reason))?;
+            self.around.take_counted();
+        } else if self.around.expects_event() {
+            (self.sink)(self.line, Found::Other(reason))?;
+            self.around.take_counted();
+        } else {
+            self.around.take_value();
+        }
+        self.skip_value(probe.length);
+        Ok(())
+    }
+
+    fn take_event(&mut self, event: Event, length: usize) -> io::Result<()> {
+        (self.sink)(self.line, Found::Event(event, length))?;
+        self.has_event = true;
+        self.damaged_through = 0;
+        self.around.take_counted();
+        self.skip_value(length);
+        Ok(())
+    }
+
+    fn read_incomplete(&mut self, probe: &Probe, is_too_long: bool) -> io::Result<()> {
+        if let Some((event, length)) = self.parse_as_quoted(probe) {
+            return self.take_event(event, length);
+        }
+        if probe.is_start_of_event() {
+            let reason = match probe.end {
+                _ if is_too_long => self.scanner.too_long(),
+                End::Malformed => Reason::invalid(MALFORMED),
+                _ => Reason::invalid(CUT_OFF),
+            };
+            (self.sink)(self.line, Found::Damaged(reason))?;
+            let text = &self.input.peek(probe.length)[..probe.length];
+            self.damaged_through = self.line + line_breaks(text);
+            self.around.begin_damaged();
+        } else if probe.end != End::Unfinished && !probe.has_inner_object {
+            self.around.take_noise();
+        }
+        self.skip_byte();
+        Ok(())
+    }
+
+    /// Tries the quotings that leave the names of an object as they are. Returns the event, and its
+    /// length in the input.
+    fn parse_as_quoted(&mut self, probe: &Probe) -> Option<(Event, usize)> {
+        if probe.event_members() == 0 {
+            return None;
+        }
+        let quotings = [(Quoting::Copy, b"\\\\"), (Quoting::Sql, b"''")];
+        quotings.into_iter().find_map(|(quoting, sign)| {
+            memchr::memmem::find(&self.input.peek(probe.length)[..probe.length], sign)?;
+            self.parse_unquoted(quoting)
+        })
+    }
+
+    fn parse_unquoted(&mut self, quoting: Quoting) -> Option<(Event, usize)> {
+        let mut wanted = 4 * HEAD_BYTES;
+        loop {
+            let raw = self.input.peek(wanted);
+            let raw = &raw[..raw.len().min(wanted)];
+            let (text, used) = quoting.unquote(raw, usize::MAX);
+            let probe = Probe::of(&text);
+            if probe.end == End::Complete {
+                let event = self.scanner.parse(&text[..probe.length]).ok()?;
+                return Some((event, quoting.unquote(raw, probe.length).1));
+            }
+            // The last byte may be half of an escape.
+            let goes_on = probe.end == End::Unfinished && used + 1 >= wanted;
+            if !goes_on || wanted >= self.scanner.value_bytes_max() {
+                return None;
+            }
+            wanted *= 2;
+        }
+    }
+
+    /// Scans within the next value, which is complete. Returns whether it held anything.
+    fn scan_inside(&mut self, length: usize) -> io::Result<bool> {
+        let inside = &self.input.peek(length)[1..length];
+        if self.nesting >= NESTING_MAX || !inside.contains(&b'{') {
+            return Ok(false);
+        }
+        let mut sink = |line, found: Found<'_>| (self.sink)(self.line + line - 1, found);
+        self.scanner.scan_part(Lookahead::new(inside), self.nesting, &mut sink)
+    }
+
+    fn read_field(&mut self, quoting: Quoting) -> io::Result<()> {
+        if self.nesting >= NESTING_MAX || self.line <= self.damaged_through {
+            self.skip_byte();
+            return Ok(());
+        }
+        let mut field = Field::new(self.input, quoting);
+        let mut sink = |_, found: Found<'_>| (self.sink)(self.line, found);
+        let has_any =
+            self.scanner.scan_part(Lookahead::new(&mut field), self.nesting, &mut sink)?;
+        self.line += field.lines;
+        if has_any {
+            self.around.take_counted();
+        } else {
+            self.around.take_value();
+        }
+        if quoting != Quoting::Copy {
+            self.around.enter_string();
+        }
+        Ok(())
+    }
+}
+
+/// The name of the message at the start of `text`, such as `EVENT` or `NEG-MSG`.
+fn message_name(text: &[u8]) -> Option<&[u8]> {
+    let rest = text[1..].trim_ascii_start().strip_prefix(b"\"")?;
+    let length = rest.iter().position(|byte| !byte.is_ascii_uppercase() && *byte != b'-')?;
+    (length >= 2 && rest[length] == b'"').then(|| &rest[..length])
+}
+
+/// Counts LF, CR LF and CR.
+fn line_breaks(text: &[u8]) -> u64 {
+    let is_last = |at: &usize| !text[*at..].starts_with(b"\r\n");
+    memchr::memchr2_iter(b'\n', b'\r', text).filter(is_last).count() as u64
+}

@@ -1,0 +1,155 @@
+//! Finds where a JSON object or array ends, and whether it looks like an event.
+
+/// An attempt stops at this depth. That also bounds the attempts that pass over one byte.
+pub(super) const DEPTH_MAX: usize = 16;
+
+const EVENT_MEMBERS: [&[u8]; 7] =
+    [b"tags", b"content", b"id", b"pubkey", b"created_at", b"kind", b"sig"];
+
+/// The bits of `tags` and `content`.
+const BODY: u8 = 0b11;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Complete,
+    /// The text ends within the value.
+    Unfinished,
+    /// A line ends within the value, and the next does not continue it.
+    CutOff,
+    Malformed,
+}
+
+pub(super) struct Probe {
+    pub(super) end: End,
+    /// The bytes up to the end of the last token that fits.
+    pub(super) length: usize,
+    pub(super) has_inner_object: bool,
+    /// A bit for each of [`EVENT_MEMBERS`] that the outer object has.
+    members: u8,
+    /// Whether the last name in the outer object is one of them.
+    ends_in_event_member: bool,
+}
+
+/// What the grammar allows next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Value,
+    Name,
+    Colon,
+    Comma,
+}
+
+impl Probe {
+    /// Reads the value at the start of `text`. Numbers, escapes and commas before a closing bracket are
+    /// left to the parser.
+    pub(super) fn of(text: &[u8]) -> Self {
+        let mut probe = Self {
+            end: End::Complete,
+            length: 0,
+            has_inner_object: false,
+            members: 0,
+            ends_in_event_member: false,
+        };
+        if let Err(end) = probe.read(text) {
+            probe.end = end;
+        }
+        probe
+    }
+
+    pub(super) fn event_members(&self) -> u32 {
+        self.members.count_ones()
+    }
+
+    /// Whether a complete object is meant as an event. Then events in its strings are only quoted.
+    pub(super) fn is_event(&self) -> bool {
+        let lacks_little = self.members & BODY == BODY && self.event_members() >= 5;
+        self.event_members() == 7 || (lacks_little && !self.has_inner_object)
+    }
+
+    /// Whether an incomplete object began as an event.
+    pub(super) fn is_start_of_event(&self) -> bool {
+        if self.has_inner_object {
+            // The inner object may be the next event, or the first in `{"content":[`.
+            self.ends_in_event_member && (self.event_members() >= 2 || self.end == End::CutOff)
+        } else {
+            self.ends_in_event_member || self.event_members() >= 3
+        }
+    }
+
+    fn read(&mut self, text: &[u8]) -> Result<(), End> {
+        let mut closers = Vec::new();
+        let mut next = Next::Value;
+        loop {
+            let rest = text[self.length..].trim_ascii_start();
+            let start = text.len() - rest.len();
+            let mut length = 1;
+            next = match (next, *rest.first().ok_or(End::Unfinished)?) {
+                (Next::Name, b'"') => {
+                    length = string_length(rest)?;
+                    if closers.len() == 1 {
+                        self.note_member(&rest[1..length - 1]);
+                    }
+                    Next::Colon
+                }
+                (Next::Colon, b':') => Next::Value,
+                (Next::Comma, b',') if closers.last() == Some(&b'}') => Next::Name,
+                (Next::Comma, b',') => Next::Value,
+                (_, byte) if closers.last() == Some(&byte) => {
+                    closers.pop();
+                    Next::Comma
+                }
+                (Next::Value, b'{') if closers.len() < DEPTH_MAX => {
+                    self.has_inner_object |= !closers.is_empty();
+                    closers.push(b'}');
+                    Next::Name
+                }
+                (Next::Value, b'[') if closers.len() < DEPTH_MAX => {
+                    closers.push(b']');
+                    Next::Value
+                }
+                (Next::Value, b'"') => {
+                    length = string_length(rest)?;
+                    Next::Comma
+                }
+                (Next::Value, b'-' | b'0'..=b'9' | b't' | b'f' | b'n') => {
+                    let is_end =
+                        |byte: &u8| !byte.is_ascii_alphanumeric() && !b"+-.".contains(byte);
+                    length = rest.iter().position(is_end).ok_or(End::Unfinished)?;
+                    Next::Comma
+                }
+                _ if has_line_break(&text[self.length..start]) => return Err(End::CutOff),
+                _ => return Err(End::Malformed),
+            };
+            self.length = start + length;
+            if closers.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    fn note_member(&mut self, name: &[u8]) {
+        let index = EVENT_MEMBERS.iter().position(|member| *member == name);
+        self.ends_in_event_member = index.is_some();
+        self.members |= index.map_or(0, |index| 1 << index);
+    }
+}
+
+/// The length of the string at the start of `text`, with its quotes.
+fn string_length(text: &[u8]) -> Result<usize, End> {
+    let mut at = 1;
+    loop {
+        let special = memchr::memchr3(b'"', b'\n', b'\r', &text[at..]).ok_or(End::Unfinished)?;
+        at += special + 1;
+        if text[at - 1] != b'"' {
+            return Err(End::CutOff);
+        }
+        let backslashes = text[..at - 1].iter().rev().take_while(|byte| **byte == b'\\').count();
+        if backslashes.is_multiple_of(2) {
+            return Ok(at);
+        }
+    }
+}
+
+fn has_line_break(text: &[u8]) -> bool {
+    memchr::memchr2(b'\n', b'\r', text).is_some()
+}

@@ -1,0 +1,138 @@
+//! Undoes the ways in which JSON is written into a field of something else.
+
+use std::io::{self, BufRead, Read};
+
+use crate::commands::import::lookahead::Lookahead;
+
+/// The longest escape is a surrogate pair: `\ud83d\ude00`.
+const ESCAPE_BYTES_MAX: usize = 12;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quoting {
+    /// A string of JSON, or one like it, as in a dump of MySQL.
+    Json,
+    /// A field of CSV, in which `"` is doubled.
+    Csv,
+    /// The text format of PostgreSQL's `COPY`, in which `\` is doubled.
+    Copy,
+    /// A literal of SQL, in which `'` is doubled.
+    Sql,
+}
+
+impl Quoting {
+    /// Tells by the quote of its first name how the object at the start of `text` is quoted. `None` if
+    /// that quote stands as in plain JSON.
+    pub(super) fn of_object(text: &[u8]) -> Option<Self> {
+        let is_filler = |byte: &u8| byte.is_ascii_whitespace() || b"\\nrt".contains(byte);
+        let (before, rest) = text[1..].split_at(text[1..].iter().position(|it| !is_filler(it))?);
+        let backslashes = before.iter().rev().take_while(|byte| **byte == b'\\').count();
+        let is_name = |byte: &u8| byte.is_ascii_alphabetic() || b"_$@".contains(byte);
+        match rest {
+            [b'"', b'"', first, ..] if is_name(first) => Some(Self::Csv),
+            [b'"', first, ..] if is_name(first) && backslashes % 2 == 1 => Some(Self::Json),
+            [b'"', first, ..] if is_name(first) && before.contains(&b'\\') => Some(Self::Copy),
+            // .NET writes a quote in this way.
+            [b'u', b'0', b'0', b'2', b'2', ..] if backslashes > 0 => Some(Self::Json),
+            _ => None,
+        }
+    }
+
+    /// Unquotes `raw` up to the end of the field, or up to `bytes_max` bytes. Also returns how much of
+    /// `raw` that took.
+    pub(super) fn unquote(self, raw: &[u8], bytes_max: usize) -> (Vec<u8>, usize) {
+        let mut text = Vec::new();
+        let mut used = 0;
+        while text.len() < bytes_max
+            && let Some(length) = self.unquote_next(&raw[used..], &mut text)
+        {
+            used += length;
+        }
+        (text, used)
+    }
+
+    /// Appends the next character, and returns its length in `raw`. `None` at the end of the field.
+    fn unquote_next(self, raw: &[u8], text: &mut Vec<u8>) -> Option<usize> {
+        let (byte, length) = match (self, raw) {
+            (Self::Csv, [b'"', b'"', ..]) => (b'"', 2),
+            (Self::Sql, [b'\'', b'\'', ..]) => (b'\'', 2),
+            // The field was cut off, and its end must not cost the next event.
+            (Self::Json | Self::Csv, [b'{', rest @ ..]) if begins_with_plain_name(rest) => {
+                return None;
+            }
+            (_, [])
+            | (Self::Json | Self::Csv, [b'"', ..])
+            | (Self::Sql, [b'\'', ..])
+            | (Self::Copy, [b'\t', ..])
+            | (
+                Self::Json | Self::Copy,
+                [b'\n' | b'\r', ..] | [b'\\', b'\n' | b'\r', ..] | [b'\\'],
+            ) => {
+                return None;
+            }
+            (Self::Json, [b'\\', b'u', ..]) => {
+                let (character, length) = unicode_escape(raw).unwrap_or(('u', 2));
+                text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+                return Some(length);
+            }
+            (Self::Json | Self::Copy, [b'\\', letter, ..]) => (unescape(*letter), 2),
+            (_, [byte, ..]) => (*byte, 1),
+        };
+        text.push(byte);
+        Some(length)
+    }
+}
+
+fn begins_with_plain_name(text: &[u8]) -> bool {
+    let text = &text[..text.len().min(ESCAPE_BYTES_MAX - 1)];
+    matches!(text.trim_ascii_start(), [b'"', b'a'..=b'z', ..])
+}
+
+fn unescape(letter: u8) -> u8 {
+    match letter {
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'b' => 0x08,
+        b'f' => 0x0c,
+        other => other,
+    }
+}
+
+/// The character of one `\uXXXX` or of two, and their length.
+fn unicode_escape(raw: &[u8]) -> Option<(char, usize)> {
+    let units = raw.chunks_exact(6).map_while(|escape| {
+        let digits = str::from_utf8(escape.strip_prefix(b"\\u")?).ok()?;
+        u16::from_str_radix(digits, 16).ok()
+    });
+    let character = char::decode_utf16(units).next()?.ok()?;
+    Some((character, 6 * character.len_utf16()))
+}
+
+/// The rest of a field of any length, unquoted. What ends the field stays in the input.
+pub(super) struct Field<'a, 'b> {
+    input: &'a mut Lookahead<'b>,
+    quoting: Quoting,
+    unread: Vec<u8>,
+    /// The lines of the input that have ended within the field.
+    pub(super) lines: u64,
+}
+
+impl<'a, 'b> Field<'a, 'b> {
+    pub(super) fn new(input: &'a mut Lookahead<'b>, quoting: Quoting) -> Self {
+        Self { input, quoting, unread: Vec::new(), lines: 0 }
+    }
+}
+
+impl Read for Field<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.len() < buffer.len() {
+            let raw = self.input.peek(ESCAPE_BYTES_MAX);
+            let Some(length) = self.quoting.unquote_next(raw, &mut self.unread) else { break };
+            self.lines += u64::from(raw[0] == b'\n');
+            self.input.consume(length);
+        }
+        let read = self.unread.as_slice().read(buffer)?;
+        self.unread.drain(..read);
+        Ok(read)
+    }
+}

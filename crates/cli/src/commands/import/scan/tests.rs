@@ -1,0 +1,305 @@
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, TestRng, id_of, run_seeds};
+
+use super::*;
+
+const EVENT_BYTES_MAX: usize = 4096;
+
+/// Contents that a wrong reading of quotes, escapes or brackets would change.
+const PIECES: &[&str] = &[
+    "a", " ", "\"", "\\", "\\\\", "\n", "\r", "\t", "{", "}", "[", "]", ",", "'", "''", "é", "😀",
+    "{\"id\":", "\\u0041", "\"}", "|",
+];
+
+const LOG_LINES: &[&str] = &[
+    "[INFO] 1 of 5 written",
+    "progress {",
+    "{",
+    "}]",
+    "it's \"open",
+    "[[[ {{{ \"",
+    "{\"level\":\"info\",\"msg\":\"x\"}",
+    "{\"level\":\"info\",\"msg\":\"cut",
+    "{\"id\":\"cut",
+    "2026-01-01 10:00:00",
+    "C:\\dir\\",
+    "\0\0\0",
+];
+
+const PREFIXES: &[&str] =
+    &["[INFO] ", "got { ", "say \" ", "12:00 [a ", "\u{1e}", "\u{feff}", "data: ", "{\"x ", "1\t"];
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Outcome {
+    ids: Vec<String>,
+    refused: Vec<(u64, String)>,
+    is_cut_off: bool,
+}
+
+impl Outcome {
+    fn take(&mut self, line: u64, found: Found<'_>) {
+        match found {
+            Found::Event(event, _) => self.ids.push(event.id().to_string()),
+            Found::Line(text) => {
+                Scanner::new(EVENT_BYTES_MAX).scan_line(text, |found| self.take(line, found));
+            }
+            Found::Damaged(reason) | Found::Other(reason) => {
+                self.refused.push((line, reason.to_string()));
+            }
+        }
+    }
+}
+
+/// Gives a few bytes at a time, since a read may end anywhere.
+struct Trickle<'a>(&'a [u8], usize);
+
+impl io::Read for Trickle<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = buffer.len().min(self.1);
+        self.0.read(&mut buffer[..length])
+    }
+}
+
+fn scan(text: impl AsRef<[u8]>) -> Outcome {
+    let [whole, trickled] = [usize::MAX, 7].map(|step| {
+        let mut outcome = Outcome::default();
+        let mut input = Lookahead::new(Trickle(text.as_ref(), step));
+        let scanned = Scanner::new(EVENT_BYTES_MAX).scan(&mut input, &mut |line, found| {
+            outcome.take(line, found);
+            Ok(())
+        });
+        outcome.is_cut_off = scanned.unwrap().cut_off_at.is_some();
+        outcome
+    });
+    assert_eq!(whole, trickled);
+    whole
+}
+
+/// The last is a repost, which quotes an event that is not to be found.
+fn events(rng: &mut TestRng) -> Vec<Value> {
+    let mut factory = Factory::unsigned(1);
+    let mut text = || (0..rng.random_range(0..9)).map(|_| *PIECES.choose(rng).unwrap()).collect();
+    let mut events = Vec::new();
+    for at in 0..4 {
+        let [content, tag]: [String; 2] = [text(), text()];
+        events.push(factory.draft(0).at(at).content(&content).tag(&["t", &tag]).build());
+    }
+    let quoted = events.pop().unwrap().to_string();
+    events.push(factory.draft(0).kind(6).content(&quoted).build());
+    events
+}
+
+fn ids(events: &[Value]) -> Vec<String> {
+    events.iter().map(id_of).collect()
+}
+
+fn pretty(value: &Value) -> String {
+    serde_json::to_string_pretty(value).unwrap()
+}
+
+fn each(events: &[Value], write: impl FnMut(&Value) -> String) -> String {
+    events.iter().map(write).collect()
+}
+
+fn copy_text(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('\n', "\\n")
+}
+
+fn csv_field(text: &str) -> String {
+    format!("\"{}\"", text.replace('"', "\"\""))
+}
+
+fn json_layouts(events: &[Value]) -> Vec<String> {
+    let all = json!(events);
+    let strings: Value = events.iter().map(Value::to_string).collect();
+    vec![
+        each(events, |event| format!("{event}\n")),
+        each(events, |event| format!("\u{feff}{event}\r\n\r\n")),
+        each(events, |event| format!("{event}\r")),
+        each(events, |event| format!("\u{1e}{event}\n")),
+        each(events, Value::to_string),
+        each(events, pretty),
+        each(events, |event| pretty(event).replace('\n', "\r") + "\r"),
+        each(events, |event| format!("{}\n[\"EOSE\",\"s\"]\n", json!(["EVENT", "s", event]))),
+        each(events, |event| pretty(&json!(["EVENT", event]))),
+        each(events, |event| format!("{}\n", json!({"id": 1, "event": event, "on": {"a": 1}}))),
+        each(events, |event| format!("{}\n", json!({"kind": 1, "content": event.to_string()}))),
+        each(events, |event| format!("{}\n", json!(pretty(event)))),
+        each(events, |event| format!("{}\n", json!(json!(event.to_string()).to_string()))),
+        all.to_string(),
+        pretty(&all),
+        strings.to_string(),
+        pretty(&strings),
+        json!(all.to_string()).to_string(),
+        pretty(&json!({"data": {"events": all}, "meta": {"note": "a { b", "more": false}})),
+        format!("window.data = {all};"),
+        format!("const data = {};\n", pretty(&all)),
+    ]
+}
+
+fn database_layouts(events: &[Value]) -> Vec<String> {
+    vec![
+        each(events, |event| format!("7\t{}\t\\N\n", copy_text(&event.to_string()))),
+        each(events, |event| copy_text(&event.to_string()) + "\n"),
+        each(events, |event| copy_text(&pretty(event)) + "\n"),
+        copy_text(&json!(events).to_string()),
+        each(events, |event| format!("7,{},x\r\n", csv_field(&event.to_string()))),
+        each(events, |event| format!("{};\"a\"\n", csv_field(&pretty(event)))),
+        each(events, |event| format!("  7 | {event}   | t\n")),
+        each(events, |event| {
+            format!("INSERT INTO e VALUES(7,'{}');\n", event.to_string().replace('\'', "''"))
+        }),
+    ]
+}
+
+#[test]
+fn every_layout_gives_the_events_and_no_refusal() {
+    run_seeds("every_layout_gives_the_events_and_no_refusal", 60, |rng| {
+        let events = events(rng);
+        for text in json_layouts(&events).into_iter().chain(database_layouts(&events)) {
+            assert_eq!(scan(&text), Outcome { ids: ids(&events), ..Outcome::default() }, "{text}");
+        }
+    });
+}
+
+#[test]
+fn log_lines_cost_one_refusal_each_and_prefixes_none() {
+    run_seeds("log_lines_cost_one_refusal_each_and_prefixes_none", 400, |rng| {
+        let events = events(rng);
+        let mut log_lines = Vec::new();
+        let mut text = String::new();
+        for event in &events {
+            if rng.random() {
+                log_lines.push(line_breaks(text.as_bytes()) + 1);
+                text += &format!("{}\n", LOG_LINES.choose(rng).unwrap());
+            }
+            if rng.random() {
+                text += PREFIXES.choose(rng).unwrap();
+            }
+            text += &if rng.random() { pretty(event) } else { event.to_string() };
+            text.push('\n');
+        }
+        let outcome = scan(&text);
+        assert_eq!(outcome.ids, ids(&events), "{text}");
+        let refused: Vec<_> = outcome.refused.iter().map(|(line, _)| *line).collect();
+        assert_eq!(refused, log_lines, "{text}");
+        assert!(!outcome.is_cut_off, "{text}");
+    });
+}
+
+#[test]
+fn a_cut_event_costs_only_itself() {
+    run_seeds("a_cut_event_costs_only_itself", 400, |rng| {
+        let mut events = events(rng);
+        events.swap(1, 3);
+        let write = *[pretty, Value::to_string].choose(rng).unwrap();
+        let mut texts: Vec<_> = events.iter().map(|event| write(event).into_bytes()).collect();
+        let length = rng.random_range(1..texts[1].len());
+        texts[1].truncate(length);
+        events.remove(1);
+        let text = texts.join(&b'\n');
+        let outcome = scan(&text);
+        let text = String::from_utf8_lossy(&text);
+        assert_eq!(outcome.ids, ids(&events), "{text}");
+        assert!(!outcome.refused.is_empty() && !outcome.is_cut_off, "{outcome:?} {text}");
+    });
+}
+
+#[test]
+fn a_cut_array_gives_its_first_events_and_is_noticed() {
+    run_seeds("a_cut_array_gives_its_first_events_and_is_noticed", 200, |rng| {
+        let events = events(rng);
+        let strings: Value = events.iter().map(Value::to_string).collect();
+        for value in [json!(events), json!({"events": events}), strings] {
+            for text in [value.to_string(), pretty(&value)] {
+                let text = &text.as_bytes()[..rng.random_range(1..text.len())];
+                let outcome = scan(text);
+                let text = String::from_utf8_lossy(text);
+                assert!(ids(&events).starts_with(&outcome.ids), "{text}");
+                assert!(outcome.is_cut_off || outcome.ids.is_empty(), "{text}");
+            }
+        }
+    });
+}
+
+#[test]
+fn random_damage_loses_no_event_on_a_later_line() {
+    run_seeds("random_damage_loses_no_event_on_a_later_line", 40, |rng| {
+        let events = events(rng);
+        let last = Factory::unsigned(2).note(0, 9, "last");
+        for text in json_layouts(&events).into_iter().chain(database_layouts(&events)) {
+            let mut text = text.into_bytes();
+            for _ in 0..5 {
+                let at = rng.random_range(0..text.len());
+                text[at] = *b"{}[]\"\\,:\n'\xff".choose(rng).unwrap();
+            }
+            text.extend(format!("\n{last}\n").bytes());
+            let found = scan(&text).ids;
+            assert_eq!(found.last(), Some(&id_of(&last)), "{}", String::from_utf8_lossy(&text));
+        }
+    });
+}
+
+#[test]
+fn a_field_without_its_end_does_not_cost_the_next_event() {
+    let note = Factory::unsigned(1).note(0, 1, "x");
+    for field in ["1,\"{\"\"a\"\":1\n", "context={\\\"a\\\":1} "] {
+        assert_eq!(scan(format!("{field}{note:#}")).ids, [id_of(&note)], "{field}");
+    }
+}
+
+#[test]
+fn a_wrapper_larger_than_the_buffer_is_read() {
+    let note = Factory::unsigned(1).draft(0).padded_to(4000).build();
+    let text = json!({"a": {"b": 1}, "events": vec![&note; 1200], "z": {"count": 2}}).to_string();
+    assert!(text.len() > Scanner::new(EVENT_BYTES_MAX).value_bytes_max());
+    for text in [json!(text).to_string(), text] {
+        assert_eq!(scan(text), Outcome { ids: vec![id_of(&note); 1200], ..Outcome::default() });
+    }
+}
+
+#[test]
+fn the_size_of_an_event_is_judged_without_its_layout() {
+    let mut factory = Factory::unsigned(1);
+    let fitting = factory.draft(0).padded_to(EVENT_BYTES_MAX).build();
+    for bytes in [EVENT_BYTES_MAX + 1, 5 << 20] {
+        let long = factory.draft(0).padded_to(bytes).build();
+        let outcome = scan(format!("[{long},{}]", pretty(&fitting)));
+        assert_eq!(outcome.ids, [id_of(&fitting)]);
+        assert_eq!(outcome.refused, [(1, "invalid: event is longer than 4096 bytes".to_owned())]);
+    }
+}
+
+#[test]
+fn deep_nesting_hides_no_event() {
+    let note = Factory::unsigned(1).note(0, 1, "x");
+    for opener in ["[", "{\"a\":", "{\"id\":", "[\"EVENT\",", "{\\\"a\\\":"] {
+        let text = format!("{}\n{note}", opener.repeat(5_000));
+        assert_eq!(scan(text).ids, [id_of(&note)], "{opener}");
+    }
+    let text = format!("{}{note}{}", "{\"a\":".repeat(100), "}".repeat(100));
+    assert_eq!(scan(text).ids, [id_of(&note)]);
+}
+
+#[test]
+fn one_cause_has_one_text() {
+    let note = Factory::unsigned(1).note(0, 1, "x");
+    let text = each(&[json!("1"), json!("2"), json!(null)], |kind| {
+        let mut note = note.clone();
+        note["kind"] = kind.clone();
+        format!("{note}\n")
+    });
+    let reason = "invalid: expected an integer as kind".to_owned();
+    assert_eq!(scan(text).refused, [1, 2, 3].map(|line| (line, reason.clone())));
+}
+
+#[test]
+fn windows_1252_is_read_where_the_id_confirms_it() {
+    let note = Factory::unsigned(1).note(0, 1, "café €");
+    let text = note.to_string();
+    assert_eq!(scan(encoding_rs::WINDOWS_1252.encode(&text).0).ids, [id_of(&note)]);
+    let refused = scan(encoding_rs::ISO_8859_15.encode(&text).0).refused;
+    assert_eq!(refused, [(1, "invalid: line is not UTF-8".to_owned())]);
+}

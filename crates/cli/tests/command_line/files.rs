@@ -1,0 +1,325 @@
+//! Files as people bring them to `import`, and as `export` writes them.
+
+use std::io::{Cursor, Write};
+
+use serde_json::{Value, json};
+use zeolite_testkit::{CommandOutput, Factory, TestDir};
+use zip::write::SimpleFileOptions;
+
+use crate::support::{TIME, sorted, test_dir};
+
+type Pack = fn(&[u8]) -> Vec<u8>;
+
+const COMPRESSIONS: [(&str, Pack); 5] =
+    [("gz", gzip), ("zst", zstd), ("xz", xz), ("bz2", bzip2), ("lz4", lz4)];
+
+fn notes() -> Vec<Value> {
+    let mut factory = Factory::new(7);
+    let contents = ["plain", "a line\nand \"another\"", "C:\\dir", "grüße 😀", "{\"a\":["];
+    (0..).zip(contents).map(|(at, content)| factory.note(0, TIME + at, content)).collect()
+}
+
+fn ndjson(events: &[Value]) -> Vec<u8> {
+    events.iter().flat_map(|event| format!("{event}\n").into_bytes()).collect()
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut out = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    out.write_all(bytes).expect("memory can be written");
+    out.finish().expect("memory can be written")
+}
+
+fn zstd(bytes: &[u8]) -> Vec<u8> {
+    zstd::encode_all(bytes, 1).expect("memory can be written")
+}
+
+fn xz(bytes: &[u8]) -> Vec<u8> {
+    let options = lzma_rust2::XzOptions::with_preset(0);
+    let mut out = lzma_rust2::XzWriter::new(Vec::new(), options).expect("the options are valid");
+    out.write_all(bytes).expect("memory can be written");
+    out.finish().expect("memory can be written")
+}
+
+fn bzip2(bytes: &[u8]) -> Vec<u8> {
+    let mut out = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
+    out.write_all(bytes).expect("memory can be written");
+    out.finish().expect("memory can be written")
+}
+
+fn lz4(bytes: &[u8]) -> Vec<u8> {
+    let mut out = lz4_flex::frame::FrameEncoder::new(Vec::new());
+    out.write_all(bytes).expect("memory can be written");
+    out.finish().expect("memory can be written")
+}
+
+/// With the sizes behind the data, as Go writes it.
+fn zip(entries: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut out = zip::ZipWriter::new_stream(&mut bytes);
+    for (name, content) in entries {
+        out.start_file(*name, SimpleFileOptions::default()).expect("memory can be written");
+        out.write_all(content).expect("memory can be written");
+    }
+    out.finish().expect("memory can be written");
+    bytes
+}
+
+fn tar(entries: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut out = tar::Builder::new(Vec::new());
+    for (name, content) in entries {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        out.append_data(&mut header, name, Cursor::new(content)).expect("memory can be written");
+    }
+    out.into_inner().expect("memory can be written")
+}
+
+fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(to_bytes).collect()
+}
+
+/// The same five events in each.
+fn samples() -> Vec<Vec<u8>> {
+    let notes = notes();
+    let (first, rest) = (ndjson(&notes[..2]), ndjson(&notes[2..]));
+    let text = String::from_utf8(ndjson(&notes)).expect("JSON is UTF-8");
+    let indented: String = notes.iter().map(|note| format!("{note:#}\n")).collect();
+    let packed_rest = xz(&rest);
+    let long_name = "long/".repeat(40) + "inbox.xz";
+    let entries: &[(&str, &[u8])] = &[
+        ("README.md", b"# Backup\n{\"version\":1}\n"),
+        ("__MACOSX/._outbox.jsonl", b"\0\x05\x16\x07"),
+        ("._outbox.jsonl", &first),
+        ("outbox.jsonl", &first),
+        ("empty.jsonl", b""),
+        (&long_name, &packed_rest),
+    ];
+    let mut samples = vec![
+        utf16(&format!("\u{feff}{}", indented.replace('\n', "\r\n")), u16::to_le_bytes),
+        gzip(&utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)),
+        utf16(&text, u16::to_le_bytes),
+        indented.into_bytes(),
+        json!(notes.iter().map(Value::to_string).collect::<Vec<_>>()).to_string().into_bytes(),
+        text.replace('\\', "\\\\").into_bytes(),
+        zip(entries),
+        tar(entries),
+        [tar(&[("a", &first)]), tar(&[("b", &rest)])].concat(),
+        zstd(&tar(&[("inner.zip", &zip(entries))])),
+        zip(&[("../inner.tgz", &gzip(&tar(entries)))]),
+        [b"\x50\x2a\x4d\x18\0\0\0\0".to_vec(), zstd(text.as_bytes())].concat(),
+    ];
+    samples.extend(COMPRESSIONS.map(|(_, pack)| [pack(&first), pack(&rest)].concat()));
+    samples
+}
+
+fn import(dir: &TestDir, bytes: &[u8]) -> CommandOutput {
+    dir.write("input", bytes);
+    dir.run("import input --db store")
+}
+
+#[track_caller]
+fn assert_fails(ran: &CommandOutput, words: &str) {
+    assert!(ran.code == 1 && ran.stderr.contains(words), "no failure with {words:?}: {ran:?}");
+}
+
+#[test]
+fn every_container_gives_the_same_events_from_a_file_and_a_pipe() {
+    let dir = test_dir();
+    import(&dir, &ndjson(&notes()));
+    let clean = dir.export("store");
+    for (number, bytes) in samples().iter().enumerate() {
+        dir.write("input", bytes);
+        dir.ok(&format!("import input --strict --db {number}"))
+            .assert_counts(&[("read", 5), ("stored", 5)]);
+        assert_eq!(dir.export(&number.to_string()), clean);
+        let piped = dir.run_with("import --strict --db store", bytes);
+        assert_eq!(piped.code, 0, "{number}: {piped:?}");
+        piped.assert_counts(&[("read", 5), ("duplicate", 5)]);
+    }
+}
+
+#[test]
+fn all_ways_of_import_read_and_fail_alike_and_name_the_destination() {
+    let dir = test_dir();
+    let text = [b"[INFO] 5 events\n".to_vec(), ndjson(&notes())].concat();
+    dir.write("backup.zip", zip(&[("outbox.jsonl", &text)]));
+    dir.write("table.csv", "id,kind,content\n1,1,hello\n");
+    let _running = dir.serve("running");
+    let remote = dir.serve("remote");
+    for (flags, destination) in [
+        ("--db stopped".to_owned(), "/stopped\n"),
+        ("--db running".to_owned(), "/running\n"),
+        (format!("--to {}", remote.url), remote.url.as_str()),
+    ] {
+        let ran = dir.ok(&format!("import backup.zip {flags}"));
+        ran.assert_counts(&[("read", 6), ("stored", 5), ("refused", 1)]);
+        assert!(ran.stderr.contains("the line has no event (outbox.jsonl:1)"), "{ran:?}");
+        assert!(ran.stderr.contains(destination), "{ran:?}");
+        let ran = dir.run(&format!("import table.csv backup.zip {flags}"));
+        assert_fails(&ran, "table.csv: no event was found");
+        assert_eq!(ran.count("duplicate"), 5);
+    }
+}
+
+#[test]
+fn empty_inputs_succeed() {
+    let dir = test_dir();
+    for bytes in [&b""[..], b"\n \r\n", b"\xef\xbb\xbf", b"\xff\xfe", b"[ ]\n", &xz(b""), &zip(&[])]
+    {
+        let ran = import(&dir, bytes);
+        assert_eq!(ran.code, 0, "{bytes:?}: {ran:?}");
+        ran.assert_counts(&[]);
+    }
+}
+
+#[test]
+fn inputs_without_a_readable_event_fail_with_the_next_step() {
+    let dir = test_dir();
+    let events = ndjson(&notes());
+    let sqlite = [b"SQLite format 3\0", &events[..]].concat();
+    let mut encrypted = zip(&[("a", &events)]);
+    let directory = encrypted.windows(4).position(|bytes| bytes == b"PK\x01\x02").unwrap();
+    encrypted[directory + 8] |= 1;
+    let layers = (0..7).fold(events, |bytes, _| gzip(&bytes));
+    for (bytes, words) in [
+        (&b"{}"[..], "no event was found"),
+        (b"[\"CLOSED\",\"s\",\"auth-required\"]", "no event was found"),
+        (b"[\n1,\n2\n]", "no event was found"),
+        (&zip(&[("README", b"text")]), "no event was found"),
+        (b"<!DOCTYPE html>\n<html></html>", "HTML page"),
+        (b"version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
+        (b"7z\xbc\xaf\x27\x1c\0\x04", "7z x"),
+        (b"Rar!\x1a\x07\x01\0", "unrar"),
+        (b"PGDMP\x01\x0e", "pg_restore"),
+        (b"\x1b[1;39m{\x1b[0m", "colours"),
+        (b"PAR1\x15\x04", "duckdb"),
+        (b"\x01\0\0\x02", "binary file"),
+        (&sqlite, "sqlite3"),
+        (&gzip(&tar(&[("nostr.db", &sqlite)])), "nostr.db: is an SQLite database"),
+        (&encrypted, "a: is encrypted"),
+        (&layers, "more than 6 layers"),
+        (b"\x28\xb5\x2f\xfd\0\xa0\x01\0\0", "--long=31"),
+    ] {
+        let ran = import(&dir, bytes);
+        assert_fails(&ran, words);
+        assert_eq!(ran.count("stored"), 0);
+    }
+    assert_fails(&dir.run("import store --db other"), "zeolite-relay export --db store");
+    assert_fails(&dir.run("import store/data.mdb --db other"), "strfry export");
+}
+
+#[test]
+fn containers_that_are_cut_off_fail() {
+    let dir = test_dir();
+    let events = ndjson(&notes());
+    let mut packed = COMPRESSIONS.map(|(_, pack)| pack(&events)).to_vec();
+    packed.push(zip(&[("a", &events)]));
+    packed.push(gzip(&tar(&[("a", &events)])));
+    for bytes in packed {
+        for length in [bytes.len() / 2, bytes.len() - 4] {
+            assert_fails(&import(&dir, &bytes[..length]), "cut off");
+        }
+    }
+    let bytes = tar(&[("a", &events)]);
+    for length in [1024, bytes.len() - 1024] {
+        assert_fails(&import(&dir, &bytes[..length]), "cut off");
+    }
+}
+
+#[test]
+fn a_huge_name_in_a_tar_archive_is_not_held() {
+    let dir = test_dir();
+    let bytes = zstd(&tar(&[(&"x".repeat(5 << 20), b"")]));
+    assert_fails(&import(&dir, &bytes), "a header is too long");
+}
+
+#[test]
+fn export_writes_the_format_that_the_name_promises() {
+    let dir = test_dir();
+    import(&dir, &ndjson(&notes()));
+    for (ending, pack) in COMPRESSIONS {
+        let name = format!("out.ndjson.{}", ending.to_uppercase());
+        dir.ok(&format!("export --db store --out {name}"));
+        assert_eq!(std::fs::read(dir.path(&name)).unwrap()[..3], pack(b"x")[..3], "{name}");
+        dir.ok(&format!("import {name} --db {ending}"));
+        assert_eq!(sorted(dir.export(ending)), sorted(dir.export("store")));
+    }
+    for name in ["a.zip", "a.7z", "a.tar", "a.tar.gz", "a.tgz", "a.br"] {
+        assert_fails(&dir.run(&format!("export --db store --out {name}")), "does not write");
+        assert!(!dir.path(name).exists());
+    }
+    assert_fails(&dir.run("export --db store --gzip --out a.xz"), "another compression");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn export_to_a_full_disk_says_so_and_leaves_no_file() {
+    let dir = test_dir();
+    import(&dir, &ndjson(&notes()));
+    for ending in ["ndjson", "gz", "zst", "xz", "bz2", "lz4"] {
+        let part = dir.path(&format!("out.{ending}.part"));
+        std::os::unix::fs::symlink("/dev/full", &part).unwrap();
+        assert_fails(
+            &dir.run(&format!("export --db store --out out.{ending}")),
+            "the disk is full",
+        );
+        assert!(!part.is_symlink() && !dir.path(&format!("out.{ending}")).exists());
+    }
+}
+
+/// Takes the place of functions of the C library. Syncs and large writes fail as on a full disk.
+#[cfg(target_os = "linux")]
+const FULL_DISK: &str = r#"
+#define _GNU_SOURCE
+#include <errno.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+ssize_t write(int fd, const void *from, size_t count) {
+  if (fd > 2 && count >= 4096) { errno = ENOSPC; return -1; }
+  return syscall(SYS_write, fd, from, count);
+}
+
+int fdatasync(int fd) { errno = ENOSPC; return -1; }
+"#;
+
+#[cfg(target_os = "linux")]
+#[test]
+fn import_and_backup_call_a_full_disk_full() {
+    let dir = test_dir();
+    let notes = notes();
+    import(&dir, &ndjson(&notes[..1]));
+    dir.write("more", ndjson(&notes));
+    dir.write("full.c", FULL_DISK);
+    assert!(dir.command_of("cc", "-shared -fPIC -o full.so full.c").status().unwrap().success());
+    for line in ["import more --db store", "backup copy --db store"] {
+        let ran = CommandOutput::of(dir.command(line).env("LD_PRELOAD", dir.path("full.so")));
+        assert_fails(&ran, "the disk is full");
+    }
+    assert!(!dir.path("copy/data.mdb").exists());
+}
+
+/// Reports a disk with one free block.
+#[cfg(target_os = "linux")]
+const SMALL_DISK: &str = r#"
+#include <sys/statvfs.h>
+
+int statvfs(const char *path, struct statvfs *disk) {
+  *disk = (struct statvfs){ .f_frsize = 4096, .f_bavail = 1 };
+  return 0;
+}
+"#;
+
+/// The store stops before a write fails. A larger map would not help.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_store_at_the_end_of_its_disk_blames_the_disk() {
+    let dir = test_dir();
+    dir.write("input", ndjson(&notes()));
+    dir.write("small.c", SMALL_DISK);
+    assert!(dir.command_of("cc", "-shared -fPIC -o small.so small.c").status().unwrap().success());
+    let mut command = dir.command("import input --db store");
+    let ran = CommandOutput::of(command.env("LD_PRELOAD", dir.path("small.so")));
+    assert_fails(&ran, "the disk is full");
+    assert!(!ran.stderr.contains("map_bytes"), "{ran:?}");
+}
