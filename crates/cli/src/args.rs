@@ -148,10 +148,13 @@ Example:
   zeolite-relay upgrade --config /etc/zeolite/relay.toml";
 
 const IMPORT_HELP: &str = "\
-Each line holds one event. Plain text, zstd and gzip are recognised; a JSON array
-of events and lines such as [\"EVENT\",{...}] are read too. The rules are those of the socket: limits,
-signatures, replacement, deletion, expiry; with --policy also who may write what. A refused line is
-counted with its reason and does not stop the import.
+Events are found in any JSON: one a line, indented, in arrays, messages, objects or strings, in a column
+of CSV or of a database's dump, and between the lines of a log. UTF-16, gzip, zstd, xz, bzip2, lz4, zip
+and tar are recognised by their content, also within each other.
+
+The rules are those of the socket: limits, signatures, replacement, deletion, expiry; with --policy also
+who may write what. A refused line is counted with its reason and does not stop the import. An input
+that is cut off, or that has content and no readable event, makes the command fail.
 
 An event is counted as stored when it is on disk. Importing a file again is harmless: its events are
 duplicates. After an interruption, run the same command again.";
@@ -270,7 +273,7 @@ pub struct ExportArgs {
     /// Only events that one of these filters selects
     #[arg(value_name = "FILTER")]
     pub filters: Vec<String>,
-    /// File to write instead of standard output; .zst and .gz are compressed
+    /// File to write instead of standard output; .zst, .gz, .xz, .bz2 and .lz4 are compressed
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// Which event comes first
