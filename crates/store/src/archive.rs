@@ -6,7 +6,7 @@
 use std::ops::Bound;
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{EventId, EventRef, PubKey, Seq, Timestamp};
+use zeolite_proto::{EventId, EventRef, Kind, PubKey, Seq, Timestamp};
 
 use crate::Store;
 use crate::deletion::recipients;
@@ -100,6 +100,14 @@ pub(crate) fn put(
 ) -> Result<(), heed::Error> {
     // Its author wanted it gone by then, and nothing would remove it here.
     if event.expiration().is_some() {
+        return Ok(());
+    }
+    // A gift wrap outlasts its author's request to vanish in the log, but not here. Times are
+    // big-endian.
+    if event.kind() == Kind::GIFT_WRAP
+        && let Some(until) = tables.vanished.get(txn, &event.pubkey().0)?
+        && until >= &event.created_at().0.to_be_bytes()[..]
+    {
         return Ok(());
     }
     let mut value = Vec::with_capacity(event.record().len() + 5);

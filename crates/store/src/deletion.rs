@@ -14,7 +14,7 @@ use crate::work::Step;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Tombstone {
-    /// One event, if `deleter` is its author or the recipient of a gift wrap.
+    /// One event, if `deleter` is its author. For a gift wrap with recipients, one of these instead.
     Event { id: EventId, deleter: PubKey },
     /// The version of an address with this time and id, and all older ones.
     Versions { address: Address, created_at: Timestamp, id: EventId },
@@ -70,10 +70,13 @@ pub(crate) fn can_be_deleted(kind: Kind) -> bool {
     kind != Kind::DELETION && kind != Kind::VANISH
 }
 
-/// The people who can have an event removed: its author, and the recipients of a gift wrap
-/// (NIP-59).
+/// The people who can have an event removed: the recipients of a gift wrap (NIP-59), and otherwise
+/// the author. All members of a group may sign their wraps with one key (Concord), and none of them
+/// may erase what the others wrote.
 pub(crate) fn owners(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
-    std::iter::once(event.pubkey()).chain(recipients(event))
+    let mut recipients = recipients(event).peekable();
+    let author = recipients.peek().is_none().then(|| event.pubkey());
+    recipients.chain(author)
 }
 
 /// The keys in the `p` tags of a gift wrap; none for other kinds.
@@ -93,8 +96,8 @@ pub(crate) struct Vanish {
     pub(crate) until: Timestamp,
 }
 
-/// Whether one of these requests, which are sorted by author, covers an event: one by its author,
-/// or a gift wrap to its author, that is not newer than the request. The request itself stays as
+/// Whether one of these requests, which are sorted by author, covers an event: one that its author
+/// [owns](owners) and that is not newer than the request. The request itself stays as
 /// its proof, and so does any other of the same time, so that it does not matter which came first.
 pub(crate) fn is_vanished(requests: &[Vanish], event: EventRef<'_>, own_urls: &OwnUrls) -> bool {
     let time = event.created_at();

@@ -95,6 +95,18 @@ const CASES: &[Case] = &[
         now: NOW,
     },
     Case {
+        name: "a request to vanish by the author of 40 gift wraps whose last tag is the recipient",
+        prepare: |test, factory| {
+            let mut tags: Vec<_> = (1..TAGS).map(|n| json!(["t", n.to_string()])).collect();
+            tags.push(json!(["p", factory.pubkey(0)]));
+            let wrap = |at| factory.draft(1).kind(1059).at(at).tags(tags.clone().into()).build();
+            let wraps: Vec<_> = (0..40).map(wrap).collect();
+            store(test, &wraps);
+            vec![vanish(factory, 1)]
+        },
+        now: NOW,
+    },
+    Case {
         name: "a gift wrap to 5,000 recipients, of whom 1,000 vanished and 1,000 deleted it before it came",
         prepare: |test, factory| {
             let recipients: Vec<_> = (0..TAGS).map(|author| factory.pubkey(author)).collect();

@@ -136,6 +136,12 @@ fn recipients_may_delete_gift_wraps() {
         &[("wrap", wrap.clone()), ("del", strangers)],
         &["wrap", "del"],
     );
+    let history = [
+        ("wrap", wrap.clone()),
+        ("del", w.delete_id(0, 150, &wrap)),
+        ("vanish", w.make(0, 100, 62, json!([["relay", "ALL_RELAYS"]]))),
+    ];
+    check("a gift wrap outlasts requests of its author", &history, &["wrap", "del", "vanish"]);
     let vanish = w.make(1, 100, 62, json!([["relay", "ALL_RELAYS"]]));
     let later = w.make(0, 101, 1059, json!([["p", recipient]]));
     let history = [("wrap", wrap), ("later", later), ("vanish", vanish)];

@@ -225,13 +225,13 @@ impl<'a> Draft<'a> {
         Ok(found > 0 && 2 * found >= targets.len())
     }
 
-    /// As far as a few keys tell.
+    /// As far as a few keys tell. Gift wraps do not count: their author cannot remove most of them.
     fn has_events_by(&self, author: &PubKey) -> Result<bool, ReadError> {
         let prefix = self.snapshot.inner.keys.author(author);
         let newest = Timestamp(u64::MAX);
         let (keys, _) = self.snapshot.newest_keys(prefix, newest, REFILL_KEYS_MAX)?;
         for key in keys {
-            if self.snapshot.get(key.seq())?.is_some() {
+            if self.snapshot.get(key.seq())?.is_some_and(|event| event.kind() != Kind::GIFT_WRAP) {
                 return Ok(true);
             }
         }
@@ -384,6 +384,11 @@ impl<'a> Draft<'a> {
     pub(crate) fn remove_stored(&mut self, seq: Seq, event: EventRef<'_>, cause: RemovalCause) {
         self.spend(removal_cost(event));
         self.remove(self.stored(seq, event), cause);
+    }
+
+    /// Charges for an event that stays, since finding that out took a look at its tags.
+    pub(crate) fn pass_over(&mut self, event: EventRef<'_>) {
+        self.spend(removal_cost(event));
     }
 
     fn stored(&self, seq: Seq, event: EventRef<'_>) -> Location {

@@ -78,10 +78,11 @@ fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Res
         return Ok(());
     }
     Step::Lookup.count(1);
-    if let Some(stored) = snapshot.with_vanished(seq)?
-        && is_vanished(&[vanish], stored.event, &snapshot.inner.own_urls)
-    {
+    let Some(stored) = snapshot.with_vanished(seq)? else { return Ok(()) };
+    if is_vanished(&[vanish], stored.event, &snapshot.inner.own_urls) {
         draft.remove_stored(seq, stored.event, RemovalCause::Vanished);
+    } else if stored.event.kind() == Kind::GIFT_WRAP {
+        draft.pass_over(stored.event);
     }
     Ok(())
 }

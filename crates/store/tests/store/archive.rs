@@ -136,9 +136,10 @@ fn vanished_authors_leave_the_archive() {
     let key = factory.pubkey(0);
     let wrap = factory.draft(2).kind(1059).at(100).tag(&["p", &key]).build();
     let mention = factory.draft(2).kind(1).at(100).tag(&["p", &key]).build();
-    let by_author = deletion(factory, 2, 150, &[&wrap, &mention]);
+    let by_author = deletion(factory, 2, 150, &[&mention]);
+    let by_recipient = deletion(factory, 0, 150, &[&wrap]);
     let mut test = archive();
-    for batch in [&own[..], &other, &[wrap, mention.clone(), by_author]] {
+    for batch in [&own[..], &other, &[wrap, mention.clone(), by_author, by_recipient]] {
         test.admit(batch, NOW);
         test.commit_all();
     }
@@ -159,6 +160,23 @@ fn vanished_authors_leave_the_archive() {
     test.admit(&newer, NOW);
     test.commit_all();
     check(&test, &[left[0], left[1], (Replaced, &own[2_999]), (Replaced, &newer[0])]);
+}
+
+#[test]
+fn gift_wrap_of_a_vanished_author_stays_until_it_is_deleted_and_is_not_archived() {
+    let factory = &mut Factory::unsigned(6);
+    let key = factory.pubkey(0);
+    let wrap = factory.draft(1).kind(1059).at(100).tag(&["p", &key]).build();
+    let mut test = archive();
+    test.admit(&[wrap.clone(), vanish(factory, 1, 100)], NOW);
+    test.commit_all();
+    assert!(test.all(NOW).contains(&id(&wrap)));
+    test.assert_clean();
+    test.admit(&[deletion(factory, 0, 150, &[&wrap])], NOW);
+    test.commit_all();
+    assert!(!test.all(NOW).contains(&id(&wrap)));
+    check(&test, &[]);
+    test.assert_clean();
 }
 
 /// An operator takes out an event, or all that is by an author; gift wraps to that author stay.

@@ -153,6 +153,26 @@ fn rights_to_delete() {
     check("NIP-09: nobody else", &[wrap, by_stranger], &[0, 1]);
 }
 
+/// All members of a Concord channel sign with one key.
+#[test]
+fn author_removes_a_gift_wrap_only_if_it_has_no_other_recipient() {
+    let factory = &mut Factory::unsigned(7);
+    let (shared, other) = (factory.pubkey(0), factory.pubkey(1));
+    for (tags, kept) in [
+        (json!([["p", other]]), &[0, 1][..]),
+        (json!([["p", "no key"], ["p", other]]), &[0, 1]),
+        (json!([["p", other], ["p", shared]]), &[1]),
+        (json!([["p", "no key"]]), &[1]),
+        (json!([]), &[1]),
+    ] {
+        let wrap = factory.draft(0).kind(1059).at(100).tags(tags.clone()).build();
+        let by_id = deletion(factory, 0, 150, json!([["e", wrap["id"]]]));
+        let vanish = factory.draft(0).kind(62).at(150).tag(&["relay", "ALL_RELAYS"]).build();
+        check(&format!("kind 5 against {tags}"), &[wrap.clone(), by_id], kept);
+        check(&format!("kind 62 against {tags}"), &[wrap, vanish], kept);
+    }
+}
+
 /// NIP-62.
 #[test]
 fn requests_to_vanish() {

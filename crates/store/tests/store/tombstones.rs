@@ -60,6 +60,23 @@ fn request_of_a_stranger_gives_no_tombstone() {
 }
 
 #[test]
+fn tombstones_of_its_author_do_not_cover_a_gift_wrap() {
+    let mut factory = Factory::unsigned(1);
+    let recipient = factory.pubkey(1);
+    let json = factory.draft(0).kind(1059).at(5).tag(&["p", &recipient]).build();
+    let wrap = event(&json);
+    let mut test = store_with(std::slice::from_ref(&json));
+    let tombstones = vec![
+        Tombstone::Event { id: wrap.id(), deleter: wrap.pubkey() },
+        Tombstone::Vanish { author: wrap.pubkey(), until: Timestamp(9) },
+    ];
+    add(&mut test, tombstones);
+    assert_eq!(test.all(NOW), [id_of(&json)]);
+    assert_eq!(test.store().snapshot().unwrap().tombstone_against(wrap.view()).unwrap(), None);
+    test.assert_clean();
+}
+
+#[test]
 fn earlier_request_to_vanish_does_not_weaken_a_later_one() {
     let note = Factory::unsigned(1).note(0, 5, "gone");
     let author = event(&note).pubkey();
