@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Seq};
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
 pub use self::deletion::Tombstone;
@@ -203,6 +203,11 @@ impl Store {
     /// The store as it is at this moment.
     pub fn snapshot(&self) -> Result<Snapshot<'_>, ReadError> {
         Snapshot::take(&self.0)
+    }
+
+    /// The `Seq` of the newest event that was admitted. Unlike a snapshot it reads nothing.
+    pub fn last_seq(&self) -> Seq {
+        self.0.head.load().last_seq
     }
 
     /// Whether the event is stored and not removed.

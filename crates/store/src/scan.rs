@@ -81,6 +81,13 @@ impl Scan {
         Self::new(store, filters, ScanOptions::default(), &Viewer::of_everything().into())
     }
 
+    /// Leaves out all events that were stored after `ceiling`, successors too. To be called before
+    /// the first slice.
+    #[must_use]
+    pub fn up_to(self, ceiling: Seq) -> Self {
+        Self { ceiling: Some(ceiling), wants_versions: false, ..self }
+    }
+
     /// The newest event that can be part of the answer. Later ones belong to the live feed. The
     /// first slice sets the ceiling, and the last one may raise it.
     pub fn ceiling(&self) -> Seq {
