@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::filter::{Filter, TagFilter};
+use crate::filter::{Filter, TagFilter, TagValue};
 use crate::ids::PubKey;
 use crate::kind::Kind;
 use crate::record::{EventRef, TagStr};
@@ -42,16 +42,25 @@ impl PrivateKinds {
     pub fn cover(&self, kind: Kind) -> bool {
         self.kinds.binary_search(&kind).is_ok()
     }
+
+    /// Whether the filter's `kinds` has one of them.
+    pub fn are_named_by(&self, filter: &Filter) -> bool {
+        filter.kinds.as_deref().unwrap_or_default().iter().any(|kind| self.cover(*kind))
+    }
 }
 
 /// A reader of events, known by the keys of its logins.
 ///
 /// An event of a private kind may be read by the keys in its `p` tags and by its author. The author
-/// of a gift wrap is a one-time key and does not count (NIP-59).
+/// of a gift wrap is a one-time key (NIP-59), or a key that the members of a group share (Concord).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Viewer {
     private_kinds: Arc<PrivateKinds>,
     logins: Box<[PubKey]>,
+    /// The positions in `logins`, sorted by their keys.
+    by_key: Box<[u32]>,
+    /// The position of the first privileged login, and the kinds that were private before it.
+    privilege: Option<(usize, Arc<PrivateKinds>)>,
 }
 
 /// The keys in an event's `p` tags, sorted. An event may have thousands: the live feed collects them
@@ -60,11 +69,7 @@ pub struct Recipients<'a>(Vec<&'a [u8; 32]>);
 
 impl<'a> Recipients<'a> {
     pub fn new(event: EventRef<'a>) -> Self {
-        let keys = event.letter_tags().filter_map(|tag| match tag {
-            (b'p', TagStr::Hex(key)) => Some(key),
-            _ => None,
-        });
-        let mut keys: Vec<_> = keys.collect();
+        let mut keys: Vec<_> = recipients(event).collect();
         keys.sort_unstable();
         Self(keys)
     }
@@ -90,25 +95,44 @@ impl Viewer {
     }
 
     pub fn anonymous(private_kinds: Arc<PrivateKinds>) -> Self {
-        Self { private_kinds, logins: Box::default() }
+        Self { private_kinds, logins: Box::default(), by_key: Box::default(), privilege: None }
     }
 
     pub fn with_login(&self, key: PubKey) -> Self {
-        let new = (!self.is_logged_in_as(&key)).then_some(key);
-        let logins = self.logins.iter().copied().chain(new).collect();
-        let private_kinds = match self.private_kinds.privileged_pubkeys.contains(&key) {
-            true => Arc::default(),
-            false => Arc::clone(&self.private_kinds),
-        };
-        Self { private_kinds, logins }
+        self.with_logins([key])
+    }
+
+    /// The same as [`Self::with_login`] for one key after the other.
+    pub fn with_logins(&self, keys: impl IntoIterator<Item = PubKey>) -> Self {
+        let mut private_kinds = Arc::clone(&self.private_kinds);
+        let mut privilege = self.privilege.clone();
+        let mut logins = self.logins.to_vec();
+        let mut by_key = self.by_key.to_vec();
+        for key in keys {
+            let Err(place) = by_key.binary_search_by_key(&key, |at| logins[*at as usize]) else {
+                continue;
+            };
+            if private_kinds.privileged_pubkeys.contains(&key) {
+                privilege = Some((logins.len(), std::mem::take(&mut private_kinds)));
+            }
+            by_key.insert(place, u32::try_from(logins.len()).expect("logins are bounded"));
+            logins.push(key);
+        }
+        Self { private_kinds, logins: logins.into(), by_key: by_key.into(), privilege }
     }
 
     pub fn private_kinds(&self) -> &Arc<PrivateKinds> {
         &self.private_kinds
     }
 
+    /// The keys, in the order of their first logins.
     pub fn logins(&self) -> &[PubKey] {
         &self.logins
+    }
+
+    /// The memory of its logins.
+    pub fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.logins) + size_of_val(&*self.by_key)
     }
 
     pub fn is_anonymous(&self) -> bool {
@@ -116,17 +140,43 @@ impl Viewer {
     }
 
     pub fn is_logged_in_as(&self, key: &PubKey) -> bool {
-        self.logins.contains(key)
+        self.position(&key.0).is_some()
     }
 
     pub fn may_read(&self, event: EventRef<'_>) -> bool {
-        let is_recipient = |key: &PubKey| is_recipient(event, key);
-        !self.private_kinds.cover(event.kind()) || self.is_party(event, is_recipient)
+        if !self.private_kinds.cover(event.kind()) {
+            return true;
+        }
+        !self.is_anonymous()
+            && (self.is_logged_in_as(&event.pubkey())
+                || recipients(event).any(|key| self.position(key).is_some()))
     }
 
     /// [`Self::may_read`] for an event whose recipients are collected already.
     pub fn may_read_addressed(&self, event: EventRef<'_>, to: &Recipients<'_>) -> bool {
-        !self.private_kinds.cover(event.kind()) || self.is_party(event, |key| to.contain(key))
+        self.logins_needed(event, Some(to)).is_some()
+    }
+
+    /// The number of [logins](Self::logins), from the first one on, that it takes to read the event:
+    /// 0 if it is public, `None` if the viewer may not read it. `to` saves a walk over its tags.
+    pub fn logins_needed(&self, event: EventRef<'_>, to: Option<&Recipients<'_>>) -> Option<usize> {
+        let private_kinds = self.privilege.as_ref().map_or(&self.private_kinds, |(_, kinds)| kinds);
+        if !private_kinds.cover(event.kind()) {
+            return Some(0);
+        }
+        if self.is_anonymous() {
+            return None;
+        }
+        let as_recipient = match to {
+            Some(to) if to.0.len() > self.logins.len() => {
+                self.logins.iter().position(|key| to.contain(key))
+            }
+            Some(to) => to.0.iter().filter_map(|key| self.position(key)).min(),
+            None => recipients(event).filter_map(|key| self.position(key)).min(),
+        };
+        let as_author = self.position(&event.pubkey().0);
+        let as_privileged = self.privilege.as_ref().map(|(at, _)| *at);
+        [as_recipient, as_author, as_privileged].into_iter().flatten().min().map(|at| at + 1)
     }
 
     /// How many matches of a filter the viewer may read, judged by the filter alone.
@@ -135,9 +185,7 @@ impl Viewer {
         match filter.kinds.as_deref() {
             _ if self.private_kinds.kinds.is_empty() => Reach::Everything,
             Some(kinds) if !kinds.iter().any(covers) => Reach::Everything,
-            Some(kinds) if kinds.iter().all(|kind| covers(kind) && !self.asks(filter, *kind)) => {
-                Reach::Nothing
-            }
+            Some(kinds) if kinds.iter().all(covers) && !self.asks(filter) => Reach::Nothing,
             _ => Reach::Something,
         }
     }
@@ -153,32 +201,71 @@ impl Viewer {
 
     /// Whether a login may give more: the viewer is anonymous and a filter names a private kind.
     pub fn lacks_login(&self, filters: &[Filter]) -> bool {
-        let mut kinds =
-            filters.iter().flat_map(|filter| filter.kinds.as_deref().unwrap_or_default());
-        self.is_anonymous() && kinds.any(|kind| self.private_kinds.cover(*kind))
+        self.is_anonymous() && filters.iter().any(|filter| self.private_kinds.are_named_by(filter))
     }
 
-    fn is_party(&self, event: EventRef<'_>, is_recipient: impl FnMut(&PubKey) -> bool) -> bool {
-        let is_author = !event.kind().is_gift_wrap() && self.is_logged_in_as(&event.pubkey());
-        is_author || self.logins.iter().any(is_recipient)
+    /// Whether the filter names a private kind and waits for a login: the viewer has none, or has
+    /// neither all of the filter's authors nor all of its recipients.
+    pub fn awaits_login(&self, filter: &Filter) -> bool {
+        if !self.private_kinds.are_named_by(filter) {
+            return false;
+        }
+        let has_authors = |keys: &[PubKey]| keys.iter().all(|key| self.is_logged_in_as(key));
+        let has_recipients = |tag: &TagFilter| tag.values.iter().all(|key| self.is_login(key));
+        let has_keys = names_nobody(filter)
+            || filter.authors.as_deref().is_some_and(has_authors)
+            || recipient_lists(filter).any(has_recipients);
+        self.is_anonymous() || !has_keys
     }
 
-    /// Whether the filter can match events of this private kind that are from or to the viewer.
-    fn asks(&self, filter: &Filter, kind: Kind) -> bool {
-        let names_login =
-            |tag: &TagFilter| self.logins.iter().any(|key| tag.has(TagStr::Hex(&key.0)));
-        let mut recipients = filter.tags.iter().filter(|tag| tag.letter == b'p' && !tag.all);
-        let as_recipient = recipients.all(names_login);
-        let as_author = !kind.is_gift_wrap()
-            && filter.authors.as_deref().is_none_or(|authors| {
-                self.logins.iter().any(|key| authors.binary_search(key).is_ok())
-            });
-        !self.is_anonymous() && (as_recipient || as_author)
+    /// Whether the filter names a private kind and is meant for one of the logins after the first
+    /// `earlier`. Any filter is meant for the very first login and for a privileged one; for others,
+    /// one that names their key or no key.
+    pub fn has_gained(&self, filter: &Filter, earlier: usize) -> bool {
+        if let Some((at, private_kinds)) = &self.privilege {
+            return *at >= earlier && private_kinds.are_named_by(filter);
+        }
+        let is_meant = |key: &PubKey| {
+            earlier == 0
+                || names_nobody(filter)
+                || filter.authors.as_deref().is_some_and(|keys| keys.binary_search(key).is_ok())
+                || recipient_lists(filter).any(|tag| tag.has(TagStr::Hex(&key.0)))
+        };
+        self.private_kinds.are_named_by(filter) && self.logins.iter().skip(earlier).any(is_meant)
+    }
+
+    /// The position of a key in [`Self::logins`].
+    fn position(&self, key: &[u8; 32]) -> Option<usize> {
+        let place = self.by_key.binary_search_by(|at| self.logins[*at as usize].0.cmp(key)).ok()?;
+        Some(self.by_key[place] as usize)
+    }
+
+    fn is_login(&self, value: &TagValue) -> bool {
+        matches!(value, TagValue::Hex(key) if self.position(key).is_some())
+    }
+
+    /// Whether the filter can match private events that are from or to the viewer.
+    fn asks(&self, filter: &Filter) -> bool {
+        let names_login = |tag: &TagFilter| tag.values.iter().any(|key| self.is_login(key));
+        let as_recipient = recipient_lists(filter).filter(|tag| !tag.all).all(names_login);
+        let has_author = |keys: &[PubKey]| keys.iter().any(|key| self.is_logged_in_as(key));
+        !self.is_anonymous() && (as_recipient || filter.authors.as_deref().is_none_or(has_author))
     }
 }
 
-fn is_recipient(event: EventRef<'_>, key: &PubKey) -> bool {
-    event.letter_tags().any(|tag| tag == (b'p', TagStr::Hex(&key.0)))
+fn recipients(event: EventRef<'_>) -> impl Iterator<Item = &[u8; 32]> {
+    event.letter_tags().filter_map(|tag| match tag {
+        (b'p', TagStr::Hex(key)) => Some(key),
+        _ => None,
+    })
+}
+
+fn recipient_lists(filter: &Filter) -> impl Iterator<Item = &TagFilter> {
+    filter.tags.iter().filter(|tag| tag.letter == b'p')
+}
+
+fn names_nobody(filter: &Filter) -> bool {
+    filter.authors.is_none() && recipient_lists(filter).next().is_none()
 }
 
 #[cfg(test)]
@@ -212,8 +299,9 @@ mod tests {
             (json!({"kinds": [1059, 4, 21059]}), Nothing, Something),
             (json!({"kinds": [1059], "#p": [a]}), Nothing, Something),
             (json!({"kinds": [1059], "#p": [a, b]}), Nothing, Something),
-            (json!({"kinds": [1059], "#p": [b]}), Nothing, Nothing),
-            (json!({"kinds": [1059], "#p": [b], "authors": [a]}), Nothing, Nothing),
+            (json!({"kinds": [1059], "#p": [b]}), Nothing, Something),
+            (json!({"kinds": [1059], "#p": [b], "authors": [b]}), Nothing, Nothing),
+            (json!({"kinds": [1059], "#p": [b], "authors": [a]}), Nothing, Something),
             (json!({"kinds": [4], "#p": [b], "authors": [a]}), Nothing, Something),
             (json!({"kinds": [4], "#p": [b]}), Nothing, Something),
             (json!({"kinds": [4], "#p": [b], "authors": [b]}), Nothing, Nothing),
@@ -225,6 +313,53 @@ mod tests {
             assert_eq!(viewer(&[A]).reach(&parsed), as_a, "{filter} of a");
             assert_eq!(Viewer::of_everything().reach(&parsed), Everything, "{filter}");
             assert_eq!(viewer(&[A, KEEPER]).reach(&parsed), Everything, "{filter} of a keeper");
+        }
+    }
+
+    #[test]
+    fn filter_awaits_and_gains_by_the_logins_that_it_names() {
+        let (a, b) = (PubKey(A).to_string(), PubKey(B).to_string());
+        // The viewer logs in as A, and then as B.
+        for (filter, awaits_after_a, gains_by_b) in [
+            (json!({"kinds": [4]}), false, true),
+            (json!({"kinds": [1, 4], "#p": [a]}), false, false),
+            (json!({"kinds": [1059], "authors": [b]}), true, true),
+            (json!({"kinds": [1059], "authors": [a, b]}), true, true),
+            (json!({"kinds": [4], "authors": [a], "#p": [b]}), false, true),
+        ] {
+            let parsed = Filter::from_json(&filter.to_string()).unwrap();
+            assert!(viewer(&[]).awaits_login(&parsed) && viewer(&[A]).has_gained(&parsed, 0));
+            assert_eq!(viewer(&[A]).awaits_login(&parsed), awaits_after_a, "{filter}");
+            assert!(!viewer(&[A, B]).awaits_login(&parsed), "{filter}");
+            assert_eq!(viewer(&[A, B]).has_gained(&parsed, 1), gains_by_b, "{filter}");
+            assert!(viewer(&[A, KEEPER]).has_gained(&parsed, 1), "{filter}");
+            assert!(!viewer(&[KEEPER, B]).has_gained(&parsed, 1), "{filter}");
+        }
+        assert!(!viewer(&[]).awaits_login(&Filter::new()));
+        assert!(!viewer(&[A]).has_gained(&Filter::new(), 0));
+    }
+
+    #[test]
+    fn first_login_that_is_a_party_decides_how_many_are_needed() {
+        let mut factory = zeolite_testkit::Factory::unsigned(1);
+        let keys: Vec<_> = (0..40).map(|at| factory.pubkey(at)).collect();
+        let logins: Vec<_> = keys.iter().map(|key| PubKey::from_hex(key).unwrap().0).collect();
+        for recipients in [0..0, 3..4, 30..33, 5..40] {
+            let tags: Vec<_> = keys[recipients].iter().map(|key| json!(["p", key])).collect();
+            let json = factory.draft(20).kind(1059).tags(tags.into()).build();
+            let event = crate::EventParser::new().parse(&json.to_string()).unwrap();
+            let (event, to) = (event.view(), Recipients::new(event.view()));
+            let may_read =
+                |count: &usize| zeolite_testkit::oracle_may_read(&json, &[1059], &keys[..*count]);
+            for count in 0..=keys.len() {
+                let viewer = viewer(&logins[..count]);
+                let needed = (0..=count).find(may_read);
+                assert_eq!(viewer.logins_needed(event, None), needed);
+                assert_eq!(viewer.logins_needed(event, Some(&to)), needed);
+                assert_eq!(viewer.may_read(event), needed.is_some());
+                let keeper = viewer.with_logins([KEEPER, A, KEEPER].map(PubKey));
+                assert_eq!(keeper.logins_needed(event, None), needed.or(Some(count + 1)));
+            }
         }
     }
 

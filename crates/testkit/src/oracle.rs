@@ -41,14 +41,15 @@ pub struct OracleLimits {
 ///    stays gone, but it keeps no version out any more: whoever never saw it still has an older one,
 ///    and relays that mirror each other must agree. For the same reason deletions and requests to
 ///    vanish do not expire: what they did stays done, and others must be able to learn of it.
-/// 3. A *deletion request* (kind 5) by D kills every event it names by id whose author is D, or
-///    which is a gift wrap (kind 1059) with D in a `p` tag; before or after its arrival, whatever
+/// 3. A *deletion request* (kind 5) by D kills every event it names by id that D *owns*. A gift wrap
+///    (kind 1059) with keys in `p` tags is owned by these alone (NIP-59), any other event by its
+///    author. It does so before or after the event's arrival, whatever
 ///    its time (NIP-09). By address it kills versions of D's own address up to
 ///    and including its own time (NIP-09). Kinds 5 and 62 cannot be killed so (NIP-09).
 /// 4. A version that is killed by id also kills all versions that it would replace, also when
 ///    it arrives after the request or after them.
 /// 5. A *request to vanish* (kind 62) of P that names this relay or `ALL_RELAYS` kills everything
-///    by P up to and including its time, and so the gift wraps that `p`-tag P (NIP-62). Of
+///    that P owns up to and including its time (NIP-62). Of
 ///    P's requests that name this relay those with the latest time stay, as the proof.
 /// 6. A deletion request that rule 5 kills or refuses has acted nevertheless (NIP-62).
 /// 7. Of the versions of one address the newest stays, and of equally new ones the one with the
@@ -59,7 +60,8 @@ pub struct OracleLimits {
 ///    ([`OracleLimits`]), the other matches of the last one's second follow, but not more of them than
 ///    the largest limit (NIP-67).
 /// 9. The *archive* has what was kept once and was then deleted or replaced (not what vanished or
-///    expired), unless it has an expiration. Rule 5 takes it out of there as well. Unlike all else
+///    expired), unless it has an expiration. Rule 5 takes it out of there as well, and also the gift
+///    wraps that P wrote. Unlike all else
 ///    it depends on the order of arrival: what is refused was never kept.
 ///
 /// When several refusals apply, the answer is the first of: ephemeral, expired, duplicate,
@@ -228,17 +230,22 @@ impl OracleStore {
             .partition(|event| judged.judge(event, now) == OracleOutcome::Stored);
         self.kept = kept;
         self.archive.extend(gone);
-        self.archive.retain(|event| !has_expiration(event) && !judged.is_vanished(event));
+        self.archive.retain(|event| {
+            let has_author_vanished = judged.has_vanished(&text(event, "pubkey"), event);
+            !has_expiration(event) && !judged.is_vanished(event) && !has_author_vanished
+        });
+    }
+
+    fn has_vanished(&self, key: &str, event: &Value) -> bool {
+        self.vanished.get(key).is_some_and(|&until| time(event) <= until)
     }
 
     fn is_vanished(&self, event: &Value) -> bool {
-        let is_under = |key: &str| self.vanished.get(key).is_some_and(|&t| time(event) <= t);
         let author = text(event, "pubkey");
         let is_proof = kind(event) == 62
             && self.concerns_us(event)
             && self.vanished.get(&author) == Some(&time(event));
-        (is_under(&author) && !is_proof)
-            || (kind(event) == 1059 && values(event, "p").any(is_under))
+        !is_proof && owners(event).iter().any(|owner| self.has_vanished(owner, event))
     }
 
     fn is_deleted(&self, event: &Value) -> bool {
@@ -252,12 +259,8 @@ impl OracleStore {
     }
 
     fn is_deleted_by_id(&self, event: &Value) -> bool {
-        let asked_by = |key: &str| self.deleted.contains(&(text(event, "id"), key.to_owned()));
-        match kind(event) {
-            5 | 62 => false,
-            1059 => asked_by(&text(event, "pubkey")) || values(event, "p").any(asked_by),
-            _ => asked_by(&text(event, "pubkey")),
-        }
+        let asked_by = |key: String| self.deleted.contains(&(text(event, "id"), key));
+        !matches!(kind(event), 5 | 62) && owners(event).into_iter().any(asked_by)
     }
 
     fn is_superseded(&self, event: &Value, now: u64) -> bool {
@@ -270,6 +273,17 @@ impl OracleStore {
     fn concerns_us(&self, vanish: &Value) -> bool {
         values(vanish, "relay")
             .any(|url| url == "ALL_RELAYS" || self.own_urls.iter().any(|own| same_relay(own, url)))
+    }
+}
+
+/// Rule 3.
+fn owners(event: &Value) -> Vec<String> {
+    let recipients: Vec<_> =
+        values(event, "p").filter(|key| is_hex64(key)).map(str::to_owned).collect();
+    if kind(event) == 1059 && !recipients.is_empty() {
+        recipients
+    } else {
+        vec![text(event, "pubkey")]
     }
 }
 
@@ -436,7 +450,7 @@ fn seconds(value: &Value) -> i128 {
 }
 
 /// Whether a client that has logged in with these keys may be shown the event, where events of the
-/// gated kinds are for their recipients and authors, and gift wraps for recipients alone.
+/// gated kinds are for their recipients and authors.
 pub fn oracle_may_read(event: &Value, private_kinds: &[u64], logins: &[String]) -> bool {
     let kind = event["kind"].as_u64().expect("an event has a kind");
     if !private_kinds.contains(&kind) {
@@ -444,6 +458,6 @@ pub fn oracle_may_read(event: &Value, private_kinds: &[u64], logins: &[String]) 
     }
     let tags = event["tags"].as_array().expect("an event has tags");
     let recipients = tags.iter().filter(|tag| tag[0] == "p").filter_map(|tag| tag[1].as_str());
-    let author = event["pubkey"].as_str().filter(|_| kind != 1059 && kind != 21_059);
+    let author = event["pubkey"].as_str();
     recipients.chain(author).any(|party| logins.iter().any(|login| login == party))
 }

@@ -119,7 +119,8 @@ fn gated_kinds_are_for_who_has_logged_in() {
         (json!({"kinds": [1059]}), Some(needed), None),
         (json!({"kinds": [4], "authors": [me]}), Some(needed), None),
         (json!({"kinds": [1059], "#p": [me]}), Some(needed), None),
-        (json!({"kinds": [1059], "#p": [other]}), Some(needed), Some(others)),
+        (json!({"kinds": [1059], "#p": [other]}), Some(needed), None),
+        (json!({"kinds": [1059], "#p": [other], "authors": [other]}), Some(needed), Some(others)),
     ] {
         for (login, refusal) in [(None, anonymous), (Some(logged_in(0)), as_me)] {
             let mut world = World::new(SessionLimits::default());
