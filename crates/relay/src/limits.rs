@@ -299,6 +299,14 @@ pub(crate) const SCAN_SLICE_EVENTS_MAX: usize = 512;
 /// Bytes of results added to an outbox at once: one write to the socket.
 pub(crate) const SCAN_SLICE_BYTES: usize = 64 << 10;
 
+/// Requests of one connection that wait for a login, and their memory: a feed of 10,000 authors
+/// takes 1.7 MB. Further ones are refused at once.
+pub(crate) const HELD_REQUESTS_MAX: usize = 512;
+pub(crate) const HELD_BYTES_MAX: usize = 4 << 20;
+
+/// Logins with further keys that cost as much as one event: 3 ms for their signatures.
+pub(crate) const LOGINS_PER_EVENT: usize = 32;
+
 /// `COUNT`s of one connection that wait. With more, the connection is not read.
 pub(crate) const COUNTS_WAITING_MAX: usize = 16;
 

@@ -130,9 +130,14 @@ impl ClientQuota {
 
     /// Charges for bytes that were received, and returns how long to wait before more are read.
     pub(crate) fn charge_bytes(&self, bytes: usize) -> Duration {
-        let waits = self.buckets(Resource::Bytes).map(|(per_s, burst, bucket)| {
+        self.charge(Resource::Bytes, bytes as u64)
+    }
+
+    /// Charges for what is not refused, and returns the time until the debt is paid.
+    pub(crate) fn charge(&self, resource: Resource, cost: u64) -> Duration {
+        let waits = self.buckets(resource).map(|(per_s, burst, bucket)| {
             let Some(per_s) = per_s else { return Duration::ZERO };
-            bucket.lock().charge(self.shared.start.elapsed(), bytes as u64, per_s, burst)
+            bucket.lock().charge(self.shared.start.elapsed(), cost, per_s, burst)
         });
         waits.into_iter().max().unwrap_or_default()
     }
