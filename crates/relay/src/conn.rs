@@ -82,10 +82,11 @@ impl Conn {
         }
     }
 
-    /// Memory for what its client asked, sent in part or has not read yet.
+    /// Memory for what its client asked, sent in part or has not read yet, and for its logins.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.unread_bytes.load(Ordering::Relaxed)
             + self.subscription_bytes.load(Ordering::Relaxed)
+            + self.login.memory_bytes()
             + self.outbox.memory_bytes()
     }
 

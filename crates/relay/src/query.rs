@@ -6,6 +6,7 @@
 mod job;
 pub(crate) mod reconcile;
 mod scheduler;
+pub(crate) mod withheld;
 
 use std::sync::Arc;
 use std::time::Instant;

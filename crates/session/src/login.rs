@@ -25,7 +25,11 @@ settings! { pub struct LoginTerms {
     /// Keys that may read everything, such as the keys of your own mirrors.
     privileged_pubkeys: BTreeSet<PubKey>, list(pubkey());
     /// Keys that one connection may log in with.
-    keys_max: usize = 32, integer(1, 10_000);
+    // A Concord client logs in once for each channel. A key takes 44 bytes, and 512 of them 22 kB.
+    keys_max: usize = 512, integer(1, 10_000);
+    /// Milliseconds that a request which needs a login waits for the first one; 0: none waits.
+    // Damus answers the challenge at once, and does not repeat a request that was refused.
+    hold_ms_max: u64 = 1_000, integer(0, 60_000);
     fields {
         /// URLs of this relay. A login that names another relay is refused: otherwise another
         /// relay could pass our challenge on to its own client, and log in here with the answer.

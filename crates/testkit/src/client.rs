@@ -141,14 +141,14 @@ impl WsClient {
         }
     }
 
-    /// Asks for something that needs a login, and gives the challenge that comes of it.
+    /// Asks for something to which a login may add, and gives the challenge that comes of it.
     #[track_caller]
     pub fn challenge(&mut self) -> String {
-        self.send(&json!(["REQ", "private", {"kinds": [1059]}]));
+        self.send(&json!(["REQ", "private", {"kinds": [1, 1059], "ids": []}]));
         let challenge = self.recv();
         assert_eq!(challenge[0], "AUTH", "{challenge}");
-        let closed = self.recv();
-        assert_eq!((&closed[0], &closed[1]), (&json!("CLOSED"), &json!("private")));
+        assert_eq!(self.recv()[1], "private");
+        self.send(&json!(["CLOSE", "private"]));
         challenge[1].as_str().expect("a challenge is text").to_owned()
     }
 

@@ -14,6 +14,7 @@ mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod import;
+mod late_logins;
 mod limits;
 mod logs;
 mod mistakes;

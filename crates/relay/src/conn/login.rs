@@ -1,12 +1,20 @@
 //! Logins (NIP-42): the challenge of each connection, and what its client may read.
+//!
+//! Each login has a place in the log: the newest `Seq` when it took effect. The live feed gives a
+//! client a private event only if it comes after the login that makes it readable. Earlier ones are
+//! left to `query/withheld.rs`, so none is missed or sent twice.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bip340_batch::Verifier;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use zeolite_proto::{Event, Filter, PrivateKinds, PubKey, Recipients, RelayMsg, Viewer};
+use zeolite_proto::{
+    Event, EventRef, Filter, PrivateKinds, PubKey, Recipients, RelayMsg, Seq, Viewer,
+};
 use zeolite_session::{Challenge, LoginTerms, Logins};
 
 use crate::conn::Conn;
@@ -44,6 +52,17 @@ pub(crate) struct LoginState {
     #[serde(default)]
     claims_node: bool,
     keys: Vec<[u8; 32]>,
+    /// The place of each key in the log.
+    #[serde(default)]
+    places: Vec<u64>,
+}
+
+#[derive(Default)]
+struct History {
+    /// The place of each login in the log, in the order of [`Viewer::logins`].
+    places: Vec<Seq>,
+    /// Viewers of fewer logins that jobs may still hold, each with its memory.
+    former: Vec<(Weak<Viewer>, usize)>,
 }
 
 pub(crate) struct Login {
@@ -52,6 +71,8 @@ pub(crate) struct Login {
     was_challenged: AtomicBool,
     claims_node: AtomicBool,
     viewer: ArcSwap<Viewer>,
+    /// `None` before the first login: most connections have none.
+    history: Mutex<Option<Box<History>>>,
 }
 
 impl Login {
@@ -62,6 +83,7 @@ impl Login {
             was_challenged: AtomicBool::new(false),
             claims_node: AtomicBool::new(false),
             viewer: ArcSwap::new(Arc::clone(&auth.anonymous)),
+            history: Mutex::default(),
         }
     }
 
@@ -76,17 +98,24 @@ impl Login {
             was_challenged: self.was_challenged.load(Ordering::Relaxed),
             claims_node: self.claims_node(),
             keys: self.viewer().logins().iter().map(|key| key.0).collect(),
+            places: self.places().iter().map(|seq| seq.0).collect(),
         }
     }
 
-    /// The keys get the rights that the present configuration gives them.
-    pub(crate) fn restore(&mut self, state: LoginState) {
+    /// The keys get the rights that the present configuration gives them. `newest` is the newest
+    /// event of the store, which a failed commit may have lowered.
+    pub(crate) fn restore(&mut self, state: LoginState, newest: Seq) {
         self.challenge = Challenge(state.challenge);
         self.was_challenged = state.was_challenged.into();
         self.claims_node = state.claims_node.into();
-        for key in state.keys {
-            self.set_viewer(self.viewer().with_login(PubKey(key)).into());
+        if state.keys.is_empty() {
+            return;
         }
+        let viewer = self.viewer().with_logins(state.keys.into_iter().map(PubKey));
+        let mut places: Vec<_> = state.places.into_iter().map(|seq| Seq(seq).min(newest)).collect();
+        places.resize(viewer.logins().len(), Seq::ZERO);
+        *self.history.get_mut() = Some(Box::new(History { places, former: Vec::new() }));
+        self.viewer.store(viewer.into());
     }
 
     pub(crate) fn is_signed(&self, login: &Event) -> bool {
@@ -109,17 +138,74 @@ impl Login {
         node.is_some_and(|(key, _)| self.viewer.load().is_logged_in_as(key))
     }
 
-    pub(crate) fn set_viewer(&self, viewer: Arc<Viewer>) {
-        self.viewer.store(viewer);
+    pub(crate) fn keys(&self) -> usize {
+        self.viewer.load().logins().len()
     }
 
-    pub(crate) fn may_read(&self, event: &Event, to: &Recipients<'_>) -> bool {
-        self.viewer.load().may_read_addressed(event.view(), to)
+    /// Whether a login with this key would add to earlier ones.
+    pub(crate) fn is_further_key(&self, key: &PubKey) -> bool {
+        let viewer = self.viewer.load();
+        (1..self.auth.terms.keys_max).contains(&viewer.logins().len())
+            && !viewer.is_logged_in_as(key)
+    }
+
+    /// How long a request waits for a login.
+    pub(crate) fn hold_max(&self) -> Duration {
+        Duration::from_millis(self.auth.terms.hold_ms_max)
+    }
+
+    /// The kinds that are private for everybody without a privilege.
+    pub(crate) fn private_kinds(&self) -> &PrivateKinds {
+        self.auth.anonymous.private_kinds()
+    }
+
+    /// `newest` gives the newest event of the store. It is asked after the change, so that every
+    /// event which the former viewer was refused lies at or before the place of the login.
+    pub(crate) fn set_viewer(&self, viewer: Arc<Viewer>, newest: impl FnOnce() -> Seq) {
+        let mut history = self.history.lock();
+        let history = history.get_or_insert_default();
+        let keys = viewer.logins().len();
+        let former = self.viewer.swap(viewer);
+        history.places.resize(keys, newest());
+        history.former.retain(|(viewer, _)| viewer.strong_count() > 0);
+        history.former.push((Arc::downgrade(&former), former.memory_bytes()));
+    }
+
+    /// The place of each login in the log. It has at least those of a viewer that was taken before.
+    pub(crate) fn places(&self) -> Vec<Seq> {
+        self.history.lock().as_ref().map(|history| history.places.clone()).unwrap_or_default()
+    }
+
+    /// Whether the live feed gives this event to the client. An ephemeral event has no `seq`.
+    pub(crate) fn may_follow(
+        &self,
+        seq: Option<Seq>,
+        event: EventRef<'_>,
+        to: Option<&Recipients<'_>>,
+    ) -> bool {
+        let needed = self.viewer.load().logins_needed(event, to);
+        match (needed, seq) {
+            (None, _) => false,
+            (Some(0), _) | (_, None) => true,
+            (Some(needed), Some(seq)) => {
+                self.history.lock().as_ref().is_some_and(|history| history.places[needed - 1] < seq)
+            }
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let history = self.history.lock();
+        let Some(History { places, former }) = history.as_deref() else { return 0 };
+        let held = former.iter().filter(|(viewer, _)| viewer.strong_count() > 0);
+        self.viewer.load().memory_bytes()
+            + size_of_val(&places[..])
+            + held.map(|(_, bytes)| bytes).sum::<usize>()
     }
 }
 
 impl Conn {
-    fn challenge(&self) {
+    /// Sends the challenge, unless it was sent already.
+    pub(crate) fn challenge(&self) {
         if !self.login.was_challenged.swap(true, Ordering::Relaxed) {
             self.outbox.reply(&RelayMsg::Auth(&self.login.challenge.to_string()));
         }
@@ -163,5 +249,54 @@ impl Conn {
         if self.login.viewer.load().lacks_login(filters) {
             self.challenge();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, Kind};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    fn anonymous() -> Login {
+        let private_kinds = Arc::new(PrivateKinds::new([Kind::GIFT_WRAP], []));
+        Login::new(&AuthService::new(LoginTerms::default(), private_kinds))
+    }
+
+    #[test]
+    fn live_feed_begins_after_the_place_of_a_login_also_when_it_is_restored() {
+        let json = Factory::unsigned(1).draft(0).kind(1059).json();
+        let wrap = EventParser::new().parse(&json).unwrap();
+        let login = anonymous();
+        for (key, place) in [(PubKey([1; 32]), 3), (wrap.pubkey(), 7), (wrap.pubkey(), 9)] {
+            login.set_viewer(login.viewer().with_login(key).into(), || Seq(place));
+        }
+        let first = |login: &Login| {
+            (0..20).find(|seq| login.may_follow(Some(Seq(*seq)), wrap.view(), None))
+        };
+        assert_eq!(first(&login), Some(8));
+        let without_places = LoginState { places: Vec::new(), ..login.save() };
+        for (state, newest, expected) in
+            [(login.save(), 20, 8), (login.save(), 5, 6), (without_places, 20, 1)]
+        {
+            let mut restored = anonymous();
+            restored.restore(state, Seq(newest));
+            assert_eq!(first(&restored), Some(expected));
+        }
+    }
+
+    #[test]
+    fn memory_counts_keys_and_the_viewers_that_jobs_hold() {
+        let login = anonymous();
+        let add = |key| {
+            login.set_viewer(login.viewer().with_login(PubKey([key; 32])).into(), || Seq::ZERO);
+        };
+        (0..100).for_each(add);
+        let held = login.viewer();
+        add(100);
+        assert_eq!(login.memory_bytes(), 101 * 44 + 100 * 36);
+        drop(held);
+        assert_eq!(login.memory_bytes(), 101 * 44);
     }
 }

@@ -365,6 +365,7 @@ impl Fanout {
         let document = Document::shared(view, &self.search_kinds);
         let document = if has_text { document } else { document.without_text() };
         let broadcast = Broadcast::new(event);
+        let seq = if let Order::Stored(seq) = order { Some(seq) } else { None };
         self.events += 1;
         let Self {
             index, slots, work, events, bounds, stats, now, at_once_left, coalescer, ..
@@ -380,7 +381,7 @@ impl Fanout {
                 let steps_left = bounds.steps_max;
                 *work = EventWork { event: *events, steps_left, ..EventWork::default() };
             }
-            let may_read = |to| live.subscription.conn.login.may_read(event, to);
+            let may_read = |to| live.subscription.conn.login.may_follow(seq, view, Some(to));
             if let Some(to) = &to
                 && !*work.may_read.get_or_insert_with(|| may_read(to))
             {

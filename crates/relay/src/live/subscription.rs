@@ -14,9 +14,10 @@ use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 use crate::conn::Conn;
 use crate::conn::outbox::{Flush, Offer, SharedEvent, SubscriptionToken};
 use crate::limits::SHARED_EVENT_BYTES_MIN;
+use crate::query::withheld::Withheld;
 
 /// Memory beside the filters: this type, and the entries of session, fan-out and index.
-const SUBSCRIPTION_BYTES: usize = 700;
+const SUBSCRIPTION_BYTES: usize = 750;
 
 /// Memory of an entry of a filter's lists in the filter index.
 const INDEXED_ENTRY_BYTES: usize = 70;
@@ -49,6 +50,7 @@ pub(crate) struct Subscription {
     pub(crate) search: Option<Arc<SearchRequest>>,
     /// The text before the event in each of its messages. `]` ends them.
     pub(crate) head: Box<[u8]>,
+    pub(crate) withheld: Withheld,
     token: SubscriptionToken,
     position: Mutex<Option<Seq>>,
     /// Counted by its connection.
@@ -71,6 +73,7 @@ impl Subscription {
         conn.subscription_bytes.fetch_add(memory_bytes, Ordering::Relaxed);
         let token = SubscriptionToken::default();
         Arc::new(Self {
+            withheld: Withheld::new(conn.login.keys()),
             conn,
             key,
             sub,
@@ -170,7 +173,7 @@ impl fmt::Debug for Subscription {
 }
 
 /// Memory of a filter and of its entries in the filter index, about.
-fn filter_bytes(filter: &Filter) -> usize {
+pub(crate) fn filter_bytes(filter: &Filter) -> usize {
     fn list<T>(entries: &[T]) -> usize {
         size_of_val(entries) + entries.len() * INDEXED_ENTRY_BYTES
     }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Instant;
 
-use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, SubId, Timestamp, Viewer};
+use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, Seq, SubId, Timestamp, Viewer};
 #[cfg(feature = "search")]
 use zeolite_search::SearchScan;
 use zeolite_session::{NegKey, SubKey};
@@ -12,6 +12,7 @@ use zeolite_store::{Count as StoredCount, ReadError, Scan, ScanState, SliceBudge
 use zeolite_websocket::push_text;
 
 use super::reconcile::ReconcileJob;
+use super::withheld::WithheldJob;
 use super::{QueryContext, request_text};
 use crate::conn::Conn;
 use crate::live::fanout::{FanoutIn, Replay};
@@ -38,6 +39,8 @@ pub(crate) enum Job {
     Count(Count),
     /// Sends the events that a subscription missed since its query or while it lagged.
     Replay(Replay),
+    /// Sends the private events that a subscription was refused before a login.
+    Withheld(Box<WithheldJob>),
     Reconcile(ReconcileJob),
 }
 
@@ -83,7 +86,7 @@ impl Job {
     /// The message that asks for this job again, unless the job belongs to a subscription.
     pub(super) fn request(&self) -> Option<String> {
         match self {
-            Self::Query(_) | Self::Replay(_) => None,
+            Self::Query(_) | Self::Replay(_) | Self::Withheld(_) => None,
             Self::Count(count) => Some(request_text("COUNT", &count.sub, &count.filters)),
             Self::Reconcile(job) => job.request(),
         }
@@ -101,6 +104,7 @@ impl Job {
         match self {
             Self::Query(query) => JobOwner::Subscription(query.subscription.key),
             Self::Replay(replay) => JobOwner::Subscription(replay.subscription.key),
+            Self::Withheld(job) => JobOwner::Subscription(job.subscription.key),
             Self::Count(_) => JobOwner::Count,
             Self::Reconcile(job) => JobOwner::Reconciliation(job.key()),
         }
@@ -120,6 +124,10 @@ impl Job {
             Self::Replay(replay) => {
                 let slice = replay_slice(replay, context, now);
                 slice.unwrap_or_else(|error| give_up(&replay.subscription, context, &error))
+            }
+            Self::Withheld(job) => {
+                let slice = job.slice(context, now);
+                slice.unwrap_or_else(|error| give_up(&job.subscription, context, &error))
             }
             Self::Count(count) => count.run(context, now),
             Self::Reconcile(job) => job.run(context, now),
@@ -156,6 +164,7 @@ impl Query {
             }
             return Ok(send_part(subscription, frames));
         };
+        subscription.withheld.set_ceiling(stored_seq);
         let hint = if complete && *eose_hint { EoseHint::Finish } else { EoseHint::None };
         let eose = RelayMsg::Eose(&subscription.sub, hint);
         push_text(frames, |out| eose.encode(out));
@@ -197,15 +206,16 @@ fn replay_slice(
 ) -> Result<JobStatus, ReadError> {
     let Replay { subscription, after, through } = replay;
     let QueryContext { store, budget, frames, .. } = context;
-    let viewer = subscription.conn.login.viewer();
-    let is_wanted = |event: EventRef<'_>| {
-        !event.is_expired(now) && subscription.matches(event) && viewer.may_read(event)
+    let is_wanted = |seq: Seq, event: EventRef<'_>| {
+        !event.is_expired(now)
+            && subscription.matches(event)
+            && subscription.conn.login.may_follow(Some(seq), event, None)
     };
     let slice_bytes = subscription.conn.outbox.slice_bytes();
     // The store looks at the clock too rarely for events that are tokenised.
     let search_start = subscription.search.is_some().then(Instant::now);
-    let reached = store.read_log(*after, *through, *budget, &mut |_, event| {
-        if is_wanted(event) {
+    let reached = store.read_log(*after, *through, *budget, &mut |seq, event| {
+        if is_wanted(seq, event) {
             push_event(frames, subscription, event);
         }
         frames.len() < slice_bytes
@@ -224,7 +234,7 @@ fn replay_slice(
     Ok(JobStatus::Done(replayed))
 }
 
-fn push_event(frames: &mut Vec<u8>, subscription: &Subscription, event: EventRef<'_>) {
+pub(super) fn push_event(frames: &mut Vec<u8>, subscription: &Subscription, event: EventRef<'_>) {
     push_text(frames, |out| {
         out.extend_from_slice(&subscription.head);
         event.push_json(out);
@@ -232,7 +242,7 @@ fn push_event(frames: &mut Vec<u8>, subscription: &Subscription, event: EventRef
     });
 }
 
-fn send_part(subscription: &Subscription, frames: &mut Vec<u8>) -> JobStatus {
+pub(super) fn send_part(subscription: &Subscription, frames: &mut Vec<u8>) -> JobStatus {
     match subscription.results(frames) {
         false => JobStatus::Done(None),
         true if subscription.conn.outbox.has_results_room() => JobStatus::More,

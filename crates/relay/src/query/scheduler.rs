@@ -11,7 +11,7 @@ use super::{Job, JobOwner, JobStatus};
 use crate::conn::{Conn, ConnId};
 use crate::limits::{COUNTS_WAITING_MAX, NEG_MESSAGES_WAITING_MAX};
 
-/// The jobs of all connections. A connection has at most one for each of its subscriptions, and as
+/// The jobs of all connections. A connection has at most two for each of its subscriptions, and as
 /// many others as [`QueryScheduler::push_when_room`] allows.
 #[derive(Default)]
 pub(crate) struct QueryScheduler {

@@ -24,6 +24,7 @@ use crate::conn::login::{AuthService, LoginState};
 use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::Reconciliation;
+use crate::query::withheld::Answered;
 use crate::query::{QueryScheduler, request_text};
 
 pub(crate) struct SuspendedConn {
@@ -71,6 +72,9 @@ pub(crate) struct OpenRequest {
     pub(crate) text: String,
     /// For a `REQ` that has its `EOSE`: the `Seq` up to which it has all events.
     pub(crate) position: Option<u64>,
+    /// For such a `REQ`: the logins whose earlier events it has.
+    #[serde(default)]
+    pub(crate) answered: Option<Answered>,
 }
 
 /// What a reader holds when it stops.
@@ -137,11 +141,12 @@ impl StoppedConn {
         let mut requests = Vec::new();
         for open in reader.subscriptions.iter().filter(|one| one.is_active()) {
             let text = request_text("REQ", &open.sub, &open.filters);
-            requests.push(OpenRequest { text, position: open.position().map(|seq| seq.0) });
+            let position = open.position().map(|seq| seq.0);
+            requests.push(OpenRequest { text, position, answered: open.withheld.save() });
         }
         let open = reader.reconciliations.iter().filter(|one| one.is_active());
         let others = open.map(|one| one.request()).chain(scheduler.unanswered(conn.id));
-        requests.extend(others.map(|text| OpenRequest { text, position: None }));
+        requests.extend(others.map(|text| OpenRequest { text, position: None, answered: None }));
         let state = ConnState {
             address: conn.client.address,
             compression: conn.compression.get().map(|agreed| agreed.response_header()),
@@ -179,7 +184,7 @@ impl ConnState {
             conn.compression = compression.into();
         }
         conn.idle_s = self.idle_s.into();
-        conn.login.restore(self.login);
+        conn.login.restore(self.login, app.newest_at_start);
         conn.usage = Usage {
             since: Timestamp(self.since),
             events: self.events.into(),

@@ -29,7 +29,7 @@ fn replay(kinds: &[u16], private_kinds: PrivateKinds, through: u64) -> (Seq, usi
     admitter.admit(events.collect(), Timestamp(0)).expect("room");
 
     let conn = Conn::for_tests(1);
-    conn.login.set_viewer(Viewer::anonymous(Arc::new(private_kinds)).into());
+    conn.login.set_viewer(Viewer::anonymous(Arc::new(private_kinds)).into(), || Seq::ZERO);
     let sub = SubId::new("s").expect("an id");
     let subscription = Subscription::new(
         Arc::clone(&conn),

@@ -48,6 +48,7 @@ fn relay_with(public: &[Value], hidden: &[Value]) -> TestRelay {
         config.query.default_limit = Some(50);
         config.query.max_limit = Some(100);
         config.query.eose_hint = true;
+        config.auth.hold_ms_max = 1;
         // Enough for what is public of a set, and not for what is hidden as well.
         config.negentropy.items_max = MENTIONS;
         config.negentropy.memory_bytes_max = 4 * 48 * MENTIONS;

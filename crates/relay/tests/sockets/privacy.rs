@@ -21,6 +21,7 @@ fn private_relay() -> (TestRelay, Factory) {
     let relay = relay(|config| {
         config.auth.private_kinds.insert(Kind(DRAFT));
         config.auth.privileged_pubkeys = [privileged].into();
+        config.auth.hold_ms_max = 1;
     });
     (relay, factory)
 }
@@ -181,11 +182,11 @@ fn private_events_are_seen_by_their_authors_and_recipients_only() {
         (1059, &[], Sees::Nothing),
         (1059, &[STRANGER], Sees::Nothing),
         (1059, &[RECIPIENT], Sees::Most),
-        (1059, &[AUTHOR], Sees::Nothing),
+        (1059, &[AUTHOR], Sees::Most),
         (1059, &[STRANGER, PRIVILEGED], Sees::All),
         (21_059, &[], Sees::Nothing),
         (21_059, &[STRANGER], Sees::Nothing),
-        (21_059, &[AUTHOR], Sees::Nothing),
+        (21_059, &[AUTHOR], Sees::Live),
         (21_059, &[RECIPIENT], Sees::Live),
         (DRAFT, &[], Sees::Nothing),
         (DRAFT, &[STRANGER], Sees::Nothing),

@@ -72,6 +72,11 @@ impl RateLimiter<'_> {
         Some(wait)
     }
 
+    /// Charges for what a login costs. Returns how long to wait before the next message.
+    pub(super) fn charge(&self, resource: Resource, cost: u64) -> Option<Duration> {
+        Some(self.quota?.charge(resource, cost)).filter(|wait| !wait.is_zero())
+    }
+
     fn pay(&mut self, resource: Resource, cost: u64, counter: &Counter) -> bool {
         let paid = self.quota.map(|quota| quota.pay(resource, cost));
         let Some(Err(wait)) = paid else { return true };

@@ -1,6 +1,8 @@
 //! Reads a client's messages from its socket.
 
 mod effects;
+mod held;
+mod logins;
 mod suspend;
 
 use std::collections::HashMap;
@@ -15,10 +17,11 @@ use std::time::Duration;
 use rustc_hash::FxBuildHasher;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::OwnedReadHalf;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use zeolite_session::{Input, Session, SubKey};
 use zeolite_websocket::{Close, Decoder, Inflater, Message, Role};
 
+use self::held::HeldRequests;
 use super::rate_limiter::{LimiterState, RateLimiter};
 use crate::conn::Conn;
 use crate::ingest::SubmissionBatch;
@@ -88,6 +91,18 @@ async fn readable(conn: &Conn, socket: &OwnedReadHalf) -> Result<(), End> {
     }
 }
 
+/// Also returns at `due`, when there may be nothing to read.
+async fn readable_or_due(
+    conn: &Conn,
+    socket: &OwnedReadHalf,
+    due: Option<Instant>,
+) -> Result<(), End> {
+    match due {
+        Some(due) => timeout_at(due, readable(conn, socket)).await.unwrap_or(Ok(())),
+        None => readable(conn, socket).await,
+    }
+}
+
 /// Ends the writer however the reader ends, also by a panic.
 struct CloseOnDrop<'a>(&'a Conn);
 
@@ -125,6 +140,10 @@ struct ConnReader<'a> {
     subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
     /// A few at most.
     reconciliations: Vec<Arc<Reconciliation>>,
+    /// `None` unless a request waits for a login.
+    held: Option<Box<HeldRequests>>,
+    /// The number of logins that open requests were told of.
+    applied_logins: usize,
 }
 
 impl<'a> ConnReader<'a> {
@@ -138,6 +157,8 @@ impl<'a> ConnReader<'a> {
             state: LimiterState::default(),
             subscriptions: HashMap::default(),
             reconciliations: Vec::new(),
+            held: None,
+            applied_logins: 0,
             app,
             conn,
             batch,
@@ -174,15 +195,19 @@ impl<'a> ConnReader<'a> {
     }
 
     /// Waits for the client: for ever between messages, but not within one, which takes memory
-    /// meanwhile.
+    /// meanwhile, and only until a held request is due.
     async fn wait(&mut self, socket: &OwnedReadHalf) -> Result<(), End> {
         let bytes = self.decoder.buffered_bytes();
-        if bytes == 0 {
+        if bytes == 0 && self.held.is_none() {
             readable(self.conn, socket).await
+        } else if bytes == 0 {
+            Box::pin(readable_or_due(self.conn, socket, self.held_until())).await
         } else {
             let start = Instant::now();
             let left = message_time_max(bytes).saturating_sub(self.message_time);
-            let readable = Box::pin(timeout(left, readable(self.conn, socket))).await;
+            let readable =
+                Box::pin(timeout(left, readable_or_due(self.conn, socket, self.held_until())))
+                    .await;
             self.message_time += start.elapsed();
             readable.map_err(|_| End::Close(1008, "the rest of a message did not come"))?
         }
@@ -198,13 +223,14 @@ impl<'a> ConnReader<'a> {
             bytes.reserve_exact(self.read_bytes);
             let mut read = pin!(socket.read_buf(&mut bytes));
             match poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx))).await {
-                Poll::Pending => return Ok(()),
+                Poll::Pending => return self.apply_logins().await,
                 Poll::Ready(Ok(0) | Err(_)) => return Err(End::Gone),
                 Poll::Ready(Ok(_)) => {}
             }
         }
         let read = bytes.len();
         self.handle(&mut bytes).await?;
+        self.apply_logins().await?;
         if read >= self.read_bytes {
             self.read_bytes = READ_TURN_BYTES;
         } else if read < READ_BYTES {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use zeolite_proto::{Event, PrivateKinds, Reason, Recipients, Seq};
+use zeolite_proto::{Event, PrivateKinds, Reason, Seq};
 
 use super::{Fanout, LiveSubscription, Phase, Replay, Slot};
 use crate::conn::outbox::{Flush, Offer};
@@ -27,7 +27,7 @@ impl Fanout {
             let offer = match self.walk_left.checked_sub(walks * event.record_bytes()) {
                 Some(left) => {
                     self.walk_left = left;
-                    if !is_for(&self.private_kinds, &subscription, event) {
+                    if !is_for(&self.private_kinds, &subscription, None, event) {
                         continue;
                     }
                     subscription.offer(event, Flush::ByWriter)
@@ -70,7 +70,7 @@ impl Fanout {
             return;
         };
         for RecentEvent { seq, event, .. } in missed {
-            if is_for(&self.private_kinds, subscription, event) {
+            if is_for(&self.private_kinds, subscription, Some(*seq), event) {
                 match subscription.offer(event, Flush::ByWriter) {
                     Offer::Queued | Offer::NeedsFlush | Offer::Sent(_) => self.stats.delivered += 1,
                     Offer::Full => {
@@ -162,8 +162,13 @@ impl LiveSubscription {
 }
 
 /// Whether to offer an event without the help of the index.
-fn is_for(private_kinds: &PrivateKinds, subscription: &Subscription, event: &Event) -> bool {
+fn is_for(
+    private_kinds: &PrivateKinds,
+    subscription: &Subscription,
+    seq: Option<Seq>,
+    event: &Event,
+) -> bool {
     let view = event.view();
-    let may_read = || subscription.conn.login.may_read(event, &Recipients::new(view));
+    let may_read = || subscription.conn.login.may_follow(seq, view, None);
     subscription.matches(view) && (!private_kinds.cover(view.kind()) || may_read())
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
 use zeolite_proto::{
     Blame, ClientMsg, Event, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
+    Timestamp,
 };
 use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, SubKey};
@@ -20,6 +21,42 @@ use crate::system::clock;
 impl ConnReader<'_> {
     pub(super) async fn message(&mut self, input: Input<'_>) -> Result<(), End> {
         let now = clock::now();
+        self.forget_ended(now);
+        if self.is_refused_unread(input) {
+            return Ok(());
+        }
+        if let Some(held) = &mut self.held
+            && let Some(text) = text_of(input).filter(|text| !is_event(text))
+        {
+            held.cancel_by(text);
+        }
+        self.session.handle(now, input);
+        while let Some(effect) = self.session.poll() {
+            if matches!(effect, Effect::Demand(_))
+                && text_of(input).is_some_and(|text| self.hold(text))
+            {
+                continue;
+            }
+            self.count_usage(&effect);
+            self.apply(effect, input).await?;
+        }
+        Ok(())
+    }
+
+    /// Handles a request that was held.
+    pub(super) async fn release(&mut self, text: &str) -> Result<(), End> {
+        let now = clock::now();
+        self.forget_ended(now);
+        self.session.handle(now, Input::Text(text));
+        while let Some(effect) = self.session.poll() {
+            self.count_usage(&effect);
+            self.apply(effect, Input::Text(text)).await?;
+        }
+        Ok(())
+    }
+
+    /// Tells the session of the requests that the relay has ended.
+    fn forget_ended(&mut self, now: Timestamp) {
         for key in self.conn.outbox.take_ended() {
             self.forget(key);
             self.session.handle(now, Input::SubEnded(key));
@@ -27,15 +64,6 @@ impl ConnReader<'_> {
         for ended in self.reconciliations.extract_if(.., |one| !one.is_active()) {
             self.session.handle(now, Input::NegEnded(ended.key));
         }
-        if self.is_refused_unread(input) {
-            return Ok(());
-        }
-        self.session.handle(now, input);
-        while let Some(effect) = self.session.poll() {
-            self.count_usage(&effect);
-            self.apply(effect, input).await?;
-        }
-        Ok(())
     }
 
     /// Charges for an event before it is parsed and hashed, so that too many events cost the relay
@@ -84,10 +112,10 @@ impl ConnReader<'_> {
                 self.conn.warn_of_login_url(&url);
                 self.conn.outbox.reply_json(&reply);
             }
-            Effect::CheckLogin(event) => self.check_login(event),
+            Effect::CheckLogin(event) => self.check_login(event).await,
             Effect::LoggedIn(viewer) => {
                 self.app.metrics.logins.increment(1);
-                self.conn.login.set_viewer(viewer);
+                self.conn.login.set_viewer(viewer, || self.app.store.last_seq());
             }
             Effect::Refuse { reply, reason } => {
                 self.conn.log_refusal(&reason, || author_and_kind(input));
@@ -131,18 +159,6 @@ impl ConnReader<'_> {
         let is_stored =
             |filters: &[Filter]| has_match(&self.app.store, filters, &self.conn.login.viewer());
         self.app.policy.current().judge_with_store(event.view(), clock::steady(), is_stored)
-    }
-
-    /// A login costs what an event costs. Its signature takes a tenth of a millisecond of this
-    /// task.
-    fn check_login(&mut self, event: Event) {
-        if !self.limiter().pay_event() {
-            let id = event.view().id().to_string();
-            return self.conn.outbox.reply(&RelayMsg::Ok(&id, Err(too_fast())));
-        }
-        let (id, key) = (event.view().id(), event.view().pubkey());
-        let is_signed = self.conn.login.is_signed(&event);
-        self.session.handle(clock::now(), Input::LoginChecked { id, key, is_signed });
     }
 
     fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
@@ -219,7 +235,7 @@ impl ConnReader<'_> {
 }
 
 /// NIP-01.
-fn too_fast() -> Reason {
+pub(super) fn too_fast() -> Reason {
     Reason::new(Prefix::RateLimited, "too much in too short a time; slow down")
 }
 

@@ -25,8 +25,13 @@ impl ConnReader<'_> {
     pub(super) async fn stop(&mut self, unhandled: Vec<u8>) -> Box<StoppedReader> {
         self.conn.outbox.mark_reader_stopped();
         self.app.registry.stop_writers.cancelled().await;
+        // Held requests become messages that are not handled yet.
+        let mut held = Vec::new();
+        for text in self.held.iter().flat_map(|held| held.texts()) {
+            push_masked(&mut held, Opcode::Text, text.as_bytes());
+        }
         Box::new(StoppedReader {
-            unread: [unhandled, self.decoder.unread()].concat(),
+            unread: [held, unhandled, self.decoder.unread()].concat(),
             subscriptions: self.subscriptions.values().cloned().collect(),
             reconciliations: mem::take(&mut self.reconciliations),
         })
@@ -40,12 +45,13 @@ impl ConnReader<'_> {
         let (live, others) = requests.partition(|request| request.position.is_some());
         self.reopen(live).await?;
         self.app.tell_fanout(FanoutIn::Resumed(permits)).await;
-        self.reopen(others).await
+        self.reopen(others).await?;
+        self.apply_logins().await
     }
 
     /// Opens requests again. The client has paid for them before.
     async fn reopen(&mut self, requests: Vec<OpenRequest>) -> Result<(), End> {
-        for OpenRequest { text, position } in requests {
+        for OpenRequest { text, position, answered } in requests {
             self.session.handle(clock::now(), Input::Text(&text));
             while let Some(effect) = self.session.poll() {
                 match effect {
@@ -60,6 +66,7 @@ impl ConnReader<'_> {
                         };
                         // A failed commit may have taken back what was delivered.
                         let stored_seq = Seq(position).min(self.app.newest_at_start);
+                        subscription.withheld.restore(answered, stored_seq);
                         self.app
                             .tell_fanout(FanoutIn::Attach {
                                 subscription,

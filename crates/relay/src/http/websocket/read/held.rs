@@ -1,0 +1,101 @@
+//! Requests that wait for a login instead of being refused for the lack of one.
+//!
+//! Some clients answer the challenge and never repeat their request. When a request leaves here
+//! depends on its filters, the logins and the time, and never on stored events.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+use zeolite_proto::{Blame, ClientMsg, EventParser, Filter, MsgError, SubId, Viewer};
+
+use crate::conn::Conn;
+use crate::limits::{HELD_BYTES_MAX, HELD_REQUESTS_MAX};
+use crate::live::subscription::filter_bytes;
+
+/// Each verb has ids of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Req,
+    Count,
+    NegOpen,
+}
+
+struct HeldRequest {
+    conn: Arc<Conn>,
+    text: String,
+    verb: Verb,
+    sub: SubId,
+    filters: Vec<Filter>,
+    due: Instant,
+    /// Counted by its connection.
+    memory_bytes: usize,
+}
+
+impl Drop for HeldRequest {
+    fn drop(&mut self) {
+        self.conn.subscription_bytes.fetch_sub(self.memory_bytes, Ordering::Relaxed);
+    }
+}
+
+/// In the order of their arrival.
+#[derive(Default)]
+pub(super) struct HeldRequests(Vec<HeldRequest>);
+
+impl HeldRequests {
+    /// False if there is no room, or the message is no request.
+    pub(super) fn push(&mut self, conn: &Arc<Conn>, text: &str, due: Instant) -> bool {
+        let (verb, sub, filters) = match ClientMsg::parse(text, &mut EventParser::new()) {
+            Ok(ClientMsg::Req(sub, filters)) => (Verb::Req, sub, filters),
+            Ok(ClientMsg::Count(sub, filters)) => (Verb::Count, sub, filters),
+            Ok(ClientMsg::NegOpen(sub, filter, _)) => (Verb::NegOpen, sub, vec![filter]),
+            _ => return false,
+        };
+        let memory_bytes =
+            size_of::<HeldRequest>() + text.len() + filters.iter().map(filter_bytes).sum::<usize>();
+        let used_bytes: usize = self.0.iter().map(|held| held.memory_bytes).sum();
+        if self.0.len() >= HELD_REQUESTS_MAX || used_bytes + memory_bytes > HELD_BYTES_MAX {
+            return false;
+        }
+        conn.subscription_bytes.fetch_add(memory_bytes, Ordering::Relaxed);
+        let conn = Arc::clone(conn);
+        self.0.push(HeldRequest { conn, text: text.into(), verb, sub, filters, due, memory_bytes });
+        true
+    }
+
+    /// Drops the request that a message closes or replaces. Even a refused message does so (NIP-01,
+    /// NIP-77), and nothing ends a `COUNT`.
+    pub(super) fn cancel_by(&mut self, text: &str) {
+        let message = ClientMsg::parse(text, &mut EventParser::new());
+        let (verb, sub): (_, &str) = match &message {
+            Ok(ClientMsg::Req(sub, _) | ClientMsg::Close(sub)) => (Verb::Req, sub.as_str()),
+            Ok(
+                ClientMsg::NegOpen(sub, ..) | ClientMsg::NegMsg(sub, _) | ClientMsg::NegClose(sub),
+            ) => (Verb::NegOpen, sub.as_str()),
+            Err(MsgError { blame: Blame::Sub(sub), .. }) => (Verb::Req, sub),
+            Err(MsgError { blame: Blame::Neg(sub), .. }) => (Verb::NegOpen, sub),
+            _ => return,
+        };
+        self.0.retain(|held| held.verb != verb || held.sub.as_str() != sub);
+    }
+
+    /// Takes out the requests that are due, and those that have the logins which they name. A client
+    /// with several keys may close its request at `EOSE`, so one login is not always enough.
+    pub(super) fn take_ready(&mut self, viewer: &Viewer, now: Instant) -> Vec<String> {
+        let is_ready = |held: &mut HeldRequest| {
+            let awaits_login = viewer.is_anonymous()
+                || held.filters.iter().any(|filter| viewer.awaits_login(filter));
+            held.due <= now || !awaits_login
+        };
+        self.0.extract_if(.., is_ready).map(|mut held| std::mem::take(&mut held.text)).collect()
+    }
+
+    /// When the first one is due; `None` if there is none.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.0.first().map(|held| held.due)
+    }
+
+    pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|held| held.text.as_str())
+    }
+}

@@ -1,0 +1,103 @@
+//! A client's logins: what they cost, and what they change for its earlier requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use zeolite_policy::query_cost;
+use zeolite_proto::{Event, RelayMsg, Viewer};
+use zeolite_session::Input;
+
+use super::effects::too_fast;
+use super::{ConnReader, End};
+use crate::conn::clients::Resource;
+use crate::limits::LOGINS_PER_EVENT;
+use crate::query::Job;
+use crate::query::withheld::WithheldJob;
+use crate::system::clock;
+
+impl ConnReader<'_> {
+    /// A login costs what an event costs: its signature takes a tenth of a millisecond of this task.
+    /// Logins with further keys are cheaper, and are delayed instead of refused, since a client does
+    /// not repeat them. `auth.keys_max` bounds their number.
+    pub(super) async fn check_login(&mut self, event: Event) {
+        let (id, key) = (event.view().id(), event.view().pubkey());
+        let login = &self.conn.login;
+        let is_further_key = login.is_further_key(&key);
+        if !is_further_key && !self.limiter().pay_event() {
+            return self.conn.outbox.reply(&RelayMsg::Ok(&id.to_string(), Err(too_fast())));
+        }
+        let is_signed = login.is_signed(&event);
+        if is_further_key
+            && (!is_signed || login.keys().is_multiple_of(LOGINS_PER_EVENT))
+            && let Some(wait) = self.limiter().charge(Resource::Events, 1)
+        {
+            self.pause(wait).await;
+        }
+        self.session.handle(clock::now(), Input::LoginChecked { id, key, is_signed });
+    }
+
+    /// Holds a request that the session has refused for the lack of a login, and sends the challenge.
+    /// False if the refusal is to be sent.
+    pub(super) fn hold(&mut self, text: &str) -> bool {
+        let hold_max = self.conn.login.hold_max();
+        let due = Instant::now() + hold_max;
+        if hold_max.is_zero() || !self.held.get_or_insert_default().push(self.conn, text, due) {
+            return false;
+        }
+        self.limiter().pay_query(1);
+        self.conn.challenge();
+        true
+    }
+
+    pub(super) fn held_until(&self) -> Option<Instant> {
+        self.held.as_ref()?.due()
+    }
+
+    /// To be called after all messages of a read, so that logins which come together act together.
+    pub(super) async fn apply_logins(&mut self) -> Result<(), End> {
+        if self.held.is_none() && self.applied_logins == self.conn.login.keys() {
+            return Ok(());
+        }
+        // Boxed, so that other reads do not hold its place.
+        Box::pin(self.continue_requests()).await
+    }
+
+    async fn continue_requests(&mut self) -> Result<(), End> {
+        let viewer = self.conn.login.viewer();
+        let wait = self.send_withheld(&viewer);
+        let held = self.held.as_mut();
+        let ready = held.map(|held| held.take_ready(&viewer, Instant::now())).unwrap_or_default();
+        self.held.take_if(|held| held.due().is_none());
+        for text in ready {
+            self.release(&text).await?;
+        }
+        if let Some(wait) = wait {
+            self.pause(wait).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a job for each subscription that the new logins are meant for. Each costs what its `REQ`
+    /// cost. Returns how long the client has to wait for that.
+    fn send_withheld(&mut self, viewer: &Viewer) -> Option<Duration> {
+        let keys = viewer.logins().len();
+        let applied = std::mem::replace(&mut self.applied_logins, keys);
+        if applied == keys {
+            return None;
+        }
+        let mut cost = 0;
+        for subscription in self.subscriptions.values().filter(|one| one.is_active()) {
+            let earlier = applied.max(subscription.withheld.wanted_logins());
+            if !subscription.filters.iter().any(|filter| viewer.has_gained(filter, earlier)) {
+                continue;
+            }
+            cost += query_cost(&subscription.filters);
+            if subscription.withheld.ask_for(keys) {
+                let job = WithheldJob::new(Arc::clone(subscription));
+                self.app.scheduler.push(self.conn, Job::Withheld(Box::new(job)));
+            }
+        }
+        self.limiter().charge(Resource::Queries, cost)
+    }
+}

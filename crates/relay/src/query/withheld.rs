@@ -1,0 +1,199 @@
+//! Sends an open subscription the private events that it was refused before a login.
+//!
+//! A private event belongs to the first login that makes it readable. So its `Seq` alone says who
+//! sends it, and no set of sent ids is kept:
+//!
+//! ```text
+//!          ceiling of the REQ's query      place of the login (`conn/login.rs`)
+//!   -------------------+---------------------------+----------------------> Seq
+//!    a scan, with the  |  a walk over the log,     |  the live feed
+//!    filters' limits   |  without limits           |
+//! ```
+//!
+//! Only filters that name a private kind take part. Nothing but events is sent, so a client
+//! learns nothing of those that it may not read.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{EventRef, Filter, Seq, Timestamp, Viewer};
+use zeolite_store::{ReadError, Scan, ScanState};
+
+use super::job::{push_event, send_part};
+use super::{JobStatus, QueryContext};
+use crate::live::subscription::Subscription;
+
+/// What a subscription has of the events before its client's logins.
+pub(crate) struct Withheld(Mutex<State>);
+
+struct State {
+    /// The ceiling of its query; `None` before its `EOSE`.
+    ceiling: Option<Seq>,
+    /// It has the events of this many logins.
+    logins: usize,
+    /// It is to get those of this many. A job is under way while that is more.
+    wanted_logins: usize,
+}
+
+/// [`Withheld`] of a suspended subscription.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Answered {
+    ceiling: u64,
+    logins: usize,
+}
+
+impl Withheld {
+    /// The subscription's own query gives the events of this many logins.
+    pub(crate) fn new(logins: usize) -> Self {
+        Self(Mutex::new(State { ceiling: None, logins, wanted_logins: logins }))
+    }
+
+    /// The number of logins whose events it has or will get.
+    pub(crate) fn wanted_logins(&self) -> usize {
+        self.0.lock().wanted_logins
+    }
+
+    /// Raises that number. True if a [`WithheldJob`] has to be started for it.
+    pub(crate) fn ask_for(&self, logins: usize) -> bool {
+        let mut state = self.0.lock();
+        let has_job = state.wanted_logins > state.logins;
+        state.wanted_logins = logins;
+        !has_job && logins > state.logins
+    }
+
+    pub(super) fn set_ceiling(&self, ceiling: Seq) {
+        self.0.lock().ceiling = Some(ceiling);
+    }
+
+    pub(crate) fn save(&self) -> Option<Answered> {
+        let state = self.0.lock();
+        Some(Answered { ceiling: state.ceiling?.0, logins: state.logins })
+    }
+
+    /// `position` is the `Seq` at which the subscription continues.
+    pub(crate) fn restore(&self, answered: Option<Answered>, position: Seq) {
+        let Some(Answered { ceiling, logins }) = answered else {
+            return self.set_ceiling(position);
+        };
+        let ceiling = Some(Seq(ceiling).min(position));
+        *self.0.lock() = State { ceiling, logins, wanted_logins: logins };
+    }
+
+    /// True if later logins are wanted too.
+    fn finish(&self, logins: usize) -> bool {
+        let mut state = self.0.lock();
+        state.logins = logins;
+        state.wanted_logins = state.wanted_logins.max(logins);
+        state.wanted_logins > logins
+    }
+}
+
+pub(crate) struct WithheldJob {
+    pub(super) subscription: Arc<Subscription>,
+    round: Option<Round>,
+}
+
+/// The work for the logins that there are when it begins.
+struct Round {
+    viewer: Arc<Viewer>,
+    /// The subscription has the events of this many of its logins.
+    earlier: usize,
+    /// `None` when it is done.
+    scan: Option<Scan>,
+    /// The part of the log that is left to walk.
+    after: Seq,
+    through: Seq,
+}
+
+impl WithheldJob {
+    pub(crate) fn new(subscription: Arc<Subscription>) -> Self {
+        Self { subscription, round: None }
+    }
+
+    pub(super) fn slice(
+        &mut self,
+        context: &mut QueryContext,
+        now: Timestamp,
+    ) -> Result<JobStatus, ReadError> {
+        let Self { subscription, round } = self;
+        if !subscription.is_active() {
+            return Ok(JobStatus::Done(None));
+        }
+        if round.is_none() {
+            *round = Round::begin(subscription, context);
+        }
+        // Until `EOSE` this job takes turns with the subscription's query.
+        let Some(current) = round else { return Ok(JobStatus::More) };
+        let is_done = current.slice(subscription, context, now)?;
+        let logins = current.viewer.logins().len();
+        let status = send_part(subscription, &mut context.frames);
+        if !is_done {
+            return Ok(status);
+        }
+        *round = None;
+        Ok(if subscription.withheld.finish(logins) { status } else { JobStatus::Done(None) })
+    }
+}
+
+impl Round {
+    /// `None` before the subscription's `EOSE`.
+    fn begin(subscription: &Subscription, context: &QueryContext) -> Option<Self> {
+        let Answered { ceiling, logins: earlier } = subscription.withheld.save()?;
+        let ceiling = Seq(ceiling);
+        let viewer = subscription.conn.login.viewer();
+        let places = subscription.conn.login.places();
+        let through = places.into_iter().take(viewer.logins().len()).max().unwrap_or(ceiling);
+        let filters: Vec<_> = private_filters(subscription).cloned().collect();
+        let scan = Scan::new(&context.store, &filters, context.options, &viewer).up_to(ceiling);
+        Some(Self { viewer, earlier, scan: Some(scan), after: ceiling, through })
+    }
+
+    /// Adds events to the frames of `context`. True when all are added.
+    fn slice(
+        &mut self,
+        subscription: &Subscription,
+        context: &mut QueryContext,
+        now: Timestamp,
+    ) -> Result<bool, ReadError> {
+        let Self { viewer, earlier, scan, after, through } = self;
+        let QueryContext { store, budget, frames, .. } = context;
+        let slice_bytes = subscription.conn.outbox.slice_bytes();
+        let is_new = |event: EventRef<'_>| {
+            viewer.logins_needed(event, None).is_some_and(|needed| needed > *earlier)
+        };
+        if let Some(stored) = scan {
+            let state = stored.slice(now, *budget, &mut |_, event| {
+                if is_new(event) {
+                    push_event(frames, subscription, event);
+                }
+                frames.len() < slice_bytes
+            })?;
+            if state != ScanState::More {
+                *scan = None;
+            }
+            return Ok(scan.is_none() && after >= through);
+        }
+        let reached = store.read_log(*after, *through, *budget, &mut |seq, event| {
+            if is_new(event)
+                && !event.is_expired(now)
+                && !subscription.conn.login.may_follow(Some(seq), event, None)
+                && private_filters(subscription).any(|filter| filter.matches(event))
+            {
+                push_event(frames, subscription, event);
+            }
+            frames.len() < slice_bytes
+        })?;
+        // The log can end before `through` if a commit has failed.
+        let is_through = reached >= *through || reached == *after;
+        *after = reached;
+        Ok(is_through)
+    }
+}
+
+/// A search finds no private events.
+fn private_filters(subscription: &Subscription) -> impl Iterator<Item = &Filter> {
+    let private_kinds = subscription.conn.login.private_kinds();
+    let filters = subscription.filters.iter();
+    filters.filter(|filter| filter.search.is_none() && private_kinds.are_named_by(filter))
+}
