@@ -7,6 +7,7 @@ mod job;
 pub(crate) mod reconcile;
 mod scheduler;
 mod with_kept;
+pub(crate) mod withheld;
 
 use std::sync::Arc;
 use std::time::Instant;
