@@ -1,0 +1,279 @@
+//! The forms of settings: a reader, its bounds, and the words that tell users what is accepted.
+
+use core::net::{Ipv6Addr, SocketAddr};
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use toml::Value;
+use zeolite_proto::{Kind, PubKey};
+
+use crate::read::{self, ValueError, tidy};
+use crate::secrets::excerpt;
+
+/// Wrong entries of one list that an error names.
+const WRONG_ENTRIES_MAX: usize = 5;
+
+/// Either of them is accepted where a setting has the other.
+const WORDS_FOR_NO_BOUND: [&str; 2] = ["any", "unlimited"];
+
+/// What a value looks like, and how it is read.
+pub struct Form<T> {
+    pub accepts: String,
+    pub is_required: bool,
+    pub read: Box<dyn Fn(&Value) -> Result<T, String>>,
+}
+
+impl<T: 'static> Form<T> {
+    pub fn new(accepts: String, read: impl Fn(&Value) -> Option<T> + 'static) -> Self {
+        let refusal = format!("must be {accepts}");
+        let read = Box::new(move |value: &_| read(value).ok_or_else(|| refusal.clone()));
+        Self { accepts, is_required: false, read }
+    }
+
+    /// The table cannot do without this setting.
+    pub fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// What an error of this form says after "must be ...", with its colon; empty if nothing.
+    fn cause(&self, error: &str) -> String {
+        let cause = error.strip_prefix(&format!("must be {}", self.accepts));
+        cause.map_or_else(|| format!(": {error}"), str::to_owned)
+    }
+}
+
+/// A value as text. Numbers, dates, `true` and `false` may stand in the file with and without quotes.
+pub fn text(value: &Value) -> Option<String> {
+    let text = match value {
+        Value::String(text) => text.trim().to_owned(),
+        Value::Integer(_) | Value::Boolean(_) => value.to_string(),
+        Value::Datetime(date) => date.to_string(),
+        _ => return None,
+    };
+    Some(text).filter(|text| !text.is_empty())
+}
+
+pub fn from_text<T: 'static>(
+    accepts: impl Into<String>,
+    read: impl Fn(&str) -> Option<T> + 'static,
+) -> Form<T> {
+    Form::new(accepts.into(), move |value| read(&text(value)?))
+}
+
+/// As [`from_text`], with a reader that tells the cause of a refusal.
+pub fn from_reader<T: 'static>(
+    accepts: impl Into<String>,
+    read: impl Fn(&str) -> Result<T, ValueError> + 'static,
+) -> Form<T> {
+    let accepts = accepts.into();
+    let refusal = format!("must be {accepts}");
+    let read = Box::new(move |value: &Value| {
+        let text = text(value).ok_or_else(|| refusal.clone())?;
+        read(&text).map_err(|cause| format!("{refusal}: {cause}"))
+    });
+    Form { accepts, is_required: false, read }
+}
+
+pub fn parsed<T: FromStr + 'static>(accepts: impl Into<String>) -> Form<T> {
+    from_text(accepts, |text| text.parse().ok())
+}
+
+/// A text that satisfies a condition.
+pub fn text_if(accepts: &str, is_valid: fn(&str) -> bool) -> Form<String> {
+    from_text(accepts, move |text| {
+        let text = tidy(text);
+        is_valid(text).then(|| text.to_owned())
+    })
+}
+
+pub fn path() -> Form<PathBuf> {
+    parsed("a path, relative to the working directory")
+}
+
+pub fn switch() -> Form<bool> {
+    from_text("true or false", |text| read::switch(text).ok())
+}
+
+pub fn pubkey() -> Form<PubKey> {
+    from_reader("a public key in hex or as npub1...", read::pubkey)
+}
+
+pub fn kind() -> Form<Kind> {
+    from_text("a kind, 0 to 65535", |text| read::kind(text).ok())
+}
+
+/// An address to listen on. `examples` are for the help.
+pub fn socket_address(examples: &str) -> Form<SocketAddr> {
+    from_reader(format!("an IP address and a port, {examples}"), read::socket_address)
+}
+
+pub fn integer<T>(min: T, max: T) -> Form<T>
+where
+    T: Display + FromStr + PartialOrd + 'static,
+{
+    from_reader(format!("an integer from {min} to {max}"), move |text| {
+        let digits = read::integer_digits(text)?;
+        let number = digits.parse().ok().filter(|number| (&min..=&max).contains(&number));
+        number.ok_or_else(|| ValueError::new("it is out of that range"))
+    })
+}
+
+/// A number of things.
+pub fn positive() -> Form<u64> {
+    integer(1, u32::MAX.into())
+}
+
+/// A bound on things a second.
+pub fn bound() -> Form<Option<u64>> {
+    or("any", positive())
+}
+
+/// A number of seconds, or a duration with a unit.
+pub fn seconds<T: TryFrom<u64> + 'static>(min: u64, max: u64) -> Form<T> {
+    duration(Duration::from_secs(1), "s", min, max)
+}
+
+/// A number of milliseconds, or a duration with a unit.
+pub fn milliseconds(min: u64, max: u64) -> Form<u64> {
+    duration(Duration::from_millis(1), "ms", min, max)
+}
+
+fn duration<T: TryFrom<u64> + 'static>(
+    unit: Duration,
+    symbol: &'static str,
+    min: u64,
+    max: u64,
+) -> Form<T> {
+    from_reader(format!("a duration from {min} to {max} {symbol}"), move |text| {
+        within(read::duration(text, unit)?, min, max, symbol)
+    })
+}
+
+/// Seconds that may amount to months, so that `6m` is ambiguous.
+pub fn age() -> Form<u64> {
+    from_reader("seconds, or a duration such as 12h, 30d or 1y", |text| {
+        within(read::age(text)?, 1, u32::MAX.into(), "s")
+    })
+}
+
+/// A number of bytes, as an integer or with a unit, as the bounds are.
+pub fn size(min: &'static str, max: &'static str) -> Form<usize> {
+    size_as(min, max)
+}
+
+/// Bytes of traffic: in a second, or at once.
+pub fn traffic() -> Form<u64> {
+    size_as("1 B", "4 GiB")
+}
+
+fn size_as<T: TryFrom<u64> + 'static>(min: &'static str, max: &'static str) -> Form<T> {
+    from_reader(format!("a size from {min} to {max}"), move |text| {
+        within(read::size(text)?, read::size(min)?, read::size(max)?, "bytes")
+    })
+}
+
+fn within<T: TryFrom<u64>>(number: u64, min: u64, max: u64, unit: &str) -> Result<T, ValueError> {
+    match T::try_from(number) {
+        Ok(value) if (min..=max).contains(&number) => Ok(value),
+        _ if number < min => Err(ValueError::new(format!("{number} {unit} is too little"))),
+        _ => Err(ValueError::new(format!("{number} {unit} is too much"))),
+    }
+}
+
+/// [`read::size`] without the cause of a refusal.
+pub fn parse_bytes(text: &str) -> Option<usize> {
+    read::size(text).ok()?.try_into().ok()
+}
+
+/// One of a few words, each with its value.
+pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> Form<T> {
+    let accepts: Vec<_> = words.iter().map(|(word, _)| format!("\"{word}\"")).collect();
+    from_text(accepts.join(" or "), |text| {
+        let found = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(tidy(text)));
+        found.map(|(_, value)| *value)
+    })
+}
+
+/// A value that need not be set.
+pub fn optional<T: 'static>(form: Form<T>) -> Form<Option<T>> {
+    let read = Box::new(move |value: &_| (form.read)(value).map(Some));
+    Form { accepts: form.accepts, is_required: false, read }
+}
+
+/// A value, or a word for its absence, such as "unlimited".
+pub fn or<T: 'static>(word: &'static str, form: Form<T>) -> Form<Option<T>> {
+    let accepts = format!("{}, or \"{word}\"", form.accepts);
+    let refusal = format!("must be {accepts}");
+    let words =
+        if WORDS_FOR_NO_BOUND.contains(&word) { WORDS_FOR_NO_BOUND.to_vec() } else { vec![word] };
+    let read = Box::new(move |value: &Value| {
+        let text = text(value).ok_or_else(|| refusal.clone())?;
+        if words.iter().any(|word| word.eq_ignore_ascii_case(tidy(&text))) {
+            return Ok(None);
+        }
+        let read = (form.read)(&text.into());
+        read.map(Some).map_err(|error| format!("{refusal}{}", form.cause(&error)))
+    });
+    Form { accepts, is_required: false, read }
+}
+
+/// Several values: an array in the file, or a text in which commas, lines or spaces separate them.
+pub fn list<T: 'static, L: FromIterator<T> + 'static>(form: Form<T>) -> Form<L> {
+    let accepts = format!("a list, each {}", form.accepts);
+    let refusal = format!("must be {accepts}");
+    let read = Box::new(move |value: &Value| {
+        let entries = match value {
+            Value::Array(entries) => entries.clone(),
+            Value::String(text) => split_list(text, &form),
+            single => vec![single.clone()],
+        };
+        let mut values = Vec::new();
+        let mut wrong = Vec::new();
+        for (number, entry) in (1..).zip(&entries) {
+            match (form.read)(entry) {
+                Ok(value) => values.push(value),
+                Err(error) => {
+                    let shown = excerpt(&text(entry).unwrap_or_else(|| entry.to_string()));
+                    wrong.push(format!("entry {number} ({shown}) is wrong{}", form.cause(&error)));
+                }
+            }
+        }
+        if wrong.len() > WRONG_ENTRIES_MAX {
+            let more = wrong.split_off(WRONG_ENTRIES_MAX).len();
+            wrong.push(format!("{more} more are wrong"));
+        }
+        if wrong.is_empty() {
+            Ok(values.into_iter().collect())
+        } else {
+            Err(format!("{refusal}; {}", wrong.join("; ")))
+        }
+    });
+    Form { accepts, is_required: false, read }
+}
+
+/// Spaces and semicolons separate only what cannot be read as one entry, unlike `1000 - 1999`.
+fn split_list<T>(text: &str, form: &Form<T>) -> Vec<Value> {
+    let is_valid = |entry: &str| (form.read)(&entry.into()).is_ok();
+    let mut entries = Vec::new();
+    for part in without_brackets(tidy(text)).split([',', '\n']) {
+        let words = part.split(|c: char| c.is_whitespace() || c == ';');
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        if !is_valid(part) && words.iter().all(|word| is_valid(word)) {
+            entries.extend(words.into_iter().map(Value::from));
+        } else {
+            entries.push(part.into());
+        }
+    }
+    entries
+}
+
+/// A variable or a flag may hold a list as the file writes it.
+fn without_brackets(text: &str) -> &str {
+    let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else {
+        return text;
+    };
+    let is_address = inner.split(']').next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    if is_address { text } else { inner }
+}

@@ -1,0 +1,69 @@
+//! One reader for each kind of value that people type or paste.
+//!
+//! Each accepts every spelling that has one meaning, and refuses what has two. No error repeats a
+//! text that could be a secret. What clients send over a socket is not read here.
+
+mod addresses;
+mod durations;
+mod files;
+mod filters;
+mod keys;
+mod numbers;
+mod times;
+
+pub use addresses::{relay_url, socket_address};
+pub use durations::{age, duration};
+pub use files::text_file;
+pub use filters::filter;
+pub use keys::{event_id, pubkey};
+pub(crate) use numbers::integer_digits;
+pub use numbers::{kind, size};
+pub use times::{date, time};
+
+/// Why a text is refused, and what to write instead.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ValueError(String);
+
+impl ValueError {
+    pub fn new(cause: impl Into<String>) -> Self {
+        Self(cause.into())
+    }
+}
+
+const QUOTES: [(char, char); 8] = [
+    ('"', '"'),
+    ('\'', '\''),
+    ('`', '`'),
+    ('“', '”'),
+    ('„', '“'),
+    ('‘', '’'),
+    ('«', '»'),
+    ('<', '>'),
+];
+
+/// Removes what copying leaves around a value: spaces, invisible marks, and a pair of quotes.
+pub fn tidy(text: &str) -> &str {
+    let text = text.trim_matches(is_blank);
+    let unquoted = QUOTES.iter().find_map(|&(open, close)| {
+        let inner = text.strip_prefix(open)?.strip_suffix(close)?;
+        // `"a", "b"` is two values.
+        (!inner.contains(close)).then_some(inner)
+    });
+    unquoted.map_or(text, |inner| inner.trim_matches(is_blank))
+}
+
+/// Spaces, also those without width, marks of direction, and the byte order mark.
+fn is_blank(c: char) -> bool {
+    c.is_whitespace()
+        || matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
+        || matches!(c, '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+pub fn switch(text: &str) -> Result<bool, ValueError> {
+    match &*tidy(text).to_ascii_lowercase() {
+        "true" | "yes" | "y" | "on" | "1" | "enable" | "enabled" => Ok(true),
+        "false" | "no" | "n" | "off" | "0" | "disable" | "disabled" => Ok(false),
+        _ => Err(ValueError::new("write true or false")),
+    }
+}

@@ -1,0 +1,141 @@
+//! Filters as people write them. The values are rewritten as a client would send them, and then the
+//! strict parser of the protocol decides.
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::Value;
+use zeolite_proto::{Filter, PubKey, Timestamp, decode_bech32};
+
+use super::keys::{Entity, entity};
+use super::{ValueError, date, event_id, kind, pubkey, tidy, time};
+use crate::secrets::{SECRET_KEY, excerpt, has_secret, hide_possible_secrets, hide_secrets};
+
+/// Reads one filter. Keys, ids and times may have every spelling that their readers take, and one
+/// value may stand for a list. Ages count back from `now`, and are refused without it.
+pub fn filter(text: &str, now: Option<Timestamp>) -> Result<Filter, ValueError> {
+    let mut members = Vec::new();
+    for (name, value) in read_members(tidy(text))? {
+        let value = read_member(&name, value, now)
+            .map_err(|cause| ValueError::new(format!("{}: {cause}", excerpt(&name))))?;
+        members.push(format!("{}:{value}", Value::from(hide_secrets(&name))));
+    }
+    Filter::from_json(&format!("{{{}}}", members.join(",")))
+        .map_err(|error| ValueError::new(hide_possible_secrets(&error.to_string())))
+}
+
+fn read_members(text: &str) -> Result<Vec<(String, Value)>, ValueError> {
+    if text.starts_with('[') {
+        return Err(ValueError::new("it is a list; give each filter by itself"));
+    }
+    // Chat programs curl quotes, and Python prints single ones.
+    let straightened =
+        || text.replace(['“', '”', '„', '‘', '’', '\''], "\"").replace('\u{a0}', " ");
+    let error = match serde_json::from_str(text) {
+        Ok(Members(members)) => return Ok(members),
+        Err(error) => error,
+    };
+    if !text.contains('"')
+        && let Ok(Members(members)) = serde_json::from_str(&straightened())
+    {
+        return Ok(members);
+    }
+    Err(ValueError::new(if !text.starts_with('{') {
+        r#"a filter is a JSON object, such as {"kinds":[1]} or {"authors":["npub1..."]}"#.to_owned()
+    } else if text.contains('"') {
+        format!("it is not JSON: {error}")
+    } else {
+        r#"its quotes are missing; in a shell, put single ones around it: '{"kinds":[1]}'"#
+            .to_owned()
+    }))
+}
+
+fn read_member(name: &str, value: Value, now: Option<Timestamp>) -> Result<Value, ValueError> {
+    let read_entry: fn(&str) -> Result<Value, ValueError> = match name.as_bytes() {
+        b"since" | b"until" => return read_time(value, now),
+        b"limit" => {
+            let number = value.as_str().and_then(|text| tidy(text).parse::<u64>().ok());
+            return Ok(number.map_or(value, Value::from));
+        }
+        b"kinds" => |text| Ok(kind(text)?.0.into()),
+        b"ids" | [b'#' | b'&', b'e'] => |text| Ok(event_id(text)?.to_string().into()),
+        b"authors" | [b'#' | b'&', b'p'] => |text| Ok(pubkey(text)?.to_string().into()),
+        [b'#' | b'&', b'a' | b'A' | b'E' | b'P' | b'q'] => read_reference,
+        [b'#' | b'&', _] => read_tag_value,
+        _ => return Ok(value),
+    };
+    let entries = match value {
+        Value::Array(entries) => entries,
+        single => vec![single],
+    };
+    let read = (1..).zip(entries).map(|(number, entry): (usize, _)| match &entry {
+        Value::String(text) => read_entry(text).map_err(|cause| {
+            ValueError::new(format!("entry {number} ({}) is wrong: {cause}", excerpt(text)))
+        }),
+        _ => Ok(entry),
+    });
+    read.collect()
+}
+
+fn read_time(value: Value, now: Option<Timestamp>) -> Result<Value, ValueError> {
+    let text = match &value {
+        Value::String(text) => text.clone(),
+        Value::Number(number) if number.as_f64().is_some_and(|it| it >= 0.0) => number.to_string(),
+        _ => return Ok(value),
+    };
+    let read = match now {
+        Some(now) => time(&text, now),
+        None if date(&text).is_err() && time(&text, Timestamp(0)).is_ok() => {
+            Err(ValueError::new("an age cannot stand here; give it as since or until beside it"))
+        }
+        None => date(&text),
+    };
+    Ok(read?.0.into())
+}
+
+/// The value of a tag that usually names an event or a person, and may hold any other text.
+fn read_reference(text: &str) -> Result<Value, ValueError> {
+    // The identifier of an address may be a link with a code.
+    if text.contains('/') && text.starts_with(|c: char| c.is_ascii_digit()) {
+        return read_tag_value(text);
+    }
+    Ok(match entity(text) {
+        Ok(Entity::Hex(bytes)) => PubKey(bytes).to_string().into(),
+        Ok(Entity::Key(key)) => key.to_string().into(),
+        Ok(Entity::Event(id)) => id.to_string().into(),
+        Ok(Entity::Address(address)) => address.into(),
+        Err(_) => return read_tag_value(text),
+    })
+}
+
+fn read_tag_value(text: &str) -> Result<Value, ValueError> {
+    if has_secret(text) {
+        return Err(ValueError::new(SECRET_KEY));
+    }
+    Ok(decode_bech32("npub", text).map_or_else(|| text.into(), |it| PubKey(it).to_string().into()))
+}
+
+/// The members of an object as they are written. A map would drop the first of two with one name,
+/// and with it a condition.
+struct Members(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a filter object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,118 @@
+//! Keys, ids and addresses of events as clients show them (NIP-19, NIP-21).
+
+use bech32::Bech32;
+use bech32::primitives::decode::CheckedHrpstring;
+use zeolite_proto::{EventId, PubKey, decode_bech32, decode_bech32_tlv};
+
+use super::{ValueError, tidy};
+use crate::secrets::{SECRET_KEY, has_secret};
+
+const PREFIXES: [&str; 5] = ["npub", "nprofile", "note", "nevent", "naddr"];
+
+/// What may stand before a code that is not part of a link.
+const SCHEMES: [&str; 6] = ["", "@", "nostr:", "nostr://", "web+nostr:", "web+nostr://"];
+
+/// Types of the entries of an `naddr`.
+const IDENTIFIER: u8 = 0;
+const AUTHOR: u8 = 2;
+const KIND: u8 = 3;
+
+pub(super) enum Entity {
+    /// A key or an id.
+    Hex([u8; 32]),
+    Key(PubKey),
+    Event(EventId),
+    /// As in an `a` tag: `kind:author:identifier`.
+    Address(String),
+}
+
+/// Hex in either case, `npub` or `nprofile`, also behind `nostr:` or in a link.
+pub fn pubkey(text: &str) -> Result<PubKey, ValueError> {
+    match entity(text)? {
+        Entity::Hex(key) => Ok(PubKey(key)),
+        Entity::Key(key) => Ok(key),
+        Entity::Event(_) | Entity::Address(_) => {
+            Err(ValueError::new("it names an event, not a person; copy the author's npub"))
+        }
+    }
+}
+
+/// Hex in either case, `note` or `nevent`, also behind `nostr:` or in a link.
+pub fn event_id(text: &str) -> Result<EventId, ValueError> {
+    match entity(text)? {
+        Entity::Hex(id) => Ok(EventId(id)),
+        Entity::Event(id) => Ok(id),
+        Entity::Key(_) => Err(ValueError::new(
+            "it names a person, not an event; copy the event's id, note or nevent",
+        )),
+        Entity::Address(_) => Err(ValueError::new(
+            "an naddr names whichever version of an event is the newest, and holds no id; copy \
+             the event's id or nevent",
+        )),
+    }
+}
+
+pub(super) fn entity(text: &str) -> Result<Entity, ValueError> {
+    if has_secret(text) {
+        return Err(ValueError::new(SECRET_KEY));
+    }
+    let text = tidy(tidy(text).trim_end_matches([',', ';'])).to_ascii_lowercase();
+    let digits = text.strip_prefix("0x").unwrap_or(&text);
+    if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        let wrong_length = format!("it has {} hex digits instead of 64", digits.len());
+        let key = PubKey::from_hex(digits).map_err(|_| ValueError::new(wrong_length))?;
+        return Ok(Entity::Hex(key.0));
+    }
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut codes: Vec<_> = words.filter_map(|word| Some((prefix_of(word)?, word))).collect();
+    codes.dedup();
+    let cause = match codes[..] {
+        [(prefix, code)] => {
+            let is_link = text.contains('/') && !text.contains(char::is_whitespace);
+            let is_alone = text.strip_suffix(code).is_some_and(|it| SCHEMES.contains(&it));
+            match decode(prefix, code) {
+                Some(entity) if is_link || is_alone => return Ok(entity),
+                Some(_) => "other text stands beside the code; remove it",
+                None => "its checksum is wrong, so it is mistyped or cut short; copy it again",
+            }
+        }
+        [] if text.contains('/') => "the link holds no npub, nprofile, note or nevent; copy one",
+        [] if text.contains('@') => "names (NIP-05) are not looked up; copy the npub",
+        [] => "it is neither 64 hex digits nor an npub, nprofile, note or nevent",
+        _ => "it holds several keys or ids; give them one by one",
+    };
+    Err(ValueError::new(cause))
+}
+
+fn prefix_of(word: &str) -> Option<&str> {
+    word.split_once('1').map(|(prefix, _)| prefix).filter(|prefix| PREFIXES.contains(prefix))
+}
+
+fn decode(prefix: &str, code: &str) -> Option<Entity> {
+    Some(match prefix {
+        "npub" => Entity::Key(PubKey(decode_bech32(prefix, code)?)),
+        "nprofile" => Entity::Key(PubKey(decode_bech32_tlv(prefix, code)?)),
+        "note" => Entity::Event(EventId(decode_bech32(prefix, code)?)),
+        "nevent" => Entity::Event(EventId(decode_bech32_tlv(prefix, code)?)),
+        _ => Entity::Address(decode_address(code)?),
+    })
+}
+
+fn decode_address(code: &str) -> Option<String> {
+    let entries: Vec<u8> = CheckedHrpstring::new::<Bech32>(code).ok()?.byte_iter().collect();
+    let kind = u32::from_be_bytes(find_entry(&entries, KIND)?.try_into().ok()?);
+    let author = PubKey(find_entry(&entries, AUTHOR)?.try_into().ok()?);
+    let identifier = str::from_utf8(find_entry(&entries, IDENTIFIER)?).ok()?;
+    Some(format!("{kind}:{author}:{identifier}"))
+}
+
+fn find_entry(mut entries: &[u8], wanted: u8) -> Option<&[u8]> {
+    loop {
+        let ([entry_type, length], rest) = entries.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(usize::from(*length))?;
+        if *entry_type == wanted {
+            return Some(value);
+        }
+        entries = rest;
+    }
+}

@@ -1,0 +1,125 @@
+//! Points in time, for `since` and `until`.
+
+use std::ops::Range;
+
+use jiff::civil::{Date, Time};
+use jiff::fmt::rfc2822;
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
+use zeolite_proto::Timestamp;
+
+use super::numbers::{integer_digits, is_digits, split_unit, too_large};
+use super::{ValueError, age, tidy};
+
+/// The years 2000 to 2099. A thousand times these numbers is no time that anybody means.
+const THIS_CENTURY: Range<u64> = 946_684_800..4_102_444_800;
+
+/// As seconds, these numbers are 34 minutes into 1970.
+const YEARS: Range<u64> = 2_009..2_100;
+
+const FINER_UNITS: [(&str, u64); 3] =
+    [("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
+
+/// A [`date`], or an [`age`] before `now`: `30d`, `2 weeks ago`.
+pub fn time(text: &str, now: Timestamp) -> Result<Timestamp, ValueError> {
+    let text = tidy(text);
+    let without_ago = text.strip_suffix(" ago").unwrap_or(text);
+    let (number, unit) = split_unit(without_ago);
+    let has_year = unit.split(|c: char| !c.is_ascii_digit()).any(|digits| digits.len() == 4);
+    let as_date = date(text);
+    let is_age = !number.is_empty() && !unit.is_empty() && !number.contains(['-', '/']);
+    if as_date.is_ok() || has_year || !is_age {
+        return as_date;
+    }
+    let seconds = age(without_ago)?;
+    if THIS_CENTURY.contains(&seconds) && matches!(unit, "s" | "ms") {
+        return Err(ValueError::new(format!(
+            "with a unit it is an age; for a date write {seconds}"
+        )));
+    }
+    Ok(now.saturating_sub(seconds))
+}
+
+/// Seconds since 1970, or a date such as `2026-01-01` or `2026-01-01 12:30 +01:00`. Without an
+/// offset it is UTC, and without a time the start of the day.
+pub fn date(text: &str) -> Result<Timestamp, ValueError> {
+    let text = tidy(text);
+    let number = text.strip_prefix('@').unwrap_or(text);
+    let is_number = number.chars().all(|c| c.is_ascii_digit() || "+_.,".contains(c));
+    if is_number && !number.is_empty() && number.matches('.').count() != 2 {
+        let seconds = integer_digits(number)?.parse().map_err(|_| too_large())?;
+        return unix_time(seconds);
+    }
+    let Some(seconds) = calendar_seconds(text) else {
+        let first = text.split(['/', '.', '-']).next().unwrap_or_default();
+        return Err(ValueError::new(if is_digits(first) && first.len() <= 2 {
+            "the order of day and month is not certain; write the year first, as in 2026-01-31"
+        } else {
+            "it is not a date; write seconds since 1970, 2026-01-31 or 2026-01-31T12:00:00Z"
+        }));
+    };
+    seconds.try_into().map(Timestamp).map_err(|_| ValueError::new("the date is before 1970"))
+}
+
+/// Refuses numbers that were meant as something else than seconds.
+fn unix_time(number: u64) -> Result<Timestamp, ValueError> {
+    let finer = FINER_UNITS.iter().find(|(_, factor)| THIS_CENTURY.contains(&(number / factor)));
+    if let Some((unit, factor)) = finer
+        && !stands_for_no_end(number)
+    {
+        let seconds = number / factor;
+        return Err(ValueError::new(format!(
+            "these are {unit}, and Nostr counts seconds; write {seconds}"
+        )));
+    }
+    if YEARS.contains(&number) {
+        return Err(ValueError::new(format!("it looks like a year; write {number}-01-01")));
+    }
+    // 20260131, or 20260131120000.
+    for day in [number, number / 1_000_000] {
+        if YEARS.contains(&(day / 10_000))
+            && let Ok(date) = day.to_string().parse::<Date>()
+            && !stands_for_no_end(number)
+        {
+            return Err(ValueError::new(format!("it looks like a date; write {date}")));
+        }
+    }
+    Ok(Timestamp(number))
+}
+
+/// Whether it is a power of two or ten, or one less.
+fn stands_for_no_end(number: u64) -> bool {
+    let is_round = |it: u64| it.is_power_of_two() || 10_u64.pow(it.max(1).ilog10()) == it;
+    is_round(number) || is_round(number.saturating_add(1))
+}
+
+fn calendar_seconds(text: &str) -> Option<i64> {
+    if let Ok(zoned) = rfc2822::parse(text) {
+        return Some(zoned.timestamp().as_second());
+    }
+    let with_month_name = ["%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y"]
+        .iter()
+        .find_map(|format| Date::strptime(format, text.replace(',', "")).ok())
+        .filter(|date| date.year() >= 100);
+    let iso = with_month_name.map_or_else(|| to_iso(text), |date| Some(date.to_string()))?;
+    let pieces = Pieces::parse(&iso).ok()?;
+    let offset = match pieces.to_numeric_offset() {
+        Some(offset) => offset,
+        // There is no database of time zones here.
+        None if pieces.time_zone_annotation().is_some() => return None,
+        None => Offset::UTC,
+    };
+    let time = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
+    Some(offset.to_timestamp(time).ok()?.as_second())
+}
+
+/// Rewrites `2026/1/31 12:00 UTC` and its like as ISO 8601.
+fn to_iso(text: &str) -> Option<String> {
+    let text = text.strip_suffix("UTC").or(text.strip_suffix("GMT")).unwrap_or(text).trim_end();
+    let (day, clock) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
+    let [year, month, day] = day.split(['-', '/', '.']).collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let day = format!("{year}-{month:0>2}-{day:0>2}");
+    Some(if clock.is_empty() { day } else { format!("{day}T{}", clock.replace(' ', "")) })
+}

@@ -1,0 +1,356 @@
+//! Each reader gives every spelling of a value the same result, and refuses what is ambiguous.
+
+#![allow(missing_docs, reason = "a test crate has no callers")]
+
+use std::fmt::Debug;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use bech32::{Bech32, Hrp};
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use serde_json::json;
+use zeolite_proto::{EventId, Filter, PubKey, Timestamp};
+use zeolite_settings::read::{self, ValueError};
+use zeolite_settings::secrets::{hide_possible_secrets, hide_secrets};
+use zeolite_settings::{integer, list, pubkey};
+use zeolite_testkit::{TestRng, run_seeds};
+
+const RUNS: u64 = 300;
+const SECOND: Duration = Duration::from_secs(1);
+const NOW: Timestamp = Timestamp(1_800_000_000);
+
+fn pick<T: Clone>(rng: &mut TestRng, choices: &[T]) -> T {
+    choices.choose(rng).expect("there are choices").clone()
+}
+
+/// With what copying leaves around it.
+fn pasted(rng: &mut TestRng, text: &str) -> String {
+    let frames = [("", ""), (" ", "\r\n"), ("\"", "\""), ("“", "” "), ("\u{feff}", "\u{200b}")];
+    let (before, after) = pick(rng, &frames);
+    format!("{before}{text}{after}")
+}
+
+fn encode(prefix: &str, bytes: &[u8]) -> String {
+    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), bytes).expect("it is short")
+}
+
+fn encode_entries(prefix: &str, entries: &[(u8, &[u8])]) -> String {
+    let entry = |(kind, value): &(u8, &[u8])| [&[*kind, value.len() as u8], *value].concat();
+    encode(prefix, &entries.iter().flat_map(entry).collect::<Vec<_>>())
+}
+
+#[track_caller]
+fn check_refused<T: Debug>(read: impl Fn(&str) -> Result<T, ValueError>, cases: &[(&str, &str)]) {
+    for (text, words) in cases {
+        let error = read(text).expect_err(text).to_string();
+        assert!(error.contains(words), "{text}: {error}");
+    }
+}
+
+#[test]
+fn sizes_are_exact() {
+    let units: [(&str, u64); 7] = [
+        ("kB", 1_000),
+        ("M", 1_000_000),
+        ("GB", 1_000_000_000),
+        ("gigabytes", 1_000_000_000),
+        ("KiB", 1 << 10),
+        ("Gi", 1 << 30),
+        ("TIB", 1 << 40),
+    ];
+    run_seeds("sizes_are_exact", RUNS, |rng| {
+        let tenths = rng.random_range(0..100_000_u64);
+        let (unit, factor) = pick(rng, &units);
+        let point = pick(rng, &['.', ',']);
+        let space = pick(rng, &["", " ", "\u{a0}"]);
+        let text = pasted(rng, &format!("{}{point}{}{space}{unit}", tenths / 10, tenths % 10));
+        assert_eq!(read::size(&text), Ok(tenths * factor / 10), "{text}");
+    });
+    check_refused(
+        read::size,
+        &[
+            ("1.000", "write 1000"),
+            ("1,500 GB", "write 1500 or 1.5000"),
+            ("1.5", "add a unit"),
+            ("10 Mbit", "unit is unknown"),
+            ("-1", "negative"),
+            ("99999 EB", "too many digits"),
+        ],
+    );
+}
+
+#[test]
+fn integers_may_have_separators_of_thousands() {
+    let form = integer(0, u64::MAX);
+    run_seeds("integers_may_have_separators_of_thousands", RUNS, |rng| {
+        let number = rng.random_range(1_000_000..1_000_000_000_u64);
+        let groups = [number / 1_000_000, number / 1_000 % 1_000, number % 1_000];
+        let mark = pick(rng, &["", "_", ",", ".", " ", "'"]);
+        let text = format!("{}{mark}{:03}{mark}{:03}", groups[0], groups[1], groups[2]);
+        assert_eq!((form.read)(&text.into()), Ok(number));
+    });
+    for text in ["1,000", "1.5", "1 2", "1,2,3", "1.000,000.0", "."] {
+        assert!((form.read)(&text.into()).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn durations_add_up() {
+    let units: [(&[&str], u64); 6] = [
+        (&["y", " years"], 365 * 86_400),
+        (&["mo", " Months"], 30 * 86_400),
+        (&["w", " weeks"], 7 * 86_400),
+        (&["d", "D", " days"], 86_400),
+        (&["h", " hrs"], 3_600),
+        (&["m", "min", " minutes"], 60),
+    ];
+    run_seeds("durations_add_up", RUNS, |rng| {
+        let mut parts = Vec::new();
+        let mut seconds = 0;
+        for (names, factor) in &units[rng.random_range(0..units.len())..] {
+            let number = rng.random_range(1..100_u64);
+            parts.push(format!("{number}{}", pick(rng, names)));
+            seconds += number * factor;
+        }
+        let text = parts.join(pick(rng, &["", " ", ", "]));
+        assert_eq!(read::duration(&pasted(rng, &text), SECOND), Ok(seconds), "{text}");
+    });
+    for (text, seconds) in [("90", 90), ("1.5d", 129_600), ("PT5M", 300), ("01:30:00", 5_400)] {
+        assert_eq!(read::duration(text, SECOND), Ok(seconds), "{text}");
+    }
+    assert_eq!(read::duration("1.5s", Duration::from_millis(1)), Ok(1_500));
+    check_refused(
+        read::age,
+        &[
+            ("6m", "write 6min or 6mo"),
+            ("6M", "write 6min or 6mo"),
+            ("1500ms", "multiple of 1s"),
+            ("3 fortnights", "one of the units"),
+            ("-5d", "negative"),
+        ],
+    );
+}
+
+#[test]
+fn dates_name_their_second() {
+    run_seeds("dates_name_their_second", RUNS, |rng| {
+        let seconds = rng.random_range(1_600_000_000..4_000_000_000_i64);
+        let time = jiff::Timestamp::from_second(seconds).unwrap();
+        let (format, shift_s, rounding_s) = pick(
+            rng,
+            &[
+                ("%s", 0, 1),
+                ("%Y-%m-%dT%H:%M:%SZ", 0, 1),
+                ("%Y-%m-%dT%H:%M:%S.000Z", 0, 1),
+                ("%Y-%m-%d %H:%M:%S +0100", -3_600, 1),
+                ("%Y-%m-%d %H:%M UTC", 0, 60),
+                ("%a, %d %b %Y %H:%M:%S GMT", 0, 1),
+                ("%Y-%m-%d", 0, 86_400),
+                ("%Y/%-m/%-d", 0, 86_400),
+                ("%Y.%m.%d", 0, 86_400),
+                ("%B %-d, %Y", 0, 86_400),
+                ("%-d %b %Y", 0, 86_400),
+            ],
+        );
+        let text = pasted(rng, &time.strftime(format).to_string());
+        let expected = seconds / rounding_s * rounding_s + shift_s;
+        assert_eq!(read::time(&text, NOW), Ok(Timestamp(expected as u64)), "{text}");
+    });
+    assert_eq!(read::time("2 days ago", NOW), Ok(NOW.saturating_sub(172_800)));
+    check_refused(
+        |text| read::time(text, NOW),
+        &[
+            ("01/02/2026", "year first"),
+            ("1.2.26", "year first"),
+            ("2026-02-30", "not a date"),
+            ("2026-01-01T00:00[Europe/Paris]", "not a date"),
+            ("1969-12-31", "before 1970"),
+            ("2026", "write 2026-01-01"),
+            ("20260131", "write 2026-01-31"),
+            ("1700000000s", "write 1700000000"),
+        ],
+    );
+}
+
+#[test]
+fn times_in_finer_units_are_refused_and_no_end_is_not() {
+    run_seeds("times_in_finer_units_are_refused_and_no_end_is_not", RUNS, |rng| {
+        let seconds = rng.random_range(1_500_000_000..2_100_000_000_u64);
+        let factor = pick(rng, &[1_000, 1_000_000, 1_000_000_000]);
+        let number = seconds * factor + rng.random_range(0..factor);
+        let filter = json!({ pick(rng, &["since", "until"]): number }).to_string();
+        check_refused(|text| read::filter(text, None), &[(&filter, &format!("write {seconds}"))]);
+    });
+    for number in [999_999_999_999, 9_999_999_999_999, (1 << 40) - 1, (1 << 53) - 1, u64::MAX] {
+        assert_eq!(read::date(&number.to_string()), Ok(Timestamp(number)));
+    }
+}
+
+#[test]
+fn keys_and_ids_are_read_as_clients_show_them_and_never_confused() {
+    run_seeds("keys_and_ids_are_read_as_clients_show_them_and_never_confused", RUNS, |rng| {
+        let bytes: [u8; 32] = rng.random();
+        let entries: [(u8, &[u8]); 3] = [(1, b"wss://a.example"), (0, &bytes), (2, &[7; 32])];
+        let frame = pick(rng, &["*", "nostr:*", "@*", "https://njump.me/*", "a.example/#/p/*?x=1"]);
+        let mut show = |plain, with_relays| {
+            let code = pick(rng, &[encode(plain, &bytes), encode_entries(with_relays, &entries)]);
+            let text = pasted(rng, &frame.replace('*', &code));
+            if rng.random() { text.to_uppercase() } else { text }
+        };
+        let key = show("npub", "nprofile");
+        let id = show("note", "nevent");
+        assert_eq!(read::pubkey(&key), Ok(PubKey(bytes)), "{key}");
+        assert_eq!(read::event_id(&id), Ok(EventId(bytes)), "{id}");
+        check_refused(read::pubkey, &[(&id, "names an event")]);
+        check_refused(read::event_id, &[(&key, "names a person")]);
+        let hex = pasted(rng, &PubKey(bytes).to_string().to_uppercase());
+        assert_eq!(read::pubkey(&hex), Ok(PubKey(bytes)));
+        let npub = encode("npub", &bytes);
+        let two = format!("{npub} {}", encode("npub", &[7; 32]));
+        let cut = &npub[..rng.random_range(6..npub.len())];
+        check_refused(read::pubkey, &[(cut, "checksum"), (&two, "several"), ("a@b.c", "NIP-05")]);
+    });
+}
+
+#[test]
+fn filters_equal_what_a_client_sends() {
+    run_seeds("filters_equal_what_a_client_sends", RUNS, |rng| {
+        let key = PubKey(rng.random());
+        let id = EventId(rng.random());
+        let kind = 30_023_u32.to_be_bytes();
+        let naddr = encode_entries("naddr", &[(0, b"My-Post"), (2, &key.0), (3, &kind)]);
+        let note = encode("note", &id.0);
+        let typed = json!({
+            "authors": pasted(rng, &key.to_npub()), "#e": [note], "#q": [note], "#a": [naddr],
+            "#t": [note], "kinds": ["1", 7], "since": "2026-01-01", "until": "1h", "limit": "5",
+        });
+        let sent = json!({
+            "authors": [key], "#e": [id], "#q": [id], "#a": [format!("30023:{key}:My-Post")],
+            "#t": [note], "kinds": [1, 7], "since": 1_767_225_600, "until": NOW.0 - 3_600, "limit": 5,
+        });
+        let expected = Filter::from_json(&sent.to_string()).unwrap();
+        for text in [typed.to_string(), format!("'{typed}'"), sent.to_string().replace('"', "'")] {
+            assert_eq!(read::filter(&text, Some(NOW)).as_ref(), Ok(&expected), "{text}");
+        }
+        check_refused(
+            |text| read::filter(text, None),
+            &[
+                (&json!({ "ids": [id, key.to_npub()] }).to_string(), "ids: entry 2 (npub1"),
+                (&json!({ "ids": [naddr] }).to_string(), "holds no id"),
+                (r#"{"until":5,"until":9}"#, "twice"),
+                (r#"{"until":null}"#, "null"),
+                (r#"{"since":"30d"}"#, "an age cannot stand here"),
+                ("{kinds:[1]}", "quotes are missing"),
+            ],
+        );
+    });
+}
+
+#[test]
+fn addresses_get_the_host_and_scheme_that_are_meant() {
+    run_seeds("addresses_get_the_host_and_scheme_that_are_meant", RUNS, |rng| {
+        let port = rng.random_range(1_024..=u16::MAX);
+        let hosts = [
+            ("LocalHost:", "127.0.0.1"),
+            ("", "127.0.0.1"),
+            (":", "0.0.0.0"),
+            ("*:", "0.0.0.0"),
+            ("ws://[::1]:", "::1"),
+        ];
+        let (host, ip) = pick(rng, &hosts);
+        let expected = SocketAddr::new(ip.parse::<IpAddr>().unwrap(), port);
+        assert_eq!(read::socket_address(&pasted(rng, &format!("{host}{port}"))), Ok(expected));
+        let host = pick(rng, &["localhost", "10.0.0.7", "[::1]", "relay", "abc.onion"]);
+        let url = read::relay_url(&pasted(rng, &format!("{host}:{port}/a")));
+        assert_eq!(url, Ok(format!("ws://{host}:{port}/a")));
+        check_refused(read::relay_url, &[(&format!("a.example:{port}"), "whether to use TLS")]);
+    });
+    assert_eq!(read::relay_url("a.example/b").as_deref(), Ok("wss://a.example/b"));
+    assert_eq!(read::relay_url(":7447").as_deref(), Ok("ws://127.0.0.1:7447"));
+    check_refused(
+        read::relay_url,
+        &[("wss://wss://a.b", "once"), ("wss//a.b", "once"), ("ftp://a.b", "write wss://")],
+    );
+    check_refused(read::socket_address, &[("a.example:1", "not looked up"), (":70000", "65535")]);
+}
+
+#[test]
+fn switches_take_the_usual_words() {
+    run_seeds("switches_take_the_usual_words", RUNS, |rng| {
+        let (on, off) = pick(rng, &[("True", "FALSE"), ("yes", "No"), ("ON", "off"), ("1", "0")]);
+        assert_eq!(read::switch(&pasted(rng, on)), Ok(true));
+        assert_eq!(read::switch(&pasted(rng, off)), Ok(false));
+    });
+    check_refused(read::switch, &[("2", "true or false"), ("", "true or false")]);
+}
+
+#[test]
+fn files_are_read_as_editors_save_them() {
+    run_seeds("files_are_read_as_editors_save_them", RUNS, |rng| {
+        let rest: String = (0..20).map(|_| pick(rng, &['a', '\n', 'é', '語', '🦀'])).collect();
+        let clean = format!("#{rest}");
+        let mark = pick(rng, &["", "\u{feff}"]);
+        let saved = format!("{mark}{}", clean.replace('\n', pick(rng, &["\n", "\r\n", "\r"])));
+        let little = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [saved.into_bytes(), little, big] {
+            assert_eq!(read::text_file(&bytes).as_ref(), Ok(&clean));
+        }
+    });
+    let error = read::text_file(b"a\ncaf\xe9").unwrap_err();
+    assert_eq!(error.to_string(), "line 2 is not UTF-8; save the file as UTF-8");
+}
+
+#[test]
+fn no_text_makes_a_reader_panic_or_repeat_a_secret() {
+    let pieces = [
+        "1",
+        "000",
+        ".",
+        ",",
+        "-",
+        ":",
+        "/",
+        " ",
+        "m",
+        "M",
+        "d",
+        "é",
+        "\"",
+        "[",
+        "]",
+        "@",
+        "npub1",
+        "://",
+        "{\"until\":\"",
+        "{\"#t\":[\"",
+        "\"}",
+        "\"]}",
+        "99999999999999999999",
+        "T",
+    ];
+    let keys = list::<_, Vec<_>>(pubkey());
+    run_seeds("no_text_makes_a_reader_panic_or_repeat_a_secret", 2_000, |rng| {
+        let secret = encode(pick(rng, &["nsec", "ncryptsec"]), &rng.random::<[u8; 32]>());
+        let mut parts: Vec<&str> =
+            (0..rng.random_range(1..7)).map(|_| pick(rng, &pieces)).collect();
+        if rng.random() {
+            parts.insert(rng.random_range(0..=parts.len()), &secret);
+        }
+        let text = parts.concat();
+        let errors = [
+            read::size(&text).err(),
+            read::age(&text).err(),
+            read::time(&text, NOW).err(),
+            read::pubkey(&text).err(),
+            read::relay_url(&text).err(),
+            read::socket_address(&text).err(),
+            read::filter(&text, Some(NOW)).err(),
+        ];
+        let in_list = (keys.read)(&text.as_str().into()).err();
+        let hidden = [hide_secrets(&text).into_owned(), hide_possible_secrets(&text)];
+        let shown = format!("{errors:?} {in_list:?} {hidden:?}");
+        assert!(!shown.contains(&secret[10..20]), "{text}: {shown}");
+    });
+}
