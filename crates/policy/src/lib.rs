@@ -26,7 +26,7 @@ mod rules;
 pub use decisions::Decision;
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
-pub use management::{FollowUp, METHODS, Method, manage};
+pub use management::{FollowUp, METHODS, Method, encode_params, manage};
 pub use members::Follows;
 pub use moderation::Moderation;
 pub use network::Network;

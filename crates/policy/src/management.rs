@@ -3,6 +3,8 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeolite_proto::{EventId, PubKey};
+use zeolite_settings::read::{self, ValueError};
+use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
 use crate::decisions::Decision;
 use crate::limits::REASON_BYTES_MAX;
@@ -133,6 +135,26 @@ pub fn manage(state: &mut Moderation, body: &[u8]) -> Result<FollowUp, String> {
     MethodCall::parse(body)?.run(state)
 }
 
+/// The parameters that a person typed, as every relay takes them: kinds as numbers, keys and ids in
+/// hex. Fails if one is wrong, so that a secret key is sent nowhere.
+pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, String> {
+    if typed.first().is_some_and(|first| has_secret(first)) {
+        return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
+    }
+    let mut values: Vec<Value> = typed.iter().map(|text| hide_secrets(text).into()).collect();
+    let known = METHODS.iter().find(|known| known.name == method);
+    let Some(method) = known.filter(|_| !values.is_empty()) else { return Ok(values) };
+    let params = Params { method: method.name, values: &values };
+    values[0] = match method.params.split(' ').next() {
+        Some("KEY" | "[KEY]") => json!(params.pubkey()?),
+        Some("ID") => json!(params.event()?),
+        Some("KIND") => json!(params.kind()?),
+        Some("RANGE") => json!(params.network()?.to_string()),
+        _ => return Ok(values),
+    };
+    Ok(values)
+}
+
 /// A request with a known method.
 pub(crate) struct MethodCall {
     method: &'static Method,
@@ -152,12 +174,16 @@ impl MethodCall {
         let request = members.and_then(|members| serde_json::from_value(members.into()));
         let Request { method, params } =
             request.map_err(|_| r#"expected {"method": .., "params": [..]}"#)?;
+        // The relay would publish it. A reason is private, and only loses the key.
+        if params.first().and_then(Value::as_str).is_some_and(has_secret) {
+            return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
+        }
         Self::new(&method, params)
     }
 
     pub(crate) fn new(name: &str, values: Vec<Value>) -> Result<Self, String> {
         let Some(method) = METHODS.iter().find(|method| method.name == name) else {
-            let name = shortened(name);
+            let name = shortened(&hide_possible_secrets(name));
             return Err(format!("unknown method {name:?}; supportedmethods lists those there are"));
         };
         Ok(Self { method, values })
@@ -198,23 +224,34 @@ impl Params<'_> {
         value.ok_or_else(|| format!("{}: parameter 1 must be {expected}", self.method))
     }
 
+    /// The first parameter, by the reader for its kind of value.
+    fn read<T>(
+        &self,
+        expected: &str,
+        read: fn(&str) -> Result<T, ValueError>,
+    ) -> Result<T, String> {
+        let text = self.first(expected, |value| Some(value.as_str()?.to_owned()))?;
+        read(&text)
+            .map_err(|cause| format!("{}: parameter 1 must be {expected}: {cause}", self.method))
+    }
+
     fn pubkey(&self) -> Result<PubKey, String> {
-        let expected = "a public key: 64 lower-case hex digits, or npub1...";
-        self.first(expected, |value| value.as_str()?.parse().ok())
+        self.read("a public key in hex or as npub1...", read::pubkey)
     }
 
     fn event(&self) -> Result<EventId, String> {
-        let expected = "an event id: 64 lower-case hex digits, or note1...";
-        self.first(expected, |value| value.as_str()?.parse().ok())
+        self.read("an event id in hex or as note1... or nevent1...", read::event_id)
     }
 
     fn kind(&self) -> Result<u16, String> {
-        self.first("a kind, 0 to 65535", |value| value.as_u64()?.try_into().ok())
+        self.first("a kind, 0 to 65535", |value| match value {
+            Value::String(text) => read::kind(text).ok().map(|kind| kind.0),
+            value => value.as_u64()?.try_into().ok(),
+        })
     }
 
     fn network(&self) -> Result<Network, String> {
-        let expected = "an IP address, or a range such as 192.0.2.0/24";
-        self.first(expected, |value| value.as_str()?.parse().ok())
+        self.read("an IP address, or a range such as 192.0.2.0/24", Network::read)
     }
 
     fn text(&self) -> Result<String, String> {
@@ -229,7 +266,8 @@ impl Params<'_> {
 
     /// The optional second parameter.
     fn reason(&self) -> String {
-        self.values.get(1).and_then(Value::as_str).map(shortened).unwrap_or_default()
+        let reason = self.values.get(1).and_then(Value::as_str).unwrap_or_default();
+        shortened(&hide_secrets(reason))
     }
 }
 
@@ -312,11 +350,11 @@ mod tests {
     #[test]
     fn refusals_say_what_is_expected() {
         let state = &mut Moderation::default();
-        let a_key = "banpubkey: parameter 1 must be a public key: ";
+        let a_key = "banpubkey: parameter 1 must be a public key ";
         let an_image = "changerelayicon: parameter 1 must be the URL of an image";
         for (method, params, words) in [
             ("banpubkey", json!([]), a_key),
-            ("banpubkey", json!([key().to_uppercase()]), a_key),
+            ("banpubkey", json!([key()[1..]]), a_key),
             ("banpubkey", json!([7]), a_key),
             ("allowkind", json!([65_536]), "allowkind: parameter 1 must be a kind, 0 to 65535"),
             ("allowkind", json!([1.5]), "allowkind: parameter 1 must be a kind, 0 to 65535"),

@@ -1,10 +1,11 @@
 //! Ranges of IP addresses.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, SocketAddr};
 use std::fmt;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use zeolite_settings::read::{ValueError, tidy};
 
 /// `192.0.2.0/24` or `2001:db8::/32`. One address alone is a range too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,7 +14,29 @@ pub struct Network(IpNet);
 impl Network {
     /// An IPv4 address that is mapped to IPv6 (`::ffff:192.0.2.1`) counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.0.contains(&address.to_canonical())
+        match (self.0, address.to_canonical()) {
+            (IpNet::V6(range), IpAddr::V4(address)) => {
+                range.addr().to_ipv4_mapped().is_some() && range.contains(&address.to_ipv6_mapped())
+            }
+            (range, address) => range.contains(&address),
+        }
+    }
+
+    /// Reads what a person types or copies from a log: also `[::1]` and `192.0.2.7:50312`.
+    pub fn read(text: &str) -> Result<Self, ValueError> {
+        let text = tidy(text);
+        if let Ok(address) = text.parse::<SocketAddr>() {
+            return Ok(Self(address.ip().into()));
+        }
+        let text = text.replace(['[', ']'], "");
+        text.parse().map_err(|_| match text.parse::<IpNet>() {
+            Ok(range) => ValueError::new(format!(
+                "bits are set behind the prefix; write {} for the range, or {} alone",
+                range.trunc(),
+                range.addr()
+            )),
+            Err(_) => ValueError::new("write numbers; names and * are not understood"),
+        })
     }
 }
 
@@ -49,6 +72,8 @@ mod tests {
             ("192.0.2.7", "192.0.2.7", true),
             ("192.0.2.7", "192.0.2.8", false),
             ("192.0.2.0/24", "::ffff:192.0.2.9", true),
+            ("::ffff:192.0.2.9", "192.0.2.9", true),
+            ("::/0", "192.0.2.9", false),
             ("0.0.0.0/0", "::1", false),
             ("2001:db8::/32", "2001:db8:1::5", true),
             ("::1", "::1", true),
@@ -58,6 +83,23 @@ mod tests {
             assert_eq!(contains, expected, "{range} {address}");
             assert_eq!(network.to_string(), range);
         }
+    }
+
+    #[test]
+    fn addresses_are_read_as_logs_show_them() {
+        zeolite_testkit::run_seeds("addresses_are_read_as_logs_show_them", 200, |rng| {
+            use rand::RngExt;
+            let v4 = IpAddr::from(rng.random::<[u8; 4]>());
+            let v6 = IpAddr::from(rng.random::<[u8; 16]>());
+            for ip in [v4, v6] {
+                let with_port = SocketAddr::new(ip, rng.random());
+                for text in [with_port.to_string(), format!(" '{ip}' "), format!("[{ip}]")] {
+                    assert_eq!(Network::read(&text), Ok(Network(ip.into())), "{text}");
+                }
+            }
+        });
+        let error = Network::read("192.0.2.1/24").unwrap_err().to_string();
+        assert!(error.contains("write 192.0.2.0/24"), "{error}");
     }
 
     #[test]
