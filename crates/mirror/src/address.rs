@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use hyper::Uri;
 use zeolite_proto::normalise_relay_url;
+use zeolite_settings::read::{self, ValueError};
 
 /// The URL of a relay, `ws://` or `wss://`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,11 @@ impl RelayAddress {
         } else {
             Err(AddressError)
         }
+    }
+
+    /// Reads what a person types: also a host without a scheme, such as `localhost:7447`.
+    pub fn read(text: &str) -> Result<Self, ValueError> {
+        Self::parse(&read::relay_url(text)?).map_err(|error| ValueError::new(error.to_string()))
     }
 
     /// The whole URL. Path and query may hold a secret: this is for the relay itself and for the

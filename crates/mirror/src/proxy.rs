@@ -5,6 +5,7 @@ use std::fmt;
 use hyper::Uri;
 use hyper::header::HeaderValue;
 use hyper_util::client::proxy::matcher::Matcher;
+use zeolite_settings::read::tidy;
 
 use crate::address::RelayAddress;
 
@@ -33,7 +34,8 @@ impl Proxy {
     /// Reads `environment`, `none`, or a URL such as `socks5://127.0.0.1:9050` or
     /// `http://user:password@proxy.example:3128`.
     pub fn parse(text: &str) -> Option<Self> {
-        match text {
+        let text = tidy(text);
+        match &*text.to_ascii_lowercase() {
             "environment" => Some(Self::default()),
             "none" => Some(Self::NONE),
             // Otherwise a misspelt word would count as the name of a host.

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, Timestamp, npubs_to_hex};
+use zeolite_proto::{Filter, Timestamp};
 use zeolite_settings::*;
 
 use crate::address::RelayAddress;
@@ -48,7 +48,7 @@ pub enum Mode {
 settings! { pub struct Settings {
     /// The upstream.
     url: RelayAddress = "ws://localhost",
-        from_text("a ws or wss URL", |text| RelayAddress::parse(text).ok()).required();
+        from_reader("a ws or wss URL", RelayAddress::read).required();
     /// The name in metrics and logs; unless it is given, the URL's host, with a suffix if that is taken.
     name: String, text_if("1 to 64 letters, digits, dots, dashes, colons and underscores", |text| {
         text.len() <= NAME_CHARS_MAX && text.chars().all(is_name_char)
@@ -76,9 +76,9 @@ settings! { pub struct Settings {
     /// Pull requests to vanish also when the filter's kinds leave them out.
     vanish: bool = false, switch();
     /// Seconds between two audits, which find back-dated events.
-    audit_s: u64 = 3_600, integer(60, 31_536_000);
+    audit_s: u64 = 3_600, seconds(60, 31_536_000);
     /// Seconds in which the upstream must connect, and in which an answer must go on.
-    timeout_s: u64 = 30, integer(1, 3_600);
+    timeout_s: u64 = 30, seconds(1, 3_600);
     /// File with the secret key for logins (NIP-42), which only its owner may read.
     auth_key_file: Option<PathBuf>, optional(path());
     /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
@@ -132,12 +132,12 @@ fn filter_texts(value: &Value) -> Option<Vec<String>> {
 }
 
 /// Reads what to mirror. An unknown member is an error, since without it the filter would match
-/// more than was meant.
+/// more than was meant. So is an age, which would make it another filter at each start.
 fn read_filter(text: &str) -> Result<Filter, String> {
     if text.starts_with('[') {
         return Err("it is a list; put several filters into `filters`".into());
     }
-    let filter = Filter::from_json(&npubs_to_hex(text)).map_err(|error| error.to_string())?;
+    let filter = read::filter(text, None).map_err(|error| error.to_string())?;
     match filter {
         Filter { limit: Some(_), .. } => Err("limit has no meaning for a mirror; use since".into()),
         Filter { search: Some(_), .. } => Err("a search cannot be mirrored".into()),
@@ -145,29 +145,29 @@ fn read_filter(text: &str) -> Result<Filter, String> {
     }
 }
 
+const TIME: &str = "seconds since 1970, a date such as 2026-01-31, or an age such as 12h or 30d";
+
 fn time() -> Form<u64> {
-    from_text("seconds since 1970, or an age such as 90m, 12h or 30d", |text| {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        parse_time(text, now.map_or(0, |now| now.as_secs()))
+    from_reader(TIME, |text| match read_time(text, now())? {
+        time if time <= CREATED_AT_MAX => Ok(time),
+        _ => Err(read::ValueError::new("no event can be so late")),
     })
 }
 
 /// A number beyond all dates stands for no end.
 fn end_time() -> Form<u64> {
-    let time = time();
-    from_text(time.accepts, move |text| match text.parse::<u64>() {
-        Ok(seconds) => Some(seconds.min(CREATED_AT_MAX)),
-        Err(_) => (time.read)(&text.into()).ok(),
-    })
+    from_reader(TIME, |text| Ok(read_time(text, now())?.min(CREATED_AT_MAX)))
 }
 
-fn parse_time(text: &str, now: u64) -> Option<u64> {
-    let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 604_800)];
-    let Some((_, seconds)) = units.into_iter().find(|(unit, _)| text.ends_with(*unit)) else {
-        return text.replace('_', "").parse().ok().filter(|time| *time <= CREATED_AT_MAX);
-    };
-    let age = text[..text.len() - 1].parse::<u64>().ok()?.checked_mul(seconds)?;
-    Some(now.saturating_sub(age))
+fn now() -> Timestamp {
+    Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs()))
+}
+
+/// A mirror removes nothing, so `90m` may stand for minutes.
+fn read_time(text: &str, now: Timestamp) -> Result<u64, read::ValueError> {
+    let text = read::tidy(text);
+    let minutes = text.strip_suffix('m').map(|number| format!("{number}min"));
+    Ok(read::time(minutes.as_deref().unwrap_or(text), now)?.0)
 }
 
 impl Settings {
@@ -285,12 +285,12 @@ mod tests {
             ("12h", Some(956_800)),
             ("30d", Some(0)),
             ("h", None),
-            ("1.5h", None),
-            ("3y", None),
+            ("1.5h", Some(994_600)),
+            ("2026-01-01", Some(1_767_225_600)),
             ("99999999999999999999w", None),
-            ("1099511627776", None),
+            ("1700000000000", None),
         ] {
-            assert_eq!(parse_time(text, 1_000_000), expected, "{text}");
+            assert_eq!(read_time(text, Timestamp(1_000_000)).ok(), expected, "{text}");
         }
     }
 }

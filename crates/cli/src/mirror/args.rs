@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
 use zeolite_mirror::{RelayAddress, Settings};
-use zeolite_settings::{Setting, Table, Value};
+use zeolite_settings::{Setting, Table, Value, read};
 
 /// Each setting of `[[mirror]]` is a flag as well.
 #[derive(Debug, Parser)]
@@ -21,13 +21,13 @@ use zeolite_settings::{Setting, Table, Value};
 )]
 pub struct MirrorCli {
     /// Relay to mirror, ws:// or wss://
-    #[arg(long, value_name = "URL", value_parser = RelayAddress::parse)]
+    #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
     pub from: RelayAddress,
     /// Directory of the local store; created if it is missing
     #[arg(long, value_name = "DIR")]
     pub db: Option<String>,
     /// Relay in place of a local store
-    #[arg(long, value_name = "URL", value_parser = RelayAddress::parse)]
+    #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
     pub into: Option<RelayAddress>,
     /// End when both sides are equal; else stay and pass on new events
     #[arg(long)]
@@ -48,7 +48,7 @@ pub struct MirrorCli {
     #[arg(long)]
     pub json: bool,
     /// Serve /metrics and /health here
-    #[arg(long, value_name = "ADDR")]
+    #[arg(long, value_name = "ADDR", value_parser = read::socket_address)]
     pub listen: Option<SocketAddr>,
 }
 
@@ -172,6 +172,15 @@ mod tests {
     }
 
     #[test]
+    fn flags_take_the_spellings_of_settings() {
+        let typed =
+            "--from localhost:7447 --db x --audit 2h --since 2026-01-01 --trust=yes --dir Up";
+        let plain =
+            "--from ws://localhost:7447 --db x --audit 7200 --since 1767225600 --trust --dir up";
+        assert_eq!(read(typed).expect(typed), read(plain).expect(plain));
+    }
+
+    #[test]
     fn repeated_filters_become_a_list_that_shares_the_bounds() {
         let repeated = r#"--filter {"kinds":[1]} --filter {"kinds":[7]}"#;
         for flags in [repeated, r#"--filters [{"kinds":[1]},{"kinds":[7]}]"#] {
@@ -184,7 +193,7 @@ mod tests {
 
     #[test]
     fn misspelt_or_contradictory_lines_are_refused() {
-        for line in ["--from ws://a", "--db x", "--from relay.example --db x"] {
+        for line in ["--from ws://a", "--db x", "--from relay.example:7447 --db x"] {
             assert!(read(line).is_err(), "{line}");
         }
         for flags in [
@@ -196,6 +205,11 @@ mod tests {
             "--filter {\"since\":1} --since 2",
             "--filter {\"kinds\":[]}",
             "--since yesterday",
+            "--since 1700000000000",
+            "--until 1700000000000",
+            "--until 01/02/2026",
+            "--filter {\"until\":1700000000000000}",
+            "--filter {\"since\":\"30d\"}",
             "--since 5 --until 4",
             "--dir sideways",
             "--mode fast",
