@@ -1,6 +1,8 @@
 //! A secret key, read from a file that only its owner may read, to sign logins and requests.
 //! Neither it nor any part of it is ever printed.
 
+mod text;
+
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +13,9 @@ use k256::schnorr::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_cluster::ClusterKey;
-use zeolite_proto::{EventId, Kind, PubKey, Timestamp, decode_bech32};
+use zeolite_proto::{EventId, Kind, PubKey, Timestamp};
+use zeolite_settings::read;
+use zeolite_settings::secrets::hide_possible_secrets;
 
 use crate::system::clock;
 
@@ -21,14 +25,9 @@ const FILE_BYTES_MAX: u64 = 16 << 10;
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
-    /// Reads 64 hex digits, or an `nsec` (NIP-19).
+    /// Reads 64 hex digits or an `nsec` (NIP-19), also among comments, labels and public keys.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let text = text.trim();
-        let mut bytes = [0; 32];
-        let is_hex =
-            text.len() == 64 && faster_hex::hex_decode(text.as_bytes(), &mut bytes).is_ok();
-        let bytes = if is_hex { Some(bytes) } else { decode_bech32("nsec", text) };
-        let bytes = bytes.context("the key must be a secret key: 64 hex digits, or nsec1...")?;
+        let bytes = text::find_key(text)?;
         Ok(Self(SigningKey::from_slice(&bytes).ok().context("the key is no secret key")?))
     }
 
@@ -70,12 +69,24 @@ impl SecretKey {
     }
 }
 
+/// Whether a key was given where the name of its file belongs.
+pub(crate) fn is_key_for_path(path: &Path) -> bool {
+    let name = path.to_string_lossy();
+    !name.contains(['/', '.']) && hide_possible_secrets(&name) != name && !path.exists()
+}
+
 /// Reads a file with a secret, which must be readable by its owner only.
 pub(crate) fn read_private_file(path: &Path) -> anyhow::Result<String> {
-    let read = || format!("read the key from {}", path.display());
-    let file = File::open(path).with_context(read)?;
-    ensure_private(&file).with_context(read)?;
-    std::io::read_to_string(file.take(FILE_BYTES_MAX)).with_context(read)
+    ensure!(
+        !is_key_for_path(path),
+        "a key is given in place of the name of a file; put it into a file that only you may read"
+    );
+    let context = || format!("read the key from {}", path.display());
+    let file = File::open(path).with_context(context)?;
+    ensure_private(&file).with_context(context)?;
+    let mut bytes = Vec::new();
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).with_context(context)?;
+    read::text_file(&bytes).with_context(context)
 }
 
 fn ensure_private(file: &File) -> anyhow::Result<()> {
