@@ -1,6 +1,8 @@
 //! The configuration. `Config` mirrors the file: the setting `store.archive` is
 //! `config.store.archive`.
 
+mod forms;
+mod idle;
 mod names;
 mod resolve;
 mod tables;
@@ -16,6 +18,7 @@ use sha2::{Digest, Sha256};
 use zeolite_policy::{KindRule, Retention, RetentionRule, Rules};
 use zeolite_proto::PrivateKinds;
 use zeolite_session::{LoginTerms, SessionLimits};
+use zeolite_settings::secrets::{hide_password, hide_possible_secrets};
 use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 
 pub(crate) use resolve::UPGRADE_VARIABLE;
@@ -65,10 +68,13 @@ pub(crate) struct WrittenMirror {
 }
 
 impl Resolved {
-    /// The configuration in force, as a file with the source of each value.
+    /// The configuration in force, as a file with the source of each value. Secrets are hidden, and a
+    /// value that lacks one cannot be read back.
     pub fn to_toml(&self) -> String {
         self.config.clone().print(|Setting { name, key, .. }| match self.values.get(&key) {
-            Some(value) => format!("{name} = {value} # {}\n", self.source(&[&key])),
+            Some(value) => {
+                format!("{name} = {} # {}\n", without_secrets(name, value), self.source(&[&key]))
+            }
             None => format!("# {name} is not set\n"),
         })
     }
@@ -110,12 +116,10 @@ impl Resolved {
         keys.iter().find_map(|key| self.sources.get(*key)).map_or("default", String::as_str)
     }
 
-    /// A number or size; the largest if it is unlimited.
+    /// A number or size. A query without a bound has the largest; other bounds may be left out.
     fn number(&self, key: &str) -> Option<usize> {
-        match &*text(self.values.get(key)?)? {
-            "unlimited" => Some(usize::MAX),
-            text => parse_bytes(text),
-        }
+        let number = parse_bytes(&text(self.values.get(key)?)?);
+        if key.starts_with("query.") { number.or(Some(usize::MAX)) } else { number }
     }
 
     /// Completes the mirrors, and returns all contradictions, each with the source of a value.
@@ -174,6 +178,14 @@ impl Resolved {
             }
         }
         faults
+    }
+}
+
+fn without_secrets(name: &str, value: &Value) -> Value {
+    match value.as_str() {
+        Some(url) if name == "proxy" => hide_password(url).into(),
+        Some(command) if name.ends_with("plugin") => hide_possible_secrets(command).into(),
+        _ => value.clone(),
     }
 }
 

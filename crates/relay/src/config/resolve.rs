@@ -8,10 +8,13 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use zeolite_settings::{Setting, Table, Value};
+use zeolite_settings::secrets::{HIDDEN, SECRET_KEY, has_secret, hide_possible_secrets};
+use zeolite_settings::{Setting, Table, Value, read};
 
+use super::idle;
 use super::names::{RETIRED, Successor, hint};
 use super::{ARRAYS, Config, Resolved};
+use crate::data_dir::secret_key::is_key_for_path;
 
 const PREFIX: &str = "ZEOLITE_";
 
@@ -52,8 +55,10 @@ pub fn load(
 ) -> anyhow::Result<Resolved> {
     let variable = || std::env::var_os(FILE_VARIABLE).map(PathBuf::from);
     let file = file.map(Path::to_owned).or_else(variable).map(|path| {
-        let text = std::fs::read_to_string(&path);
-        let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+        let unreadable =
+            || format!("cannot read {}", hide_possible_secrets(&path.to_string_lossy()));
+        let bytes = std::fs::read(&path).with_context(unreadable)?;
+        let text = read::text_file(&bytes).with_context(unreadable)?;
         anyhow::Ok((path.display().to_string(), text))
     });
     let mut given = Vec::new();
@@ -65,7 +70,8 @@ pub fn load(
     }
     for text in set {
         let pair = text.split_once('=');
-        let (name, value) = pair.with_context(|| format!("--set {text}: expected KEY=VALUE"))?;
+        let malformed = || format!("--set {}: expected KEY=VALUE", hide_possible_secrets(text));
+        let (name, value) = pair.with_context(malformed)?;
         given.push(Given::new(name.trim(), value, "flag --set".to_owned()));
     }
     for (name, value) in flags {
@@ -113,7 +119,7 @@ pub(super) fn resolve(
         let setting = settings.iter_mut().find(|setting| given.is_for(&setting.key));
         let Given { name, value, source } = given;
         match setting {
-            Some(setting) => match (setting.set)(&value) {
+            Some(setting) => match apply(setting, &value) {
                 Ok(()) => {
                     values.insert(setting.key.clone(), value);
                     sources.insert(setting.key.clone(), source);
@@ -125,7 +131,10 @@ pub(super) fn resolve(
             None if name.starts_with(PREFIX) => {
                 warnings.push(format!("{source}: no such setting; it is ignored"));
             }
-            None => faults.push(format!("{source}: unknown key {name}{}", hint(&name, &settings))),
+            None => {
+                let shown = hide_possible_secrets(&name);
+                faults.push(format!("{source}: unknown key {shown}{}", hint(&name, &settings)));
+            }
         }
     }
     for Setting { table, key, is_required, .. } in settings {
@@ -137,7 +146,26 @@ pub(super) fn resolve(
     if faults.is_empty() {
         faults = resolved.complete();
     }
+    resolved.warnings.extend(idle::warnings(&resolved));
     if faults.is_empty() { Ok(resolved) } else { Err(faults) }
+}
+
+/// Changes a setting. Settings are printed and published, so only the command of a program may hold
+/// a secret key.
+fn apply(setting: &mut Setting<'_>, value: &Value) -> Result<(), String> {
+    let is_command = setting.name.ends_with("plugin");
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    if (is_command || setting.name == "proxy") && text.contains(HIDDEN) {
+        return Err(format!("has {HIDDEN}, as `config` prints it; put the secret back"));
+    }
+    if setting.name.ends_with("key_file") && is_key_for_path(Path::new(&text)) {
+        return Err("must name a file, and is a key itself; put the key into a file".to_owned());
+    }
+    (setting.set)(value)?;
+    if has_secret(&text) && !is_command {
+        return Err(format!("is refused: {SECRET_KEY}"));
+    }
+    Ok(())
 }
 
 /// The values of a file in the order of its lines, and the line of each table. The settings of a
@@ -147,7 +175,10 @@ fn read_file(path: &str, text: &str) -> Result<(Vec<Given>, BTreeMap<String, Str
         format!("{path}:{}", text[..offset.min(text.len())].matches('\n').count() + 1)
     };
     let root = DeTable::parse(text).map_err(|error| {
-        format!("{}: {}", source(error.span().unwrap_or_default().start), error.message())
+        let start = error.span().unwrap_or_default().start;
+        let line_start = text.get(..start).and_then(|it| it.rfind('\n')).map_or(0, |at| at + 1);
+        let line = text[line_start..].lines().next().unwrap_or_default();
+        format!("{}: {}{}", source(start), error.message(), syntax_hint(line))
     })?;
     let (mut values, mut lines) = (Vec::new(), BTreeMap::new());
     for (key, value) in root.into_inner() {
@@ -172,9 +203,33 @@ fn read_file(path: &str, text: &str) -> Result<(Vec<Given>, BTreeMap<String, Str
     }
     values.sort_by_key(|(start, ..)| *start);
     let given = values.into_iter().map(|(start, name, value)| {
-        // A number that is out of range becomes an empty text, which no setting accepts.
-        let value = Value::deserialize(value.into_deserializer()).unwrap_or_else(|_| "".into());
+        let value = match value.get_ref() {
+            // As it is written, since `1.000` may mean a thousand.
+            DeValue::Float(number) => number.as_str().into(),
+            // A number that is out of range becomes an empty text, which no setting accepts.
+            _ => Value::deserialize(value.into_deserializer()).unwrap_or_else(|_| "".into()),
+        };
         Given { name, value, source: source(start) }
     });
     Ok((given.collect(), lines))
+}
+
+/// The next step for a line that is not TOML. It quotes nothing, since the line may hold a secret.
+fn syntax_hint(line: &str) -> &'static str {
+    let value = line.split_once('=').map(|(_, value)| value.trim());
+    if line.contains(['“', '”', '„', '‘', '’']) {
+        "; replace the typographic quotes by straight ones (\")"
+    } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
+        "; the line has an invisible or no-break space: type it again"
+    } else if line.trim_start().starts_with(['/', ';']) {
+        "; a comment begins with #"
+    } else if line.trim_start().starts_with(PREFIX) || line.starts_with("export ") {
+        "; this file is TOML and sets no variables: see `zeolite-relay config --example`"
+    } else if value.is_some_and(|value| format!("a = {value}").parse::<toml::Table>().is_err())
+        && !line.contains(['"', '\''])
+    {
+        "; all but numbers, dates, true and false need quotes, as in map_bytes = \"10 GB\""
+    } else {
+        ""
+    }
 }

@@ -1,5 +1,7 @@
 //! `cli/tests/command_line/configuration.rs` tests which layer wins.
 
+mod values;
+
 use zeolite_proto::Filter;
 
 use super::resolve::{Given, resolve};
@@ -45,7 +47,7 @@ fn check_refused(file: &str, flags: &[(&str, &str)], expected: &[&str]) {
 #[test]
 fn all_errors_are_reported_with_their_sources() {
     check_refused(
-        "listen = 5\n[relay]\nname = 1.5\nurls = [1]\n[[mirror]]\ndir = \"sideways\"",
+        "listen = true\n[relay]\nname = [1]\nurls = [1]\n[[mirror]]\ndir = \"sideways\"",
         &[
             ("ZEOLITE_STORE_ARCHIVE", "x"),
             ("dbb", "x"),
@@ -82,7 +84,7 @@ fn errors_are_explained() {
         ("relay.contact = \"data:text/html,a\"", "1: relay.contact must be "),
         ("relay.icon = \"icon.png\"", "1: relay.icon must be "),
         ("server.connections_max = 0", "1: server.connections_max must be "),
-        ("store.map_bytes = \"10 GB\"", "1: store.map_bytes must be a size from 1 MiB to 64 TiB"),
+        ("store.map_bytes = \"10 kB\"", "1: store.map_bytes must be a size from 1 MiB to 64 TiB"),
         ("policy.kinds = 70000", "1: policy.kinds must be "),
         ("policy.accept_mentions = true", "1: policy.accept_mentions needs policy.authors_only"),
         ("[kind]\nkind = 1\ntags_max = true", "3: kind.0.tags_max must be "),

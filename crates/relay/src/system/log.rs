@@ -21,6 +21,7 @@ use tracing_subscriber::filter::FilterExt;
 use tracing_subscriber::layer::{self, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
+use zeolite_settings::secrets::hide_secrets;
 
 use super::escape::escape_controls;
 use crate::config::{Config, LogFormat};
@@ -102,6 +103,8 @@ struct Output {
 impl Write for Output {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
+        // Requests of administrators and the words of clients are logged as they came.
+        let text = hide_secrets(&text);
         let written = match self.file.load_full() {
             Some(path) => {
                 open(&path).and_then(|mut file| file.write_all(escape_controls(&text).as_bytes()))

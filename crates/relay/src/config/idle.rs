@@ -1,0 +1,83 @@
+//! Warns of settings that are valid, and do not do what their author expects.
+
+use zeolite_settings::{Setting, Table, Value, text};
+
+use super::{Config, Resolved};
+
+/// A setting, or with a dot at the end the rest of its table; and the one without which it has no
+/// effect. Each `_burst` needs its `_per_s` as well.
+const NEEDS: [(&str, &str); 13] = [
+    ("policy.authors", "policy.authors_only"),
+    ("policy.kinds_open", "policy.authors_only"),
+    ("policy.stranger_bytes_max", "policy.authors_only"),
+    ("policy.follow_steps", "policy.follows_of"),
+    ("policy.plugin_fail", "policy.plugin"),
+    ("policy.plugin_answer_ms_max", "policy.plugin"),
+    ("policy.plugin_pending_max", "policy.plugin"),
+    ("store.archive_age_s_max", "store.archive"),
+    ("clients.address_header", "clients.trusted_proxies"),
+    ("cluster.nats_key_file", "cluster.nats"),
+    ("cluster.stream_bytes_max", "cluster.nats"),
+    ("search.", "search.enabled"),
+    ("negentropy.", "negentropy.enabled"),
+];
+
+pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, value) in &resolved.values {
+        let Some(source) = resolved.sources.get(key) else { continue };
+        let is_path = key == "db" || key.ends_with("_file");
+        if is_path && text(value).is_some_and(|path| path.starts_with("~/")) {
+            warnings.push(format!(
+                "{source}: {key} is below a directory that is named ~; for the home directory, \
+                 write its whole path"
+            ));
+        }
+        let Some(needed) = needed_by(key) else { continue };
+        if is_default(key, value) || is_on(resolved, &needed) {
+            continue;
+        }
+        let consequence = match key.as_str() {
+            "policy.authors" => "everybody may write; set policy.authors_only = true",
+            "store.archive_age_s_max" => "nothing is archived, and it only empties an old archive",
+            _ => "set that too, or remove this",
+        };
+        warnings.push(format!("{source}: {key} has no effect without {needed}: {consequence}"));
+    }
+    warnings
+}
+
+fn needed_by(key: &str) -> Option<String> {
+    if let Some(stem) = key.strip_suffix("_burst") {
+        return Some(format!("{stem}_per_s"));
+    }
+    let (_, needed) = NEEDS.iter().find(|(idle, needed)| {
+        key == *idle || (idle.ends_with('.') && key.starts_with(idle) && key != *needed)
+    })?;
+    Some((*needed).to_owned())
+}
+
+/// Files that `config` printed have every default, so those deserve no warning.
+fn is_default(key: &str, value: &Value) -> bool {
+    with_only(key, value) == Config::default()
+}
+
+/// Whether a switch is true, or another setting is set.
+fn is_on(resolved: &Resolved, key: &str) -> bool {
+    let Some(value) = resolved.values.get(key) else { return false };
+    if key.ends_with(".enabled") {
+        with_only(key, value) != with_only(key, &false.into())
+    } else {
+        !is_default(key, value)
+    }
+}
+
+/// The defaults with one change. Comparing these ignores how a value is spelled.
+fn with_only(key: &str, value: &Value) -> Config {
+    let mut config = Config::default();
+    if let Some(Setting { mut set, .. }) = config.settings("").into_iter().find(|it| it.key == key)
+    {
+        let _was_valid_at_the_load = set(value);
+    }
+    config
+}
