@@ -27,7 +27,7 @@ settings! { pub struct Settings {
     /// Accept events from other nodes and from the stream without checking their signatures.
     trust: bool = false, switch();
     /// Seconds between two comparisons with each other node (NIP-77).
-    audit_s: u64 = 600, integer(60, 31_536_000);
+    audit_s: u64 = 600, seconds(60, 31_536_000);
     /// The NATS servers that hold the stream; empty: nodes only mirror each other.
     nats: Vec<String>, list(text_if("a nats:// or tls:// URL without a password", is_nats_url));
     /// File with the NKey seed or the credentials for NATS, which only its owner may read.
@@ -40,8 +40,10 @@ settings! { pub struct Settings {
 } }
 
 fn node_url() -> Form<String> {
-    from_text("a ws or wss URL without a path", |text| {
-        normalise_relay_url(text).filter(|url| url.matches(['/', '?', '#']).count() == 2)
+    from_reader("a ws or wss URL without a path", |text| {
+        let url = normalise_relay_url(&read::relay_url(text)?);
+        let url = url.filter(|url| url.matches(['/', '?', '#']).count() == 2);
+        url.ok_or_else(|| read::ValueError::new("remove what follows the host and port"))
     })
 }
 

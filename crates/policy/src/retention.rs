@@ -42,11 +42,13 @@ settings! { pub struct RetentionRule {
     except_authors: BTreeSet<PubKey>, list(pubkey());
     /// Seconds since created_at that these events are kept; not set: for good.
     // Then they are not removed for the store's size either.
-    age_s_max: Option<u64>, optional(positive());
+    age_s_max: Option<u64>, optional(age());
 } }
 
 fn kinds() -> Form<KindRange> {
-    parsed("a kind or a range of kinds, \"1000-1999\"")
+    from_text("a kind or a range of kinds, \"1000-1999\"", |text| {
+        read::tidy(text).replace('–', "-").replace('_', "").parse().ok()
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

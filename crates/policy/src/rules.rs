@@ -46,7 +46,7 @@ settings! { pub struct Rules {
     plugin_fail: FailMode = "closed",
         one_of(&[("closed", FailMode::Closed), ("open", FailMode::Open)]);
     /// Milliseconds without any answer after which the command is started anew.
-    plugin_answer_ms_max: u64 = 5_000, integer(10, 600_000);
+    plugin_answer_ms_max: u64 = 5_000, milliseconds(10, 600_000);
     /// Questions that it is asked before it has answered the first of them.
     plugin_pending_max: usize = 1_000, integer(1, 100_000);
     fields {
@@ -63,11 +63,11 @@ settings! { pub struct KindRule {
     /// The kind that these limits are for.
     kind: Kind, kind().required();
     /// Bytes of content.
-    content_bytes_max: Option<usize>, optional(integer(0, 64 << 20));
+    content_bytes_max: Option<usize>, optional(size("0 B", "64 MiB"));
     /// Number of tags.
     tags_max: Option<usize>, optional(integer(0, 1_000_000));
     /// Seconds that an event may be old when it arrives.
-    age_s_max: Option<u64>, optional(positive());
+    age_s_max: Option<u64>, optional(age());
     /// Leading zero bits that its id needs, in place of policy.work_bits_min.
     work_bits_min: Option<u32>, optional(integer(0, 256));
 } }

@@ -32,15 +32,15 @@ settings! { pub struct SessionLimits {
     /// Seconds that an event may be old when it arrives.
     // Requests to vanish are taken at any age (NIP-62), gift wraps with two days of grace because
     // they are back-dated on purpose (NIP-59).
-    created_at_past_s_max: Option<u64> = "any", bound();
+    created_at_past_s_max: Option<u64> = "any", or("any", age());
     /// Seconds that an event may lie in the future when it arrives.
     // 15 minutes forgive a clock that is wrong, and keep a request to vanish from barring its
     // author for long (NIP-62).
-    created_at_future_s_max: Option<u64> = 900, bound();
+    created_at_future_s_max: Option<u64> = 900, or("any", seconds(1, u32::MAX.into()));
     /// Seconds that an event of an ephemeral kind may be old when it arrives.
     // They are not stored, so nothing else stops an old one from being sent again and again. An
     // hour is more than any clock is wrong; ephemeral gift wraps get two days more.
-    ephemeral_age_s_max: Option<u64> = 3_600, bound();
+    ephemeral_age_s_max: Option<u64> = 3_600, or("any", seconds(1, u32::MAX.into()));
     fields {
         /// Open reconciliations of one connection (NIP-77); 0: none are offered. A mirror works on
         /// a few windows of time at once. The filters' list entries are bounded by

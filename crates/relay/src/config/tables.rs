@@ -9,16 +9,18 @@ use std::path::PathBuf;
 use hyper::header::HeaderName;
 use zeolite_policy::{KindRule, Network, RetentionRule, Rules};
 use zeolite_proto::limits::SEQ_MAX;
-use zeolite_proto::{Kind, PubKey, normalise_relay_url};
+use zeolite_proto::{Kind, PubKey};
 use zeolite_search::default_kinds;
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::*;
 use zeolite_store::Durability;
 
+use super::forms::{contact, log, own_url, web_url};
+
 settings! { pub struct Config {
     /// Where clients connect.
     listen: SocketAddr = "127.0.0.1:7447",
-        parsed("an IP address and a port, \"127.0.0.1:7447\" or \"[::]:7447\"");
+        socket_address("\"127.0.0.1:7447\" or \"[::]:7447\"");
     /// The store's directory; made when it is missing.
     db: PathBuf = "./zeolite-data", path();
     /// Which log lines are written.
@@ -65,7 +67,7 @@ settings! { pub struct RelayConfig {
     /// What the relay is for, in plain text (NIP-11).
     description: Option<String>, optional(parsed("a text"));
     /// How to reach the operator (NIP-11).
-    contact: Option<String>, optional(text_if("a URI, \"mailto:ops@relay.example\"", is_uri));
+    contact: Option<String>, optional(contact());
     /// The operator's public key (NIP-11).
     pubkey: Option<PubKey>, optional(pubkey());
     /// A square picture (NIP-11).
@@ -77,7 +79,7 @@ settings! { pub struct RelayConfig {
     /// A page on which users pay the fees (NIP-11).
     payments_url: Option<String>, optional(web_url());
     /// URLs of this relay, for logins (NIP-42) and requests to vanish (NIP-62).
-    urls: Vec<String>, list(text_if("a ws or wss URL", |url| is_url(url, "ws")));
+    urls: Vec<String>, list(own_url());
     /// Whether the page shows live figures and mirrors; never with auth.required.
     show_activity: bool = true, switch();
 } }
@@ -91,7 +93,7 @@ settings! { pub struct Fee {
     /// The unit of the price.
     unit: String = "msats", parsed("a text");
     /// Seconds that a subscription lasts.
-    period_s: Option<u64>, optional(positive());
+    period_s: Option<u64>, optional(age());
     /// Kinds whose publication has this price; empty: all.
     kinds: BTreeSet<Kind>, list(kind());
 } }
@@ -120,9 +122,9 @@ settings! { pub struct ServerConfig {
     /// Open sockets; further ones are refused. The last are kept for addresses that hold few.
     connections_max: usize = 16_384, integer(1, 1_000_000);
     /// Seconds in which a new socket must finish its HTTP request.
-    handshake_s_max: u64 = 10, integer(1, 600);
+    handshake_s_max: u64 = 10, seconds(1, 600);
     /// Seconds without traffic after which a client is pinged; silent for 4 times that: closed.
-    ping_s: u16 = 25, integer(5, 3600);
+    ping_s: u16 = 25, seconds(5, 3600);
     /// Whether events are compressed for clients that offer it (permessage-deflate).
     compression: bool = true, switch();
     /// Memory for all clients together; above it, the clients that use most are closed.
@@ -161,9 +163,9 @@ settings! { pub struct StoreConfig {
     /// Whether replaced and deleted events are kept for `export --archived`.
     archive: bool = false, switch();
     /// Seconds since created_at that those are kept.
-    archive_age_s_max: Option<u64> = "any", bound();
+    archive_age_s_max: Option<u64> = "any", or("any", age());
     /// Seconds from one pass of retention to the next.
-    retention_s: u64 = 60, integer(1, 86_400);
+    retention_s: u64 = 60, seconds(1, 86_400);
 } }
 
 settings! { pub struct QueryConfig {
@@ -183,9 +185,9 @@ settings! { pub struct LiveConfig {
     /// Events that a lagging subscription may be behind before it is closed.
     lag_events_max: u64 = 10_000_000, integer(1, SEQ_MAX);
     /// Seconds without progress after which a lagging subscription is closed.
-    lag_s_max: u64 = 300, integer(1, 86_400);
+    lag_s_max: u64 = 300, seconds(1, 86_400);
     /// Under load, milliseconds that an event with many receivers may wait to share a write; 0 is never.
-    coalesce_ms_max: u64 = 40, integer(0, 1_000);
+    coalesce_ms_max: u64 = 40, milliseconds(0, 1_000);
 } }
 
 // An answer of 500,000 bytes is a message of 1 MB, which fits a client's usual 1 MiB and our
@@ -202,7 +204,7 @@ settings! { pub struct NegentropyConfig {
     /// Memory for the sets of filters; one connection may have a quarter of it.
     memory_bytes_max: usize = "256 MiB", size("1 KiB", "1 TiB");
     /// Seconds without a message after which a reconciliation is closed.
-    idle_s_max: u64 = 120, integer(1, 86_400);
+    idle_s_max: u64 = 120, seconds(1, 86_400);
 } }
 
 settings! { pub struct SearchConfig {
@@ -211,7 +213,7 @@ settings! { pub struct SearchConfig {
     /// Kinds whose text is searched, except private ones; a change rebuilds the index.
     kinds: BTreeSet<Kind> = Vec::from_iter(default_kinds().into_iter().map(u32::from)), list(kind());
     /// Milliseconds of work after which a search returns what it has found.
-    time_ms_max: u64 = 200, integer(10, 600_000);
+    time_ms_max: u64 = 200, milliseconds(10, 600_000);
 } }
 
 settings! { pub struct ClientsConfig {
@@ -226,13 +228,13 @@ settings! { pub struct ClientsConfig {
     /// Cost of queries that it may ask at once after a pause.
     queries_burst: u64 = 1_000, positive();
     /// Bytes a second that are read from one address; more are read later.
-    bytes_per_s: Option<u64> = "any", bound();
+    bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Bytes that are read at once after a pause.
-    bytes_burst: u64 = 16 << 20, positive();
+    bytes_burst: u64 = 16 << 20, traffic();
     /// Bytes a second that are sent to one address; more are sent later.
-    sent_bytes_per_s: Option<u64> = "any", bound();
+    sent_bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Bytes that are sent to it at once after a pause.
-    sent_bytes_burst: u64 = 4 << 20, positive();
+    sent_bytes_burst: u64 = 4 << 20, traffic();
     /// Events a second of one connection, which count for its address as well.
     connection_events_per_s: Option<u64> = "any", bound();
     /// Events that it may send at once after a pause.
@@ -242,11 +244,12 @@ settings! { pub struct ClientsConfig {
     /// Cost of queries that it may ask at once after a pause.
     connection_queries_burst: u64 = 1_000, positive();
     /// Bytes a second that are read from one connection.
-    connection_bytes_per_s: Option<u64> = "any", bound();
+    connection_bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Bytes that are read from it at once after a pause.
-    connection_bytes_burst: u64 = 16 << 20, positive();
+    connection_bytes_burst: u64 = 16 << 20, traffic();
     /// Proxies that are trusted to name the address of a client.
-    trusted_proxies: Vec<Network>, list(parsed("an IP address or a range, \"10.0.0.0/8\""));
+    trusted_proxies: Vec<Network>,
+        list(from_reader("an IP address or a range, \"10.0.0.0/8\"", Network::read));
     /// The header in which they name it.
     address_header: HeaderName = "x-forwarded-for", parsed("the name of an HTTP header");
 } }
@@ -258,30 +261,5 @@ settings! { pub struct AdminConfig {
 
 settings! { pub struct MetricsConfig {
     /// A separate address for /metrics and /health; the relay's address then refuses /metrics.
-    listen: Option<SocketAddr>, optional(parsed("an IP address and a port, \"127.0.0.1:7448\""));
+    listen: Option<SocketAddr>, optional(socket_address("\"127.0.0.1:7448\""));
 } }
-
-fn log() -> Form<String> {
-    let accepts = "a level (error, warn, info, debug, trace), or directives such as \
-                   \"warn,zeolite_relay=debug\"";
-    text_if(accepts, |text| tracing_subscriber::EnvFilter::builder().parse(text).is_ok())
-}
-
-fn web_url() -> Form<String> {
-    text_if("an http or https URL", |url| is_url(url, "http"))
-}
-
-fn is_url(text: &str, scheme: &str) -> bool {
-    text.starts_with(scheme) && normalise_relay_url(text).is_some()
-}
-
-fn is_uri(text: &str) -> bool {
-    let is_word =
-        |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    let parts = text.split_once(':').filter(|_| !text.contains(char::is_whitespace));
-    // The page and clients show it as a link.
-    let runs_scripts = |scheme: &str| {
-        ["javascript", "vbscript", "data", "blob"].contains(&scheme.to_ascii_lowercase().as_str())
-    };
-    parts.is_some_and(|(scheme, rest)| is_word(scheme) && !runs_scripts(scheme) && !rest.is_empty())
-}
