@@ -18,6 +18,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use zeolite_settings::secrets::hide_possible_secrets;
 
 use crate::args::{Cli, Command, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
@@ -62,6 +63,17 @@ pub fn main(cli: Cli) -> ExitCode {
     finish("zeolite-relay", resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
 }
 
+/// Ends the program with help, or with the error of a command line, which may repeat a secret.
+pub fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let hidden = hide_possible_secrets(&text);
+    if error.use_stderr() && hidden != text {
+        terminal::say(hidden.trim_end());
+        std::process::exit(error.exit_code());
+    }
+    error.exit()
+}
+
 /// Prints the error of a program, if there is one: of its configuration, or of its work.
 pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>) -> ExitCode {
     let (code, error) = match result {
@@ -89,7 +101,10 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Import(args)) => import::run(args, config),
         Some(Command::Export(args)) => export::run(args, config),
         Some(Command::Scan(args)) => export::scan(args, config),
-        Some(Command::Delete(args)) => delete::run(args, config),
+        Some(Command::Delete(args)) => {
+            store::ensure_exists(config)?;
+            delete::run(args, config)
+        }
         Some(Command::Retention(args)) => retention::run(args, config),
         Some(Command::Manuals { dir }) => manuals::run(dir),
         Some(Command::Stats) => stats::run(config),

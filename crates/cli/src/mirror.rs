@@ -23,7 +23,7 @@ use zeolite_relay::system::log::Log;
 use self::args::MirrorCli;
 use self::read_only::ReadOnlyStore;
 use self::report::Reporter;
-use crate::commands::{Exit, FAILED, configure, finish, in_use, terminal};
+use crate::commands::{Exit, FAILED, configure, exit_with, finish, in_use, terminal};
 
 const HELD: &str = "the store is held by another process; if that is a zeolite-relay, add the upstream to its \
                     configuration as [[mirror]], or mirror through it with --into ws://ADDRESS";
@@ -31,7 +31,7 @@ const HELD: &str = "the store is held by another process; if that is a zeolite-r
 pub fn main() -> ExitCode {
     let (cli, settings) = match MirrorCli::read(std::env::args_os()) {
         Ok(read) => read,
-        Err(error) => error.exit(),
+        Err(error) => exit_with(&error),
     };
     let resolved = configure(cli.config.as_deref(), &cli.set, &[("db", cli.db.as_ref())]);
     finish("zeolite-mirror", resolved.map(|resolved| run(&cli, settings, &resolved.config)))

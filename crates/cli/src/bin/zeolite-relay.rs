@@ -7,5 +7,5 @@ use zeolite_cli::args::Cli;
 use zeolite_cli::commands;
 
 fn main() -> ExitCode {
-    commands::main(Cli::parse())
+    commands::main(Cli::try_parse().unwrap_or_else(|error| commands::exit_with(&error)))
 }

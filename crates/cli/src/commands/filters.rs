@@ -1,14 +1,23 @@
 //! Filters on the command line: one JSON object per argument.
 
 use anyhow::Context;
-use zeolite_proto::{Filter, npubs_to_hex};
+use zeolite_proto::{Filter, Timestamp};
+use zeolite_relay::system::clock;
+use zeolite_settings::read;
+use zeolite_settings::secrets::hide_secrets;
+
+/// September 2020, before the first events of Nostr.
+const NOSTR_BEGAN: Timestamp = Timestamp(1_600_000_000);
+
+/// An `until` that is at most so old was meant as the present.
+const PRESENT_S: u64 = 60;
 
 /// Parses every argument. A filter that is wrong stops the command, since leaving it out could
 /// widen or empty the answer.
 pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Vec<Filter>> {
     let one = |text: &String| {
-        Filter::from_json(&npubs_to_hex(text))
-            .with_context(|| format!("the filter {text} is not usable"))
+        read::filter(text, Some(clock::now()))
+            .with_context(|| format!("the filter {} is not usable", hide_secrets(text)))
     };
     let filters: Vec<Filter> = arguments.iter().map(one).collect::<Result<_, _>>()?;
     anyhow::ensure!(
@@ -18,9 +27,11 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Vec<Filter>> {
     Ok(filters)
 }
 
+/// Whether the filter has no condition, or only times that leave out nothing but misdated events.
 pub(crate) fn selects_all(filter: &Filter) -> bool {
-    let since = filter.since.filter(|since| since.0 > 0);
-    Filter { since, limit: None, ..filter.clone() } == Filter::default()
+    let since = filter.since.filter(|since| *since > NOSTR_BEGAN);
+    let until = filter.until.filter(|until| until.saturating_add(PRESENT_S) < clock::now());
+    Filter { since, until, limit: None, ..filter.clone() } == Filter::default()
 }
 
 #[cfg(test)]
@@ -33,12 +44,16 @@ mod tests {
             ("{}", true),
             (r#"{"limit":5}"#, true),
             (r#"{"since":0}"#, true),
-            (r#"{"since":1}"#, false),
+            (r#"{"since":86400}"#, true),
+            (r#"{"until":9999999999}"#, true),
+            (r#"{"since":1,"until":"0s"}"#, true),
+            (r#"{"since":1700000000}"#, false),
+            (r#"{"until":"1h"}"#, false),
             (r#"{"until":1}"#, false),
             (r#"{"kinds":[]}"#, false),
             (r##"{"#t":["a"]}"##, false),
         ] {
-            let filter = Filter::from_json(text).expect(text);
+            let filter = parse(&[text.to_owned()]).expect(text).remove(0);
             assert_eq!(selects_all(&filter), all, "{text}");
         }
     }

@@ -58,6 +58,7 @@ fn remove(
 ) -> anyhow::Result<Report> {
     let instead = "a running relay removes by itself what its configuration does not keep; \
                    --dry-run works beside it";
+    store::ensure_exists(config)?;
     let (store, mut admitter, mut committer) = open_to_write(config, instead)?;
     // Each slice is on disk before the next one is searched for.
     let report = pass(&store, retention, false).run(&mut |slice| {

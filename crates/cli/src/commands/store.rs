@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use zeolite_proto::{EventRef, Filter, Seq};
 use zeolite_store::{
-    Admitter, ArchivePart, ArchiveWalk, Committer, OpenError, Scan, ScanState, SliceBudget, Store,
+    Admitter, ArchivePart, ArchiveWalk, Committer, DATA_FILE, OpenError, Scan, ScanState,
+    SliceBudget, Store,
 };
 
 use zeolite_relay::config::Config;
@@ -22,7 +23,22 @@ pub(crate) const SLICE: SliceBudget =
 /// Each stretch is shorter than the last.
 const REFRESHES_MAX: usize = 8;
 
-/// Opens the store to write. If another process holds it, the error names that process and
+/// Fails if there is no store, which [`open_to_write`] would create.
+pub(crate) fn ensure_exists(config: &Config) -> anyhow::Result<()> {
+    let is_missing = match std::fs::metadata(config.db.join(DATA_FILE)) {
+        Ok(file) => file.len() == 0,
+        // Opening reports other errors better.
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    anyhow::ensure!(
+        !is_missing,
+        "{}; give the --config or --db that the relay has",
+        OpenError::Missing(config.db.clone())
+    );
+    Ok(())
+}
+
+/// Opens the store to write, and creates it if there is none. If another process holds it, the error names that process and
 /// `instead`, the command to use beside it.
 pub(crate) fn open_to_write(
     config: &Config,
