@@ -180,10 +180,10 @@ matches an event decides:
 
   [[retention]]                 # reactions and zaps for a week
   kinds = [7, \"9734-9735\"]
-  age_s_max = 604800
+  age_s_max = \"1w\"
 
   [[retention]]                 # everything else for a year
-  age_s_max = 31536000
+  age_s_max = \"1y\"
 
 With store.events_bytes_max the oldest events go while stored events take more than that. Deletions
 and requests to vanish always stay; profiles, contact and relay lists go only where a rule names
@@ -228,7 +228,7 @@ pub struct AdminArgs {
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     pub params: Vec<String>,
     /// The ws:// or wss:// URL of a relay elsewhere [default: the relay that runs on the store]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = zeolite_settings::read::relay_url)]
     pub url: Option<String>,
     /// File that holds your secret key, in hex or as nsec1...; only you may read it
     #[arg(long, value_name = "FILE")]
@@ -244,7 +244,7 @@ pub struct ImportArgs {
     #[arg(value_name = "FILE", default_value = "-")]
     pub files: Vec<PathBuf>,
     /// Send through the relay at this ws:// or wss:// URL instead of opening the store
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = zeolite_settings::read::relay_url)]
     pub to: Option<String>,
     /// Certificate authorities to trust for wss://, in addition to the system's (PEM)
     #[arg(long, value_name = "FILE", requires = "to")]

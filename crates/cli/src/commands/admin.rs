@@ -12,8 +12,8 @@ use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
-use zeolite_policy::METHODS;
-use zeolite_proto::{EventId, Kind, PubKey};
+use zeolite_policy::encode_params;
+use zeolite_proto::Kind;
 
 use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
@@ -30,7 +30,7 @@ const HTTP_AUTH: Kind = Kind(27_235);
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
-    let body = body(&args.method, &args.params).to_string();
+    let body = body(&args.method, &args.params)?.to_string();
     if let Some(url) = &args.url {
         return send_signed(args, url, body);
     }
@@ -77,18 +77,9 @@ fn send_signed(args: &AdminArgs, url: &str, body: String) -> anyhow::Result<Exit
     report(&connector.address, status, &answer)
 }
 
-/// Kinds become numbers, and `npub1...` and `note1...` become hex, as NIP-86 wants them.
-fn body(method: &str, params: &[String]) -> Value {
-    let known = METHODS.iter().find(|known| known.name == method);
-    let first = known.and_then(|known| known.params.split(' ').next()).unwrap_or_default();
-    let value = |param: &String| match first {
-        "KIND" => param.parse().ok().map(|kind: u16| json!(kind)),
-        "KEY" => param.parse().ok().map(|key: PubKey| json!(key.to_string())),
-        "ID" => param.parse().ok().map(|id: EventId| json!(id.to_string())),
-        _ => None,
-    };
-    let params = params.iter().map(|param| value(param).unwrap_or_else(|| json!(param)));
-    json!({ "method": method, "params": params.collect::<Vec<_>>() })
+fn body(method: &str, params: &[String]) -> anyhow::Result<Value> {
+    let params = encode_params(method, params).map_err(anyhow::Error::msg)?;
+    Ok(json!({ "method": method, "params": params }))
 }
 
 fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {

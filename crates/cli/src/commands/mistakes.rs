@@ -6,6 +6,7 @@ use std::{env, fs};
 
 use anyhow::anyhow;
 use zeolite_relay::config::{self, Resolved};
+use zeolite_settings::read::text_file;
 use zeolite_store::DATA_FILE;
 
 use super::terminal;
@@ -81,7 +82,8 @@ fn find_store(settings: &Settings, without_file: &Path) -> Option<PathBuf> {
     }
     let path = settings.config.clone().or_else(|| env::var_os("ZEOLITE_CONFIG").map(Into::into))?;
     let bytes = fs::read(path).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text =
+        text_file(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).replace('\0', ""));
     let db = match read_db(&text) {
         Db::Set(db) => db,
         Db::NotSet if !names_a_store(&text) => without_file.into(),

@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use zeolite_relay::system::escape::escape_controls;
+use zeolite_settings::secrets::hide_secrets;
 
 /// Time after which a progress bar appears: short runs end without one.
 const QUIET: Duration = Duration::from_secs(2);
@@ -29,9 +30,9 @@ pub(crate) fn print_verbatim(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints to standard error. A closed standard error is ignored.
+/// Prints to standard error, without secret keys. A closed standard error is ignored.
 pub(crate) fn say(text: impl Display) {
-    let _ = writeln!(io::stderr(), "{}", escape_controls(&text.to_string()));
+    let _ = writeln!(io::stderr(), "{}", escape_controls(&hide_secrets(&text.to_string())));
 }
 
 pub(crate) fn complain(error: impl Display) {

@@ -32,3 +32,4 @@ mod strangers;
 mod support;
 mod tls;
 mod upgrade;
+mod values;
