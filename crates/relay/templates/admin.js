@@ -116,7 +116,10 @@ function fieldForm(label, action, submit, input = element('input')) {
   const form = element('form.row', element('label.field', label, input), element('button', action))
   form.onsubmit = event => {
     event.preventDefault()
-    attempt(() => submit(input.value.trim()))
+    attempt(() => {
+      refuseSecret(input.value)
+      return submit(input.value.trim())
+    })
   }
   return form
 }

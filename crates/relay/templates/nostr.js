@@ -36,6 +36,11 @@ function fromBech32(text) {
   return toBech32(prefix, hex) === text ? hex : undefined
 }
 
+/** Keeps a secret key in the browser. The relay reads all else that is typed. */
+function refuseSecret(text) {
+  if (/n(crypt)?sec1[a-z0-9]{12}/i.test(text)) throw new Error('That is a secret key, and it was not sent. A public key begins with npub1.')
+}
+
 // Subscriptions (NIP-01). The socket is opened when it is first needed.
 
 let socket

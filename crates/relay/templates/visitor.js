@@ -4,6 +4,8 @@ const REFRESH_MS = 2000
 const RESULTS_MAX = 200
 /** Events are drawn together, so that a busy relay does not block the browser. */
 const DRAW_MS = 250
+/** Proxies commonly refuse a request whose first line has more than 8 kB. */
+const URL_CHARS_MAX = 8000
 
 document.querySelectorAll('[data-needs-script]').forEach(node => (node.hidden = false))
 
@@ -67,13 +69,24 @@ let stopQuery
 /** The buttons below a result. admin.js adds some after a login. */
 let resultButtons = () => []
 
-/** Reads one filter or a list. The relay checks their members. */
+/** Lets the relay read keys, ids and dates as people write them. Where it cannot be asked, npub and note work. */
+async function readFilter(typed) {
+  const json = JSON.stringify(typed)
+  const url = `${HTTP_URL}?filter=${encodeURIComponent(json)}`
+  const answer = url.length <= URL_CHARS_MAX && (await fetch(url).then(response => response.json()).catch(() => false))
+  if (!answer) return JSON.parse(json, (_, value) => (typeof value === 'string' && fromBech32(value)) || value)
+  if (answer.error) throw new Error(answer.error)
+  return answer.filter
+}
+
+/** Reads one filter or a list. */
 function parseFilters(json) {
-  const parsed = JSON.parse(json, (_, value) => (typeof value === 'string' && fromBech32(value)) || value)
-  return [parsed].flat().map(filter => {
-    if (filter?.constructor !== Object) throw new Error('expected an object, such as {"kinds": [1]}')
+  refuseSecret(json)
+  return Promise.all([JSON.parse(json)].flat().map(async typed => {
+    if (typed?.constructor !== Object) throw new Error('expected an object, such as {"kinds": [1]}')
+    const filter = await readFilter(typed)
     return filter.limit === undefined || filter.limit > RESULTS_MAX ? { ...filter, limit: RESULTS_MAX } : filter
-  })
+  }))
 }
 
 function prependResults(events) {
@@ -82,17 +95,21 @@ function prependResults(events) {
   while ($('results').children.length > RESULTS_MAX) $('results').lastChild.remove()
 }
 
-function runQuery() {
+async function runQuery() {
   const status = (...message) => showStatus($('query-status'), ...message)
   stopQuery?.()
   $('results').replaceChildren()
+  status('Asking the relay…')
+  let isStopped = false
+  stopQuery = () => (isStopped = true)
   let filters
   try {
-    filters = parseFilters($('filter').value)
+    filters = await parseFilters($('filter').value)
   } catch (error) {
-    return status(new Error(`This is not a filter: ${error.message}`))
+    if (!isStopped) status(new Error(`This is not a filter: ${error.message}`))
+    return
   }
-  status('Asking the relay…')
+  if (isStopped) return
   // Not drawn yet, newest first.
   const waiting = []
   const draw = () => prependResults(waiting.splice(0))

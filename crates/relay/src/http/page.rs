@@ -1,6 +1,7 @@
 //! The page for browsers: one document, made of the files in `crates/relay/templates`.
 
 mod activity;
+mod console;
 mod terms;
 
 use std::sync::LazyLock;
@@ -62,11 +63,14 @@ struct Page<'a> {
     activity: ActivityView,
 }
 
-/// The page, or for `/?activity` its live figures as JSON.
+/// The page, or for `/?activity` its live figures as JSON, or for `/?filter=` what the console's
+/// filter means.
 pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer {
     let activity = ActivityView::new(&http.config, &app.metrics, &http.mirrors);
     let mut answer = if request.uri().query() == Some("activity") {
         content("application/json", serde_json::json!(activity).to_string().into())
+    } else if let Some(read) = request.uri().query().and_then(console::read_filter) {
+        content("application/json", read.to_string().into())
     } else {
         document(app, http, request.headers(), activity)
     };

@@ -1,0 +1,29 @@
+//! Reads the filters that visitors type into the page's console, as commands read theirs.
+
+use serde_json::{Value, json};
+use zeolite_settings::read;
+
+use crate::system::clock;
+
+/// For the query `filter=TEXT`: the filter as a client sends it, or the reason for refusing it.
+pub(super) fn read_filter(query: &str) -> Option<Value> {
+    let (name, text) = form_urlencoded::parse(query.as_bytes()).next()?;
+    (name == "filter").then(|| match read::filter(&text, Some(clock::now())) {
+        Ok(filter) => json!({ "filter": filter }),
+        Err(error) => json!({ "error": error.to_string() }),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_typed_filter_is_answered_as_clients_send_it_or_with_its_fault() {
+        let read = read_filter("filter=%7B%22until%22:%222026-01-01%22%7D");
+        assert_eq!(read, Some(json!({ "filter": { "until": 1_767_225_600 } })));
+        let refused = read_filter("filter=%7B%22until%22:1600000000000%7D").unwrap();
+        assert!(refused["error"].as_str().unwrap().contains("milliseconds"), "{refused}");
+        assert_eq!(read_filter("utm_source=a"), None);
+    }
+}
