@@ -12,8 +12,8 @@ use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
-use zeolite_policy::METHODS;
-use zeolite_proto::{EventId, Kind, PubKey};
+use zeolite_policy::encode_params;
+use zeolite_proto::Kind;
 
 use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
@@ -35,7 +35,7 @@ const BANS: [&str; 2] = ["banpubkey", "banevent"];
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = Relay::find(args, config)?;
-    let request = body(&args.method, &args.params);
+    let request = body(&args.method, &args.params)?;
     if args.dry_run {
         let effects = relay.ask(&dry_run_of(&request))?;
         let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?;
@@ -132,18 +132,9 @@ fn local_url(config: &Config) -> String {
     format!("{scheme}://{address}")
 }
 
-/// Kinds become numbers, and `npub1...` and `note1...` become hex, as NIP-86 wants them.
-fn body(method: &str, params: &[String]) -> Value {
-    let known = METHODS.iter().find(|known| known.name == method);
-    let first = known.and_then(|known| known.params.split(' ').next()).unwrap_or_default();
-    let value = |param: &String| match first {
-        "KIND" => param.parse().ok().map(|kind: u16| json!(kind)),
-        "KEY" => param.parse().ok().map(|key: PubKey| json!(key.to_string())),
-        "ID" => param.parse().ok().map(|id: EventId| json!(id.to_string())),
-        _ => None,
-    };
-    let params = params.iter().map(|param| value(param).unwrap_or_else(|| json!(param)));
-    json!({ "method": method, "params": params.collect::<Vec<_>>() })
+fn body(method: &str, params: &[String]) -> anyhow::Result<Value> {
+    let params = encode_params(method, params).map_err(anyhow::Error::msg)?;
+    Ok(json!({ "method": method, "params": params }))
 }
 
 fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {

@@ -36,3 +36,4 @@ mod strangers;
 mod support;
 mod tls;
 mod upgrade;
+mod values;
