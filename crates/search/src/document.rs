@@ -1,76 +1,27 @@
-//! Which kinds are searched, and where their text is.
+//! An event with its tokenised text, and the kinds that have one.
 
 use std::cell::OnceCell;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use serde_json::Value;
 use zeolite_filter_index::EventValues;
-use zeolite_proto::{EventRef, Kind, PrivateKinds, TagStr};
+use zeolite_proto::{EventRef, Kind, PrivateKinds};
 
-use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX, UNITS_BYTES_MAX};
+use crate::layout::{Strings, read_strings};
+use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX, TITLES_MAX, UNITS_BYTES_MAX};
+use crate::plurals::stem;
 use crate::recent::RecentTexts;
-use crate::text::Text;
+use crate::text::{Parts, Text};
 
 /// How many times the words of a title count.
 const TITLE_WEIGHT: usize = 3;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Content {
-    Text,
-    /// An object, whose members are read instead of tags.
-    Json,
-    /// Empty or encrypted.
-    Ignored,
-}
-
-struct Layout {
-    kinds: &'static [u16],
-    content: Content,
-    /// Names of tags, or of members.
-    titles: &'static [&'static str],
-    texts: &'static [&'static str],
-}
-
-/// The first one also applies to kinds that the operator adds.
-const LAYOUTS: [Layout; 3] = [
-    // Notes, threads, pictures, videos, chat, files, polls, comments, highlights, articles,
-    // classified listings, wiki pages, calendar events.
-    Layout {
-        kinds: &[1, 11, 20, 21, 22, 42, 1063, 1068, 1111, 9802, 30023, 30402, 30818, 31922, 31923],
-        content: Content::Text,
-        titles: &["title", "subject", "name"],
-        texts: &["summary", "description", "comment", "location", "t"],
-    },
-    // Profiles, channels, stalls, products, applications.
-    Layout {
-        kinds: &[0, 40, 41, 30017, 30018, 31990],
-        content: Content::Json,
-        titles: &["name", "display_name", "displayName"],
-        texts: &["about", "description", "nip05"],
-    },
-    // Sets of people, bookmarks and emoji, badges, streams, repositories, communities, groups,
-    // starter packs.
-    Layout {
-        kinds: &[30000, 30003, 30009, 30030, 30311, 30617, 34550, 39000, 39089],
-        content: Content::Ignored,
-        titles: &["title", "name"],
-        texts: &["summary", "description", "about", "d", "t"],
-    },
-];
-
-pub fn default_kinds() -> Vec<u16> {
-    let mut kinds = LAYOUTS.map(|layout| layout.kinds).concat();
-    kinds.sort_unstable();
-    kinds
-}
-
 /// The kinds whose text is searched, and the texts that the searches in them share.
 #[derive(Debug, Default)]
 pub struct SearchKinds {
-    /// Sorted.
-    pub(crate) kinds: Vec<u16>,
+    /// The first and the last kind of each run of kinds, sorted.
+    pub(crate) runs: Vec<(u16, u16)>,
     pub(crate) private: Arc<PrivateKinds>,
     recent: RecentTexts,
     tokenised: AtomicU64,
@@ -82,7 +33,15 @@ impl SearchKinds {
         let public = kinds.into_iter().filter(|kind| !private.cover(*kind));
         let mut kinds: Vec<_> = public.map(|kind| kind.0).collect();
         kinds.sort_unstable();
-        Self { kinds, private, ..Self::default() }
+        kinds.dedup();
+        let runs = kinds.chunk_by(|kind, next| kind + 1 == *next);
+        let runs = runs.map(|run| (run[0], run[run.len() - 1])).collect();
+        Self { runs, private, ..Self::default() }
+    }
+
+    fn contain(&self, kind: Kind) -> bool {
+        let run = self.runs.get(self.runs.partition_point(|(_, last)| *last < kind.0));
+        run.is_some_and(|(first, _)| *first <= kind.0)
     }
 
     /// How many times an event was tokenised, for searches and for the index.
@@ -99,11 +58,19 @@ pub struct Document<'a> {
     fields: OnceCell<Option<Arc<Fields>>>,
 }
 
+#[derive(Default)]
 pub(crate) struct Fields {
     /// The titles, repeated by their weight, and all other text.
     pub(crate) text: Text,
     /// The names, if it is a profile.
     pub(crate) titles: Vec<Text>,
+    /// The parts of the words in `text`, and of those in `titles`.
+    pub(crate) parts: Parts,
+    pub(crate) title_parts: Parts,
+    /// See [`Strings::is_post`].
+    pub(crate) is_post: bool,
+    /// False for an event of an unknown kind that is encrypted or has no text.
+    pub(crate) is_searched: bool,
 }
 
 impl<'a> Document<'a> {
@@ -122,18 +89,19 @@ impl<'a> Document<'a> {
     }
 
     pub fn has_searched_kind(&self) -> bool {
-        self.kinds.kinds.binary_search(&self.event.kind().0).is_ok()
+        self.kinds.contain(self.event.kind())
     }
 
-    /// `None` if its kind is not searched.
+    /// `None` if the event is not searched.
     pub(crate) fn fields(&self) -> Option<&Fields> {
-        self.fields.get_or_init(|| self.has_searched_kind().then(|| self.read())).as_deref()
+        let fields = self.fields.get_or_init(|| self.has_searched_kind().then(|| self.read()));
+        fields.as_deref().filter(|fields| fields.is_searched)
     }
 
     fn read(&self) -> Arc<Fields> {
         let tokenise = || {
             self.kinds.tokenised.fetch_add(1, Ordering::Relaxed);
-            Fields::read(self.event)
+            read_strings(self.event, TEXT_BYTES_MAX, Fields::new).unwrap_or_default()
         };
         if self.is_shared {
             self.kinds.recent.get_or_read(self.event.id(), tokenise)
@@ -145,55 +113,37 @@ impl<'a> Document<'a> {
 
 impl Fields {
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.text.memory_bytes() + self.titles.iter().map(Text::memory_bytes).sum::<usize>()
+        let titles: usize = self.titles.iter().map(Text::memory_bytes).sum();
+        let parts = self.parts.memory_bytes() + self.title_parts.memory_bytes();
+        self.text.memory_bytes() + titles + parts
     }
 
-    fn read(event: EventRef<'_>) -> Self {
-        let layout = LAYOUTS.iter().find(|layout| layout.kinds.contains(&event.kind().0));
-        let layout = layout.unwrap_or(&LAYOUTS[0]);
-        let content = event.content();
-        let content = str::from_utf8(&content).unwrap_or_default();
-        let json: Value;
-        let named: Vec<(&str, &str)> = if layout.content == Content::Json {
-            json = serde_json::from_str(cut(content, TEXT_BYTES_MAX)).unwrap_or_default();
-            let members = json.as_object().into_iter().flatten();
-            members.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))).collect()
-        } else {
-            event.tags().filter_map(|tag| as_text(tag.name()?).zip(as_text(tag.value()?))).collect()
-        };
-        let values = |names: &'static [&'static str]| {
-            named.iter().filter(move |(name, _)| names.contains(name)).map(|(_, value)| *value)
-        };
-
-        let titles = values(layout.titles).take(layout.titles.len());
-        let mut titles: Vec<_> = titles.map(|one| Text::new(cut(one, TITLE_BYTES_MAX))).collect();
+    fn new(strings: Strings<'_>) -> Self {
+        let mut title_parts = Parts::default();
+        let titles = strings.titles.iter().take(TITLES_MAX);
+        let titles =
+            titles.map(|one| Text::with_parts(cut(one, TITLE_BYTES_MAX), &mut title_parts));
+        let mut titles: Vec<_> = titles.collect();
         titles.dedup();
-        let mut text = Text::new("");
+        let mut text = Text::default();
         for _ in 0..TITLE_WEIGHT {
             titles.iter().for_each(|title| text.append(title));
         }
+        let mut parts = title_parts.clone();
         let mut bytes_left = TEXT_BYTES_MAX;
-        let content = (layout.content == Content::Text).then_some(content);
-        for field in values(layout.texts).chain(content) {
+        for field in strings.texts {
             let field = cut(field, bytes_left);
             bytes_left -= field.len();
             if text.as_str().len() < UNITS_BYTES_MAX {
-                text.append(&Text::new(field));
+                text.append(&Text::with_parts(field, &mut parts));
             }
         }
-        Self { text, titles }
+        Self { text, titles, parts, title_parts, is_post: strings.is_post, is_searched: true }
     }
 }
 
 fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
-}
-
-fn as_text(string: TagStr<'_>) -> Option<&str> {
-    match string {
-        TagStr::Text(text) => str::from_utf8(text).ok(),
-        TagStr::Hex(_) => None,
-    }
 }
 
 impl EventValues for Document<'_> {
@@ -214,8 +164,9 @@ impl EventValues for Document<'_> {
     }
 
     fn words(&self) -> impl Iterator<Item = impl Hash> {
-        self.fields().into_iter().flat_map(|Fields { text, .. }| {
-            text.terms().map(|(_, term)| term).chain(text.paired_characters())
+        self.fields().into_iter().flat_map(|Fields { text, parts, .. }| {
+            let terms = text.terms().map(|(_, term)| term);
+            terms.chain(text.paired_characters()).chain(parts.words()).map(stem)
         })
     }
 }

@@ -4,11 +4,12 @@
 //! |---|---|
 //! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
 //! | writing | `indexer`: follows the log; `removals`; `followers` |
-//! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `rank`; `timer` |
+//! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `timer` |
 
 mod checkpoint;
 mod directory;
 mod followers;
+mod hits;
 mod indexer;
 mod rank;
 mod removals;

@@ -17,6 +17,19 @@ pub(crate) const TITLE_BYTES_MAX: usize = 256;
 /// Longer words are cut. They are mostly keys and invoices, each of which is a new term.
 pub(crate) const WORD_CHARS_MAX: usize = 24;
 
+/// A word such as `BitcoinBob` is found by its parts, if it has at most so many. Shorter parts are left out.
+pub(crate) const PARTS_MAX: usize = 6;
+pub(crate) const PART_CHARS_MIN: usize = 2;
+
+/// The index keeps so many bytes of a word with digits. Most are hashes in links, and each is a new term.
+pub(crate) const CODE_BYTES_MAX: usize = 12;
+
+/// From this length, base64 or hex without a space is taken for a ciphertext. 32 bytes are 44 digits.
+pub(crate) const CIPHERTEXT_BYTES_MIN: usize = 40;
+
+/// Titles or names of one event that count as such.
+pub(crate) const TITLES_MAX: usize = 3;
+
 /// The longest prefix of a name that the index knows. Longer ones are compared with the event.
 pub(crate) const PREFIX_CHARS_MAX: usize = 15;
 

@@ -1,4 +1,4 @@
-//! The syntax of `search`, and whether one event matches. Every text is a valid query.
+//! A client's search, and how well one event matches. Every text is a valid query.
 
 use std::sync::OnceLock;
 
@@ -6,23 +6,30 @@ use zeolite_proto::{EventId, Filter, Kind, PubKey, decode_bech32, decode_bech32_
 
 use crate::document::{Document, Fields};
 use crate::limits::{QUERY_CHARS_MAX, QUERY_WORDS_MAX};
-use crate::text::Text;
-
-/// Phones replace the first by the others.
-const QUOTES: [char; 4] = ['"', '“', '”', '„'];
+use crate::plurals::{other_forms, stem};
+use crate::syntax::{clauses, is_extension};
+use crate::text::{Text, is_separator};
 
 #[derive(Debug, Default)]
 pub(crate) struct Query {
     /// A word is a phrase too.
-    pub(crate) phrases: Vec<Text>,
+    pub(crate) phrases: Vec<Phrase>,
     pub(crate) excluded: Vec<Text>,
-    /// If set, these events match instead of any text.
+    /// If set, these events match. Others match only by phrases, of which there may be none.
     pub(crate) references: Option<Vec<Reference>>,
     pub(crate) sorts_by_time: bool,
     /// The filter asks for profiles only.
     pub(crate) is_for_people: bool,
     /// Set by the search for stored events.
     pub(crate) rarest_term: OnceLock<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Phrase {
+    pub(crate) text: Text,
+    /// A word without quotes is also found in these forms, and in each as a part of another word.
+    /// The first is the word itself.
+    pub(crate) forms: Vec<Text>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +45,33 @@ pub(crate) enum Reference {
 pub(crate) enum Coverage {
     /// So many of the phrases.
     Partial(u8),
+    /// All phrases, but some only as a plural, a singular or a part of a word.
+    Related,
     Full,
-    /// All phrases are in the names of a profile.
+    /// All phrases are in the names of a profile, or the query is the event's id or the profile's key.
     Name,
+}
+
+impl Phrase {
+    fn new(text: Text, is_quoted: bool) -> Self {
+        let mut forms = Vec::new();
+        if !is_quoted && let Some(word) = text.as_word() {
+            forms.push(text.clone());
+            forms.extend(other_forms(word).iter().map(|form| Text::new(form)));
+        }
+        Self { text, forms }
+    }
+
+    /// Whether the event has it in another form, or as a part of a word.
+    pub(crate) fn has_relative_in(&self, fields: &Fields) -> bool {
+        self.forms.iter().skip(1).any(|form| fields.text.contains(form))
+            || self.forms.iter().any(|form| fields.parts.contains(form))
+    }
+
+    /// How many times a match reads the text of an event or its parts, at most.
+    pub(crate) fn walks(&self) -> usize {
+        (2 * self.forms.len()).max(1)
+    }
 }
 
 impl Query {
@@ -49,92 +80,132 @@ impl Query {
         let text = filter.search.as_deref()?;
         let is_for_people = filter.kinds.as_deref() == Some(&[Kind::METADATA]);
         let mut query = Self { is_for_people, ..Self::default() };
-        let end = text.char_indices().nth(QUERY_CHARS_MAX).map_or(text.len(), |(at, _)| at);
-        let mut rest = text[..end].trim_start();
-        let (mut words_left, mut has_text) = (QUERY_WORDS_MAX, false);
-        while !rest.is_empty() {
-            let excluded = rest.strip_prefix('-');
-            rest = excluded.unwrap_or(rest);
-            let quoted = rest.strip_prefix(QUOTES);
-            let (part, after) = match quoted {
-                Some(quoted) => quoted.split_once(QUOTES).unwrap_or((quoted, "")),
-                None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
-            };
-            rest = after.trim_start();
-            if quoted.is_none() && is_extension(part) {
-                query.sorts_by_time |= part.eq_ignore_ascii_case("sort:recent");
+        let mut words_left = QUERY_WORDS_MAX;
+        let mut has_text = false;
+        for clause in clauses(beginning(text)) {
+            if clause.is_extension() {
+                query.sorts_by_time |= clause.text.eq_ignore_ascii_case("sort:recent");
                 continue;
             }
             has_text = true;
-            let words: Vec<_> = part.split_whitespace().take(words_left).collect();
+            let words = without_scheme(clause.text).split_whitespace();
+            let words: Vec<_> = words.take(words_left).collect();
             words_left -= words.len();
             let phrase = Text::new(&words.join(" "));
-            let list = if excluded.is_some() { &mut query.excluded } else { &mut query.phrases };
-            if !phrase.is_empty() && !list.contains(&phrase) {
-                list.push(phrase);
+            if phrase.is_empty() {
+                continue;
+            }
+            if !clause.is_excluded {
+                query.require(Phrase::new(phrase, clause.is_quoted));
+            } else if !query.excluded.contains(&phrase) {
+                query.excluded.push(phrase);
             }
         }
         let references = references(text, filter);
         let has_no_words = has_text && query.phrases.is_empty() && query.excluded.is_empty();
         if has_no_words || !references.is_empty() {
-            query = Self { references: Some(references), sorts_by_time: true, ..Self::default() };
+            // Hex may as well be the hash of a file or a payment, which a text names.
+            let mut phrases = query.phrases;
+            phrases.retain(|one| {
+                one.text.as_str().trim().bytes().all(|byte| byte.is_ascii_hexdigit())
+            });
+            let references = Some(references);
+            query = Self { phrases, references, sorts_by_time: true, ..Self::default() };
         }
         Some(query)
+    }
+
+    fn require(&mut self, phrase: Phrase) {
+        if self.phrases.iter().all(|other| other.text != phrase.text) {
+            self.phrases.push(phrase);
+        }
+    }
+
+    /// Whether only its references match.
+    pub(crate) fn is_lookup(&self) -> bool {
+        self.references.is_some() && self.phrases.is_empty()
     }
 
     /// Looks at `search` only, not at the rest of the filter.
     pub(crate) fn coverage(&self, document: &Document<'_>) -> Option<Coverage> {
         let event = document.event;
-        if let Some(references) = &self.references {
-            let is_meant = references.iter().any(|reference| match *reference {
-                Reference::Event(id) => event.id() == id,
-                Reference::Profile(key) => event.pubkey() == key && event.kind() == Kind::METADATA,
-                Reference::Author(key) => event.pubkey() == key,
-            });
-            let is_public = !document.kinds.private.cover(event.kind());
-            return (is_meant && is_public).then_some(Coverage::Full);
+        let is_meant = |reference: &&Reference| match **reference {
+            Reference::Event(id) => event.id() == id,
+            Reference::Profile(key) => event.pubkey() == key && event.kind() == Kind::METADATA,
+            Reference::Author(key) => event.pubkey() == key,
+        };
+        match self.references.iter().flatten().find(is_meant) {
+            Some(_) if document.kinds.private.cover(event.kind()) => return None,
+            Some(Reference::Author(_)) => return Some(Coverage::Full),
+            Some(_) => return Some(Coverage::Name),
+            None if self.is_lookup() => return None,
+            None => {}
         }
-        let Fields { text, titles } = document.fields()?;
-        if self.excluded.iter().any(|phrase| text.contains(phrase)) {
+        let fields = document.fields()?;
+        if self.excluded.iter().any(|phrase| fields.text.contains(phrase)) {
             return None;
         }
-        if self.is_for_people
-            && let Some((last, others)) = self.phrases.split_last()
-            && titles.iter().any(|name| name.contains_prefix(last))
-            && others.iter().all(|phrase| titles.iter().any(|name| name.contains(phrase)))
-        {
+        if self.is_for_people && self.is_in_names(fields) {
             return Some(Coverage::Name);
         }
-        self.coverage_of(self.phrases.iter().filter(|phrase| text.contains(phrase)).count())
+        let (mut exact, mut related) = (0, 0);
+        for phrase in &self.phrases {
+            if fields.text.contains(&phrase.text) {
+                exact += 1;
+            } else if phrase.has_relative_in(fields) {
+                related += 1;
+            }
+        }
+        self.coverage_of(exact, related)
     }
 
-    /// For a text that has so many of the phrases.
-    pub(crate) fn coverage_of(&self, phrases: usize) -> Option<Coverage> {
-        match phrases {
-            _ if phrases == self.phrases.len() => Some(Coverage::Full),
+    /// The last phrase may be unfinished.
+    fn is_in_names(&self, Fields { titles, title_parts, .. }: &Fields) -> bool {
+        let Some((last, others)) = self.phrases.split_last() else { return false };
+        let has = |phrase: &Phrase| {
+            titles.iter().any(|name| name.contains(&phrase.text))
+                || phrase.forms.first().is_some_and(|word| title_parts.contains(word))
+        };
+        let has_last = titles.iter().any(|name| name.contains_prefix(&last.text))
+            || last.forms.first().is_some_and(|word| title_parts.contains_prefix(word));
+        has_last && others.iter().all(has)
+    }
+
+    /// For a text that has so many of the phrases as they are typed, and so many others in a related form.
+    pub(crate) fn coverage_of(&self, exact: usize, related: usize) -> Option<Coverage> {
+        match exact + related {
+            _ if exact == self.phrases.len() => Some(Coverage::Full),
+            found if found == self.phrases.len() => Some(Coverage::Related),
             0 => None,
-            _ => Some(Coverage::Partial(phrases as u8)),
+            found => Some(Coverage::Partial(found as u8)),
         }
     }
 
-    /// A term that every full match has: the rarest if that is known, else the longest.
-    pub(crate) fn required_term(&self) -> Option<&str> {
-        if self.is_for_people {
+    /// The stem of a term that every event with all phrases has: the rarest if that is known, else
+    /// the longest.
+    pub(crate) fn required_stem(&self) -> Option<&str> {
+        if self.is_for_people || self.references.is_some() {
             return None;
         }
-        let terms = self.phrases.iter().flat_map(Text::terms).map(|(_, term)| term);
-        self.rarest_term.get().map(String::as_str).or_else(|| terms.max_by_key(|term| term.len()))
+        let terms = self.phrases.iter().flat_map(|phrase| phrase.text.terms());
+        let longest = || terms.map(|(_, term)| term).max_by_key(|term| term.len());
+        self.rarest_term.get().map(String::as_str).or_else(longest).map(stem)
     }
 }
 
-/// Whether the word is `key:value` (NIP-50), and neither a URL nor a time of day.
-fn is_extension(word: &str) -> bool {
-    word.split_once(':').is_some_and(|(key, value)| {
-        !["", "nostr"].contains(&key)
-            && key.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
-            && !value.is_empty()
-            && !value.starts_with("//")
-    })
+/// As much of a query as counts. Half a word, emoji or mention at its end would not be found.
+fn beginning(text: &str) -> &str {
+    let Some((end, _)) = text.char_indices().nth(QUERY_CHARS_MAX) else { return text };
+    let whole_words = text[..end].trim_end_matches(|last| !is_separator(last));
+    let whole_words = whole_words.strip_suffix("nostr:").unwrap_or(whole_words);
+    if whole_words.is_empty() { &text[..end] } else { whole_words }
+}
+
+/// Browsers and clients add and hide the beginning of a link.
+fn without_scheme(text: &str) -> &str {
+    let link = text.strip_prefix("https://").or(text.strip_prefix("http://")).unwrap_or(text);
+    let link = link.strip_prefix("www.").unwrap_or(link);
+    if link.starts_with(char::is_alphanumeric) { link } else { text }
 }
 
 /// What the text names, if it is one key or id. Hex may be either.

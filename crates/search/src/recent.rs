@@ -72,7 +72,7 @@ mod tests {
             let mut is_read = false;
             recent.get_or_read(EventId([number; 32]), || {
                 is_read = true;
-                Fields { text: text.clone(), titles: Vec::new() }
+                Fields { text: text.clone(), ..Fields::default() }
             });
             is_read
         };

@@ -8,7 +8,7 @@ use zeolite_proto::{EventRef, Filter, Matcher};
 
 use crate::document::{Document, SearchKinds};
 use crate::limits::TEXT_BYTES_MAX;
-use crate::query::{Coverage, Query};
+use crate::query::{Coverage, Phrase, Query};
 use crate::text::Text;
 
 /// Bytes that are searched for a phrase in one [step](Matcher::steps).
@@ -44,7 +44,7 @@ impl SearchRequest {
 
     /// The same for an event that many requests are matched against.
     pub fn matches_prepared(&self, matcher: &Matcher<'_>, document: &Document<'_>) -> bool {
-        let is_full = |query: &Query| query.coverage(document) >= Some(Coverage::Full);
+        let is_full = |query: &Query| query.coverage(document) >= Some(Coverage::Related);
         let mut filters = self.filters.iter().zip(&self.queries);
         filters
             .any(|(filter, query)| matcher.satisfies(filter) && query.as_ref().is_none_or(is_full))
@@ -54,28 +54,38 @@ impl SearchRequest {
     pub fn steps(&self, matcher: &Matcher<'_>, document: &Document<'_>) -> usize {
         let of_phrase = document.event.record().len().min(TEXT_BYTES_MAX) / BYTES_PER_STEP;
         let of_filters: usize = self.filters.iter().map(|filter| matcher.steps(filter)).sum();
-        of_filters + self.phrases().count() * of_phrase
+        of_filters + self.phrase_walks() * of_phrase
     }
 
     /// How many times [`Self::matches`] reads the text of an event.
     pub fn walks(&self) -> usize {
-        TOKENISER_WALKS + self.phrases().count()
+        TOKENISER_WALKS + self.phrase_walks()
     }
 
     /// Memory beside the filters.
     pub fn memory_bytes(&self) -> usize {
-        let phrases = self.phrases().map(|phrase| size_of_val(phrase) + phrase.as_str().len());
+        let phrases = self.texts().map(|phrase| size_of_val(phrase) + phrase.as_str().len());
         size_of_val(&*self.queries) + 2 * phrases.sum::<usize>()
     }
 
     /// The filters for a filter index, in which events are looked up as [`Document`].
     pub fn filter_lists(&self) -> Vec<impl FilterLists> {
-        let terms = self.queries.iter().map(|query| query.as_ref()?.required_term());
+        let terms = self.queries.iter().map(|query| query.as_ref()?.required_stem());
         self.filters.iter().zip(terms).map(|(filter, term)| WithTerm { filter, term }).collect()
     }
 
-    fn phrases(&self) -> impl Iterator<Item = &Text> {
-        self.queries.iter().flatten().flat_map(|query| query.phrases.iter().chain(&query.excluded))
+    fn phrase_walks(&self) -> usize {
+        let of_query = |query: &Query| {
+            query.excluded.len() + query.phrases.iter().map(Phrase::walks).sum::<usize>()
+        };
+        self.queries.iter().flatten().map(of_query).sum()
+    }
+
+    fn texts(&self) -> impl Iterator<Item = &Text> {
+        self.queries.iter().flatten().flat_map(|query| {
+            let phrases = query.phrases.iter();
+            phrases.flat_map(|one| one.forms.iter().chain([&one.text])).chain(&query.excluded)
+        })
     }
 }
 

@@ -1,8 +1,8 @@
 //! The tokeniser, for events and queries alike.
 //!
-//! A text becomes *units* with a space on both sides: words, and single characters of the scripts
-//! that do not separate words. So a phrase is in a text exactly if it is a substring. The index holds
-//! *terms*, in which such a character is paired with the next one.
+//! A text becomes *units* with a space on both sides: words, emoji, and single characters of the
+//! scripts that do not separate words. A link is the words in it. So a phrase is in a text exactly if
+//! it is a substring. The index holds *terms*, in which such a character is paired with the next one.
 //!
 //! ```text
 //! text   Café in 東京都、大阪
@@ -10,11 +10,17 @@
 //! terms  cafe  in  東 京  京 都  都     大 阪  阪
 //! ```
 
-use memchr::memmem;
-use unicode_normalization::char::{decompose_canonical, is_combining_mark};
-use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfkc_quick};
+mod characters;
+mod tokeniser;
 
-use crate::limits::{OCCURRENCES_MAX, UNITS_BYTES_MAX, WORD_CHARS_MAX};
+use memchr::memmem;
+
+use self::characters::{Class, is_paired};
+use self::tokeniser::{Mode, Tokeniser};
+use crate::limits::OCCURRENCES_MAX;
+
+/// How the keys and ids of NIP-19 begin.
+const ENTITIES: [&str; 6] = ["npub1", "nprofile1", "note1", "nevent1", "naddr1", "nrelay1"];
 
 /// The unit between two fields, and between paired characters that were not adjacent.
 const BREAK: char = '|';
@@ -22,19 +28,48 @@ const BREAK: char = '|';
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Text(String);
 
+impl Default for Text {
+    fn default() -> Self {
+        Self(" ".to_owned())
+    }
+}
+
 impl Text {
     pub(crate) fn new(text: &str) -> Self {
-        let mut units = String::with_capacity(text.len() + 2);
-        units.push(' ');
-        let mut tokeniser = Tokeniser { units, word_chars: 0, previous: Previous::Other };
+        Self::with_parts(text, &mut Parts::default())
+    }
+
+    /// Also adds the parts of its words to `parts`.
+    pub(crate) fn with_parts(text: &str, parts: &mut Parts) -> Self {
+        let mut tokeniser = Tokeniser::new(Mode::Bounded, text.len());
         let mut rest = text;
-        while let Some((before, host, after)) = split_url(rest) {
+        while let Some((before, after)) = split_at_mention(rest) {
             tokeniser.push_str(before);
-            tokeniser.push_str(host);
             rest = after;
         }
         tokeniser.push_str(rest);
+        parts.extend(&tokeniser.parts);
         Self(tokeniser.units)
+    }
+
+    /// The whole text, with its punctuation and mentions. It has no terms.
+    pub(crate) fn exact(text: &str) -> Self {
+        let mut tokeniser = Tokeniser::new(Mode::Exact, text.len());
+        tokeniser.push_str(text);
+        Self(tokeniser.units)
+    }
+
+    /// Whether it has more than punctuation.
+    pub(crate) fn has_words(&self) -> bool {
+        !self.0.chars().all(is_separator)
+    }
+
+    /// The word, if the text is a single one in a script that separates words.
+    pub(crate) fn as_word(&self) -> Option<&str> {
+        let word = self.0.trim();
+        let is_letter = |first| matches!(Class::of(first), Class::Letter(..));
+        let is_word = !word.contains(' ') && word.starts_with(is_letter);
+        is_word.then_some(word)
     }
 
     /// Adds another field. No phrase of words spans both.
@@ -90,6 +125,36 @@ impl Text {
     }
 }
 
+/// The parts of words such as `BitcoinBob`, as units. Most texts have none, and then it takes no memory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Parts(String);
+
+impl Parts {
+    fn extend(&mut self, parts: &str) {
+        if self.0.is_empty() && !parts.is_empty() {
+            self.0.push(' ');
+        }
+        self.0 += parts;
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.0.capacity()
+    }
+
+    pub(crate) fn contains(&self, word: &Text) -> bool {
+        memmem::find(self.0.as_bytes(), word.0.as_bytes()).is_some()
+    }
+
+    /// As [`Text::contains_prefix`].
+    pub(crate) fn contains_prefix(&self, word: &Text) -> bool {
+        self.0.contains(word.0.trim_end())
+    }
+
+    pub(crate) fn words(&self) -> impl Iterator<Item = &str> {
+        self.0.split_ascii_whitespace()
+    }
+}
+
 /// The terms of a text, with their positions.
 pub(crate) struct Terms<'a> {
     rest: &'a str,
@@ -124,149 +189,18 @@ impl<'a> Iterator for Terms<'a> {
     }
 }
 
-struct Tokeniser {
-    units: String,
-    /// Of the word that is not finished.
-    word_chars: usize,
-    previous: Previous,
+/// Whether it is a space or a punctuation mark.
+pub(crate) fn is_separator(character: char) -> bool {
+    Class::of(character) == Class::Separator
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Previous {
-    Paired,
-    /// A paired character, and then a separator.
-    PairedApart,
-    Other,
-}
-
-impl Tokeniser {
-    fn push_str(&mut self, text: &str) {
-        if text.is_ascii() || is_nfkc_quick(text.chars()) == IsNormalized::Yes {
-            text.chars().for_each(|character| self.push(character));
-        } else {
-            // These Arabic ligatures are whole phrases, and would make a text 11 times as long.
-            let characters = text.chars().filter(|one| !matches!(one, '\u{fdfa}' | '\u{fdfb}'));
-            for character in characters.nfkc() {
-                if self.units.len() >= UNITS_BYTES_MAX {
-                    break;
-                }
-                self.push(character);
-            }
-        }
-        self.separate();
-    }
-
-    #[inline]
-    fn push(&mut self, character: char) {
-        match character {
-            'a'..='z' | 'A'..='Z' | '0'..='9' => self.push_letter(character.to_ascii_lowercase()),
-            '\0'..='\x7f' => self.separate(),
-            _ => self.push_non_ascii(character),
-        }
-    }
-
-    fn push_non_ascii(&mut self, character: char) {
-        if is_paired(character) {
-            self.end_word();
-            if self.previous == Previous::PairedApart {
-                self.units.extend([BREAK, ' ']);
-            }
-            self.units.extend([character, ' ']);
-            self.previous = Previous::Paired;
-        } else if is_invisible(character) {
-            // The word continues.
-        } else if is_combining_mark(character) {
-            // After a Latin letter it is an accent. In Indic scripts it is a vowel.
-            if !self.units.ends_with(|last: char| last.is_ascii()) {
-                self.push_letter(character);
-            }
-        } else if character.is_alphanumeric() {
-            match character.to_lowercase().next().unwrap_or(character) {
-                'ß' => "ss".chars().for_each(|letter| self.push_letter(letter)),
-                letter => self.push_letter(base_letter(letter)),
-            }
-        } else {
-            self.separate();
-        }
-    }
-
-    fn push_letter(&mut self, letter: char) {
-        if self.word_chars < WORD_CHARS_MAX {
-            self.units.push(letter);
-            self.word_chars += 1;
-        }
-        self.previous = Previous::Other;
-    }
-
-    fn separate(&mut self) {
-        self.end_word();
-        if self.previous == Previous::Paired {
-            self.previous = Previous::PairedApart;
-        }
-    }
-
-    fn end_word(&mut self) {
-        if std::mem::take(&mut self.word_chars) > 0 {
-            self.units.push(' ');
-        }
-    }
-}
-
-/// The text before the first URL, its host, and the text after it. A mention (NIP-27) has no host.
-fn split_url(text: &str) -> Option<(&str, &str, &str)> {
-    let mut colons = memchr::memchr_iter(b':', text.as_bytes());
-    let is_mention = |at: usize| text[..at].ends_with("nostr") && text[at..].starts_with(":n");
-    let at = colons.find(|at| text[*at..].starts_with("://") || is_mention(*at))?;
-    if is_mention(at) {
-        let after = text[at + 1..].trim_start_matches(|next: char| next.is_ascii_alphanumeric());
-        return Some((&text[..at - "nostr".len()], "", after));
-    }
-    let before = text[..at].trim_end_matches(|scheme: char| scheme.is_ascii_alphabetic());
-    let rest = &text[at + "://".len()..];
-    // Japanese continues without a space, and Markdown after a bracket.
-    let end = rest.find(|next: char| !next.is_ascii_graphic() || "\")>]".contains(next));
-    let (url, after) = rest.split_at(end.unwrap_or(rest.len()));
-    let host = url.split(['/', '?', '#', ':']).next()?;
-    Some((before, host.trim_start_matches("www."), after))
-}
-
-/// A lower-case letter without its accent, if it is a Latin one.
-fn base_letter(letter: char) -> char {
-    let mut base = None;
-    if matches!(letter, '\u{c0}'..='\u{24f}' | '\u{1e00}'..='\u{1eff}') {
-        decompose_canonical(letter, |part| _ = base.get_or_insert(part));
-    }
-    match base.unwrap_or(letter) {
-        'ø' => 'o',
-        'ł' => 'l',
-        'đ' => 'd',
-        'ħ' => 'h',
-        'ı' => 'i',
-        // The form at the end of a word, which capitals do not have.
-        'ς' => 'σ',
-        letter => letter,
-    }
-}
-
-/// Whether the character belongs to a script in which spaces do not delimit words.
-fn is_paired(character: char) -> bool {
-    !character.is_ascii()
-        && matches!(
-            u32::from(character),
-            0x0e01..=0x0e3a | 0x0e40..=0x0eff // Thai, Lao
-            | 0x1000..=0x1049 | 0x1050..=0x109f // Burmese
-            | 0x1780..=0x17d3 // Khmer
-            | 0x3041..=0x3096 | 0x309d..=0x309f | 0x30a1..=0x30fa | 0x30fc..=0x30ff // kana
-            | 0x3005..=0x3007 | 0x3400..=0x4dbf | 0x4e00..=0x9fff | 0xf900..=0xfaff // Han
-            | 0x2_0000..=0x3_ffff // rare Han
-            | 0xac00..=0xd7a3 // Hangul: Korean attaches particles to words
-        )
-}
-
-/// Soft hyphens, characters without width, and variation selectors.
-fn is_invisible(character: char) -> bool {
-    matches!(
-        u32::from(character),
-        0xad | 0x200b..=0x200f | 0x2060 | 0xfe00..=0xfe0f | 0xfeff | 0xe_0100..=0xe_01ef
-    )
+/// The text before and after the first mention (NIP-27). Clients show a name or a note in its place.
+fn split_at_mention(text: &str) -> Option<(&str, &str)> {
+    memchr::memchr_iter(b':', text.as_bytes()).find_map(|colon| {
+        let before = text[..colon].strip_suffix("nostr")?;
+        let entity = &text[colon + 1..];
+        let is_mention = ENTITIES.iter().any(|start| entity.starts_with(start));
+        is_mention
+            .then(|| (before, entity.trim_start_matches(|one: char| one.is_ascii_alphanumeric())))
+    })
 }

@@ -130,7 +130,7 @@ fn search_subscription_continues_until_search_is_switched_off() {
     let relay = dir.serve("db --config a.toml");
     let (mut factory, mut client, mut publisher) =
         (Factory::new(1), relay.client(), relay.client());
-    let filter = json!({"search": "\"green tea\""});
+    let filter = json!({"search": "\"green tea\" sort:recent"});
     client.query("tea", &filter);
     for at in 1..=3 {
         dir.ok("reload --db db");

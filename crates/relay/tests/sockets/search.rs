@@ -100,7 +100,7 @@ fn search_costs_ten_queries() {
 #[test]
 fn relay_serves_with_search_off_and_with_an_unwritable_index() {
     let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
-    let notes = [1, 0].map(|age| factory.note(0, TIME + age, "tea"));
+    let notes = [1, 0].map(|age| factory.note(0, TIME + age, &format!("tea {age}")));
     let relay = relay_in(dir.path(), |config| config.search.enabled = false);
     relay.client().publish(&notes[0]);
     assert!(!relay.document()["supported_nips"].as_array().unwrap().contains(&Value::from(50)));

@@ -14,7 +14,9 @@ use crate::limits::ANCHORS;
 pub(super) struct Checkpoint {
     store: [u8; 16],
     rules_version: u32,
-    kinds: Vec<u16>,
+    /// An index of other rules may lack the member, and is still recognised by its version.
+    #[serde(default)]
+    kind_runs: Vec<(u16, u16)>,
     /// The index has all events up to this `Seq`.
     pub(super) through: u64,
     /// Events that the store had ever removed. A restored backup may have them again.
@@ -29,7 +31,7 @@ impl Checkpoint {
         Self {
             store: index.store.id(),
             rules_version: RULES_VERSION,
-            kinds: index.kinds.kinds.clone(),
+            kind_runs: index.kinds.runs.clone(),
             through: 0,
             removed: 0,
             anchors: VecDeque::new(),
@@ -43,7 +45,7 @@ impl Checkpoint {
             .map_err(|_| IndexError::Unusable("it has no known checkpoint"))?;
         require(found.rules_version == RULES_VERSION, "another version has written it")?;
         require(found.store == index.store.id(), "it belongs to another store")?;
-        require(found.kinds == index.kinds.kinds, "the searched kinds have changed")?;
+        require(found.kind_runs == index.kinds.runs, "the searched kinds have changed")?;
         let snapshot = index.store.snapshot()?;
         let is_ahead = found.through > snapshot.committed_seq()?.0
             || found.removed > removals::total(&snapshot)?;

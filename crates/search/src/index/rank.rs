@@ -10,7 +10,7 @@ use super::followers::{Followers, short_key};
 use super::schema::{Key, KeyHasher, Length};
 use super::timer::{Stage, Timer};
 use super::{Result, View};
-use crate::document::{Document, Fields};
+use crate::document::Document;
 use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX};
 use crate::query::{Coverage, Query};
 use crate::text::Text;
@@ -21,6 +21,9 @@ const B: f32 = 0.75;
 
 /// The terms of a typical note. A constant, so that nobody changes ranks by publishing long texts.
 const AVERAGE_TERMS: f32 = 40.0;
+
+/// What a plural or a part of a word counts, however often it occurs, beside one occurrence of the word.
+const RELATED_SHARE: f32 = 0.5;
 
 /// A new note gains this share, and half of it at this age.
 const RECENCY_GAIN: f32 = 0.25;
@@ -92,7 +95,7 @@ impl<'a> Ranker<'a> {
         now: Timestamp,
     ) -> Self {
         followed.sort_unstable();
-        let words: Vec<_> = query.phrases.iter().map(|phrase| phrase.as_str().trim()).collect();
+        let words: Vec<_> = query.phrases.iter().map(|one| one.text.as_str().trim()).collect();
         let (weights, followers) = (vec![1.0; words.len()], Arc::clone(&view.followers));
         Self { query, whole_name: words.join(" "), weights, followed, followers, now }
     }
@@ -108,7 +111,7 @@ impl<'a> Ranker<'a> {
         let mut rarest = (all, None);
         for (phrase, weight) in self.query.phrases.iter().zip(&mut self.weights) {
             let mut events_min = all;
-            let [short, long] = Length::ALL.map(|length| phrase_terms(phrase, keys, length));
+            let [short, long] = Length::ALL.map(|length| phrase_terms(&phrase.text, keys, length));
             for (PhraseTerm { text, term, .. }, long) in short.into_iter().zip(long) {
                 let mut events = 0;
                 for segment in view.segments.iter() {
@@ -139,10 +142,18 @@ impl<'a> Ranker<'a> {
         self.weights[phrase] * occurrences / (occurrences + K1 * length)
     }
 
+    /// The same for a phrase that the text has only in a related form.
+    pub(super) fn bm25_of_relative(&self, phrase: usize, terms: u32) -> f32 {
+        RELATED_SHARE * self.bm25(phrase, 1, terms)
+    }
+
     pub(super) fn rank(&self, signals: &Signals) -> Rank {
         let Signals { mut coverage, bm25, time, seq, person, is_whole_name } = *signals;
         let score = if self.query.sorts_by_time {
-            coverage = coverage.min(Coverage::Full);
+            let is_referenced = coverage == Coverage::Name && self.query.references.is_some();
+            if coverage >= Coverage::Related && !is_referenced {
+                coverage = Coverage::Full;
+            }
             Score::ByTime
         } else if self.query.is_for_people {
             let (is_followed, followers) = (self.follows(person), self.followers.of(person));
@@ -158,15 +169,20 @@ impl<'a> Ranker<'a> {
     pub(super) fn rank_event(&self, seq: Seq, document: &Document<'_>) -> Option<Rank> {
         let coverage = self.query.coverage(document)?;
         let (mut bm25, mut is_whole_name) = (0.0, false);
-        if let Some(Fields { text, titles }) = document.fields() {
+        if let Some(fields) = document.fields() {
+            let text = &fields.text;
             // Like the index, round the length and count a single paired character once.
             let terms = FieldNormReader::fieldnorm_to_id(text.terms().count() as u32);
             let terms = FieldNormReader::id_to_fieldnorm(terms);
             for (at, phrase) in self.query.phrases.iter().enumerate() {
-                let max = if phrase.phrase_terms().next().is_some() { usize::MAX } else { 1 };
-                bm25 += self.bm25(at, text.occurrences(phrase).min(max), terms);
+                let max = if phrase.text.phrase_terms().next().is_some() { usize::MAX } else { 1 };
+                bm25 += match text.occurrences(&phrase.text).min(max) {
+                    0 if phrase.has_relative_in(fields) => self.bm25_of_relative(at, terms),
+                    occurrences => self.bm25(at, occurrences, terms),
+                };
             }
-            is_whole_name = titles.iter().any(|name| name.as_str().trim() == self.whole_name);
+            is_whole_name =
+                fields.titles.iter().any(|name| name.as_str().trim() == self.whole_name);
         }
         let (time, person) = (document.event.created_at(), short_key(&document.event.pubkey().0));
         Some(self.rank(&Signals { coverage, bm25, time, seq, person, is_whole_name }))
@@ -180,7 +196,7 @@ impl<'a> Ranker<'a> {
         *score = (f32::from_bits(*score) * (1.0 + gain)).to_bits();
     }
 
-    fn follows(&self, person: u64) -> bool {
+    pub(super) fn follows(&self, person: u64) -> bool {
         self.followed.binary_search(&person).is_ok()
     }
 }
@@ -191,14 +207,17 @@ pub(super) struct PhraseTerm<'a> {
     pub(super) term: Term,
 }
 
-/// The terms by which the index finds a phrase.
+/// The terms by which the index finds a phrase. Of a long one it takes the last: links differ there.
 pub(super) fn phrase_terms<'a>(
     phrase: &'a Text,
     keys: &KeyHasher,
     length: Length,
 ) -> Vec<PhraseTerm<'a>> {
     let mut terms = Vec::new();
-    for (position, text) in phrase.phrase_terms().take(CURSORS_MAX) {
+    let skipped = phrase.phrase_terms().count().saturating_sub(CURSORS_MAX);
+    let mut first = None;
+    for (position, text) in phrase.phrase_terms().skip(skipped) {
+        let position = position - *first.get_or_insert(position);
         terms.push(PhraseTerm { position, text, term: length.term(text) });
     }
     if terms.is_empty() {

@@ -15,12 +15,12 @@ use zeolite_store::{RemovedBlock, Store};
 
 use super::followers::short_key;
 use crate::document::{Document, Fields};
-use crate::limits::{LONG_TEXT_TERMS, PREFIX_CHARS_MAX, SHORT_POSITIONS};
+use crate::limits::{CODE_BYTES_MAX, LONG_TEXT_TERMS, PREFIX_CHARS_MAX, SHORT_POSITIONS};
 use crate::text::{Terms, Text};
 
 /// Raise it when the tokeniser, the layouts of kinds or this file change what is indexed. Indexes of
 /// another version are rebuilt.
-pub(super) const RULES_VERSION: u32 = 2;
+pub(super) const RULES_VERSION: u32 = 3;
 
 /// Terms with positions, see [`Length`].
 pub(super) const TEXT: Field = Field::from_field_id(0);
@@ -67,7 +67,7 @@ impl Length {
     }
 
     pub(super) fn term(self, text: &str) -> Term {
-        Term::from_field_text(TEXT, &[text, self.suffix()].concat())
+        Term::from_field_text(TEXT, &[code_prefix(text).unwrap_or(text), self.suffix()].concat())
     }
 
     pub(super) fn stored_position(self, position: u32) -> u32 {
@@ -77,6 +77,11 @@ impl Length {
     fn suffix(self) -> &'static str {
         if self == Self::Short { "" } else { "+" }
     }
+}
+
+/// What the index keeps of a long term with digits. Other terms may begin with the same.
+pub(super) fn code_prefix(term: &str) -> Option<&str> {
+    term.get(..CODE_BYTES_MAX).filter(|prefix| prefix.bytes().any(|byte| byte.is_ascii_digit()))
 }
 
 /// A part of the index, with its columns opened.
@@ -109,6 +114,8 @@ pub(super) enum Key<'a> {
     /// The beginning of a term in a profile's name.
     NamePrefix(&'a str),
     WholeName(&'a str),
+    /// A part of a word in the text.
+    Part(&'a str),
     /// The number of its [`RemovedBlock`]. A key for each `Seq` would add a term for each event.
     Block(u64),
 }
@@ -135,6 +142,7 @@ impl KeyHasher {
             Key::NamePrefix(prefix) => (3, prefix.as_bytes()),
             Key::WholeName(name) => (4, name.as_bytes()),
             Key::Block(number) => (5, &number.to_be_bytes()),
+            Key::Part(part) => (6, part.as_bytes()),
             Key::Tag(letter, TagStr::Hex(value)) => (letter, value),
             Key::Tag(letter, TagStr::Text(value)) => (letter, value),
         };
@@ -145,9 +153,18 @@ impl KeyHasher {
         hasher.finish() >> 40
     }
 
-    /// `None` if the event's kind is not searched.
+    /// Equal for the texts of one kind that differ only in case, punctuation and mentions.
+    pub(super) fn of_text(&self, kind: Kind, text: &Text) -> u64 {
+        let mut hasher = self.0;
+        hasher.write_u16(kind.0);
+        hasher.write(text.as_str().as_bytes());
+        hasher.finish()
+    }
+
+    /// `None` if the event is not searched.
     pub(super) fn entry(&self, seq: Seq, document: &Document<'_>) -> Option<TantivyDocument> {
-        let (event, Fields { text, titles }) = (document.event, document.fields()?);
+        let event = document.event;
+        let Fields { text, titles, parts, title_parts, .. } = document.fields()?;
         let mut entry = TantivyDocument::new();
         entry.add_text(TEXT, text.as_str());
         entry.add_u64(SEQ, seq.0);
@@ -157,11 +174,13 @@ impl KeyHasher {
         let mut keys = vec![Key::Kind(event.kind()), Key::Author(&author), Key::Block(block)];
         keys.extend(event.letter_tags().map(|(letter, value)| Key::Tag(letter, value)));
         keys.extend(text.paired_characters().map(Key::Character));
+        keys.extend(parts.words().map(Key::Part));
         if event.kind() == Kind::METADATA {
             entry.add_u64(PERSON, short_key(&author.0));
             keys.extend(titles.iter().map(|name| Key::WholeName(name.as_str().trim())));
             let terms = titles.iter().flat_map(Text::terms);
             keys.extend(terms.flat_map(|(_, term)| name_prefixes(term)));
+            keys.extend(title_parts.words().flat_map(name_prefixes));
         }
         let mut hashes: Vec<_> = keys.into_iter().map(|key| self.hash(key)).collect();
         hashes.sort_unstable();
@@ -209,7 +228,7 @@ impl TokenStream for TermStream<'_> {
     fn advance(&mut self) -> bool {
         let Some((position, term)) = self.terms.next() else { return false };
         self.token.position = position as usize;
-        term.clone_into(&mut self.token.text);
+        code_prefix(term).unwrap_or(term).clone_into(&mut self.token.text);
         self.token.text += self.length.suffix();
         true
     }

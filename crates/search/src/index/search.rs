@@ -2,14 +2,15 @@
 //! responses.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq, TagStr, Timestamp, Viewer};
 use zeolite_store::{ScanState, SliceBudget};
 
 use super::followers::{FOLLOW_LIST, followed_by, short_key};
-use super::rank::{Rank, Ranker};
+use super::hits::{BestHits, Hit};
+use super::rank::Ranker;
 use super::segment::{Candidates, Pass};
 use super::timer::{Stage, Timer};
 use super::{Result, SearchIndex, View};
@@ -49,52 +50,60 @@ impl Search {
         }
         let reranked = if query.is_for_people || query.sorts_by_time { 0 } else { RERANKED_NOTES };
         let capacity = self.limit.max(reranked);
-        let mut hits = Hits { search: &self, filter, ranker, capacity, best: BTreeMap::new() };
+        // A client that names events or authors, or that pages by time, wants each event.
+        let is_open = filter.ids.is_none() && filter.authors.is_none() && !query.sorts_by_time;
+        let hides_copies = is_open && !query.phrases.is_empty();
+        let best = BestHits::new(capacity);
+        let mut hits = Hits { search: &self, filter, ranker, hides_copies, best };
         let allows_partial = query.phrases.len() > 1 && !query.sorts_by_time;
 
-        if let Some(lookups) = self.lookups(filter, query.references.as_deref()) {
-            for lookup in lookups {
-                self.scan(lookup, timer, |seq, event| hits.offer(seq, event)).await?;
-            }
-        } else {
+        for lookup in self.lookups(filter, query.references.as_deref()) {
+            self.scan(lookup, timer, |seq, event| hits.offer(seq, event)).await?;
+        }
+        if filter.ids.is_none() && !query.is_lookup() {
             hits.read_tail(view.through, timer).await?;
             if query.is_for_people && !query.phrases.is_empty() {
                 hits.read_index(&view, Pass::Names, timer).await?;
             }
-            if hits.count(Coverage::Name) < capacity {
+            if hits.best.count(Coverage::Name) < capacity {
                 hits.read_index(&view, Pass::AllPhrases, timer).await?;
             }
-            if allows_partial && hits.count(Coverage::Full) < FEW_RESULTS.min(self.limit) {
-                hits.truncate(2 * FEW_RESULTS);
+            let has_forms = query.phrases.iter().any(|phrase| !phrase.forms.is_empty());
+            if has_forms && (query.sorts_by_time || hits.best.count(Coverage::Full) < self.limit) {
+                hits.read_index(&view, Pass::Related, timer).await?;
+            }
+            if allows_partial && hits.best.count(Coverage::Related) < FEW_RESULTS.min(self.limit) {
+                hits.best.truncate(2 * FEW_RESULTS);
                 hits.read_index(&view, Pass::AnyPhrase, timer).await?;
             }
         }
-        let full = hits.count(Coverage::Full);
-        hits.truncate(if allows_partial && full < FEW_RESULTS { full + FEW_RESULTS } else { full });
+        let Hits { ranker, mut best, .. } = hits;
+        let full = best.count(Coverage::Related);
+        best.truncate(if allows_partial && full < FEW_RESULTS { full + FEW_RESULTS } else { full });
 
-        let mut ranks = Vec::with_capacity(hits.best.len());
-        while let Some((mut rank, (id, author))) = hits.best.pop_last() {
+        let mut ranks = Vec::new();
+        for (mut rank, hit) in best.into_best_first() {
             if ranks.len() < reranked {
-                let responders = self.responders(id, author, timer).await?;
-                hits.ranker.boost(&mut rank, short_key(&author.0), responders);
+                let responders = self.responders(hit.id, hit.author, timer).await?;
+                ranker.boost(&mut rank, short_key(&hit.author.0), responders);
             }
-            ranks.push(rank);
+            ranks.push((rank, hit.seq));
         }
-        ranks.sort_unstable_by_key(|rank| Reverse(*rank));
-        Ok(ranks.iter().take(self.limit).map(|rank| rank.seq).collect())
+        ranks.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        Ok(ranks.iter().take(self.limit).map(|(_, seq)| *seq).collect())
     }
 
-    /// Filters that find all candidates in the store, if the index is not needed.
-    fn lookups(&self, filter: &Filter, references: Option<&[Reference]>) -> Option<Vec<Filter>> {
-        let Some(references) = references else {
-            return filter.ids.as_ref().map(|ids| vec![Filter::new().ids(ids)]);
-        };
-        let lookups = references.iter().map(|reference| match reference {
+    /// Filters for the candidates that the store finds without the index.
+    fn lookups(&self, filter: &Filter, references: Option<&[Reference]>) -> Vec<Filter> {
+        if let Some(ids) = &filter.ids {
+            return vec![Filter::new().ids(ids)];
+        }
+        let lookups = references.into_iter().flatten().map(|reference| match reference {
             Reference::Event(id) => Filter::new().ids([id]),
             Reference::Profile(key) => Filter::new().authors([key]).kinds([0]),
             Reference::Author(key) => filter.clone().authors([key]).limit(self.limit as u64),
         });
-        Some(lookups.collect())
+        lookups.collect()
     }
 
     /// The short keys that the reader follows.
@@ -149,34 +158,29 @@ struct Hits<'a> {
     search: &'a Search,
     filter: &'a Filter,
     ranker: Ranker<'a>,
-    capacity: usize,
-    /// An event that is found twice has the same rank.
-    best: BTreeMap<Rank, (EventId, PubKey)>,
+    /// Whether equal notes are shown once.
+    hides_copies: bool,
+    best: BestHits,
 }
 
 impl Hits<'_> {
     fn offer(&mut self, seq: Seq, event: EventRef<'_>) {
         let Search { index, ceiling, now, .. } = self.search;
-        if seq <= *ceiling
-            && !event.is_expired(*now)
-            && self.filter.matches(event)
-            && let Some(rank) = self.ranker.rank_event(seq, &Document::new(event, &index.kinds))
-        {
-            self.best.insert(rank, (event.id(), event.pubkey()));
-            self.truncate(self.capacity);
+        if seq > *ceiling || event.is_expired(*now) || !self.filter.matches(event) {
+            return;
         }
-    }
-
-    fn truncate(&mut self, capacity: usize) {
-        self.capacity = capacity;
-        while self.best.len() > capacity {
-            self.best.pop_first();
-        }
-    }
-
-    /// The number of hits that match at least so well.
-    fn count(&self, coverage: Coverage) -> usize {
-        self.best.keys().filter(|rank| rank.coverage >= coverage).count()
+        let document = Document::new(event, &index.kinds);
+        let Some(rank) = self.ranker.rank_event(seq, &document) else { return };
+        let post = document.fields().filter(|fields| self.hides_copies && fields.is_post);
+        let hit = Hit {
+            seq,
+            id: event.id(),
+            author: event.pubkey(),
+            time: event.created_at(),
+            is_followed: self.ranker.follows(short_key(&event.pubkey().0)),
+            text: post.map(|fields| index.keys.of_text(event.kind(), &fields.text)),
+        };
+        self.best.insert(rank, hit);
     }
 
     /// Reads the events after `indexed`, newest first.
@@ -191,7 +195,7 @@ impl Hits<'_> {
 
     /// Reads the best candidates of the index, and the next best if too many fail.
     async fn read_index(&mut self, view: &View, pass: Pass, timer: &mut Timer) -> Result<()> {
-        let (mut capacity, mut below) = (self.capacity + FEW_RESULTS, None);
+        let (mut capacity, mut below) = (self.best.capacity() + FEW_RESULTS, None);
         loop {
             let mut candidates = Candidates::new(capacity, below);
             for segment in view.segments.iter() {
@@ -203,17 +207,15 @@ impl Hits<'_> {
             below = candidates.threshold().copied();
             let mut ranks = candidates.into_best_first().into_iter();
             while ranks.len() > 0 && timer.allows(Stage::Store).await {
-                self.read_slice(timer, |hits| Some(ranks.find(|rank| hits.has_room(rank))?.seq))?;
+                self.read_slice(timer, |hits| {
+                    Some(ranks.find(|rank| hits.best.has_room(rank))?.seq)
+                })?;
             }
-            if !below.is_some_and(|rank| self.has_room(&rank)) {
+            if !below.is_some_and(|rank| self.best.has_room(&rank)) {
                 return Ok(());
             }
             capacity = RESULTS_MAX.min(4 * capacity);
         }
-    }
-
-    fn has_room(&self, rank: &Rank) -> bool {
-        self.best.len() < self.capacity || self.best.keys().next() < Some(rank)
     }
 
     /// Offers events of the store until the slice is over.

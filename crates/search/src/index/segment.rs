@@ -16,17 +16,19 @@ use zeolite_proto::{Filter, Seq, Timestamp};
 
 use super::Result;
 use super::rank::{Rank, Ranker, Signals, phrase_terms};
-use super::schema::{Key, KeyHasher, Length, Segment, TEXT, name_prefixes};
+use super::schema::{Key, KeyHasher, Length, Segment, TEXT, code_prefix, name_prefixes};
 use super::timer::{Stage, Timer};
 use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX, STEPS_PER_CHECK, WINDOW_ENTRIES};
-use crate::query::Coverage;
-use crate::text::Text;
+use crate::query::{Coverage, Phrase};
 
 /// Which events a pass over the index looks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pass {
     Names,
+    /// All phrases as they are typed.
     AllPhrases,
+    /// All phrases, at least one of them only in a related form.
+    Related,
     AnyPhrase,
 }
 
@@ -163,20 +165,23 @@ impl<'a> Walk<'a> {
         let (mut phrases, mut excluded, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
         let mut whole_name = SegmentPostings::empty();
         if pass == Pass::Names {
-            let terms = ranker.query.phrases.iter().flat_map(Text::terms).take(CURSORS_MAX);
+            let terms =
+                ranker.query.phrases.iter().flat_map(|one| one.text.terms()).take(CURSORS_MAX);
             for prefix in terms.filter_map(|(_, term)| name_prefixes(term).last()) {
                 conditions.push(AnyOf::Few(vec![of_key(prefix)?]));
             }
             whole_name = of_key(Key::WholeName(&ranker.whole_name))?;
         } else {
             for phrase in &ranker.query.phrases {
-                phrases.push(PhraseCursor::open(segment, phrase, keys, length)?);
+                phrases.push(PhraseCursor::open(segment, phrase, keys, pass, length)?);
             }
         }
-        // Phrases of several terms are excluded when the event is read.
+        // Phrases of several terms, and terms that the index cuts, are excluded when the event is read.
         for phrase in &ranker.query.excluded {
-            let term = length.term(phrase.as_str().trim());
-            excluded.push(segment.postings(&term, false)?);
+            let text = phrase.as_str().trim();
+            if code_prefix(text).is_none() {
+                excluded.push(segment.postings(&length.term(text), false)?);
+            }
         }
         let (lengths, doc) = (segment.reader.get_fieldnorms_reader(TEXT)?, 0);
         Ok(Self {
@@ -196,12 +201,13 @@ impl<'a> Walk<'a> {
 
     /// Does a bounded amount of work.
     fn advance(&mut self, candidates: &mut Candidates) {
+        let cursors: usize = self.phrases.iter().map(|one| 1 + one.relatives.len()).sum();
         let (mut steps, end) = (0, self.segment.reader.max_doc());
         // Positions take long to read, so phrases of several terms go entry by entry.
         let has_only_words = self.phrases.iter().map(|one| one.terms.len()).max() == Some(1);
         let window = if has_only_words { WINDOW_ENTRIES as DocId } else { 1 };
         while steps < STEPS_PER_CHECK && self.doc < end {
-            steps += 1 + self.phrases.len();
+            steps += 1 + cursors;
             let next = self.skip();
             if next == self.doc {
                 self.doc = end.min(next + window);
@@ -243,6 +249,12 @@ impl<'a> Walk<'a> {
             Pass::AnyPhrase => {
                 self.phrases.iter_mut().map(|one| one.skip(self.doc)).min().unwrap_or(TERMINATED)
             }
+            // Related forms are mostly rare, so they lead.
+            Pass::Related => {
+                let relatives = self.phrases.iter_mut().map(|one| one.next_relative(self.doc));
+                let first = relatives.min().unwrap_or(TERMINATED);
+                self.phrases.iter_mut().fold(first, |doc, phrase| phrase.skip(doc))
+            }
             _ => self.phrases.iter_mut().fold(self.doc, |doc, phrase| phrase.skip(doc)),
         };
         if next != self.doc {
@@ -253,15 +265,23 @@ impl<'a> Walk<'a> {
 
     fn rank(&mut self, window: DocId, offset: usize, threshold: Option<&Rank>) -> Option<Rank> {
         let (segment, ranker, doc) = (self.segment, self.ranker, window + offset as DocId);
-        let (mut found, mut bm25, terms) = (0, 0.0, self.lengths.fieldnorm(doc));
+        let terms = self.lengths.fieldnorm(doc);
+        let (mut exact, mut related, mut bm25) = (0, 0, 0.0);
         for (at, phrase) in self.phrases.iter().enumerate() {
             let occurrences = usize::from(phrase.occurrences[offset]);
-            found += usize::from(occurrences > 0);
-            bm25 += ranker.bm25(at, occurrences, terms);
+            if occurrences > 0 {
+                exact += 1;
+                bm25 += ranker.bm25(at, occurrences, terms);
+            } else if phrase.present[offset / 64] >> (offset % 64) & 1 == 1 {
+                related += 1;
+                bm25 += ranker.bm25_of_relative(at, terms);
+            }
         }
         let coverage = match self.pass {
             Pass::Names => Coverage::Name,
-            Pass::AllPhrases | Pass::AnyPhrase => ranker.query.coverage_of(found)?,
+            Pass::AllPhrases => Coverage::Full,
+            Pass::Related if related == 0 => return None,
+            Pass::Related | Pass::AnyPhrase => ranker.query.coverage_of(exact, related)?,
         };
         if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25))
             || Length::of(terms) != self.length
@@ -285,9 +305,11 @@ impl<'a> Walk<'a> {
 struct PhraseCursor {
     /// Each term's position in the phrase, and its postings.
     terms: Vec<(u32, SegmentPostings)>,
+    /// The postings of its related forms, if the pass looks for them.
+    relatives: Vec<SegmentPostings>,
     /// For each entry of the last window, how often it has the phrase at most.
     occurrences: [u8; WINDOW_ENTRIES],
-    /// A bit for each of those that is not zero.
+    /// A bit for each of those that is not zero, or has a related form.
     present: [u64; WINDOW_ENTRIES / 64],
     /// Buffers for positions.
     starts: Vec<u32>,
@@ -295,12 +317,28 @@ struct PhraseCursor {
 }
 
 impl PhraseCursor {
-    fn open(segment: &Segment, phrase: &Text, keys: &KeyHasher, length: Length) -> Result<Self> {
-        let all = phrase_terms(phrase, keys, length);
+    fn open(
+        segment: &Segment,
+        phrase: &Phrase,
+        keys: &KeyHasher,
+        pass: Pass,
+        length: Length,
+    ) -> Result<Self> {
+        let mut relatives = Vec::new();
+        if pass != Pass::AllPhrases {
+            let forms = phrase.forms.iter().map(|form| form.as_str().trim());
+            let parts = forms.clone().map(|form| keys.term(Key::Part(form)));
+            for term in forms.skip(1).map(|form| length.term(form)).chain(parts) {
+                relatives.push(segment.postings(&term, false)?);
+            }
+            relatives.retain(|postings| postings.doc() != TERMINATED);
+        }
+        let all = phrase_terms(&phrase.text, keys, length);
         let terms =
             all.iter().map(|one| Ok((one.position, segment.postings(&one.term, all.len() > 1)?)));
         Ok(Self {
             terms: terms.collect::<Result<_>>()?,
+            relatives,
             occurrences: [0; _],
             present: [0; _],
             starts: Vec::new(),
@@ -311,13 +349,23 @@ impl PhraseCursor {
     /// As [`Walk::skip`].
     #[inline]
     fn skip(&mut self, doc: DocId) -> DocId {
+        self.skip_terms(doc).min(self.next_relative(doc))
+    }
+
+    #[inline]
+    fn next_relative(&mut self, doc: DocId) -> DocId {
+        self.relatives.iter_mut().map(|postings| seek(postings, doc)).min().unwrap_or(TERMINATED)
+    }
+
+    #[inline]
+    fn skip_terms(&mut self, doc: DocId) -> DocId {
         self.terms.iter_mut().fold(doc, |doc, (_, postings)| seek(postings, doc))
     }
 
     /// Returns the steps that it took. A phrase of several terms reads only the first entry.
     fn read_window(&mut self, docs: Range<DocId>, length: Length) -> usize {
-        let (mut doc, mut steps) = (self.skip(docs.start), 0);
-        let Self { terms, occurrences, present, starts, positions } = self;
+        let (mut doc, mut steps) = (self.skip_terms(docs.start), 0);
+        let Self { terms, relatives, occurrences, present, starts, positions } = self;
         occurrences[..docs.len()].fill(0);
         present.fill(0);
         let mut record = |doc: DocId, count: usize| {
@@ -340,6 +388,15 @@ impl PhraseCursor {
                 starts.retain(|start| positions.binary_search(&position(*start)).is_ok());
             }
             record(doc, starts.len());
+        }
+        for postings in relatives {
+            let mut doc = seek(postings, docs.start);
+            while doc < docs.end {
+                let offset = (doc - docs.start) as usize;
+                present[offset / 64] |= 1 << (offset % 64);
+                doc = postings.advance();
+                steps += 1;
+            }
         }
         steps
     }

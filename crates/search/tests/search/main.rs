@@ -2,13 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
 
+mod kinds;
 mod matching;
 mod ranking;
 mod recovery;
+mod spellings;
 mod visibility;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -29,8 +31,11 @@ fn private_kinds() -> Arc<PrivateKinds> {
 
 /// The operator has listed private kinds by mistake.
 fn search_kinds() -> Arc<SearchKinds> {
-    let kinds = default_kinds().into_iter().chain([4, 1059]).map(Kind);
-    Arc::new(SearchKinds::new(kinds, private_kinds()))
+    static KINDS: LazyLock<Arc<SearchKinds>> = LazyLock::new(|| {
+        let kinds = default_kinds().into_iter().chain([4, 1059]).map(Kind);
+        Arc::new(SearchKinds::new(kinds, private_kinds()))
+    });
+    Arc::clone(&KINDS)
 }
 
 fn parse(event: &Value) -> Event {

@@ -14,17 +14,19 @@ use zeolite_testkit::{Factory, TestRng, id_of, ids_of, oracle_matches, run_seeds
 use crate::{TIME, World, ids, parse, profile, request, search_kinds};
 
 /// A text, queries that find it, and queries that do not.
-const CASES: [(&str, &[&str], &[&str]); 18] = [
+pub(crate) type Case = (&'static str, &'static [&'static str], &'static [&'static str]);
+
+const CASES: [Case; 18] = [
     ("Crème BRÛLÉE", &["creme brulee", "CRÈME", "cre\u{300}me"], &["crem"]),
     ("Straße Łódź İstanbul Việt", &["strasse", "lodz", "istanbul", "viet"], &[]),
     ("ＦＵＬＬ ﬁne 𝐁𝐨𝐥𝐝 ｶﾞｲﾄﾞ", &["full fine bold", "ガイド"], &["カイト"]),
     ("Привет, МОЙ ΟΔΟΣ", &["привет мой", "οδος"], &["мои"]),
     ("नमस्ते दुनिया", &["नमस्ते"], &["नमस"]),
-    ("#Zapathon❤️today", &["zapathon", "#zapathon", "today"], &["❤️", "*", "\""]),
+    ("#Zapathon❤️today", &["zapathon", "#zapathon", "today", "❤️"], &["*", "\""]),
     (
         "see https://www.Example.com/path?q=1 now",
-        &["example.com", "http://example.com/x", "now"],
-        &["path", "https"],
+        &["example.com", "http://example.com/path", "now"],
+        &["http://example.com/x"],
     ),
     ("thanks nostr:npub1abc, again", &["thanks again"], &["nostr"]),
     ("https://a.example/b写真です", &["写真"], &[]),
@@ -86,17 +88,24 @@ fn is_live_candidate(request: &SearchRequest, event: &Value) -> bool {
     is_found
 }
 
+pub(crate) fn is_live_match(request: &SearchRequest, event: &Value) -> bool {
+    is_live_candidate(request, event) && request.matches(parse(event).view())
+}
+
 #[test]
 fn tail_index_and_live_feed_match_the_same_texts() {
+    check_cases(&CASES);
+}
+
+pub(crate) fn check_cases(cases: &[Case]) {
     let mut factory = Factory::unsigned(1);
-    let notes = CASES.map(|(text, ..)| factory.note(0, TIME, text));
+    let notes: Vec<_> = cases.iter().map(|(text, ..)| factory.note(0, TIME, text)).collect();
     World::with(&notes).before_and_after_indexing(|world| {
-        for (note, (text, hits, misses)) in notes.iter().zip(CASES) {
+        for (note, &(text, hits, misses)) in notes.iter().zip(cases) {
             for query in hits.iter().chain(misses) {
                 let request = request(&[json!({"search": format!("sort:recent {query}")})]);
                 let is_stored = world.run(&request).contains(&id_of(note));
-                let is_live =
-                    is_live_candidate(&request, note) && request.matches(parse(note).view());
+                let is_live = is_live_match(&request, note);
                 assert_eq!([is_stored, is_live], [hits.contains(query); 2], "{query} in {text}");
             }
         }
@@ -124,7 +133,8 @@ fn hundred_asian_words_find_what_a_substring_search_finds() {
                 notes.iter().filter(|note| note["content"].as_str().unwrap().contains(word)),
             );
             assert!(!expected.is_empty(), "{word}");
-            assert_eq!(BTreeSet::from_iter(world.find(word)), expected, "{word}");
+            let found = world.find(&format!("{word} sort:recent"));
+            assert_eq!(BTreeSet::from_iter(found), expected, "{word}");
         }
     });
 }
@@ -276,7 +286,8 @@ fn random_characters_are_a_query_that_finds_them() {
         World::with(&notes).before_and_after_indexing(|world| {
             for (note, text) in notes.iter().zip(&texts) {
                 world.find(text);
-                assert!(world.find(&format!("\"x {text}\"")).contains(&id_of(note)), "{text:?}");
+                let found = world.find(&format!("\"x {text}\" sort:recent"));
+                assert!(found.contains(&id_of(note)), "{text:?}");
             }
         });
     });

@@ -102,11 +102,11 @@ fn each_signal_raises_a_note() {
         ("twice", [factory.note(0, TIME, "twice twice"), factory.note(0, TIME, "twice not")]),
         ("title", [titled, factory.note(0, TIME, "title title")]),
         ("new", [factory.note(0, TIME, "new and longer"), factory.note(0, TIME / 2, "new")]),
-        ("friend", [factory.note(2, TIME, "friend"), factory.note(0, TIME, "friend")]),
+        ("friend", [factory.note(2, TIME, "friend a"), factory.note(0, TIME, "friend b")]),
     ];
     let mut others = vec![follows(&mut factory, 3, &[2])];
     for (word, kind) in [("reply", 1), ("reaction", 7), ("zap", 9735)] {
-        let notes = [0, 1].map(|author| factory.note(author, TIME, word));
+        let notes = [0, 1].map(|author| factory.note(author, TIME, &format!("{word} {author}")));
         // The author's own response does not count.
         others.extend(
             ids(&notes).iter().map(|id| factory.draft(1).kind(kind).tag(&["e", id]).build()),
@@ -124,8 +124,10 @@ fn each_signal_raises_a_note() {
 #[test]
 fn partial_matches_follow_fewer_than_ten_full_ones() {
     let mut factory = Factory::unsigned(1);
-    let mut notes =
-        |text, count| Vec::from_iter((0..count).map(|at| factory.note(at, TIME - at as u64, text)));
+    let mut notes = |text, count| {
+        let note = |at| factory.note(at, TIME - at as u64, &format!("{text} {at}"));
+        Vec::from_iter((0..count).map(note))
+    };
     let (full, two, rare, common) =
         (notes("a b c", 10), notes("a b", 2), notes("c", 1), notes("a", 90));
     let mut world = World::with(&[&full[..9], &two, &rare, &common].concat());
@@ -133,4 +135,50 @@ fn partial_matches_follow_fewer_than_ten_full_ones() {
     assert_eq!(world.find("a b c"), ids(&[&full[..9], &two, &rare, &common[..7]].concat()));
     world.add(&full[9..]);
     assert_eq!(world.find("a b c"), ids(&full));
+}
+
+#[test]
+fn plurals_and_parts_follow_the_exact_word() {
+    let mut factory = Factory::unsigned(1);
+    let long = format!("a relay {}", "and more ".repeat(300));
+    let notes = [(TIME / 2, &*long), (TIME, "relays"), (TIME - 1, "#NostrRelay")];
+    let notes = notes.map(|(time, text)| factory.note(0, time, text));
+    World::with(&notes).before_and_after_indexing(|world| {
+        assert_eq!(world.find("relay"), ids(&notes));
+        assert_eq!(world.find("\"relay\""), ids(&notes[..1]));
+        assert_eq!(world.find("relay sort:recent"), ids([1, 2, 0].map(|at| &notes[at])));
+    });
+}
+
+#[test]
+fn person_is_found_by_a_part_of_the_name() {
+    let mut factory = Factory::unsigned(1);
+    let profiles = [(0, "Bob"), (1, "BitcoinBob"), (2, "BitcoinBob"), (3, "Kebob")];
+    let profiles = profiles.map(|(author, name)| profile(&mut factory, author, name));
+    World::with(&profiles).before_and_after_indexing(|world| {
+        assert_eq!(people(world, "bob"), ids([0, 2, 1].map(|at| &profiles[at])));
+        assert_eq!(people(world, "bitcoin bo"), ids([2, 1].map(|at| &profiles[at])));
+    });
+}
+
+#[test]
+fn equal_notes_take_one_place() {
+    let mut factory = Factory::unsigned(1);
+    let texts = ["Free tea!", "free TEA", "free tea nostr:npub1abc"];
+    let copy = |at: usize| factory.note(at, TIME - 500 + at as u64, texts[at % 3]);
+    let copies: Vec<_> = (0..500).map(copy).collect();
+    let other = |at| factory.note(0, TIME - 900 - at, &format!("some more tea {at}"));
+    let others: Vec<_> = (0..30).map(other).collect();
+    let reader = factory.pubkey(600);
+    let mut world =
+        World::with(&[&copies[..], &others, &[follows(&mut factory, 600, &[7])]].concat());
+    let first = [json!({"search": "tea", "limit": 20})];
+    world.before_and_after_indexing(|world| {
+        assert_eq!(world.ask(&first), ids(&[&copies[..1], &others[..19]].concat()));
+        assert_eq!(world.find("tea sort:recent").len(), 530);
+        let authors = [&copies[1]["pubkey"], &copies[2]["pubkey"]];
+        assert_eq!(world.ask(&[json!({"search": "tea", "authors": authors})]).len(), 2);
+    });
+    world.login(&reader);
+    assert_eq!(world.ask(&first)[0], id_of(&copies[7]));
 }

@@ -11,10 +11,10 @@ fn removed_events_are_hidden_at_once_and_deleted_by_the_next_commit() {
     let kept = factory.note(0, TIME - 9, "word in the worst match");
     let deleted = factory.note(0, TIME, "word");
     let expiring =
-        factory.draft(0).content("word").tag(&["expiration", &(TIME + 1).to_string()]).build();
+        factory.draft(0).content("word x").tag(&["expiration", &(TIME + 1).to_string()]).build();
     let mut events =
         vec![kept.clone(), deleted.clone(), expiring, profile(&mut factory, 0, "word")];
-    events.extend((0..200).map(|at| factory.note(1, TIME - at, "word")));
+    events.extend((0..200).map(|at| factory.note(1, TIME - at, &format!("word {at}"))));
     let mut world = World::with(&events);
     world.catch_up();
     assert_eq!((world.find("word").len(), world.index.events()), (204, 204));
@@ -38,7 +38,7 @@ fn removed_events_are_hidden_at_once_and_deleted_by_the_next_commit() {
 #[test]
 fn private_events_change_no_answer_even_for_their_author() {
     let mut factory = Factory::unsigned(1);
-    let notes = [0, 1, 2].map(|author| factory.note(author, TIME, "word"));
+    let notes = [0, 1, 2].map(|author| factory.note(author, TIME, &format!("word {author}")));
     let mut world = World::with(&notes);
     world.add(&[factory.draft(3).kind(7).tag(&["e", &id_of(&notes[0])]).build()]);
     // They would count as comments, or push the reaction out of the newest responses.

@@ -1,0 +1,79 @@
+//! The best events that a search has found so far. Equal notes take one place.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+
+use zeolite_proto::{EventId, PubKey, Seq, Timestamp};
+
+use super::rank::Rank;
+use crate::query::Coverage;
+
+pub(super) struct Hit {
+    pub(super) seq: Seq,
+    pub(super) id: EventId,
+    pub(super) author: PubKey,
+    pub(super) time: Timestamp,
+    /// The reader follows the author.
+    pub(super) is_followed: bool,
+    /// The hash of its text, if equal texts are shown once.
+    pub(super) text: Option<u64>,
+}
+
+impl Hit {
+    /// Of equal notes the greatest is shown, so that a copy does not hide the original.
+    fn precedence(&self) -> impl Ord + use<> {
+        (self.is_followed, Reverse((self.time, self.seq)))
+    }
+}
+
+pub(super) struct BestHits {
+    capacity: usize,
+    /// An event that is found twice has the same rank. Equal notes have the best of their ranks.
+    by_rank: BTreeMap<Rank, Hit>,
+    by_text: HashMap<u64, Rank>,
+}
+
+impl BestHits {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self { capacity, by_rank: BTreeMap::new(), by_text: HashMap::new() }
+    }
+
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub(super) fn insert(&mut self, mut rank: Rank, mut hit: Hit) {
+        if let Some(text) = hit.text {
+            let equal = self.by_text.get(&text).and_then(|rank| self.by_rank.remove_entry(rank));
+            if let Some((equal_rank, equal)) = equal {
+                rank = rank.max(equal_rank);
+                hit = std::cmp::max_by_key(hit, equal, Hit::precedence);
+            }
+            self.by_text.insert(text, rank);
+        }
+        self.by_rank.insert(rank, hit);
+        self.truncate(self.capacity);
+    }
+
+    pub(super) fn truncate(&mut self, capacity: usize) {
+        self.capacity = capacity;
+        while self.by_rank.len() > capacity {
+            if let Some((_, Hit { text: Some(text), .. })) = self.by_rank.pop_first() {
+                self.by_text.remove(&text);
+            }
+        }
+    }
+
+    /// The number of hits that match at least so well.
+    pub(super) fn count(&self, coverage: Coverage) -> usize {
+        self.by_rank.keys().filter(|rank| rank.coverage >= coverage).count()
+    }
+
+    pub(super) fn has_room(&self, rank: &Rank) -> bool {
+        self.by_rank.len() < self.capacity || self.by_rank.keys().next() < Some(rank)
+    }
+
+    pub(super) fn into_best_first(self) -> impl Iterator<Item = (Rank, Hit)> {
+        self.by_rank.into_iter().rev()
+    }
+}

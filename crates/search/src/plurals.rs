@@ -1,0 +1,49 @@
+//! English plurals. A query looks for them beside its word, so they take no room in the index.
+
+/// Shorter words would find unrelated ones: `hi` and `his`.
+const SINGULAR_CHARS_MIN: usize = 3;
+
+/// After these endings the plural has `es`.
+const HISSES: [&str; 5] = ["s", "x", "z", "ch", "sh"];
+
+/// What may be the plural or the singular of a folded word: three forms at most. Those that are no
+/// words find nothing.
+pub(crate) fn other_forms(word: &str) -> Vec<String> {
+    let is_english = word.bytes().all(|byte| byte.is_ascii_lowercase());
+    if !is_english || word.len() < SINGULAR_CHARS_MIN || matches!(word, "new" | "news") {
+        return Vec::new();
+    }
+    let mut forms = plurals(word);
+    let singulars = [
+        word.strip_suffix('s').map(str::to_owned),
+        word.strip_suffix("es").map(str::to_owned),
+        word.strip_suffix("ies").map(|stem| format!("{stem}y")),
+    ];
+    for singular in singulars.into_iter().flatten() {
+        if singular.len() >= SINGULAR_CHARS_MIN && plurals(&singular).iter().any(|one| one == word)
+        {
+            forms.push(singular);
+        }
+    }
+    forms
+}
+
+fn plurals(word: &str) -> Vec<String> {
+    if HISSES.iter().any(|hiss| word.ends_with(hiss)) {
+        return vec![format!("{word}es")];
+    }
+    let mut plurals = vec![format!("{word}s")];
+    if word.ends_with('o') {
+        plurals.push(format!("{word}es"));
+    } else if let Some(stem) = word.strip_suffix('y')
+        && !stem.ends_with(['a', 'e', 'i', 'o', 'u'])
+    {
+        plurals.push(format!("{stem}ies"));
+    }
+    plurals
+}
+
+/// What a term has in common with its [`other_forms`]. Live searches are filed under it.
+pub(crate) fn stem(term: &str) -> &str {
+    term.trim_end_matches(['s', 'e', 'i', 'y'])
+}

@@ -1,0 +1,46 @@
+//! Splits the text of `search` into words, phrases and extensions.
+
+/// Phones replace the first by the others.
+const QUOTES: [char; 4] = ['"', '“', '”', '„'];
+
+/// The keys of NIP-50, one that clients still send from an earlier text of it, and our `sort`. Any
+/// other `word:word` is text.
+const EXTENSIONS: [&str; 7] =
+    ["include", "domain", "language", "sentiment", "nsfw", "autocomplete", "sort"];
+
+pub(crate) struct Clause<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) is_quoted: bool,
+    pub(crate) is_excluded: bool,
+}
+
+impl Clause<'_> {
+    pub(crate) fn is_extension(&self) -> bool {
+        !self.is_quoted && is_extension(self.text)
+    }
+}
+
+pub(crate) fn clauses(search: &str) -> impl Iterator<Item = Clause<'_>> {
+    let mut rest = search.trim_start();
+    std::iter::from_fn(move || {
+        if rest.is_empty() {
+            return None;
+        }
+        // `--force` is text.
+        let excluded = rest.strip_prefix('-').filter(|after| !after.starts_with('-'));
+        rest = excluded.unwrap_or(rest);
+        let quoted = rest.strip_prefix(QUOTES);
+        let (text, after) = match quoted {
+            Some(quoted) => quoted.split_once(QUOTES).unwrap_or((quoted, "")),
+            None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
+        };
+        rest = after.trim_start();
+        Some(Clause { text, is_quoted: quoted.is_some(), is_excluded: excluded.is_some() })
+    })
+}
+
+pub(crate) fn is_extension(word: &str) -> bool {
+    word.split_once(':').is_some_and(|(key, value)| {
+        !value.is_empty() && EXTENSIONS.iter().any(|known| known.eq_ignore_ascii_case(key))
+    })
+}

@@ -1,0 +1,198 @@
+//! What each character is to the tokeniser, by its Unicode properties.
+//!
+//! | script | spelled alike | different |
+//! |---|---|---|
+//! | all | capitals and small letters; the digits of a value | |
+//! | Latin, Greek | a letter with and without marks | |
+//! | Cyrillic | stress marks; `ё` and `е` | `й` and `и`, `ї` and `і` |
+//! | Arabic, Hebrew, Syriac | vowel points; Arabic and Persian forms of a letter | |
+//! | kana | hiragana and katakana | `か` and `が` |
+//! | others, such as Devanagari and Thai | | vowel signs and tones |
+
+use std::sync::OnceLock;
+
+use icu_properties::props::{
+    DefaultIgnorableCodePoint, EmojiModifier, ExtendedPictographic, GeneralCategory,
+    RegionalIndicator, Script,
+};
+use icu_properties::{CodePointMapData, CodePointSetData};
+use unicode_normalization::char::{decompose_canonical, is_combining_mark};
+
+/// Characters are classified a page at a time, when a text first has one of them. The pages cover
+/// the first two planes, with 2 MiB at most.
+const PAGE_CHARS: usize = 256;
+const PAGES: usize = 512;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// A letter or digit, and the one or two that stand for all its spellings: `ß` is `ss`.
+    Letter(char, Option<char>, Case),
+    /// See [`is_paired`].
+    Paired(char),
+    /// A mark that belongs to the spelling, such as a vowel in Devanagari.
+    Mark,
+    /// An accent, or an invisible character. The word continues.
+    Ignored,
+    /// A word by itself, which is not normalised.
+    Emoji,
+    /// A word by itself, such as `₿` or `✓`.
+    Sign,
+    SkinTone,
+    /// Makes one emoji of two.
+    Joiner,
+    /// Two of them are the flag of a country.
+    FlagLetter,
+    /// After a black flag, they name a region.
+    FlagTag,
+    /// Makes an emoji of the digit before it.
+    Keycap,
+    Separator,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Case {
+    Upper,
+    /// Also letters without case.
+    Lower,
+    Digit,
+}
+
+impl Class {
+    pub(super) fn of(character: char) -> Self {
+        static TABLE: [OnceLock<Box<[Class]>>; PAGES] = [const { OnceLock::new() }; PAGES];
+        let number = character as usize / PAGE_CHARS;
+        let Some(page) = TABLE.get(number) else { return Self::look_up(character) };
+        let page = page.get_or_init(|| {
+            let codes = number * PAGE_CHARS..(number + 1) * PAGE_CHARS;
+            let characters = codes.map(|code| char::from_u32(code as u32).unwrap_or_default());
+            characters.map(Self::look_up).collect()
+        });
+        page[character as usize % PAGE_CHARS]
+    }
+
+    fn look_up(character: char) -> Self {
+        match character {
+            '\u{200d}' => Self::Joiner,
+            '\u{20e3}' => Self::Keycap,
+            '\u{e0020}'..='\u{e007f}' => Self::FlagTag,
+            // NFKC would spell these Arabic ligatures out, and make a text 11 times as long.
+            '\u{fdfa}' | '\u{fdfb}' => Self::Emoji,
+            // The tatweel only stretches an Arabic word.
+            '\u{640}' => Self::Ignored,
+            // Apostrophes that Unicode counts as letters. Keyboards give `'` for them.
+            '\u{2bb}' | '\u{2bc}' => Self::Separator,
+            _ if character.is_ascii_punctuation() => Self::Separator,
+            _ if is_paired(character) => Self::Paired(hiragana(character)),
+            _ if CodePointSetData::new::<DefaultIgnorableCodePoint>().contains(character) => {
+                Self::Ignored
+            }
+            _ if CodePointSetData::new::<EmojiModifier>().contains(character) => Self::SkinTone,
+            _ if CodePointSetData::new::<RegionalIndicator>().contains(character) => {
+                Self::FlagLetter
+            }
+            _ if CodePointSetData::new::<ExtendedPictographic>().contains(character) => Self::Emoji,
+            _ if is_combining_mark(character) => Self::of_mark(character),
+            _ => match category(character) {
+                GeneralCategory::DecimalNumber => Self::Letter(digit(character), None, Case::Digit),
+                GeneralCategory::OtherSymbol | GeneralCategory::CurrencySymbol => Self::Sign,
+                _ if character.is_alphanumeric() => Self::of_letter(character),
+                _ => Self::Separator,
+            },
+        }
+    }
+
+    fn of_mark(mark: char) -> Self {
+        match script(mark) {
+            Script::Inherited
+            | Script::Cyrillic
+            | Script::Arabic
+            | Script::Hebrew
+            | Script::Syriac => Self::Ignored,
+            _ => Self::Mark,
+        }
+    }
+
+    fn of_letter(letter: char) -> Self {
+        let case = if letter.is_uppercase() { Case::Upper } else { Case::Lower };
+        // The way through capitals folds `ς` and `σ`, `ı` and `i`, `ß` and `ss`.
+        let capitals = without_marks(letter).to_lowercase().flat_map(char::to_uppercase);
+        let mut folded = capitals.flat_map(char::to_lowercase);
+        match folded.next().unwrap_or(letter) {
+            'æ' => Self::Letter('a', Some('e'), case),
+            'œ' => Self::Letter('o', Some('e'), case),
+            first => Self::Letter(usual_form(first), folded.next(), case),
+        }
+    }
+}
+
+/// Whether the character belongs to a script in which spaces do not delimit words.
+pub(super) fn is_paired(character: char) -> bool {
+    !character.is_ascii()
+        && matches!(
+            u32::from(character),
+            0x0e01..=0x0e3a | 0x0e40..=0x0eff // Thai, Lao
+            | 0x1000..=0x1049 | 0x1050..=0x109f // Burmese
+            | 0x1780..=0x17d3 // Khmer
+            | 0x3041..=0x3096 | 0x309d..=0x309f | 0x30a1..=0x30fa | 0x30fc..=0x30ff // kana
+            | 0x3005..=0x3007 | 0x3400..=0x4dbf | 0x4e00..=0x9fff | 0xf900..=0xfaff // Han
+            | 0x2_0000..=0x3_ffff // rare Han
+            | 0xac00..=0xd7a3 // Hangul: Korean attaches particles to words
+        )
+}
+
+fn script(character: char) -> Script {
+    CodePointMapData::<Script>::new().get(character)
+}
+
+fn category(character: char) -> GeneralCategory {
+    CodePointMapData::<GeneralCategory>::new().get(character)
+}
+
+fn without_marks(letter: char) -> char {
+    let mut base = None;
+    if matches!(script(letter), Script::Latin | Script::Greek) {
+        decompose_canonical(letter, |part| _ = base.get_or_insert(part));
+    }
+    base.unwrap_or(letter)
+}
+
+/// For the small letters that people replace by another one, which decomposition does not tell.
+fn usual_form(letter: char) -> char {
+    match letter {
+        'ø' => 'o',
+        'ł' => 'l',
+        'đ' => 'd',
+        'ħ' => 'h',
+        'ŧ' => 't',
+        // All other Cyrillic letters with a mark are letters of their own.
+        'ё' | 'ѐ' => 'е',
+        'ѝ' => 'и',
+        // Alef with madda, hamza or wasla.
+        '\u{622}' | '\u{623}' | '\u{625}' | '\u{671}' => '\u{627}',
+        // Yeh without dots, and the Persian one.
+        '\u{649}' | '\u{6cc}' => '\u{64a}',
+        // Teh marbuta, and the Persian heh with hamza.
+        '\u{629}' | '\u{6c0}' => '\u{647}',
+        // The Persian kaf.
+        '\u{6a9}' => '\u{643}',
+        letter => letter,
+    }
+}
+
+/// Unicode encodes digits in runs from 0 to 9.
+fn digit(digit: char) -> char {
+    let before = ('\0'..digit).rev();
+    let place = before.take_while(|one| category(*one) == GeneralCategory::DecimalNumber).count();
+    char::from(b'0' + (place % 10) as u8)
+}
+
+/// The two syllabaries are encoded in the same order.
+fn hiragana(character: char) -> char {
+    const DISTANCE: u32 = 'ア' as u32 - 'あ' as u32;
+    match character {
+        'ァ'..='ヶ' | 'ヽ' | 'ヾ' => {
+            char::from_u32(u32::from(character) - DISTANCE).unwrap_or(character)
+        }
+        _ => character,
+    }
+}
