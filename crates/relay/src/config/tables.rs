@@ -208,8 +208,8 @@ settings! { pub struct NegentropyConfig {
 settings! { pub struct SearchConfig {
     /// Whether clients may search (NIP-50); the index is in the store's folder `search`.
     enabled: bool = cfg!(feature = "search"), switch();
-    /// Kinds whose text is searched, except private ones; a change rebuilds the index.
-    kinds: BTreeSet<Kind> = Vec::from_iter(default_kinds().into_iter().map(u32::from)), list(kind());
+    /// Kinds whose text is searched, except private ones; "public" is all that may have public text. A change rebuilds the index.
+    kinds: BTreeSet<Kind> = "public", searched_kinds();
     /// Milliseconds of work after which a search returns what it has found.
     time_ms_max: u64 = 200, integer(10, 600_000);
 } }
@@ -265,6 +265,16 @@ fn log() -> Form<String> {
     let accepts = "a level (error, warn, info, debug, trace), or directives such as \
                    \"warn,zeolite_relay=debug\"";
     text_if(accepts, |text| tracing_subscriber::EnvFilter::builder().parse(text).is_ok())
+}
+
+fn searched_kinds() -> Form<BTreeSet<Kind>> {
+    let list: Form<BTreeSet<Kind>> = list(kind());
+    let accepts = format!("{}, or \"public\"", list.accepts);
+    let read = Box::new(move |value: &_| match text(value).as_deref() {
+        Some("public") => Ok(default_kinds().into_iter().map(Kind).collect()),
+        _ => (list.read)(value).map_err(|refusal| format!("{refusal}, or \"public\"")),
+    });
+    Form { accepts, is_required: false, read }
 }
 
 fn web_url() -> Form<String> {
