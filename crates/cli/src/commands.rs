@@ -10,6 +10,7 @@ mod import;
 mod manuals;
 mod mistakes;
 mod retention;
+mod search;
 mod stats;
 mod store;
 pub(crate) mod terminal;

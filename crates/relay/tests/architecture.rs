@@ -55,6 +55,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
             "zeolite-reconcile",
             "zeolite-store",
             "zeolite-policy",
+            "zeolite-search",
             "zeolite-session",
             "zeolite-settings",
             "zeolite-mirror",

@@ -6,6 +6,7 @@ use anyhow::Context;
 use zeolite_mirror::note_removal;
 use zeolite_store::ArchivePart;
 
+use super::search::Selection;
 use super::store::{self, Walk, open_to_read, open_to_write};
 use super::{Exit, filters, terminal};
 use crate::args::DeleteArgs;
@@ -14,6 +15,7 @@ use zeolite_relay::service::control::RunningRelay;
 
 pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     let filters = filters::parse(&args.filters)?;
+    let mut selection = Selection::new(&filters, config)?;
     if let Some(filter) = filters.iter().position(filters::selects_all)
         && !args.all
         && !args.dry_run
@@ -38,15 +40,19 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
             None => "this node is stopped, and the others will bring the events back to it",
         });
     }
+    let candidates = Selection::candidates(&filters);
     let mut walk = match args.archived {
         true => Walk::archived(&store, &filters)?,
-        false => Walk::newest_first(&store, &filters),
+        false => Walk::newest_first(&store, &candidates),
     };
     let (mut kinds, mut has_more) = (Kinds::new(), true);
-    while has_more {
+    while has_more && !selection.is_complete() {
         let (mut seqs, mut archived) = (Vec::new(), Vec::new());
         let mut times = Vec::new();
         has_more = walk.slice(|seq, event| {
+            if !selection.take(event) {
+                return true;
+            }
             match seq {
                 Some(seq) => {
                     seqs.push(seq);
@@ -57,6 +63,9 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
             *kinds.entry(event.kind().0).or_default() += 1;
             true
         })?;
+        if seqs.is_empty() && archived.is_empty() {
+            continue;
+        }
         // Before the next slice begins, so that no transaction grows with the number of events.
         let tell_mirrors = || note_removal(&config.db, &times).context("cannot tell the mirrors");
         if let Some(relay) = &relay {

@@ -7,6 +7,7 @@ use zeolite_proto::{EventRef, Filter, Viewer};
 use zeolite_store::{Scan, ScanOptions, ScanState, Store, count};
 
 use self::sink::{Compression, Sink};
+use super::search::Selection;
 use super::store::{SLICE, Walk, open_to_read};
 use super::{Exit, filters, terminal};
 use crate::args::{ExportArgs, Order, ScanArgs};
@@ -24,15 +25,17 @@ pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
             || filters.iter().all(|filter| filter.limit.is_none()),
         "a limit keeps the newest events: use it with --order newest"
     );
+    let selection = Selection::new(&filters, config)?;
+    let candidates = Selection::candidates(&filters);
     let store = open_to_read(config)?;
     let all = [Filter::default()];
     let walk = match args.order {
         _ if args.archived => Walk::archived(&store, &filters)?,
         Order::Stored => Walk::log_order(&store, &filters)?,
         Order::Newest if filters.is_empty() => Walk::newest_first(&store, &all),
-        Order::Newest => Walk::newest_first(&store, &filters),
+        Order::Newest => Walk::newest_first(&store, &candidates),
     };
-    let events = write(walk, sink(args)?)?;
+    let events = write(walk, selection, sink(args)?)?;
     if args.out.is_some() {
         terminal::say(format_args!("{events} events exported"));
     }
@@ -40,17 +43,37 @@ pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
 }
 
 pub(crate) fn scan(args: &ScanArgs, config: &Config) -> anyhow::Result<Exit> {
-    let filters = filters::parse(&args.filters)?;
-    let store = open_to_read(config)?;
+    let mut filters = filters::parse(&args.filters)?;
     if args.count {
+        filters.iter_mut().for_each(|filter| filter.limit = None);
+    }
+    let selection = Selection::new(&filters, config)?;
+    let filters = Selection::candidates(&filters);
+    let store = open_to_read(config)?;
+    if args.count && selection.searches() {
+        terminal::print(count_selected(Walk::newest_first(&store, &filters), selection)?)?;
+    } else if args.count {
         let total = count(&store, &filters, &Viewer::of_everything().into(), now(), &mut |_| true)?;
         terminal::print(total.expect("the count was never told to give up"))?;
     } else if args.explain {
         terminal::print(explain(&store, &filters)?)?;
+        if selection.searches() {
+            terminal::print("`search` is then checked on each of these events, without an index")?;
+        }
     } else {
-        write(Walk::newest_first(&store, &filters), Sink::escaped_stdout())?;
+        write(Walk::newest_first(&store, &filters), selection, Sink::escaped_stdout())?;
     }
     Ok(ending(&store))
+}
+
+fn count_selected(mut walk: Walk<'_>, mut selection: Selection) -> anyhow::Result<u64> {
+    let mut total = 0;
+    let mut count = |_, event: EventRef<'_>| {
+        total += u64::from(selection.take(event));
+        true
+    };
+    while walk.slice(&mut count)? {}
+    Ok(total)
 }
 
 /// Reads what the filters ask for and tells how it was found.
@@ -152,11 +175,11 @@ impl Lines {
 }
 
 /// Returns the number of events.
-fn write(mut walk: Walk<'_>, sink: Sink) -> anyhow::Result<u64> {
+fn write(mut walk: Walk<'_>, mut selection: Selection, sink: Sink) -> anyhow::Result<u64> {
     let mut lines = Lines::new(sink);
     loop {
-        let has_more = walk.slice(|_, event| lines.push(event))?;
-        if !lines.write()? || !has_more {
+        let has_more = walk.slice(|_, event| !selection.take(event) || lines.push(event))?;
+        if !lines.write()? || !has_more || selection.is_complete() {
             return lines.finish();
         }
     }

@@ -26,6 +26,7 @@ mod reload;
 mod remote;
 mod retention;
 mod round_trip;
+mod search;
 mod stop;
 #[cfg(target_os = "linux")]
 mod strangers;

@@ -1,0 +1,94 @@
+//! Filters with `search` in commands. The store is asked for the rest of each filter, and every event
+//! of that answer is read. So no index is needed, and no match is missed.
+
+use anyhow::Context;
+use zeolite_proto::{EventRef, Filter};
+use zeolite_relay::config::Config;
+use zeolite_search::ExactSearch;
+
+use super::terminal;
+
+/// Picks the events that filters select from the store's answer to [`Self::candidates`].
+pub(crate) struct Selection {
+    /// `None` if no filter has `search`: the store's answer is then the selection.
+    filters: Option<Vec<Selector>>,
+}
+
+struct Selector {
+    filter: Filter,
+    search: Option<ExactSearch>,
+    /// What remains of the filter's limit.
+    events_left: u64,
+}
+
+impl Selection {
+    /// Fails for a search that would select more than it says.
+    pub(crate) fn new(filters: &[Filter], config: &Config) -> anyhow::Result<Self> {
+        if filters.iter().all(|filter| filter.search.is_none()) {
+            return Ok(Self { filters: None });
+        }
+        let selectors = filters.iter().map(|filter| Selector::new(filter, config));
+        Ok(Self { filters: Some(selectors.collect::<Result<_, _>>()?) })
+    }
+
+    /// The filters for the store. A limit counts matches of the search, which the store does not know.
+    pub(crate) fn candidates(filters: &[Filter]) -> Vec<Filter> {
+        let widen = |filter: &Filter| match filter.search {
+            Some(_) => Filter { search: None, limit: None, ..filter.clone() },
+            None => filter.clone(),
+        };
+        filters.iter().map(widen).collect()
+    }
+
+    pub(crate) fn searches(&self) -> bool {
+        self.filters.is_some()
+    }
+
+    /// Whether the event is selected. With a limit, the newest event must come first.
+    pub(crate) fn take(&mut self, event: EventRef<'_>) -> bool {
+        let Some(selectors) = &mut self.filters else { return true };
+        let mut is_taken = false;
+        for selector in selectors {
+            if selector.events_left > 0
+                && selector.filter.matches(event)
+                && selector.search.as_ref().is_none_or(|search| search.matches(event))
+            {
+                selector.events_left -= 1;
+                is_taken = true;
+            }
+        }
+        is_taken
+    }
+
+    /// Whether every filter has reached its limit.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.filters.as_ref().is_some_and(|all| all.iter().all(|one| one.events_left == 0))
+    }
+}
+
+impl Selector {
+    fn new(filter: &Filter, config: &Config) -> anyhow::Result<Self> {
+        let events_left = filter.limit.unwrap_or(u64::MAX);
+        let Some(text) = &filter.search else {
+            return Ok(Self { filter: filter.clone(), search: None, events_left });
+        };
+        let search = ExactSearch::parse(text).context("a filter is not usable")?;
+        let private = config.private_kinds();
+        let mut kinds = Vec::new();
+        match &filter.kinds {
+            Some(named) => {
+                for kind in named.iter().filter(|kind| private.cover(**kind)) {
+                    let kind = kind.0;
+                    terminal::say(format_args!(
+                        "warning: kind {kind} is private, and not searched"
+                    ));
+                }
+                kinds.extend_from_slice(named);
+            }
+            None => kinds.extend(&config.search.kinds),
+        }
+        kinds.retain(|kind| !private.cover(*kind));
+        let filter = Filter { kinds: Some(kinds.into()), ..filter.clone() };
+        Ok(Self { filter, search: Some(search), events_left })
+    }
+}

@@ -1,0 +1,167 @@
+//! `scan`, `export` and `delete` with `search`, and what the relay indexes.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, id_of, ids_of};
+
+use crate::support::{TIME, test_dir};
+
+/// More than a slice of the store, and than a client gets for a search.
+const SPAM: usize = 5_100;
+
+fn run(dir: &TestDir, line: &str, filters: &[Value]) -> CommandOutput {
+    let mut command = dir.command(&format!("{line} --db store"));
+    CommandOutput::of(command.args(filters.iter().map(Value::to_string)))
+}
+
+fn found(dir: &TestDir, line: &str, filters: &[Value]) -> BTreeSet<String> {
+    let output = run(dir, line, filters);
+    assert_eq!(output.code, 0, "{output:?}");
+    ids_of(&output.json_lines())
+}
+
+fn store_with(events: &[Value]) -> TestDir {
+    let dir = test_dir();
+    dir.write_lines("events.ndjson", events);
+    dir.ok("import events.ndjson --db store");
+    dir
+}
+
+/// Three matches of `airdrop`, the newest first, and then events that are none.
+fn events() -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    let texts = [
+        (1, "Free AIRDROP!"),
+        (1, "Free AIRDROP!"),
+        (4_242, "an airdrop"),
+        (1, "airdrops"),
+        (1, "#FreeAirdrop"),
+        (4, "airdrop"),
+        (7, "airdrop"),
+    ];
+    let event = |(at, (kind, text))| {
+        factory.draft(at).kind(kind).at(TIME - at as u64).content(text).build()
+    };
+    texts.into_iter().enumerate().map(event).collect()
+}
+
+#[test]
+fn scan_and_export_select_exact_matches_without_an_index() {
+    let events = events();
+    let dir = store_with(&events);
+    let search = [json!({"search": "airdrop include:spam"})];
+    for line in ["scan", "export", "export --order newest"] {
+        assert_eq!(found(&dir, line, &search), ids_of(&events[..3]), "{line}");
+    }
+    assert_eq!(found(&dir, "scan --set search.kinds=1", &search), ids_of(&events[..2]));
+    assert_eq!(found(&dir, "scan --set search.enabled=false", &search), ids_of(&events[..3]));
+    assert!(run(&dir, "scan --explain", &search).stdout.contains("`search` is then checked"));
+    assert!(!dir.path("store/search").exists());
+}
+
+#[test]
+fn limit_counts_the_matches_of_its_own_filter() {
+    let events = events();
+    let dir = store_with(&events);
+    let filters = [
+        json!({"search": "airdrop -free", "limit": 1}),
+        json!({"kinds": [1], "limit": 1}),
+        json!({"search": "airdrops", "limit": 0}),
+    ];
+    assert_eq!(found(&dir, "scan", &filters), ids_of([&events[0], &events[2]]));
+    let count = run(&dir, "scan --count", &[json!({"search": "airdrop", "limit": 1})]);
+    assert_eq!(count.stdout.trim(), "3");
+    assert_eq!(run(&dir, "export", &filters[..1]).code, 1);
+    assert_eq!(run(&dir, "delete --archived", &filters[..1]).code, 1);
+}
+
+#[test]
+fn named_kinds_are_searched_unless_they_are_private() {
+    let events = events();
+    let output =
+        run(&store_with(&events), "scan", &[json!({"search": "airdrop", "kinds": [4, 7]})]);
+    assert_eq!(output.json_lines(), events[6..]);
+    assert!(output.stderr.contains("kind 4 is private"), "{output:?}");
+}
+
+#[test]
+fn search_that_would_select_too_much_is_refused() {
+    let events = events();
+    let dir = store_with(&events);
+    for (text, cause) in [
+        ("", "no word"),
+        (" ", "no word"),
+        ("!", "no word"),
+        ("\"\"", "no word"),
+        ("\u{200b}", "no word"),
+        ("-tea", "no word"),
+        ("include:spam", "no word"),
+        ("airdrop language:de", "`language:de`"),
+    ] {
+        for line in ["scan", "export", "delete --all"] {
+            let output = run(&dir, line, &[json!({"search": text, "kinds": [1]})]);
+            assert!(output.code == 1 && output.stderr.contains(cause), "{text:?}: {output:?}");
+        }
+    }
+    assert_eq!(dir.export("store").len(), events.len());
+}
+
+#[test]
+fn delete_removes_a_whole_wave_of_spam() {
+    let mut factory = Factory::new(2);
+    let spam = (0..SPAM).map(|at| factory.note(at % 9, TIME + at as u64, "see spam.example/win"));
+    let mut all: Vec<_> = spam.collect();
+    all.push(factory.note(0, TIME, "spam, example: win"));
+    let dir = store_with(&all);
+    let search = [json!({"search": "spam.example/win"})];
+    assert_eq!(
+        run(&dir, "delete --dry-run", &search).count("events would be removed"),
+        SPAM as u64
+    );
+    assert_eq!(run(&dir, "delete", &search).count("events removed"), SPAM as u64);
+    assert_eq!(found(&dir, "export", &[]), [id_of(&all[SPAM])].into());
+}
+
+#[test]
+fn delete_searches_beside_a_running_relay() {
+    let events = events();
+    let dir = test_dir();
+    let relay = dir.serve("store");
+    relay.client().publish_all(&events);
+    assert_eq!(run(&dir, "delete", &[json!({"search": "airdrop"})]).count("events removed"), 3);
+    assert_eq!(relay.client().query("q", &json!({"kinds": [1, 4_242]})), events[3..5]);
+}
+
+#[cfg(feature = "search")]
+#[test]
+fn setting_lists_the_kinds_that_clients_find() {
+    let events = events();
+    let dir = store_with(&events);
+    for (kinds, expected) in [("public", &events[..3]), ("1,4", &events[..2]), ("7", &events[6..])]
+    {
+        let relay =
+            dir.serve(&format!("store --set search.kinds={kinds} --set search.time_ms_max=600000"));
+        let found = relay.client().query("q", &json!({"search": "\"airdrop\" sort:recent"}));
+        assert_eq!(found, expected, "{kinds}");
+    }
+}
+
+#[cfg(feature = "search")]
+#[test]
+fn index_of_the_last_release_is_rebuilt() {
+    let dir = crate::released_stores::released(8);
+    let meta = || std::fs::read_to_string(dir.path("store/search/meta.json")).unwrap_or_default();
+    let old = meta();
+    let notes = found(&dir, "scan", &[json!({"kinds": [1]})]);
+    let note = run(&dir, "scan", &[json!({"kinds": [1], "limit": 1})]).json();
+    let relay = dir.serve("store --set search.time_ms_max=600000");
+    zeolite_testkit::eventually("the index is rebuilt", || {
+        relay.log().contains("another version has written it")
+            && relay.metric("zeolite_search_lag_events") == 0
+    });
+    assert!(!old.is_empty() && meta() != old);
+    assert!(relay.metric("zeolite_search_events") >= notes.len() as u64);
+    let filter = json!({"search": note["content"], "authors": [note["pubkey"]]});
+    assert!(relay.client().query("q", &filter).contains(&note));
+}
