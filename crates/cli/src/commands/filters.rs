@@ -10,12 +10,7 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Vec<Filter>> {
         Filter::from_json(&npubs_to_hex(text))
             .with_context(|| format!("the filter {text} is not usable"))
     };
-    let filters: Vec<Filter> = arguments.iter().map(one).collect::<Result<_, _>>()?;
-    anyhow::ensure!(
-        filters.iter().all(|filter| filter.search.is_none()),
-        "unsupported: commands cannot search; send the filter to the running relay"
-    );
-    Ok(filters)
+    arguments.iter().map(one).collect()
 }
 
 pub(crate) fn selects_all(filter: &Filter) -> bool {
@@ -45,7 +40,7 @@ mod tests {
 
     #[test]
     fn wrong_filters_are_refused() {
-        for text in ["", "[]", "{", r#"{"kind":[1]}"#, r#"{"ids":["abc"]}"#, r#"{"search":"x"}"#] {
+        for text in ["", "[]", "{", r#"{"kind":[1]}"#, r#"{"ids":["abc"]}"#] {
             assert!(parse(&[text.to_owned()]).is_err(), "{text}");
         }
     }
