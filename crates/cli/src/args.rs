@@ -33,6 +33,7 @@ Examples:
   zeolite-relay export --out backup.jsonl.zst          write every event, importable again
   zeolite-relay scan '{\"kinds\":[0]}' --count           count profiles
   zeolite-relay delete '{\"authors\":[\"...\"]}' --dry-run  show what a deletion would remove
+  zeolite-relay delete '{\"search\":\"spam.example\"}'     remove every event with exactly this text
   zeolite-relay retention --dry-run                    show what the configured retention would remove
   zeolite-relay admin banpubkey npub1... spam          ban an author on a running relay
   zeolite-relay reload --config zeolite.toml           apply a changed configuration
