@@ -11,6 +11,7 @@ mod import;
 mod manuals;
 mod mistakes;
 mod retention;
+mod search;
 mod stats;
 mod status;
 mod store;

@@ -19,12 +19,7 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<Vec<Filter>> {
         read::filter(text, Some(clock::now()))
             .with_context(|| format!("the filter {} is not usable", hide_secrets(text)))
     };
-    let filters: Vec<Filter> = arguments.iter().map(one).collect::<Result<_, _>>()?;
-    anyhow::ensure!(
-        filters.iter().all(|filter| filter.search.is_none()),
-        "unsupported: commands cannot search; send the filter to the running relay"
-    );
-    Ok(filters)
+    arguments.iter().map(one).collect()
 }
 
 /// Whether the filter has no condition, or only times that leave out nothing but misdated events.
@@ -60,7 +55,7 @@ mod tests {
 
     #[test]
     fn wrong_filters_are_refused() {
-        for text in ["", "[]", "{", r#"{"kind":[1]}"#, r#"{"ids":["abc"]}"#, r#"{"search":"x"}"#] {
+        for text in ["", "[]", "{", r#"{"kind":[1]}"#, r#"{"ids":["abc"]}"#] {
             assert!(parse(&[text.to_owned()]).is_err(), "{text}");
         }
     }

@@ -29,6 +29,7 @@ mod reload;
 mod remote;
 mod retention;
 mod round_trip;
+mod search;
 mod status;
 mod stop;
 #[cfg(target_os = "linux")]

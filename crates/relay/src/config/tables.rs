@@ -214,8 +214,8 @@ settings! { pub struct NegentropyConfig {
 settings! { pub struct SearchConfig {
     /// Whether clients may search (NIP-50); the index is in the store's folder `search`.
     enabled: bool = cfg!(feature = "search"), switch();
-    /// Kinds whose text is searched, except private ones; a change rebuilds the index.
-    kinds: BTreeSet<Kind> = Vec::from_iter(default_kinds().into_iter().map(u32::from)), list(kind());
+    /// Kinds whose text is searched, except private ones; "public" is all that may have public text. A change rebuilds the index.
+    kinds: BTreeSet<Kind> = "public", searched_kinds();
     /// Milliseconds of work after which a search returns what it has found.
     time_ms_max: u64 = 200, milliseconds(10, 600_000);
 } }
@@ -268,3 +268,15 @@ settings! { pub struct MetricsConfig {
     /// A separate address for /metrics and /health; the relay's address then refuses /metrics.
     listen: Option<SocketAddr>, optional(socket_address("\"127.0.0.1:7448\""));
 } }
+
+fn searched_kinds() -> Form<BTreeSet<Kind>> {
+    let list: Form<BTreeSet<Kind>> = list(kind());
+    let accepts = format!("{}, or \"public\"", list.accepts);
+    let read = Box::new(move |value: &_| match text(value).as_deref() {
+        Some(word) if word.eq_ignore_ascii_case("public") => {
+            Ok(default_kinds().into_iter().map(Kind).collect())
+        }
+        _ => (list.read)(value),
+    });
+    Form { accepts, is_required: false, read }
+}
