@@ -32,7 +32,7 @@ struct Fact {
     /// A deletion that names something that is no id. Some relays refuse it.
     is_malformed: bool,
     address: Option<Address>,
-    /// Whom a gift wrap is for: they may delete it.
+    /// Whom a gift wrap is for: only they may remove it.
     recipients: Vec<PubKey>,
 }
 
@@ -134,7 +134,10 @@ impl EffectiveBuilder {
                     held.push((fact.time, fact.id));
                 }
                 is_newer_deleted |= self.deletion(fact, fact.author).is_some();
-                let may_be_refused = fate == Fate::Held && fact.is_malformed;
+                // Many relays let the author of a gift wrap remove it too.
+                let is_disputed = fact.is_malformed
+                    || (!fact.recipients.is_empty() && self.is_removed_by(fact, &fact.author));
+                let may_be_refused = fate == Fate::Held && is_disputed;
                 fates.insert(fact.id, if may_be_refused { Fate::MayBeMissing } else { fate });
             }
         }
@@ -144,19 +147,20 @@ impl EffectiveBuilder {
 
     /// Other versions of its address aside.
     fn fate_alone(&self, fact: &Fact) -> Fate {
-        let is_vanished =
-            |key: &PubKey| self.vanished.get(key).is_some_and(|until| fact.time <= *until);
+        if !fact.recipients.is_empty() {
+            let is_removed = fact.recipients.iter().any(|key| self.is_removed_by(fact, key));
+            return if is_removed { Fate::MayBeHeld } else { Fate::Held };
+        }
         // The latest request to vanish stays, as the proof.
         let is_proof =
             fact.is_vanish_request && self.vanished.get(&fact.author) == Some(&fact.time);
-        let is_removed_for = |key: &PubKey| is_vanished(key) || self.deletion(fact, *key).is_some();
         match self.deletion(fact, fact.author) {
             Some(true) => return Fate::Gone,
             Some(false) => return Fate::MayBeHeld,
             None => {}
         }
         // Relays need not support requests to vanish.
-        if (is_vanished(&fact.author) && !is_proof) || fact.recipients.iter().any(is_removed_for) {
+        if self.has_vanished(fact, &fact.author) && !is_proof {
             return Fate::MayBeHeld;
         }
         let until = fact.address.as_ref().and_then(|address| self.deleted_addresses.get(address));
@@ -168,6 +172,14 @@ impl EffectiveBuilder {
             },
             _ => Fate::Held,
         }
+    }
+
+    fn has_vanished(&self, fact: &Fact, key: &PubKey) -> bool {
+        self.vanished.get(key).is_some_and(|until| fact.time <= *until)
+    }
+
+    fn is_removed_by(&self, fact: &Fact, key: &PubKey) -> bool {
+        self.has_vanished(fact, key) || self.deletion(fact, *key).is_some()
     }
 
     /// Whether somebody's deletion names the event: true if no relay refuses it.
