@@ -2,7 +2,7 @@
 //! that covers the difference in memory.
 //!
 //! [`open`] returns three things. [`Store`] is a cheap handle for readers. [`Admitter`] decides
-//! about events, gives them their [`Seq`](zeolite_proto::Seq) and makes them visible. [`Committer`]
+//! about events, gives them their [`Seq`] and makes them visible. [`Committer`]
 //! makes batches durable and moves keys from the head into LMDB in slices. Admitter and committer
 //! may live on different threads; batches go from one to the other in order.
 //!
