@@ -19,6 +19,7 @@ use zeolite_relay::metrics::Metrics;
 use zeolite_relay::server::Core;
 use zeolite_relay::system::crash;
 use zeolite_relay::system::log::Log;
+use zeolite_store::DATA_FILE;
 
 use self::args::MirrorCli;
 use self::read_only::ReadOnlyStore;
@@ -44,6 +45,10 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
     let is_default = config.log == Config::default().log;
     let log = if is_default { "warn" } else { &config.log }.to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
+    if cli.into.is_none() && !settings.dir.is_down() && !config.db.join(DATA_FILE).exists() {
+        let db = config.db.display();
+        bail!("there is no store at {db}, so there is nothing to send; name yours with --db");
+    }
     if cli.into.is_none() && !settings.dry_run {
         let core = Core::start(config, 0).map_err(|error| in_use(error, HELD))?;
         let target = Target::Store(MirroredStore::new(&core, &settings));

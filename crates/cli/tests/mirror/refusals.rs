@@ -46,6 +46,16 @@ fn required_login_without_a_key_ends_the_mirror() {
     assert!(upstream.asked("REQ") <= 20, "a storm of {}", upstream.asked("REQ"));
 }
 
+#[test]
+fn sending_from_a_store_that_is_not_there_fails_and_creates_none() {
+    let upstream = FakeRelay::start(Behaviour::default());
+    let mirror = Mirror::new();
+    for _ in 0..2 {
+        let ran = mirror.run(&upstream.url, "--once --dir up");
+        assert!(ran.code == 1 && ran.stderr.contains("there is no store"), "{ran:?}");
+    }
+}
+
 /// A refusal of an event is final, counted, and no reason to fail; each event is sent once.
 #[test]
 fn refused_events_are_sent_once() {

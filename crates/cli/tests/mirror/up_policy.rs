@@ -128,6 +128,7 @@ fn nothing_goes_up_while_the_program_fails_and_it_is_started_again() {
 #[test]
 fn program_that_cannot_work_is_an_error_at_the_start() {
     let upstream = FakeRelay::start(Behaviour::default());
+    let source = FakeRelay::start(Behaviour::default());
     for (text, mode, flags, code, reason) in [
         (PROGRAM, 0o700, "--up-plugin ./policy.sh", 2, "up_plugin needs dir"),
         (PROGRAM, 0o700, "--dir up --up-plugin ./missing.sh", 1, "no file ./missing.sh"),
@@ -136,6 +137,7 @@ fn program_that_cannot_work_is_an_error_at_the_start() {
         ("#!/missing/sh\n", 0o700, "--dir up --up-plugin ./policy.sh", 1, "/missing/sh"),
     ] {
         let mirror = Mirror::new();
+        mirror.ok(&source.url, "--once");
         install(&mirror.0, text, mode);
         let ran = mirror.run(&upstream.url, &format!("--once {flags}"));
         assert!(ran.code == code && ran.stderr.contains(reason), "{flags}: {ran:?}");
