@@ -50,7 +50,7 @@ freeze-store FORMAT PROGRAMS:
 # strfry takes part when it is on PATH or in STRFRY_BIN.
 # Each recipe prints a table and writes results/DATE/report.md. `just bench --help` has the rest.
 
-# zeolite and strfry mirror 100,000 events, in all pairs, under 3 minutes; `just bench-sync 1000000` for a million
+# zeolite and strfry mirror 100,000 events, in all pairs, by NIP-77 and by pages, under 3 minutes; `just bench-sync 1000000` for a million
 bench-sync *ARGS: build-programs
     target/release/zeolite-bench sync {{ARGS}}
 
@@ -61,6 +61,10 @@ bench-sync-slow *ARGS: build-programs
 # Everything small, under 10 minutes; or one set in full: `just bench fanout`
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}
+
+# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about an hour, needs strfry
+figures *ARGS: build-programs
+    target/release/zeolite-bench figures {{ARGS}}
 
 # What changed between two results folders, beyond noise
 bench-cmp OLD NEW: build-programs

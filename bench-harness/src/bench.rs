@@ -138,7 +138,11 @@ impl<'a> Bench<'a> {
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
-        let (instance, is_empty) = (self.fill(installed, corpus, &part)?, part.is_empty());
+        let instance = self.fill(installed, corpus, &part)?;
+        let is_empty = part.is_empty();
+        if !is_empty {
+            instance.settle()?;
+        }
         let filled = Rc::new(Filled { instance, is_empty, ids: OnceCell::new() });
         self.filled.insert(key, Rc::clone(&filled));
         Ok(filled)

@@ -15,6 +15,7 @@ Examples:
   zeolite-bench run                                everything small, under 10 minutes
   zeolite-bench run fanout ingest --rounds 5       two sets of scenarios, five rounds
   zeolite-bench run query --engine-file mine.toml --engine mine,zeolite
+  zeolite-bench figures                            all that the documents quote, about an hour
 
 zeolite must be built (`cargo build --release`). Other relays are found on PATH or by a variable:
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process
@@ -25,12 +26,23 @@ Exit codes: 0 done (the report names error rows), 1 failed, 2 wrong usage, 130 i
 const SYNC_EXAMPLES: &str = "\
 Examples:
   zeolite-bench sync                                     100,000 events, under 3 minutes
+  zeolite-bench sync 1000000                             a million, about 20 minutes with strfry
   zeolite-bench sync 1000000 --corpus classic-v2         small events, none of which deletes others
   zeolite-bench sync --direction up                      the source runs the command
   zeolite-bench sync --missing 1                         the sink lacks the newest 1 % only
-  zeolite-bench sync --mechanism paged                   without NIP-77
+  zeolite-bench sync --mechanism paged                   only without NIP-77
   zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow line, and with the bytes moved
   STRFRY_BIN=/path/to/strfry zeolite-bench sync";
+
+const FIGURES_EXAMPLES: &str = "\
+Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 30 GB of
+disk, and takes about an hour on two cores. The tables of README.md are copied from the page. If a measurement fails,
+the documents stay as they are, and the exit code is 1.
+
+Examples:
+  STRFRY_BIN=/path/to/strfry zeolite-bench figures
+  zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
+  zeolite-bench figures --from results/DATE                 write the page again, without measuring";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -47,10 +59,12 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Let relays mirror each other, in all pairs
+    /// Let relays mirror each other, in all pairs: by NIP-77, then by paged REQ
     Sync(SyncArgs),
     /// Run scenarios
     Run(RunArgs),
+    /// Measure all that the documents quote, and write the page of figures
+    Figures(FiguresArgs),
     /// List relays and scenarios
     List {
         /// Describes one more relay; may be repeated
@@ -122,6 +136,26 @@ pub struct RunArgs {
 }
 
 #[derive(Args, Debug)]
+#[command(after_help = FIGURES_EXAMPLES)]
+pub struct FiguresArgs {
+    /// Take the rows of this results folder instead of measuring
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["events", "out"])]
+    pub from: Option<PathBuf>,
+    /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
+    #[arg(long, value_name = "DIR")]
+    pub docs: Option<PathBuf>,
+    /// Events of every corpus, for a trial
+    #[arg(long, value_name = "N", value_parser = parse_events, requires = "docs")]
+    pub events: Option<u64>,
+    /// Results folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+    /// Where generated events are kept
+    #[arg(long, value_name = "DIR", default_value = "results/corpora")]
+    pub corpora: PathBuf,
+}
+
+#[derive(Args, Debug)]
 #[command(after_help = SYNC_EXAMPLES)]
 pub struct SyncArgs {
     /// Events of the corpus
@@ -133,7 +167,7 @@ pub struct SyncArgs {
     pub common: CommonArgs,
 }
 
-#[derive(Args, Clone, Debug, Default)]
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncOptions {
     /// How the difference is found
     #[arg(long, value_enum, default_value_t)]

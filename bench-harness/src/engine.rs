@@ -29,6 +29,8 @@ pub struct Engine {
     /// The guarantee of an `OK true`: `durable`, `fast`, ..
     pub profile: String,
     pub program: String,
+    /// How to get the program, for those who do not have it: `build it from ..`.
+    pub how_to_get: Option<String>,
     pub command: Vec<String>,
     pub config: Option<ConfigFile>,
     /// Prints the version on the first line.
@@ -92,6 +94,10 @@ impl Engine {
             ensure!(told.contains(placeholder), "`command` or `config` must have {placeholder}");
         }
         Ok(engine)
+    }
+
+    pub(crate) fn is_zeolite(&self) -> bool {
+        self.program == "zeolite-relay"
     }
 
     pub fn sync_command(&self, mechanism: Mechanism) -> Option<&SyncCommand> {
@@ -161,7 +167,12 @@ pub fn select(
                 let version = version(&engine, &program);
                 found.push(Installed { engine, program, version });
             }
-            Err(reason) => skipped.push(Skipped { name: engine.name, reason }),
+            Err(mut reason) => {
+                if let Some(how) = &engine.how_to_get {
+                    reason += &format!("; {how}");
+                }
+                skipped.push(Skipped { name: engine.name, reason });
+            }
         }
     }
     Ok((found, skipped))

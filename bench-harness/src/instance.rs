@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
 
 use crate::engine::{Installed, fill, fill_words};
-use crate::process::{Launcher, Process};
+use crate::process::{Launcher, Process, Samples};
 
 /// Between two attempts to reach a relay that starts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,6 +22,14 @@ const COPY_MAX: Duration = Duration::from_secs(1200);
 
 /// For one attempt. A relay that accepts and says nothing is asked again.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
+
+/// A relay is idle when it uses at most that much CPU time in `IDLE_TIME`, which is longer than the
+/// pause between two commits of zeolite's indexer.
+const IDLE_CPU_S: f64 = 0.05;
+const IDLE_TIME: Duration = Duration::from_millis(2500);
+
+/// Indexing a million notes for search takes about a minute.
+const SETTLE_MAX: Duration = Duration::from_secs(900);
 
 /// Dropping it removes the directory.
 #[derive(Debug)]
@@ -127,6 +135,32 @@ impl<'a> Instance<'a> {
             }
             std::thread::sleep(RETRY_INTERVAL);
         }
+    }
+
+    /// Lets the relay do the work that an import leaves to it, such as building a search index, so
+    /// that no measurement shares the cores with it.
+    pub(crate) fn settle(&self) -> anyhow::Result<()> {
+        // Such a store was filled through the running relay.
+        if self.installed.engine.import.is_empty() {
+            return Ok(());
+        }
+        let relay = self.start()?;
+        let start = Instant::now();
+        let mut samples = Samples::default();
+        samples.add(relay.id());
+        // A relay that is never idle is measured as it is.
+        while start.elapsed() < SETTLE_MAX {
+            std::thread::sleep(IDLE_TIME);
+            ensure!(!self.launcher.is_interrupted(), "interrupted");
+            samples.add(relay.id());
+            if let [.., before, after] = samples.0[..]
+                && after.cpu_s - before.cpu_s <= IDLE_CPU_S
+            {
+                break;
+            }
+        }
+        relay.stop();
+        Ok(())
     }
 
     fn shake_hands(&self) -> anyhow::Result<TcpStream> {

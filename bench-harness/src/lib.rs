@@ -2,7 +2,7 @@
 //!
 //! [`run`] goes through the measurements: [`load`], [`transfer`] or [`sync`]. Each works on an
 //! [`instance::Instance`] of a relay, whose store [`bench::Bench`] has filled. Rows go to
-//! [`results`], and from there to [`report`] and [`cmp`].
+//! [`results`], and from there to [`report`], [`cmp`] and the page of [`figures`].
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +10,7 @@ pub mod bench;
 pub mod cli;
 pub mod cmp;
 pub mod engine;
+pub mod figures;
 pub mod generator;
 pub mod instance;
 pub mod line;

@@ -38,8 +38,12 @@ pub fn run<'a>(
     let instance = match (&corpus, choice.and_then(|choice| choice.memory_percent)) {
         (Some(corpus), Some(percent)) => {
             let mut instance = bench.fill(installed, corpus, &WHOLE)?;
+            instance.settle()?;
             instance.limit_memory(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))?;
             instance
+        }
+        (Some(corpus), None) if choice.is_some_and(|choice| choice.import && choice.unsettled) => {
+            bench.fill(installed, corpus, &WHOLE)?
         }
         (Some(corpus), None) if choice.is_some_and(|choice| choice.import) => {
             bench.filled_instance(installed, corpus, WHOLE)?

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use zeolite_bench::cli::{Cli, Command};
-use zeolite_bench::{cmp, engine, generator, process, report, results, run, scenario};
+use zeolite_bench::{cmp, engine, figures, generator, process, report, results, run, scenario};
 
 fn main() -> ExitCode {
     execute(Cli::parse()).unwrap_or_else(|error| {
@@ -18,6 +18,7 @@ fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Sync(args) => return run::run_sync(&args),
         Command::Run(args) => return run::run_sets(&args),
+        Command::Figures(args) => return figures::run(&args),
         Command::List { engine_file } => {
             println!("Relays (`--engine`):");
             for engine in engine::load(&engine_file)? {

@@ -10,7 +10,7 @@ use crate::plot;
 use crate::results::{Record, Results, Spread, number};
 use crate::scenario::{Column, Kind, Scenario};
 
-/// Measured columns that the terminal shows. The report has all.
+/// Measured columns that the terminal shows, beside optional ones. The report has all.
 const TERMINAL_COLUMNS: usize = 4;
 
 /// Errors that the terminal shows below a summary.
@@ -82,7 +82,7 @@ impl<'a> Group<'a> {
         Spread::of(self.passed().filter_map(|row| row.value(path)?.as_f64()))
     }
 
-    fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         let failures: Vec<String> = self.rows.iter().filter_map(|row| row.failure()).collect();
         // A cell of a table is one line and has no bars.
         let reason = failures.first()?.lines().next().unwrap_or_default().replace('|', "/");
@@ -145,7 +145,7 @@ fn sections<'a>(
     scenarios.iter().map(with_groups).filter(|(_, groups)| !groups.is_empty())
 }
 
-/// What the terminal shows: the table of a single scenario, or the summary of several.
+/// What the terminal shows: the table of a single scenario, those of mirroring, or a summary.
 pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     let groups = groups(&results.rows);
     let sections: Vec<_> = sections(&groups, scenarios).collect();
@@ -153,15 +153,11 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     if sections.is_empty() {
         return String::new();
     }
-    if let [(scenario, groups)] = &sections[..] {
-        let measured = columns(scenario, groups).filter(|column| !column.is_parameter());
-        let columns: Vec<&Column> = measured.take(TERMINAL_COLUMNS).collect();
-        let table = table(scenario, groups, &columns, false);
-        return format!("{}{}\n\n{}", scenario.title, corpus_note(groups), align(&table, 2));
+    if sections.len() == 1 || sections.iter().all(|(scenario, _)| scenario.kind == Kind::Sync) {
+        let tables = sections.iter().map(|(scenario, groups)| terminal_table(scenario, groups));
+        return tables.collect::<Vec<_>>().join("\n");
     }
-    let mut table = summary(results, &sections);
-    // The targets are for those who work on zeolite.
-    table.iter_mut().for_each(|line| _ = line.pop());
+    let table = summary(results, &sections);
     let failure = |group: &&Group<'_>| {
         Some(format!("{} {} {}: {}\n", group.engine, group.scenario, group.case, group.failure()?))
     };
@@ -173,6 +169,22 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
         text.extend(failed.into_iter().take(TERMINAL_ERRORS));
     }
     text
+}
+
+fn terminal_table(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
+    let mut shown = Vec::new();
+    let mut room = TERMINAL_COLUMNS;
+    for column in columns(scenario, groups).filter(|column| !column.is_parameter()) {
+        if room == 0 {
+            break;
+        }
+        shown.push(column);
+        if !column.optional {
+            room -= 1;
+        }
+    }
+    let table = table(scenario, groups, &shown, false);
+    format!("{}{}\n\n{}", scenario.title, corpus_note(groups), align(&table, 2))
 }
 
 /// Lines of cells in columns of equal width. The first columns are names, the others numbers.
@@ -197,10 +209,10 @@ fn align(table: &[Vec<String>], names: usize) -> String {
     text
 }
 
-/// The most important figures: a column for each relay, and the targets of zeolite.
+/// The most important figures: a column for each relay.
 fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<Vec<String>> {
     let relays = || results.info.engines.iter().map(|engine| engine.name.as_str());
-    let heads = iter::once("").chain(relays()).chain(["target"]);
+    let heads = iter::once("").chain(relays());
     let mut table = vec![heads.map(str::to_owned).collect::<Vec<_>>()];
     for (scenario, groups) in sections {
         for line in &scenario.summary {
@@ -217,7 +229,6 @@ fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<
             };
             let mut cells = vec![line.what.clone()];
             cells.extend(relays().map(cell));
-            cells.push(line.target.clone());
             table.push(cells);
         }
     }
@@ -225,7 +236,7 @@ fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<
 }
 
 /// Describes the corpus, since relays store fewer events than it has.
-fn corpus_note(groups: &[&Group<'_>]) -> String {
+pub(crate) fn corpus_note(groups: &[&Group<'_>]) -> String {
     let corpus = groups.iter().flat_map(|group| &group.rows).find_map(|row| row.corpus.as_ref());
     let Some(corpus) = corpus else { return String::new() };
     let (events, effective) = (number(corpus.events as f64, 0), number(corpus.effective as f64, 0));
@@ -243,7 +254,7 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     let mut pictures = Vec::new();
     let groups = groups(&results.rows);
     let sections: Vec<_> = sections(&groups, scenarios).collect();
-    if sections.len() > 1 {
+    if sections.iter().filter(|(scenario, _)| !scenario.summary.is_empty()).count() > 1 {
         page += &format!("\n## Summary\n\n{}", markdown(&summary(results, &sections), 1));
     }
     for (scenario, groups) in sections {
@@ -264,7 +275,7 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
 }
 
 /// The first columns are names, the others numbers.
-fn markdown(table: &[Vec<String>], names: usize) -> String {
+pub(crate) fn markdown(table: &[Vec<String>], names: usize) -> String {
     let row = |cells: &Vec<String>| format!("| {} |\n", cells.join(" | "));
     let rule = "|---".repeat(names) + &"|---:".repeat(table[0].len() - names) + "|\n";
     row(&table[0]) + &rule + &table[1..].iter().map(row).collect::<String>()

@@ -1,7 +1,7 @@
 //! A run: one measurement after the other, then the report.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
@@ -12,32 +12,48 @@ use crate::cli::{CommonArgs, RunArgs, SyncArgs, SyncOptions};
 use crate::engine::{self, Installed};
 use crate::load::{self, Outcome};
 use crate::process::{INTERRUPTED, Launcher, MemoryLimit};
-use crate::results::{Folder, Machine, Record, RunInfo, Skipped, number};
+use crate::results::{Folder, Machine, Record, Results, RunInfo, Skipped, number};
 use crate::scenario::{self, Kind, Run, SHORT, Scenario};
 use crate::{report, sync, transfer};
 
 /// Roughly how long a measurement takes on two cores, its preparation included.
 const SHORT_S: u64 = 10;
-const FULL_S: u64 = 60;
-const SYNC_S_PER_100_000: u64 = 35;
+const FULL_S: u64 = 40;
+const SYNC_S_PER_100_000: u64 = 20;
 
 pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let scenarios = scenario::load(&args.scenario_file)?;
-    run(&scenarios, &args.names, args.events, &SyncOptions::default(), &args.common)
+    let options = |_: &Scenario| SyncOptions::default();
+    finish(&measure(&scenarios, &args.names, args.events, &options, &args.common)?, &scenarios)
 }
 
 pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
     eprintln!("Relays mirror {} events from each other", number(args.events as f64, 0));
-    run(&scenario::load(&[])?, &["sync".to_owned()], Some(args.events), &args.options, &args.common)
+    let scenarios = scenario::load(&[])?;
+    let mut names = vec!["sync".to_owned()];
+    // With any option, the user has asked for one experiment.
+    if args.options == SyncOptions::default() {
+        names.push("sync-paged".to_owned());
+    }
+    let options = |_: &Scenario| args.options.clone();
+    finish(&measure(&scenarios, &names, Some(args.events), &options, &args.common)?, &scenarios)
 }
 
-fn run(
+/// Writes the report of a results folder, and prints its tables.
+fn finish(out: &Path, scenarios: &[Scenario]) -> anyhow::Result<ExitCode> {
+    print!("{}", report::write(out, scenarios)?);
+    let is_complete = Results::read(out)?.info.complete;
+    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) })
+}
+
+/// Measures the sets and scenarios of these names, and gives the results folder.
+pub(crate) fn measure(
     scenarios: &[Scenario],
     names: &[String],
     events: Option<u64>,
-    options: &SyncOptions,
+    options: &dyn Fn(&Scenario) -> SyncOptions,
     common: &CommonArgs,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<PathBuf> {
     if let Some(name) = names.iter().find(|name| !scenarios.iter().any(|one| one.is_in(name))) {
         bail!("no set and no scenario is called {name}: `zeolite-bench list` shows them");
     }
@@ -51,10 +67,13 @@ fn run(
         eprintln!("Without {name}: {reason}");
     }
     ensure!(!measurements.is_empty(), "no relay is here that can be measured");
-    let seconds = measurements.iter().map(|measurement| match (&measurement.task, events) {
-        _ if short => SHORT_S,
-        (Task::SyncFrom(_), Some(events)) => SYNC_S_PER_100_000 * events / 100_000,
-        _ => FULL_S,
+    let seconds = measurements.iter().map(|measurement| {
+        let own = measurement.scenario.corpus.as_ref().map(|choice| choice.events);
+        match (&measurement.task, events.or(own)) {
+            _ if short => SHORT_S,
+            (Task::SyncFrom(..), Some(events)) => SYNC_S_PER_100_000 * events / 100_000,
+            _ => FULL_S,
+        }
     });
     let (count, minutes) = (measurements.len(), seconds.sum::<u64>().div_ceil(60));
     let relays: Vec<&str> = engines.iter().map(Installed::name).collect();
@@ -78,7 +97,7 @@ fn run(
     let progress = progress_bar(measurements.len())?;
     let mut bench = Bench::new(launcher.clone(), common, events, short, progress, &out)?;
     for measurement in &measurements {
-        let outcome = measurement.run(&mut bench, options);
+        let outcome = measurement.run(&mut bench);
         if launcher.is_interrupted() {
             break;
         }
@@ -91,8 +110,7 @@ fn run(
     drop(bench);
     info.complete = !launcher.is_interrupted();
     folder.describe(&info)?;
-    print!("{}", report::write(&out, scenarios)?);
-    Ok(if info.complete { ExitCode::SUCCESS } else { ExitCode::from(INTERRUPTED) })
+    Ok(out)
 }
 
 struct Measurement<'a> {
@@ -106,7 +124,7 @@ struct Measurement<'a> {
 enum Task<'a> {
     Load(&'a Run),
     Transfer,
-    SyncFrom(&'a Installed),
+    SyncFrom(&'a Installed, SyncOptions),
 }
 
 /// All measurements in their order, and what a relay cannot do.
@@ -115,7 +133,7 @@ fn plan<'a>(
     names: &'a [String],
     engines: &'a [Installed],
     rounds: Option<u32>,
-    options: &SyncOptions,
+    options: &dyn Fn(&Scenario) -> SyncOptions,
 ) -> (Vec<Measurement<'a>>, Vec<Skipped>) {
     let (mut measurements, mut left_out) = (Vec::new(), Vec::new());
     let no_limit = MemoryLimit::new(1 << 30).err().map(|error| format!("{error:#}"));
@@ -151,9 +169,14 @@ fn plan<'a>(
                     }
                 }
                 Kind::Sync => {
+                    let mut options = options(scenario);
+                    options.mechanism = scenario.mechanism.unwrap_or(options.mechanism);
                     for source in &able {
-                        let fits = |sink: &&&Installed| sync::is_supported(options, source, sink);
-                        able.iter().filter(fits).for_each(|sink| add(sink, Task::SyncFrom(source)));
+                        for sink in &able {
+                            if sync::is_supported(&options, source, sink) {
+                                add(sink, Task::SyncFrom(source, options.clone()));
+                            }
+                        }
                     }
                 }
             }
@@ -163,11 +186,13 @@ fn plan<'a>(
 }
 
 impl<'a> Measurement<'a> {
-    fn run(&self, bench: &mut Bench<'a>, options: &SyncOptions) -> anyhow::Result<Outcome> {
-        match self.task {
+    fn run(&self, bench: &mut Bench<'a>) -> anyhow::Result<Outcome> {
+        match &self.task {
             Task::Load(run) => load::run(bench, self.scenario, run, self.engine),
             Task::Transfer => transfer::run(bench, self.scenario, self.engine),
-            Task::SyncFrom(source) => sync::run(bench, self.scenario, options, source, self.engine),
+            Task::SyncFrom(source, options) => {
+                sync::run(bench, self.scenario, options, source, self.engine)
+            }
         }
     }
 
@@ -175,7 +200,7 @@ impl<'a> Measurement<'a> {
     fn records(&self, bench: &Bench<'_>, outcome: anyhow::Result<Outcome>) -> Vec<Record> {
         let outcome = outcome.unwrap_or_else(|error| {
             let mut row = load::error_row(&error);
-            if let Task::SyncFrom(source) = self.task {
+            if let Task::SyncFrom(source, _) = self.task {
                 row.case = source.name().to_owned();
             }
             Outcome { rows: vec![(row, None)], ..Outcome::default() }

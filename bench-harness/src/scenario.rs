@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use serde::Deserialize;
 
-use crate::engine::load_all;
+use crate::engine::{Mechanism, load_all};
 
 /// In the order of the report.
-const BUILT_IN: [&str; 15] = [
+const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/sync.toml"),
+    include_str!("../scenarios/sync-paged.toml"),
     include_str!("../scenarios/fanout-scaling.toml"),
     include_str!("../scenarios/fanout-broadcast.toml"),
     include_str!("../scenarios/churn.toml"),
@@ -50,6 +51,8 @@ pub struct Scenario {
     /// Seconds after which the relay is killed and started again while the load continues.
     #[serde(default)]
     pub kill_at_s: Vec<u64>,
+    /// How a sync finds the difference, whatever the command line says.
+    pub mechanism: Option<Mechanism>,
     pub column: Vec<Column>,
     #[serde(default)]
     pub summary: Vec<SummaryLine>,
@@ -82,6 +85,9 @@ pub struct CorpusChoice {
     /// Whether the events are in the store before the relay starts.
     #[serde(default)]
     pub import: bool,
+    /// Whether the relay starts right after the import, with the work that this leaves to it.
+    #[serde(default)]
+    pub unsettled: bool,
     /// Memory of the relay, its cached files included, in per cent of the size of its store.
     pub memory_percent: Option<u64>,
 }
@@ -133,7 +139,7 @@ pub struct SummaryLine {
     pub value: String,
     #[serde(default = "one")]
     pub scale: f64,
-    /// The value that zeolite aims at: `<= 0.5`.
+    /// Scenario files may have it; no report shows it.
     #[serde(default)]
     pub target: String,
 }
@@ -187,5 +193,5 @@ impl Scenario {
 }
 
 pub fn load(files: &[PathBuf]) -> anyhow::Result<Vec<Scenario>> {
-    load_all(&BUILT_IN, files, Scenario::parse)
+    load_all(BUILT_IN, files, Scenario::parse)
 }

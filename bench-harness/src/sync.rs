@@ -18,6 +18,20 @@ use crate::process::Samples;
 use crate::results::Usage;
 use crate::scenario::Scenario;
 
+/// A peer may lack one in so many of the offered events and keep its row: that changes its time
+/// by less than two runs differ.
+const SHORTFALL_ONE_IN: u64 = 100;
+
+/// Lacking events whose ids a row names.
+const NAMED_MAX: usize = 5;
+
+/// What a sink may lack of the events that it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shortfall {
+    None,
+    Small,
+}
+
 /// A relay that takes part, and what it held before.
 struct Side<'a> {
     instance: Instance<'a>,
@@ -99,12 +113,7 @@ pub fn run<'a>(
 
     let mut moved = Moved::between(&source, &sink)?;
     if options.direction == Direction::Both {
-        let back = Moved::between(&sink, &source)?;
-        moved = Moved {
-            offered: moved.offered + back.offered,
-            arrived: moved.arrived + back.arrived,
-            lost: moved.lost + back.lost,
-        };
+        moved.add(Moved::between(&sink, &source)?);
     }
     let served = served.usage(0, u64::MAX).unwrap_or_default();
     let (source_usage, sink_usage) = by_role(options.direction, spent, served);
@@ -132,13 +141,17 @@ struct Moved {
     offered: u64,
     arrived: u64,
     /// Did not arrive, although the relay accepts them when it imports them.
-    lost: u64,
+    lost: Vec<u128>,
+    /// Whether a sink lacks more than it may.
+    is_failed: bool,
 }
 
 impl Moved {
     fn between(from: &Side<'_>, to: &Side<'_>) -> anyhow::Result<Self> {
         let after = export_ids(&to.instance)?;
-        Ok(Self::count(&from.before, &to.before, &after, &to.accepted))
+        let is_zeolite = to.instance.installed.engine.is_zeolite();
+        let shortfall = if is_zeolite { Shortfall::None } else { Shortfall::Small };
+        Ok(Self::count(&from.before, &to.before, &after, &to.accepted).judge(shortfall))
     }
 
     fn count(offered: &Ids, before: &Ids, after: &Ids, accepted: &Ids) -> Self {
@@ -146,9 +159,27 @@ impl Moved {
         for id in offered.difference(before) {
             moved.offered += 1;
             moved.arrived += u64::from(after.contains(id));
-            moved.lost += u64::from(!after.contains(id) && accepted.contains(id));
+            if !after.contains(id) && accepted.contains(id) {
+                moved.lost.push(*id);
+            }
         }
+        moved.lost.sort_unstable();
         moved
+    }
+
+    fn judge(self, shortfall: Shortfall) -> Self {
+        let lost_max = match shortfall {
+            Shortfall::None => 0,
+            Shortfall::Small => self.offered / SHORTFALL_ONE_IN,
+        };
+        Self { is_failed: self.lost.len() as u64 > lost_max, ..self }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.offered += other.offered;
+        self.arrived += other.arrived;
+        self.lost.extend(other.lost);
+        self.is_failed |= other.is_failed;
     }
 
     fn report(&self, seconds: f64, [source, sink]: [Usage; 2]) -> Report {
@@ -162,15 +193,22 @@ impl Moved {
                 ("sink_cpu_us_per_event", sink.cpu_s * 1e6 / arrived),
             ]);
         }
+        let mut warnings = Vec::new();
+        if !self.lost.is_empty() {
+            figures.push(("lacking", self.lost.len() as f64));
+            let named = self.lost.iter().take(NAMED_MAX);
+            let ids: Vec<String> = named.map(|id| format!("{id:032x}")).collect();
+            warnings.push(format!("ids of lacking events begin with {}", ids.join(", ")));
+        }
         let check = Check {
             name: "events that the sink accepts and still lacks".to_owned(),
             expected: "0".to_owned(),
-            found: self.lost.to_string(),
-            passed: self.lost == 0,
+            found: self.lost.len().to_string(),
+            passed: !self.is_failed,
         };
         let status = if check.passed { Status::Passed } else { Status::Failed };
         let figures = figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Report { status, figures, checks: vec![check], ..Report::default() }
+        Report { status, figures, checks: vec![check], warnings, ..Report::default() }
     }
 }
 
@@ -184,10 +222,29 @@ mod tests {
         let check = |after: &[u128], expected: [u64; 3]| {
             let moved =
                 Moved::count(&ids(&[1, 2, 3, 4, 9]), &ids(&[1]), &ids(after), &ids(&[1, 2, 3]));
-            assert_eq!([moved.offered, moved.arrived, moved.lost], expected);
+            assert_eq!([moved.offered, moved.arrived, moved.lost.len() as u64], expected);
         };
         check(&[1, 2, 3], [4, 2, 0]);
         check(&[1, 2], [4, 1, 1]);
         check(&[], [4, 0, 2]);
+    }
+
+    #[test]
+    fn small_shortfall_is_a_figure_for_a_peer_and_a_failure_for_zeolite() {
+        let offered: Ids = (0..30_000).collect();
+        let check = |lacking: u128, shortfall, status| {
+            let after = (lacking..30_000).collect();
+            let moved = Moved::count(&offered, &Ids::new(), &after, &offered).judge(shortfall);
+            let report = moved.report(2.0, [Usage::default(); 2]);
+            assert_eq!(report.status, status, "{lacking} {shortfall:?}");
+            let shown = report.figures.get("lacking").copied();
+            assert_eq!(shown, (lacking > 0).then_some(lacking as f64));
+            assert_eq!(report.figures["events_per_s"], (30_000 - lacking) as f64 / 2.0);
+        };
+        check(0, Shortfall::None, Status::Passed);
+        check(1, Shortfall::None, Status::Failed);
+        check(3, Shortfall::Small, Status::Passed);
+        check(300, Shortfall::Small, Status::Passed);
+        check(301, Shortfall::Small, Status::Failed);
     }
 }

@@ -1,0 +1,88 @@
+//! `zeolite-bench figures`: measures all that the documents quote, and writes the page of figures.
+//!
+//! ```text
+//! plan --> run::measure --> results folder --> page (figures.md.in) --> docs/benchmarks
+//! parts: cargo bench ------------^                                  +--> tables of README.md
+//! ```
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
+
+mod page;
+mod parts;
+mod plan;
+mod readme;
+mod tables;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::cli::{CommonArgs, FiguresArgs};
+use crate::process::INTERRUPTED;
+use crate::results::Results;
+use crate::scenario::Scenario;
+use crate::{engine, report, run};
+
+const DOCS: &str = "docs/benchmarks";
+const README: &str = "README.md";
+
+/// The relay of this project, and the one that it is compared with.
+const OURS: &str = "zeolite";
+const PEER: &str = "strfry";
+
+pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
+    ensure!(
+        Path::new(DOCS).is_dir() && Path::new(README).is_file(),
+        "{DOCS} is not here: run this in the root of zeolite's sources"
+    );
+    let scenarios = plan::scenarios()?;
+    let folder = match &args.from {
+        Some(folder) => folder.clone(),
+        None => measure(args, &scenarios)?,
+    };
+    let results = Results::read(&folder)?;
+    let outputs = parts::read(&folder)?;
+    print!("{}", report::write(&folder, &scenarios)?);
+    if !results.info.complete {
+        eprintln!("The run did not come to its end: the documents stay as they are.");
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
+    let files =
+        page::render(&results, &scenarios, &outputs).context("the documents stay as they are")?;
+
+    let docs = args.docs.as_deref().unwrap_or(Path::new(DOCS));
+    fs::create_dir_all(docs).with_context(|| format!("cannot create {}", docs.display()))?;
+    for (name, text) in [&files.page].into_iter().chain(&files.pictures) {
+        fs::write(docs.join(name), text).with_context(|| format!("cannot write {name}"))?;
+    }
+    let (name, page) = &files.page;
+    println!("Page: {}", docs.join(name).display());
+    if args.docs.is_none() {
+        fs::write(README, readme::refresh(&fs::read_to_string(README)?, page))?;
+        println!("The tables of {README} are those of the page.");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Gives the results folder.
+fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf> {
+    let common = CommonArgs {
+        engine_file: Vec::new(),
+        engine: vec![OURS.to_owned(), PEER.to_owned()],
+        corpus: "network-v2".to_owned(),
+        rounds: None,
+        out: args.out.clone(),
+        corpora: args.corpora.clone(),
+    };
+    let (_, absent) = engine::select(engine::load(&[])?, &common.engine)?;
+    if let Some(absent) = absent.first() {
+        bail!("the page needs {}: {}", absent.name, absent.reason);
+    }
+    // They come first, so that one that does not build is seen before an hour has passed.
+    let outputs = parts::measure()?;
+    let names: Vec<String> = scenarios.iter().map(|scenario| scenario.name.clone()).collect();
+    let folder = run::measure(scenarios, &names, args.events, &plan::sync_options, &common)?;
+    parts::write(&folder, &outputs)?;
+    Ok(folder)
+}

@@ -1,0 +1,105 @@
+//! The figures in the README are those of the page that `zeolite-bench figures` writes.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod support;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use support::{BENCH, Rig, assert_success};
+
+const README: &str = include_str!("../../README.md");
+const PAGE: &str = include_str!("../../docs/benchmarks/README.md");
+const TEMPLATE: &str = include_str!("../figures.md.in");
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// Paragraphs, tables and pictures.
+fn blocks(text: &str) -> impl Iterator<Item = &str> {
+    text.split("\n\n").map(str::trim_end)
+}
+
+fn speed_section() -> &'static str {
+    let (_, rest) = README.split_once("\n## Speed\n").unwrap();
+    rest.split("\n## ").next().unwrap()
+}
+
+#[test]
+fn readme_tables_are_those_of_the_page() {
+    let tables: Vec<&str> = blocks(speed_section()).filter(|one| one.starts_with('|')).collect();
+    for head in ["| each event is for |", "| source → sink |"] {
+        assert!(tables.iter().any(|table| table.starts_with(head)), "no table {head}");
+    }
+    for table in tables {
+        assert!(blocks(PAGE).any(|block| block == table), "run `just figures`:\n{table}");
+    }
+}
+
+#[test]
+fn readme_has_no_figure_outside_the_tables() {
+    const UNITS: [&str; 9] = ["ms", "us", "s", "kB", "MB", "GB", "bytes", "times", "events/s"];
+    for block in blocks(README).filter(|block| !blocks(PAGE).any(|own| own == *block)) {
+        let words: Vec<&str> = block.split_whitespace().collect();
+        for pair in words.windows(2) {
+            let is_number = pair[0].starts_with(|first: char| first.is_ascii_digit());
+            let unit = pair[1].trim_end_matches(['.', ',', ';', ':', ')']);
+            assert!(!(is_number && UNITS.contains(&unit)), "{pair:?} is not from the page");
+        }
+    }
+}
+
+#[test]
+fn page_has_the_text_of_its_template() {
+    for block in blocks(TEMPLATE).filter(|block| !block.contains('{')) {
+        assert!(blocks(PAGE).any(|own| own == block), "run `just figures`:\n{block}");
+    }
+    assert!(!PAGE.lines().any(|line| line.trim().starts_with('{')), "a placeholder is left");
+}
+
+#[test]
+fn benchmark_folder_has_two_pages_and_their_pictures() {
+    let links = PAGE.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
+    let mut expected: BTreeSet<&str> = links.filter(|link| link.ends_with(".svg")).collect();
+    assert!(expected.iter().any(|name| README.contains(&format!("(docs/benchmarks/{name})"))));
+    expected.extend(["README.md", "method.md"]);
+    let entries = fs::read_dir(root().join("docs/benchmarks")).unwrap();
+    let found: Vec<String> =
+        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+    assert_eq!(found.iter().map(String::as_str).collect::<BTreeSet<_>>(), expected);
+}
+
+#[test]
+fn absent_strfry_is_named_before_anything_is_measured() {
+    let rig = Rig::new();
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(root()).arg("figures").arg("--docs").arg(rig.path("docs"));
+    figures.arg("--out").arg(rig.path("out"));
+    figures.env("ZEOLITE_RELAY_BIN", "/bin/true").env("STRFRY_BIN", rig.path("absent"));
+    let output = figures.output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(error.contains("the page needs strfry") && error.contains("build it from"), "{error}");
+    assert!(!rig.path("out").exists() && !rig.path("docs").exists());
+}
+
+#[test]
+fn results_of_another_run_write_no_page() {
+    let rig = Rig::new();
+    rig.engine("exits", "exit 7");
+    rig.scenario(30, 200, "");
+    assert_success(&rig.command(&["exits"]).output().unwrap());
+    let report = rig.page();
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(root()).arg("figures").arg("--docs").arg(rig.path("docs"));
+    let output = figures.arg("--from").arg(rig.path("out")).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(error.contains("name a folder of `zeolite-bench figures`"), "{error}");
+    assert!(!rig.path("docs").exists());
+    assert_eq!(rig.page(), report);
+}
