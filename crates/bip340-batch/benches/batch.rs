@@ -1,6 +1,8 @@
 //! Time per signature in batches, beside libsecp256k1.
 //!
-//! `cargo bench -p bip340-batch`; `-- --short` for a quick look.
+//! `just bench-bip340`, or `cargo bench -p bip340-batch`; `-- --short` runs fewer rounds. The time
+//! does not depend on the message, so the messages are random. Each signature is by another key,
+//! which is the slowest case for a batch.
 //!
 //! The columns of a row are measured in turns, in rounds of a few milliseconds, so that other load
 //! on the machine falls on all of them. The fastest round is shown: it is what an idle machine
@@ -21,15 +23,21 @@ type Column<'a> = Box<dyn FnMut() -> usize + 'a>;
 fn main() {
     let is_short = std::env::args().any(|arg| arg == "--short");
     let (rounds, lens): (_, &[usize]) =
-        if is_short { (5, &[16, 256]) } else { (50, &[4, 16, 64, 256, 1024, 4096]) };
+        if is_short { (20, &[4, 16, 64, 256, 1024]) } else { (50, &[4, 16, 64, 256, 1024, 4096]) };
     let signed = sign(4096);
-    println!("us per signature, each by another key (times as fast as libsecp256k1)\n");
-    println!("| batch | libsecp256k1 | portable | AVX-512 IFMA |\n|---:|---:|---:|---:|");
+    let backends: Vec<_> =
+        Backend::ALL.into_iter().filter(|backend| backend.is_available()).collect();
+    println!(
+        "Time for one signature in us, each by another key, and how many times as fast as \
+         libsecp256k1; fastest of {rounds} rounds. The last back end is the one that this \
+         processor uses.\n"
+    );
+    let heads: String = backends.iter().map(|backend| format!(" {} |", name(*backend))).collect();
+    println!("| batch | libsecp256k1 |{heads} saved, us |");
+    println!("|---:|---:|{}---:|", "---:|".repeat(backends.len()));
     for &len in lens {
         let mut columns = vec![libsecp256k1(&signed)];
-        let backends = Backend::ALL.into_iter();
-        let backends = backends.filter(|backend| backend.is_available());
-        columns.extend(backends.map(|backend| batches(&signed, len, backend)));
+        columns.extend(backends.iter().map(|backend| batches(&signed, len, *backend)));
         let mut best = vec![f64::INFINITY; columns.len()];
         for _ in 0..rounds {
             for (column, best) in columns.iter_mut().zip(&mut best) {
@@ -38,8 +46,18 @@ fn main() {
                 *best = best.min(start.elapsed().as_secs_f64() * 1e6 / signatures as f64);
             }
         }
-        let cells = best.iter().map(|us| format!(" {us:.1} ({:.1}) |", best[0] / us));
-        println!("| {len} |{}", cells.collect::<String>());
+        let library = best[0];
+        let cells: String =
+            best[1..].iter().map(|us| format!(" {us:.1} ({:.1}) |", library / us)).collect();
+        println!("| {len} | {library:.1} |{cells} {:.1} |", library - best[backends.len()]);
+    }
+}
+
+fn name(backend: Backend) -> &'static str {
+    match backend {
+        Backend::Portable => "portable",
+        Backend::Avx2 => "AVX2",
+        Backend::Ifma => "AVX-512 IFMA",
     }
 }
 

@@ -1,94 +1,128 @@
 //! Lookups among many standing filters, beside a loop over all of them.
 //!
-//! `cargo bench -p zeolite-filter-index`; `-- --short` for a quick look.
+//! `just bench-index`; `--short` leaves out the million. Index and loop take turns, and the fastest
+//! round is shown: it is what an idle machine would show.
 #![allow(clippy::print_stdout, reason = "a benchmark reports")]
 
-use std::hint::black_box;
+use std::collections::BTreeSet;
 use std::time::Instant;
+use std::{env, fs, io, slice};
 
-use serde_json::json;
 use zeolite_filter_index::FilterIndex;
-use zeolite_proto::{Event, EventParser, Filter, Kind, Matcher, PubKey, TagFilter, TagValue};
-use zeolite_testkit::canonical_id;
+use zeolite_proto::{Event, EventParser, Filter, Matcher, PubKey};
 
-fn main() {
-    let is_short = std::env::args().any(|arg| arg == "--short");
-    let counts: &[usize] = if is_short { &[1000] } else { &[1000, 100_000, 1_000_000] };
-    println!("| filters | insert ns | lookup ns | loop over all ns | remove ns |");
-    println!("|---:|---:|---:|---:|---:|");
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson.zst");
+const ROUNDS: usize = 3;
+
+fn main() -> io::Result<()> {
+    let is_short = env::args().any(|arg| arg == "--short");
+    let counts: &[usize] =
+        if is_short { &[100, 1000, 100_000] } else { &[100, 1000, 100_000, 1_000_000] };
+    let corpus = io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?;
+    let mut parser = EventParser::new();
+    // Every tenth event, since the loop takes milliseconds for one.
+    let lines = corpus.lines().step_by(10);
+    let events: Vec<_> = lines.map(|line| parser.parse(line).expect("a valid event")).collect();
+    let authors = Vec::from_iter(events.iter().map(Event::pubkey).collect::<BTreeSet<_>>());
+    println!(
+        "Time to find the filters that one event of `network-v2` matches; fastest of {ROUNDS} \
+         rounds. The filters name authors, mentions and topics.\n"
+    );
+    println!(
+        "| filters | matches | index, us | loop over all, us | saved, us | insert a filter, us \
+         | remove it, us |"
+    );
+    println!("|---:|---:|---:|---:|---:|---:|---:|");
     for &count in counts {
-        let filters: Vec<Filter> = (0..count).map(filter).collect();
-        let events: Vec<Event> = (0..1000).map(|n| event(n * 7919 % count)).collect();
-        let mut index = FilterIndex::new();
-        let (insert, handles) = timed(count, || {
-            let inserts =
-                filters.iter().map(|filter| index.insert(std::slice::from_ref(filter), filter));
-            inserts.collect::<Vec<_>>()
-        });
-        let mut find = |events: &[Event]| {
-            let mut found = 0;
-            for event in events {
-                let matcher = Matcher::new(event.view());
-                let mut check = |filter: &&Filter| found += usize::from(matcher.satisfies(filter));
-                index.candidates(&event.view(), &mut check);
-            }
-            found
-        };
-        let (lookup, found) = timed(events.len(), || find(&events));
-        let (naive, expected) = timed(events.len().min(20), || {
-            let matching = |event: &Event| {
-                filters.iter().filter(|filter| filter.matches(black_box(event.view()))).count()
-            };
-            events[..20].iter().map(matching).sum::<usize>()
-        });
-        assert!(find(&events[..20]) == expected && found > 0);
-        let (remove, ()) = timed(count, || {
-            for handle in handles {
-                index.remove(handle).expect("it is there");
-            }
-        });
-        println!("| {count} | {insert:.0} | {lookup:.0} | {naive:.0} | {remove:.0} |");
+        let filters: Vec<_> = (0..count).map(|number| filter(&authors, number)).collect();
+        compare(&filters, &events);
     }
+    Ok(())
 }
 
-/// Nanoseconds for each of `count` steps.
+fn compare(filters: &[Filter], events: &[Event]) {
+    let mut index = FilterIndex::new();
+    let (insert, handles) = timed(filters.len(), || {
+        let numbered = filters.iter().enumerate();
+        numbered.map(|(at, filter)| index.insert(slice::from_ref(filter), at)).collect::<Vec<_>>()
+    });
+    let mut indexed = f64::INFINITY;
+    let mut naive = f64::INFINITY;
+    let mut matches = 0.0;
+    for _ in 0..ROUNDS {
+        let (us, mut found) = timed(events.len(), || find_by_index(&mut index, filters, events));
+        indexed = indexed.min(us);
+        let (us, expected) = timed(events.len(), || find_by_loop(filters, events));
+        naive = naive.min(us);
+        found.sort_unstable();
+        assert!(found == expected && !found.is_empty());
+        matches = found.len() as f64 / events.len() as f64;
+    }
+    let (remove, ()) = timed(filters.len(), || {
+        for handle in handles {
+            index.remove(handle).expect("it is there");
+        }
+    });
+    println!(
+        "| {} | {matches:.1} | {indexed:.1} | {naive:.1} | {:.1} | {insert:.2} | {remove:.2} |",
+        filters.len(),
+        naive - indexed
+    );
+}
+
+/// The numbers of an event and of a filter that it matches.
+type Match = (usize, usize);
+
+fn find_by_index(
+    index: &mut FilterIndex<usize>,
+    filters: &[Filter],
+    events: &[Event],
+) -> Vec<Match> {
+    let mut found = Vec::new();
+    for (number, event) in events.iter().enumerate() {
+        let matcher = Matcher::new(event.view());
+        index.candidates(&event.view(), |&at| {
+            if matcher.satisfies(&filters[at]) {
+                found.push((number, at));
+            }
+        });
+    }
+    found
+}
+
+fn find_by_loop(filters: &[Filter], events: &[Event]) -> Vec<Match> {
+    let mut found = Vec::new();
+    for (number, event) in events.iter().enumerate() {
+        let matcher = Matcher::new(event.view());
+        for (at, filter) in filters.iter().enumerate() {
+            if matcher.satisfies(filter) {
+                found.push((number, at));
+            }
+        }
+    }
+    found
+}
+
+/// Microseconds for each of `count` steps.
 fn timed<T>(count: usize, work: impl FnOnce() -> T) -> (f64, T) {
     let start = Instant::now();
     let result = work();
-    (start.elapsed().as_secs_f64() * 1e9 / count as f64, result)
+    (start.elapsed().as_secs_f64() * 1e6 / count as f64, result)
 }
 
 /// Of ten: six by author and kind, three by a tagged key, one by 20 authors and a topic.
-fn filter(number: usize) -> Filter {
-    let tag = |letter, value| Box::new([TagFilter { letter, all: false, values: [value].into() }]);
+fn filter(authors: &[PubKey], number: usize) -> Filter {
+    let key = |number| authors.get(number).copied().unwrap_or_else(|| silent_key(number));
     match number % 10 {
-        0..6 => Filter {
-            authors: Some([key(number)].into()),
-            kinds: Some([Kind(1)].into()),
-            ..Filter::default()
-        },
-        6..9 => Filter { tags: tag(b'p', TagValue::Hex(key(number).0)), ..Filter::default() },
-        _ => Filter {
-            authors: Some((number..number + 20).map(key).collect()),
-            tags: tag(b't', TagValue::new("nostr")),
-            ..Filter::default()
-        },
+        0..6 => Filter::new().kinds([1, 6, 7]).authors([key(number)]),
+        6..9 => Filter::new().tag('p', [key(number)]),
+        _ => Filter::new().authors((number..number + 20).map(key)).tag('t', ["nostr"]),
     }
 }
 
-/// The index needs no real keys. In order, because lists in filters are sorted.
-fn key(number: usize) -> PubKey {
+/// A key that no event has. The index needs no real keys.
+fn silent_key(number: usize) -> PubKey {
     let mut bytes = [0xa5; 32];
-    bytes[..8].copy_from_slice(&(number as u64).to_be_bytes());
+    bytes[..8].copy_from_slice(&(number as u64).to_le_bytes());
     PubKey(bytes)
-}
-
-fn event(number: usize) -> Event {
-    let key = key(number).to_string();
-    let mut event = json!({
-        "pubkey": key, "created_at": 1, "kind": 1, "tags": [["p", key], ["t", "nostr"]],
-        "content": "", "sig": "0".repeat(128),
-    });
-    event["id"] = canonical_id(&event).into();
-    EventParser::new().parse(&event.to_string()).expect("a legal event")
 }

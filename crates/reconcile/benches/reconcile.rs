@@ -1,8 +1,11 @@
 //! Sessions over large sets, beside the `negentropy` crate on the same items and frames.
 //!
-//! `cargo bench -p zeolite-reconcile`; `-- --short` for a quick look.
+//! `just bench-reconcile`, or `cargo bench -p zeolite-reconcile`; `-- --short` leaves out the slowest
+//! case. Reconciliation sees only times and ids, so the items are random. The two take turns, and
+//! the fastest round is shown. Building the sets is not timed.
 #![allow(clippy::print_stdout, reason = "a benchmark reports")]
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use negentropy::{Id, Negentropy, NegentropyStorageVector};
@@ -13,37 +16,64 @@ use zeolite_reconcile::{FrameLimit, Initiator, SetItem, SortedSet, respond};
 /// The usual limit of relays.
 const FRAME_BYTES_MAX: usize = 500_000;
 
-type Run = fn(&[SetItem], &[SetItem]) -> Times;
+const ITEMS: usize = 1_000_000;
+const ROUNDS: usize = 3;
+
+/// The name of a case, and the percentages of the items that initiator and responder lack.
+const CASES: [(&str, u32, u32); 4] = [
+    ("equal", 0, 0),
+    ("the initiator lacks 1 %", 1, 0),
+    ("the initiator is empty", 100, 0),
+    ("each lacks 20 %", 20, 20),
+];
 
 fn main() {
     let is_short = std::env::args().any(|arg| arg == "--short");
-    let (count, runs) = if is_short { (20_000, 1) } else { (1_000_000, 3) };
-    println!("{count} items on each side, frames of {FRAME_BYTES_MAX} bytes, fastest of {runs}\n");
-    println!("| differences | peers | responder ms | initiator ms | ids found |");
-    println!("|---|---|---:|---:|---:|");
-    for (name, percent) in [("none", 0), ("1 %", 1), ("20 %", 20)] {
-        let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let all = random_items(&mut rng, count);
-        let mut thinned = || -> Vec<SetItem> {
-            all.iter().filter(|_| rng.random_range(0..100) >= percent).copied().collect()
-        };
-        let (ours, theirs) = (thinned(), thinned());
-        let peers: [(_, Run); 2] = [("zeolite-reconcile", zeolite), ("negentropy", negentropy)];
-        let found = peers.map(|(peers, run)| {
-            let times = (0..runs).map(|_| run(&ours, &theirs));
-            let mut best = times.min_by_key(|times| times.responder).expect("there is a run");
-            best.found.sort_unstable();
-            best.found.dedup();
-            let ms = |time: Duration| time.as_secs_f64() * 1e3;
-            let (responder, initiator) = (ms(best.responder), ms(best.initiator));
-            println!(
-                "| {name} | {peers} | {responder:.2} | {initiator:.2} | {} |",
-                best.found.len()
-            );
-            best.found
+    let cases = if is_short { &CASES[..3] } else { &CASES };
+    println!(
+        "Time of initiator + responder for sets of {ITEMS} items in memory, in frames of {} kB; \
+         fastest of {ROUNDS} rounds.\n",
+        FRAME_BYTES_MAX / 1000
+    );
+    println!(
+        "| sets | differences | zeolite, ms | negentropy, ms | saved for each difference, us |"
+    );
+    println!("|---|---:|---:|---:|---:|");
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let mut all = random_items(&mut rng, ITEMS);
+    all.sort_unstable();
+    for &(name, initiator_lacks, responder_lacks) in cases {
+        let items = [initiator_lacks, responder_lacks].map(|percent| {
+            let kept = all.iter().filter(|_| rng.random_range(0..100) >= percent);
+            kept.copied().collect::<Vec<_>>()
         });
-        assert!(found[0] == found[1]);
+        compare(name, items);
     }
+}
+
+fn compare(name: &str, items: [Vec<SetItem>; 2]) {
+    let storages = items.each_ref().map(|items| storage(items));
+    let sets = items.map(SortedSet::new);
+    let mut rounds = [Vec::new(), Vec::new()];
+    for _ in 0..ROUNDS {
+        rounds[0].push(zeolite(&sets));
+        rounds[1].push(negentropy(&storages));
+    }
+    let [ours, theirs] = rounds.map(|rounds| {
+        let mut fastest = rounds.into_iter().min_by_key(Times::total).expect("there is a round");
+        fastest.found.sort_unstable();
+        fastest.found.dedup();
+        fastest
+    });
+    assert!(ours.found == theirs.found);
+    let differences = ours.found.len();
+    let saved_us = (theirs.total().as_secs_f64() - ours.total().as_secs_f64()) * 1e6;
+    let saved = if differences == 0 {
+        String::new()
+    } else {
+        format!("{:.1}", saved_us / differences as f64)
+    };
+    println!("| {name} | {differences} | {ours} | {theirs} | {saved} |");
 }
 
 fn random_items(rng: &mut impl Rng, count: usize) -> Vec<SetItem> {
@@ -62,6 +92,19 @@ struct Times {
     found: Vec<[u8; 32]>,
 }
 
+impl Times {
+    fn total(&self) -> Duration {
+        self.initiator + self.responder
+    }
+}
+
+impl fmt::Display for Times {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ms = |time: Duration| time.as_secs_f64() * 1e3;
+        write!(f, "{:.2} + {:.2}", ms(self.initiator), ms(self.responder))
+    }
+}
+
 /// Adds what `work` takes to `total`.
 fn timed<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
     let start = Instant::now();
@@ -70,16 +113,15 @@ fn timed<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
     result
 }
 
-fn zeolite(ours: &[SetItem], theirs: &[SetItem]) -> Times {
-    let (ours, theirs) = (SortedSet::new(ours.to_vec()), SortedSet::new(theirs.to_vec()));
+fn zeolite([ours, theirs]: &[SortedSet; 2]) -> Times {
     let limit = FrameLimit::new(FRAME_BYTES_MAX).expect("an allowed limit");
     let mut initiator = Initiator::new(limit);
     let mut times = Times::default();
-    let Ok(mut message) = timed(&mut times.initiator, || initiator.start(&ours));
+    let Ok(mut message) = timed(&mut times.initiator, || initiator.start(ours));
     loop {
-        let answer = timed(&mut times.responder, || respond(&theirs, &message, limit));
+        let answer = timed(&mut times.responder, || respond(theirs, &message, limit));
         let answer = answer.expect("a good message");
-        let progress = timed(&mut times.initiator, || initiator.step(&ours, &answer));
+        let progress = timed(&mut times.initiator, || initiator.step(ours, &answer));
         let progress = progress.expect("a good answer");
         times.found.extend(progress.have.into_iter().chain(progress.need));
         let Some(next) = progress.next else { return times };
@@ -87,19 +129,19 @@ fn zeolite(ours: &[SetItem], theirs: &[SetItem]) -> Times {
     }
 }
 
-fn negentropy(ours: &[SetItem], theirs: &[SetItem]) -> Times {
-    let storage = |items: &[SetItem]| {
-        let mut storage = NegentropyStorageVector::with_capacity(items.len());
-        for item in items {
-            storage.insert(item.timestamp, Id::from_byte_array(item.id)).expect("not sealed");
-        }
-        storage.seal().expect("not sealed");
-        storage
-    };
-    let (ours, theirs) = (storage(ours), storage(theirs));
+fn storage(items: &[SetItem]) -> NegentropyStorageVector {
+    let mut storage = NegentropyStorageVector::with_capacity(items.len());
+    for item in items {
+        storage.insert(item.timestamp, Id::from_byte_array(item.id)).expect("not sealed");
+    }
+    storage.seal().expect("not sealed");
+    storage
+}
+
+fn negentropy([ours, theirs]: &[NegentropyStorageVector; 2]) -> Times {
     let limit = FRAME_BYTES_MAX as u64;
-    let mut initiator = Negentropy::borrowed(&ours, limit).expect("an allowed limit");
-    let mut responder = Negentropy::borrowed(&theirs, limit).expect("an allowed limit");
+    let mut initiator = Negentropy::borrowed(ours, limit).expect("an allowed limit");
+    let mut responder = Negentropy::borrowed(theirs, limit).expect("an allowed limit");
     let mut times = Times::default();
     let mut message = timed(&mut times.initiator, || initiator.initiate()).expect("a message");
     let (mut have, mut need) = (Vec::new(), Vec::new());

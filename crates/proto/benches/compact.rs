@@ -1,0 +1,79 @@
+//! Reading an event by `src/compact.rs`, beside the general parser on `serde_json`.
+//!
+//! `just bench-compact` uses the small corpus; `-- FILE` names other events (NDJSON), such as a large
+//! corpus, whose contact lists are longer. Both parsers fill the same record and check the id. They
+//! take turns, and the fastest round is shown: it is what an idle machine would show.
+#![allow(clippy::print_stdout, reason = "a benchmark reports")]
+
+use std::hint::black_box;
+use std::time::Instant;
+use std::{env, fs, io};
+
+use serde::de::DeserializeSeed;
+use zeolite_proto::{Event, EventParser};
+
+const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson.zst");
+
+/// The rows of the table. No kinds means all.
+const GROUPS: [(&str, &[u16]); 4] = [
+    ("all", &[]),
+    ("notes and reactions", &[1, 7]),
+    ("gift wraps", &[1059]),
+    ("contact lists", &[3]),
+];
+
+/// Small corpora get more rounds, until each parser has read this much.
+const BYTES_PER_PARSER: usize = 500_000_000;
+
+type Parse = fn(&mut EventParser, &str) -> Event;
+
+fn main() -> io::Result<()> {
+    let (source, corpus) = match env::args().skip(1).find(|arg| !arg.starts_with("--")) {
+        Some(path) => ("the file", fs::read_to_string(path)?),
+        None => ("`network-v2`", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
+    };
+    let rounds = (BYTES_PER_PARSER / corpus.len()).max(3);
+    let mut parser = EventParser::new();
+    for line in corpus.lines() {
+        assert_eq!(compact(&mut parser, line), general(&mut parser, line));
+    }
+    println!(
+        "Time for one event of {source}, with the check of its id; fastest of {rounds} rounds.\n"
+    );
+    println!("| events | mean bytes | zeolite, us | serde_json, us | saved, us |");
+    println!("|---|---:|---:|---:|---:|");
+    for (name, kinds) in GROUPS {
+        let is_wanted =
+            |line: &&str| kinds.is_empty() || kinds.contains(&compact(&mut parser, line).kind().0);
+        let lines: Vec<_> = corpus.lines().filter(is_wanted).collect();
+        if lines.is_empty() {
+            continue;
+        }
+        let mut ours = f64::INFINITY;
+        let mut theirs = f64::INFINITY;
+        for _ in 0..rounds {
+            ours = ours.min(us_per_event(compact, &mut parser, &lines));
+            theirs = theirs.min(us_per_event(general, &mut parser, &lines));
+        }
+        let bytes = lines.iter().map(|line| line.len()).sum::<usize>() / lines.len();
+        println!("| {name} | {bytes} | {ours:.2} | {theirs:.2} | {:.2} |", theirs - ours);
+    }
+    Ok(())
+}
+
+/// This falls back to `serde_json` for events in another form. Generated corpora have none.
+fn compact(parser: &mut EventParser, json: &str) -> Event {
+    parser.parse(json).expect("a valid event")
+}
+
+fn general(parser: &mut EventParser, json: &str) -> Event {
+    parser.deserialize(&mut serde_json::Deserializer::from_str(json)).expect("a valid event")
+}
+
+fn us_per_event(parse: Parse, parser: &mut EventParser, lines: &[&str]) -> f64 {
+    let start = Instant::now();
+    for line in lines {
+        black_box(parse(parser, line));
+    }
+    start.elapsed().as_secs_f64() * 1e6 / lines.len() as f64
+}

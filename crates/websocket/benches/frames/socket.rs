@@ -1,0 +1,58 @@
+//! A socket in memory that counts its reads.
+
+use std::io;
+use std::pin::Pin;
+use std::slice;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Each arrival comes when the one before it has been read.
+pub(crate) struct Socket<'a> {
+    arrivals: slice::Iter<'a, Vec<u8>>,
+    unread: &'a [u8],
+    pub(crate) reads: usize,
+}
+
+impl<'a> Socket<'a> {
+    pub(crate) fn new(arrivals: &'a [Vec<u8>]) -> Self {
+        Self { arrivals: arrivals.iter(), unread: &[], reads: 0 }
+    }
+
+    /// `None` after the last arrival.
+    pub(crate) fn read(&mut self, bytes_max: usize) -> Option<&'a [u8]> {
+        if self.unread.is_empty() {
+            self.unread = self.arrivals.next()?;
+        }
+        self.reads += 1;
+        self.unread.split_off(..bytes_max.min(self.unread.len()))
+    }
+}
+
+impl AsyncRead for Socket<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(bytes) = self.read(buffer.remaining()) {
+            buffer.put_slice(bytes);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// fastwebsockets needs this to answer pings, of which none are sent here.
+impl AsyncWrite for Socket<'_> {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(Err(io::ErrorKind::Unsupported.into()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
