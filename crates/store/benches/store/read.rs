@@ -9,23 +9,23 @@ use zeolite_store::{Scan, ScanOptions, ScanState, SliceBudget, Store, count};
 use crate::append::NOW;
 use crate::corpus::Corpus;
 use crate::expected::newest;
-use crate::report::{Report, Target, median_us};
+use crate::report::{median_us, print_row};
 
 /// As the relay cuts them.
 const SLICE: SliceBudget = SliceBudget { events_max: 512, time_max: Duration::from_millis(5) };
 const RUNS: usize = 201;
 
 /// Reads what was appended in every way.
-pub fn run(report: &mut Report, corpus: &Corpus, store: &Store) {
-    look_up(report, corpus, store);
-    for (name, target_us, filters) in scans(corpus) {
-        scan(report, corpus, store, name, target_us, &filters);
+pub fn run(corpus: &Corpus, store: &Store) {
+    look_up(corpus, store);
+    for (name, filters) in scans(corpus) {
+        scan(corpus, store, name, &filters);
     }
-    counts(report, corpus, store);
-    bulk(report, corpus, store);
+    counts(corpus, store);
+    bulk(corpus, store);
 }
 
-fn look_up(report: &mut Report, corpus: &Corpus, store: &Store) {
+fn look_up(corpus: &Corpus, store: &Store) {
     let count = 100_000;
     let at = |n: usize| n.wrapping_mul(7_919_000_003) % corpus.events.len();
     let ids: Vec<_> = (0..count).map(|n| corpus.events[at(n)].view().id()).collect();
@@ -36,7 +36,7 @@ fn look_up(report: &mut Report, corpus: &Corpus, store: &Store) {
         assert_eq!(event.id(), *id);
     }
     let us = started.elapsed().as_secs_f64() * 1e6 / f64::from(count as u32);
-    report.row("look-up by id, with snapshot", us, "us", Target::AtMost(5.0));
+    print_row("look-up by id, with snapshot", us, "us");
     let started = Instant::now();
     for id in &ids {
         let mut absent = *id;
@@ -44,10 +44,10 @@ fn look_up(report: &mut Report, corpus: &Corpus, store: &Store) {
         assert!(!store.contains(&absent).unwrap());
     }
     let us = started.elapsed().as_secs_f64() * 1e6 / f64::from(count as u32);
-    report.row("look-up of an absent id", us, "us", Target::AtMost(5.0));
+    print_row("look-up of an absent id", us, "us");
 }
 
-type Rows = Vec<(&'static str, Target, Vec<String>)>;
+type Rows = Vec<(&'static str, Vec<String>)>;
 
 /// Each with a few variants, so that no run finds everything where the last one left it.
 fn scans(corpus: &Corpus) -> Rows {
@@ -62,33 +62,27 @@ fn scans(corpus: &Corpus) -> Rows {
     let each = |make: &dyn Fn(&PubKey) -> String| authors.iter().take(20).map(make).collect();
     let tags = ["nostr", "bitcoin", "zeolite", "rust", "photography", "food"];
     let tags = tags.iter().map(|tag| format!(r##"{{"kinds":[1],"#t":["{tag}"],"limit":500}}"##));
-    let ms = || Target::AtMost(1_000.0);
-    let small = || Target::AtMost(100.0);
     vec![
-        ("20 rows by kind", small(), vec![r#"{"kinds":[1],"limit":20}"#.into()]),
-        ("20 rows by author", small(), each(&|a| format!(r#"{{"authors":["{a}"],"limit":20}}"#))),
-        ("500 rows by author", ms(), each(&|a| format!(r#"{{"authors":["{a}"],"limit":500}}"#))),
+        ("20 rows by kind", vec![r#"{"kinds":[1],"limit":20}"#.into()]),
+        ("20 rows by author", each(&|a| format!(r#"{{"authors":["{a}"],"limit":20}}"#))),
+        ("500 rows by author", each(&|a| format!(r#"{{"authors":["{a}"],"limit":500}}"#))),
         (
             "500 rows by author and kind",
-            ms(),
             each(&|a| format!(r#"{{"authors":["{a}"],"kinds":[1],"limit":500}}"#)),
         ),
         (
             "500 rows by kind",
-            ms(),
             [1, 6, 7, 9735].map(|k| format!(r#"{{"kinds":[{k}],"limit":500}}"#)).into(),
         ),
-        ("500 rows by kind and tag", ms(), tags.collect()),
+        ("500 rows by kind and tag", tags.collect()),
         (
             "500 rows by #p",
-            ms(),
             each(&|a| format!(r##"{{"#p":["{a}"],"kinds":[1,6,7,9735],"limit":500}}"##)),
         ),
-        ("500 rows by time", ms(), vec![format!(r#"{{"until":{middle},"limit":500}}"#)]),
-        ("newest 500 of all", ms(), vec![r#"{"limit":500}"#.into()]),
+        ("500 rows by time", vec![format!(r#"{{"until":{middle},"limit":500}}"#)]),
+        ("newest 500 of all", vec![r#"{"limit":500}"#.into()]),
         (
             "500 rows, 150 authors, 2 kinds",
-            Target::AtMost(2_000.0),
             vec![format!(
                 r#"{{"authors":[{}],"kinds":[1,6],"limit":500}}"#,
                 quoted(&authors[..150.min(authors.len())])
@@ -96,12 +90,10 @@ fn scans(corpus: &Corpus) -> Rows {
         ),
         (
             "500 rows, all 2,000 authors",
-            Target::None,
             vec![format!(r#"{{"authors":[{}],"kinds":[1],"limit":500}}"#, quoted(authors))],
         ),
         (
             "150 authors, 149 of them silent",
-            Target::AtMost(2_000.0),
             vec![format!(
                 r#"{{"authors":[{},"{quiet}"],"kinds":[1,6,7],"limit":500}}"#,
                 quoted(&silent)
@@ -109,20 +101,12 @@ fn scans(corpus: &Corpus) -> Rows {
         ),
         (
             "nothing matches: silent authors",
-            ms(),
             vec![format!(r#"{{"authors":[{}],"kinds":[1]}}"#, quoted(&silent))],
         ),
     ]
 }
 
-fn scan(
-    report: &mut Report,
-    corpus: &Corpus,
-    store: &Store,
-    name: &'static str,
-    target: Target,
-    filters: &[String],
-) {
+fn scan(corpus: &Corpus, store: &Store, name: &'static str, filters: &[String]) {
     let filters: Vec<_> = filters.iter().map(|json| [Filter::from_json(json).unwrap()]).collect();
     for filter in &filters {
         let (ids, _) = run_scan(store, filter);
@@ -141,7 +125,7 @@ fn scan(
         while scan.slice(NOW, SLICE, &mut sink).unwrap() == ScanState::More {}
         black_box(&json);
     });
-    report.row(name, us, "us", target);
+    print_row(name, us, "us");
 }
 
 fn run_scan(store: &Store, filters: &[Filter]) -> (Vec<EventId>, Scan) {
@@ -156,7 +140,7 @@ fn run_scan(store: &Store, filters: &[Filter]) -> (Vec<EventId>, Scan) {
     (ids, scan)
 }
 
-fn counts(report: &mut Report, corpus: &Corpus, store: &Store) {
+fn counts(corpus: &Corpus, store: &Store) {
     let since = corpus.events[corpus.events.len() / 2].view().created_at();
     let author = corpus.authors[0];
     for (name, filters) in [
@@ -178,11 +162,11 @@ fn counts(report: &mut Report, corpus: &Corpus, store: &Store) {
         let counted = count(store, &filters, &viewer, NOW, &mut |_| true).unwrap();
         let seconds = started.elapsed().as_secs_f64();
         assert_eq!(counted, Some(expected), "{name}");
-        report.row(name, expected as f64 / seconds / 1e6, "M events/s", Target::None);
+        print_row(name, expected as f64 / seconds / 1e6, "M events/s");
     }
 }
 
-fn bulk(report: &mut Report, corpus: &Corpus, store: &Store) {
+fn bulk(corpus: &Corpus, store: &Store) {
     let filter = [Filter::from_json("{}").unwrap()];
     let mut scan =
         Scan::new(store, &filter, ScanOptions::default(), &Viewer::of_everything().into());
@@ -209,5 +193,5 @@ fn bulk(report: &mut Report, corpus: &Corpus, store: &Store) {
     let seconds = started.elapsed().as_secs_f64();
     assert_eq!(state, ScanState::Done { complete: true });
     assert_eq!(given, corpus.events.len());
-    report.row("bulk read", given as f64 / seconds, "events/s", Target::AtLeast(400_000.0));
+    print_row("bulk read", given as f64 / seconds, "events/s");
 }

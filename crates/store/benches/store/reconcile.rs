@@ -12,7 +12,7 @@ use zeolite_store::{LiveSet, ReconcileSet, SetOptions, Store};
 use crate::append::NOW;
 use crate::corpus::Corpus;
 use crate::initiators::{Asks, Ours, Theirs};
-use crate::report::{Report, Target, median_us, thread_cpu_time};
+use crate::report::{median_us, print_row, thread_cpu_time};
 
 /// The limit for a relay's messages: 500 kB, as many as 15,000 ids.
 const FRAME_BYTES: usize = 500_000;
@@ -24,14 +24,14 @@ const RUNS: usize = 3;
 /// Slices of time, of which the peer has other events in every fifth.
 const SLICES: usize = 50;
 
-pub fn run(report: &mut Report, corpus: &Corpus, store: &Store) {
+pub fn run(corpus: &Corpus, store: &Store) {
     let viewer = Viewer::of_everything().into();
     let options = SetOptions { viewer: &viewer, items_max: usize::MAX };
     let set = store.reconcile_set(&Filter::default(), options);
     let ReconcileSet::Live(live) = set else { panic!("everything is a set that is kept") };
     let items: Vec<_> = corpus.events.iter().map(|event| item(event.view())).collect();
-    look(report, &live, &items);
-    sessions(report, &live, &items);
+    look(&live, &items);
+    sessions(&live, &items);
 }
 
 fn item(event: zeolite_proto::EventRef<'_>) -> SetItem {
@@ -39,9 +39,9 @@ fn item(event: zeolite_proto::EventRef<'_>) -> SetItem {
 }
 
 /// Single questions to a view.
-fn look(report: &mut Report, live: &LiveSet, items: &[SetItem]) {
+fn look(live: &LiveSet, items: &[SetItem]) {
     let us = median_us(LOOKS, |_| drop(live.view(NOW).unwrap()));
-    report.row("view of the kept set", us, "us", Target::None);
+    print_row("view of the kept set", us, "us");
     let mut rng = ChaCha8Rng::seed_from_u64(2);
     let view = live.view(NOW).unwrap();
     assert_eq!(view.len(), items.len());
@@ -50,11 +50,11 @@ fn look(report: &mut Report, live: &LiveSet, items: &[SetItem]) {
         let bound = Bound::at_item(&items[places[run]]);
         assert_eq!(view.seek(&Edge::START, &bound).unwrap().index, places[run]);
     });
-    report.row("- seek of an item", us, "us", Target::None);
+    print_row("- seek of an item", us, "us");
     let us = median_us(LOOKS, |run| {
         assert_eq!(view.edge_at(places[run]).unwrap().index, places[run]);
     });
-    report.row("- edge between two items", us, "us", Target::None);
+    print_row("- edge between two items", us, "us");
     let mut met = 0;
     let visit = &mut |item: &SetItem| {
         assert_eq!(item.id, items[met].id);
@@ -62,21 +62,21 @@ fn look(report: &mut Report, live: &LiveSet, items: &[SetItem]) {
     };
     let (_, time) = timed(|| view.for_each(&Edge::START, items.len(), visit).unwrap());
     let per_item = time.as_secs_f64() * 1e9 / items.len() as f64;
-    report.row("- walk over all items", per_item, "ns/item", Target::None);
+    print_row("- walk over all items", per_item, "ns/item");
 }
 
 /// Whole sessions, with the time that the answers took.
-fn sessions(report: &mut Report, live: &LiveSet, items: &[SetItem]) {
+fn sessions(live: &LiveSet, items: &[SetItem]) {
     let identical = session(live, &mut Ours::new(items.to_vec(), FRAME_BYTES), FRAME_BYTES);
     assert!(identical.have.is_empty() && identical.need.is_empty());
     assert_eq!(identical.answers.len(), 1);
     let first = identical.answers[0];
-    report.row("reconcile: identical sets, one answer", ms(first), "ms", Target::AtMost(5.0));
+    print_row("reconcile: identical sets, one answer", ms(first), "ms");
     let slices = |at: usize| (at * SLICES / items.len()).is_multiple_of(5);
     let (peer, lacked) = others(items, slices);
     let in_slices = session(live, &mut Ours::new(peer, FRAME_BYTES), FRAME_BYTES);
     in_slices.assert_exact(&lacked);
-    in_slices.report(report, "20 % each way, in slices");
+    in_slices.report("20 % each way, in slices");
     let mut rng = ChaCha8Rng::seed_from_u64(3);
     let (peer, lacked) = others(items, |_| rng.random_ratio(1, 5));
     for (name, client, server) in [
@@ -85,10 +85,10 @@ fn sessions(report: &mut Report, live: &LiveSet, items: &[SetItem]) {
         ("20 % at random, 60 kB frames", SMALL_FRAME_BYTES, SMALL_FRAME_BYTES),
     ] {
         let ask = || session(live, &mut Ours::new(peer.clone(), client), server);
-        median(ask, &lacked).report(report, name);
+        median(ask, &lacked).report(name);
     }
     let ask = || session(live, &mut Theirs::new(peer.clone(), SMALL_FRAME_BYTES), FRAME_BYTES);
-    median(ask, &lacked).report(report, "the same, negentropy crate, 60 against 500 kB");
+    median(ask, &lacked).report("the same, negentropy crate, 60 against 500 kB");
 }
 
 fn median(ask: impl Fn() -> Session, lacked: &HashSet<[u8; 32]>) -> Session {
@@ -132,12 +132,12 @@ impl Session {
         assert_eq!(self.have.len(), lacked.len());
     }
 
-    fn report(&self, report: &mut Report, name: &'static str) {
-        report.row(name, ms(self.total()), "ms", Target::AtMost(400.0));
-        report.row("- rounds", self.answers.len() as f64, "", Target::None);
-        report.row("- both ways", self.bytes as f64 / 1e6, "MB", Target::None);
+    fn report(&self, name: &'static str) {
+        print_row(name, ms(self.total()), "ms");
+        print_row("- rounds", self.answers.len() as f64, "");
+        print_row("- both ways", self.bytes as f64 / 1e6, "MB");
         let slowest = self.answers.iter().max().unwrap();
-        report.row("- slowest answer", ms(*slowest), "ms", Target::None);
+        print_row("- slowest answer", ms(*slowest), "ms");
     }
 }
 

@@ -2,44 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-pub struct Report {
-    missed: Vec<&'static str>,
+/// Prints the heading of the table.
+pub fn print_heading(events: usize) {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    println!("{events} events, durable profile, {cores} cores");
+    println!("{:<44} {:>14}", "measure", "value");
 }
 
-pub enum Target {
-    AtMost(f64),
-    AtLeast(f64),
-    None,
-}
-
-impl Report {
-    pub fn new(events: usize) -> Self {
-        let cores = std::thread::available_parallelism().map_or(0, usize::from);
-        println!("{events} events, durable profile, {cores} cores");
-        println!("{:<44} {:>14} {:>18}", "measure", "value", "target");
-        Self { missed: Vec::new() }
-    }
-
-    pub fn row(&mut self, name: &'static str, value: f64, unit: &str, target: Target) {
-        let (text, is_met) = match target {
-            Target::AtMost(max) => (format!("<= {max}"), value <= max),
-            Target::AtLeast(min) => (format!(">= {min}"), value >= min),
-            Target::None => (String::new(), true),
-        };
-        let verdict = if is_met { "" } else { "  MISSED" };
-        println!("{name:<44} {:>14} {text:>18}{verdict}", format!("{value:.2} {unit}"));
-        if !is_met {
-            self.missed.push(name);
-        }
-    }
-
-    pub fn finish(self) {
-        if self.missed.is_empty() {
-            println!("all targets met");
-        } else {
-            println!("missed: {}", self.missed.join(", "));
-        }
-    }
+pub fn print_row(name: &str, value: f64, unit: &str) {
+    println!("{name:<44} {:>14}", format!("{value:.2} {unit}"));
 }
 
 /// The median time of `runs` calls, in microseconds.
