@@ -1,4 +1,4 @@
-//! Relays as data: how to find, configure, start and fill one. `docs/benchmarks/ENGINES.md`
+//! Relays as data: how to find, configure, start and fill one. `docs/benchmarks/method.md`
 //! explains the files.
 
 use std::collections::BTreeMap;

@@ -9,10 +9,11 @@
 //! assert_eq!(verifier.verify_batch(&[(public_key, message, signature); 20]), [false; 20]);
 //! ```
 //!
-//! [`Verifier::verify_batch`] answers for each signature, as [`Verifier::verify`] does, in a tenth
+//! [`Verifier::verify_batch`] answers for each signature, as [`Verifier::verify`] does, in a fraction
 //! of the time. It tests one equation with random coefficients for the whole batch. If that fails,
 //! it finds the wrong signatures by halving. Processors with AVX-512 IFMA compute eight sums at
-//! once. `DESIGN.md` explains the mathematics, why the answers are right, and what was measured.
+//! once. `DESIGN.md` explains the mathematics and why the answers are right.
+//! `just bench-bip340` compares it with libsecp256k1.
 //!
 //! No input makes the functions panic. They do not run in constant time: all inputs are public.
 

@@ -36,7 +36,7 @@
 //! ```
 //!
 //! The cost of a lookup depends on how many subscribers share the event's own values, not on how
-//! many there are.
+//! many there are. `just bench-index` compares it with a loop over all filters.
 //!
 //! ```text
 //! filter -- its most selective list --> keys -- hash --> subscribers under each key

@@ -1,4 +1,4 @@
-//! Corpora: seeded and signed, or made of real events. `docs/benchmarks/CORPORA.md` describes them.
+//! Corpora: seeded and signed, or made of real events. `docs/benchmarks/method.md` describes them.
 //!
 //! A corpus is a file of NDJSON in the order of `(created_at, id)` with a [`Manifest`] beside it.
 

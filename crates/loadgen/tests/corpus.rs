@@ -74,7 +74,7 @@ fn corpora_are_whole_and_in_order_at_any_size() {
     assert!(network().len() == 20_000 && is_in_order(network()));
 }
 
-/// The properties in `docs/benchmarks/CORPORA.md` that do not depend on the size.
+/// The properties in `docs/benchmarks/method.md` that do not depend on the size.
 #[test]
 fn corpora_have_the_shape_that_is_described() {
     let classic = [(0, 0.05), (1, 0.494), (3, 0.05), (6, 0.07), (7, 0.271), (9735, 0.0645)];

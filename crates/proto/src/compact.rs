@@ -3,6 +3,7 @@
 //!
 //! In this form the values are parts of the id's preimage as they stand, so it need not be written.
 //! Anything else, and every error, is left to [`parse`](crate::parse) and `serde_json`.
+//! `just bench-compact` compares the two.
 
 use ring::digest::{Context, SHA256};
 

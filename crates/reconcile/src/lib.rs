@@ -28,6 +28,9 @@
 //! in between.
 //!
 //! Messages of the peer are checked before use and cost memory in proportion to their length only.
+//!
+//! The `negentropy` crate adds up all ids of a range for each fingerprint; here it is the difference
+//! of two sums. `just bench-reconcile` compares the two.
 
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]

@@ -1,8 +1,8 @@
 //! A DEFLATE encoder (RFC 1951) for JSON with much hex in it.
 //!
 //! zlib searches for a repetition at every byte, and ids, keys and signatures have none. This
-//! encoder searches only where a string or a word begins. On events it is three times as fast, and
-//! its output is a little larger: see `docs/benchmarks/compression.md`.
+//! encoder searches only where a string or a word begins. On events it is faster, and its output
+//! is a little larger: `just bench-deflate` compares it with zlib-rs.
 
 mod huffman;
 

@@ -3,6 +3,9 @@
 //! The encoder appends whole frames to a buffer of the caller, so that many leave in one write.
 //! The [`Decoder`] gives all messages of one read where they lie in the read's buffer.
 //! [`Compression`] adds the extension `permessage-deflate`.
+//!
+//! fastwebsockets keeps a buffer for each idle connection, and refuses compressed frames.
+//! `just bench-frames` compares time and memory with it.
 
 mod compression;
 mod decode;

@@ -1,7 +1,24 @@
 //! Computes the events that a relay has after a whole corpus, by NIPs 01, 09, 40 and 62.
 //!
 //! It uses the whole corpus at once, so that the order of arrival does not matter, and shares no
-//! code with the store. `docs/benchmarks/CORPORA.md` lists the rules.
+//! code with the store. The rules:
+//!
+//! 1. Ephemeral events are never held, and expired ones have no effect: they were refused.
+//! 2. A request to vanish from `ALL_RELAYS` removes its author's events up to and including its
+//!    time, and the gift wraps for the author. The request itself stays.
+//! 3. A deletion removes what it names by id, whatever its time, if it is by the author or by the
+//!    recipient of a gift wrap. It removes the versions of its author's addresses up to and
+//!    including its own time. It acts even if a request to vanish removes it. Kinds 5 and 62 cannot
+//!    be deleted.
+//! 4. A version that is deleted by id takes the older versions of its address with it.
+//! 5. Of the remaining versions the newest is held; in one second, the one with the lowest id.
+//!
+//! Where the NIPs say SHOULD or nothing, a check also accepts a relay that holds:
+//!
+//! - the other of two versions in one second, or an older version than one that was deleted by id;
+//! - a replaceable event that was deleted by address;
+//! - a gift wrap whose recipient deleted it or vanished, or the events of an author who vanished;
+//! - the targets of a deletion with an unreadable `e` tag, instead of that deletion.
 
 use std::cmp::Reverse;
 
