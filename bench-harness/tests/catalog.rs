@@ -91,7 +91,7 @@ fn the_harness_links_no_relay() {
 
 #[test]
 fn the_documented_example_is_an_engine() {
-    let page = include_str!("../../docs/benchmarks/ENGINES.md");
+    let page = include_str!("../../docs/benchmarks/method.md");
     let example = page.split("```toml").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let engine = Engine::parse(example).unwrap();
     assert!(engine.can_serve(Mechanism::Negentropy));
