@@ -9,6 +9,7 @@ use crate::corpus::{SEED, Shape};
 use crate::drivers::crash::Crash;
 use crate::drivers::ingest::Ingest;
 use crate::drivers::live::Live;
+use crate::drivers::messenger::Messenger;
 use crate::drivers::query::Query;
 use crate::drivers::search::Search;
 use crate::drivers::sync::Sync;
@@ -33,6 +34,8 @@ Examples:
   zeolite-load run live --url ws://127.0.0.1:7447 --subscribers 100,1000
   zeolite-load run ingest --corpus network.ndjson --shape 64x50 --pid 4711
   zeolite-load run query --corpus network.ndjson > rows.jsonl
+  zeolite-load corpus generate --corpus messenger --events 100000 --out wraps.ndjson
+  zeolite-load run messenger --corpus wraps.ndjson --compression
 
 A row that failed is a row too: `status` says passed, failed (the relay gave a wrong answer) or error (the
 scenario could not go on).
@@ -81,6 +84,8 @@ pub enum Scenario {
     Ingest(Ingest),
     /// A table of filters, with answers worked out from the corpus
     Query(Query),
+    /// Readers log in (NIP-42) and fetch their gift wraps; the relay must keep kind 1059 private
+    Messenger(Messenger),
     /// Full-text search (NIP-50): the cost of the index, notes, and people
     Search(Search),
     /// Reconciliation by NIP-77, from sets that differ in known ways

@@ -1,6 +1,7 @@
 //! Corpora: seeded and signed, or made of real events. `docs/benchmarks/CORPORA.md` describes them.
 //!
 //! A corpus is a file of NDJSON in the order of `(created_at, id)` with a [`Manifest`] beside it.
+//! Only `messenger-v1` is in the order of arrival, in which its back-dated wraps are out of place.
 
 mod author;
 mod effective;
@@ -16,17 +17,19 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use zeolite_proto::{Event, EventId, EventParser, Timestamp};
+use zeolite_proto::{Event, EventId, EventParser, Kind, Timestamp};
 
 pub use author::{Author, is_signed};
 pub(crate) use author::{Unsigned, on_all_cores};
 pub use effective::{EffectiveBuilder, EffectiveSet, Fate};
 pub use generator::Generator;
+use generator::wraps::BACKDATED_S_MAX;
+pub(crate) use generator::wraps::{READERS, channel_key};
 
 /// The seed of published figures.
 pub const SEED: u64 = 1;
 
-/// The earliest time of generated corpora: 2025-01-01 00:00:00 UTC.
+/// When the first event of a generated corpus is sent: 2025-01-01 00:00:00 UTC.
 const BASE_TIME: u64 = 1_735_689_600;
 
 /// Events of a file that are checked together.
@@ -44,6 +47,16 @@ pub enum Shape {
     /// For search: the notes of network-v2, reactions, and a profile for each author
     #[value(name = "notes-v1")]
     Notes,
+    /// A relay for messengers: nine events in ten are gift wraps. Also called messenger
+    #[value(name = "messenger-v1", alias = "messenger")]
+    Messenger,
+}
+
+impl Shape {
+    /// The name with its version, as a manifest has it.
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no shape is hidden").get_name().to_owned()
+    }
 }
 
 /// Seconds that a generated corpus spans: 30 days, or one for each event.
@@ -128,10 +141,9 @@ pub fn generate(
     seed: u64,
     progress: impl FnMut(u64),
 ) -> anyhow::Result<Manifest> {
-    let generator = shape.to_possible_value().expect("no shape is hidden").get_name().to_owned();
     let now = BASE_TIME + span_s(events);
     let manifest = Manifest {
-        generator,
+        generator: shape.name(),
         seed: Some(seed),
         effective: Effective { now, ..Effective::default() },
         ..Manifest::default()
@@ -275,7 +287,8 @@ impl Iterator for Stored {
 /// Checks ids, signatures, order, and the manifest.
 pub fn verify(path: &Path) -> anyhow::Result<Manifest> {
     let mut stored = Stored::open(path)?;
-    let mut last = None;
+    let has_backdated_wraps = stored.manifest.generator == Shape::Messenger.name();
+    let mut last: Option<(Timestamp, EventId)> = None;
     loop {
         let batch = stored.by_ref().take(BATCH).collect::<Result<Vec<_>, _>>()?;
         if batch.is_empty() {
@@ -285,6 +298,11 @@ pub fn verify(path: &Path) -> anyhow::Result<Manifest> {
         for (event, is_signed) in batch.iter().zip(are_signed) {
             let id = event.view().id();
             ensure!(is_signed, "{id} has a wrong signature");
+            if has_backdated_wraps && event.view().kind() == Kind::GIFT_WRAP {
+                let earliest = last.map_or(0, |(time, _)| time.0.saturating_sub(BACKDATED_S_MAX));
+                ensure!(event.view().created_at().0 >= earliest, "{id} is dated too far back");
+                continue;
+            }
             ensure!(last < Some(place(event)), "{id} is not in order");
             last = Some(place(event));
         }

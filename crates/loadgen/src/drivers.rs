@@ -6,6 +6,7 @@
 pub(crate) mod crash;
 pub(crate) mod ingest;
 pub(crate) mod live;
+pub(crate) mod messenger;
 mod publish;
 pub(crate) mod query;
 pub(crate) mod search;

@@ -17,6 +17,8 @@ pub(crate) enum Message<'a> {
     Count(&'a str, u64),
     /// A reconciliation message as hex (NIP-77).
     NegMsg(&'a str, &'a str),
+    /// The challenge for a login (NIP-42).
+    Auth(String),
     /// Not a message of these.
     Other,
 }
@@ -47,6 +49,7 @@ impl<'a> Message<'a> {
             "EOSE" => Self::Eose(sub),
             "CLOSED" | "NEG-ERR" => Self::Closed(sub, string(2)?),
             "NOTICE" => Self::Notice(string(1)?),
+            "AUTH" => Self::Auth(string(1)?),
             "COUNT" => {
                 let (_, _, count): (&str, &str, Value) = serde_json::from_str(text).ok()?;
                 Self::Count(sub, count["count"].as_u64()?)
@@ -83,6 +86,7 @@ mod tests {
             (r#"["NOTICE","x\n"]"#.into(), Message::Notice("x\n".into())),
             (r#"["COUNT","s",{"count":7}]"#.into(), Message::Count("s", 7)),
             (r#"["NEG-MSG","n","6100"]"#.into(), Message::NegMsg("n", "6100")),
+            (r#"["AUTH","a\/b"]"#.into(), Message::Auth("a/b".into())),
             (r#"["EVENT","s",{}]"#.into(), Message::Other),
             (r#"["EVENT""#.into(), Message::Other),
             ("7".into(), Message::Other),

@@ -20,7 +20,8 @@ pub(crate) struct Row {
     begun: Option<Begun>,
 }
 
-struct Begun {
+/// The clocks at the beginning of a phase.
+pub(crate) struct Begun {
     at: Instant,
     unix_ms: u64,
     load: Option<Cost>,
@@ -42,10 +43,30 @@ impl Row {
 
     /// The measured phase begins.
     pub(crate) fn begin(&mut self) -> Instant {
+        let begun = self.phase();
+        self.begun.insert(begun).at
+    }
+
+    /// A phase begins, which need not be the measured one.
+    pub(crate) fn phase(&self) -> Begun {
         let (load, relay) = (cost(std::process::id()), self.pid.and_then(cost));
-        let at = Instant::now();
-        self.begun = Some(Begun { at, unix_ms: unix_ms(), load, relay });
-        at
+        Begun { at: Instant::now(), unix_ms: unix_ms(), load, relay }
+    }
+
+    /// Reports the rate of answers since `begun`, and the CPU time of both sides for each answer.
+    /// Returns the seconds.
+    pub(crate) fn answer_rates(&mut self, begun: &Begun, answers: u64) -> f64 {
+        let elapsed_s = begun.at.elapsed().as_secs_f64();
+        for (name, pid, before) in [
+            ("relay_cpu_us_per_answer", self.pid, begun.relay),
+            ("load_cpu_us_per_answer", Some(std::process::id()), begun.load),
+        ] {
+            if let (Some(before), Some(after)) = (before, pid.and_then(cost)) {
+                self.figure(name, difference(before, after, answers).cpu_us_per_event);
+            }
+        }
+        self.figure("answers_per_s", answers as f64 / elapsed_s);
+        elapsed_s
     }
 
     /// The measured phase is over; it handled this many events. Returns its seconds.

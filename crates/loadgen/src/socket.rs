@@ -1,12 +1,14 @@
 //! Connections made for load: many frames in one write, one buffer for the reads of all sockets.
 
+mod login;
+
 use std::cell::RefCell;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
@@ -62,6 +64,10 @@ impl Target {
         Self { compression, ..self }
     }
 
+    pub(crate) fn offers_compression(&self) -> bool {
+        self.compression
+    }
+
     /// A series without labels on the relay's `/metrics`; `None` if it has none of this name.
     pub(crate) async fn metric(&self, name: &str) -> Option<f64> {
         let mut stream = TcpStream::connect(self.address).await.ok()?;
@@ -86,6 +92,23 @@ pub(crate) struct Answer {
     pub(crate) first: Option<Duration>,
     /// From the request to EOSE.
     pub(crate) done: Duration,
+    /// What was read from the socket: frames, compressed if the relay compresses.
+    pub(crate) bytes: usize,
+}
+
+/// The relay has ended a request by `CLOSED` or `NEG-ERR`.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    pub(crate) request: String,
+    pub(crate) reason: String,
+    /// The events that it had sent or named by then.
+    pub(crate) ids: Vec<EventId>,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the relay refused {:.80}: {}", self.request, self.reason)
+    }
 }
 
 pub(crate) struct Socket {
@@ -95,6 +118,8 @@ pub(crate) struct Socket {
     inflater: Option<Inflater>,
     silence: Duration,
     requests: u64,
+    /// The challenge for a login, if it came with the answer to the upgrade.
+    challenge: Option<String>,
     /// The bytes that a slow reader reads in a second.
     pub(crate) bytes_per_s: Option<f64>,
 }
@@ -139,11 +164,17 @@ impl Socket {
             }
             ensure!(stream.read_buf(&mut answer).await? > 0, "the relay hung up");
         };
-        // Messages that no driver asked for, such as AUTH challenges, are ignored.
         let mut decoder =
             Decoder::new(Role::Client, MESSAGE_BYTES_MAX).with_compression(target.compression);
         let mut inflater = target.compression.then(Inflater::default);
-        decode(&mut decoder, &mut inflater, &mut answer[end..], |_| {})?;
+        let mut challenge = None;
+        decode(&mut decoder, &mut inflater, &mut answer[end..], |frame| {
+            if let Frame::Text(text) = frame
+                && let Message::Auth(text) = Message::parse(text)
+            {
+                challenge = Some(text);
+            }
+        })?;
         let line = String::from_utf8_lossy(&answer);
         let line = line.lines().next().unwrap_or_default();
         ensure!(line.starts_with("HTTP/1.1 101"), "the upgrade was refused: {line:?}");
@@ -155,6 +186,7 @@ impl Socket {
             inflater,
             silence: target.silence,
             requests: 0,
+            challenge,
             bytes_per_s: None,
         })
     }
@@ -198,12 +230,12 @@ impl Socket {
     }
 
     /// Sends a message and reads until `on` returns true. Later messages are dropped: live events
-    /// behind an EOSE are no part of the answer.
+    /// behind an EOSE are no part of the answer. Returns how many bytes were read.
     pub(crate) async fn request(
         &mut self,
         text: &str,
         mut on: impl FnMut(Message<'_>, Duration) -> bool,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<usize> {
         let (begin, silence, mut bytes) = (Instant::now(), self.silence, 0);
         self.sender.send(text).await?;
         let (mut is_done, mut notice) = (false, None);
@@ -223,7 +255,7 @@ impl Socket {
                 sleep_until(due.into()).await;
             }
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Asks for stored events and shows the JSON of each to `on_event`. The subscription stays open.
@@ -235,7 +267,8 @@ impl Socket {
         self.requests += 1;
         let id = self.requests.to_string();
         let (mut answer, mut refusal) = (Answer::default(), None);
-        self.request(&format!(r#"["REQ","{id}",{filter}]"#), |message, elapsed| match message {
+        let text = format!(r#"["REQ","{id}",{filter}]"#);
+        let asking = self.request(&text, |message, elapsed| match message {
             Message::Event(sub, event, json) if sub == id => {
                 answer.first.get_or_insert(elapsed);
                 answer.ids.push(event);
@@ -251,10 +284,10 @@ impl Socket {
                 true
             }
             _ => false,
-        })
-        .await?;
+        });
+        answer.bytes = asking.await?;
         match refusal {
-            Some(reason) => bail!("the relay refused {filter:.80}: {reason}"),
+            Some(reason) => bail!(Refused { request: filter.to_owned(), reason, ids: answer.ids }),
             None => Ok(answer),
         }
     }

@@ -3,6 +3,7 @@
 //! One thread composes the events, since later ones name earlier ones; all cores sign them.
 
 mod bodies;
+pub(super) mod wraps;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_distr::Zipf;
 use zeolite_proto::{Event, EventId};
 
+use self::wraps::{BACKDATED_S_MAX, CHANNEL_WRAPS, INBOX_WRAPS, READERS, Wraps};
 use super::author::{Author, Unsigned, on_all_cores};
 use super::text::{LATIN, Writer};
 use super::{BASE_TIME, Shape, span_s};
@@ -38,6 +40,8 @@ enum Role {
     Report,
     Relays,
     Encrypted,
+    InboxWrap,
+    ChannelWrap,
     Ephemeral,
     Article,
     AppData,
@@ -88,6 +92,19 @@ const NOTES: &[(Role, u16, u32)] = &[
     (Role::Reaction, 7, 1_200),
 ];
 
+/// Of 10,000 events on a relay for messengers.
+const MESSENGER: &[(Role, u16, u32)] = &[
+    (Role::Profile, 0, 300),
+    (Role::Note, 1, 60),
+    (Role::Reply, 1, 40),
+    (Role::Contacts, 3, 50),
+    (Role::Reaction, 7, 50),
+    (Role::InboxWrap, 1_059, INBOX_WRAPS),
+    (Role::ChannelWrap, 1_059, CHANNEL_WRAPS),
+    (Role::Relays, 10_002, 200),
+    (Role::Relays, 10_050, 300),
+];
+
 #[derive(Clone, Debug)]
 struct EventPlan {
     role: Role,
@@ -128,6 +145,8 @@ pub struct Generator {
     /// Notes and articles, which others refer to, and their authors.
     notes: Vec<(EventId, usize)>,
     deletable: VecDeque<Deletable>,
+    wraps: Wraps,
+    /// By the time at which they are sent, which only back-dated wraps do not show.
     unordered: BTreeMap<(u64, EventId), (Arc<Author>, Unsigned)>,
 }
 
@@ -138,6 +157,7 @@ impl Generator {
             Shape::Classic => (events / 20).clamp(1, 2_000),
             Shape::Network => (events / 20).max(5),
             Shape::Notes => (events / 24).max(5),
+            Shape::Messenger => (events / 20).max(READERS),
         };
         let exponent = if shape == Shape::Classic { 0.9 } else { 0.8 };
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -157,6 +177,7 @@ impl Generator {
             twin: None,
             notes: vec![absent],
             deletable: VecDeque::new(),
+            wraps: Wraps::new(events, seed),
             unordered: BTreeMap::new(),
         }
     }
@@ -181,7 +202,8 @@ impl Generator {
             self.advance_time();
         }
         let plan = twin.unwrap_or_else(|| self.plan());
-        let mut created_at = self.now;
+        let mut sent_at = self.now;
+        let mut backdated_s = 0;
         let mut key = Arc::clone(&self.authors[plan.author]);
         let (mut tags, content) = match plan.role {
             Role::Profile => (vec![], self.profile(plan.author)),
@@ -219,6 +241,17 @@ impl Generator {
                     self.encrypted(plan.kind, recipient)
                 }
             }
+            Role::InboxWrap => {
+                key = Arc::new(self.wraps.one_time_key());
+                backdated_s = self.rng.random_range(0..=BACKDATED_S_MAX);
+                let recipient = self.wraps.recipient(plan.author, &mut self.rng);
+                (vec![tag!["p", self.pubkey(recipient)]], wraps::payload(&mut self.rng))
+            }
+            Role::ChannelWrap => {
+                key = self.wraps.busy_channel(&mut self.rng);
+                backdated_s = self.rng.random_range(0..=BACKDATED_S_MAX);
+                (vec![tag!["p", self.wraps.one_time_key().pubkey]], wraps::payload(&mut self.rng))
+            }
             Role::Ephemeral => {
                 let text = self.text(plan.author, (180.0, 1.2, 20_000.0));
                 (vec![tag!["g", self.writer.word(LATIN, &mut self.rng)]], text)
@@ -231,21 +264,22 @@ impl Generator {
             Role::Deletion => {
                 let (deletion, author, time) = self.deletion(plan.author);
                 key = Arc::clone(&self.authors[author]);
-                created_at = time;
+                sent_at = time;
                 deletion
             }
         };
         if !plan.d.is_empty() {
             tags.insert(0, tag!["d", plan.d]);
         }
+        let created_at = sent_at - backdated_s;
         let mut event = Unsigned::new(&key, created_at, plan.kind, &tags, &content);
-        while self.unordered.contains_key(&(created_at, event.id)) {
+        while self.unordered.contains_key(&(sent_at, event.id)) {
             // The same reaction of one author in one second would be the same event.
             tags.push(tag!["nonce", tags.len()]);
             event = Unsigned::new(&key, created_at, plan.kind, &tags, &content);
         }
         self.remember(event.id, plan);
-        self.unordered.insert((created_at, event.id), (key, event));
+        self.unordered.insert((sent_at, event.id), (key, event));
         self.composed += 1;
     }
 
@@ -280,6 +314,7 @@ impl Generator {
                 return EventPlan { role: Role::Profile, kind: 0, author, d: String::new() };
             }
             Shape::Notes => NOTES,
+            Shape::Messenger => MESSENGER,
         };
         let (role, kind, _) = *mix.choose_weighted(&mut self.rng, |row| row.2).expect("weights");
         let is_replaceable = matches!(kind, 0 | 3 | 10_000..20_000 | 30_000..40_000);

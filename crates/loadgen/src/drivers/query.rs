@@ -19,8 +19,8 @@ use super::publish::{Answers, closed_loop};
 use super::{block_on, note_authors, notes};
 use crate::message::Message;
 use crate::report::Report;
-use crate::row::{Recorder, Row};
-use crate::socket::{Socket, Target};
+use crate::row::{Begun, Recorder, Row};
+use crate::socket::{Answer, Socket, Target};
 
 #[derive(Args, Clone, Debug)]
 pub struct Query {
@@ -80,39 +80,74 @@ async fn measure(
 ) -> anyhow::Result<()> {
     let filter = Filter::from_json(filter_json)?;
     let mut socket = Socket::connect(target, 0).await?;
-    // The first answer is looked at in full: each event must be what it claims to be.
-    let (mut parser, mut wrong) = (EventParser::new(), Vec::new());
-    let first = socket.subscribe(filter_json, |id, json| {
-        let event = parser.parse(json);
-        if !event.is_ok_and(|event| event.view().id() == id && filter.matches(event.view())) {
-            wrong.push(id);
-        }
-    });
-    let ids = first.await?.ids;
-    socket.close().await?;
+    let mut wrong = Vec::new();
+    let ids = ask_and_verify(&mut socket, filter_json, &mut wrong).await?.ids;
     corpus.check(&filter, &ids, row);
     row.check_none("wrong_events", &wrong).figure("events", ids.len() as f64);
 
     row.begin();
     let alone = ask_again(target, args, 1, filter_json, &ids).await?;
     row.end(alone.eose.count());
-    let begin = Instant::now();
+    let phase = row.phase();
     let together = ask_again(target, args, args.sockets, filter_json, &ids).await?;
-    let answers_per_s = together.eose.count() as f64 / begin.elapsed().as_secs_f64();
-    row.latency("eose", &alone.eose)
-        .latency("first_event", &alone.first)
-        .figure("answers_per_s", answers_per_s)
-        .figure("events_per_s", answers_per_s * ids.len() as f64)
-        .check("answers_that_differ", 0, alone.differ + together.differ);
+    together.report_rates(&phase, row);
+    row.latency("eose", &alone.eose).latency("first_event", &alone.first).check(
+        "answers_that_differ",
+        0,
+        alone.differ + together.differ,
+    );
     if args.no_count { Ok(()) } else { count(&mut socket, corpus, filter, row).await }
 }
 
-/// The answers to one question, asked again and again.
+/// Looks at an answer in full. Adds to `wrong` the events that are not what they claim to be, or do
+/// not match.
+pub(super) async fn ask_and_verify(
+    socket: &mut Socket,
+    filter_json: &str,
+    wrong: &mut Vec<EventId>,
+) -> anyhow::Result<Answer> {
+    let filter = Filter::from_json(filter_json)?;
+    let mut parser = EventParser::new();
+    let asking = socket.subscribe(filter_json, |id, json| {
+        let event = parser.parse(json);
+        if !event.is_ok_and(|event| event.view().id() == id && filter.matches(event.view())) {
+            wrong.push(id);
+        }
+    });
+    let answer = asking.await?;
+    socket.close().await?;
+    Ok(answer)
+}
+
+/// The answers of one phase.
 #[derive(Default)]
-struct Asked {
-    first: Recorder,
-    eose: Recorder,
-    differ: u64,
+pub(super) struct Asked {
+    pub(super) first: Recorder,
+    pub(super) eose: Recorder,
+    pub(super) events: u64,
+    pub(super) bytes: u64,
+    /// Answers that differ from the right one.
+    pub(super) differ: u64,
+}
+
+impl Asked {
+    pub(super) fn record(&mut self, answer: &Answer, is_right: bool) {
+        self.eose.record(answer.done);
+        if let Some(time) = answer.first {
+            self.first.record(time);
+        }
+        self.events += answer.ids.len() as u64;
+        self.bytes += answer.bytes as u64;
+        self.differ += u64::from(!is_right);
+    }
+
+    /// To be called as soon as the phase is over.
+    pub(super) fn report_rates(&self, phase: &Begun, row: &mut Row) {
+        let answers = self.eose.count();
+        let elapsed_s = row.answer_rates(phase, answers);
+        row.figure("events_per_s", self.events as f64 / elapsed_s)
+            .figure("bytes_per_answer", self.bytes as f64 / answers.max(1) as f64);
+    }
 }
 
 /// Asks over several sockets at once, each at least once.
@@ -129,10 +164,7 @@ async fn ask_again(
         socket.bytes_per_s = args.mb_per_s.map(|speed| speed * 1e6);
         loop {
             let answer = socket.ask(filter).await?;
-            let mut asked = asked.borrow_mut();
-            asked.differ += u64::from(answer.ids != ids);
-            asked.eose.record(answer.done);
-            answer.first.into_iter().for_each(|time| asked.first.record(time));
+            asked.borrow_mut().record(&answer, answer.ids == ids);
             if begin.elapsed().as_secs_f64() >= args.seconds {
                 return anyhow::Ok(());
             }

@@ -17,7 +17,7 @@ use crate::corpus::Fate;
 use crate::message::Message;
 use crate::report::Report;
 use crate::row::{Recorder, Row};
-use crate::socket::{Socket, Target};
+use crate::socket::{Refused, Socket, Target};
 
 /// Bytes of a message before hex doubles them.
 const FRAME_BYTES: u64 = 60_000;
@@ -90,15 +90,17 @@ impl Difference {
 
 /// The result of a reconciliation.
 #[derive(Default)]
-struct Found {
-    need: Vec<Id>,
-    have: Vec<Id>,
+pub(super) struct Found {
+    pub(super) need: Vec<Id>,
+    pub(super) have: Vec<Id>,
     rounds: u32,
     sent_bytes: usize,
     received_bytes: usize,
+    /// What was read from the socket: frames, compressed if the relay compresses.
+    pub(super) read_bytes: usize,
     /// From the first message to the last, and the part in which the relay was waited for.
     elapsed: Duration,
-    waited: Duration,
+    pub(super) waited: Duration,
 }
 
 pub(crate) fn run(target: &Target, args: &Sync, emit: &mut dyn FnMut(Report)) {
@@ -121,11 +123,12 @@ async fn measure(
     row: &mut Row,
 ) -> anyhow::Result<()> {
     let (client, need, have) = difference.sets(&corpus.set.held);
+    let client = sealed(&client)?;
     let mut socket = Socket::connect(target, 0).await?;
     let (mut total, mut waited) = (Recorder::default(), Recorder::default());
     row.begin();
     for _ in 0..args.repeats {
-        let found = reconcile(&mut socket, &client).await?;
+        let found = reconcile(&mut socket, "{}", &client).await?;
         total.record(found.elapsed);
         waited.record(found.waited);
         row.figure("rounds", found.rounds.into())
@@ -151,21 +154,30 @@ fn wrong(corpus: &Corpus, must: &[EventId], found: &[Id]) -> Vec<EventId> {
     must.symmetric_difference(&found).filter(|id| !is_open(id)).copied().collect()
 }
 
-/// Reconciles the client's set with everything that the relay holds.
-async fn reconcile(socket: &mut Socket, client: &[Item]) -> anyhow::Result<Found> {
-    let mut set = NegentropyStorageVector::with_capacity(client.len());
-    for (time, id) in client {
+/// A client's set, of items in any order.
+pub(super) fn sealed(items: &[Item]) -> anyhow::Result<NegentropyStorageVector> {
+    let mut set = NegentropyStorageVector::with_capacity(items.len());
+    for (time, id) in items {
         set.insert(time.0, Id::from_byte_array(id.0))?;
     }
     set.seal()?;
-    let mut peer = Negentropy::owned(set, FRAME_BYTES)?;
+    Ok(set)
+}
+
+/// Reconciles the client's set with the relay's events that match a filter.
+pub(super) async fn reconcile(
+    socket: &mut Socket,
+    filter: &str,
+    client: &NegentropyStorageVector,
+) -> anyhow::Result<Found> {
+    let mut peer = Negentropy::borrowed(client, FRAME_BYTES)?;
     let mut found = Found::default();
     let begin = Instant::now();
     let hex = faster_hex::hex_string(&peer.initiate()?);
-    let mut text = format!(r#"["NEG-OPEN","sync",{{}},"{hex}"]"#);
+    let mut text = format!(r#"["NEG-OPEN","sync",{filter},"{hex}"]"#);
     loop {
         let (mut answer, mut refusal, asked) = (String::new(), None, Instant::now());
-        socket
+        found.read_bytes += socket
             .request(&text, |message, _| match message {
                 Message::NegMsg("sync", hex) => {
                     hex.clone_into(&mut answer);
@@ -179,7 +191,8 @@ async fn reconcile(socket: &mut Socket, client: &[Item]) -> anyhow::Result<Found
             })
             .await?;
         if let Some(reason) = refusal {
-            bail!("the relay refused to reconcile: {reason}");
+            let ids = found.need.iter().map(|id| EventId(id.to_bytes())).collect();
+            bail!(Refused { request: "to reconcile".to_owned(), reason, ids });
         }
         found.waited += asked.elapsed();
         found.rounds += 1;

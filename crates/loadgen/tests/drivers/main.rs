@@ -29,28 +29,40 @@ const SMALL: &str = "query --corpus CORPUS --seconds 0.01 --only small";
 const EVERYTHING: &str =
     "query --corpus CORPUS --seconds 0.01 --sockets 1 --only everything --mb-per-s 50";
 const SYNC: &str = "sync --corpus CORPUS --repeats 1";
+const MESSENGER: &str = "messenger --corpus CORPUS --seconds 0.01 --sockets 2";
 
 /// A corpus that a relay of a few lines can hold: without deletions, with one version of each address.
 fn corpus() -> &'static (TempDir, PathBuf, Vec<Event>) {
     static CORPUS: OnceLock<(TempDir, PathBuf, Vec<Event>)> = OnceLock::new();
-    CORPUS.get_or_init(|| {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("corpus.ndjson");
-        generate(&path, Shape::Classic, 1_300, SEED, |_| {}).unwrap();
-        let events = Stored::open(&path).unwrap().collect::<Result<_, _>>().unwrap();
-        (dir, path, events)
-    })
+    CORPUS.get_or_init(|| generated(Shape::Classic, 1_300))
+}
+
+/// Its busiest channel has more than one page.
+fn wraps() -> &'static (TempDir, PathBuf, Vec<Event>) {
+    static CORPUS: OnceLock<(TempDir, PathBuf, Vec<Event>)> = OnceLock::new();
+    CORPUS.get_or_init(|| generated(Shape::Messenger, 2_000))
+}
+
+fn generated(shape: Shape, events: usize) -> (TempDir, PathBuf, Vec<Event>) {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("corpus.ndjson");
+    generate(&path, shape, events, SEED, |_| {}).unwrap();
+    let events = Stored::open(&path).unwrap().collect::<Result<_, _>>().unwrap();
+    (dir, path, events)
 }
 
 /// The checks that failed in any row, and the errors.
 fn problems(line: &str, fault: Fault, every: u64) -> Vec<String> {
-    let (_, corpus, events) = corpus();
-    let holds_corpus = line.starts_with("query") || line.starts_with("sync");
+    let is_messenger = line.starts_with("messenger");
+    let (_, corpus, events) = if is_messenger { wraps() } else { corpus() };
+    let holds_corpus = is_messenger || line.starts_with("query") || line.starts_with("sync");
     let events = if holds_corpus { events.clone() } else { Vec::new() };
     let url = relay::start(events, fault, every);
     let line = format!("zeolite-load run {line}").replace("CORPUS", corpus.to_str().unwrap());
     let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
-    let target = Target::new(&url, Some(std::process::id()), Duration::from_secs(1)).unwrap();
+    // No fault in the tests of `messenger` is silence, so a busy machine may take its time.
+    let silence = Duration::from_secs(if is_messenger { 60 } else { 1 });
+    let target = Target::new(&url, Some(std::process::id()), silence).unwrap();
     let mut problems = Vec::new();
     let mut emit = |row: Report| {
         assert_eq!(row.error.is_some(), row.status == Status::Error);
@@ -149,6 +161,38 @@ fn query_notices_wrong_answers() {
 fn sync_notices_hidden_events() {
     passes(SYNC);
     notices(SYNC, &[(Hide, 1_000, "need_wrong"), (Hide, 1_000, "have_wrong")]);
+}
+
+#[test]
+fn messenger_notices_wrong_answers() {
+    passes(MESSENGER);
+    for case in ["inbox", "channel"] {
+        notices(
+            &format!("{MESSENGER} --only {case}"),
+            &[
+                (Drop, 70, "wrong_answers"),
+                (Repeat, 70, "wrong_answers"),
+                (OldestFirst, 1, "wrong_answers"),
+                (WrongId, 70, "wrong_events"),
+            ],
+        );
+    }
+    notices(&format!("{MESSENGER} --only inbox-sync"), &[(Hide, 70, "wrong_answers")]);
+}
+
+#[test]
+fn messenger_fails_unless_wraps_are_private() {
+    for case in ["inbox", "channel", "inbox-sync"] {
+        notices(
+            &format!("{MESSENGER} --only {case}"),
+            &[
+                (Public, 1, "wraps_without_login"),
+                (PublicById, 1, "wraps_without_login"),
+                (AnyLogin, 1, "wraps_for_a_stranger"),
+                (RefuseLogin, 1, "error: the relay refused a login"),
+            ],
+        );
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio_tungstenite::accept_async;
+use zeolite_loadgen::corpus::is_signed;
 use zeolite_proto::{Event, EventParser, Filter};
 
 /// The faults of a relay. Some of them happen only sometimes.
@@ -50,7 +51,17 @@ pub(crate) enum Fault {
     Crash,
     /// The same, and all events are lost.
     CrashAndForget,
+    /// Gift wraps are shown without a login.
+    Public,
+    /// Gift wraps are shown after any login.
+    AnyLogin,
+    /// Gift wraps are shown to whoever names their ids.
+    PublicById,
+    /// No login is accepted.
+    RefuseLogin,
 }
+
+const CHALLENGE: &str = "say/friend";
 
 struct Relay {
     fault: Fault,
@@ -116,20 +127,25 @@ async fn converse(stream: TcpStream, relay: Rc<Relay>) {
             }
         }
     };
-    let mut peers = HashMap::new();
+    let mut client = Client::default();
     let reading = async {
         while let Some(Ok(message)) = read.next().await {
             let Ok(Value::Array(message)) = serde_json::from_slice(&message.into_data()) else {
                 break;
             };
-            relay.answer(&message, &outbox, &mut peers);
+            relay.answer(&message, &outbox, &mut client);
         }
     };
     tokio::select! { () = writing => {}, () = reading => {} }
     relay.subscriptions.borrow_mut().retain(|other| !other.outbox.same_channel(&outbox));
 }
 
-type Peers = HashMap<String, Negentropy<'static, NegentropyStorageVector>>;
+#[derive(Default)]
+struct Client {
+    /// The key that it has logged in with.
+    login: Option<String>,
+    peers: HashMap<String, Negentropy<'static, NegentropyStorageVector>>,
+}
 
 impl Relay {
     /// Whether this fault happens now.
@@ -141,7 +157,8 @@ impl Relay {
         self.chances.get().is_multiple_of(self.every)
     }
 
-    fn answer(&self, message: &[Value], outbox: &Outbox, peers: &mut Peers) {
+    fn answer(&self, message: &[Value], outbox: &Outbox, client: &mut Client) {
+        let Client { login, peers } = client;
         // The client may have disconnected.
         let say = |message: Value| _ = outbox.send(Some(message.to_string()));
         let id = message[1].as_str().unwrap_or_default();
@@ -149,10 +166,34 @@ impl Relay {
             let filters = message[2..].iter().filter(|filter| filter.is_object());
             filters.map(|filter| Filter::from_json(&filter.to_string()).unwrap()).collect()
         };
-        match message[0].as_str().unwrap() {
+        let verb = message[0].as_str().unwrap();
+        let needs_login = message.get(2).is_some_and(|filter| filter["kinds"] == json!([1059]));
+        if needs_login && login.is_none() {
+            say(json!(["AUTH", CHALLENGE]));
+            if self.fault != Fault::Public {
+                let refusal = if verb == "REQ" { "CLOSED" } else { "NEG-ERR" };
+                return say(json!([refusal, id, "auth-required: who are you?"]));
+            }
+        }
+        let readable = || {
+            let filters = filters();
+            let mut events = self.matching(&filters);
+            events.retain(|event| self.may_read(event, &filters[0], login.as_deref()));
+            events
+        };
+        match verb {
+            "AUTH" => {
+                let event = EventParser::new().parse(&message[1].to_string()).unwrap();
+                let is_accepted = self.fault != Fault::RefuseLogin
+                    && is_signed(event.view())
+                    && event.kind().0 == 22_242
+                    && event.tag_values("challenge").eq([CHALLENGE]);
+                *login = is_accepted.then(|| event.pubkey().to_string());
+                say(json!(["OK", event.id().to_string(), is_accepted, ""]));
+            }
             "EVENT" => self.take(&message[1], outbox),
             "REQ" => {
-                let mut events = self.matching(&filters());
+                let mut events = readable();
                 match self.fault {
                     Fault::Cut => events.truncate(500),
                     Fault::OldestFirst => events.reverse(),
@@ -175,7 +216,7 @@ impl Relay {
                 say(json!(["COUNT", id, {"count": self.matching(&filters()).len() + wrong}]));
             }
             "NEG-OPEN" | "NEG-MSG" => {
-                let peer = peers.entry(id.to_owned()).or_insert_with(|| self.peer());
+                let peer = peers.entry(id.to_owned()).or_insert_with(|| self.peer(&readable()));
                 let hex = message.last().unwrap().as_str().unwrap();
                 let mut bytes = vec![0; hex.len() / 2];
                 faster_hex::hex_decode(hex.as_bytes(), &mut bytes).unwrap();
@@ -238,9 +279,21 @@ impl Relay {
         events
     }
 
-    fn peer(&self) -> Negentropy<'static, NegentropyStorageVector> {
+    fn may_read(&self, event: &Event, filter: &Filter, login: Option<&str>) -> bool {
+        match (self.fault, login) {
+            _ if event.kind().0 != 1_059 => true,
+            (Fault::Public, _) | (Fault::AnyLogin, Some(_)) => true,
+            (Fault::PublicById, _) if filter.ids.is_some() => true,
+            (_, Some(key)) => {
+                event.pubkey().to_string() == key || event.tag_values("p").any(|to| to == key)
+            }
+            (_, None) => false,
+        }
+    }
+
+    fn peer(&self, events: &[Event]) -> Negentropy<'static, NegentropyStorageVector> {
         let mut set = NegentropyStorageVector::new();
-        for event in self.events.borrow().iter().filter(|_| !self.fails(Fault::Hide)) {
+        for event in events.iter().filter(|_| !self.fails(Fault::Hide)) {
             let view = event.view();
             set.insert(view.created_at().0, Id::from_byte_array(view.id().0)).unwrap();
         }

@@ -31,7 +31,7 @@ impl Generator {
         let length = self.notes.len();
         let (recent, window, viral) = match self.shape {
             Shape::Classic => (70, 200, 0),
-            Shape::Network | Shape::Notes => (55, 300, 30),
+            Shape::Network | Shape::Notes | Shape::Messenger => (55, 300, 30),
         };
         let draw = self.rng.random_range(0..100);
         let place = if draw < recent {
@@ -97,7 +97,7 @@ impl Generator {
                 let mean = 1.5 * self.events as f64 / authors as f64;
                 ((mean * rng.random_range(0.3..1.7)) as usize).min(authors * 2 / 3)
             }
-            Shape::Network | Shape::Notes => {
+            Shape::Network | Shape::Notes | Shape::Messenger => {
                 let last = draw_size((250.0, 1.9, 2_000.0), &mut rng) as f64;
                 ((last * (0.5 + 0.5 * progress)) as usize).min(authors / 2)
             }

@@ -1,0 +1,103 @@
+//! The gift wraps of `messenger-v1` (NIP-17, NIP-59): who signs them, and whom they are for.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use rand_chacha::ChaCha8Rng;
+use rand_distr::Zipf;
+
+use crate::corpus::author::{Author, on_all_cores};
+
+/// NIP-59: a wrap is dated up to two days before it is sent.
+pub(crate) const BACKDATED_S_MAX: u64 = 2 * 24 * 3600;
+
+/// The first so many users have a full inbox, and there are at least so many channels.
+pub(crate) const READERS: usize = 8;
+
+/// Wraps for each of these users beyond its share: enough for answers of 500 in a corpus of 10,000.
+const EXTRA_WRAPS: usize = 560;
+
+/// Of 10,000 events so many are wraps for a user, and for a channel.
+pub(super) const INBOX_WRAPS: u32 = 6_750;
+pub(super) const CHANNEL_WRAPS: u32 = 2_250;
+
+const EVENTS_PER_CHANNEL: usize = 5_000;
+
+/// Lengths to which NIP-44 pads a text, with their weights. The events have 2.6 to 3.9 kB.
+const PADDED_BYTES: [(usize, u32); 4] = [(1_536, 4), (1_792, 3), (2_048, 2), (2_560, 1)];
+
+/// The numbers of the first keys of each sort. Those of users begin at 0.
+const FIRST_CHANNEL: usize = 1 << 30;
+const FIRST_ONE_TIME_KEY: usize = 1 << 31;
+
+/// One-time keys that are made together, on all cores.
+const KEY_BATCH: usize = 512;
+
+/// The key that all members of a channel sign and log in with. Channel 0 is the busiest.
+pub(crate) fn channel_key(seed: u64, channel: usize) -> Author {
+    Author::new(seed, FIRST_CHANNEL + channel)
+}
+
+pub(super) struct Wraps {
+    seed: u64,
+    channel_keys: Vec<Arc<Author>>,
+    channel_activity: Zipf<f64>,
+    /// The share of the wraps for users that goes to the [`READERS`] in turn.
+    extra_share: f64,
+    extra_wraps: usize,
+    unused_keys: Vec<Author>,
+    keys_made: usize,
+}
+
+impl Wraps {
+    pub(super) fn new(events: usize, seed: u64) -> Self {
+        let channels = (events / EVENTS_PER_CHANNEL).max(READERS);
+        let keys = (0..channels).map(|channel| Arc::new(channel_key(seed, channel)));
+        let inbox_wraps = events as f64 * f64::from(INBOX_WRAPS) / 10_000.0;
+        Self {
+            seed,
+            channel_keys: keys.collect(),
+            channel_activity: Zipf::new(channels as f64, 0.8).expect("there are channels"),
+            // A quarter is left to the other users even in the smallest corpus.
+            extra_share: ((READERS * EXTRA_WRAPS) as f64 / inbox_wraps).min(0.75),
+            extra_wraps: 0,
+            unused_keys: Vec::new(),
+            keys_made: 0,
+        }
+    }
+
+    /// The user whom a wrap is for: `drawn`, or one of the [`READERS`].
+    pub(super) fn recipient(&mut self, drawn: usize, rng: &mut ChaCha8Rng) -> usize {
+        if !rng.random_bool(self.extra_share) {
+            return drawn;
+        }
+        self.extra_wraps += 1;
+        self.extra_wraps % READERS
+    }
+
+    /// The key of a channel: a few have most wraps.
+    pub(super) fn busy_channel(&self, rng: &mut ChaCha8Rng) -> Arc<Author> {
+        Arc::clone(&self.channel_keys[rng.sample(self.channel_activity) as usize - 1])
+    }
+
+    pub(super) fn one_time_key(&mut self) -> Author {
+        if self.unused_keys.is_empty() {
+            let first = FIRST_ONE_TIME_KEY + self.keys_made;
+            let numbers: Vec<usize> = (first..first + KEY_BATCH).collect();
+            self.unused_keys = on_all_cores(&numbers, |number| Author::new(self.seed, *number));
+            self.keys_made += KEY_BATCH;
+        }
+        self.unused_keys.pop().expect("a batch is not empty")
+    }
+}
+
+/// Random bytes in the form of NIP-44: version 2, nonce, length and padded text, MAC.
+pub(super) fn payload(rng: &mut ChaCha8Rng) -> String {
+    let (padded, _) = PADDED_BYTES.choose_weighted(rng, |row| row.1).expect("weights");
+    let mut bytes = vec![2_u8; 1 + 32 + 2 + padded + 32];
+    rng.fill(&mut bytes[1..]);
+    STANDARD.encode(bytes)
+}

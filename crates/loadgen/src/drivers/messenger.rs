@@ -1,0 +1,143 @@
+//! `messenger`: readers log in (NIP-42) and fetch their gift wraps; others must get none of them.
+
+mod mailbox;
+mod reader;
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use futures_util::future::try_join_all;
+
+use self::mailbox::{Mailbox, Mailboxes};
+use self::reader::{Reader, shown_wraps};
+use super::query::Asked;
+use super::{block_on, note_authors};
+use crate::report::Report;
+use crate::row::Row;
+use crate::socket::{Socket, Target};
+
+#[derive(Args, Clone, Debug)]
+pub struct Messenger {
+    /// The corpus that the relay holds: a generated `messenger-v1`, whose keys are known
+    #[arg(long, value_name = "FILE")]
+    pub corpus: PathBuf,
+    /// Only these cases
+    #[arg(long, value_name = "CASE,..", value_enum, value_delimiter = ',')]
+    pub only: Vec<Case>,
+    /// Seconds of each case with one request at a time, and again on all sockets at once
+    #[arg(long, value_name = "S", default_value_t = 1.0)]
+    pub seconds: f64,
+    /// Sockets, each with one login. They take the 8 fullest inboxes or channels in turn
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
+    pub sockets: u16,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum Case {
+    /// The newest 500 wraps of one's own inbox
+    Inbox,
+    /// All wraps under a shared key, in pages of 100 by `until`
+    Channel,
+    /// NIP-77 on one's own inbox, without the tenth that arrived last
+    InboxSync,
+}
+
+/// A row for each case: `inbox`, or with compression `inbox deflate`.
+pub(crate) fn run(target: &Target, args: &Messenger, emit: &mut dyn FnMut(Report)) {
+    let all = match Mailboxes::read(&args.corpus) {
+        Ok(all) => all,
+        Err(error) => return emit(Row::new("messenger", "corpus", target).close(Err(error))),
+    };
+    let suffix = if target.offers_compression() { " deflate" } else { "" };
+    for &case in Case::value_variants() {
+        if !args.only.is_empty() && !args.only.contains(&case) {
+            continue;
+        }
+        let name = case.to_possible_value().expect("no case is hidden");
+        let mut row = Row::new("messenger", format!("{}{suffix}", name.get_name()), target);
+        let mailboxes = if case == Case::Channel { &all.channels } else { &all.inboxes };
+        row.param("sockets", args.sockets)
+            .param("readers", mailboxes.len().min(args.sockets.into()));
+        let outcome = block_on(measure(target, args, case, mailboxes, &mut row));
+        emit(row.close(outcome));
+    }
+}
+
+async fn measure(
+    target: &Target,
+    args: &Messenger,
+    case: Case,
+    mailboxes: &[Mailbox],
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    check_privacy(target, case, &mailboxes[0], row).await?;
+    let mut readers = Vec::new();
+    let mut wrong = Vec::new();
+    let verified = RefCell::default();
+    for mailbox in mailboxes.iter().cycle().take(args.sockets.into()) {
+        let mut reader = Reader::log_in(target, case, mailbox).await?;
+        wrong.extend(reader.verify(&verified).await?);
+        readers.push(reader);
+    }
+    row.check_none("wrong_events", &wrong);
+
+    let duration = Duration::try_from_secs_f64(args.seconds)?;
+    let begin = row.begin();
+    let alone = ask_in_turn(&mut readers, begin + duration).await?;
+    row.end(alone.eose.count());
+    let phase = row.phase();
+    let together = ask_at_once(&mut readers, Instant::now() + duration).await?;
+    together.report_rates(&phase, row);
+    if case != Case::InboxSync {
+        row.latency("first_event", &alone.first);
+    }
+    row.latency("eose", &alone.eose)
+        .figure("events", alone.events as f64 / alone.eose.count() as f64)
+        .check("wrong_answers", 0, verified.take().differ + alone.differ + together.differ);
+    Ok(())
+}
+
+/// Makes the request of a reader without a login, and with the login of somebody else.
+async fn check_privacy(
+    target: &Target,
+    case: Case,
+    mailbox: &Mailbox,
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let mut anonymous = Socket::connect(target, 0).await?;
+    row.check_none("wraps_without_login", &shown_wraps(&mut anonymous, case, mailbox).await?);
+    let mut stranger = Socket::connect(target, 0).await?;
+    stranger.log_in(&target.url, &note_authors(1)[0]).await?;
+    row.check_none("wraps_for_a_stranger", &shown_wraps(&mut stranger, case, mailbox).await?);
+    Ok(())
+}
+
+/// One request at a time. Each reader makes the same number of them, and at least one.
+async fn ask_in_turn(readers: &mut [Reader], end: Instant) -> anyhow::Result<Asked> {
+    let asked = RefCell::default();
+    loop {
+        for reader in readers.iter_mut() {
+            reader.ask(&asked).await?;
+        }
+        if Instant::now() >= end {
+            return Ok(asked.take());
+        }
+    }
+}
+
+async fn ask_at_once(readers: &mut [Reader], end: Instant) -> anyhow::Result<Asked> {
+    let asked = RefCell::default();
+    let asking = readers.iter_mut().map(async |reader| {
+        loop {
+            reader.ask(&asked).await?;
+            if Instant::now() >= end {
+                return anyhow::Ok(());
+            }
+        }
+    });
+    try_join_all(asking).await?;
+    Ok(asked.take())
+}

@@ -1,0 +1,183 @@
+//! The inboxes and channels of a corpus, and the answers that they must give.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use rustc_hash::{FxHashMap, FxHashSet};
+use serde_json::{Value, json};
+use zeolite_proto::{EventId, Kind, TagStr, Timestamp};
+
+use crate::corpus::{Author, Manifest, READERS, Shape, Stored, channel_key};
+
+/// The wraps that one key may read.
+pub(super) struct Mailbox {
+    pub(super) key: Author,
+    /// Matches all of them.
+    pub(super) filter: Value,
+    /// In the order of their arrival.
+    pub(super) wraps: Vec<(Timestamp, EventId)>,
+}
+
+/// Those of the [`READERS`]. None is empty, and there is at least one of each sort.
+pub(super) struct Mailboxes {
+    pub(super) inboxes: Vec<Mailbox>,
+    pub(super) channels: Vec<Mailbox>,
+}
+
+impl Mailboxes {
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let stored = Stored::open(path)?;
+        let seed = messenger_seed(&Manifest::beside(path)?).with_context(|| {
+            format!(
+                "{}: readers need their keys: make the corpus with `zeolite-load corpus generate \
+                 --corpus messenger`",
+                path.display()
+            )
+        })?;
+        let mut inboxes: Vec<_> =
+            (0..READERS).map(|user| Mailbox::new(Author::new(seed, user), "#p")).collect();
+        let mut channels: Vec<_> =
+            (0..READERS).map(|at| Mailbox::new(channel_key(seed, at), "authors")).collect();
+        for event in stored {
+            let event = event?;
+            let event = event.view();
+            if event.kind() != Kind::GIFT_WRAP {
+                continue;
+            }
+            let is_recipient = |inbox: &&mut Mailbox| {
+                event.letter_tags().any(|tag| tag == (b'p', TagStr::Hex(&inbox.key.pubkey.0)))
+            };
+            let inbox = inboxes.iter_mut().find(is_recipient);
+            let channel = channels.iter_mut().find(|channel| channel.key.pubkey == event.pubkey());
+            if let Some(mailbox) = inbox.or(channel) {
+                mailbox.wraps.push((event.created_at(), event.id()));
+            }
+        }
+        inboxes.retain(|inbox| !inbox.wraps.is_empty());
+        channels.retain(|channel| !channel.wraps.is_empty());
+        ensure!(
+            !inboxes.is_empty() && !channels.is_empty(),
+            "{} is too small: make a corpus of 10,000 events or more",
+            path.display()
+        );
+        Ok(Self { inboxes, channels })
+    }
+}
+
+fn messenger_seed(manifest: &Manifest) -> Option<u64> {
+    if manifest.generator == Shape::Messenger.name() { manifest.seed } else { None }
+}
+
+impl Mailbox {
+    /// `member` is where the filter names the key.
+    fn new(key: Author, member: &str) -> Self {
+        let filter = json!({"kinds": [Kind::GIFT_WRAP.0], member: [key.pubkey.to_string()]});
+        Self { key, filter, wraps: Vec::new() }
+    }
+
+    /// The pages of a client that reads back to the oldest wrap. As `until` is inclusive, each
+    /// begins with the second in which the one before ended.
+    pub(super) fn pages(&self, limit: usize) -> Vec<Page> {
+        let mut wraps = self.wraps.clone();
+        wraps.sort_unstable_by_key(|(time, id)| (Reverse(*time), *id));
+        let mut filter = self.filter.clone();
+        filter["limit"] = limit.into();
+        let mut pages = Vec::new();
+        let mut rest = &wraps[..];
+        loop {
+            pages.push(Page::new(filter.to_string(), rest, limit));
+            if rest.len() <= limit {
+                return pages;
+            }
+            let mut until = rest[limit - 1].0.0;
+            if until == rest[0].0.0 {
+                // One second fills the page: asking for it again would give the same page.
+                until -= 1;
+            }
+            filter["until"] = until.into();
+            rest = &rest[rest.partition_point(|(time, _)| time.0 > until)..];
+        }
+    }
+}
+
+/// A filter and its answer.
+pub(super) struct Page {
+    pub(super) filter: String,
+    /// The answer in the order of NIP-01.
+    ids: Vec<EventId>,
+    /// The times of these, and of the others of the second in which the limit cuts.
+    times: FxHashMap<EventId, Timestamp>,
+}
+
+impl Page {
+    /// `matching` is sorted, newest first.
+    fn new(filter: String, matching: &[(Timestamp, EventId)], limit: usize) -> Self {
+        let answer = &matching[..limit.min(matching.len())];
+        let cut = answer.last().map_or(Timestamp(0), |(time, _)| *time);
+        let allowed = matching.iter().take_while(|(time, _)| *time >= cut);
+        Self {
+            filter,
+            ids: answer.iter().map(|(_, id)| *id).collect(),
+            times: allowed.map(|(time, id)| (*id, *time)).collect(),
+        }
+    }
+
+    /// Whether these are the newest matches, each once, newest first. Within a second the choice
+    /// and the order are the relay's.
+    pub(super) fn is_answer(&self, found: &[EventId]) -> bool {
+        if found == self.ids {
+            return true;
+        }
+        let time = |id| self.times.get(id);
+        found.iter().map(time).eq(self.ids.iter().map(time))
+            && FxHashSet::from_iter(found).len() == found.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Wraps at these times, whose ids are their places in the list.
+    fn mailbox(times: &[u64]) -> Mailbox {
+        let mut mailbox = Mailbox::new(Author::new(1, 0), "authors");
+        let wraps = times.iter().zip(0..).map(|(time, at)| (Timestamp(*time), EventId([at; 32])));
+        mailbox.wraps.extend(wraps);
+        mailbox
+    }
+
+    #[test]
+    fn pages_overlap_by_one_second_and_reach_the_oldest_wrap() {
+        let check = |times: &[u64], expected: Value| {
+            let pages = mailbox(times).pages(3);
+            let pages = pages.iter().map(|page| {
+                let filter: Value = serde_json::from_str(&page.filter).unwrap();
+                json!([filter["until"], page.ids.iter().map(|id| id.0[0]).collect::<Vec<_>>()])
+            });
+            assert_eq!(pages.collect::<Value>(), expected, "{times:?}");
+        };
+        check(&[7, 9, 8], json!([[null, [1, 2, 0]]]));
+        check(&[9, 8, 7, 6, 5, 4], json!([[null, [0, 1, 2]], [7, [2, 3, 4]], [5, [4, 5]]]));
+        check(&[9, 8, 8, 8], json!([[null, [0, 1, 2]], [8, [1, 2, 3]]]));
+        check(&[9, 9, 9, 9, 5], json!([[null, [0, 1, 2]], [8, [4]]]));
+    }
+
+    #[test]
+    fn answer_may_differ_only_within_a_second() {
+        let page = mailbox(&[9, 8, 8, 8, 7]).pages(3).remove(0);
+        for (found, is_answer) in [
+            (&[0, 1, 2][..], true),
+            (&[0, 3, 1], true),
+            (&[0, 1], false),
+            (&[0, 1, 1], false),
+            (&[0, 1, 4], false),
+            (&[1, 0, 2], false),
+            (&[1, 2, 3], false),
+            (&[0, 1, 2, 3], false),
+        ] {
+            let ids: Vec<_> = found.iter().map(|at| EventId([*at; 32])).collect();
+            assert_eq!(page.is_answer(&ids), is_answer, "{found:?}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! A client of a messenger: one socket, one login, and the requests of one case.
+
+use std::cell::RefCell;
+
+use negentropy::{Id, NegentropyStorageVector};
+use serde_json::json;
+use zeolite_proto::EventId;
+
+use super::Case;
+use super::mailbox::{Mailbox, Page};
+use crate::drivers::query::{Asked, ask_and_verify};
+use crate::drivers::sync::{reconcile, sealed};
+use crate::socket::{Refused, Socket, Target};
+
+const INBOX_LIMIT: usize = 500;
+const CHANNEL_LIMIT: usize = 100;
+
+pub(super) struct Reader {
+    socket: Socket,
+    requests: Requests,
+}
+
+enum Requests {
+    /// After the last page the first comes again.
+    Pages { pages: Vec<Page>, next: usize },
+    /// `need` is sorted.
+    Sync { filter: String, known: NegentropyStorageVector, need: Vec<Id> },
+}
+
+impl Requests {
+    fn new(case: Case, mailbox: &Mailbox) -> anyhow::Result<Self> {
+        Ok(match case {
+            Case::Inbox => {
+                let mut pages = mailbox.pages(INBOX_LIMIT);
+                pages.truncate(1);
+                Self::Pages { pages, next: 0 }
+            }
+            Case::Channel => Self::Pages { pages: mailbox.pages(CHANNEL_LIMIT), next: 0 },
+            Case::InboxSync => {
+                let (known, new) = mailbox.wraps.split_at(mailbox.wraps.len() * 9 / 10);
+                let mut need: Vec<_> =
+                    new.iter().map(|(_, id)| Id::from_byte_array(id.0)).collect();
+                need.sort_unstable();
+                Self::Sync { filter: mailbox.filter.to_string(), known: sealed(known)?, need }
+            }
+        })
+    }
+}
+
+impl Reader {
+    pub(super) async fn log_in(
+        target: &Target,
+        case: Case,
+        mailbox: &Mailbox,
+    ) -> anyhow::Result<Self> {
+        let mut socket = Socket::connect(target, 0).await?;
+        socket.log_in(&target.url, &mailbox.key).await?;
+        Ok(Self { socket, requests: Requests::new(case, mailbox)? })
+    }
+
+    /// Makes each request once, and records its answer. Returns the events that are not what they
+    /// claim to be.
+    pub(super) async fn verify(&mut self, asked: &RefCell<Asked>) -> anyhow::Result<Vec<EventId>> {
+        let mut wrong = Vec::new();
+        let Requests::Pages { pages, .. } = &self.requests else {
+            self.ask(asked).await?;
+            return Ok(wrong);
+        };
+        for page in pages {
+            let answer = ask_and_verify(&mut self.socket, &page.filter, &mut wrong).await?;
+            asked.borrow_mut().record(&answer, page.is_answer(&answer.ids));
+        }
+        Ok(wrong)
+    }
+
+    /// Makes the next request, and records its answer.
+    pub(super) async fn ask(&mut self, asked: &RefCell<Asked>) -> anyhow::Result<()> {
+        match &mut self.requests {
+            Requests::Pages { pages, next } => {
+                let page = &pages[*next];
+                *next = (*next + 1) % pages.len();
+                let answer = self.socket.ask(&page.filter).await?;
+                asked.borrow_mut().record(&answer, page.is_answer(&answer.ids));
+            }
+            Requests::Sync { filter, known, need } => {
+                let mut found = reconcile(&mut self.socket, filter, known).await?;
+                // NIP-77 may report an id again after a message that was cut at its frame limit.
+                found.need.sort_unstable();
+                found.need.dedup();
+                let mut asked = asked.borrow_mut();
+                asked.eose.record(found.waited);
+                asked.events += found.need.len() as u64;
+                asked.bytes += found.read_bytes as u64;
+                asked.differ += u64::from(found.need != *need || !found.have.is_empty());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The wraps of a mailbox that a socket is shown: by the case's request, and by their ids.
+pub(super) async fn shown_wraps(
+    socket: &mut Socket,
+    case: Case,
+    mailbox: &Mailbox,
+) -> anyhow::Result<Vec<EventId>> {
+    let shown = match Requests::new(case, mailbox)? {
+        Requests::Pages { pages, .. } => socket.ask(&pages[0].filter).await.map(|it| it.ids),
+        Requests::Sync { filter, .. } => {
+            let found = reconcile(socket, &filter, &sealed(&[])?).await;
+            found.map(|found| found.need.iter().map(|id| EventId(id.to_bytes())).collect())
+        }
+    };
+    let mut shown = despite_refusal(shown)?;
+    let ids: Vec<_> = mailbox.wraps.iter().take(10).map(|(_, id)| id.to_string()).collect();
+    let by_ids = socket.ask(&json!({"ids": ids}).to_string()).await;
+    shown.extend(despite_refusal(by_ids.map(|answer| answer.ids))?);
+    Ok(shown)
+}
+
+/// The ids that came, also if a refusal followed them.
+fn despite_refusal(ids: anyhow::Result<Vec<EventId>>) -> anyhow::Result<Vec<EventId>> {
+    ids.or_else(|error| Ok(error.downcast::<Refused>()?.ids))
+}

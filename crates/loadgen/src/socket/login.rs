@@ -1,0 +1,52 @@
+//! Logs in (NIP-42).
+
+use anyhow::{Context, bail};
+
+use super::Socket;
+use crate::corpus::{Author, Unsigned};
+use crate::drivers::now;
+use crate::message::Message;
+
+/// Most relays send their challenge only when a request needs a login.
+const PRIVATE_REQUEST: &str = r#"["REQ","login",{"kinds":[1059],"limit":1}]"#;
+
+impl Socket {
+    /// `url` is the name by which the relay knows itself.
+    pub(crate) async fn log_in(&mut self, url: &str, key: &Author) -> anyhow::Result<()> {
+        let challenge = match self.challenge.take() {
+            Some(challenge) => challenge,
+            None => self.ask_for_challenge().await?,
+        };
+        let tags = [["relay", url], ["challenge", &challenge]];
+        let tags = tags.map(|tag| tag.map(str::to_owned).to_vec());
+        let login = Unsigned::new(key, now().0, 22_242, &tags, "").sign(key);
+        let text = format!(r#"["AUTH",{}]"#, str::from_utf8(login.json())?);
+        let mut refusal = None;
+        self.request(&text, |message, _| match message {
+            Message::Ok(id, is_accepted, reason) if id == login.view().id() => {
+                refusal = (!is_accepted).then_some(reason);
+                true
+            }
+            _ => false,
+        })
+        .await?;
+        if let Some(reason) = refusal {
+            bail!("the relay refused a login: {reason}; is {url} one of its own URLs?");
+        }
+        Ok(())
+    }
+
+    async fn ask_for_challenge(&mut self) -> anyhow::Result<String> {
+        let mut challenge = String::new();
+        let asking = self.request(PRIVATE_REQUEST, |message, _| match message {
+            Message::Auth(text) => {
+                challenge = text;
+                true
+            }
+            _ => false,
+        });
+        asking.await.context("the relay asks for no login: make kind 1059 private in it")?;
+        self.sender.send(r#"["CLOSE","login"]"#).await?;
+        Ok(challenge)
+    }
+}
