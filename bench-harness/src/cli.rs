@@ -92,8 +92,9 @@ pub struct CommonArgs {
     /// Relays that take part; absent ones are skipped
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', default_value = "zeolite,strfry")]
     pub engine: Vec<String>,
-    /// network-v2 (as on a public relay) or classic-v2 (small events, none of which deletes others)
-    #[arg(long, value_parser = ["network-v2", "classic-v2"], default_value = "network-v2")]
+    /// network-v2 (as on a public relay), classic-v2 (small events, none of which deletes others) or
+    /// messenger-v1 (gift wraps; also called messenger)
+    #[arg(long, value_parser = ["network-v2", "classic-v2", "messenger-v1", "messenger"], default_value = "network-v2")]
     pub corpus: String,
     /// How often everything is measured [default: what each scenario says]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]

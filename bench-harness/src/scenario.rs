@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::engine::load_all;
 
 /// In the order of the report.
-const BUILT_IN: [&str; 15] = [
+const BUILT_IN: [&str; 17] = [
     include_str!("../scenarios/sync.toml"),
     include_str!("../scenarios/fanout-scaling.toml"),
     include_str!("../scenarios/fanout-broadcast.toml"),
@@ -16,6 +16,8 @@ const BUILT_IN: [&str; 15] = [
     include_str!("../scenarios/slow.toml"),
     include_str!("../scenarios/ingest.toml"),
     include_str!("../scenarios/query.toml"),
+    include_str!("../scenarios/query-deflate.toml"),
+    include_str!("../scenarios/messenger.toml"),
     include_str!("../scenarios/search.toml"),
     include_str!("../scenarios/memory.toml"),
     include_str!("../scenarios/bulk-read.toml"),
@@ -45,6 +47,9 @@ pub struct Scenario {
     pub timeout_s: u64,
     pub rounds: u32,
     pub corpus: Option<CorpusChoice>,
+    /// Whether relays run with the `[private_kinds]` of their engine files.
+    #[serde(default)]
+    pub private_kinds: bool,
     #[serde(default)]
     pub run: Vec<Run>,
     /// Seconds after which the relay is killed and started again while the load continues.
