@@ -10,10 +10,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde::Deserialize;
 use tempfile::TempDir;
-use zeolite_loadgen::corpus::Manifest;
+use zeolite_loadgen::corpus::{Manifest, Shape};
 
 use crate::cli::CommonArgs;
 use crate::engine::Installed;
@@ -92,6 +93,8 @@ impl<'a> Bench<'a> {
         let events = self.events.or(short).unwrap_or(choice.events);
         let CommonArgs { corpora, corpus: shape, .. } = self.args;
         let shape = choice.shape.as_ref().unwrap_or(shape);
+        // An alias and its versioned name share one file.
+        let shape = &Shape::from_str(shape, false).map_or_else(|_| shape.clone(), Shape::name);
         fs::create_dir_all(corpora).context("cannot create the folder of corpora")?;
         let dir = corpora.canonicalize()?;
         let path = dir.join(format!("{shape}-{events}.ndjson"));

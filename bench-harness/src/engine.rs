@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::results::{Identity, Skipped};
+use crate::scenario::Scenario;
 
 /// In the order of the first round.
 const BUILT_IN: [&str; 4] = [
@@ -31,6 +32,9 @@ pub struct Engine {
     pub program: String,
     pub command: Vec<String>,
     pub config: Option<ConfigFile>,
+    /// Makes gift wraps private: texts of the configuration, each with the text that replaces it.
+    /// Without the table, the relay is left out of scenarios whose readers log in.
+    pub private_kinds: Option<BTreeMap<String, String>>,
     /// Prints the version on the first line.
     #[serde(default)]
     pub version: Vec<String>,
@@ -91,7 +95,35 @@ impl Engine {
         for placeholder in ["{port}"].into_iter().chain(dir) {
             ensure!(told.contains(placeholder), "`command` or `config` must have {placeholder}");
         }
+        let template = engine.config.as_ref().map_or("", |config| &config.template);
+        for text in engine.private_kinds.iter().flat_map(BTreeMap::keys) {
+            ensure!(
+                !text.is_empty() && template.contains(text),
+                "[private_kinds] replaces {text:?}, which the `template` of [config] does not have"
+            );
+        }
         Ok(engine)
+    }
+
+    /// The template of the configuration with private kinds on; `None` if the file has none, or does
+    /// not say how.
+    pub fn private_template(&self) -> Option<String> {
+        let mut template = self.config.as_ref()?.template.clone();
+        for (text, replacement) in self.private_kinds.as_ref()? {
+            template = template.replace(text, replacement);
+        }
+        Some(template)
+    }
+
+    /// Why the relay is left out of a scenario, if it is.
+    pub fn why_unsupported(&self, scenario: &Scenario) -> Option<&str> {
+        match self.unsupported.get(&scenario.name) {
+            Some(reason) => Some(reason),
+            None if scenario.private_kinds && self.private_kinds.is_none() => {
+                Some("its engine file has no [private_kinds], which turns logins on")
+            }
+            None => None,
+        }
     }
 
     pub fn sync_command(&self, mechanism: Mechanism) -> Option<&SyncCommand> {

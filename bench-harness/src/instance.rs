@@ -97,6 +97,15 @@ impl<'a> Instance<'a> {
         Ok(())
     }
 
+    /// Turns private kinds on for the processes that it starts from now on.
+    pub fn make_kinds_private(&self) -> anyhow::Result<()> {
+        let engine = &self.installed.engine;
+        if let (Some(config), Some(template)) = (&engine.config, engine.private_template()) {
+            fs::write(self.dir().join(&config.name), fill(&template, &self.values))?;
+        }
+        Ok(())
+    }
+
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }

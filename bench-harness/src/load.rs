@@ -46,6 +46,9 @@ pub fn run<'a>(
         }
         _ => bench.instance(&bench.launcher, installed)?,
     };
+    if scenario.private_kinds {
+        instance.make_kinds_private()?;
+    }
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let mut relay = instance.start()?;
     let args = format!("run --url {} --pid {} {}", instance.url(), relay.id(), run.load);
