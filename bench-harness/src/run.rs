@@ -126,12 +126,12 @@ fn plan<'a>(
             let limit = scenario.corpus.as_ref().and_then(|choice| choice.memory_percent);
             let mut able = Vec::new();
             for engine in engines {
-                let reason = engine.engine.unsupported.get(&scenario.name);
-                match reason.or(no_limit.as_ref().filter(|_| limit.is_some())) {
+                let reason = engine.engine.why_unsupported(scenario);
+                match reason.or(no_limit.as_deref().filter(|_| limit.is_some())) {
                     None => able.push(engine),
                     Some(reason) if round == 0 => {
                         let name = format!("{} of {}", scenario.name, engine.name());
-                        left_out.push(Skipped { name, reason: reason.clone() });
+                        left_out.push(Skipped { name, reason: reason.to_owned() });
                     }
                     Some(_) => {}
                 }

@@ -1,0 +1,65 @@
+//! Relays run with private kinds in the scenarios that ask for them, and only there.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod support;
+
+use std::fs;
+
+use support::{BENCH, Rig, assert_success};
+use zeolite_bench::engine::{self, Engine};
+
+/// An engine that copies its configuration to `seen` when it starts.
+fn engine_file(rig: &Rig, private_kinds: &str) -> String {
+    let seen = rig.path("seen");
+    format!(
+        "name = 'mine'\nabout = ''\nprofile = 'none'\nprogram = 'sh'\n\
+         command = ['sh', '-c', 'cp {{config}} {}; \
+         exec {BENCH} load null-server --listen 127.0.0.1:{{port}}']\n\
+         [config]\nname = 'mine.conf'\ntemplate = 'wraps: public'\n[private_kinds]\n{private_kinds}",
+        seen.display()
+    )
+}
+
+#[test]
+fn configuration_is_private_only_if_the_scenario_asks() {
+    for (key, expected) in [("", "wraps: public"), ("private_kinds = true", "wraps: private at ")] {
+        let rig = Rig::new();
+        let engine = engine_file(&rig, "public = 'private at {port}'");
+        fs::write(rig.path("mine.engine.toml"), engine).unwrap();
+        rig.scenario(3, 200, key);
+        assert_success(&rig.command(&["mine"]).output().unwrap());
+        let seen = fs::read_to_string(rig.path("seen")).unwrap();
+        assert_eq!(seen.trim_end_matches(|digit: char| digit.is_ascii_digit()), expected);
+    }
+}
+
+#[test]
+fn engine_without_the_table_is_skipped_with_the_reason() {
+    let rig = Rig::new();
+    fs::write(rig.path("mine.engine.toml"), engine_file(&rig, "")).unwrap();
+    rig.good_engine("older");
+    rig.scenario(3, 200, "private_kinds = true");
+    assert_success(&rig.command(&["mine", "older"]).output().unwrap());
+    let results = rig.results();
+    assert!(results.rows.iter().map(|row| &row.engine.name).eq(["mine"]));
+    assert_eq!(results.info.skipped[0].name, "tiny of older");
+    assert!(results.info.skipped[0].reason.contains("[private_kinds]"));
+}
+
+#[test]
+fn replacing_a_text_that_is_not_there_is_an_error() {
+    let error = Engine::parse(&engine_file(&Rig::new(), "open = 'closed'")).unwrap_err();
+    assert!(error.to_string().contains("replaces \"open\""), "{error}");
+}
+
+#[test]
+fn zeolite_and_strfry_keep_the_same_kinds_private() {
+    let engines = engine::load(&[]).unwrap();
+    let template = |name: &str| {
+        engines.iter().find(|engine| engine.name == name).unwrap().private_template().unwrap()
+    };
+    assert!(template("zeolite").contains("private_kinds = [4, 1059]"));
+    assert!(template("strfry").contains("restrictedReadKinds = \"4, 1059\""));
+    assert!(template("strfry").contains("serviceUrl = \"ws://127.0.0.1:{port}\""));
+}
