@@ -6,11 +6,12 @@
 mod author;
 mod effective;
 mod generator;
+mod stored;
 mod text;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, BufWriter, Lines, Read, Write};
+use std::io::{BufRead, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -25,6 +26,7 @@ pub use effective::{EffectiveBuilder, EffectiveSet, Fate};
 pub use generator::Generator;
 use generator::wraps::BACKDATED_S_MAX;
 pub(crate) use generator::wraps::{READERS, channel_key};
+pub use stored::Stored;
 
 /// The seed of published figures.
 pub const SEED: u64 = 1;
@@ -232,56 +234,6 @@ fn write(
     manifest.effective.fingerprint = Fingerprint::of(held.iter().map(|(_, id)| id));
     fs::write(Manifest::path_of(path), serde_json::to_vec_pretty(&manifest)?)?;
     Ok(manifest)
-}
-
-/// A corpus on disk, event by event. Ids are checked; the last item is an error if the fingerprint is
-/// not that of the manifest.
-pub struct Stored {
-    path: PathBuf,
-    manifest: Manifest,
-    lines: Lines<BufReader<Box<dyn Read>>>,
-    parser: EventParser,
-    fingerprint: Option<Fingerprint>,
-}
-
-impl Stored {
-    pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let file = File::open(path).with_context(|| path.display().to_string())?;
-        let file: Box<dyn Read> = match is_compressed(path) {
-            true => Box::new(zstd::Decoder::new(file)?),
-            false => Box::new(file),
-        };
-        Ok(Self {
-            path: path.to_owned(),
-            manifest: Manifest::beside(path)?,
-            lines: BufReader::with_capacity(1 << 20, file).lines(),
-            parser: EventParser::new(),
-            fingerprint: Some(Fingerprint::default()),
-        })
-    }
-
-    fn read(&mut self) -> anyhow::Result<Option<Event>> {
-        if let Some(line) = self.lines.next() {
-            let event = self.parser.parse(&line?)?;
-            if let Some(fingerprint) = &mut self.fingerprint {
-                fingerprint.add(&event.view().id());
-            }
-            return Ok(Some(event));
-        }
-        let Some(found) = self.fingerprint.take().map(Fingerprint::finish) else { return Ok(None) };
-        let expected = &self.manifest.fingerprint;
-        ensure!(found == *expected, "the fingerprint is {found}, the manifest says {expected}");
-        Ok(None)
-    }
-}
-
-impl Iterator for Stored {
-    type Item = anyhow::Result<Event>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let read = self.read();
-        read.with_context(|| self.path.display().to_string()).transpose()
-    }
 }
 
 /// Checks ids, signatures, order, and the manifest.

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use zeolite_loadgen::corpus::{Author, Generator, SEED, Shape, generate, verify};
+use zeolite_loadgen::corpus::{Author, Generator, SEED, Shape, Stored, generate, verify};
 use zeolite_proto::{Event, Kind};
 
 const DAY_S: u64 = 24 * 3600;
@@ -95,6 +95,20 @@ fn corpus_never_changes_and_verifies() {
     let manifest = generate(&path, Shape::Messenger, 2_000, SEED, |_| {}).unwrap();
     assert_eq!(manifest.fingerprint, "8f49cdef76e4d01e");
     assert_eq!(verify(&path).unwrap(), manifest);
+}
+
+/// The file has more blocks than are read ahead.
+#[test]
+fn file_is_read_whole_and_in_order_with_any_line_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("corpus.ndjson");
+    generate(&path, Shape::Messenger, 2_500, SEED, |_| {}).unwrap();
+    let text = std::fs::read_to_string(&path).unwrap();
+    for changed in [text.as_str(), text.trim_end(), &text.replace('\n', "\r\n")] {
+        std::fs::write(&path, changed).unwrap();
+        let events: Vec<_> = Stored::open(&path).unwrap().map(Result::unwrap).collect();
+        assert!(events.iter().map(Event::json).eq(text.lines().map(str::as_bytes)));
+    }
 }
 
 #[test]

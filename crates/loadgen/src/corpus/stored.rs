@@ -1,0 +1,102 @@
+//! Reads a corpus. Threads parse the next blocks of the file while the caller takes the events.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
+use std::vec;
+
+use anyhow::{Context, ensure};
+use zeolite_proto::{Event, EventParser};
+
+use super::{Fingerprint, Manifest, is_compressed};
+
+/// A block has so many bytes, and the rest of its last line.
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// Parsing takes about as long as all that the caller's thread does, so more would only wait.
+const BLOCKS_AHEAD: usize = 4;
+
+/// A corpus on disk, event by event. Ids are checked; the last item is an error if the fingerprint is
+/// not that of the manifest.
+pub struct Stored {
+    path: PathBuf,
+    pub(super) manifest: Manifest,
+    file: BufReader<Box<dyn Read>>,
+    /// The threads of the next blocks, in the order of the file.
+    parsing: VecDeque<JoinHandle<Vec<anyhow::Result<Event>>>>,
+    /// What is left of the present block.
+    events: vec::IntoIter<anyhow::Result<Event>>,
+    fingerprint: Option<Fingerprint>,
+}
+
+impl Stored {
+    pub fn open(path: &Path) -> anyhow::Result<Self> {
+        let file = File::open(path).with_context(|| path.display().to_string())?;
+        let file: Box<dyn Read> =
+            if is_compressed(path) { Box::new(zstd::Decoder::new(file)?) } else { Box::new(file) };
+        Ok(Self {
+            path: path.to_owned(),
+            manifest: Manifest::beside(path)?,
+            file: BufReader::new(file),
+            parsing: VecDeque::new(),
+            events: vec::IntoIter::default(),
+            fingerprint: Some(Fingerprint::default()),
+        })
+    }
+
+    fn read(&mut self) -> anyhow::Result<Option<Event>> {
+        if self.events.len() == 0 {
+            self.read_ahead()?;
+            if let Some(thread) = self.parsing.pop_front() {
+                self.events = thread.join().expect("parsing does not panic").into_iter();
+            }
+        }
+        if let Some(event) = self.events.next().transpose()? {
+            if let Some(fingerprint) = &mut self.fingerprint {
+                fingerprint.add(&event.view().id());
+            }
+            return Ok(Some(event));
+        }
+        let Some(found) = self.fingerprint.take().map(Fingerprint::finish) else { return Ok(None) };
+        let expected = &self.manifest.fingerprint;
+        ensure!(found == *expected, "the fingerprint is {found}, the manifest says {expected}");
+        Ok(None)
+    }
+
+    fn read_ahead(&mut self) -> io::Result<()> {
+        while self.parsing.len() < BLOCKS_AHEAD {
+            let mut block = Vec::with_capacity(2 * BLOCK_BYTES);
+            self.file.by_ref().take(BLOCK_BYTES as u64).read_to_end(&mut block)?;
+            self.file.read_until(b'\n', &mut block)?;
+            if block.is_empty() {
+                break;
+            }
+            self.parsing.push_back(thread::spawn(move || parse_lines(&block)));
+        }
+        Ok(())
+    }
+}
+
+impl Iterator for Stored {
+    type Item = anyhow::Result<Event>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let read = self.read();
+        read.with_context(|| self.path.display().to_string()).transpose()
+    }
+}
+
+fn parse_lines(block: &[u8]) -> Vec<anyhow::Result<Event>> {
+    let mut parser = EventParser::new();
+    let mut parse = |line: &[u8]| anyhow::Ok(parser.parse(simdutf8::basic::from_utf8(line)?)?);
+    let block = block.strip_suffix(b"\n").unwrap_or(block);
+    let mut events = Vec::new();
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'\n', block).chain([block.len()]) {
+        events.push(parse(&block[start..end]));
+        start = end + 1;
+    }
+    events
+}
