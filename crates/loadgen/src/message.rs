@@ -1,7 +1,13 @@
 //! Reads messages of a relay at the lowest cost: an event stays text.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
 use serde_json::Value;
 use zeolite_proto::EventId;
+
+/// Quotes in texts are escaped, so that no text contains this. Some relays put it behind the content.
+static ID_MEMBER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""id":"#));
 
 /// One message from a relay. Subscriptions have ids of our own, without escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,20 +31,23 @@ pub(crate) enum Message<'a> {
 
 impl<'a> Message<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Self {
-        std::str::from_utf8(text).ok().and_then(Self::read).unwrap_or(Self::Other)
+        simdutf8::basic::from_utf8(text).ok().and_then(Self::read).unwrap_or(Self::Other)
     }
 
     fn read(text: &'a str) -> Option<Self> {
-        let mut strings = text.split('"').skip(1).step_by(2);
-        let (verb, sub) = (strings.next()?, strings.next().unwrap_or_default());
+        let (verb, rest) = next_string(text)?;
+        let (sub, rest) = next_string(rest).unwrap_or_default();
         let string = |at: usize| {
             let items: Vec<Value> = serde_json::from_str(text).ok()?;
             Some(items.get(at)?.as_str()?.to_owned())
         };
         Some(match verb {
             "EVENT" => {
-                let event = text.get(text.find('{')?..=text.rfind('}')?)?;
-                let id = member(event, "\"id\":")?.strip_prefix('"')?.get(..64)?;
+                let start = rest.bytes().position(|byte| byte == b'{')?;
+                let end = rest.bytes().rposition(|byte| byte == b'}')?;
+                let event = rest.get(start..=end)?;
+                let value = ID_MEMBER.find(event.as_bytes())? + ID_MEMBER.needle().len();
+                let id = event[value..].trim_ascii_start().strip_prefix('"')?.get(..64)?;
                 Self::Event(sub, EventId::from_hex(id).ok()?, event)
             }
             "OK" => {
@@ -54,16 +63,17 @@ impl<'a> Message<'a> {
                 let (_, _, count): (&str, &str, Value) = serde_json::from_str(text).ok()?;
                 Self::Count(sub, count["count"].as_u64()?)
             }
-            "NEG-MSG" => Self::NegMsg(sub, strings.next()?),
+            "NEG-MSG" => Self::NegMsg(sub, next_string(rest)?.0),
             _ => return None,
         })
     }
 }
 
-/// The text after the name of a member. Quotes in texts are escaped, so that no text contains the
-/// name.
-fn member<'e>(event: &'e str, name: &str) -> Option<&'e str> {
-    Some(event[event.find(name)? + name.len()..].trim_start())
+/// The text between the next two quotes, and what follows them.
+fn next_string(text: &str) -> Option<(&str, &str)> {
+    let start = text.bytes().position(|byte| byte == b'"')? + 1;
+    let end = start + memchr::memchr(b'"', &text.as_bytes()[start..])?;
+    Some((&text[start..end], &text[end + 1..]))
 }
 
 #[cfg(test)]
@@ -92,6 +102,18 @@ mod tests {
             ("7".into(), Message::Other),
         ] {
             assert_eq!(Message::parse(json.as_bytes()), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn event_that_is_cut_or_not_utf8_is_no_event() {
+        let text = format!(r#"["EVENT","s",{{"content":"é","id":"{}"}}]"#, "ab".repeat(32));
+        assert!(matches!(Message::parse(text.as_bytes()), Message::Event(..)));
+        for at in 0..text.len() - 1 {
+            let mut bytes = text.clone().into_bytes();
+            assert_eq!(Message::parse(&bytes[..at]), Message::Other, "cut at {at}");
+            bytes[at] = 0xff;
+            assert_eq!(Message::parse(&bytes), Message::Other, "damaged at {at}");
         }
     }
 }
