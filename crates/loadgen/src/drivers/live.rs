@@ -236,7 +236,7 @@ struct DeliveryCheck {
     schedule: Schedule,
     subscribers: usize,
     is_broadcast: bool,
-    /// For each subscriber and event, whether it came.
+    /// For each event and each subscriber who wants it, whether it came.
     seen: Vec<bool>,
     /// How many subscribers have each event.
     copies: Vec<usize>,
@@ -254,7 +254,7 @@ impl DeliveryCheck {
             schedule,
             subscribers,
             is_broadcast,
-            seen: vec![false; subscribers * events.len()],
+            seen: vec![false; events.len() * if is_broadcast { subscribers } else { 1 }],
             copies: vec![0; events.len()],
             delivered: 0,
             unexpected: 0,
@@ -265,8 +265,7 @@ impl DeliveryCheck {
     }
 
     fn expected(&self) -> u64 {
-        let copies = if self.is_broadcast { self.subscribers } else { 1 };
-        (copies * self.copies.len()) as u64
+        self.seen.len() as u64
     }
 
     fn take(
@@ -286,7 +285,9 @@ impl DeliveryCheck {
             self.unexpected += 1;
             return;
         };
-        if std::mem::replace(&mut self.seen[subscriber * self.copies.len() + place], true) {
+        let delivery =
+            if self.is_broadcast { place * self.subscribers + subscriber } else { place };
+        if std::mem::replace(&mut self.seen[delivery], true) {
             self.unexpected += 1;
             return;
         }
