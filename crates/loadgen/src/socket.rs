@@ -120,6 +120,8 @@ pub(crate) struct Socket {
     requests: u64,
     /// The challenge for a login, if it came with the answer to the upgrade.
     challenge: Option<String>,
+    /// Whether compression was offered and the relay did not agree.
+    pub(crate) was_compression_declined: bool,
     /// The bytes that a slow reader reads in a second.
     pub(crate) bytes_per_s: Option<f64>,
 }
@@ -175,8 +177,8 @@ impl Socket {
                 challenge = Some(text);
             }
         })?;
-        let line = String::from_utf8_lossy(&answer);
-        let line = line.lines().next().unwrap_or_default();
+        let head = String::from_utf8_lossy(&answer[..end]);
+        let line = head.lines().next().unwrap_or_default();
         ensure!(line.starts_with("HTTP/1.1 101"), "the upgrade was refused: {line:?}");
         let (read, write) = stream.into_split();
         Ok(Self {
@@ -187,6 +189,7 @@ impl Socket {
             silence: target.silence,
             requests: 0,
             challenge,
+            was_compression_declined: target.compression && !head.contains("permessage-deflate"),
             bytes_per_s: None,
         })
     }

@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 
 use self::mailbox::{Mailbox, Mailboxes};
 use self::reader::{Reader, shown_wraps};
-use super::query::Asked;
+use super::query::{Asked, warn_if_uncompressed};
 use super::{block_on, note_authors};
 use crate::report::Report;
 use crate::row::Row;
@@ -32,6 +32,10 @@ pub struct Messenger {
     /// Sockets, each with one login. They take the 8 fullest inboxes or channels in turn
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     pub sockets: u16,
+    /// For a relay that can answer a case only while wraps are public: no logins, no check of
+    /// privacy, and a warning in each row
+    #[arg(long)]
+    pub public: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -73,12 +77,25 @@ async fn measure(
     mailboxes: &[Mailbox],
     row: &mut Row,
 ) -> anyhow::Result<()> {
-    check_privacy(target, case, &mailboxes[0], row).await?;
+    if args.public {
+        row.warn(
+            "measured with public wraps and without logins, which spares the relay its checks",
+        );
+    } else {
+        check_privacy(target, case, &mailboxes[0], row).await?;
+    }
     let mut readers = Vec::new();
     let mut wrong = Vec::new();
     let verified = RefCell::default();
     for mailbox in mailboxes.iter().cycle().take(args.sockets.into()) {
-        let mut reader = Reader::log_in(target, case, mailbox).await?;
+        let mut socket = Socket::connect(target, 0).await?;
+        if readers.is_empty() {
+            warn_if_uncompressed(&socket, row);
+        }
+        if !args.public {
+            socket.log_in(&target.url, &mailbox.key).await?;
+        }
+        let mut reader = Reader::new(socket, case, mailbox)?;
         wrong.extend(reader.verify(&verified).await?);
         readers.push(reader);
     }

@@ -80,6 +80,7 @@ async fn measure(
 ) -> anyhow::Result<()> {
     let filter = Filter::from_json(filter_json)?;
     let mut socket = Socket::connect(target, 0).await?;
+    warn_if_uncompressed(&socket, row);
     let mut wrong = Vec::new();
     let ids = ask_and_verify(&mut socket, filter_json, &mut wrong).await?.ids;
     corpus.check(&filter, &ids, row);
@@ -97,6 +98,12 @@ async fn measure(
         alone.differ + together.differ,
     );
     if args.no_count { Ok(()) } else { count(&mut socket, corpus, filter, row).await }
+}
+
+pub(super) fn warn_if_uncompressed(socket: &Socket, row: &mut Row) {
+    if socket.was_compression_declined {
+        row.warn("the relay declined permessage-deflate: these answers are not compressed");
+    }
 }
 
 /// Looks at an answer in full. Adds to `wrong` the events that are not what they claim to be, or do

@@ -196,6 +196,27 @@ fn messenger_fails_unless_wraps_are_private() {
 }
 
 #[test]
+fn messenger_reads_public_wraps_without_a_login_if_told_to() {
+    let line = format!("{MESSENGER} --public");
+    assert_eq!(problems(&line, Public, 1), Vec::<String>::new());
+    notices(&line, &[(Flawless, 1, "error")]);
+}
+
+#[test]
+fn row_says_that_compression_was_declined() {
+    let (_, corpus, events) = wraps();
+    let url = relay::start(events.clone(), Flawless, 1);
+    let line = format!("zeolite-load run {MESSENGER} --only inbox");
+    let line = line.replace("CORPUS", corpus.to_str().unwrap());
+    let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
+    let target = Target::new(&url, None, Duration::from_secs(60)).unwrap().with_compression(true);
+    let mut rows = Vec::new();
+    run_scenario(&target, &scenario, &mut |row| rows.push(row));
+    assert_eq!((rows[0].case.as_str(), rows[0].status), ("inbox deflate", Status::Passed));
+    assert!(rows[0].warnings.iter().any(|text| text.contains("declined permessage-deflate")));
+}
+
+#[test]
 fn crash_notices_acknowledged_events_that_are_lost() {
     let line = "crash --seconds 2";
     assert_eq!(problems(line, Crash, 1), Vec::<String>::new());

@@ -1,4 +1,4 @@
-//! A client of a messenger: one socket, one login, and the requests of one case.
+//! A client of a messenger: one socket, and the requests of one case.
 
 use std::cell::RefCell;
 
@@ -10,7 +10,7 @@ use super::Case;
 use super::mailbox::{Mailbox, Page};
 use crate::drivers::query::{Asked, ask_and_verify};
 use crate::drivers::sync::{reconcile, sealed};
-use crate::socket::{Refused, Socket, Target};
+use crate::socket::{Refused, Socket};
 
 const INBOX_LIMIT: usize = 500;
 const CHANNEL_LIMIT: usize = 100;
@@ -48,13 +48,7 @@ impl Requests {
 }
 
 impl Reader {
-    pub(super) async fn log_in(
-        target: &Target,
-        case: Case,
-        mailbox: &Mailbox,
-    ) -> anyhow::Result<Self> {
-        let mut socket = Socket::connect(target, 0).await?;
-        socket.log_in(&target.url, &mailbox.key).await?;
+    pub(super) fn new(socket: Socket, case: Case, mailbox: &Mailbox) -> anyhow::Result<Self> {
         Ok(Self { socket, requests: Requests::new(case, mailbox)? })
     }
 
