@@ -35,6 +35,10 @@ pub struct Engine {
     /// Makes gift wraps private: texts of the configuration, each with the text that replaces it.
     /// Without the table, the relay is left out of scenarios whose readers log in.
     pub private_kinds: Option<BTreeMap<String, String>>,
+    /// Cases of the driver `messenger` that the relay cannot answer with private kinds. A run that
+    /// names only such a case leaves them off, and its rows say so.
+    #[serde(default)]
+    pub public_cases: Vec<String>,
     /// Prints the version on the first line.
     #[serde(default)]
     pub version: Vec<String>,

@@ -46,13 +46,18 @@ pub fn run<'a>(
         }
         _ => bench.instance(&bench.launcher, installed)?,
     };
-    if scenario.private_kinds {
+    let mut words = run.load.split_whitespace();
+    let is_public = words.any(|word| installed.engine.public_cases.iter().any(|case| case == word));
+    if scenario.private_kinds && !is_public {
         instance.make_kinds_private()?;
     }
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let mut relay = instance.start()?;
     let args = format!("run --url {} --pid {} {}", instance.url(), relay.id(), run.load);
-    let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+    let mut args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+    if is_public && !args.iter().any(|arg| arg == "--public") {
+        args.push("--public".to_owned());
+    }
     let path = corpus.as_ref().map(|corpus| corpus.path.to_string_lossy().into_owned());
     let args = fill_words(&args, &[("corpus", path.unwrap_or_default())]);
     let mut load = generator::spawn(&bench.launcher, &args, instance.dir())?;

@@ -35,6 +35,22 @@ fn configuration_is_private_only_if_the_scenario_asks() {
 }
 
 #[test]
+fn public_case_runs_without_private_kinds_and_its_row_says_so() {
+    let rig = Rig::new();
+    let engine = engine_file(&rig, "public = 'private'");
+    fs::write(rig.path("mine.engine.toml"), format!("public_cases = ['inbox']\n{engine}")).unwrap();
+    let scenario = "name = 'tiny'\ntitle = ''\ntimeout_s = 60\nrounds = 1\nanalysis = ''\n\
+                    column = [{ head = 'events', value = 'figures.events' }]\n\
+                    private_kinds = true\ncorpus = { shape = 'messenger', events = 100 }\n\
+                    [[run]]\nload = 'messenger --corpus {corpus} --only inbox --seconds 0'\n";
+    fs::write(rig.path("tiny.toml"), scenario).unwrap();
+    assert_success(&rig.command(&["mine"]).output().unwrap());
+    assert_eq!(fs::read_to_string(rig.path("seen")).unwrap(), "wraps: public");
+    assert!(rig.page().contains("mine inbox: measured with public wraps"), "{}", rig.page());
+    assert!(rig.path("corpora/messenger-v1-100.ndjson").exists());
+}
+
+#[test]
 fn engine_without_the_table_is_skipped_with_the_reason() {
     let rig = Rig::new();
     fs::write(rig.path("mine.engine.toml"), engine_file(&rig, "")).unwrap();
