@@ -287,15 +287,9 @@ pub(crate) const FEW_CORES: usize = 4;
 /// Events in a batch that the fan-out may write to sockets: of more, one write could take several.
 pub(crate) const AT_ONCE_EVENTS_MAX: usize = 8;
 
-/// The first receivers of an event, whose writes are never deferred. Messages, replies and requests to
-/// a signer have fewer.
+/// Receivers up to which an event does not queue behind a broadcast or wait for the next event.
+/// Messages, replies and requests to a signer have fewer.
 pub(crate) const PROMPT_RECEIVERS: usize = 16;
-
-/// The time between two writes to further receivers, on one core: they take a tenth of the machine.
-pub(crate) const COALESCE_WRITE_INTERVAL: Duration = Duration::from_micros(80);
-
-/// How far such writes may be ahead of their rate: five events for 1,000 sockets on two cores.
-pub(crate) const COALESCE_BURST: Duration = Duration::from_millis(200);
 
 /// Deferred bytes that are worth a write.
 pub(crate) const COALESCE_BYTES_MAX: usize = 16 << 10;

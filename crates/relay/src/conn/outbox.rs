@@ -192,6 +192,8 @@ struct State {
     is_writer_idle: bool,
     /// The last change added a frame for which the writer is not woken.
     is_deferred: bool,
+    /// [`Offer::NeedsFlush`] was returned, and the flush has not come yet.
+    awaits_flush: bool,
     /// Whether the socket took something since the last look.
     was_sent: bool,
     sent_bytes: u64,
@@ -364,17 +366,15 @@ impl Outbox {
         flush: Flush,
     ) -> Offer {
         self.offer(token, |state| {
-            let is_first = state.pending.is_empty();
-            if is_first && flush == Flush::Deferred {
-                state.pending.reserve(COALESCE_BYTES_MAX / 4);
-            }
             push_frame(&mut state.pending, opcode, parts);
             state.is_deferred = flush == Flush::Deferred
                 && state.is_writer_idle
                 && state.pending.len() < COALESCE_BYTES_MAX
                 && state.is_low(&self.bounds);
             match if flush == Flush::AtOnce { state.send() } else { 0 } {
-                0 if state.is_deferred && is_first => Offer::NeedsFlush,
+                0 if state.is_deferred && !mem::replace(&mut state.awaits_flush, true) => {
+                    Offer::NeedsFlush
+                }
                 0 => Offer::Queued,
                 sent => Offer::Sent(sent),
             }
@@ -383,7 +383,10 @@ impl Outbox {
 
     /// Writes deferred frames, or wakes the writer for them. Returns the bytes that were written.
     pub(crate) fn flush(&self, at_once: bool) -> usize {
-        self.change(|state| if at_once && !state.pending.is_empty() { state.send() } else { 0 })
+        self.change(|state| {
+            state.awaits_flush = false;
+            if at_once && !state.pending.is_empty() { state.send() } else { 0 }
+        })
     }
 
     /// Offers a large live event between `before` and `after`, without a copy of it.

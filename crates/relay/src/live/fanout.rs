@@ -295,7 +295,7 @@ impl Fanout {
 
     /// Records in each subscription where another fan-out has to resume it.
     pub(crate) fn save_positions(mut self) {
-        self.flush();
+        self.wake_writers();
         for LiveSubscription { subscription, phase, .. } in self.slots.into_iter().flatten() {
             subscription.set_position(match phase {
                 Phase::Live { stored_seq } => stored_seq.max(self.cursor),
@@ -306,21 +306,22 @@ impl Fanout {
         }
     }
 
-    /// `is_last`: no other message waits behind this one.
-    pub(crate) fn handle(&mut self, input: FanoutIn, is_last: bool) {
-        self.at_once_left = if is_last { self.bounds.at_once_max } else { 0 };
+    /// `has_event` tells whether an event waits behind this message, which can become true meanwhile.
+    /// [`Self::write_deferred`] must follow.
+    pub(crate) fn handle(&mut self, input: FanoutIn, mut has_event: impl FnMut() -> bool) {
+        self.at_once_left = if has_event() { 0 } else { self.bounds.at_once_max };
         self.walk_left = self.bounds.recent_bytes_max;
         match input {
             FanoutIn::Admitted(events, _) => {
                 if events.len() > AT_ONCE_EVENTS_MAX {
                     self.at_once_left = 0;
                 }
-                for (seq, event) in events.iter() {
-                    self.admitted(*seq, event);
+                for (at, (seq, event)) in events.iter().enumerate() {
+                    self.admitted(*seq, event, || at + 1 < events.len() || has_event());
                 }
             }
             FanoutIn::Ephemeral { number, event, is_from_node, .. } => {
-                self.offer_to_all(&event, Order::Ephemeral { number, is_from_node });
+                self.offer_to_all(&event, Order::Ephemeral { number, is_from_node }, has_event);
                 self.ephemerals.push(number, event);
             }
             FanoutIn::RolledBack(durable) => self.recent.roll_back(durable),
@@ -350,15 +351,15 @@ impl Fanout {
         }
     }
 
-    fn admitted(&mut self, seq: Seq, event: &Event) {
+    fn admitted(&mut self, seq: Seq, event: &Event, has_event: impl FnMut() -> bool) {
         assert!(seq > self.cursor, "admission hands over events in the order of their Seq");
         self.cursor = seq;
         self.recent.push(seq, event.clone(), self.bounds.recent_bytes_max);
-        self.offer_to_all(event, Order::Stored(seq));
+        self.offer_to_all(event, Order::Stored(seq), has_event);
     }
 
     /// Offers an event to every matching subscription that has not been given it.
-    fn offer_to_all(&mut self, event: &Event, order: Order) {
+    fn offer_to_all(&mut self, event: &Event, order: Order, mut has_event: impl FnMut() -> bool) {
         let view = event.view();
         let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
@@ -371,6 +372,7 @@ impl Fanout {
         let Self {
             index, slots, work, events, bounds, stats, now, at_once_left, coalescer, ..
         } = self;
+        let ahead = coalescer.deferred.len();
         let mut receivers = 0;
         index.candidates(&document, |&slot| {
             let live = slots[slot as usize].as_mut().expect("the index names filled slots");
@@ -393,13 +395,13 @@ impl Fanout {
                 Some(true) if matches!(live.phase, Phase::Live { .. }) => {
                     let is_first = !std::mem::replace(&mut work.was_offered, true);
                     receivers += usize::from(is_first);
-                    let has_many = receivers > PROMPT_RECEIVERS;
-                    let flush = if has_many && coalescer.is_deferring {
+                    let flush = if coalescer.should_defer(&mut has_event) {
                         Flush::Deferred
+                    } else if is_first && *at_once_left > 0 {
+                        Flush::AtOnce
                     } else {
-                        coalescer.writes += u32::from(has_many && is_first);
                         // The socket takes further copies together.
-                        if is_first && *at_once_left > 0 { Flush::AtOnce } else { Flush::ByWriter }
+                        Flush::ByWriter
                     };
                     let offer = live.subscription.offer_broadcast(&broadcast, flush);
                     if offer != Offer::Full {
@@ -414,7 +416,7 @@ impl Fanout {
                 (Some(Offer::Queued), _) => stats.delivered += 1,
                 (Some(Offer::NeedsFlush), _) => {
                     stats.delivered += 1;
-                    coalescer.deferred.push(Arc::clone(&live.subscription.conn));
+                    coalescer.deferred.push_back(Arc::clone(&live.subscription.conn));
                 }
                 (Some(Offer::Sent(bytes)), _) => {
                     stats.delivered += 1;
@@ -433,6 +435,9 @@ impl Fanout {
                 }
             }
         });
+        if receivers <= PROMPT_RECEIVERS {
+            self.flush_behind(ahead);
+        }
     }
 
     /// Whether to tokenise an event. Texts can be stored a hundred times as fast as that, so beyond a

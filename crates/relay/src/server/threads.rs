@@ -203,7 +203,7 @@ pub(super) fn start(
     };
     let mut fanout = Fanout::new(fanout_bounds, config.private_kinds(), newest);
     fanout.search_kinds = search_kinds;
-    fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max), cores);
+    fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max));
 
     let mut threads = Spawner::default();
     let checked = match &config.policy.plugin {

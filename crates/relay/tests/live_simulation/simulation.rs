@@ -285,7 +285,7 @@ impl<'r> Simulation<'r> {
         if let FanoutIn::Attach { stored_seq, .. } = &message {
             self.coverage.ahead += u64::from(*stored_seq > self.fanout.cursor());
         }
-        self.fanout.handle(message, self.inbox.is_empty());
+        self.fanout.handle(message, || !self.inbox.is_empty());
         let stats = std::mem::take(&mut self.fanout.stats);
         self.coverage.lagged += stats.lagged;
         self.coverage.held_back += stats.held_back;

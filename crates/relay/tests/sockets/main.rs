@@ -6,6 +6,7 @@
 mod admin;
 mod archive;
 mod basic;
+mod broadcast;
 mod clients;
 mod compression;
 mod defaults;

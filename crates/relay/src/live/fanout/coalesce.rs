@@ -1,90 +1,87 @@
-//! Lets events with many receivers share their writes, while these would keep the machine busy.
+//! Lets events with many receivers share their writes when the fan-out cannot keep up with them.
 //!
-//! A write to a socket takes the kernel about 6 us, whether it holds one event or four. So 100 events a
-//! second for 1,000 sockets take most of a core. Such writes have a rate limit. Above it, frames stay
-//! in their outboxes until the next round of writes, or until anything else is sent to that client.
+//! A write to a socket costs the kernel about as much for four events as for one, and a round of
+//! writes to thousands of sockets can take longer than the time between two events. So when the next
+//! event arrives, the fan-out stops writing and adds that event to the outboxes. Then it goes on where
+//! it stopped: sockets take turns, and each gets all its frames in one write.
 //!
-//! A round for thousands of sockets takes longer than the time between two events. The events that
-//! arrive meanwhile share the next round; a round for each would fall further and further behind.
+//! ```text
+//! event 1   write A, write B, | defer C, D
+//! event 2                     ^ arrives      defer A, B, C, D
+//! no event                                                     write C (1, 2), D (1, 2), A (2), B (2)
+//! ```
+//!
+//! *Invariant:* frames stay deferred only while an event waits for the fan-out or it writes to other
+//! sockets. It never sleeps on them, so there is no timer.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Fanout;
 use crate::conn::Conn;
-use crate::limits::{COALESCE_BURST, COALESCE_WRITE_INTERVAL};
 
 /// The default defers nothing. Times count from any fixed moment.
 #[derive(Default)]
 pub(crate) struct Coalescer {
+    /// How long waiting events may keep the fan-out from writing.
     delay_max: Duration,
-    /// The time between two writes at the highest rate.
-    interval: Duration,
-    /// When the writes so far would have ended at that rate.
-    busy_until: Duration,
-    /// Writes that are not in `busy_until` yet.
-    pub(super) writes: u32,
-    pub(super) is_deferring: bool,
-    /// Connections whose writers were not woken.
-    pub(super) deferred: Vec<Arc<Conn>>,
-    /// When the first of them was added.
-    deferred_at: Duration,
-    /// Messages that were in the inbox then, and still are.
-    backlog: usize,
+    /// Connections whose writers were not woken, each once, in the order of their turns.
+    pub(super) deferred: VecDeque<Arc<Conn>>,
+    /// Since when events have kept the fan-out from writing to them.
+    put_off_at: Option<Duration>,
 }
 
 impl Coalescer {
-    pub(crate) fn new(delay_max: Duration, cores: usize) -> Self {
-        Self { delay_max, interval: COALESCE_WRITE_INTERVAL / cores as u32, ..Self::default() }
+    pub(crate) fn new(delay_max: Duration) -> Self {
+        Self { delay_max, ..Self::default() }
     }
 
-    /// Decides whether to defer the writes of the next message, behind which so many are in the inbox.
-    pub(crate) fn prepare(&mut self, now: Duration, waiting: usize) {
-        self.busy_until = self.busy_until.max(now);
-        self.backlog = self.backlog.saturating_sub(1).min(waiting);
-        if self.deferred.is_empty() {
-            (self.deferred_at, self.backlog) = (now, waiting);
-        }
-        let can_share = waiting > 0 || !self.deferred.is_empty();
-        self.is_deferring = self.next_round() > now || (can_share && !self.delay_max.is_zero());
-    }
-
-    fn next_round(&self) -> Duration {
-        self.busy_until.saturating_sub(COALESCE_BURST)
-    }
-
-    fn deadline(&self) -> Duration {
-        self.deferred_at + self.delay_max
-    }
-
-    fn charge(&mut self, writes: u32) {
-        self.busy_until += (self.interval * writes).min(self.delay_max);
+    /// Whether to leave a frame in its outbox: other sockets are ahead of it, or a further event may
+    /// share its write.
+    pub(super) fn should_defer(&self, has_event: impl FnOnce() -> bool) -> bool {
+        !self.delay_max.is_zero() && (!self.deferred.is_empty() || has_event())
     }
 }
 
 impl Fanout {
-    /// When deferred frames are due if no message waits.
-    pub(crate) fn next_flush(&self) -> Option<Duration> {
-        let coalescer = &self.coalescer;
-        (!coalescer.deferred.is_empty()).then(|| coalescer.next_round().min(coalescer.deadline()))
-    }
-
-    /// Writes deferred frames if it is time. The backlog goes first, and further messages do up to the
-    /// longest delay.
-    pub(crate) fn flush_due(&mut self, now: Duration, is_idle: bool) {
+    /// Writes deferred frames until none is left or an event waits. To be called after each message.
+    /// If events have left no time for that for too long, the connections' writers take over.
+    pub(crate) fn write_deferred(&mut self, now: Duration, mut has_event: impl FnMut() -> bool) {
+        self.at_once_left = self.bounds.at_once_max;
+        let before = self.coalescer.deferred.len();
+        while !has_event()
+            && let Some(conn) = self.coalescer.deferred.pop_front()
+        {
+            self.flush(&conn);
+        }
         let coalescer = &mut self.coalescer;
-        let writes = std::mem::take(&mut coalescer.writes);
-        coalescer.charge(writes);
-        let is_overdue = coalescer.deadline() <= now && (is_idle || coalescer.backlog == 0);
-        if is_overdue || (is_idle && coalescer.next_round() <= now) {
-            coalescer.charge(coalescer.deferred.len() as u32);
-            self.flush();
+        if coalescer.deferred.is_empty() || coalescer.deferred.len() < before {
+            coalescer.put_off_at = None;
+        } else if now - *coalescer.put_off_at.get_or_insert(now) >= coalescer.delay_max {
+            self.wake_writers();
         }
     }
 
-    pub(super) fn flush(&mut self) {
-        for (at, conn) in self.coalescer.deferred.drain(..).enumerate() {
-            self.stats.sent_bytes += conn.outbox.flush(at < self.bounds.at_once_max) as u64;
+    /// Gives the connections behind the first `ahead` their turn now.
+    pub(super) fn flush_behind(&mut self, ahead: usize) {
+        while self.coalescer.deferred.len() > ahead
+            && let Some(conn) = self.coalescer.deferred.pop_back()
+        {
+            self.flush(&conn);
         }
+    }
+
+    pub(super) fn wake_writers(&mut self) {
+        self.coalescer.put_off_at = None;
+        for conn in self.coalescer.deferred.drain(..) {
+            conn.outbox.flush(false);
+        }
+    }
+
+    fn flush(&mut self, conn: &Conn) {
+        let sent_bytes = conn.outbox.flush(self.at_once_left > 0);
+        self.at_once_left -= usize::from(sent_bytes > 0);
+        self.stats.sent_bytes += sent_bytes as u64;
     }
 }

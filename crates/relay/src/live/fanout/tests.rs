@@ -2,6 +2,7 @@
 //! subscription gets every stored event once.
 
 mod costs;
+mod sharing;
 
 use std::collections::HashMap;
 
@@ -47,7 +48,7 @@ impl Fixture {
     }
 
     fn handle(&mut self, input: FanoutIn) {
-        self.fanout.handle(input, false);
+        self.fanout.handle(input, || true);
     }
 
     fn event(&mut self, kind: u16, content: &str) -> Event {
@@ -319,7 +320,7 @@ async fn few_deliveries_go_to_sockets_at_once() {
         let seqs = fixture.last + 1..=fixture.last + events;
         fixture.last += events;
         let batch = seqs.map(|seq| (Seq(seq), fixture.event(1, "x"))).collect();
-        fixture.fanout.handle(FanoutIn::Admitted(batch, Vec::new()), is_last);
+        fixture.fanout.handle(FanoutIn::Admitted(batch, Vec::new()), || !is_last);
         let stats = std::mem::take(&mut fixture.fanout.stats);
         assert_eq!(stats.delivered, 6 * events);
         assert_eq!(stats.sent_bytes, (at_once * frame_bytes) as u64, "{events} events, {is_last}");
@@ -327,84 +328,6 @@ async fn few_deliveries_go_to_sockets_at_once() {
         for conn in fixture.conns.values() {
             while !conn.read_messages().is_empty() {}
         }
-    }
-}
-
-/// Subscribers on sockets, to which the fan-out writes itself. Returns the clients' ends too.
-async fn broadcast(receivers: u64, delay_max: Duration) -> (Fixture, Vec<impl Sized>) {
-    let (mut fixture, mut sockets) = (Fixture::new(), Vec::new());
-    fixture.fanout.bounds.at_once_max = usize::MAX;
-    fixture.fanout.coalescer = Coalescer::new(delay_max, 1);
-    for conn in 0..receivers {
-        fixture.attach(conn, 1, 0);
-        sockets.push(connect(&fixture.conn(conn).outbox).await);
-    }
-    (fixture, sockets)
-}
-
-/// An event comes every 10 ms and takes 4 ms, and a round of writes takes 100 ms.
-#[tokio::test]
-async fn events_do_not_pile_up_behind_slow_rounds_of_writes() {
-    let ms = Duration::from_millis;
-    let (mut fixture, _sockets) = broadcast(PROMPT_RECEIVERS as u64 + 10, ms(40)).await;
-    let event = fixture.event(1, "x");
-    let (fanout, mut now) = (&mut fixture.fanout, Duration::ZERO);
-    for seq in 1..=100 {
-        now = now.max(ms(10 * seq));
-        assert!(now <= ms(10 * seq + 200), "event {seq} is handled at {now:?}");
-        let waiting = now.as_millis() as usize / 10 - seq as usize;
-        let is_last = waiting == 0;
-        fanout.coalescer.prepare(now, waiting);
-        fanout.handle(FanoutIn::Admitted([(Seq(seq), event.clone())].into(), Vec::new()), is_last);
-        now += ms(4);
-        fanout.flush_due(now, is_last);
-        if fanout.next_flush().is_none() {
-            now += ms(100);
-        }
-    }
-}
-
-#[tokio::test]
-async fn deferred_frames_are_written_in_time_while_messages_keep_waiting() {
-    let ms = Duration::from_millis;
-    let (mut fixture, _sockets) = broadcast(PROMPT_RECEIVERS as u64 + 1, ms(40)).await;
-    let (event, fanout) = (fixture.event(1, "x"), &mut fixture.fanout);
-    let rounds = (1..=100).filter(|seq| {
-        fanout.coalescer.prepare(ms(*seq), 1);
-        fanout.handle(FanoutIn::Admitted([(Seq(*seq), event.clone())].into(), Vec::new()), false);
-        fanout.flush_due(ms(*seq), false);
-        fanout.next_flush().is_none()
-    });
-    assert_eq!(rounds.collect::<Vec<_>>(), [41, 82]);
-}
-
-#[tokio::test]
-async fn writes_are_coalesced_only_for_many_receivers_above_the_rate() {
-    let ms = Duration::from_millis;
-    // 100 further receivers take 8 ms of the rate.
-    for (further, every_ms, delay_ms, longest_ms) in
-        [(100, 1, 40, 8), (100, 1, 5, 5), (100, 1, 0, 0), (100, 8, 40, 0), (0, 1, 40, 0)]
-    {
-        let receivers = PROMPT_RECEIVERS as u64 + further;
-        let (mut fixture, _sockets) = broadcast(receivers, ms(delay_ms)).await;
-        let event = fixture.event(1, "x");
-        let frame_bytes = (event.json().len() + r#"["EVENT","1",]"#.len() + 4) as u64;
-        let (fanout, mut longest) = (&mut fixture.fanout, Duration::ZERO);
-        for seq in 1..=70 {
-            let now = ms(seq * every_ms);
-            fanout.flush_due(now, true);
-            fanout.coalescer.prepare(now, 0);
-            let before = fanout.stats.sent_bytes;
-            fanout.handle(FanoutIn::Admitted([(Seq(seq), event.clone())].into(), Vec::new()), true);
-            let deferred = fanout.next_flush().map_or(0, |_| further);
-            assert_eq!(fanout.stats.sent_bytes - before, (receivers - deferred) * frame_bytes);
-            longest = longest.max(fanout.next_flush().unwrap_or(now) - now);
-        }
-        assert_eq!(longest, ms(longest_ms));
-        if let Some(due) = fanout.next_flush() {
-            fanout.flush_due(due, true);
-        }
-        assert_eq!(fanout.stats.sent_bytes, 70 * receivers * frame_bytes);
     }
 }
 

@@ -1,0 +1,93 @@
+//! The fan-out's inbox, in which events overtake other messages. So an event does not wait behind a
+//! thousand clients that leave at once.
+
+use std::collections::VecDeque;
+
+use tokio::sync::mpsc;
+
+use super::fanout::FanoutIn;
+use crate::limits::FANOUT_INBOX_MESSAGES;
+
+pub(super) struct Inbox {
+    channel: mpsc::Receiver<FanoutIn>,
+    /// The next message of the admitter. Its messages keep their order.
+    event: Option<FanoutIn>,
+    /// Messages of other senders that were taken from the channel.
+    pub(super) others: VecDeque<FanoutIn>,
+}
+
+impl Inbox {
+    pub(super) fn new(channel: mpsc::Receiver<FanoutIn>) -> Self {
+        Self { channel, event: None, others: VecDeque::new() }
+    }
+
+    /// Whether a message of the admitter is next.
+    pub(super) fn has_event(&mut self) -> bool {
+        while self.event.is_none()
+            && self.others.len() < FANOUT_INBOX_MESSAGES
+            && let Ok(message) = self.channel.try_recv()
+        {
+            match message {
+                FanoutIn::Admitted(..) | FanoutIn::Ephemeral { .. } | FanoutIn::RolledBack(_) => {
+                    self.event = Some(message);
+                }
+                _ => self.others.push_back(message),
+            }
+        }
+        self.event.is_some()
+    }
+
+    /// Waits for a message; `None` when every sender is gone.
+    pub(super) fn next(&mut self) -> Option<FanoutIn> {
+        if self.has_event() {
+            return self.event.take();
+        }
+        self.others.pop_front().or_else(|| self.channel.blocking_recv())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::Seq;
+
+    use super::*;
+    use crate::conn::ConnId;
+
+    fn events() -> FanoutIn {
+        FanoutIn::Admitted([].into(), Vec::new())
+    }
+
+    fn inbox(messages: Vec<FanoutIn>) -> Inbox {
+        let (sender, channel) = mpsc::channel(9);
+        for message in messages {
+            sender.try_send(message).unwrap();
+        }
+        Inbox::new(channel)
+    }
+
+    fn order(mut inbox: Inbox) -> Vec<String> {
+        std::iter::from_fn(|| inbox.next()).map(|message| format!("{message:?}")).collect()
+    }
+
+    #[test]
+    fn events_overtake_disconnects() {
+        let leave = |conn| FanoutIn::Disconnect(ConnId(conn));
+        assert_eq!(
+            order(inbox(vec![leave(1), leave(2), events()])),
+            ["Admitted([], [])", "Disconnect(ConnId(1))", "Disconnect(ConnId(2))"]
+        );
+    }
+
+    /// A late rollback would take them out of the recent events.
+    #[test]
+    fn events_do_not_overtake_a_rollback() {
+        let order = order(inbox(vec![FanoutIn::RolledBack(Seq(1)), events()]));
+        assert!(order[0].starts_with("RolledBack"), "{order:?}");
+    }
+
+    #[test]
+    fn other_messages_do_not_count_as_waiting_events() {
+        assert!(!inbox(vec![FanoutIn::Disconnect(ConnId(1))]).has_event());
+        assert!(inbox(vec![FanoutIn::Disconnect(ConnId(1)), events()]).has_event());
+    }
+}
