@@ -186,7 +186,7 @@ settings! { pub struct LiveConfig {
     lag_events_max: u64 = 10_000_000, integer(1, SEQ_MAX);
     /// Seconds without progress after which a lagging subscription is closed.
     lag_s_max: u64 = 300, seconds(1, 86_400);
-    /// Under load, milliseconds that an event with many receivers may wait to share a write; 0 is never.
+    /// Milliseconds that a backlog of events may put off the writes of a broadcast, to share them; 0 is never.
     coalesce_ms_max: u64 = 40, milliseconds(0, 1_000);
     /// Seconds that ephemeral events are kept in memory for clients that subscribe late; 0 is off.
     ephemeral_keep_s: u64 = 0, seconds(0, 86_400);
