@@ -40,7 +40,7 @@ fn files_in_more_are_valid_and_names_differ() {
     let more = Path::new(env!("CARGO_MANIFEST_DIR")).join("more");
     let files = fs::read_dir(more).unwrap().map(|entry| entry.unwrap().path());
     let (scenarios, engines): (Vec<_>, Vec<_>) =
-        files.partition(|file| file.ends_with("abuse.toml"));
+        files.partition(|file| fs::read_to_string(file).unwrap().contains("[[column]]"));
     let engines = engine::load(&engines).unwrap();
     let scenarios = scenario::load(&scenarios).unwrap();
     let names = engines.iter().map(|engine| &engine.name);
