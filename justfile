@@ -74,6 +74,10 @@ bench-cmp OLD NEW: build-programs
 bench-abuse: build-programs
     target/release/zeolite-bench run abuse --engine-file bench-harness/more/zeolite-limited.toml --engine zeolite-limited --scenario-file bench-harness/more/abuse.toml
 
+# Broadcasts from light load to overload, beside a relay that shares no writes
+bench-broadcast *ARGS: build-programs
+    target/release/zeolite-bench run broadcast-sweep --scenario-file bench-harness/more/broadcast-sweep.toml --engine-file bench-harness/more/zeolite-never-wait.toml --engine zeolite,zeolite-never-wait {{ARGS}}
+
 # What the load generator itself can offer, to a relay that does nothing
 bench-generator: build-programs
     target/release/zeolite-bench run fanout --engine-file bench-harness/more/null-server.toml --engine null-server,zeolite
@@ -99,7 +103,11 @@ bench-short:
 
 # What an event costs to parse, hash, match and write
 bench-proto:
-    cargo bench -p zeolite-proto
+    cargo bench -p zeolite-proto --bench proto
+
+# The parser of events in the usual form, beside serde_json
+bench-compact:
+    cargo bench -p zeolite-proto --bench compact
 
 # Signature verification in batches, beside libsecp256k1
 bench-bip340:
@@ -135,7 +143,11 @@ simulate-mirror SEEDS="10000":
 
 # Size and time of compressed events, beside zlib-rs
 bench-deflate:
-    cargo bench -p zeolite-websocket
+    cargo bench -p zeolite-websocket --bench deflate
+
+# WebSocket frames and the memory of an idle connection, beside fastwebsockets
+bench-frames:
+    cargo bench -p zeolite-websocket --bench frames
 
 # The Autobahn test suite against the WebSocket codec; needs jq and wstest (`pip install autobahntestsuite`, Python 2.7)
 autobahn CASES="*":

@@ -13,7 +13,7 @@ use crate::{engine, plot};
 const TEMPLATE: &str = include_str!("../../figures.md.in");
 
 const ANSWERS: Measure = Measure::more("answers/s", "figures.answers_per_s");
-const ANSWER_CPU: Measure = Measure::less("relay CPU, us", "relay.cpu_us_per_event");
+const ANSWER_CPU: Measure = Measure::less("relay CPU, us", "figures.relay_cpu_us_per_answer");
 const EOSE: Measure = Measure::milliseconds("p50, ms", "latencies.eose.p50_us");
 const READS: [Measure; 3] = [ANSWERS, ANSWER_CPU, EOSE];
 const COUNT: Measure = Measure::milliseconds("p50, ms", "latencies.count.p50_us");
@@ -195,7 +195,7 @@ impl<'a> Run<'a> {
             for case in rows.cases() {
                 let count = number(rows.value(case, OURS, subscribers)?, 0);
                 let mut cells = vec![format!("{who} {count} subscribers")];
-                cells.push(number(rows.value(case, OURS, rate)?, 0));
+                cells.push(rows.value(case, OURS, rate)?.to_string());
                 for engine in [OURS, PEER] {
                     for latency in LATENCIES {
                         cells.push(rounded(rows.value(case, engine, latency)?));
