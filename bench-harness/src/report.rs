@@ -199,7 +199,8 @@ fn align(table: &[Vec<String>], names: usize) -> String {
     let mut text = String::new();
     for line in table {
         for (at, cell) in line.iter().enumerate() {
-            let width = widths[at];
+            // A table without columns of numbers has none for an error.
+            let width = widths.get(at).copied().unwrap_or(0);
             text +=
                 &if at < names { format!("{cell:width$}  ") } else { format!("{cell:>width$}  ") };
         }
