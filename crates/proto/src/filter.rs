@@ -2,6 +2,7 @@
 //! mirror.
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::fmt;
 
 use serde::Serialize;
@@ -63,12 +64,26 @@ pub struct TagFilter {
 }
 
 /// An owned tag value; see [`TagStr`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TagValue {
     /// 64 lower-case hex digits, decoded.
     Hex([u8; 32]),
     /// Any other string, unescaped UTF-8.
     Text(Box<[u8]>),
+}
+
+impl Ord for TagValue {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.view().cmp(&other.view())
+    }
+}
+
+impl PartialOrd for TagValue {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl TagValue {

@@ -1,5 +1,6 @@
 //! Identifiers, times and sequence numbers, which must not be confused with one another.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use crate::limits::SUB_ID_CHARS_MAX;
@@ -32,6 +33,13 @@ pub(crate) fn push_hex(out: &mut Vec<u8>, bytes: &[u8]) {
         .expect("the output was sized for twice the input");
 }
 
+/// The order of the bytes. The first eight of a hash nearly always decide, without a call to `memcmp`.
+#[inline]
+pub(crate) fn compare_hashes<const N: usize>(a: &[u8; N], b: &[u8; N]) -> Ordering {
+    let head = |bytes: &[u8; N]| bytes.first_chunk().map_or(0, |head| u64::from_be_bytes(*head));
+    if head(a) == head(b) { a.cmp(b) } else { head(a).cmp(&head(b)) }
+}
+
 pub fn leading_zero_bits(bytes: &[u8]) -> u32 {
     let zero_bytes = bytes.iter().take_while(|byte| **byte == 0).count();
     let rest = bytes.get(zero_bytes).map_or(0, |byte| byte.leading_zeros());
@@ -41,8 +49,22 @@ pub fn leading_zero_bits(bytes: &[u8]) -> u32 {
 macro_rules! hex_newtype {
     ($(#[$doc:meta])* $name:ident, $len:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name(pub [u8; $len]);
+
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                compare_hashes(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            #[inline]
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             pub fn from_hex(text: &str) -> Result<Self, HexError> {
@@ -149,5 +171,27 @@ impl Seq {
 impl fmt::Display for Seq {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{TagStr, TagValue};
+
+    #[test]
+    fn hashes_are_ordered_by_their_bytes_and_before_texts() {
+        let with =
+            |at: usize, byte| std::array::from_fn(|index| if index == at { byte } else { 7 });
+        let hashes: Vec<[u8; 32]> = (0..32).flat_map(|at| [with(at, 0), with(at, 200)]).collect();
+        for a in &hashes {
+            for b in &hashes {
+                assert_eq!(EventId(*a).cmp(&EventId(*b)), a.cmp(b));
+                assert_eq!(TagValue::Hex(*a).cmp(&TagValue::Hex(*b)), a.cmp(b));
+                assert_eq!(TagStr::Text(a).cmp(&TagStr::Text(b)), a.cmp(b));
+                assert_eq!(TagStr::Hex(a).cmp(&TagStr::Text(b)), Ordering::Less);
+                assert_eq!(TagStr::Text(a).cmp(&TagStr::Hex(b)), Ordering::Greater);
+            }
+        }
     }
 }

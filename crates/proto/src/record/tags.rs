@@ -16,13 +16,14 @@
 //! to earlier texts. Each of them follows 32 bytes and is short, so the size of a record still bounds that of its
 //! JSON, as the limits of queues assume.
 
+use std::cmp::Ordering;
 use std::hash::BuildHasher;
 use std::ops::RangeInclusive;
 
 use rustc_hash::FxBuildHasher;
 
 use super::RecordError;
-use crate::ids::{decode_hex, push_hex};
+use crate::ids::{compare_hashes, decode_hex, push_hex};
 
 /// The head of a text of one byte.
 const ONE_BYTE: u8 = 1 << 1;
@@ -135,7 +136,7 @@ pub struct TagStrings<'a> {
 impl<'a> Iterator for TagStrings<'a> {
     type Item = TagStr<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<TagStr<'a>> {
         if let Some(value) = self.value.take() {
             return Some(TagStr::Hex(value));
@@ -161,12 +162,31 @@ fn hint_at(section: &[u8], offset: usize) -> Option<&[u8]> {
 }
 
 /// A string inside a tag. Two strings are equal exactly when these are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TagStr<'a> {
     /// 64 lower-case hex digits, decoded.
     Hex(&'a [u8; 32]),
     /// Any other string, unescaped UTF-8.
     Text(&'a [u8]),
+}
+
+impl Ord for TagStr<'_> {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Hex(a), Self::Hex(b)) => compare_hashes(a, b),
+            (Self::Hex(_), Self::Text(_)) => Ordering::Less,
+            (Self::Text(_), Self::Hex(_)) => Ordering::Greater,
+            (Self::Text(a), Self::Text(b)) => a.cmp(b),
+        }
+    }
+}
+
+impl PartialOrd for TagStr<'_> {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl TagStr<'_> {
