@@ -8,7 +8,7 @@
 //! binary form that a store keeps. A filter matches the record, never JSON. [`Verified`] marks
 //! events whose signature was checked.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod canonical;
 mod client_msg;

@@ -105,7 +105,7 @@ impl SubId {
     /// What stands before the event's JSON in an `EVENT` for this subscription; a `]` ends the message.
     /// It is written once for each subscription, and copied from then on.
     pub fn event_head(&self) -> Box<[u8]> {
-        let mut head = Vec::new();
+        let mut head = Vec::with_capacity(128);
         push_head("EVENT", self.as_str(), &mut head);
         head.push(b',');
         head.into_boxed_slice()

@@ -101,6 +101,10 @@ impl<'a> TagRef<'a> {
         self.strings().nth(1)
     }
 
+    pub(crate) fn is_empty(self) -> bool {
+        self.strings.is_empty()
+    }
+
     /// The name if it is one letter, and the value.
     #[inline]
     pub(super) fn letter_and_value(self) -> Option<(u8, TagStr<'a>)> {

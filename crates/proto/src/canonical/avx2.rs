@@ -1,0 +1,62 @@
+//! Writes events with AVX2, where the processor has it.
+//!
+//! JUSTIFICATION for `unsafe` in this module: there is no safe way to call a function that needs a
+//! feature of the processor. All else is safe code, and uses no pointers. A library that chooses its
+//! instructions in each call takes twice as long, since most strings of an event are short.
+
+use std::arch::x86_64::*;
+
+use super::writer::{Chunk, Controls, Writer};
+use crate::record::EventRef;
+
+/// False if the processor cannot do it.
+pub(super) fn try_push_event(event: EventRef<'_>, out: &mut Vec<u8>) -> bool {
+    if !is_x86_feature_detected!("avx2") {
+        return false;
+    }
+    // SAFETY: the processor has AVX2.
+    unsafe { push_event(event, out) };
+    true
+}
+
+#[target_feature(enable = "avx2")]
+fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
+    let hex = |bytes: &Chunk| hex(bytes);
+    let first_special = |bytes: &Chunk| first_special(bytes);
+    Writer::new(out, Controls::Escaped, hex, first_special).event(event);
+}
+
+#[inline]
+#[target_feature(enable = "avx2")]
+fn hex(bytes: &Chunk) -> [Chunk; 2] {
+    let digits = load(b"0123456789abcdef0123456789abcdef");
+    // Unpacking works within each half of a vector, so the two middle quarters change places.
+    let bytes = _mm256_permute4x64_epi64::<0b11_01_10_00>(load(bytes));
+    let digit =
+        |values| _mm256_shuffle_epi8(digits, _mm256_and_si256(values, _mm256_set1_epi8(15)));
+    let high = digit(_mm256_srli_epi16::<4>(bytes));
+    let low = digit(bytes);
+    [store(_mm256_unpacklo_epi8(high, low)), store(_mm256_unpackhi_epi8(high, low))]
+}
+
+#[inline]
+#[target_feature(enable = "avx2")]
+fn first_special(bytes: &Chunk) -> usize {
+    let bytes = load(bytes);
+    let equal = |byte: u8| _mm256_cmpeq_epi8(bytes, _mm256_set1_epi8(byte as i8));
+    let controls = _mm256_cmpeq_epi8(bytes, _mm256_min_epu8(bytes, _mm256_set1_epi8(0x1f)));
+    let special = _mm256_or_si256(controls, _mm256_or_si256(equal(b'"'), equal(b'\\')));
+    _mm256_movemask_epi8(special).trailing_zeros() as usize
+}
+
+#[inline(always)]
+fn load(bytes: &Chunk) -> __m256i {
+    // SAFETY: both types have 32 bytes, and any bits are valid.
+    unsafe { std::mem::transmute(*bytes) }
+}
+
+#[inline(always)]
+fn store(vector: __m256i) -> Chunk {
+    // SAFETY: both types have 32 bytes, and any bits are valid.
+    unsafe { std::mem::transmute(vector) }
+}

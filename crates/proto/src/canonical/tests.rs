@@ -1,0 +1,57 @@
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_testkit::{Factory, run_seeds};
+
+use super::*;
+use crate::parse::EventParser;
+
+/// Plain runs of any length around the size of a chunk, between bytes that need care.
+fn random_text(rng: &mut impl RngExt) -> String {
+    let others =
+        ["\"", "\\", "\n", "\r", "\t", "\u{8}", "\u{c}", "\0", "\u{1f}", "\u{7f}", "é", ","];
+    let mut text = String::new();
+    for _ in 0..rng.random_range(0..5) {
+        let run_max = *[1, 3, 70].choose(rng).unwrap();
+        text.push_str(&"!x# ".repeat(20)[..rng.random_range(0..run_max)]);
+        if rng.random_ratio(3, 4) {
+            text.push_str(others.choose(rng).unwrap());
+        }
+    }
+    text
+}
+
+fn random_string(rng: &mut impl RngExt) -> String {
+    match rng.random_range(0..8) {
+        0 | 1 => faster_hex::hex_string(&rng.random::<[u8; 32]>()),
+        2 | 3 => "p".to_owned(),
+        4 => "QUJD".repeat(rng.random_range(0..40)),
+        _ => random_text(rng),
+    }
+}
+
+#[test]
+fn all_writers_give_the_text_of_serde_json() {
+    run_seeds("all_writers_give_the_text_of_serde_json", 20, |rng| {
+        let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
+        for _ in 0..100 {
+            let tags: Vec<Vec<_>> = (0..rng.random_range(0..5))
+                .map(|_| (0..rng.random_range(0..5)).map(|_| random_string(rng)).collect())
+                .collect();
+            let content = random_string(rng);
+            let draft = factory.draft(0).kind(rng.random_range(0..20)).at(rng.random_range(0..200));
+            let json = draft.tags(serde_json::json!(tags)).content(&content).build();
+            let members = ["id", "pubkey", "created_at", "kind", "tags", "content", "sig"];
+            let members = members.map(|name| format!("\"{name}\":{}", json[name]));
+            let expected = format!("before,{{{}}}", members.join(","));
+            let event = parser.parse(&json.to_string()).unwrap();
+
+            let mut fastest = b"before,".to_vec();
+            push_event(event.view(), &mut fastest);
+            assert_eq!(String::from_utf8(fastest).unwrap(), expected);
+            let mut portable = b"before,".to_vec();
+            portable_writer(&mut portable, Controls::Escaped).event(event.view());
+            assert_eq!(String::from_utf8(portable).unwrap(), expected);
+            assert!(id_matches(event.view(), &mut Vec::new()), "{expected}");
+        }
+    });
+}
