@@ -1,12 +1,15 @@
 //! A DEFLATE encoder (RFC 1951) for JSON with much hex in it.
 //!
 //! zlib searches for a repetition at every byte, and ids, keys and signatures have none. This
-//! encoder searches only where a string or a word begins. On events it is three times as fast, and
+//! encoder searches only where a string or a word begins. On events it is several times as fast, and
 //! its output is a little larger: see `docs/benchmarks/compression.md`.
 
+mod header;
 mod huffman;
+mod word_starts;
 
 use self::huffman::{BitWriter, Code};
+use self::word_starts::WordStarts;
 
 /// The largest distance of a repetition in DEFLATE.
 pub(crate) const WINDOW_BITS_MAX: u8 = 15;
@@ -23,10 +26,6 @@ const HASH_BITS: u32 = 12;
 const END_OF_BLOCK: usize = 256;
 const LITERAL_SYMBOLS: usize = 286;
 const DISTANCE_SYMBOLS: usize = 30;
-
-/// The order in which a block's header lists the code for code lengths (RFC 1951, 3.2.7).
-const HEADER_ORDER: [usize; 19] =
-    [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
 
 /// A symbol of a Huffman code, and the plain bits that follow it.
 #[derive(Clone, Copy)]
@@ -106,7 +105,7 @@ impl Deflater {
         let Self { window_bytes, text, positions, matches } = self;
         matches.clear();
         let mut covered = message_start;
-        for offset in memchr::memchr2_iter(b'"', b' ', &text[message_start..]) {
+        for offset in WordStarts::new(&text[message_start..]) {
             let at = message_start + offset;
             let Some(next) = text[at..].first_chunk() else { break };
             let hash = (u64::from_le_bytes(*next) << 8).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -149,9 +148,9 @@ fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 /// Writes `text[start..]` as one block with its own Huffman codes, and ends the message.
 fn write_block(text: &[u8], start: usize, matches: &[Match], out: &mut Vec<u8>) {
     let (literals, distances) = build_codes(text, start, matches);
-    // A byte takes 15 bits at most, and the header less than 300 bytes.
+    // A byte takes 14 bits at most, and the header less than 300 bytes.
     let mut bits = BitWriter::new(out, 2 * (text.len() - start) + 320);
-    write_header(literals.lengths(), distances.lengths(), &mut bits);
+    header::write(&literals, &distances, &mut bits);
     let mut at = start;
     for found in matches {
         bits.write_bytes(&literals, &text[at..found.start]);
@@ -181,31 +180,5 @@ fn build_codes(
     }
     text[at..].iter().for_each(|byte| literals[usize::from(*byte)] += 1);
     literals[END_OF_BLOCK] = 1;
-    (Code::new(&literals, 15), Code::new(&distances, 15))
-}
-
-/// Describes both codes by the lengths of their words (RFC 1951, 3.2.7).
-fn write_header(literals: &[u8], distances: &[u8], bits: &mut BitWriter<'_>) {
-    let mut symbols = Vec::with_capacity(LITERAL_SYMBOLS + DISTANCE_SYMBOLS);
-    for mut rest in [literals, distances] {
-        while let Some(&length) = rest.first() {
-            let (symbol, taken) = match rest.iter().take(138).take_while(|l| **l == 0).count() {
-                0..3 => (Symbol::new(length.into(), 0, 0), 1),
-                zeros @ 3..11 => (Symbol::new(17, zeros - 3, 3), zeros),
-                zeros => (Symbol::new(18, zeros - 11, 7), zeros),
-            };
-            symbols.push(symbol);
-            rest = &rest[taken..];
-        }
-    }
-    let mut counts = [0; HEADER_ORDER.len()];
-    symbols.iter().for_each(|symbol| counts[usize::from(symbol.index)] += 1);
-    let code = Code::new(&counts, 7);
-    // Not the final block; dynamic codes.
-    bits.write(0b100, 3);
-    bits.write(literals.len() as u64 - 257, 5);
-    bits.write(distances.len() as u64 - 1, 5);
-    bits.write(HEADER_ORDER.len() as u64 - 4, 4);
-    HEADER_ORDER.iter().for_each(|index| bits.write(code.word(*index).1.into(), 3));
-    symbols.iter().for_each(|symbol| symbol.write(&code, bits));
+    (Code::new(literals), Code::new(distances))
 }

@@ -1,60 +1,81 @@
 //! Canonical Huffman codes, and the bit stream that they are written to (RFC 1951, 3.1.1 and 3.2.2).
 
+/// The longest word. DEFLATE allows 15 bits, but four words of 14 fit into one write.
+pub(super) const WORD_BITS_MAX: u8 = 14;
+
+/// Symbols are sorted by counting up to this frequency. A message has few that are more frequent.
+const COUNTED_MAX: usize = 63;
+
 /// A complete prefix code for some of `N` symbols.
 pub(super) struct Code<const N: usize> {
     /// In bits; 0 for a symbol that does not occur.
     lengths: [u8; N],
     /// The first bit of each word is its lowest.
     words: [u16; N],
+    /// The first `used` are the symbols that have a word, in order. A message uses a fifth of all, so
+    /// no later step looks at the others.
+    symbols: [u16; N],
+    used: usize,
 }
 
 impl<const N: usize> Code<N> {
-    /// Builds a code for symbols that occur `counts` times. `bits_max` is at most 15.
-    pub(super) fn new(counts: &[u32; N], bits_max: u8) -> Self {
-        // The count above the symbol, so that sorting compares one number.
-        let mut leaves = [0; N];
-        let mut used = 0;
-        for (symbol, count) in counts.iter().enumerate() {
-            leaves[used] = u64::from(*count) << 16 | symbol as u64;
-            used += usize::from(*count > 0);
-        }
+    /// Builds a code for symbols that occur `counts` times.
+    pub(super) fn new(mut counts: [u32; N]) -> Self {
+        let mut code = Self { lengths: [0; N], words: [0; N], symbols: [0; N], used: 0 };
+        code.list_symbols(&counts);
         // A complete code has at least two words, and some decoders accept no other.
-        for unused in (0..N).filter(|symbol| counts[*symbol] == 0).take(2 - used.min(2)) {
-            leaves[used] = unused as u64;
-            used += 1;
+        if code.used < 2 {
+            counts[..2].iter_mut().for_each(|count| *count = (*count).max(1));
+            code.list_symbols(&counts);
         }
-        let leaves = &mut leaves[..used];
-        leaves.sort_unstable();
+        let mut leaves = [0; N];
+        let leaves = &mut leaves[..code.used];
+        sort_by_count(code.symbols(), &counts, leaves);
         // Raising the smallest counts flattens the tree.
         let mut count_min = 1;
-        loop {
-            let lengths = leaf_depths(leaves, count_min);
-            if lengths.iter().copied().max() <= Some(bits_max) {
-                return Self::from_lengths(lengths);
-            }
+        while set_depths(leaves, &counts, count_min, &mut code.lengths) > WORD_BITS_MAX {
             count_min *= 2;
         }
+        code.assign_words();
+        code
     }
 
-    fn from_lengths(lengths: [u8; N]) -> Self {
-        let used = || lengths.iter().map(|l| usize::from(*l)).enumerate().filter(|(_, l)| *l > 0);
+    /// The code whose words have these lengths, which must make it complete.
+    pub(super) fn from_lengths(lengths: [u8; N]) -> Self {
+        let mut code = Self { lengths, words: [0; N], symbols: [0; N], used: 0 };
+        code.list_symbols(&lengths.map(u32::from));
+        code.assign_words();
+        code
+    }
+
+    fn list_symbols(&mut self, counts: &[u32; N]) {
+        let mut used = 0;
+        for (symbol, count) in counts.iter().enumerate() {
+            self.symbols[used] = symbol as u16;
+            used += usize::from(*count > 0);
+        }
+        self.used = used;
+    }
+
+    fn assign_words(&mut self) {
+        let symbols = self.symbols[..self.used].iter().map(|symbol| usize::from(*symbol));
         let (mut counts, mut next) = ([0_u16; 16], [0_u16; 16]);
-        used().for_each(|(_, length)| counts[length] += 1);
-        for length in 1..16 {
-            next[length] = (next[length - 1] + counts[length - 1]) << 1;
+        symbols.clone().for_each(|symbol| counts[usize::from(self.lengths[symbol])] += 1);
+        // Words are counted in the highest bits, so that reversing them needs no shift.
+        let step = |length: usize| (0x1_0000_u32 >> length) as u16;
+        for length in 1..15 {
+            next[length + 1] = next[length].wrapping_add(counts[length].wrapping_mul(step(length)));
         }
-        let mut words = [0; N];
-        for (symbol, length) in used() {
-            words[symbol] = next[length].reverse_bits() >> (16 - length);
-            next[length] += 1;
+        for symbol in symbols {
+            let length = usize::from(self.lengths[symbol]);
+            self.words[symbol] = next[length].reverse_bits();
+            next[length] = next[length].wrapping_add(step(length));
         }
-        Self { lengths, words }
     }
 
-    /// The lengths of the words, up to the last symbol that has one.
-    pub(super) fn lengths(&self) -> &[u8] {
-        let unused = self.lengths.iter().rev().take_while(|length| **length == 0).count();
-        &self.lengths[..N - unused]
+    /// The symbols that have a word, in order.
+    pub(super) fn symbols(&self) -> &[u16] {
+        &self.symbols[..self.used]
     }
 
     /// The bits of a symbol, and their number.
@@ -63,35 +84,65 @@ impl<const N: usize> Code<N> {
     }
 }
 
+/// Fills `sorted` with the symbols, the rarest first.
+fn sort_by_count<const N: usize>(symbols: &[u16], counts: &[u32; N], sorted: &mut [u16]) {
+    let count_of = |symbol: &u16| counts[usize::from(*symbol)];
+    let bucket_of = |symbol: &u16| COUNTED_MAX.min(count_of(symbol) as usize);
+    let mut places = [0_u16; COUNTED_MAX + 1];
+    symbols.iter().for_each(|symbol| places[bucket_of(symbol)] += 1);
+    let mut start = 0;
+    for place in &mut places {
+        start += std::mem::replace(place, start);
+    }
+    let frequent_at = usize::from(places[COUNTED_MAX]);
+    for symbol in symbols {
+        let place = &mut places[bucket_of(symbol)];
+        sorted[usize::from(*place)] = *symbol;
+        *place += 1;
+    }
+    sorted[frequent_at..].sort_unstable_by_key(count_of);
+}
+
 /// Huffman's algorithm with two queues: the leaves are sorted, and inner nodes arise in order.
-fn leaf_depths<const N: usize>(leaves: &[u64], count_min: u64) -> [u8; N] {
-    let mut weights = [u64::MAX; N];
+/// Returns the greatest depth.
+fn set_depths<const N: usize>(
+    leaves: &[u16],
+    counts: &[u32; N],
+    count_min: u32,
+    depths: &mut [u8; N],
+) -> u8 {
+    let (mut leaf_weights, mut node_weights) = ([u32::MAX; N], [u32::MAX; N]);
+    for (weight, symbol) in leaf_weights.iter_mut().zip(leaves) {
+        *weight = counts[usize::from(*symbol)].max(count_min);
+    }
     let (mut leaf_parents, mut node_parents) = ([0_u16; N], [0_u16; N]);
     let (mut leaf, mut node) = (0, 0);
     let root = leaves.len() - 2;
     for parent in 0..=root {
         let mut weight = 0;
         for _child in 0..2 {
-            let leaf_weight = leaves.get(leaf).map_or(u64::MAX, |leaf| count_min.max(leaf >> 16));
-            weight += leaf_weight.min(weights[node]);
-            if leaf_weight <= weights[node] {
-                leaf_parents[leaf] = parent as u16;
-                leaf += 1;
-            } else {
-                node_parents[node] = parent as u16;
-                node += 1;
+            // Without a branch, which could not be predicted: both get the parent, and the one that
+            // stays in its queue gets another later.
+            let leaf_weight = leaf_weights.get(leaf).copied().unwrap_or(u32::MAX);
+            let is_leaf = leaf_weight <= node_weights[node];
+            weight += leaf_weight.min(node_weights[node]);
+            if let Some(leaf_parent) = leaf_parents.get_mut(leaf) {
+                *leaf_parent = parent as u16;
             }
+            node_parents[node] = parent as u16;
+            leaf += usize::from(is_leaf);
+            node += usize::from(!is_leaf);
         }
-        weights[parent] = weight;
+        node_weights[parent] = weight;
     }
-    let (mut node_depths, mut depths) = ([0; N], [0; N]);
+    let mut node_depths = [0; N];
     for node in (0..root).rev() {
         node_depths[node] = node_depths[usize::from(node_parents[node])] + 1;
     }
-    for (leaf, parent) in leaves.iter().zip(leaf_parents) {
-        depths[usize::from(*leaf as u16)] = node_depths[usize::from(parent)] + 1;
+    for (symbol, parent) in leaves.iter().zip(leaf_parents) {
+        depths[usize::from(*symbol)] = node_depths[usize::from(parent)] + 1;
     }
-    depths
+    depths[usize::from(leaves[0])]
 }
 
 /// Fills each byte from its lowest bit.
@@ -119,16 +170,16 @@ impl<'a> BitWriter<'a> {
         self.rest = all >> (all_bits - self.rest_bits);
     }
 
-    /// Writes the word of each byte, three at a time.
+    /// Writes the word of each byte, four at a time.
     #[inline(always)]
     pub(super) fn write_bytes<const N: usize>(&mut self, code: &Code<N>, bytes: &[u8]) {
         let join = |(value, bits): (u64, u32), byte: &u8| {
             let (word, length) = code.word(usize::from(*byte));
             (value | word << bits, bits + length)
         };
-        let (triples, rest) = bytes.as_chunks::<3>();
-        for triple in triples {
-            let (value, bits) = triple.iter().fold((0, 0), join);
+        let (fours, rest) = bytes.as_chunks::<4>();
+        for four in fours {
+            let (value, bits) = four.iter().fold((0, 0), join);
             self.write(value, bits);
         }
         let (value, bits) = rest.iter().fold((0, 0), join);
@@ -143,24 +194,52 @@ impl<'a> BitWriter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::cmp::Reverse;
+    use std::collections::BinaryHeap;
+
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
     fn frequent_symbols_get_short_words() {
-        assert_eq!(Code::new(&[1, 0, 9, 1, 3, 0], 15).lengths(), [3, 0, 1, 3, 2]);
+        assert_eq!(Code::new([1, 0, 9, 1, 3, 0]).lengths, [3, 0, 1, 3, 2, 0]);
+    }
+
+    /// The example of RFC 1951, 3.2.2, with the bits in the order of the stream.
+    #[test]
+    fn words_are_canonical() {
+        let code = Code::from_lengths([3, 3, 3, 3, 3, 2, 4, 4]);
+        assert_eq!(code.words, [0b010, 0b110, 0b001, 0b101, 0b011, 0b00, 0b0111, 0b1111]);
     }
 
     #[test]
     fn code_is_complete_and_bounded_for_extreme_counts() {
         let doubling = std::array::from_fn(|symbol| 1 << symbol);
-        let single = std::array::from_fn(|symbol| u32::from(symbol == 1));
-        for counts in [[0; 30], [1; 30], single, doubling] {
-            for bits_max in [7, 15] {
-                let code = Code::new(&counts, bits_max);
-                let used = code.lengths().iter().filter(|length| **length > 0);
-                assert!(used.clone().all(|length| *length <= bits_max), "{counts:?}");
-                assert_eq!(used.map(|length| 1 << (15 - length)).sum::<u32>(), 1 << 15);
+        let single = |only| std::array::from_fn(|symbol| u32::from(symbol == only));
+        for counts in [[0; 30], [1; 30], single(1), single(7), doubling] {
+            let code = Code::new(counts);
+            let used = code.lengths.iter().filter(|length| **length > 0);
+            assert!(used.clone().all(|length| *length <= WORD_BITS_MAX), "{counts:?}");
+            assert_eq!(used.map(|length| 1 << (15 - length)).sum::<u32>(), 1 << 15);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn code_is_as_short_as_that_of_the_plain_algorithm(
+            counts in prop::array::uniform32(prop_oneof![0..4_u32, 0..70_u32, 0..100_u32])
+        ) {
+            let mut heap: BinaryHeap<_> = counts.into_iter().filter(|n| *n > 0).map(Reverse).collect();
+            prop_assume!(heap.len() >= 2 && counts.iter().sum::<u32>() < 1500);
+            let mut shortest = 0;
+            while let (Some(Reverse(a)), Some(Reverse(b))) = (heap.pop(), heap.pop()) {
+                shortest += a + b;
+                heap.push(Reverse(a + b));
             }
+            let code = Code::new(counts);
+            let bits = counts.iter().zip(code.lengths).map(|(n, length)| n * u32::from(length));
+            prop_assert_eq!(bits.sum::<u32>(), shortest);
         }
     }
 }

@@ -1,0 +1,85 @@
+//! The header of a block, which describes its two codes by the lengths of their words (RFC 1951,
+//! 3.2.7).
+//!
+//! The lengths are written in a third code. It is the same for all blocks: one for each block would
+//! save a few bytes, and take as long as the code of the text.
+
+use std::sync::LazyLock;
+
+use super::huffman::{BitWriter, Code};
+use super::{DISTANCE_SYMBOLS, LITERAL_SYMBOLS};
+
+/// The bits for each length, and for the two symbols that stand for several zeros. Hex digits have words
+/// of 4 or 5 bits, base64 of 6, and bytes that occur once of 8 to 10.
+const LENGTH_BITS: [u8; 19] = [3, 7, 6, 5, 4, 3, 3, 4, 4, 3, 4, 5, 6, 6, 7, 0, 0, 4, 4];
+const FEW_ZEROS: usize = 17;
+const MANY_ZEROS: usize = 18;
+
+/// The order in which a header lists [`LENGTH_BITS`].
+const ORDER: [usize; 19] = [16, 17, 18, 0, 8, 7, 9, 6, 10, 5, 11, 4, 12, 3, 13, 2, 14, 1, 15];
+
+/// Some bits, and their number.
+type Bits = (u64, u32);
+
+struct Tables {
+    lengths: Code<19>,
+    /// [`LENGTH_BITS`] in their order, after their number. The last is zero and left out.
+    description: [Bits; 2],
+    /// For each number of symbols without a word.
+    gaps: [Bits; LITERAL_SYMBOLS],
+}
+
+static TABLES: LazyLock<Tables> = LazyLock::new(|| {
+    let lengths = Code::from_lengths(LENGTH_BITS);
+    let listed = &ORDER[..ORDER.len() - 1];
+    let listed_bits =
+        listed.iter().map(|symbol| (LENGTH_BITS[*symbol].into(), 3)).fold((0, 0), join);
+    Tables {
+        description: [(listed.len() as u64 - 4, 4), listed_bits],
+        gaps: std::array::from_fn(|zeros| gap(&lengths, zeros as u64)),
+        lengths,
+    }
+});
+
+fn join((first, first_bits): Bits, (second, second_bits): Bits) -> Bits {
+    (first | second << first_bits, first_bits + second_bits)
+}
+
+fn gap(lengths: &Code<19>, zeros: u64) -> Bits {
+    match zeros {
+        0 => (0, 0),
+        1..3 => join(lengths.word(0), gap(lengths, zeros - 1)),
+        3..11 => join(lengths.word(FEW_ZEROS), (zeros - 3, 3)),
+        11..=138 => join(lengths.word(MANY_ZEROS), (zeros - 11, 7)),
+        _ => join(gap(lengths, 138), gap(lengths, zeros - 138)),
+    }
+}
+
+pub(super) fn write(
+    literals: &Code<LITERAL_SYMBOLS>,
+    distances: &Code<DISTANCE_SYMBOLS>,
+    bits: &mut BitWriter<'_>,
+) {
+    let tables = &*TABLES;
+    let described = |symbols: &[u16]| symbols.last().map_or(0, |last| u64::from(*last) + 1);
+    // Not the final block; dynamic codes.
+    bits.write(0b100, 3);
+    bits.write(described(literals.symbols()) - 257, 5);
+    bits.write(described(distances.symbols()) - 1, 5);
+    for (value, count) in tables.description {
+        bits.write(value, count);
+    }
+    write_lengths(literals, tables, bits);
+    write_lengths(distances, tables, bits);
+}
+
+#[inline(always)]
+fn write_lengths<const N: usize>(code: &Code<N>, tables: &Tables, bits: &mut BitWriter<'_>) {
+    let mut next = 0;
+    for symbol in code.symbols().iter().map(|symbol| usize::from(*symbol)) {
+        let (_, length) = code.word(symbol);
+        let (value, count) = join(tables.gaps[symbol - next], tables.lengths.word(length as usize));
+        bits.write(value, count);
+        next = symbol + 1;
+    }
+}
