@@ -310,6 +310,34 @@ pub(crate) const SCAN_SLICE_EVENTS_MAX: usize = 512;
 /// Bytes of results added to an outbox at once: one write to the socket.
 pub(crate) const SCAN_SLICE_BYTES: usize = 64 << 10;
 
+/// The same for a client that keeps up. With the usual last event they fill two of the kernel's
+/// packets of 64 KiB. Longer ones gain nothing.
+pub(crate) const LONG_SLICE_BYTES: usize = 124 << 10;
+
+/// The buffer of a query worker: a long slice, and room for the usual last event.
+pub(crate) const FRAMES_BUFFER_BYTES: usize = 128 << 10;
+
+/// Results of this size are written by their job. Shorter ones wait for the connection's writer, so
+/// that the answers to many short queries share a write.
+pub(crate) const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
+
+/// How long the first slice of a query may run on the thread of its socket: about as long as that
+/// thread takes to parse one read of [`READ_TURN_BYTES`].
+pub(crate) const INLINE_SLICE_MAX: Duration = Duration::from_micros(250);
+
+/// The time without such slices, as a multiple of theirs: they take half of a thread at most.
+pub(crate) const INLINE_REST_FACTOR: u32 = 1;
+
+/// How long they may follow each other without that rest.
+pub(crate) const INLINE_BURST: Duration = Duration::from_millis(1);
+
+/// Such a slice that takes this long may have waited for the disk.
+pub(crate) const INLINE_SLOW_SLICE: Duration = Duration::from_millis(1);
+
+/// How long all queries are left to the query workers if it has, as a multiple of its time. With a
+/// store that does not fit into memory, sockets wait for the disk in 0.2 % of the time.
+pub(crate) const INLINE_DISK_PAUSE_FACTOR: u32 = 500;
+
 /// Index walks above which a query is large: of 250 bytes each, they take 256 kB. A connection scans
 /// for one large query at a time.
 pub(crate) const SMALL_QUERY_WALKS_MAX: usize = 1_024;
