@@ -90,7 +90,7 @@ impl Conn {
             + self.outbox.memory_bytes()
     }
 
-    /// Compresses text frames if the client wants that, and adds them as [`Outbox::results`] does.
+    /// Compresses text frames if the client wants that, and gives them to [`Outbox::send_results`].
     pub(crate) fn results(&self, token: &SubscriptionToken, frames: &mut Vec<u8>) -> bool {
         if let Some(mut compression) = self.compression.get().copied() {
             // If a private event shared a window with an attacker's event, the size of the traffic
@@ -98,7 +98,7 @@ impl Conn {
             compression.context_takeover &= self.login.viewer().is_anonymous();
             compression.compress_frames(frames);
         }
-        self.outbox.results(token, frames)
+        self.outbox.send_results(token, frames)
     }
 
     /// `None`: no limit, as for another node of the cluster.

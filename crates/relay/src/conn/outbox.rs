@@ -17,12 +17,13 @@
 //!
 //! Waking an idle writer for a frame costs as much as writing the frame. So the fan-out hands a
 //! live event to the socket itself if nothing waits and the event has few receivers. What the
-//! socket does not take waits for the writer.
+//! socket does not take waits for the writer. Jobs do the same with stored events: see `direct.rs`.
 //!
 //! Frames of a subscription are added under the outbox's lock, and only while its
 //! [`SubscriptionToken`] is active. Ending it takes the same lock, so nothing of a closed or
 //! replaced `REQ` follows its end (NIP-01).
 
+mod direct;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -200,6 +201,10 @@ struct State {
     does_lag_wait: bool,
     ended: Vec<SubKey>,
     socket: Option<Arc<OwnedWriteHalf>>,
+    /// A job has taken `socket`, and writes without the lock.
+    is_socket_lent: bool,
+    /// The bytes of such writes that the metrics do not have yet.
+    direct_bytes: u32,
     send_limit: Option<Arc<SendLimit>>,
 }
 

@@ -67,7 +67,7 @@ impl Outbox {
 impl Outbox {
     /// Sets what the writer writes to; `None` once it has ended.
     pub(crate) fn set_socket(&self, socket: Option<Arc<OwnedWriteHalf>>) {
-        self.state.lock().socket = socket;
+        self.lock_with_socket().socket = socket;
     }
 
     /// Waits until there may be something to take.
@@ -79,6 +79,10 @@ impl Outbox {
     pub(crate) fn take(&self, frames: &mut Vec<u8>) -> Taken {
         debug_assert!(frames.is_empty(), "what was taken before must have been written");
         let mut state = self.state.lock();
+        if state.is_socket_lent {
+            state.is_writer_idle = true;
+            return Taken::Nothing;
+        }
         if state.closing == Closing::FrameTaken {
             return Taken::Closed;
         }
