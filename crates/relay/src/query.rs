@@ -1,8 +1,9 @@
 //! Reading the store for clients: stored events, counts, replays and reconciliations.
 //!
 //! Each [`Job`] runs in slices, and holds no read transaction in between. Connections with jobs take turns,
-//! one slice each.
+//! one slice each. The first slice of a small query needs no worker: see `inline.rs`.
 
+mod inline;
 mod job;
 pub(crate) mod reconcile;
 mod scheduler;
@@ -15,15 +16,18 @@ use std::time::Instant;
 use zeolite_proto::{Filter, SubId, Viewer};
 use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
 
+pub(crate) use self::inline::{Inline, InlineQueries};
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
 pub(crate) use self::scheduler::QueryScheduler;
 pub(crate) use self::with_kept::KeptSource;
 use crate::config::QueryConfig;
-use crate::limits::{SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX};
-use crate::live::fanout::FanoutSender;
+use crate::conn::Conn;
+use crate::limits::{FRAMES_BUFFER_BYTES, SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX};
+use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::metrics::Metrics;
 use crate::system::clock;
 
+#[derive(Clone)]
 pub(crate) struct QueryContext {
     pub(crate) store: Store,
     #[cfg(feature = "search")]
@@ -69,20 +73,38 @@ pub(crate) fn work(
     metrics: &Metrics,
 ) {
     while let Some((conn, mut job)) = scheduler.next() {
-        let start = Instant::now();
-        let mut status = job.run(&mut context, clock::now());
-        metrics.query_slice_seconds.record(start.elapsed().as_secs_f64());
-        if let JobStatus::Done(message) = &mut status
-            && let Some(message) = message.take()
-        {
-            if let Job::Query(query) = &job {
-                metrics.query_seconds.record(query.received.elapsed());
-            }
+        let (status, message) = run_slice(&mut job, &conn, &mut context, metrics);
+        if let Some(message) = message {
             // Without a fan-out thread the relay is stopping.
             let _stopping = fanout.blocking_send(message);
         }
+        // This worker takes the next turn itself.
         scheduler.finish(&conn, job, &status);
     }
+}
+
+/// Runs one slice of a job and counts it. Also returns the message for the fan-out.
+fn run_slice(
+    job: &mut Job,
+    conn: &Conn,
+    context: &mut QueryContext,
+    metrics: &Metrics,
+) -> (JobStatus, Option<FanoutIn>) {
+    let start = Instant::now();
+    // An outbox may have taken the buffer, or a long message has made it grow.
+    context.frames.reserve_exact(FRAMES_BUFFER_BYTES);
+    let mut status = job.run(context, clock::now());
+    context.frames.shrink_to(4 * FRAMES_BUFFER_BYTES);
+    metrics.query_slice_seconds.record(start.elapsed().as_secs_f64());
+    metrics.sent_bytes.increment(conn.outbox.take_direct_bytes());
+    let message = match &mut status {
+        JobStatus::Done(message) => message.take(),
+        JobStatus::More | JobStatus::Parked => None,
+    };
+    if let (Job::Query(query), Some(_)) = (&*job, &message) {
+        metrics.query_seconds.record(query.received.elapsed());
+    }
+    (status, message)
 }
 
 /// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the

@@ -38,8 +38,8 @@ use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
-use crate::query::QueryScheduler;
 use crate::query::reconcile::Reconciliations;
+use crate::query::{InlineQueries, QueryScheduler};
 use crate::system::crash;
 use crate::{conn, data_dir};
 
@@ -248,6 +248,7 @@ pub struct AppState {
     pub(crate) store: Store,
     pub(crate) ingest: Ingest,
     pub(crate) scheduler: Arc<QueryScheduler>,
+    pub(crate) inline_queries: InlineQueries,
     pub(crate) reconciliations: Arc<Reconciliations>,
     pub(crate) search_kinds: Arc<SearchKinds>,
     /// `None` if search is off.

@@ -23,6 +23,14 @@ pub fn lower_thread_priority() {
     let _keeps_its_priority = rustix::process::nice(10);
 }
 
+/// How often this process has waited for a page from the disk; `None` on systems without `/proc`.
+pub(crate) fn major_faults() -> Option<u64> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // It is field 12. Field 2, the program's name, may hold spaces.
+    let (_, from_field_3) = stat.rsplit_once(") ")?;
+    from_field_3.split(' ').nth(12 - 3)?.parse().ok()
+}
+
 /// Raises the soft limit on open files for this many sockets with `files_each`, as far as the hard
 /// limit allows. Returns for how many there is room: a relay with fewer sockets is better than none.
 pub(crate) fn raise_descriptor_limit(sockets: usize, files_each: u64) -> usize {

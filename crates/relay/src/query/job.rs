@@ -114,6 +114,15 @@ impl Job {
         }
     }
 
+    /// Whether the work before its first look at the clock is small.
+    pub(super) fn begins_quickly(&self) -> bool {
+        match self {
+            Self::Query(query) => !query.is_large && query.subscription.search.is_none(),
+            Self::Count(count) => !count.is_large,
+            Self::Replay(_) | Self::Reconcile(_) | Self::Withheld(_) => false,
+        }
+    }
+
     pub(crate) fn owner(&self) -> JobOwner {
         match self {
             Self::Query(query) => JobOwner::Subscription(query.subscription.key),
@@ -153,6 +162,13 @@ impl Query {
     fn slice(&mut self, context: &mut QueryContext, now: Timestamp) -> anyhow::Result<JobStatus> {
         let Self { subscription, viewer, ephemeral_seq, scan, .. } = self;
         let QueryContext { store, options, eose_hint, budget, frames, .. } = context;
+        let conn = &subscription.conn;
+        // The first events leave early, and compression is work that the budget does not count.
+        let slice_bytes = if scan.is_none() || conn.compression.get().is_some() {
+            conn.outbox.slice_bytes()
+        } else {
+            conn.outbox.long_slice_bytes()
+        };
         let scan = scan.get_or_insert_with(|| {
             #[cfg(feature = "search")]
             if let (Some(index), Some(request)) = (&context.search, &subscription.search) {
@@ -168,7 +184,6 @@ impl Query {
             }
             StoredScan::Plain(Scan::new(store, &subscription.filters, *options, viewer))
         });
-        let slice_bytes = subscription.conn.outbox.slice_bytes();
         let sink = &mut |_, event: EventRef<'_>| {
             push_event(frames, subscription, event);
             frames.len() < slice_bytes

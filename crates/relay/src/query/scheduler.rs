@@ -61,7 +61,7 @@ impl QueryScheduler {
     /// Waits before a `COUNT` or a message of a reconciliation if the connection has many of them.
     pub(crate) async fn push_when_room(&self, conn: &Arc<Conn>, job: Job) {
         let jobs_max = match job.owner() {
-            JobOwner::Subscription(_) => usize::MAX,
+            JobOwner::Subscription(_) => return self.push(conn, job),
             JobOwner::Count => COUNTS_WAITING_MAX,
             JobOwner::Reconciliation(_) => NEG_MESSAGES_WAITING_MAX,
         };
@@ -127,8 +127,26 @@ impl QueryScheduler {
         self.state.lock().start_next()
     }
 
-    /// Takes back a job that has run for a slice.
-    pub(crate) fn finish(&self, conn: &Conn, job: Job, status: &JobStatus) {
+    /// Lets the caller run a new job in the place of a worker, unless a job waits or the connection
+    /// has one. [`Self::finish`] must follow.
+    pub(super) fn try_start(&self, conn: &Arc<Conn>, owner: JobOwner) -> bool {
+        let mut state = self.state.lock();
+        if !state.ready.is_empty() || state.queues.contains_key(&conn.id) {
+            return false;
+        }
+        let phase = Phase::Running(owner);
+        let queue = JobQueue { conn: Arc::clone(conn), jobs: VecDeque::new(), phase };
+        state.queues.insert(conn.id, queue);
+        true
+    }
+
+    pub(super) fn wake_worker(&self) {
+        self.filled.notify_one();
+    }
+
+    /// Takes back a job that has run for a slice. True if the connection waits for its next turn:
+    /// the caller must call [`Self::next`] or [`Self::wake_worker`].
+    pub(crate) fn finish(&self, conn: &Conn, job: Job, status: &JobStatus) -> bool {
         let mut state = self.state.lock();
         let State { queues, ready, .. } = &mut *state;
         let queue = queues.get_mut(&conn.id).expect("a queue stays while its job runs");
@@ -150,16 +168,16 @@ impl QueryScheduler {
                 if !conn.outbox.wait_for_low_water() {
                     self.unpark(conn.id);
                 }
-                return;
+                return false;
             }
         }
-        if queue.jobs.is_empty() {
-            queues.remove(&conn.id);
-        } else {
+        let has_jobs = !queue.jobs.is_empty();
+        if has_jobs {
             ready.push_back(conn.id);
-            drop(state);
-            self.filled.notify_one();
+        } else {
+            queues.remove(&conn.id);
         }
+        has_jobs
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -57,7 +57,7 @@ use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
 use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
 use crate::query::reconcile::Reconciliations;
-use crate::query::{self, Job, KeptSource, QueryContext, QueryScheduler};
+use crate::query::{self, InlineQueries, Job, KeptSource, QueryContext, QueryScheduler};
 use crate::system::clock::DeletionClock;
 
 pub(super) struct Threads {
@@ -128,12 +128,14 @@ pub(super) fn start(
         policy: Arc::clone(&policy),
         store: store.clone(),
     });
+    let query_context = QueryContext { kept, ..QueryContext::new(&config.query, &store) };
     let events_max = config.server.ingest_events_max;
     let app = Arc::new(AppState {
         session: Arc::new(config.session_limits()),
         store: store.clone(),
         ingest: Ingest::new(Arc::clone(&queue), events_max, Arc::clone(&metrics)),
         scheduler: Arc::clone(&scheduler),
+        inline_queries: InlineQueries::new(query_context.clone()),
         reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(&metrics)),
         search_kinds: Arc::clone(&search_kinds),
         #[cfg(feature = "search")]
@@ -226,8 +228,7 @@ pub(super) fn start(
     for at in 0..query_workers {
         let (scheduler, fanout) = (Arc::clone(&scheduler), to_fanout.clone());
         let metrics = Arc::clone(&metrics);
-        let context =
-            QueryContext { kept: kept.clone(), ..QueryContext::new(&config.query, &store) };
+        let context = query_context.clone();
         #[cfg(feature = "search")]
         let context = QueryContext { search: app.search.clone(), ..context };
         threads.start(format!("query-{at}"), move || {

@@ -20,6 +20,7 @@ mod hll;
 mod http;
 mod independent_client;
 mod late_logins;
+mod long_answers;
 mod members;
 mod oracle;
 mod page;

@@ -138,6 +138,8 @@ struct ConnReader<'a> {
     message_time: Duration,
     state: LimiterState,
     subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
+    /// A subscription that has ended in this read, and that the fan-out still has.
+    closed: Option<SubKey>,
     /// A few at most.
     reconciliations: Vec<Arc<Reconciliation>>,
     /// `None` unless a request waits for a login.
@@ -156,6 +158,7 @@ impl<'a> ConnReader<'a> {
             message_time: Duration::ZERO,
             state: LimiterState::default(),
             subscriptions: HashMap::default(),
+            closed: None,
             reconciliations: Vec::new(),
             held: None,
             applied_logins: 0,
@@ -231,6 +234,7 @@ impl<'a> ConnReader<'a> {
         let read = bytes.len();
         self.handle(&mut bytes).await?;
         self.apply_logins().await?;
+        self.detach_closed().await;
         if read >= self.read_bytes {
             self.read_bytes = READ_TURN_BYTES;
         } else if read < READ_BYTES {

@@ -15,7 +15,7 @@ use super::{ConnReader, End};
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
-use crate::query::{Job, JobOwner, has_match};
+use crate::query::{Inline, Job, JobOwner, has_match};
 use crate::system::clock;
 
 impl ConnReader<'_> {
@@ -134,7 +134,7 @@ impl ConnReader<'_> {
                     self.app.ingest.submit(self.batch);
                 }
             }
-            Effect::Query { key, sub, filters } => self.query(key, sub, filters),
+            Effect::Query { key, sub, filters } => self.query(key, sub, filters).await,
             Effect::Count { sub, filters } => self.count(sub, filters).await,
             Effect::Unsubscribe(key) => self.unsubscribe(key).await,
             Effect::Reconcile { key, sub, filter, message } => {
@@ -180,7 +180,7 @@ impl ConnReader<'_> {
         subscription
     }
 
-    fn query(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) {
+    async fn query(&mut self, key: SubKey, sub: SubId, filters: Arc<[Filter]>) {
         let is_paid = self.limiter().pay_query(query_cost(&filters));
         let subscription = self.subscribe(key, sub, filters);
         if !is_paid {
@@ -189,7 +189,7 @@ impl ConnReader<'_> {
         self.conn.offer_login(&subscription.filters);
         self.app.metrics.jobs.query.increment(1);
         let ephemeral_seq = self.app.ephemerals.get();
-        self.app.scheduler.push(self.conn, Job::query(subscription, ephemeral_seq));
+        self.start(Job::query(subscription, ephemeral_seq)).await;
     }
 
     async fn count(&mut self, sub: SubId, filters: Arc<[Filter]>) {
@@ -197,15 +197,32 @@ impl ConnReader<'_> {
             return self.conn.outbox.reply(&RelayMsg::Closed(sub.as_str(), too_fast()));
         }
         self.app.metrics.jobs.count.increment(1);
-        let job = Job::count(self.conn, sub, filters);
-        self.app.scheduler.push_when_room(self.conn, job).await;
+        self.start(Job::count(self.conn, sub, filters)).await;
+    }
+
+    async fn start(&self, job: Job) {
+        let Self { app, conn, .. } = self;
+        match app.inline_queries.run(&app.scheduler, conn, job, &app.metrics) {
+            Inline::Ran(Some(message)) => app.tell_fanout(message).await,
+            Inline::Ran(None) => {}
+            Inline::Declined(job) => app.scheduler.push_when_room(conn, *job).await,
+        }
     }
 
     async fn unsubscribe(&mut self, key: SubKey) {
         let Some(subscription) = self.forget(key) else { return };
         subscription.end();
         self.app.scheduler.cancel(self.conn.id, JobOwner::Subscription(key));
-        self.app.tell_fanout(FanoutIn::Detach(self.conn.id, key)).await;
+        self.detach_closed().await;
+        self.closed = Some(key);
+    }
+
+    /// A client that closes or replaces a subscription often opens the next one with it. So the
+    /// detach waits for the end of the read, and the fan-out is woken once for both.
+    pub(super) async fn detach_closed(&mut self) {
+        if let Some(key) = self.closed.take() {
+            self.app.tell_fanout(FanoutIn::Detach(self.conn.id, key)).await;
+        }
     }
 
     /// Charges `cost` and the work that the message asks for.

@@ -1,0 +1,135 @@
+use serde_json::json;
+use tempfile::TempDir;
+use zeolite_proto::{EventParser, Filter, SubId, Timestamp, Verified};
+use zeolite_session::SubKey;
+use zeolite_store::Options;
+use zeolite_testkit::Factory;
+
+use super::*;
+use crate::config::QueryConfig;
+use crate::live::subscription::Subscription;
+
+/// A store of three events, and slices of two.
+struct Fixture {
+    inline: InlineQueries,
+    scheduler: QueryScheduler,
+    conn: Arc<Conn>,
+    _dir: TempDir,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut admitter, _committer) =
+            zeolite_store::open(dir.path(), Options::default()).unwrap();
+        let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
+        let notes = (0..3).map(|at| parser.parse(&factory.note(0, at, "").to_string()).unwrap());
+        admitter.admit(notes.map(Verified::trusted).collect(), Timestamp(0)).unwrap();
+        let mut inline = InlineQueries::new(QueryContext::new(&QueryConfig::default(), &store));
+        inline.context.budget.events_max = 2;
+        inline.context.budget.time_max = Duration::MAX;
+        Self { inline, scheduler: QueryScheduler::default(), conn: Conn::for_tests(1), _dir: dir }
+    }
+
+    fn run(&self, filter: Filter) -> Inline {
+        self.inline.run(&self.scheduler, &self.conn, query(&self.conn, filter), &Metrics::default())
+    }
+
+    fn declines(&self, filter: Filter) -> bool {
+        matches!(self.run(filter), Inline::Declined(_))
+    }
+
+    fn verbs(&self) -> Vec<serde_json::Value> {
+        self.conn.read_messages().into_iter().map(|message| message[0].clone()).collect()
+    }
+}
+
+fn query(conn: &Arc<Conn>, filter: Filter) -> Job {
+    let (sub, filters) = (SubId::new("s").unwrap(), [filter].into());
+    Job::query(Subscription::new(Arc::clone(conn), SubKey(1), sub, filters, &Arc::default()), 0)
+}
+
+#[test]
+fn short_answer_needs_no_worker() {
+    let fixture = Fixture::new();
+    let ran = fixture.run(Filter::new().limit(1));
+    assert!(matches!(ran, Inline::Ran(Some(FanoutIn::Attach { .. }))));
+    assert_eq!(fixture.verbs(), [json!("EVENT"), json!("EOSE")]);
+    assert!(fixture.scheduler.is_idle());
+}
+
+#[test]
+fn worker_goes_on_behind_the_first_slice() {
+    let fixture = Fixture::new();
+    assert!(matches!(fixture.run(Filter::new()), Inline::Ran(None)));
+    assert_eq!(fixture.verbs(), [json!("EVENT"), json!("EVENT")]);
+    let (_, mut job) = fixture.scheduler.try_next().unwrap();
+    job.run(&mut fixture.inline.context.clone(), Timestamp(0));
+    assert_eq!(fixture.verbs(), [json!("EVENT"), json!("EOSE")]);
+}
+
+#[test]
+fn query_with_many_walks_is_left_to_the_workers() {
+    assert!(Fixture::new().declines(Filter::new().kinds(0..2_000)));
+}
+
+#[test]
+fn query_overtakes_no_waiting_job() {
+    let (fixture, other) = (Fixture::new(), Conn::for_tests(2));
+    fixture.scheduler.push(&other, query(&other, Filter::new()));
+    assert!(fixture.declines(Filter::new()));
+    let _running = fixture.scheduler.try_next().unwrap();
+    assert!(!fixture.declines(Filter::new()));
+}
+
+#[test]
+fn connection_runs_one_job_at_a_time() {
+    let fixture = Fixture::new();
+    fixture.scheduler.push(&fixture.conn, query(&fixture.conn, Filter::new()));
+    let _running = fixture.scheduler.try_next().unwrap();
+    assert!(fixture.declines(Filter::new()));
+}
+
+#[test]
+fn client_with_a_full_outbox_is_left_to_the_workers() {
+    let fixture = Fixture::new();
+    fixture.conn.outbox.bound_waiting(1);
+    fixture.conn.outbox.ping();
+    assert!(fixture.declines(Filter::new()));
+}
+
+#[test]
+fn flood_gets_its_share_of_the_time_and_no_more() {
+    let fixture = Fixture::new();
+    let (start, step) = (Instant::now(), Duration::from_micros(100));
+    let mut slices = 0_u32;
+    for now in (0..10_000).map(|steps| start + step * steps) {
+        if let Some(mut runner) = fixture.inline.take_runner(now) {
+            runner.share.spend(now, step);
+            fixture.inline.state.lock().idle.push(runner);
+            slices += 1;
+        }
+    }
+    assert!(slices.abs_diff(10_000 / (1 + INLINE_REST_FACTOR)) <= 10, "{slices} slices");
+}
+
+#[test]
+fn slow_slice_pauses_all_unless_no_page_came_from_the_disk() {
+    for (before, after, is_paused) in
+        [(Some(5), Some(5), false), (Some(5), Some(6), true), (None, None, true)]
+    {
+        let (fixture, now) = (Fixture::new(), Instant::now());
+        let mut disk = DiskWatch { major_faults: before, cold_until: now };
+        disk.after_slow_slice(now, INLINE_SLOW_SLICE, after);
+        fixture.inline.state.lock().disk = disk;
+        assert_eq!(fixture.inline.take_runner(now).is_none(), is_paused);
+        let later = now + INLINE_SLOW_SLICE * INLINE_DISK_PAUSE_FACTOR;
+        assert!(fixture.inline.take_runner(later).is_some());
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn linux_tells_the_major_faults() {
+    assert!(major_faults().is_some());
+}
