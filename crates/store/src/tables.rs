@@ -9,6 +9,7 @@ pub(crate) mod id_filter;
 pub(crate) mod keys;
 pub(crate) mod log;
 pub(crate) mod meta;
+pub(crate) mod page;
 pub(crate) mod removed;
 pub(crate) mod rows;
 pub(crate) mod runs;

@@ -2,15 +2,6 @@
 //!
 //! The tree of the log is walked as far as it is sound. For other parts every page of the file is looked at,
 //! as `docs/store-format.md` says. That may bring back events that were removed.
-//!
-//! ```text
-//! page    number 8 | - 2 | flags 2 | end of the offsets 2, lowest node 2 | offset 2 | offset 2 | ..
-//! long    number 8 | - 2 | flags 2 | pages 4                            | value
-//! node    bytes of the value 4 | flags 2 | bytes of the key 2 | key | value, or page of a long one 8
-//!         in a branch: page below 6 in place of the first two
-//! ```
-//!
-//! These numbers are little-endian, as on every machine that this is built for.
 
 use std::borrow::Cow;
 use std::fs;
@@ -24,13 +15,8 @@ use zeolite_proto::EventRef;
 use crate::limits::SALVAGED_BYTES_MAX;
 use crate::tables::env::DATA_FILE;
 use crate::tables::log::Stored;
+use crate::tables::page::{BRANCH, HEADER_BYTES, LEAF, LONG, Node, u16_at, u64_at};
 
-const HEADER_BYTES: usize = 16;
-const BRANCH: u16 = 1;
-const LEAF: u16 = 2;
-const LONG: u16 = 4;
-/// A node's flag: its value is on pages of its own.
-const HAS_LONG_VALUE: u16 = 1;
 /// The root of an empty tree.
 const NO_PAGE: u64 = u64::MAX;
 /// LMDB's own bound.
@@ -161,39 +147,6 @@ fn sound_event(value: &[u8]) -> Option<EventRef<'_>> {
     [read(true), read(false)].into_iter().flatten().find(|event| event.check().is_ok())
 }
 
-struct Node<'p> {
-    /// The bytes before the key.
-    head: &'p [u8; 8],
-    key: &'p [u8],
-    /// Everything behind the key, up to the end of the page.
-    rest: &'p [u8],
-}
-
-impl<'p> Node<'p> {
-    fn at(page: &'p [u8], offset: usize) -> Option<Self> {
-        let (head, rest) = page.get(offset..)?.split_first_chunk()?;
-        let (key, rest) = rest.split_at_checked(u16_at(head, 6)?.into())?;
-        Some(Self { head, key, rest })
-    }
-
-    fn seq(&self) -> Option<u64> {
-        Some(u64::from_be_bytes(self.key.try_into().ok()?))
-    }
-
-    fn page_below(&self) -> u64 {
-        u64::from_le_bytes(*self.head) & 0xffff_ffff_ffff
-    }
-
-    fn value_bytes(&self) -> usize {
-        (u64::from_le_bytes(*self.head) & 0xffff_ffff) as usize
-    }
-
-    fn long_page(&self) -> Option<u64> {
-        let is_long = u16_at(self.head, 4)? & HAS_LONG_VALUE != 0;
-        u64_at(self.rest, 0).filter(|_| is_long)
-    }
-}
-
 /// The offset of a node, as far as a page that may be damaged has any: the list ends where the
 /// first node begins.
 fn offset(page: &[u8], at: usize) -> Option<usize> {
@@ -283,12 +236,4 @@ impl DataFile {
 fn read_at(mut file: &fs::File, bytes: &mut [u8], at: u64) -> io::Result<()> {
     file.seek(SeekFrom::Start(at))?;
     file.read_exact(bytes)
-}
-
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }

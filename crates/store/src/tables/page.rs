@@ -1,0 +1,66 @@
+//! The pages of LMDB's file, byte by byte.
+//!
+//! ```text
+//! page    number 8 | - 2 | flags 2 | end of the offsets 2, lowest node 2 | offset 2 | offset 2 | ..
+//! long    number 8 | - 2 | flags 2 | pages 4                            | value
+//! node    bytes of the value 4 | flags 2 | bytes of the key 2 | key | value, or page of a long one 8
+//!         in a branch: page below 6 in place of the first two
+//! ```
+//!
+//! These numbers are little-endian, as on every machine that this is built for.
+
+pub(crate) const HEADER_BYTES: usize = 16;
+pub(crate) const BRANCH: u16 = 1;
+pub(crate) const LEAF: u16 = 2;
+pub(crate) const LONG: u16 = 4;
+/// A node's flag: its value is on pages of its own.
+const HAS_LONG_VALUE: u16 = 1;
+
+pub(crate) struct Node<'p> {
+    /// The bytes before the key.
+    head: &'p [u8; 8],
+    pub(crate) key: &'p [u8],
+    /// Everything behind the key, up to the end of the page.
+    pub(crate) rest: &'p [u8],
+}
+
+impl<'p> Node<'p> {
+    #[inline]
+    pub(crate) fn at(page: &'p [u8], offset: usize) -> Option<Self> {
+        let (head, rest) = page.get(offset..)?.split_first_chunk()?;
+        let (key, rest) = rest.split_at_checked(u16_at(head, 6)?.into())?;
+        Some(Self { head, key, rest })
+    }
+
+    /// The key, if it is one of the log.
+    #[inline]
+    pub(crate) fn seq(&self) -> Option<u64> {
+        Some(u64::from_be_bytes(self.key.try_into().ok()?))
+    }
+
+    #[inline]
+    pub(crate) fn page_below(&self) -> u64 {
+        u64::from_le_bytes(*self.head) & 0xffff_ffff_ffff
+    }
+
+    #[inline]
+    pub(crate) fn value_bytes(&self) -> usize {
+        (u64::from_le_bytes(*self.head) & 0xffff_ffff) as usize
+    }
+
+    #[inline]
+    pub(crate) fn long_page(&self) -> Option<u64> {
+        let is_long = u16_at(self.head, 4)? & HAS_LONG_VALUE != 0;
+        u64_at(self.rest, 0).filter(|_| is_long)
+    }
+}
+
+#[inline]
+pub(crate) fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
+    Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+#[inline]
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
