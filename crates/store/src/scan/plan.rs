@@ -13,7 +13,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
-use zeolite_proto::{Filter, Kind, PubKey, TagFilter, Timestamp};
+use zeolite_proto::{Filter, Kind, PubKey, TagFilter, TagValue, Timestamp};
 
 use super::merge::{Cursor, Feed, Merge, Window};
 use crate::error::ReadError;
@@ -144,7 +144,7 @@ pub(crate) fn plan(
     if let Some(count) = ids.filter(|count| *count <= PROBED_GROUPS_MAX) {
         return Ok(by_ids(count, Vec::new()));
     }
-    let mut all = candidates(filter, &snapshot.inner.keys, window);
+    let mut all = candidates(filter);
     let (estimates, reach) = if all.len() + usize::from(ids.is_some()) == 1 {
         (vec![None], Timestamp(0))
     } else {
@@ -162,6 +162,7 @@ pub(crate) fn plan(
     let second = second_index(&all, &estimates, best);
     let second = second.map(|at| std::mem::take(&mut all[at].prefixes)).unwrap_or_default();
     let mut candidate = all.swap_remove(best);
+    candidate.make_cursors(&snapshot.inner.keys, window);
     // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
     // would cost a refill of twice the size.
     candidate.expect((wanted * 1.1) as usize + 2);
@@ -174,14 +175,19 @@ pub(crate) fn plan(
 }
 
 /// The least dense index that knows something about an event which the best one does not.
-fn second_index(all: &[Candidate], estimates: &[Option<Estimate>], best: usize) -> Option<usize> {
+fn second_index(
+    all: &[Candidate<'_>],
+    estimates: &[Option<Estimate>],
+    best: usize,
+) -> Option<usize> {
     let is_tag = |at: usize| matches!(all[at].dimension, Dimension::Tag { .. });
     let looks_max = estimates[best]?.looks.saturating_mul(SECOND_INDEX_FACTOR);
     let others = (0..all.len()).filter(|at| *at != best && !all[*at].is_wide());
     let others = others.filter(|at| all[*at].dimension != Dimension::Timeline);
     let others = others.filter(|at| is_tag(*at) || is_tag(best));
     let (looks, at) = others.filter_map(|at| Some((estimates[at]?.looks, at))).min()?;
-    (looks <= looks_max).then_some(at)
+    // The probes of many groups miss the busy ones. A second index that is too dense is given up early.
+    (looks <= looks_max || all[best].is_wide()).then_some(at)
 }
 
 fn cost_by_ids(count: usize) -> u64 {
@@ -196,9 +202,8 @@ fn by_ids(count: usize, mut considered: Vec<Considered>) -> Plan {
     Plan { chosen: Dimension::Ids, considered, feed, second: Vec::new(), looks_before_doubt: None }
 }
 
-fn considered((candidate, estimate): (&Candidate, &Option<Estimate>)) -> Considered {
-    let groups = candidate.cursors.len();
-    Considered { dimension: candidate.dimension, groups, estimate: *estimate }
+fn considered((candidate, estimate): (&Candidate<'_>, &Option<Estimate>)) -> Considered {
+    Considered { dimension: candidate.dimension, groups: candidate.groups, estimate: *estimate }
 }
 
 /// The position of the lowest cost. Without estimates there is only one candidate.
@@ -211,13 +216,14 @@ fn cheapest(estimates: &[Option<Estimate>]) -> usize {
 fn estimates(
     filter: &Filter,
     wanted: f64,
-    all: &mut [Candidate],
+    all: &mut [Candidate<'_>],
     snapshot: &Snapshot<'_>,
     window: Window,
 ) -> Result<(Vec<Option<Estimate>>, Timestamp), ReadError> {
     let has_wide = all.iter().any(Candidate::is_wide);
     let mut best_ns = f64::MAX;
     for candidate in all.iter_mut().filter(|candidate| !candidate.is_wide()) {
+        candidate.make_cursors(&snapshot.inner.keys, window);
         if has_wide {
             candidate.expect(SAMPLED_EVENTS_MAX);
         }
@@ -229,8 +235,9 @@ fn estimates(
     }
     // To open many groups may take longer than the whole answer from another index.
     let mut wide: Vec<_> = all.iter_mut().filter(|candidate| candidate.is_wide()).collect();
-    wide.sort_by_key(|candidate| Reverse(candidate.cursors.len()));
+    wide.sort_by_key(|candidate| Reverse(candidate.groups));
     while let Some(candidate) = wide.pop_if(|candidate| candidate.open_ns() < best_ns) {
+        candidate.make_cursors(&snapshot.inner.keys, window);
         candidate.probe(snapshot, window)?;
         let open_ns = candidate.open_ns();
         // A sample costs less than reading from the next index, which it may rule out.
@@ -272,7 +279,7 @@ fn looks(density: Density, reach_s: f64) -> f64 {
 fn sampled_looks(
     filter: &Filter,
     wanted: f64,
-    candidate: &Candidate,
+    candidate: &Candidate<'_>,
     snapshot: &Snapshot<'_>,
 ) -> Result<Option<f64>, ReadError> {
     let (mut looked, mut matched) = (0, 0);
@@ -288,8 +295,11 @@ fn sampled_looks(
 }
 
 /// Index groups that together hold every match of a filter.
-struct Candidate {
+struct Candidate<'f> {
     dimension: Dimension,
+    groups: usize,
+    /// Until the cursors are made. To hash 2,000 authors takes longer than many answers.
+    values: Option<Values<'f>>,
     /// None for the timeline.
     prefixes: Vec<Prefix>,
     cursors: Vec<Cursor>,
@@ -297,6 +307,16 @@ struct Candidate {
     probed: usize,
     /// See [`sampled_looks`].
     sampled_looks: Option<f64>,
+}
+
+/// What the groups of a candidate stand for.
+#[derive(Clone, Copy)]
+enum Values<'f> {
+    Pairs(&'f [PubKey], &'f [Kind]),
+    Authors(&'f [PubKey]),
+    Tag(u8, &'f [TagValue]),
+    Kinds(&'f [Kind]),
+    Timeline,
 }
 
 /// The measurements of a few reads from a candidate.
@@ -313,40 +333,31 @@ struct Density {
 }
 
 /// Every index that can serve the filter, but for look-ups by id.
-fn candidates(filter: &Filter, keys: &KeyMaker, window: Window) -> Vec<Candidate> {
+fn candidates(filter: &Filter) -> Vec<Candidate<'_>> {
     let mut all = Vec::new();
-    let mut push = |dimension, mut prefixes: Vec<Prefix>| {
-        // Values that share a hash share a group, and it is walked once.
-        prefixes.sort_unstable_by_key(|prefix| prefix.number());
-        prefixes.dedup();
-        let cursors = prefixes.iter().map(|prefix| Cursor::group(*prefix, window)).collect();
-        all.push(Candidate { prefixes, ..Candidate::new(dimension, cursors) });
-    };
     let authors = filter.authors.as_deref();
     let kinds = filter.kinds.as_deref();
     let pairs = authors.zip(kinds).filter(|(a, k)| a.len().saturating_mul(k.len()) <= PAIRS_MAX);
     if let Some((authors, kinds)) = pairs {
-        push(Dimension::AuthorKinds, pair_prefixes(keys, authors, kinds));
+        all.push(Candidate::new(Dimension::AuthorKinds, Values::Pairs(authors, kinds)));
     }
     // Pairs hold fewer entries than their authors or kinds alone, which only help where they save
     // opening many groups.
     let few_pairs = pairs.is_some_and(|(a, k)| a.len() * k.len() <= PROBED_GROUPS_MAX);
     if let Some(authors) = authors.filter(|_| !few_pairs) {
-        let prefixes = authors.iter().map(|author| keys.author(author));
-        push(Dimension::Authors, prefixes.collect());
+        all.push(Candidate::new(Dimension::Authors, Values::Authors(authors)));
     }
     for tag in &filter.tags {
-        push_tag(keys, tag, &mut push);
+        push_tag(tag, &mut all);
     }
     if let Some(kinds) = kinds.filter(|_| !few_pairs) {
-        let prefixes = kinds.iter().map(|kind| keys.kind(*kind));
-        push(Dimension::Kinds, prefixes.collect());
+        all.push(Candidate::new(Dimension::Kinds, Values::Kinds(kinds)));
     }
     // No index holds more entries than the timeline; its advantage is that it is a single walk. Ids
     // are looked up one by one at a known cost.
     let is_spread = all.iter().all(Candidate::is_wide);
     if is_spread && filter.ids.is_none() {
-        all.push(Candidate::new(Dimension::Timeline, vec![Cursor::timeline(window)]));
+        all.push(Candidate::new(Dimension::Timeline, Values::Timeline));
     }
     bound_probes(&mut all);
     all
@@ -354,12 +365,12 @@ fn candidates(filter: &Filter, keys: &KeyMaker, window: Window) -> Vec<Candidate
 
 /// Of very many candidates, keeps those with the fewest groups: looking at all of them would take
 /// longer than a good choice saves.
-fn bound_probes(all: &mut Vec<Candidate>) {
-    let probes = |candidate: &Candidate| candidate.cursors.len().min(PROBED_GROUPS_MAX);
+fn bound_probes(all: &mut Vec<Candidate<'_>>) {
+    let probes = |candidate: &Candidate<'_>| candidate.groups.min(PROBED_GROUPS_MAX);
     if all.iter().map(probes).sum::<usize>() <= PROBES_MAX {
         return;
     }
-    all.sort_by_key(|candidate| candidate.cursors.len());
+    all.sort_by_key(|candidate| candidate.groups);
     let mut total = 0;
     all.retain(|candidate| {
         total += probes(candidate);
@@ -367,34 +378,69 @@ fn bound_probes(all: &mut Vec<Candidate>) {
     });
 }
 
-fn pair_prefixes(keys: &KeyMaker, authors: &[PubKey], kinds: &[Kind]) -> Vec<Prefix> {
-    let pairs = authors.iter().flat_map(|author| kinds.iter().map(move |kind| (author, *kind)));
-    pairs.map(|(author, kind)| keys.author_kind(author, kind)).collect()
-}
-
 /// `#x` is served by all its values together, `&x` by any single one of them.
-fn push_tag(keys: &KeyMaker, tag: &TagFilter, push: &mut impl FnMut(Dimension, Vec<Prefix>)) {
+fn push_tag<'f>(tag: &'f TagFilter, all: &mut Vec<Candidate<'f>>) {
     let dimension = Dimension::Tag { letter: char::from(tag.letter), all: tag.all };
-    let prefixes = tag.values.iter().map(|value| keys.tag(tag.letter, value.view()));
-    match tag.all {
-        true => prefixes.take(PROBED_GROUPS_MAX).for_each(|prefix| push(dimension, vec![prefix])),
-        false => push(dimension, prefixes.collect()),
+    let candidate = |values| Candidate::new(dimension, Values::Tag(tag.letter, values));
+    if tag.all {
+        all.extend(tag.values.chunks(1).take(PROBED_GROUPS_MAX).map(candidate));
+    } else {
+        all.push(candidate(&tag.values));
     }
 }
 
-impl Candidate {
-    fn new(dimension: Dimension, cursors: Vec<Cursor>) -> Self {
-        Self { dimension, prefixes: Vec::new(), cursors, probed: 0, sampled_looks: None }
+impl<'f> Candidate<'f> {
+    fn new(dimension: Dimension, values: Values<'f>) -> Self {
+        let groups = match values {
+            Values::Pairs(authors, kinds) => authors.len() * kinds.len(),
+            Values::Authors(authors) => authors.len(),
+            Values::Tag(_, values) => values.len(),
+            Values::Kinds(kinds) => kinds.len(),
+            Values::Timeline => 1,
+        };
+        Self {
+            dimension,
+            groups,
+            values: Some(values),
+            prefixes: Vec::new(),
+            cursors: Vec::new(),
+            probed: 0,
+            sampled_looks: None,
+        }
+    }
+
+    /// Does nothing the second time.
+    fn make_cursors(&mut self, keys: &KeyMaker, window: Window) {
+        let Some(values) = self.values.take() else { return };
+        let prefixes = &mut self.prefixes;
+        match values {
+            Values::Pairs(authors, kinds) => {
+                for kind in kinds {
+                    prefixes.extend(authors.iter().map(|author| keys.author_kind(author, *kind)));
+                }
+            }
+            Values::Authors(authors) => prefixes.extend(authors.iter().map(|it| keys.author(it))),
+            Values::Tag(letter, values) => {
+                prefixes.extend(values.iter().map(|value| keys.tag(letter, value.view())));
+            }
+            Values::Kinds(kinds) => prefixes.extend(kinds.iter().map(|kind| keys.kind(*kind))),
+            Values::Timeline => self.cursors.push(Cursor::timeline(window)),
+        }
+        // Values that share a hash share a group, and it is walked once.
+        prefixes.sort_unstable_by_key(|prefix| prefix.number());
+        prefixes.dedup();
+        self.cursors.extend(prefixes.iter().map(|prefix| Cursor::group(*prefix, window)));
+        self.groups = self.cursors.len();
     }
 
     /// Whether it has more groups than the planner reads from.
     fn is_wide(&self) -> bool {
-        self.cursors.len() > PROBED_GROUPS_MAX
+        self.groups > PROBED_GROUPS_MAX
     }
 
     /// The cost of opening the groups that were not read from.
     fn open_ns(&self) -> f64 {
-        (self.cursors.len() - self.probed) as f64 * OPEN_NS
+        (self.groups - self.probed) as f64 * OPEN_NS
     }
 
     /// Reads the first entries of some of the groups. They stay buffered for the walk.
@@ -432,8 +478,9 @@ impl Candidate {
             }
         }
         let is_whole = self.probed_cursors().all(|cursor| cursor.is_read_out(window));
-        let is_exact = self.cursors.iter().all(|cursor| cursor.is_read_out(window));
-        let scale = self.cursors.len().max(1) as f64 / self.probed.max(1) as f64;
+        let is_exact =
+            self.values.is_none() && self.cursors.iter().all(|cursor| cursor.is_read_out(window));
+        let scale = self.groups.max(1) as f64 / self.probed.max(1) as f64;
         let (entries, per_second) = (entries * scale, per_second * scale);
         Density { entries, per_second, is_whole, is_exact }
     }
