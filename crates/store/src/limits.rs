@@ -159,6 +159,20 @@ pub(crate) const PROBLEMS_MAX: usize = 100;
 /// Entries between two reports of a check's progress: about 20 ms.
 pub(crate) const CHECK_PROGRESS_ENTRIES: u64 = 65_536;
 
+/// Events that are looked up together: about as many as a processor can wait for at once.
+pub(crate) const READ_BATCH_EVENTS: usize = 16;
+
+/// Runs on disk whose blocks are found before any of them is read. A store rarely has more.
+pub(crate) const RUNS_AT_ONCE: usize = 8;
+
+pub(crate) const CACHE_LINE_BYTES: usize = 64;
+
+/// Lines at the beginning of a block that are read at once: they have the prefixes of about 100 groups.
+pub(crate) const TOUCHED_BLOCK_LINES: usize = 8;
+
+/// Leaves of the index that a snapshot remembers: one for each of six runs and five families.
+pub(crate) const REMEMBERED_LEAVES: usize = 32;
+
 /// Entries of a walk's first refill. A twenty-row answer from one group takes two refills.
 pub(crate) const REFILL_KEYS_MIN: usize = 8;
 
@@ -190,6 +204,24 @@ pub(crate) const DOUBT_FACTOR: u64 = 4;
 /// Expired events up to which a count by index entries alone leaves them out by a set: they take
 /// about a millisecond to gather for each slice of 20 ms.
 pub(crate) const COUNT_EXPIRED_MAX: usize = 16_384;
+
+/// Entries of a group that a count takes at once: 40 kB of keys, and about 20 us.
+pub(crate) const COUNT_CHUNK_ENTRIES: usize = if cfg!(test) { 100 } else { 2_048 };
+
+/// Entries of a group from which a count confirms them by a second group. The search for that takes
+/// as long as reading so many events.
+pub(crate) const CONFIRMED_ENTRIES_MIN: usize = 16;
+
+/// The seqs that are confirmed in one walk over the second group differ in so many bits. A bit for
+/// each takes 2 MB, for the time of a slice. Unit tests have small stores.
+pub(crate) const CONFIRMED_SEQ_BITS: u32 = if cfg!(test) { 8 } else { 24 };
+
+/// Reading so many events takes about as long as the search for the next stored kind, and reading one
+/// as long as hashing so many kinds.
+pub(crate) const ENTRIES_PER_STORED_KIND: usize = 8;
+
+/// Groups of authors up to which a count opens them without a look at other indexes: about 0.1 ms.
+pub(crate) const COUNT_GROUPS_UNPLANNED: usize = 64;
 
 /// How many times the expected age of the oldest event in an answer a walk over many groups reaches
 /// back at first. A second attempt costs as much as a walk without this.

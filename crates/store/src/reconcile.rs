@@ -120,7 +120,7 @@ impl SetBuild {
         let is_counted = limit > items_max && is_matched_by_index(filter);
         Self {
             count: is_counted.then(|| Count::new(store, &filters, viewer)),
-            scan: Scan::new(store, &filters, ScanOptions::default(), viewer),
+            scan: Scan::new(store, &filters, ScanOptions::default(), viewer).without_checksums(),
             items: Vec::new(),
             items_max,
             limit,

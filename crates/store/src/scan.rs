@@ -1,9 +1,9 @@
 //! Stored events that filters match: newest first, in slices.
 //!
 //! A [`Scan`] is the union of one stream for each filter. A stream walks the index groups that the
-//! planner chose, and checks every event against the filter. The answer holds what was stored up to
-//! the scan's ceiling and is alive when it is given. At the end follow the successors of versions
-//! that were replaced meanwhile.
+//! planner chose, reads their events in batches, and checks each against the filter. The answer
+//! holds what was stored up to the scan's ceiling and is alive when it is given. At the end follow
+//! the successors of versions that were replaced meanwhile.
 
 pub(crate) mod count;
 mod entry;
@@ -19,7 +19,7 @@ use zeolite_proto::{EventRef, Filter, Kind, KindClass, Seq, Timestamp, Viewer};
 
 use self::plan::Explanation;
 pub use self::stream::ScanState;
-use self::stream::{Limit, Union};
+use self::stream::{Checksums, Limit, Union};
 use crate::Store;
 use crate::error::ReadError;
 use crate::options::{Meter, SliceBudget};
@@ -86,6 +86,11 @@ impl Scan {
     #[must_use]
     pub fn up_to(self, ceiling: Seq) -> Self {
         Self { ceiling: Some(ceiling), wants_versions: false, ..self }
+    }
+
+    /// For a reader of ids and times, from which no event leaves the store.
+    pub(crate) fn without_checksums(self) -> Self {
+        Self { union: self.union.with_checksums(Checksums::Skip), ..self }
     }
 
     /// The newest event that can be part of the answer. Later ones belong to the live feed. The

@@ -5,8 +5,10 @@
 //! head does not know of, so a version that is gone has its successor in the same snapshot. Entries
 //! that are in both are shown once.
 
+mod batches;
 mod buckets;
 mod committed;
+mod groups;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
 
@@ -14,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
-use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
+use zeolite_proto::{EventId, EventRef, Seq};
 
 use crate::Inner;
 use crate::deletion::is_vanished;
@@ -22,19 +24,19 @@ use crate::error::{Damage, OpenError, ReadError};
 use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
-use crate::tables::env::ReadTxn;
 use crate::tables::id_filter::IdFilter;
-use crate::tables::keys::{IndexKey, Prefix, id_head};
+use crate::tables::keys::{IndexKey, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
 use crate::tables::removed::Removed;
-use crate::tables::runs::{DiskRuns, Walk};
+use crate::tables::runs::{DiskRun, DiskRuns, RunKeys, Walk};
+use crate::tables::tree::TreeTxn;
 
 /// A consistent view of the store. Short-lived: LMDB cannot use pages again that it might show.
 pub struct Snapshot<'s> {
     pub(crate) inner: &'s Inner,
     pub(crate) head: Arc<Head>,
-    pub(crate) txn: ReadTxn<'s>,
+    pub(crate) txn: TreeTxn<'s>,
     pub(crate) runs: DiskRuns,
     ceiling: Seq,
 }
@@ -43,7 +45,7 @@ impl<'s> Snapshot<'s> {
     pub(crate) fn take(inner: &'s Inner) -> Result<Self, ReadError> {
         loop {
             let head = inner.head.load();
-            let txn = inner.env.read_txn()?;
+            let txn = TreeTxn::begin(&inner.env, &inner.tables)?;
             // A batch is published before it is committed. Opening a transaction takes about a
             // microsecond, so it is rare that another head was published meanwhile.
             if Arc::ptr_eq(&head, &inner.head.load()) {
@@ -90,8 +92,17 @@ impl<'s> Snapshot<'s> {
         match self.head.find(seq) {
             InHead::Removed => Ok(None),
             InHead::Event(event) => Ok(Some(event.into())),
-            InHead::Unknown => self.inner.tables.event(&self.txn, seq),
+            InHead::Unknown => self.in_log(seq),
         }
+    }
+
+    fn in_log(&self, seq: Seq) -> Result<Option<Stored<'_>>, ReadError> {
+        let tables = &self.inner.tables;
+        let Some([value]) = self.txn.log_values(&[seq], self.head.last_seq) else {
+            return tables.event(&self.txn, seq);
+        };
+        let stored = value.map(|value| tables.read_event(seq, value)).transpose();
+        stored.map_err(|source| ReadError::Damaged { seq, source })
     }
 
     /// Whether the event is still to be removed for a request to vanish.
@@ -106,14 +117,23 @@ impl<'s> Snapshot<'s> {
 
     /// The stored event with this id. Its checksum is not verified.
     pub fn by_id(&self, id: &EventId) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
+        self.find_seq(id, |seq| self.if_it_has_id(seq, id))
+    }
+
+    /// The first result of `read` for the seqs that the index has for this id.
+    fn find_seq<T>(
+        &self,
+        id: &EventId,
+        read: impl Fn(Seq) -> Result<Option<T>, ReadError>,
+    ) -> Result<Option<T>, ReadError> {
         for run in self.head.runs.iter().rev() {
-            if let Some(found) = self.find_id(id, run.keys_of_id(id).iter().copied().map(Ok))? {
+            if let Some(found) = self.find_in_keys(run.keys_of_id(id), &read)? {
                 return Ok(Some(found));
             }
         }
         for run in &self.runs.runs {
             if IdFilter::new(&self.inner.tables, &self.txn, run).may_contain(id_head(id))?
-                && let Some(found) = self.find_id(id, self.keys_of_id(id, run.id)?)?
+                && let Some(found) = self.find_in_keys(&self.keys_of_id(id, run)?, &read)?
             {
                 return Ok(Some(found));
             }
@@ -133,41 +153,53 @@ impl<'s> Snapshot<'s> {
         let mut found = vec![false; events.len()];
         for run in &self.head.runs {
             for (at, (id, _)) in up_to(run.newest()) {
-                found[*at] = found[*at]
-                    || self.find_id(id, run.keys_of_id(id).iter().copied().map(Ok))?.is_some();
+                found[*at] = found[*at] || self.leads_to(run.keys_of_id(id), id)?;
             }
         }
         for run in &self.runs.runs {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
             for (at, (id, _)) in up_to(run.newest) {
                 if !found[*at] && filter.may_contain(id_head(id))? {
-                    found[*at] = self.find_id(id, self.keys_of_id(id, run.id)?)?.is_some();
+                    found[*at] = self.leads_to(&self.keys_of_id(id, run)?, id)?;
                 }
             }
         }
         Ok(found)
     }
 
-    fn keys_of_id(&self, id: &EventId, run: u32) -> Result<Walk<'_, IndexKey>, ReadError> {
-        let ((lowest, highest), runs) = (IndexKey::range_of_id(id), [run].into_iter());
-        Walk::forward(&self.inner.tables, &self.txn, lowest..highest, runs, [].into_iter())
+    fn keys_of_id(&self, id: &EventId, run: &DiskRun) -> Result<Vec<IndexKey>, ReadError> {
+        let (lowest, highest) = IndexKey::range_of_id(id);
+        let mut keys = Vec::new();
+        let run = RunKeys::on_disk(&self.txn, run.id, &highest)?;
+        run.touch();
+        run.push_greatest(&(lowest..highest), usize::MAX, &mut keys)?;
+        Ok(keys)
     }
 
-    /// The event with this id among those that the keys lead to.
-    fn find_id(
+    fn find_in_keys<T>(
         &self,
-        id: &EventId,
-        keys: impl IntoIterator<Item = Result<IndexKey, ReadError>>,
-    ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
-        for key in keys {
-            let seq = key?.seq();
-            if seq <= self.ceiling
-                && let Some(event) = self.get(seq)?.filter(|event| event.id() == *id)
-            {
-                return Ok(Some((seq, event)));
+        keys: &[IndexKey],
+        read: impl Fn(Seq) -> Result<Option<T>, ReadError>,
+    ) -> Result<Option<T>, ReadError> {
+        for key in keys.iter().filter(|key| key.seq() <= self.ceiling) {
+            if let Some(found) = read(key.seq())? {
+                return Ok(Some(found));
             }
         }
         Ok(None)
+    }
+
+    /// Whether one of the keys leads to the event with this id.
+    fn leads_to(&self, keys: &[IndexKey], id: &EventId) -> Result<bool, ReadError> {
+        Ok(self.find_in_keys(keys, |seq| self.if_it_has_id(seq, id))?.is_some())
+    }
+
+    fn if_it_has_id(
+        &self,
+        seq: Seq,
+        id: &EventId,
+    ) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
+        Ok(self.get(seq)?.filter(|event| event.id() == *id).map(|event| (seq, event)))
     }
 
     /// The stored event with this id, if its checksum is right.
@@ -211,41 +243,6 @@ impl<'s> Snapshot<'s> {
         (self.runs.since(oldest), in_head.map(|run| T::in_range(run, range)))
     }
 
-    /// Appends up to `max` index keys that are less than `below` and at least `least`, greatest
-    /// first. True if there may be more.
-    pub(crate) fn index_below(
-        &self,
-        below: &IndexKey,
-        least: &IndexKey,
-        max: usize,
-        out: &mut Vec<IndexKey>,
-    ) -> Result<bool, ReadError> {
-        let mut keys = self.backward(*least..*below)?;
-        let end = out.len() + max;
-        while out.len() < end {
-            let stretch = keys.next_stretch(end - out.len())?;
-            if stretch.is_empty() {
-                return Ok(false);
-            }
-            out.extend(stretch.iter().rev().filter(|key| key.seq() <= self.ceiling));
-        }
-        Ok(true)
-    }
-
-    /// The newest keys of a prefix, up to `max`, that are not newer than `until`. True if there may
-    /// be more.
-    pub(crate) fn newest_keys(
-        &self,
-        prefix: Prefix,
-        until: Timestamp,
-        max: usize,
-    ) -> Result<(Vec<IndexKey>, bool), ReadError> {
-        let mut keys = Vec::new();
-        let (below, least) = (prefix.above(until), prefix.bottom(Timestamp(0)));
-        let has_more = self.index_below(&below, &least, max, &mut keys)?;
-        Ok((keys, has_more))
-    }
-
     /// Which events that entries lead to were removed.
     pub(crate) fn removed(&self) -> RemovedEvents<'_> {
         let uncommitted = self.head.uncommitted.iter().flat_map(|batch| batch.removed.iter());
@@ -267,7 +264,20 @@ impl RemovedEvents<'_> {
         self.others.extend(seqs);
     }
 
+    #[inline]
     pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
         Ok(self.others.contains(&seq) || self.committed.contains(seq)?)
+    }
+
+    /// Takes them out of `seqs`.
+    pub(crate) fn retain_others(&mut self, seqs: &mut Vec<Seq>) -> Result<(), ReadError> {
+        let mut kept = 0;
+        for at in 0..seqs.len() {
+            let is_removed = self.contains(seqs[at])?;
+            seqs[kept] = seqs[at];
+            kept += usize::from(!is_removed);
+        }
+        seqs.truncate(kept);
+        Ok(())
     }
 }

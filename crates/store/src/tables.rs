@@ -14,6 +14,7 @@ pub(crate) mod removed;
 pub(crate) mod rows;
 pub(crate) mod runs;
 pub(crate) mod stored_bytes;
+pub(crate) mod tree;
 mod upgrade;
 
 use std::ops::Deref;
@@ -52,6 +53,8 @@ macro_rules! tables {
             pub(crate) format: u32,
             /// For readers of a format that has no runs.
             pub(crate) rows: Option<RowTables>,
+            /// LMDB's table without a name, which describes the others.
+            catalog: Option<Handle>,
         }
 
         pub(crate) const NAMES: [&str; [$(stringify!($name)),*].len()] = [$(stringify!($name)),*];
@@ -69,6 +72,7 @@ macro_rules! tables {
                     unchecked_through: Seq::ZERO,
                     format: FORMAT_VERSION,
                     rows: None,
+                    catalog: None,
                 }
             }
 

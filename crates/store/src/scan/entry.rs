@@ -81,28 +81,9 @@ impl Entry {
 
 impl Snapshot<'_> {
     /// The event that an entry leads to; `None` if it was removed. Its checksum is not verified. An
-    /// event that cannot be read is left out and counted: it must not spoil every answer that meets
-    /// it.
+    /// event that cannot be read is left out and counted.
     pub(super) fn event(&self, entry: Entry) -> Result<Option<Stored<'_>>, ReadError> {
         self.unless_damaged(self.stored(entry.seq()))
-    }
-
-    pub(super) fn entry_of_id(&self, id: &EventId) -> Result<Option<Entry>, ReadError> {
-        let found = self.unless_damaged(self.by_id(id))?;
-        Ok(found.map(|(seq, event)| Entry::new(event.created_at(), &event.id(), seq)))
-    }
-
-    fn unless_damaged<T>(
-        &self,
-        read: Result<Option<T>, ReadError>,
-    ) -> Result<Option<T>, ReadError> {
-        match read {
-            Err(ReadError::Damaged { seq, source }) => {
-                self.skip_damaged(seq, source);
-                Ok(None)
-            }
-            read => read,
-        }
     }
 }
 

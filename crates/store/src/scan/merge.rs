@@ -78,6 +78,20 @@ impl Cursor {
         Ok(self.buffer.pop_if(|entry| entry.time() >= window.oldest))
     }
 
+    /// Takes the next entries, newest last: up to `count`, and none only at the end.
+    pub(crate) fn next_chunk(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        window: Window,
+        count: usize,
+    ) -> Result<Vec<Entry>, ReadError> {
+        while self.buffer.is_empty() && !self.is_read_out(window) {
+            self.refill_keys = count;
+            self.refill(snapshot, window)?;
+        }
+        Ok(std::mem::take(&mut self.buffer))
+    }
+
     /// Reads the next entries if none are buffered: enough to estimate the density of the group.
     pub(crate) fn probe(
         &mut self,
@@ -106,7 +120,7 @@ impl Cursor {
         self.position = match self.position {
             Position::Group { prefix, below } => {
                 let (below, least) = (below.key(prefix), prefix.bottom(window.oldest));
-                let mut keys = Vec::with_capacity(max);
+                let mut keys = Vec::new();
                 let has_more = snapshot.index_below(&below, &least, max, &mut keys)?;
                 self.buffer.extend(keys.iter().rev().map(Entry::of_key));
                 match (self.buffer.first(), window.oldest.0.checked_sub(1)) {
@@ -253,8 +267,10 @@ impl Merge {
         out: &mut Vec<Entry>,
     ) -> Result<(), ReadError> {
         let (end, share) = (out.len() + count, count / self.cursors.len().max(1));
-        for cursor in &mut self.cursors {
-            cursor.refill_keys = cursor.refill_keys.max(share);
+        if share > REFILL_KEYS_MIN {
+            for cursor in &mut self.cursors {
+                cursor.refill_keys = cursor.refill_keys.max(share);
+            }
         }
         while out.len() < end
             && let Some(entry) = self.next(snapshot, window)?

@@ -33,7 +33,7 @@ pub(super) fn retain_common(
             let (byte, bit) = position(seq);
             seqs[byte] |= bit;
         };
-        if !snapshot.backward(range)?.for_each_seq(&mut keys_left, insert)? {
+        if !snapshot.for_each_seq(range, &mut keys_left, insert)? {
             return Ok(());
         }
     }

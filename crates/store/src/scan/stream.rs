@@ -12,7 +12,7 @@ use super::merge::{Cursor, Feed, Merge, Window};
 use super::plan::{Explanation, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
-use crate::limits::SECOND_INDEX_ENTRIES_MAX;
+use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::Prefix;
@@ -47,6 +47,15 @@ pub enum ScanState {
     },
 }
 
+/// Whether the checksums of matches are verified.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checksums {
+    /// For events that leave the store.
+    Verify,
+    /// For counts and sets of ids, which then read only the beginning of each record.
+    Skip,
+}
+
 enum Found<'s> {
     Event(Entry, EventRef<'s>),
     /// There are no more matches.
@@ -55,16 +64,26 @@ enum Found<'s> {
     Paused,
 }
 
+/// What a stream has read in the snapshot of one slice.
+#[derive(Default)]
+struct Front<'s> {
+    /// Its next match.
+    found: Option<(Entry, EventRef<'s>)>,
+    /// The events of the last of its candidates, in the same order.
+    ahead: Vec<Option<Stored<'s>>>,
+}
+
 /// One filter's walk.
 struct Stream {
     filter: Filter,
     /// Events that it may not read are passed over, and use up no limit.
     viewer: Arc<Viewer>,
+    checksums: Checksums,
     window: Window,
     feed: Feed,
     /// The groups of the plan's second index.
     second: Vec<Prefix>,
-    /// Entries from the feed that the second index did not rule out. The next one is the last.
+    /// Entries from the feed, as far as no second index ruled them out. The next one is the last.
     candidates: Vec<Entry>,
     /// A match that was found in an earlier slice and not taken.
     put_back: Option<Entry>,
@@ -81,9 +100,10 @@ struct Stream {
 
 impl Stream {
     fn new(
-        filter: &Filter,
+        mut filter: Filter,
         limit: Limit,
         viewer: &Arc<Viewer>,
+        checksums: Checksums,
         snapshot: &Snapshot<'_>,
     ) -> Result<Self, ReadError> {
         let newest = filter.until.unwrap_or(Timestamp(CREATED_AT_MAX));
@@ -92,13 +112,13 @@ impl Stream {
         // An id has at most one match, so a limit that lets all of them through is none.
         let ids = filter.ids.as_deref().map_or(u64::MAX, |ids| ids.len() as u64);
         let left = limit.events.filter(|limit| *limit < ids);
-        let mut filter = filter.clone();
         viewer.narrow(&mut filter);
         let plan = plan(&filter, left, snapshot, window)?;
         let (chosen, considered) = (plan.chosen, plan.considered);
         Ok(Self {
             filter,
             viewer: Arc::clone(viewer),
+            checksums,
             window,
             feed: plan.feed,
             second: plan.second,
@@ -131,15 +151,19 @@ impl Stream {
         }
     }
 
-    /// Walks to the next event that matches, is not expired and may be read.
+    /// Walks to the next event that matches, is not expired and may be read. It reads up to `batch`
+    /// events at once.
+    #[inline]
     fn find<'s>(
         &mut self,
+        ahead: &mut Vec<Option<Stored<'s>>>,
+        batch: usize,
         snapshot: &'s Snapshot<'_>,
         now: Timestamp,
         meter: &mut Meter,
     ) -> Result<Found<'s>, ReadError> {
         if let Some(entry) = self.put_back.take()
-            && let Some(event) = self.look(snapshot, entry, now)?
+            && let Some(event) = self.look(snapshot, entry, snapshot.event(entry)?, now)
         {
             return Ok(Found::Event(entry, event));
         }
@@ -147,16 +171,10 @@ impl Stream {
             if self.left == Some(0) {
                 return Ok(Found::Ended);
             }
-            if !self.open(snapshot, meter)? {
+            if self.candidates.is_empty() && !self.find_candidates(snapshot, batch, meter)? {
                 return Ok(Found::Paused);
             }
-            let Feed::Walks(merge) = &mut self.feed else { unreachable!("the feed is open") };
-            let candidate = self.candidates.pop();
-            let next =
-                if candidate.is_some() { candidate } else { merge.next(snapshot, self.window)? };
-            if next.is_none() && merge.extend(self.window) {
-                continue;
-            }
+            let next = self.candidates.last().copied();
             let Some(entry) = next.filter(|entry| entry.time() >= self.window.oldest) else {
                 if self.is_cut {
                     // Older events are not requested.
@@ -164,16 +182,13 @@ impl Stream {
                 }
                 return Ok(Found::Ended);
             };
-            self.explanation.looked += u64::from(candidate.is_none());
-            if let Some(event) = self.look(snapshot, entry, now)? {
-                return Ok(Found::Event(entry, event));
+            if ahead.is_empty() {
+                self.read_ahead(snapshot, batch, ahead)?;
             }
-            if candidate.is_none() {
-                let last = self.find_candidates(snapshot)?;
-                self.doubt(snapshot, last.unwrap_or(entry))?;
-                if last.is_some() && meter.is_late() {
-                    return Ok(Found::Paused);
-                }
+            self.candidates.pop();
+            self.explanation.looked += 1;
+            if let Some(event) = self.look(snapshot, entry, ahead.pop().flatten(), now) {
+                return Ok(Found::Event(entry, event));
             }
             if meter.is_over() {
                 return Ok(Found::Paused);
@@ -181,23 +196,61 @@ impl Stream {
         }
     }
 
-    /// Compares the next entries with the second index, while most entries do not match. Returns the
-    /// last one that it took from the feed.
-    fn find_candidates(&mut self, snapshot: &Snapshot<'_>) -> Result<Option<Entry>, ReadError> {
-        let Explanation { looked, matched, ruled_out, .. } = &mut self.explanation;
-        let Feed::Walks(merge) = &mut self.feed else { return Ok(None) };
-        if self.second.is_empty() || *looked <= 2 * (*matched + 1) {
-            return Ok(None);
+    /// Reads the events of the next `batch` candidates.
+    fn read_ahead<'s>(
+        &self,
+        snapshot: &'s Snapshot<'_>,
+        batch: usize,
+        ahead: &mut Vec<Option<Stored<'s>>>,
+    ) -> Result<(), ReadError> {
+        let entries = &self.candidates[self.candidates.len().saturating_sub(batch)..];
+        let mut seqs = [Seq::ZERO; READ_BATCH_EVENTS];
+        for (seq, entry) in seqs.iter_mut().zip(entries) {
+            *seq = entry.seq();
         }
-        let expected = self.left.unwrap_or(u64::MAX).saturating_mul(*looked / (*matched + 1));
-        let count = expected.min(SECOND_INDEX_ENTRIES_MAX as u64) as usize;
-        merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
-        let (taken, last) = (self.candidates.len(), self.candidates.last().copied());
-        retain_common(&mut self.candidates, &self.second, snapshot)?;
-        self.candidates.reverse();
-        *looked += taken as u64;
-        *ruled_out += (taken - self.candidates.len()) as u64;
-        Ok(last)
+        ahead.extend_from_slice(&snapshot.events(&seqs[..entries.len()])?[..entries.len()]);
+        Ok(())
+    }
+
+    /// Takes entries from the feed until there are candidates, or the feed has ended. While most entries
+    /// do not match, it compares them with the second index. False when the time was over before.
+    fn find_candidates(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        batch: usize,
+        meter: &mut Meter,
+    ) -> Result<bool, ReadError> {
+        while self.candidates.is_empty() {
+            if !self.open(snapshot, meter)? {
+                return Ok(false);
+            }
+            let Feed::Walks(merge) = &mut self.feed else { unreachable!("the feed is open") };
+            let Explanation { looked, matched, ruled_out, .. } = &mut self.explanation;
+            let is_compared = !self.second.is_empty() && *looked > 2 * (*matched + 1);
+            let looks_per_match = (*looked / (*matched + 1)).max(1);
+            let expected = self.left.unwrap_or(u64::MAX).saturating_mul(looks_per_match);
+            let count_max = if is_compared { SECOND_INDEX_ENTRIES_MAX } else { batch };
+            let count = expected.min(count_max as u64) as usize;
+            merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
+            let Some(&last) = self.candidates.last() else {
+                if merge.extend(self.window) {
+                    continue;
+                }
+                break;
+            };
+            if is_compared {
+                let taken = self.candidates.len();
+                retain_common(&mut self.candidates, &self.second, snapshot)?;
+                *looked += (taken - self.candidates.len()) as u64;
+                *ruled_out += (taken - self.candidates.len()) as u64;
+            }
+            self.candidates.reverse();
+            self.doubt(snapshot, last)?;
+            if is_compared && meter.is_late() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Plans again, from `entry` on, if the walk has met far more entries than expected: the index
@@ -224,18 +277,23 @@ impl Stream {
         Ok(())
     }
 
+    /// The event of an entry, if it is to be given.
+    #[inline]
     fn look<'s>(
-        &mut self,
-        snapshot: &'s Snapshot<'_>,
+        &self,
+        snapshot: &Snapshot<'_>,
         entry: Entry,
+        stored: Option<Stored<'s>>,
         now: Timestamp,
-    ) -> Result<Option<EventRef<'s>>, ReadError> {
-        let stored = snapshot.event(entry)?.filter(|stored| self.wants(stored.event, now));
-        let verified = stored.map(Stored::verified).transpose();
-        Ok(verified.unwrap_or_else(|damage| {
-            snapshot.skip_damaged(entry.seq(), damage);
-            None
-        }))
+    ) -> Option<EventRef<'s>> {
+        let stored = stored.filter(|stored| self.wants(stored.event, now))?;
+        let event = stored.event;
+        if self.checksums == Checksums::Skip
+            && entry == Entry::new(event.created_at(), &event.id(), entry.seq())
+        {
+            return Some(event);
+        }
+        stored.verified().map_err(|damage| snapshot.skip_damaged(entry.seq(), damage)).ok()
     }
 
     fn wants(&self, event: EventRef<'_>, now: Timestamp) -> bool {
@@ -246,11 +304,12 @@ impl Stream {
     fn open(&mut self, snapshot: &Snapshot<'_>, meter: &mut Meter) -> Result<bool, ReadError> {
         if let Feed::Ids(next, found) = &mut self.feed {
             let ids: &[EventId] = self.filter.ids.as_deref().unwrap_or_default();
-            while let Some(id) = ids.get(*next) {
-                *next += 1;
-                let entry = snapshot.entry_of_id(id)?;
-                found.extend(entry);
-                if meter.is_over() {
+            for ids in ids[*next..].chunks(READ_BATCH_EVENTS) {
+                *next += ids.len();
+                snapshot.for_each_by_id(ids, |seq, event| {
+                    found.push(Entry::new(event.created_at(), &event.id(), seq));
+                })?;
+                if meter.is_late() {
                     return Ok(false);
                 }
             }
@@ -273,10 +332,9 @@ pub(crate) struct Union {
     /// Filters without a stream yet. Planning one reads from its indexes.
     unplanned: vec::IntoIter<(Filter, Limit)>,
     viewer: Arc<Viewer>,
+    checksums: Checksums,
     streams: Vec<Stream>,
 }
-
-type Heads<'s> = Vec<Option<(Entry, EventRef<'s>)>>;
 
 impl Union {
     /// Nothing is read yet.
@@ -286,7 +344,17 @@ impl Union {
         viewer: &Arc<Viewer>,
     ) -> Self {
         let filters: Vec<_> = filters.iter().map(|one| (one.clone(), limit(one))).collect();
-        Self { unplanned: filters.into_iter(), viewer: Arc::clone(viewer), streams: Vec::new() }
+        Self {
+            unplanned: filters.into_iter(),
+            viewer: Arc::clone(viewer),
+            checksums: Checksums::Verify,
+            streams: Vec::new(),
+        }
+    }
+
+    /// To be called before the first slice.
+    pub(crate) fn with_checksums(self, checksums: Checksums) -> Self {
+        Self { checksums, ..self }
     }
 
     /// The plan for each filter, and its cost so far.
@@ -304,30 +372,34 @@ impl Union {
     ) -> Result<ScanState, ReadError> {
         let mut meter = Meter::start(budget);
         for (filter, limit) in self.unplanned.by_ref() {
-            self.streams.push(Stream::new(&filter, limit, &self.viewer, snapshot)?);
+            self.streams.push(Stream::new(filter, limit, &self.viewer, self.checksums, snapshot)?);
             if meter.is_late() {
                 return Ok(ScanState::More);
             }
         }
-        let mut heads: Heads<'_> = vec![None; self.streams.len()];
+        let mut fronts: Vec<_> = self.streams.iter().map(|_| Front::default()).collect();
+        // What is read ahead is lost at the end of the slice, and each of many streams gives little.
+        let batch = (2 * READ_BATCH_EVENTS / fronts.len().max(1)).clamp(1, READ_BATCH_EVENTS);
         let state = loop {
-            if !self.fill(&mut heads, snapshot, now, &mut meter)? {
+            if !self.fill(&mut fronts, batch, snapshot, now, &mut meter)? {
                 break ScanState::More;
             }
-            let Some(best) = best(&heads) else {
+            let Some(best) = best(&fronts) else {
                 break ScanState::Done {
                     complete: !self.streams.iter().any(|stream| stream.is_cut),
                 };
             };
-            let Some((entry, event)) = heads[best] else { unreachable!("the best is a head") };
-            self.take(&mut heads, entry);
+            let Some((entry, event)) = fronts[best].found else {
+                unreachable!("the best is a front")
+            };
+            self.take(&mut fronts, entry);
             meter.count_event();
             if !sink(entry.seq(), event) || meter.is_over() {
                 break ScanState::More;
             }
         };
-        for (stream, head) in self.streams.iter_mut().zip(heads) {
-            if let Some((entry, _)) = head {
+        for (stream, front) in self.streams.iter_mut().zip(fronts) {
+            if let Some((entry, _)) = front.found {
                 stream.put_back = Some(entry);
             }
         }
@@ -337,17 +409,18 @@ impl Union {
     /// Finds the next match of every stream that has one. False when the time was over before.
     fn fill<'s>(
         &mut self,
-        heads: &mut Heads<'s>,
+        fronts: &mut [Front<'s>],
+        batch: usize,
         snapshot: &'s Snapshot<'_>,
         now: Timestamp,
         meter: &mut Meter,
     ) -> Result<bool, ReadError> {
-        for (stream, head) in self.streams.iter_mut().zip(heads) {
-            if head.is_some() {
+        for (stream, front) in self.streams.iter_mut().zip(fronts) {
+            if front.found.is_some() {
                 continue;
             }
-            match stream.find(snapshot, now, meter)? {
-                Found::Event(entry, event) => *head = Some((entry, event)),
+            match stream.find(&mut front.ahead, batch, snapshot, now, meter)? {
+                Found::Event(entry, event) => front.found = Some((entry, event)),
                 Found::Paused => return Ok(false),
                 Found::Ended => {}
             }
@@ -375,10 +448,10 @@ impl Union {
     }
 
     /// Takes an event off every stream that has found it.
-    fn take(&mut self, heads: &mut Heads<'_>, event: Entry) {
-        for (stream, head) in self.streams.iter_mut().zip(heads) {
-            if head.is_some_and(|(entry, _)| entry.seq() == event.seq()) {
-                *head = None;
+    fn take(&mut self, fronts: &mut [Front<'_>], event: Entry) {
+        for (stream, front) in self.streams.iter_mut().zip(fronts) {
+            if front.found.is_some_and(|(entry, _)| entry.seq() == event.seq()) {
+                front.found = None;
                 stream.take(event);
             }
         }
@@ -386,10 +459,10 @@ impl Union {
 }
 
 /// The event that goes first in the answer.
-fn best(heads: &Heads<'_>) -> Option<usize> {
+fn best(fronts: &[Front<'_>]) -> Option<usize> {
     let mut best: Option<(usize, Entry, EventRef<'_>)> = None;
-    for (index, head) in heads.iter().enumerate() {
-        let Some((entry, event)) = *head else { continue };
+    for (index, front) in fronts.iter().enumerate() {
+        let Some((entry, event)) = front.found else { continue };
         let is_better = best.is_none_or(|(_, best_entry, best_event)| {
             if entry.group() == best_entry.group() {
                 event.id() < best_event.id()

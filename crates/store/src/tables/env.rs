@@ -164,7 +164,11 @@ pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
 fn with_meta(env: Env, mut tables: Tables) -> Result<(Env, Tables), OpenError> {
     let txn = env.read_txn()?;
     tables.unchecked_through = Meta::read_of_any_format(&tables, &txn)?.unchecked_through;
-    drop(txn);
+    let catalog = env.open_databases_and_commit(txn, |opener, txn| {
+        let catalog = opener.open_database::<Bytes, Bytes>(txn, None)?;
+        Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit(catalog))
+    })?;
+    tables.catalog = catalog.unwrap_commit();
     Ok((env, tables))
 }
 

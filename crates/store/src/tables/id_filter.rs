@@ -6,11 +6,12 @@
 
 use std::ops::Bound;
 
-use heed::{RoTxn, RwTxn};
+use heed::RwTxn;
 
 use super::Tables;
 use super::keys::Prefix;
 use super::runs::{BLOCK_BYTES, DiskRun};
+use super::tree::TreeTxn;
 use crate::error::ReadError;
 
 pub(super) const ROW_BYTES: usize = BLOCK_BYTES;
@@ -80,14 +81,14 @@ pub(crate) fn add(
 /// The filter of a run. Sorted ids share the look-ups of its rows.
 pub(crate) struct IdFilter<'t> {
     tables: &'t Tables,
-    txn: &'t RoTxn<'t>,
+    txn: &'t TreeTxn<'t>,
     run: &'t DiskRun,
     /// The row that was read last, with its number.
     row: Option<(u64, &'t [u8])>,
 }
 
 impl<'t> IdFilter<'t> {
-    pub(crate) fn new(tables: &'t Tables, txn: &'t RoTxn<'t>, run: &'t DiskRun) -> Self {
+    pub(crate) fn new(tables: &'t Tables, txn: &'t TreeTxn<'t>, run: &'t DiskRun) -> Self {
         Self { tables, txn, run, row: None }
     }
 
@@ -106,7 +107,10 @@ impl<'t> IdFilter<'t> {
         let (number, at) = (word / ROW_WORDS, (word % ROW_WORDS) as usize);
         let row = match self.row {
             Some((last, row)) if last == number => row,
-            _ => table.get(self.txn, &row_key(self.run.id, number))?.unwrap_or(&[0; ROW_BYTES]),
+            _ => {
+                let [key, next] = [number, number + 1].map(|row| row_key(self.run.id, row));
+                self.txn.filter_row(&key, &next)?.unwrap_or(&[0; ROW_BYTES])
+            }
         };
         self.row = Some((number, row));
         let word = row.as_chunks().0.get(at).ok_or_else(|| table.damaged())?;
@@ -147,6 +151,10 @@ mod tests {
         tables.id_filters.put(&mut txn, &row_key(1, 0), &row).unwrap();
         let new = DiskRun { id: 2, filter_bits: bits(2_000), ..DiskRun::default() };
         add(&tables, &mut txn, &new, ids.iter().copied()).unwrap();
+        let (address, other) = (Prefix(rng.random()), Prefix(rng.random()));
+        add(&tables, &mut txn, &new, [address_hash(address)].into_iter()).unwrap();
+        txn.commit().unwrap();
+        let txn = TreeTxn::begin(&env, &tables).unwrap();
 
         for (run, wrong_max) in [(old, 700), (new, 80)] {
             let mut filter = IdFilter::new(&tables, &txn, &run);
@@ -155,8 +163,6 @@ mod tests {
             assert!(wrong < wrong_max, "{wrong} of 10,000");
         }
 
-        let (address, other) = (Prefix(rng.random()), Prefix(rng.random()));
-        add(&tables, &mut txn, &new, [address_hash(address)].into_iter()).unwrap();
         let of_ids_only = DiskRun { id: 3, filter_bits: 32_001, ..DiskRun::default() };
         for (run, expected) in [(old, [true; 2]), (of_ids_only, [true; 2]), (new, [true, false])] {
             let mut filter = IdFilter::new(&tables, &txn, &run);

@@ -5,6 +5,7 @@
 //! two runs.
 
 mod block;
+mod seek;
 mod walk;
 
 use heed::types::Bytes;
@@ -14,6 +15,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 pub(crate) use self::block::BLOCK_BYTES;
 use self::block::{Block, KeyBlock};
+pub(crate) use self::seek::RunKeys;
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;
 use super::keys::{Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry};

@@ -9,6 +9,7 @@ mod copies;
 #[path = "../support/forge.rs"]
 mod forge;
 mod full;
+mod lookups;
 mod model;
 mod oldest_first;
 mod opening;

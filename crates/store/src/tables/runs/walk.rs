@@ -3,13 +3,11 @@
 use std::ops::Range;
 
 use heed::RoTxn;
-use zeolite_proto::Seq;
 
 use super::block::Block;
 use super::{BlockKey, RunEntry, block};
 use crate::error::ReadError;
 use crate::limits::{WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN};
-use crate::tables::keys::IndexKey;
 use crate::tables::{Table, Tables};
 
 /// A walk over a range of the entries of several runs, in order, each once.
@@ -85,13 +83,13 @@ impl<'t, T: RunEntry> Walk<'t, T> {
         Ok(())
     }
 
-    /// Takes the next entries that lie side by side in one run: up to `max`, and none only at the end.
+    /// Takes the next entries that lie side by side in one run; none only at the end.
     /// Runs mostly hold different times, so these are usually many.
-    fn take_stretch(&mut self, wanted: usize, max: usize) -> Result<Stretch, ReadError> {
+    fn take_stretch(&mut self) -> Result<Stretch, ReadError> {
         let is_backward = self.source.is_backward;
         let is_before = |a: &T, b: &T| if is_backward { b < a } else { a < b };
         loop {
-            self.refill(wanted)?;
+            self.refill(0)?;
             let mut nexts = self.parts.iter().map(|part| part.next(is_backward)).zip(0..);
             let Some((mut first, mut part)) = nexts.next() else { return Ok(Stretch::default()) };
             let mut second = None::<&T>;
@@ -105,24 +103,16 @@ impl<'t, T: RunEntry> Walk<'t, T> {
             let is_next = |entry: &&T| second.is_none_or(|second| is_before(entry, second));
             let count = match is_backward {
                 true if entries.first().filter(is_next).is_some() => entries.len(),
-                true => entries.iter().rev().take(max).take_while(is_next).count(),
+                true => entries.iter().rev().take_while(is_next).count(),
                 false if entries.last().filter(is_next).is_some() => entries.len(),
-                false => entries.iter().take(max).take_while(is_next).count(),
+                false => entries.iter().take_while(is_next).count(),
             };
             // Without any, another run has the same entry.
-            let positions = self.parts[part].take(count.min(max).max(1), is_backward);
+            let positions = self.parts[part].take(count.max(1), is_backward);
             if count > 0 {
                 return Ok(Stretch { part, positions });
             }
         }
-    }
-
-    /// Up to `max` next entries of a walk backward, lowest first; none only at the end.
-    pub(crate) fn next_stretch(&mut self, max: usize) -> Result<&[T], ReadError> {
-        let Stretch { part, positions } = self.take_stretch(max, max)?;
-        let entries = self.parts.get(part).map_or(&[][..], |part| &part.buffer[positions]);
-        entries.first().into_iter().try_for_each(|lowest| self.source.check(lowest))?;
-        Ok(entries)
     }
 
     /// Appends the next `max` entries of a walk forward; fewer only at the end. For many entries this is
@@ -160,26 +150,6 @@ impl<'t, T: RunEntry> Walk<'t, T> {
     }
 }
 
-impl Walk<'_, IndexKey> {
-    /// Passes on the seqs of all keys, in no order, and takes their number from `budget`. False if that
-    /// is used up before the end.
-    pub(crate) fn for_each_seq(
-        mut self,
-        budget: &mut usize,
-        mut visit: impl FnMut(Seq),
-    ) -> Result<bool, ReadError> {
-        for part in &mut self.parts {
-            part.entries().iter().for_each(|key| visit(key.seq()));
-            while self.source.advance(part)? {
-                let Some(rest) = budget.checked_sub(part.left.len()) else { return Ok(false) };
-                *budget = rest;
-                part.block.for_each_seq(std::mem::take(&mut part.left), &mut visit);
-            }
-        }
-        Ok(true)
-    }
-}
-
 impl<'t, T: RunEntry> IntoIterator for Walk<'t, T> {
     type Item = Result<T, ReadError>;
     type IntoIter = Entries<'t, T>;
@@ -194,7 +164,7 @@ impl<T: RunEntry> Iterator for Entries<'_, T> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.stretch.positions.is_empty() {
-            match self.walk.take_stretch(0, usize::MAX) {
+            match self.walk.take_stretch() {
                 Ok(stretch) => self.stretch = stretch,
                 Err(error) => return Some(Err(error)),
             }
@@ -312,14 +282,12 @@ fn split_off(positions: &mut Range<usize>, count: usize, is_backward: bool) -> R
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::options::Options;
     use crate::tables::env::open_writable;
-    use crate::tables::keys::INDEX_KEY_BYTES;
+    use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey};
     use crate::tables::runs::{append, take_through};
 
     fn key(number: u32) -> IndexKey {
@@ -386,18 +354,6 @@ mod tests {
                 assert_eq!(
                     down().unwrap().into_iter().collect::<Result<Vec<_>, _>>().unwrap(),
                     expected
-                );
-                let (mut walk, mut found) = (down().unwrap(), Vec::<IndexKey>::new());
-                while let stretch @ [_, ..] = walk.next_stretch(rng.random_range(1..9)).unwrap() {
-                    found.extend(stretch.iter().rev());
-                }
-                assert_eq!(found, expected);
-                let mut seqs = BTreeSet::new();
-                let visit = |seq| _ = seqs.insert(seq);
-                assert!(down().unwrap().for_each_seq(&mut 10_000, visit).unwrap());
-                assert!(seqs.into_iter().rev().eq(expected.iter().map(IndexKey::seq)));
-                assert!(
-                    expected.len() < 50 || !down().unwrap().for_each_seq(&mut 9, drop).unwrap()
                 );
             }
             txn.commit().unwrap();

@@ -1,0 +1,326 @@
+//! Searches in LMDB's trees without LMDB, for read transactions.
+//!
+//! LMDB finds one key at a time, always from the root, and waits for the memory at each level. Here a
+//! batch of seqs goes down level by level, so that their waits overlap, and sorted keys start from the
+//! leaf of the one before. To compare the two, run
+//! `cargo test --release -p zeolite-store --lib time_against_lmdb -- --ignored --nocapture`.
+//!
+//! A search returns `None` wherever a page is not as expected, and on machines with other pages.
+//! Then the caller asks LMDB.
+
+use std::cell::{Cell, OnceCell};
+use std::hint::{black_box, select_unpredictable};
+use std::marker::PhantomData;
+use std::ops::Deref;
+
+use zeolite_proto::Seq;
+
+use super::env::{Env, ReadTxn};
+use super::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
+use super::{Table, Tables};
+use crate::limits::{PAGE_BYTES, REMEMBERED_LEAVES};
+
+/// LMDB describes a table in so many bytes where words have 64 bits: the depth of its tree is at 6,
+/// and the number of its root at 40.
+const DESCRIPTION_BYTES: usize = 48;
+
+/// A key and its value.
+pub(crate) type Row<'t> = (&'t [u8], &'t [u8]);
+
+/// A read transaction, and the roots of the trees that were searched in it.
+pub(crate) struct TreeTxn<'e> {
+    txn: ReadTxn<'e>,
+    env: &'e Env,
+    pub(super) tables: &'e Tables,
+    log: OnceCell<Option<Root>>,
+    index_runs: OnceCell<Option<Root>>,
+    id_filters: OnceCell<Option<Root>>,
+    /// The leaves of `index_runs` in which searches ended, by run and family; 0 for none.
+    leaves: [Cell<u64>; REMEMBERED_LEAVES],
+}
+
+impl<'e> Deref for TreeTxn<'e> {
+    type Target = ReadTxn<'e>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.txn
+    }
+}
+
+impl<'e> TreeTxn<'e> {
+    pub(crate) fn begin(env: &'e Env, tables: &'e Tables) -> Result<Self, heed::Error> {
+        Ok(Self {
+            txn: env.read_txn()?,
+            env,
+            tables,
+            log: OnceCell::new(),
+            index_runs: OnceCell::new(),
+            id_filters: OnceCell::new(),
+            leaves: [const { Cell::new(0) }; _],
+        })
+    }
+
+    /// The values of the log for up to `N` seqs. `last` is about the highest seq in the log.
+    pub(crate) fn log_values<const N: usize>(
+        &self,
+        seqs: &[Seq],
+        last: Seq,
+    ) -> Option<[Option<&[u8]>; N]> {
+        self.tree(&self.log, &self.tables.log)?.values(seqs, last)
+    }
+
+    /// The last row of `index_runs` whose key is less than `key`.
+    pub(super) fn index_row_below(&self, key: &[u8]) -> Result<Option<Row<'_>>, heed::Error> {
+        let table = &self.tables.index_runs;
+        let (run, family) = (usize::from(key[3]), usize::from(key[4]));
+        let leaf = &self.leaves[(5 * run + family) % REMEMBERED_LEAVES];
+        let tree = self.tree(&self.index_runs, table);
+        match tree.and_then(|tree| tree.row_below(key, leaf)) {
+            Some(row) => Ok(Some(row)),
+            None => table.get_lower_than(&self.txn, key),
+        }
+    }
+
+    /// The value of `id_filters` under `key`. `next` is a greater key, with no other between them.
+    pub(super) fn filter_row(&self, key: &[u8], next: &[u8]) -> Result<Option<&[u8]>, heed::Error> {
+        let table = &self.tables.id_filters;
+        let tree = self.tree(&self.id_filters, table);
+        match tree.and_then(|tree| tree.row_below(next, &Cell::new(0))) {
+            Some((found, value)) => Ok((found == key).then_some(value)),
+            None => table.get(&self.txn, key),
+        }
+    }
+
+    fn tree(&self, root: &OnceCell<Option<Root>>, table: &Table) -> Option<Tree<'_>> {
+        let root = (*root.get_or_init(|| self.find_root(table)))?;
+        Some(Tree { root, txn: PhantomData })
+    }
+
+    #[allow(unsafe_code, reason = "LMDB does not tell where it has mapped the file")]
+    fn find_root(&self, table: &Table) -> Option<Root> {
+        let page_bytes = self.env.unnamed_database_stat().page_size as usize;
+        let description = self.tables.catalog?.get(&self.txn, table.name.as_bytes()).ok()??;
+        if page_bytes != PAGE_BYTES || description.len() != DESCRIPTION_BYTES {
+            return None;
+        }
+        let address = description.as_ptr().expose_provenance();
+        let page_address = address - address % PAGE_BYTES;
+        // SAFETY: the description lies in a page of the map, which begins at a multiple of its size
+        // and does not change while the transaction lives.
+        let header = unsafe { std::ptr::with_exposed_provenance::<[u8; 8]>(page_address).read() };
+        let info = self.env.info();
+        let pages = (info.last_page_number + 1).min(info.map_size / PAGE_BYTES);
+        let number = usize::try_from(u64::from_le_bytes(header)).ok().filter(|it| *it < pages)?;
+        Some(Root {
+            map_address: page_address.checked_sub(number * PAGE_BYTES)?,
+            map_bytes: pages * PAGE_BYTES,
+            number: u64_at(description, 40)?,
+            depth: u16_at(description, 6)?,
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Root {
+    /// The part of LMDB's map that has pages.
+    map_address: usize,
+    map_bytes: usize,
+    number: u64,
+    depth: u16,
+}
+
+/// A table as the transaction `'t` has it.
+#[derive(Clone, Copy)]
+struct Tree<'t> {
+    root: Root,
+    txn: PhantomData<&'t [u8]>,
+}
+
+/// A page of the log's tree, which has the seqs from `first` to before `end`.
+#[derive(Clone, Copy)]
+struct Subtree<'t> {
+    page: Page<'t>,
+    first: u64,
+    end: u64,
+}
+
+impl<'t> Tree<'t> {
+    /// `number` is that of a page which this tree refers to.
+    #[allow(unsafe_code, reason = "LMDB gives out values, but not its pages")]
+    #[inline]
+    fn bytes(self, number: u64, skip: usize, length: usize) -> Option<&'t [u8]> {
+        let start = usize::try_from(number).ok()?.checked_mul(PAGE_BYTES)?.checked_add(skip)?;
+        if start.checked_add(length)? > self.root.map_bytes {
+            return None;
+        }
+        let pointer = std::ptr::with_exposed_provenance(self.root.map_address + start);
+        // SAFETY: the bytes lie in LMDB's map, which lives longer than the transaction, and LMDB
+        // changes no page that the trees of an open read transaction refer to. The numbers of pages
+        // are trusted no further than LMDB trusts them.
+        Some(unsafe { std::slice::from_raw_parts(pointer, length) })
+    }
+
+    /// It reads nothing of the page.
+    #[inline]
+    fn page(self, number: u64) -> Option<Page<'t>> {
+        self.bytes(number, 0, PAGE_BYTES)?.try_into().ok().map(Page)
+    }
+
+    #[inline]
+    fn value(self, node: &Node<'t>) -> Option<&'t [u8]> {
+        match node.long_page() {
+            Some(number) => self.bytes(number, HEADER_BYTES, node.value_bytes()),
+            None => node.rest.get(..node.value_bytes()),
+        }
+    }
+
+    /// The last row whose key is less than `key`. `last_leaf` is where the search before ended.
+    fn row_below(self, key: &[u8], last_leaf: &Cell<u64>) -> Option<Row<'t>> {
+        let mut page = self.page(last_leaf.get())?;
+        if last_leaf.get() == 0 || !page.spans(key)? {
+            let mut number = self.root.number;
+            for _ in 1..self.root.depth {
+                number = self.page(number)?.last_below(BRANCH, key)?.page_below();
+            }
+            page = self.page(number)?;
+            last_leaf.set(number);
+        }
+        // If the first row of the leaf was deleted, the answer may be in the leaf before.
+        let node = page.last_below(LEAF, key).filter(|node| is_less(node.key, key))?;
+        Some((node.key, self.value(&node)?))
+    }
+
+    fn values<const N: usize>(self, seqs: &[Seq], last: Seq) -> Option<[Option<&'t [u8]>; N]> {
+        let root = Subtree { page: self.page(self.root.number)?, first: 0, end: u64::MAX };
+        let mut subtrees = [root; N];
+        let subtrees = subtrees.get_mut(..seqs.len())?;
+        for level in 1..self.root.depth {
+            // The levels above the last branches are small, and stay in the cache.
+            if N > 1 && level + 1 == self.root.depth {
+                touch_likely_nodes(subtrees, BRANCH, seqs, last)?;
+            }
+            let mut child = Subtree { end: 0, ..root };
+            for (subtree, seq) in subtrees.iter_mut().zip(seqs) {
+                if !(child.first..child.end).contains(&seq.0) {
+                    child = self.child(*subtree, *seq, last)?;
+                }
+                *subtree = child;
+            }
+        }
+        if N > 1 {
+            touch_likely_nodes(subtrees, LEAF, seqs, last)?;
+        }
+        let mut values = [None; N];
+        for ((leaf, seq), value) in subtrees.iter().zip(seqs).zip(&mut values) {
+            let node = leaf.page.node(leaf.position(LEAF, *seq, last)?)?;
+            if node.seq()? == seq.0 {
+                *value = Some(self.value(&node)?);
+            }
+        }
+        Some(values)
+    }
+
+    #[inline]
+    fn child(self, branch: Subtree<'t>, seq: Seq, last: Seq) -> Option<Subtree<'t>> {
+        let at = branch.position(BRANCH, seq, last)?;
+        let node = branch.page.node(at)?;
+        // The first node of a branch stands for everything below the second, whatever its key.
+        let first = if at == 0 { branch.first } else { node.seq()? };
+        let is_last = at + 1 == branch.page.nodes(BRANCH)?;
+        let end = if is_last { branch.end } else { branch.page.node(at + 1)?.seq()? };
+        Some(Subtree { page: self.page(node.page_below())?, first, end })
+    }
+}
+
+/// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard to
+/// predict, so the processor waits for all of them at once.
+#[inline]
+fn touch_likely_nodes(subtrees: &[Subtree<'_>], flags: u16, seqs: &[Seq], last: Seq) -> Option<()> {
+    let mut sum = 0;
+    for (subtree, seq) in subtrees.iter().zip(seqs) {
+        let at = subtree.likely_position(subtree.page.nodes(flags)?, *seq, last);
+        sum += subtree.page.node(at)?.key.len();
+    }
+    black_box(sum);
+    Some(())
+}
+
+impl Subtree<'_> {
+    /// Seqs are given one after the other, so the nodes of a page have about equal shares of them.
+    #[inline]
+    fn likely_position(&self, nodes: usize, seq: Seq, last: Seq) -> usize {
+        let seqs = self.end.min(last.0.saturating_add(1)).saturating_sub(self.first).max(1);
+        let position = seq.0.wrapping_sub(self.first).wrapping_mul(nodes as u64) / seqs;
+        position.min(nodes as u64 - 1) as usize
+    }
+
+    /// The position of the last node whose seq is at most `seq`, or else of the first.
+    #[inline]
+    fn position(&self, flags: u16, seq: Seq, last: Seq) -> Option<usize> {
+        let nodes = self.page.nodes(flags)?;
+        let mut at = self.likely_position(nodes, seq, last);
+        while at > 0 {
+            match self.page.node(at)?.seq()? {
+                found if found > seq.0 => at -= 1,
+                found if found == seq.0 => return Some(at),
+                _ => break,
+            }
+        }
+        if at == 0 && flags == LEAF && self.page.node(0)?.seq()? >= seq.0 {
+            return Some(0);
+        }
+        while at + 1 < nodes && self.page.node(at + 1)?.seq()? <= seq.0 {
+            at += 1;
+        }
+        Some(at)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Page<'t>(&'t [u8; PAGE_BYTES]);
+
+impl<'t> Page<'t> {
+    /// The number of nodes, if the page has these flags and is not empty.
+    #[inline]
+    fn nodes(self, flags: u16) -> Option<usize> {
+        let nodes = usize::from(u16_at(self.0, 12)?).checked_sub(HEADER_BYTES)? / 2;
+        (u16_at(self.0, 10)? == flags && nodes > 0).then_some(nodes)
+    }
+
+    #[inline]
+    fn node(self, position: usize) -> Option<Node<'t>> {
+        Node::at(self.0, u16_at(self.0, HEADER_BYTES + 2 * position)?.into())
+    }
+
+    /// Whether this leaf has a key that is less than `key`, and one that is not.
+    #[inline]
+    fn spans(self, key: &[u8]) -> Option<bool> {
+        let last = self.node(self.nodes(LEAF)? - 1)?;
+        Some(is_less(self.node(0)?.key, key) && !is_less(last.key, key))
+    }
+
+    /// The last node whose key is less than `key`, or else the first.
+    #[inline]
+    fn last_below(self, flags: u16, key: &[u8]) -> Option<Node<'t>> {
+        let (mut start, mut length) = (0, self.nodes(flags)?);
+        while length > 1 {
+            let half = length / 2;
+            let is_below = is_less(self.node(start + half)?.key, key);
+            start = select_unpredictable(is_below, start + half, start);
+            length -= half;
+        }
+        self.node(start)
+    }
+}
+
+/// The first eight bytes mostly decide.
+#[inline]
+fn is_less(a: &[u8], b: &[u8]) -> bool {
+    match (a.first_chunk(), b.first_chunk()) {
+        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a) < u64::from_be_bytes(*b),
+        _ => a < b,
+    }
+}
+
+#[cfg(test)]
+mod tests;

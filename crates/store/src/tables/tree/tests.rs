@@ -1,0 +1,127 @@
+use std::time::Instant;
+
+use heed::PutFlags;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+use crate::options::{Durability, Options};
+use crate::tables::env::open_writable;
+use crate::tables::seq_key;
+
+fn open() -> (tempfile::TempDir, Env, Tables) {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { durability: Durability::Fast, ..Options::default() };
+    let (env, tables) = open_writable(dir.path(), &options).unwrap();
+    (dir, env, tables)
+}
+
+/// Short values, and some with pages of their own.
+fn value(rng: &mut ChaCha8Rng) -> Vec<u8> {
+    let length = if rng.random_ratio(1, 8) { 9_000 } else { 2_000 };
+    vec![rng.random(); rng.random_range(0..length)]
+}
+
+fn has_usual_pages(env: &Env) -> bool {
+    env.unnamed_database_stat().page_size as usize == PAGE_BYTES && usize::BITS == 64
+}
+
+/// The log grows to three levels and loses single events and whole ranges. A transaction that was
+/// opened before a change still finds what it had.
+#[test]
+fn values_of_the_log_are_those_that_lmdb_finds() {
+    let (_dir, env, tables) = open();
+    let rng = &mut ChaCha8Rng::seed_from_u64(1);
+    let mut last = 0;
+    for added in [0, 1, 2, 30, 3_000, 500, 0] {
+        let before = TreeTxn::begin(&env, &tables).unwrap();
+        let mut txn = env.write_txn().unwrap();
+        for _ in 0..added {
+            last += if rng.random_ratio(1, 200) { 1_000 } else { 1 };
+            tables.log.put(&mut txn, &seq_key(Seq(last)), &value(rng)).unwrap();
+        }
+        for _ in 0..last / 100 {
+            let first = rng.random_range(0..=last);
+            for seq in first..first + rng.random_range(1..20) {
+                tables.log.delete(&mut txn, &seq_key(Seq(seq))).unwrap();
+            }
+        }
+        txn.commit().unwrap();
+        for txn in [before, TreeTxn::begin(&env, &tables).unwrap()] {
+            let is_searched = has_usual_pages(&env) && !tables.log.is_empty(&txn).unwrap();
+            let mut seqs: Vec<_> = (0..last + 3).map(Seq).collect();
+            seqs.extend((0..1_000).map(|_| Seq(rng.random_range(0..last + 3))));
+            for seqs in seqs.chunks(13) {
+                let hint = Seq([last, 0, u64::MAX][rng.random_range(0..3)]);
+                let values = txn.log_values::<16>(seqs, hint);
+                assert_eq!(values.is_some(), is_searched);
+                for (seq, value) in seqs.iter().zip(values.into_iter().flatten()) {
+                    assert_eq!(value, tables.log.get(&txn, &seq_key(*seq)).unwrap(), "{seq:?}");
+                    assert_eq!(txn.log_values(&[*seq], hint), Some([value]));
+                }
+            }
+        }
+    }
+    assert!(!has_usual_pages(&env) || tables.log.stat(&env.read_txn().unwrap()).unwrap().depth > 2);
+}
+
+#[test]
+fn rows_below_a_key_are_those_that_lmdb_finds() {
+    let (_dir, env, tables) = open();
+    let rng = &mut ChaCha8Rng::seed_from_u64(1);
+    // Neighbours often share their first eight bytes.
+    let key = |number: u64| [(number / 20).to_be_bytes(), number.to_be_bytes(), [0; 8]].concat();
+    for changes in [0, 1, 20, 3_000, 3_000] {
+        let mut txn = env.write_txn().unwrap();
+        for _ in 0..changes {
+            for table in [tables.index_runs, tables.id_filters] {
+                table.put(&mut txn, &key(rng.random_range(0..5_000)), &value(rng)).unwrap();
+                table.delete(&mut txn, &key(rng.random_range(0..5_000))).unwrap();
+            }
+        }
+        txn.commit().unwrap();
+        let txn = TreeTxn::begin(&env, &tables).unwrap();
+        let tree = txn.tree(&txn.index_runs, &tables.index_runs);
+        let (mut found, leaf) = (0, Cell::new(0));
+        for number in (0..5_100).chain((0..1_000).map(|_| rng.random_range(0..5_100))) {
+            let (key, next) = (key(number), key(number + 1));
+            let expected = tables.index_runs.get_lower_than(&txn, &key).unwrap();
+            assert_eq!(txn.index_row_below(&key).unwrap(), expected);
+            let expected = tables.id_filters.get(&txn, &key).unwrap();
+            assert_eq!(txn.filter_row(&key, &next).unwrap(), expected);
+            found += usize::from(tree.and_then(|tree| tree.row_below(&key, &leaf)).is_some());
+        }
+        assert!(changes < 3_000 || !has_usual_pages(&env) || found > 4_000, "{found} without LMDB");
+    }
+}
+
+#[test]
+#[ignore = "a benchmark: it writes 400 MB, and needs --release"]
+#[allow(clippy::print_stdout, reason = "the times are its result")]
+fn time_against_lmdb() {
+    const EVENTS: u64 = 500_000;
+    let (_dir, env, tables) = open();
+    for first in (0..EVENTS).step_by(10_000) {
+        let mut txn = env.write_txn().unwrap();
+        for seq in first..first + 10_000 {
+            let key = seq_key(Seq(seq));
+            tables.log.put_with_flags(&mut txn, PutFlags::APPEND, &key, &[1; 700]).unwrap();
+        }
+        txn.commit().unwrap();
+    }
+    let rng = &mut ChaCha8Rng::seed_from_u64(1);
+    let seqs: Vec<_> = (0..EVENTS).map(|_| Seq(rng.random_range(0..EVENTS))).collect();
+    let txn = TreeTxn::begin(&env, &tables).unwrap();
+    for _ in 0..3 {
+        let start = Instant::now();
+        let values = seqs.iter().map(|seq| tables.log.get(&txn, &seq_key(*seq)).unwrap());
+        let by_lmdb = values.flatten().count();
+        let lmdb_time = start.elapsed();
+        let batches = seqs.chunks(16).map(|seqs| txn.log_values::<16>(seqs, Seq(EVENTS)).unwrap());
+        assert_eq!(batches.flatten().flatten().count(), by_lmdb);
+        println!(
+            "{EVENTS} look-ups: LMDB {lmdb_time:?}, batches {:?}",
+            start.elapsed() - lmdb_time
+        );
+    }
+}

@@ -1,0 +1,74 @@
+//! Reads that take a shortcut: by the first key of an id, without checksums, and past a second index.
+
+#![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
+
+use serde_json::json;
+use zeolite_proto::{Filter, Seq, Timestamp, Viewer};
+use zeolite_store::{BuildState, Dimension, Options, ReconcileSet, Scan, SetOptions, SliceBudget};
+
+use crate::forge::forged;
+use crate::test_store::TestStore;
+
+const NOW: u64 = 100_000;
+
+/// The keys of the removed copies stay in their runs.
+#[test]
+fn events_that_were_removed_and_stored_again_are_found_by_id() {
+    let events: Vec<_> = (0..40).map(|n| forged([n; 32], 1, 100 - u64::from(n), 1, &[])).collect();
+    let ids: Vec<_> = events.iter().map(|event| event.view().id().to_string()).collect();
+    let mut test = TestStore::new(Options::default());
+    test.admit_events(events.clone(), NOW);
+    test.commit_all();
+    test.flush_all();
+    test.remove(&[Seq(1), Seq(2), Seq(3)]);
+    assert_eq!(test.query(&[json!({"ids": ids})], NOW), ids[3..]);
+    test.admit_events(events[1..3].to_vec(), NOW);
+    for _ in 0..2 {
+        assert_eq!(test.query(&[json!({"ids": ids})], NOW), ids[1..]);
+        test.commit_all();
+        test.flush_all();
+    }
+}
+
+#[test]
+fn built_set_has_no_item_whose_time_or_id_differs_from_its_entry() {
+    for damaged_byte in [0, 135] {
+        let mut test = TestStore::new(Options { map_bytes: 1 << 28, ..Options::default() });
+        test.admit_events((1..=3).map(|n| forged([n; 32], 1, 10, 1, &[])).collect(), NOW);
+        test.commit_all();
+        test.flush_all();
+        test.close();
+        test.tamper("log", |table, txn| {
+            let mut value = table.get(txn, &2_u64.to_be_bytes()).unwrap().unwrap().to_vec();
+            value[damaged_byte] ^= 1;
+            table.put(txn, &2_u64.to_be_bytes(), &value).unwrap();
+        });
+        test.reopen();
+        let options = SetOptions { viewer: &Viewer::of_everything().into(), items_max: usize::MAX };
+        let set = test.store().reconcile_set(&Filter::new().kinds([1]), options);
+        let ReconcileSet::Build(mut build) = set else { panic!("a set of kinds is built") };
+        let state = build.slice(Timestamp(NOW), SliceBudget::UNLIMITED).unwrap();
+        let BuildState::Done(set) = state else { panic!("one slice builds it") };
+        assert!(set.items().iter().map(|item| item.id).eq([[1; 32], [3; 32]]));
+        assert_eq!(test.store().skipped(), 1);
+    }
+}
+
+/// One of 40 values is on a tenth of all events, of which few have the kind.
+#[test]
+fn second_index_rules_out_entries_of_many_groups() {
+    let values: Vec<_> = (0..40).map(|value| value.to_string()).collect();
+    let events = (0..10_000_u64).map(|n| {
+        let mut id = [0; 32];
+        id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+        let (value, is_reaction) = if n % 10 == 0 { ("7", n % 200 == 0) } else { ("other", true) };
+        forged(id, 1, n, if is_reaction { 7 } else { 1 }, &[("t", value)])
+    });
+    let mut test = TestStore::new(Options::default());
+    test.admit_events(events.collect(), NOW);
+    let mut scan = Scan::of_everything(test.store(), &[Filter::new().kinds([7]).tag('t', values)]);
+    scan.slice(Timestamp(NOW), SliceBudget::UNLIMITED, &mut |_, _| true).unwrap();
+    let plan = scan.explain().remove(0);
+    assert_eq!((plan.chosen, plan.matched), (Dimension::Tag { letter: 't', all: false }, 50));
+    assert!(plan.ruled_out > 800, "{plan}");
+}
