@@ -1,17 +1,23 @@
 //! Counts stored events that match a filter (NIP-45).
 
+mod authors;
+mod stored_kinds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{Filter, Hll, HllOffset, Kind, Reach, Seq, Timestamp, Viewer};
 
+use self::authors::AuthorCount;
 use super::entry::Entry;
 use super::merge::{Cursor, Window};
-use super::stream::{Limit, ScanState, Union};
+use super::stream::{Checksums, Limit, ScanState, Union};
 use crate::Store;
 use crate::error::ReadError;
-use crate::limits::{COUNT_EXPIRED_MAX, REFILL_KEYS_MAX};
+use crate::limits::{
+    COUNT_CHUNK_ENTRIES, COUNT_EXPIRED_MAX, COUNT_GROUPS_UNPLANNED, PROBED_GROUPS_MAX,
+};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::{RemovedEvents, Snapshot};
 
@@ -44,8 +50,8 @@ pub fn count(
 
 /// The answer to a COUNT, in slices like those of a [`Scan`](super::Scan).
 ///
-/// Filters of kinds and times only are counted by index entries, about ten million a second. For
-/// all others every event is read, about one and a half million a second. A count of one slice is
+/// A filter of kinds and times is counted by index entries, and one with authors too mostly so. For
+/// all others the beginning of every event is read. A count of one slice is
 /// exact as of one moment; a longer one leaves out events that are replaced before their turn.
 pub struct Count {
     store: Store,
@@ -64,6 +70,7 @@ pub struct Count {
 enum Method {
     /// Counts index entries. Each walk that is left says whether its entries are subtracted.
     Entries(Vec<(bool, Cursor)>, Window),
+    Authors(Box<AuthorCount>),
     /// Reads every event.
     Events(Union),
 }
@@ -100,19 +107,23 @@ impl Count {
     }
 
     /// Counts on. Returns the total once there is nothing left. Events that are expired at `now`
-    /// are left out. The budget's `events_max` bounds matches where events are read.
+    /// are left out. The budget's `events_max` bounds matches where all events are read.
     pub fn slice(&mut self, now: Timestamp, budget: SliceBudget) -> Result<Option<u64>, ReadError> {
         let snapshot = self.store.snapshot()?;
         let method = match &mut self.method {
             Some(method) => method,
             None => {
-                let method = choose(&self.filters, &self.viewer, &snapshot);
+                let method = choose(&self.filters, &self.viewer, &snapshot)?;
                 self.ceiling = snapshot.ceiling();
                 self.method.insert(method)
             }
         };
         let snapshot = snapshot.with_ceiling(self.ceiling);
         let counted = &mut self.counted;
+        if let Method::Authors(count) = method {
+            let is_done = count.slice(&snapshot, now, &Meter::start(budget), counted)?;
+            return Ok(is_done.then_some(self.counted));
+        }
         if let Method::Entries(walks, window) = method {
             if let Some(unseen) = unseen(&snapshot, now)? {
                 let (all, private) = count_entries(walks, &snapshot, *window, unseen, budget)?;
@@ -123,9 +134,9 @@ impl Count {
             // Too many entries lead to events that do not count: begin again with the other method.
             *counted = 0;
             self.private = 0;
-            *method = Method::Events(Union::new(&self.filters, |_| Limit::NONE, &self.viewer));
+            *method = by_events(&self.filters, &self.viewer);
         }
-        let Method::Events(union) = method else { unreachable!("the other method was left") };
+        let Method::Events(union) = method else { unreachable!("the other methods were left") };
         let authors = &mut self.authors;
         let state = union.slice(&snapshot, now, budget, &mut |_, event| {
             *counted += 1;
@@ -149,24 +160,62 @@ fn is_allowed_by_kind(filter: &Filter, viewer: &Viewer) -> bool {
     viewer.is_anonymous() || viewer.reach(filter) == Reach::Everything
 }
 
-fn choose(filters: &[Filter], viewer: &Arc<Viewer>, snapshot: &Snapshot<'_>) -> Method {
-    match filters {
-        [filter] if is_matched_by_index(filter) && is_allowed_by_kind(filter, viewer) => {
-            by_entries(filter, viewer, snapshot)
-        }
-        _ => Method::Events(Union::new(filters, |_| Limit::NONE, viewer)),
-    }
-}
-
-fn by_entries(filter: &Filter, viewer: &Viewer, snapshot: &Snapshot<'_>) -> Method {
+fn choose(
+    filters: &[Filter],
+    viewer: &Arc<Viewer>,
+    snapshot: &Snapshot<'_>,
+) -> Result<Method, ReadError> {
+    let [filter] = filters else { return Ok(by_events(filters, viewer)) };
     let newest = filter.until.unwrap_or(Timestamp(CREATED_AT_MAX));
     let oldest = filter.since.unwrap_or_default();
     let window = Window { below: Entry::newest_at(newest), oldest };
+    if is_matched_by_index(filter) && is_allowed_by_kind(filter, viewer) {
+        return Ok(by_entries(filter, viewer, snapshot, window));
+    }
+    let is_of_authors = filter.authors.is_some() && filter.ids.is_none() && filter.tags.is_empty();
+    if is_of_authors && filter.hll_offset().is_none() && oldest <= window.below.time() {
+        let count = AuthorCount::new(filter, viewer, window);
+        // To open a group takes longer than to read two events.
+        let groups = count.groups();
+        if groups <= COUNT_GROUPS_UNPLANNED || has_entries(filter, snapshot, window, 2 * groups)? {
+            return Ok(Method::Authors(Box::new(count)));
+        }
+    }
+    Ok(by_events(filters, viewer))
+}
+
+/// False if the filter's kinds and times alone leave fewer than `least` entries, and few of them.
+fn has_entries(
+    filter: &Filter,
+    snapshot: &Snapshot<'_>,
+    window: Window,
+    least: usize,
+) -> Result<bool, ReadError> {
+    let of_kind = |kind: &Kind| Cursor::group(snapshot.inner.keys.kind(*kind), window);
+    let cursors = match filter.kinds.as_deref() {
+        Some(kinds) if kinds.len() <= PROBED_GROUPS_MAX => kinds.iter().map(of_kind).collect(),
+        _ => vec![Cursor::timeline(window)],
+    };
+    let mut missing = least.min(2 * COUNT_CHUNK_ENTRIES);
+    for mut cursor in cursors {
+        missing = missing.saturating_sub(cursor.next_chunk(snapshot, window, missing)?.len());
+        if missing == 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn by_events(filters: &[Filter], viewer: &Arc<Viewer>) -> Method {
+    Method::Events(Union::new(filters, |_| Limit::NONE, viewer).with_checksums(Checksums::Skip))
+}
+
+fn by_entries(filter: &Filter, viewer: &Viewer, snapshot: &Snapshot<'_>, window: Window) -> Method {
     let private_kinds = viewer.private_kinds();
     let of_kind = |is_subtracted, kind: Kind| {
         (is_subtracted, Cursor::group(snapshot.inner.keys.kind(kind), window))
     };
-    let mut walks: Vec<_> = match &filter.kinds {
+    let walks = match &filter.kinds {
         _ if filter.matches_nothing() => Vec::new(),
         None => {
             // The last goes first, so that the count so far is never too high.
@@ -178,9 +227,6 @@ fn by_entries(filter: &Filter, viewer: &Viewer, snapshot: &Snapshot<'_>) -> Meth
             public.map(|kind| of_kind(false, *kind)).collect()
         }
     };
-    for (_, cursor) in &mut walks {
-        cursor.expect(REFILL_KEYS_MAX);
-    }
     Method::Entries(walks, window)
 }
 
@@ -193,15 +239,18 @@ fn count_entries(
     mut unseen: RemovedEvents<'_>,
     budget: SliceBudget,
 ) -> Result<(u64, u64), ReadError> {
-    let mut meter = Meter::start(SliceBudget { events_max: usize::MAX, ..budget });
+    let meter = Meter::start(budget);
     let (mut counted, mut subtracted) = (0, 0);
     while let Some((is_subtracted, cursor)) = walks.last_mut() {
         let total = if *is_subtracted { &mut subtracted } else { &mut counted };
-        match cursor.next(snapshot, window)? {
-            Some(entry) => *total += u64::from(!unseen.contains(entry.seq())?),
-            None => drop(walks.pop()),
+        let entries = cursor.next_chunk(snapshot, window, COUNT_CHUNK_ENTRIES)?;
+        for entry in &entries {
+            *total += u64::from(!unseen.contains(entry.seq())?);
         }
-        if meter.is_over() {
+        if entries.is_empty() {
+            walks.pop();
+        }
+        if meter.is_late() {
             break;
         }
     }

@@ -26,7 +26,7 @@ const FORMAT_BETWEEN: u32 = 0;
 /// The format, 4 bytes.
 pub(crate) const FORMAT: &str = "format";
 /// The key of the prefix hash, 16 bytes.
-const HASH_KEY: &str = "hash_key";
+pub(crate) const HASH_KEY: &str = "hash_key";
 /// Every event up to this seq, 8 bytes, is in the runs on disk.
 pub(crate) const INDEXED_THROUGH: &str = "indexed_through";
 /// The kinds that the `sums` table counts as private, 2 bytes each.

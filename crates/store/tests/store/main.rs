@@ -6,6 +6,7 @@ mod check;
 #[cfg(target_os = "linux")]
 mod cold;
 mod copies;
+mod counts;
 #[path = "../support/forge.rs"]
 mod forge;
 mod full;
