@@ -6,9 +6,11 @@ mod check;
 #[cfg(target_os = "linux")]
 mod cold;
 mod copies;
+mod counts;
 #[path = "../support/forge.rs"]
 mod forge;
 mod full;
+mod lookups;
 mod model;
 mod oldest_first;
 mod opening;
