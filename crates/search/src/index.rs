@@ -3,7 +3,7 @@
 //! | | modules |
 //! |---|---|
 //! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
-//! | writing | `indexer`: follows the log; `removals`; `followers` |
+//! | writing | `indexer`: follows the log; `pace`; `removals`; `followers` |
 //! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `timer` |
 
 mod checkpoint;
@@ -11,6 +11,7 @@ mod directory;
 mod followers;
 mod hits;
 mod indexer;
+mod pace;
 mod rank;
 mod removals;
 mod scan;

@@ -92,6 +92,11 @@ pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_EVENTS_MAX: u64 = 50_000;
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
 
+/// Fewer events than this wait for more, for up to this time. Each search reads them from the log
+/// meanwhile, as it does on a relay with 50 events a second.
+pub(crate) const SMALL_COMMIT_EVENTS: u64 = 100;
+pub(crate) const SMALL_COMMIT_PERIOD_MAX: Duration = Duration::from_secs(60);
+
 /// While more events than this are stored, as in a first sync, indexing waits. In spite of its low
 /// priority it would take a quarter of the processor time.
 pub(crate) const BULK_EVENTS_PER_S: f64 = 10_000.0;

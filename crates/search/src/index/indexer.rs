@@ -14,6 +14,7 @@ use zeolite_store::create_private_dir;
 use super::checkpoint::Checkpoint;
 use super::directory::IndexDirectory;
 use super::followers::FollowerCounter;
+use super::pace::Pace;
 use super::removals::{self, Removals};
 use super::schema::{Segment, register_tokenizer, schema};
 use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
@@ -40,10 +41,14 @@ impl Indexer {
     pub fn run(mut self, now: impl Fn() -> Timestamp) {
         let mut was_failing = false;
         let mut growth = Growth::default();
+        let mut pace = Pace::default();
+        let mut is_unfinished = false;
         while !self.index.is_closed() {
             let start = Instant::now();
-            let newest = self.index.store.snapshot().map(|snapshot| snapshot.ceiling());
-            if newest.is_ok_and(|newest| growth.is_bulk_load(newest, start)) {
+            let newest = self.index.store.last_seq();
+            let new_events = newest.0.saturating_sub(self.index.indexed_through().0);
+            let can_wait = !is_unfinished && !self.needs_repair() && pace.defers(new_events, start);
+            if growth.is_bulk_load(newest, start) || can_wait {
                 self.index.sleep_unless_closed(COMMIT_PERIOD);
                 continue;
             }
@@ -59,6 +64,8 @@ impl Indexer {
                 _ => {}
             }
             was_failing = stepped.is_err();
+            is_unfinished = !matches!(stepped, Ok(false));
+            pace.note_commit(new_events, start);
             let period = match stepped {
                 Ok(true) => continue,
                 Ok(false) => COMMIT_PERIOD,
@@ -66,6 +73,10 @@ impl Indexer {
             };
             self.index.sleep_unless_closed(period.saturating_sub(start.elapsed()));
         }
+    }
+
+    fn needs_repair(&self) -> bool {
+        self.index.needs_check.load(Ordering::Relaxed) || !self.index.dir().exists()
     }
 
     /// Makes one commit, if the store has changed. True if more work is waiting.

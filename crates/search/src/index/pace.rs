@@ -1,0 +1,76 @@
+//! Spaces out the commits of a quiet relay.
+//!
+//! A commit writes and syncs seven files, however few events it has. Searches read from the
+//! log what the index lacks, so a few events can wait for more.
+
+use std::time::{Duration, Instant};
+
+use crate::limits::{COMMIT_PERIOD, SMALL_COMMIT_EVENTS, SMALL_COMMIT_PERIOD_MAX};
+
+/// The wait doubles with each small commit in a row. So the last events of a burst are indexed soon.
+#[derive(Default)]
+pub(super) struct Pace {
+    wait: Duration,
+    last_commit: Option<Instant>,
+}
+
+impl Pace {
+    /// Whether to leave so many new events to a later commit.
+    pub(super) fn defers(&self, events: u64, now: Instant) -> bool {
+        let is_early = self.last_commit.is_some_and(|last| now < last + self.wait);
+        is_early && (1..SMALL_COMMIT_EVENTS).contains(&events)
+    }
+
+    pub(super) fn note_commit(&mut self, events: u64, now: Instant) {
+        if events >= SMALL_COMMIT_EVENTS {
+            self.wait = Duration::ZERO;
+        } else if events > 0 {
+            self.wait = (2 * self.wait).clamp(COMMIT_PERIOD, SMALL_COMMIT_PERIOD_MAX);
+            self.last_commit = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds of the commits, if so many events arrive in each period of the indexer.
+    fn commits(arrivals: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let (mut pace, start) = (Pace::default(), Instant::now());
+        let mut waiting = 0;
+        let mut commits = Vec::new();
+        for (period, events) in (0..).zip(arrivals) {
+            let now = start + period * COMMIT_PERIOD;
+            waiting += events;
+            if !pace.defers(waiting, now) {
+                pace.note_commit(waiting, now);
+                if waiting > 0 {
+                    commits.push((now - start).as_secs());
+                }
+                waiting = 0;
+            }
+        }
+        commits
+    }
+
+    #[test]
+    fn single_events_come_to_share_one_commit_a_minute() {
+        assert_eq!(commits([1; 100]), [0, 2, 6, 14, 30, 62, 122, 182]);
+    }
+
+    #[test]
+    fn many_events_do_not_wait_nor_do_the_few_after_them() {
+        let mut arrivals = vec![1; 20];
+        arrivals.extend([SMALL_COMMIT_EVENTS, SMALL_COMMIT_EVENTS, 1, 0]);
+        assert_eq!(commits(arrivals), [0, 2, 6, 14, 30, 40, 42, 44]);
+    }
+
+    #[test]
+    fn event_after_a_long_silence_does_not_wait() {
+        let mut arrivals = vec![1; 32];
+        arrivals.extend([0; 68]);
+        arrivals.push(1);
+        assert_eq!(commits(arrivals), [0, 2, 6, 14, 30, 62, 200]);
+    }
+}
