@@ -4,6 +4,7 @@
 mod failing;
 mod full;
 mod power_cut;
+mod quiet;
 mod simulated;
 #[path = "../test_store/mod.rs"]
 mod test_store;

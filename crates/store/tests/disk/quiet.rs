@@ -1,0 +1,74 @@
+//! What a quiet store writes. `docs/store-format.md` lists the pages.
+
+use zeolite_store::Options;
+use zeolite_testkit::Factory;
+
+use crate::simulated::{Disk, Step};
+use crate::test_store::TestStore;
+
+const NOW: u64 = 1_700_000_000;
+const PAGE_BYTES: usize = 4096;
+
+/// A store whose log has a branch page above its leaves.
+fn quiet_store(factory: &mut Factory) -> TestStore {
+    let mut store = TestStore::new(Options::default());
+    let notes: Vec<_> = (0..200).map(|age| factory.note(0, NOW - age, "early")).collect();
+    store.admit(&notes, NOW);
+    store.commit_all();
+    store.merge_all();
+    store
+}
+
+/// The pages that `work` writes, and its syncs.
+fn written_by(work: impl FnOnce()) -> (usize, usize) {
+    Disk::default().begin();
+    work();
+    let (mut pages, mut syncs) = (0, 0);
+    for step in Disk::end().steps {
+        match step {
+            Step::Write { bytes, is_synced, .. } => {
+                pages += bytes.len().div_ceil(PAGE_BYTES);
+                syncs += usize::from(is_synced);
+            }
+            Step::Sync => syncs += 1,
+        }
+    }
+    (pages, syncs)
+}
+
+#[test]
+fn single_event_writes_six_pages() {
+    let mut factory = Factory::unsigned(1);
+    let mut store = quiet_store(&mut factory);
+    let mut new_leaves = 0;
+    for number in 0..100 {
+        let note = factory.note(1, NOW, &format!("note {number}"));
+        let written = written_by(|| {
+            store.admit(&[note], NOW);
+            store.commit_all();
+            store.merge_all();
+        });
+        assert!(matches!(written, (6 | 7, 2)), "note {number}: {written:?}");
+        new_leaves += written.0 - 6;
+    }
+    // A leaf holds more than 20 of these notes.
+    assert!(new_leaves <= 5, "{new_leaves} commits wrote a seventh page");
+}
+
+#[test]
+fn timer_and_duplicates_write_nothing() {
+    let mut factory = Factory::unsigned(1);
+    let mut store = quiet_store(&mut factory);
+    let note = [factory.note(1, NOW, "again")];
+    store.admit(&note, NOW);
+    store.commit_all();
+    let written = written_by(|| {
+        for second in 0..10 {
+            store.expire(NOW + second, 512);
+            store.admit(&note, NOW + second);
+            store.commit_all();
+            store.merge_all();
+        }
+    });
+    assert_eq!(written, (0, 0));
+}
