@@ -92,7 +92,12 @@ impl<'a> TagRef<'a> {
         TagStrings { section: self.section, value: None, rest: self.strings }
     }
 
+    #[inline]
     pub fn name(self) -> Option<TagStr<'a>> {
+        if let Some((letter, ..)) = self.split_key() {
+            let at = usize::from(letter - LETTERS_FROM);
+            return Some(TagStr::Text(&LETTERS[at..=at]));
+        }
         self.strings().next()
     }
 
