@@ -91,7 +91,8 @@ impl RelayMsg<'_> {
 
 fn push_reason(reason: &Reason, out: &mut Vec<u8>) {
     out.push(b',');
-    push_json_string(&reason.to_string(), out);
+    // As `Display` has it, which takes several times as long.
+    push_json_string(&[reason.prefix.as_str(), ": ", &reason.text].concat(), out);
 }
 
 fn push_head(verb: &str, text: &str, out: &mut Vec<u8>) {
