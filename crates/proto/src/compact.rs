@@ -14,6 +14,23 @@ use crate::record::{RecordBuilder, TagsWriter};
 
 /// Fills the builder if the text is such an event with the right id.
 pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
+    let values = read_unhashed(json, builder, scratch)?;
+    let mut hash = Context::new(&SHA256);
+    hash.update(b"[0");
+    for value in values {
+        hash.update(b",");
+        hash.update(value);
+    }
+    hash.update(b"]");
+    (hash.finish().as_ref() == builder.id).then_some(())
+}
+
+/// Fills the builder if the text is such an event, whatever its id. Returns the values of the preimage.
+pub(crate) fn read_unhashed<'a>(
+    json: &'a str,
+    builder: &mut RecordBuilder,
+    scratch: &mut Vec<u8>,
+) -> Option<[&'a [u8]; 5]> {
     let mut reader = Reader { rest: json.as_bytes() };
     let mut values = [None; Member::NAMES.len()];
     for separator in *b"{,,,,,," {
@@ -34,15 +51,8 @@ pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8
         values[member as usize] = Some(&start[..start.len() - reader.rest.len()]);
     }
     // If a member stood there twice, another one is missing.
-    let ([Some(_), hashed @ .., Some(_)], b"}") = (values, reader.rest) else { return None };
-    let mut hash = Context::new(&SHA256);
-    hash.update(b"[0");
-    for value in hashed {
-        hash.update(b",");
-        hash.update(value?);
-    }
-    hash.update(b"]");
-    (hash.finish().as_ref() == builder.id).then_some(())
+    let [Some(_), pubkey, created_at, kind, tags, content, Some(_)] = values else { return None };
+    (reader.rest == b"}").then_some([pubkey?, created_at?, kind?, tags?, content?])
 }
 
 struct Reader<'a> {
@@ -144,6 +154,7 @@ mod tests {
 
     use super::*;
     use crate::parse::EventParser;
+    use crate::unhashed::UnhashedEvent;
 
     /// An event whose id is the hash of these values as they are written, as a forger would make it.
     fn event(values: &[String; 5]) -> String {
@@ -185,7 +196,14 @@ mod tests {
             }));
         }
         let (mut builder, mut count) = (RecordBuilder::default(), 0);
+        let mut wrong_ids = 0;
         for text in texts {
+            let (message, mut parser) = (format!("[\"EVENT\",{text}]"), EventParser::new());
+            if let Some(unhashed) = UnhashedEvent::from_message(&message, &mut parser) {
+                let checked = unhashed.check_id(&mut Vec::new());
+                assert_eq!(checked, parser.parse(&format!(" {text}")), "{text}");
+                wrong_ids += usize::from(checked.is_err());
+            }
             if read(&text, &mut builder, &mut Vec::new()).is_some() {
                 // A leading blank is not compact.
                 let general = EventParser::new().parse(&format!(" {text}")).expect(&text);
@@ -194,5 +212,6 @@ mod tests {
             }
         }
         assert!(count > 5_000, "only {count} were read");
+        assert!(wrong_ids > 1_000, "only {wrong_ids} had a wrong id");
     }
 }

@@ -29,6 +29,7 @@ mod parse;
 mod record;
 mod relay_msg;
 mod relay_url;
+mod unhashed;
 mod visibility;
 
 pub use client_msg::{Blame, ClientMsg, MsgError};
@@ -46,4 +47,5 @@ pub use parse::{EventError, EventParser};
 pub use record::{Address, EventRef, RecordError, TagRef, TagStr};
 pub use relay_msg::{EoseHint, RelayMsg};
 pub use relay_url::{normalise_relay_url, relay_url_without_query};
+pub use unhashed::UnhashedEvent;
 pub use visibility::{PrivateKinds, Reach, Recipients, Viewer};

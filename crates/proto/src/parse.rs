@@ -82,6 +82,14 @@ impl EventParser {
         record.map(Event::from_checked)
     }
 
+    /// The record of an event in that form, whatever its id.
+    pub(crate) fn parse_unhashed(&mut self, json: &str) -> Option<Box<[u8]>> {
+        let Buffers { builder, preimage } = &mut self.buffers;
+        let record = compact::read_unhashed(json, builder, preimage).and_then(|_| builder.finish());
+        self.drop_large_buffers();
+        record
+    }
+
     fn drop_large_buffers(&mut self) {
         let Buffers { builder, preimage } = &self.buffers;
         if preimage.capacity().max(builder.capacity()) > SCRATCH_BYTES_MAX {

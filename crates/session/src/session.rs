@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use zeolite_proto::{
-    Blame, ClientMsg, Event, EventId, EventParser, Filter, MsgError, Prefix, PubKey, Reason,
-    RelayMsg, SubId, Timestamp, Viewer,
+    Blame, ClientMsg, Event, EventId, EventParser, EventRef, Filter, MsgError, Prefix, PubKey,
+    Reason, RelayMsg, SubId, Timestamp, UnhashedEvent, Viewer,
 };
 
 use crate::event_rules::{Publisher, check_event};
@@ -140,6 +140,16 @@ impl Session {
         self.first.take().or_else(|| self.second.take().map(|second| *second))
     }
 
+    /// The event of a message that [`Self::handle`] would answer with [`Effect::Ingest`] if its id is
+    /// right. The caller has to check that. `None`: give the message to `handle`.
+    pub fn read_unhashed(&self, now: Timestamp, text: &str) -> Option<UnhashedEvent> {
+        if text.len() > self.limits.message_bytes_max {
+            return None;
+        }
+        let event = PARSER.with_borrow_mut(|parser| UnhashedEvent::from_message(text, parser))?;
+        self.check_published(now, event.view()).is_ok().then_some(event)
+    }
+
     pub fn subscriptions(&self) -> usize {
         self.subscriptions.len()
     }
@@ -166,15 +176,15 @@ impl Session {
     }
 
     fn handle_event(&mut self, now: Timestamp, event: Event) {
-        let publisher = Publisher::Client(self.logins.viewer());
-        let checked = self
-            .logins
-            .check_let_in()
-            .and_then(|()| check_event(&self.limits, event.view(), now, publisher));
-        match checked {
+        match self.check_published(now, event.view()) {
             Ok(()) => self.push(Effect::Ingest(event)),
             Err(reason) => self.refuse_event(&event.view().id().to_string(), reason),
         }
+    }
+
+    fn check_published(&self, now: Timestamp, event: EventRef<'_>) -> Result<(), Reason> {
+        self.logins.check_let_in()?;
+        check_event(&self.limits, event, now, Publisher::Client(self.logins.viewer()))
     }
 
     /// NIP-42: an AUTH is answered like an EVENT, and one that fails changes nothing.
@@ -389,10 +399,11 @@ fn decode_hex(hex: &str) -> Result<Vec<u8>, Reason> {
     Ok(bytes)
 }
 
-/// Parses with scratch space that all sessions of a thread share, so that an idle one has none.
+thread_local! {
+    /// Scratch space that all sessions of a thread share, so that an idle one has none.
+    static PARSER: RefCell<EventParser> = RefCell::new(EventParser::new());
+}
+
 fn parse(text: &str) -> Result<ClientMsg, MsgError> {
-    thread_local! {
-        static PARSER: RefCell<EventParser> = RefCell::new(EventParser::new());
-    }
     PARSER.with_borrow_mut(|parser| ClientMsg::parse(text, parser))
 }
