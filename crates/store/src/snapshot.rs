@@ -127,21 +127,32 @@ impl<'s> Snapshot<'s> {
         &self,
         events: impl Iterator<Item = EventRef<'e>>,
     ) -> Result<Vec<bool>, ReadError> {
+        Ok(self.find_each(events)?.iter().map(Option::is_some).collect())
+    }
+
+    /// As [`Self::contains_each`], with the stored event of each id. Their checksums are not verified.
+    pub fn find_each<'e>(
+        &self,
+        events: impl Iterator<Item = EventRef<'e>>,
+    ) -> Result<Vec<Option<EventRef<'_>>>, ReadError> {
         let mut events: Vec<_> = events.map(|it| (it.id(), it.created_at())).enumerate().collect();
         events.sort_unstable_by_key(|(_, (id, _))| u64::from_be_bytes(id_head(id)));
         let up_to = |newest| events.iter().filter(move |(_, (_, time))| *time <= newest);
-        let mut found = vec![false; events.len()];
+        let mut found = vec![None; events.len()];
         for run in &self.head.runs {
             for (at, (id, _)) in up_to(run.newest()) {
-                found[*at] = found[*at]
-                    || self.find_id(id, run.keys_of_id(id).iter().copied().map(Ok))?.is_some();
+                if found[*at].is_none() {
+                    let keys = run.keys_of_id(id).iter().copied().map(Ok);
+                    found[*at] = self.find_id(id, keys)?.map(|(_, event)| event);
+                }
             }
         }
         for run in &self.runs.runs {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
             for (at, (id, _)) in up_to(run.newest) {
-                if !found[*at] && filter.may_contain(id_head(id))? {
-                    found[*at] = self.find_id(id, self.keys_of_id(id, run.id)?)?.is_some();
+                if found[*at].is_none() && filter.may_contain(id_head(id))? {
+                    let keys = self.keys_of_id(id, run.id)?;
+                    found[*at] = self.find_id(id, keys)?.map(|(_, event)| event);
                 }
             }
         }
