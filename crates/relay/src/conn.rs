@@ -4,6 +4,7 @@
 //! [`Conn`], which knows nothing of events, queries and subscriptions.
 
 pub(crate) mod clients;
+mod duplicates;
 pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
@@ -19,6 +20,7 @@ use tokio::sync::Notify;
 use zeolite_websocket::Compression;
 
 use crate::conn::clients::{ClientInfo, ClientQuota};
+use crate::conn::duplicates::DuplicateScore;
 use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, Login};
 use crate::conn::outbox::{Outbox, OutboxBounds, SubscriptionToken};
@@ -43,6 +45,7 @@ pub(crate) struct Conn {
     /// Set before the first frame, if the handshake agreed on it.
     pub(crate) compression: OnceLock<Compression>,
     pub(crate) signatures: SignatureRecord,
+    pub(crate) duplicates: DuplicateScore,
     pub(crate) usage: Usage,
     /// Notified when a query worker has finished a job of this connection.
     pub(crate) job_done: Notify,
@@ -72,6 +75,7 @@ impl Conn {
             outbox,
             compression: OnceLock::new(),
             signatures: SignatureRecord::default(),
+            duplicates: DuplicateScore::default(),
             usage: Usage::default(),
             job_done: Notify::new(),
             unread_bytes: AtomicUsize::new(0),

@@ -158,6 +158,10 @@ pub(crate) const UNPROVEN_COST: usize = 128;
 /// others.
 pub(crate) const PROVEN_SIGNATURES: u32 = 64;
 
+/// A client's events are compared with stored ones before they are hashed while its duplicates
+/// outnumber its other events by more than half of this.
+pub(crate) const DUPLICATES_SCORE_MAX: u8 = 32;
+
 /// The cost of one sender's turn: 170 usual events, or 7 with unproven signatures. Shorter turns
 /// scatter the answers to one connection over more writes to its socket: with 43 events a turn an
 /// event costs a tenth more.
