@@ -16,6 +16,6 @@ mod verify;
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
 pub(crate) use commit::commit;
 pub(crate) use origin::Upstream;
-pub(crate) use queue::{Ingest, Queue, SubmissionBatch};
+pub(crate) use queue::{Ingest, Queue, Received, SubmissionBatch};
 pub(crate) use replicate::{AnswerTicket, Replication};
 pub(crate) use verify::Verifiers;

@@ -172,6 +172,12 @@ impl Origin {
         !matches!(&self.source, Source::Client { is_hidden: true, .. })
     }
 
+    pub(super) fn count_duplicate(&self, is_duplicate: bool) {
+        if let Source::Client { conn, .. } = &self.source {
+            conn.duplicates.add(is_duplicate);
+        }
+    }
+
     /// Whether the signature need not be verified.
     pub(super) fn is_trusted(&self) -> bool {
         matches!(&self.source, Source::Mirror(batch, _) if batch.is_trusted)

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use zeolite_proto::{Event, Outcome, Timestamp};
+use zeolite_proto::{Event, EventError, EventRef, Outcome, Timestamp, UnhashedEvent};
 
 use super::fair_queue::FairQueue;
 use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream};
@@ -45,10 +45,10 @@ impl Ingest {
     /// Waits while too many events are under way. The connection is not read meanwhile, so TCP
     /// slows the client down. The only event of a connection does not wait: it takes the same
     /// memory here and in the queue, and in the queue it gets its turn.
-    pub(crate) async fn accept(&self, conn: &Arc<Conn>, event: Event) -> Submission {
+    pub(crate) async fn accept(&self, conn: &Arc<Conn>, event: Received) -> Submission {
         let received = Instant::now();
         self.metrics.events_received.increment(1);
-        let cost_bytes = event.record_bytes().clamp(self.cost_bytes_min, INGEST_BYTES_MAX);
+        let cost_bytes = event.view().record().len().clamp(self.cost_bytes_min, INGEST_BYTES_MAX);
         let is_first = conn.outbox.ingest_began(cost_bytes);
         let permit = match is_first {
             true => acquire(&self.first_permits, 1).await,
@@ -78,7 +78,7 @@ impl Ingest {
         let (batch, outcomes) =
             MirrorBatch::new(events.len(), is_trusted, upstream, admitted_at, permit);
         let submissions = events.into_iter().enumerate().map(|(at, event)| {
-            Submission::new(Source::Mirror(Arc::clone(&batch), at), event, None)
+            Submission::new(Source::Mirror(Arc::clone(&batch), at), Received::Hashed(event), None)
         });
         self.queue.push(submissions.collect());
         outcomes
@@ -107,19 +107,41 @@ async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> OwnedSemaphorePe
     permit.expect("the semaphore is never closed")
 }
 
+pub(crate) enum Received {
+    Hashed(Event),
+    /// From a client that mostly sends duplicates.
+    Unhashed(UnhashedEvent),
+}
+
+impl Received {
+    pub(super) fn view(&self) -> EventRef<'_> {
+        match self {
+            Self::Hashed(event) => event.view(),
+            Self::Unhashed(event) => event.view(),
+        }
+    }
+
+    pub(super) fn check_id(self, scratch: &mut Vec<u8>) -> Result<Event, EventError> {
+        match self {
+            Self::Hashed(event) => Ok(event),
+            Self::Unhashed(event) => event.check_id(scratch),
+        }
+    }
+}
+
 /// An event whose signature is not verified.
 pub(crate) struct Submission {
     pub(super) origin: Origin,
-    pub(super) event: Event,
+    pub(super) event: Received,
     /// In index keys, without the signature.
     store_cost: usize,
 }
 
 impl Submission {
-    fn new(source: Source, event: Event, received: Option<Instant>) -> Self {
+    fn new(source: Source, event: Received, received: Option<Instant>) -> Self {
         let view = event.view();
         let index_keys = EVENT_COST + view.letter_tags().count();
-        let store_cost = index_keys + event.record_bytes() / RECORD_BYTES_PER_COST;
+        let store_cost = index_keys + view.record().len() / RECORD_BYTES_PER_COST;
         let receipt = Receipt { kind: view.kind(), at: received };
         let origin = Origin {
             id: view.id(),
@@ -313,7 +335,7 @@ pub(super) mod tests {
         let submission = |at: usize| {
             let event = factory.draft(0).at(at as u64).tags(tags.clone()).build().to_string();
             let event = EventParser::new().parse(&event).expect("an event");
-            Submission::new(Source::for_tests(conn), event, None)
+            Submission::new(Source::for_tests(conn), Received::Hashed(event), None)
         };
         (0..events).map(submission).collect()
     }

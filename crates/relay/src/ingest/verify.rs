@@ -1,16 +1,17 @@
-//! The verifier threads find stored duplicates and verify signatures.
+//! The verifier threads find stored duplicates, check the ids that readers have left to them, and verify
+//! signatures.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bip340_batch::Verifier;
 use crossbeam_channel::Sender;
-use zeolite_proto::{Event, Outcome, SignedId, Verified};
+use zeolite_proto::{Event, EventRef, Outcome, SignedId, Timestamp, Verified};
 use zeolite_store::Store;
 
 use super::admit::AdmitterIn;
 use super::origin::Origin;
-use super::queue::{Queue, Slice, Submission};
+use super::queue::{Queue, Received, Slice, Submission};
 use crate::system::clock;
 
 pub(super) enum Checked {
@@ -53,26 +54,63 @@ impl Verifiers {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
-        let views = slice.submissions.iter().map(|it| it.event.view());
-        let stored = self.store.snapshot().and_then(|snapshot| snapshot.contains_each(views));
-        // If the store cannot be read, the admitter will fail in the same way.
-        let mut stored = stored.unwrap_or_default().into_iter();
-        let now = clock::now();
-        for Submission { mut origin, event, .. } in slice.submissions {
+        let matches = self.look_up(&slice.submissions);
+        let mut scratch = Vec::new();
+        for (Submission { mut origin, event, .. }, found) in
+            slice.submissions.into_iter().zip(matches)
+        {
             origin.in_flight = Some(Arc::clone(&slice.in_flight));
-            // Expired events are refused, though they may still be stored (NIP-40).
-            let is_known = stored.next() == Some(true) && !event.view().is_expired(now);
-            if is_known && origin.may_know_duplicates() {
+            origin.count_duplicate(found == Found::Duplicate);
+            if found == Found::Duplicate {
                 events.push((origin, Checked::Known { deletions }));
-            } else if origin.is_trusted() {
-                events.push((origin, Checked::Valid(Verified::trusted(event))));
-            } else {
-                unknown.push((events.len(), event));
-                events.push((origin, Checked::Refused(Outcome::BAD_SIGNATURE)));
+                continue;
             }
+            let checked = match event.check_id(&mut scratch) {
+                Err(error) => Checked::Refused(Outcome::Invalid(error.into())),
+                Ok(_) if found == Found::SameId => Checked::Known { deletions },
+                Ok(event) if origin.is_trusted() => Checked::Valid(Verified::trusted(event)),
+                Ok(event) => {
+                    unknown.push((events.len(), event));
+                    Checked::Refused(Outcome::BAD_SIGNATURE)
+                }
+            };
+            events.push((origin, checked));
         }
         verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
         CheckedSlice { number: slice.number, events }
+    }
+
+    fn look_up(&self, submissions: &[Submission]) -> Vec<Found> {
+        let now = clock::now();
+        let found = self.store.snapshot().and_then(|snapshot| {
+            let stored = snapshot.find_each(submissions.iter().map(|it| it.event.view()))?;
+            let pairs = submissions.iter().zip(stored);
+            Ok(pairs.map(|(submission, stored)| compare(submission, stored, now)).collect())
+        });
+        // If the store cannot be read, the admitter will fail in the same way.
+        found.unwrap_or_else(|_| vec![Found::Nothing; submissions.len()])
+    }
+}
+
+/// What the store has of an event, as far as its sender may know.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Nothing,
+    /// It is a duplicate if its id is right.
+    SameId,
+    Duplicate,
+}
+
+fn compare(submission: &Submission, stored: Option<EventRef<'_>>, now: Timestamp) -> Found {
+    let Submission { origin, event, .. } = submission;
+    let Some(stored) = stored else { return Found::Nothing };
+    // Expired events are refused, though they may still be stored (NIP-40).
+    if !origin.may_know_duplicates() || event.view().is_expired(now) {
+        return Found::Nothing;
+    }
+    match event {
+        Received::Unhashed(event) if !event.is_copy_of(stored) => Found::SameId,
+        _ => Found::Duplicate,
     }
 }
 
@@ -115,6 +153,7 @@ mod tests {
                 .into_iter()
                 .enumerate()
                 .map(|(place, Submission { origin, event, .. })| {
+                    let event = event.check_id(&mut Vec::new()).expect("the right id");
                     ((place, event), (origin, Checked::Refused(Outcome::BAD_SIGNATURE)))
                 })
                 .unzip();

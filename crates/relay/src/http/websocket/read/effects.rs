@@ -12,6 +12,7 @@ use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, SubKey};
 
 use super::{ConnReader, End};
+use crate::ingest::Received;
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
@@ -130,7 +131,7 @@ impl ConnReader<'_> {
                 let judged = if is_paid { self.judge(&event) } else { Err(too_fast()) };
                 if let Err(reason) = judged {
                     self.refuse(&event.view().id().to_string(), reason, input);
-                } else if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
+                } else if self.batch.push(self.app.ingest.accept(self.conn, Received::Hashed(event)).await) {
                     self.app.ingest.submit(self.batch);
                 }
             }
