@@ -10,6 +10,7 @@ mod clients;
 mod compression;
 mod defaults;
 mod document;
+mod duplicates;
 mod ephemeral;
 mod exemptions;
 mod frames;

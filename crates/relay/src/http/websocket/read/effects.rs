@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
 use zeolite_proto::{
-    Blame, ClientMsg, Event, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
-    Timestamp,
+    Blame, ClientMsg, EventParser, EventRef, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
+    Timestamp, UnhashedEvent,
 };
 use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, SubKey};
@@ -24,6 +24,11 @@ impl ConnReader<'_> {
         let now = clock::now();
         self.forget_ended(now);
         if self.is_refused_unread(input) {
+            return Ok(());
+        }
+        if let Some(event) = self.likely_duplicate(now, input) {
+            self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
+            self.ingest(Received::Unhashed(event)).await;
             return Ok(());
         }
         if let Some(held) = &mut self.held
@@ -85,6 +90,23 @@ impl ConnReader<'_> {
         true
     }
 
+    /// An event that is left to the verifiers to hash. One that is refused takes the usual way, since a
+    /// wrong id is the first reason for a refusal.
+    fn likely_duplicate(&mut self, now: Timestamp, input: Input<'_>) -> Option<UnhashedEvent> {
+        if !self.conn.duplicates.expects_duplicates() {
+            return None;
+        }
+        let is_paid = self.state.is_event_paid || !self.limiter().limits_events();
+        let event = self.session.read_unhashed(now, text_of(input)?)?;
+        (is_paid && self.judge(event.view()).is_ok()).then_some(event)
+    }
+
+    async fn ingest(&self, event: Received) {
+        if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
+            self.app.ingest.submit(self.batch);
+        }
+    }
+
     fn count_usage(&self, effect: &Effect) {
         let usage = &self.conn.usage;
         let counter = match effect {
@@ -128,11 +150,11 @@ impl ConnReader<'_> {
             }
             Effect::Ingest(event) => {
                 let is_paid = self.state.is_event_paid || self.limiter().pay_event();
-                let judged = if is_paid { self.judge(&event) } else { Err(too_fast()) };
+                let judged = if is_paid { self.judge(event.view()) } else { Err(too_fast()) };
                 if let Err(reason) = judged {
                     self.refuse(&event.view().id().to_string(), reason, input);
-                } else if self.batch.push(self.app.ingest.accept(self.conn, Received::Hashed(event)).await) {
-                    self.app.ingest.submit(self.batch);
+                } else {
+                    self.ingest(Received::Hashed(event)).await;
                 }
             }
             Effect::Query { key, sub, filters } => self.query(key, sub, filters),
@@ -156,10 +178,10 @@ impl ConnReader<'_> {
 
     /// The look-up sees only what the client may read, so the answer to a forged deletion tells
     /// nothing of private events.
-    fn judge(&self, event: &Event) -> Result<(), Reason> {
+    fn judge(&self, event: EventRef<'_>) -> Result<(), Reason> {
         let is_stored =
             |filters: &[Filter]| has_match(&self.app.store, filters, &self.conn.login.viewer());
-        self.app.policy.current().judge_with_store(event.view(), clock::steady(), is_stored)
+        self.app.policy.current().judge_with_store(event, clock::steady(), is_stored)
     }
 
     fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {

@@ -1,0 +1,119 @@
+//! Events that come again. A client that mostly sends duplicates has its events compared with stored ones
+//! before they are hashed, which must change no answer.
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, Universe, WsClient, id_of, now, run_seeds};
+
+use crate::support::{TIME, TestRelay, relay};
+
+const DUPLICATE: &str = "duplicate: already have this event";
+const WRONG_ID: &str = "invalid: event id does not match its content";
+const WRONG_SIGNATURE: &str = "invalid: the signature is wrong";
+
+/// A client whose next 15 events are expected to be duplicates.
+fn repeater(relay: &TestRelay) -> WsClient {
+    let mut client = relay.client();
+    let note = Factory::new(9).note(0, TIME, "again and again");
+    assert!(client.try_publish(&note).unwrap().0);
+    client.send_all(&vec![json!(["EVENT", note]); 40]);
+    for _ in 0..40 {
+        assert_eq!(client.answer(), json!(["OK", note["id"], true, DUPLICATE]));
+    }
+    client
+}
+
+fn changed(event: &Value, member: &str, value: impl Into<Value>) -> Value {
+    let mut event = event.clone();
+    event[member] = value.into();
+    event
+}
+
+#[test]
+fn first_and_repeating_clients_get_the_same_answers() {
+    let relay = relay(|config| config.limits.content_chars_max = 100);
+    let mut factory = Factory::new(1);
+    let note = factory.draft(0).content("stored").tag(&["t", "tea"]).build();
+    let deleted = factory.note(0, TIME, "deleted");
+    let deletion = factory.draft(0).kind(5).tag(&["e", &id_of(&deleted)]).build();
+    let recipient = factory.pubkey(1);
+    let wrap = factory.draft(2).kind(1059).tag(&["p", &recipient]).build();
+    let [old, new] = [0, 1].map(|age| factory.draft(0).kind(0).at(TIME + age).build());
+    let ephemeral = factory.draft(0).kind(20_001).at(now()).build();
+    let first = [&note, &deleted, &deletion, &wrap, &old, &new, &ephemeral].map(Value::clone);
+    first.iter().for_each(|event| relay.client().publish(event));
+
+    let forged = |event: &Value| changed(event, "sig", deletion["sig"].clone());
+    let too_long = "x".repeat(101);
+    for (event, is_accepted, text) in [
+        (note.clone(), true, DUPLICATE),
+        (forged(&note), true, DUPLICATE),
+        (changed(&note, "content", "Stored"), false, WRONG_ID),
+        (changed(&note, "content", &*too_long), false, WRONG_ID),
+        (changed(&note, "tags", json!([["t", "tee"]])), false, WRONG_ID),
+        (changed(&note, "tags", json!([["-"]])), false, WRONG_ID),
+        (changed(&note, "created_at", TIME - 1), false, WRONG_ID),
+        (changed(&note, "kind", 7), false, WRONG_ID),
+        (changed(&note, "pubkey", &*recipient), false, WRONG_ID),
+        (changed(&note, "id", wrap["id"].clone()), false, WRONG_ID),
+        (changed(&note, "id", deleted["id"].clone()), false, WRONG_ID),
+        (factory.note(0, TIME, &too_long), false, "invalid: content is longer than 100 characters"),
+        (deleted.clone(), false, "blocked: deleted by its author"),
+        (forged(&deleted), false, WRONG_SIGNATURE),
+        (wrap.clone(), true, ""),
+        (forged(&wrap), false, WRONG_SIGNATURE),
+        (old.clone(), false, "duplicate: a newer version is stored"),
+        (forged(&old), false, WRONG_SIGNATURE),
+        (changed(&old, "created_at", TIME + 2), false, WRONG_ID),
+        (ephemeral.clone(), true, DUPLICATE),
+        (forged(&ephemeral), false, WRONG_SIGNATURE),
+    ] {
+        for mut client in [relay.client(), repeater(&relay)] {
+            assert_eq!(
+                client.try_publish(&event).unwrap(),
+                (is_accepted, text.to_owned()),
+                "{event}"
+            );
+        }
+    }
+}
+
+/// A third element sends a message to the general parser, which always hashes.
+#[test]
+fn random_repetitions_are_answered_as_by_the_general_parser() {
+    run_seeds("random_repetitions_are_answered_as_by_the_general_parser", 3, |rng| {
+        let relays = [(), ()].map(|()| relay(|config| config.limits.ephemeral_age_s_max = None));
+        let mut fast = repeater(&relays[0]);
+        let mut plain = relays[1].client();
+        let filler = Factory::new(9).note(0, TIME, "again and again");
+        let mut universe = Universe::new(Factory::new(rng.random()));
+        let mut sent: Vec<Value> = Vec::new();
+        for _ in 0..80 {
+            sent.push(universe.event(rng));
+            let mut event = sent.choose(rng).unwrap().clone();
+            if rng.random_bool(0.3) {
+                let members = ["id", "pubkey", "created_at", "kind", "tags", "content", "sig"];
+                let member = *members.choose(rng).unwrap();
+                event[member] = sent.choose(rng).unwrap()[member].clone();
+            }
+            fast.send(&json!(["EVENT", event]));
+            plain.send(&json!(["EVENT", event, 0]));
+            assert_eq!(fast.answer(), plain.answer(), "{event}");
+            assert_eq!(fast.try_publish(&filler).unwrap(), (true, DUPLICATE.to_owned()));
+        }
+        let filter = json!({"kinds": [0, 3, 5]});
+        assert_eq!(fast.query("q", &filter), plain.query("q", &filter));
+    });
+}
+
+#[test]
+fn new_event_of_a_repeating_client_is_stored_and_delivered() {
+    let relay = relay(|_| {});
+    let note = Factory::new(1).draft(0).kind(7).content("\"new\"\n").build();
+    let mut subscriber = relay.client();
+    assert!(subscriber.query("live", &json!({"kinds": [7]})).is_empty());
+    repeater(&relay).publish(&note);
+    assert_eq!(subscriber.answer(), json!(["EVENT", "live", note]));
+    assert_eq!(relay.client().query("q", &json!({"kinds": [7]})), [note]);
+}
