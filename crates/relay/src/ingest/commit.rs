@@ -49,10 +49,7 @@ pub(crate) fn commit(
             // The channel has room, or the receiver is gone.
             let _ = done.try_send(());
         }
-        let now = Instant::now();
-        for answer in answers {
-            send(answer, is_failing, metrics, now);
-        }
+        send(answers, is_failing, metrics);
     }
 }
 
@@ -96,13 +93,20 @@ fn commit_all(
 }
 
 /// After a failure even a known event is not confirmed: it may have been in the lost batch.
-fn send(mut answer: Answer, is_failing: bool, metrics: &Metrics, now: Instant) {
-    if is_failing && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate) {
-        answer.outcome = Outcome::Failed;
+fn send(mut answers: Vec<Answer>, is_failing: bool, metrics: &Metrics) {
+    for answer in &mut answers {
+        if is_failing && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate) {
+            answer.outcome = Outcome::Failed;
+        }
     }
-    if let Some(held) = answer.origin.held.take() {
-        return held.set(answer);
+    for mut answer in answers.extract_if(.., |answer| answer.origin.held.is_some()) {
+        if let Some(held) = answer.origin.held.take() {
+            held.set(answer);
+        }
     }
-    metrics.answered(answer.origin.receipt, &answer.outcome, now);
-    answer.send();
+    let now = Instant::now();
+    for answer in &answers {
+        metrics.answered(answer.origin.receipt, &answer.outcome, now);
+    }
+    Answer::send_all(&answers);
 }

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_policy::PluginSource;
 use zeolite_proto::{EventId, Outcome, PubKey, Reason, RelayMsg, Timestamp};
+use zeolite_websocket::push_text;
 
 use super::queue::InFlight;
 use super::replicate::HeldAnswer;
@@ -39,6 +40,16 @@ pub(super) enum Source {
 }
 
 impl Source {
+    fn has_way_back_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Client { conn, .. }, Self::Client { conn: other, .. }) => {
+                Arc::ptr_eq(conn, other)
+            }
+            (Self::Mirror(batch, _), Self::Mirror(other, _)) => Arc::ptr_eq(batch, other),
+            _ => false,
+        }
+    }
+
     #[cfg(test)]
     pub(super) fn for_tests(conn: &Arc<Conn>) -> Self {
         let permit = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
@@ -190,25 +201,44 @@ pub(super) struct Answer {
 }
 
 impl Answer {
-    pub(super) fn send(self) {
-        let Self { origin, outcome } = self;
-        match origin.source {
-            Source::Client { conn, cost_bytes, is_hidden, .. } => {
-                let outcome = match outcome {
-                    Outcome::Duplicate if is_hidden => Outcome::Stored,
-                    outcome => outcome,
-                };
-                let log = |reason: &_| {
-                    conn.log_refusal(reason, || Some((origin.author, origin.receipt.kind)))
-                };
-                if outcome == Outcome::ShadowBlocked {
-                    log(&Reason::blocked("dropped silently by the policy program"));
+    /// Answers that follow each other for one client wake its writer once, and share a write.
+    pub(super) fn send_all(answers: &[Self]) {
+        let mut frames = Vec::new();
+        for answers in answers.chunk_by(|a, b| a.origin.source.has_way_back_of(&b.origin.source)) {
+            let mut answered_bytes = 0;
+            frames.clear();
+            for answer in answers {
+                match &answer.origin.source {
+                    Source::Client { conn, cost_bytes, is_hidden, .. } => {
+                        answer.push_ok(conn, *is_hidden, &mut frames);
+                        answered_bytes += cost_bytes;
+                    }
+                    Source::Mirror(batch, at) => {
+                        batch.outcomes.lock()[*at] = answer.outcome.clone()
+                    }
                 }
-                let ok = outcome.to_ok().inspect_err(log);
-                let id = origin.id.to_string();
-                conn.outbox.ingest_ended(cost_bytes, &RelayMsg::Ok(&id, ok));
             }
-            Source::Mirror(batch, at) => batch.outcomes.lock()[at] = outcome,
+            if let Source::Client { conn, .. } = &answers[0].origin.source {
+                conn.outbox.ingest_ended(answered_bytes, &frames);
+            }
         }
+    }
+
+    fn push_ok(&self, conn: &Conn, is_hidden: bool, frames: &mut Vec<u8>) {
+        let Self { origin, outcome } = self;
+        let outcome = match outcome {
+            Outcome::Duplicate if is_hidden => Outcome::Stored,
+            outcome => outcome.clone(),
+        };
+        let log =
+            |reason: &_| conn.log_refusal(reason, || Some((origin.author, origin.receipt.kind)));
+        if outcome == Outcome::ShadowBlocked {
+            log(&Reason::blocked("dropped silently by the policy program"));
+        }
+        let ok = outcome.to_ok().inspect_err(log);
+        let mut digits = [0; 64];
+        let id = faster_hex::hex_encode(&origin.id.0, &mut digits).expect("two digits a byte");
+        let message = RelayMsg::Ok(id, ok);
+        push_text(frames, |out| message.encode(out));
     }
 }

@@ -127,6 +127,6 @@ impl Drop for HeldAnswer {
             self.metrics.cluster_unreplicated.increment(1);
             answer.outcome = Outcome::refused(Reason::error("not replicated yet"));
         }
-        answer.send();
+        Answer::send_all(&[answer]);
     }
 }

@@ -4,9 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use tokio::net::tcp::OwnedWriteHalf;
-use zeolite_proto::RelayMsg;
 use zeolite_session::SubKey;
-use zeolite_websocket::push_text;
 
 use super::{Closing, Drained, Outbox, SharedEvents, Taken, event_bytes};
 
@@ -50,10 +48,10 @@ impl Outbox {
         *before == bytes
     }
 
-    /// That event was answered, with this message.
-    pub(crate) fn ingest_ended(&self, bytes: usize, answer: &RelayMsg<'_>) {
+    /// Events of this many bytes were answered, with these frames.
+    pub(crate) fn ingest_ended(&self, bytes: usize, frames: &[u8]) {
         let wake_reader = self.change(|state| {
-            state.push_reply(|out| push_text(out, |out| answer.encode(out)));
+            state.push_reply(|out| out.extend_from_slice(frames));
             state.ingest_bytes -= bytes;
             state.take_waiting_reader(&self.bounds)
         });

@@ -80,7 +80,7 @@ fn reader_waits_until_replies_are_written_and_events_answered() {
     assert!(outbox.has_reader_room());
     outbox.ingest_began(1001);
     assert!(!outbox.has_reader_room());
-    outbox.ingest_ended(1001, &RelayMsg::Ok("x", Ok(None)));
+    outbox.ingest_ended(1001, b"the frame of an OK");
     assert!(outbox.has_reader_room());
 }
 
