@@ -3,6 +3,7 @@
 mod effects;
 mod held;
 mod logins;
+mod payload;
 mod suspend;
 
 use std::collections::HashMap;
@@ -22,6 +23,7 @@ use zeolite_session::{Input, Session, SubKey};
 use zeolite_websocket::{Close, Decoder, Inflater, Message, Role};
 
 use self::held::HeldRequests;
+use self::payload::Payload;
 use super::rate_limiter::{LimiterState, RateLimiter};
 use crate::conn::Conn;
 use crate::ingest::SubmissionBatch;
@@ -253,11 +255,12 @@ impl<'a> ConnReader<'a> {
         }
         let (mut messages, mut close) = (Vec::new(), None);
         let outbox = &self.conn.outbox;
+        let read = payload::addresses(bytes);
         let decoded = self.decoder.decode(bytes, |message| match message {
-            Message::Text(text) => messages.push((true, false, text.to_vec())),
-            Message::Binary(bytes) => messages.push((false, false, bytes.to_vec())),
+            Message::Text(text) => messages.push((true, false, Payload::new(text, &read))),
+            Message::Binary(bytes) => messages.push((false, false, Payload::new(bytes, &read))),
             Message::Compressed { is_text, payload } => {
-                messages.push((is_text, true, payload.to_vec()))
+                messages.push((is_text, true, Payload::new(payload, &read)))
             }
             Message::Ping(payload) => outbox.pong(payload),
             Message::Pong => {}
@@ -272,16 +275,17 @@ impl<'a> ConnReader<'a> {
         loop {
             self.room().await?;
             if self.conn.outbox.is_suspending() {
-                return Err(End::Suspended(suspend::encode_unhandled(messages, close)));
+                return Err(End::Suspended(suspend::encode_unhandled(messages, bytes, close)));
             }
-            let Some((is_text, is_compressed, mut message)) = messages.next() else { break };
+            let Some((is_text, is_compressed, payload)) = messages.next() else { break };
+            let mut message = payload.into_bytes(bytes);
             if is_compressed {
                 // A few bytes can inflate to much work, so other connections get their turns in between.
                 if inflated_bytes >= READ_TURN_BYTES {
                     inflated_bytes = 0;
                     tokio::task::yield_now().await;
                 }
-                message = self.inflate(&message, unread_bytes).await?;
+                message = self.inflate(&message, unread_bytes).await?.into();
                 inflated_bytes += message.len().max(INFLATE_COST_BYTES_MIN);
             }
             if is_text {

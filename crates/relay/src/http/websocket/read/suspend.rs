@@ -8,6 +8,7 @@ use zeolite_proto::Seq;
 use zeolite_session::{Effect, Input};
 use zeolite_websocket::{Close, Opcode, push_masked};
 
+use super::payload::Payload;
 use super::{ConnReader, End};
 use crate::live::fanout::FanoutIn;
 use crate::query::Job;
@@ -91,7 +92,8 @@ impl ConnReader<'_> {
 /// Turns decoded messages back into a client's frames. Each comes with whether it is text, and
 /// whether it is compressed.
 pub(super) fn encode_unhandled(
-    messages: impl Iterator<Item = (bool, bool, Vec<u8>)>,
+    messages: impl Iterator<Item = (bool, bool, Payload)>,
+    read: &[u8],
     close: Option<Close>,
 ) -> Vec<u8> {
     let mut frames = Vec::new();
@@ -101,7 +103,7 @@ pub(super) fn encode_unhandled(
             (true, false) => Opcode::Text,
             (false, false) => Opcode::Binary,
         };
-        push_masked(&mut frames, opcode, &payload);
+        push_masked(&mut frames, opcode, &payload.into_bytes(read));
     }
     match close {
         Some(Close(1005, _)) => push_masked(&mut frames, Opcode::Close, &[]),

@@ -1,0 +1,52 @@
+//! Where the bytes of a decoded message are.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+pub(super) enum Payload {
+    /// In the buffer of the read.
+    InRead(Range<usize>),
+    /// Joined from several reads or fragments.
+    Joined(Vec<u8>),
+}
+
+impl Payload {
+    /// `read` has the addresses of the buffer, which the decoder borrows meanwhile.
+    pub(super) fn new(payload: &[u8], read: &Range<usize>) -> Self {
+        let address = payload.as_ptr().addr();
+        if read.contains(&address) {
+            let start = address - read.start;
+            Self::InRead(start..start + payload.len())
+        } else {
+            Self::Joined(payload.to_vec())
+        }
+    }
+
+    pub(super) fn into_bytes(self, read: &[u8]) -> Cow<'_, [u8]> {
+        match self {
+            Self::InRead(range) => Cow::Borrowed(&read[range]),
+            Self::Joined(bytes) => Cow::Owned(bytes),
+        }
+    }
+}
+
+pub(super) fn addresses(read: &[u8]) -> Range<usize> {
+    let start = read.as_ptr().addr();
+    start..start + read.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bytes_outside_the_read_are_copied() {
+        let memory: Vec<u8> = (0..12).collect();
+        let read = &memory[4..8];
+        for (range, is_copied) in [(4..8, false), (7..8, false), (0..4, true), (8..12, true)] {
+            let bytes = Payload::new(&memory[range.clone()], &addresses(read)).into_bytes(read);
+            assert_eq!(*bytes, memory[range]);
+            assert_eq!(matches!(bytes, Cow::Owned(_)), is_copied);
+        }
+    }
+}
