@@ -182,6 +182,13 @@ pub(crate) const VERIFY_SLICE_EVENTS_SHARED: usize = 256;
 /// 5,000 tags each. The next event to leave the queue waits for all of them.
 pub(crate) const IN_FLIGHT_COST_MAX: usize = 49_152;
 
+/// Events in a slice where no client waits, as in `zeolite-mirror`: one batch of the admitter.
+pub(crate) const BULK_SLICE_EVENTS: usize = ADMIT_EVENTS_MAX;
+
+/// A slice, and all that is not committed, may then cost so many times as much. [`INGEST_BYTES_MAX`]
+/// bounds their memory.
+pub(crate) const BULK_COST_FACTOR: usize = 4;
+
 /// Public keys whose points the verifiers remember, 80 bytes each: 5 MB.
 pub(crate) const VERIFIER_KEYS_MAX: usize = 65_536;
 
