@@ -11,8 +11,9 @@ use super::fair_queue::FairQueue;
 use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream};
 use crate::conn::Conn;
 use crate::limits::{
-    EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX, RECORD_BYTES_PER_COST, TURN_COST,
-    UNPROVEN_COST, VERIFY_SLICE_COST_MAX, VERIFY_SLICE_EVENTS_MAX, VERIFY_SLICE_EVENTS_SHARED,
+    BULK_COST_FACTOR, BULK_SLICE_EVENTS, EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX,
+    RECORD_BYTES_PER_COST, TURN_COST, UNPROVEN_COST, VERIFY_SLICE_COST_MAX,
+    VERIFY_SLICE_EVENTS_MAX, VERIFY_SLICE_EVENTS_SHARED,
 };
 use crate::metrics::Metrics;
 use crate::metrics::activity::Receipt;
@@ -194,18 +195,29 @@ struct State {
     busy: usize,
     next_slice: u64,
     closed: bool,
+    /// See [`Queue::for_bulk`].
+    is_bulk: bool,
 }
 
 impl State {
+    fn cost_factor(&self) -> usize {
+        if self.is_bulk { BULK_COST_FACTOR } else { 1 }
+    }
+
     fn has_slice(&self) -> bool {
-        let has_room = self.in_flight_cost < IN_FLIGHT_COST_MAX || self.submissions.has_new();
+        let cost_max = IN_FLIGHT_COST_MAX * self.cost_factor();
+        let has_room = self.in_flight_cost < cost_max || self.submissions.has_new();
         has_room && !self.submissions.is_empty()
     }
 
     /// A few events wait for a busy verifier: they would be admitted after its slice in any case, and
     /// signatures cost less in a larger batch.
     fn needs_verifier(&self) -> bool {
-        let is_worth_it = self.busy == 0 || self.submissions.len() >= VERIFY_SLICE_EVENTS_SHARED;
+        let is_worth_it = if self.is_bulk {
+            self.in_flight_cost == 0 || self.submissions.len() >= BULK_SLICE_EVENTS
+        } else {
+            self.busy == 0 || self.submissions.len() >= VERIFY_SLICE_EVENTS_SHARED
+        };
         self.has_slice() && (is_worth_it || self.closed)
     }
 
@@ -213,7 +225,8 @@ impl State {
     /// senders whose events cost more than one turn.
     fn take_slice(&mut self, events_max: usize) -> (Vec<Submission>, usize) {
         let (mut submissions, mut cost) = (Vec::new(), 0);
-        while self.has_slice() && submissions.len() < events_max && cost < VERIFY_SLICE_COST_MAX {
+        let cost_max = VERIFY_SLICE_COST_MAX * self.cost_factor();
+        while self.has_slice() && submissions.len() < events_max && cost < cost_max {
             let turn = self.submissions.take_turn(Submission::cost, &mut submissions);
             self.in_flight_cost += turn;
             cost += turn;
@@ -252,8 +265,23 @@ impl Drop for InFlight {
 impl Queue {
     pub(crate) fn new(verifiers: usize) -> Self {
         let submissions = FairQueue::new(TURN_COST);
-        let state = State { submissions, in_flight_cost: 0, busy: 0, next_slice: 0, closed: false };
+        let state = State {
+            submissions,
+            in_flight_cost: 0,
+            busy: 0,
+            next_slice: 0,
+            closed: false,
+            is_bulk: false,
+        };
         Self { state: Mutex::new(state), ready: Condvar::new(), verifiers }
+    }
+
+    /// A queue for a process without clients. While earlier events are not committed, later ones wait
+    /// until they fill a large slice: verifying, admitting and committing all cost less then.
+    pub(crate) fn for_bulk(verifiers: usize) -> Self {
+        let mut queue = Self::new(verifiers);
+        queue.state.get_mut().is_bulk = true;
+        queue
     }
 
     /// Adds events of one sender.
@@ -281,7 +309,11 @@ impl Queue {
         let (submissions, cost) = loop {
             if state.needs_verifier() {
                 let share = state.submissions.len().div_ceil(self.verifiers);
-                let events_max = share.clamp(VERIFY_SLICE_EVENTS_SHARED, VERIFY_SLICE_EVENTS_MAX);
+                let events_max = if state.is_bulk {
+                    BULK_SLICE_EVENTS
+                } else {
+                    share.clamp(VERIFY_SLICE_EVENTS_SHARED, VERIFY_SLICE_EVENTS_MAX)
+                };
                 let slice = state.take_slice(events_max);
                 if !slice.0.is_empty() {
                     break slice;
@@ -363,6 +395,25 @@ pub(super) mod tests {
         queue.take();
         assert!(!needs_verifier_after(VERIFY_SLICE_EVENTS_SHARED - 1));
         assert!(needs_verifier_after(1));
+    }
+
+    #[test]
+    fn bulk_events_wait_for_a_full_slice_or_an_empty_pipeline() {
+        let (queue, conn) = (Arc::new(Queue::for_bulk(2)), Conn::for_tests(1));
+        (0..PROVEN_SIGNATURES).for_each(|_| conn.signatures.add(true));
+        let needs_verifier_after = |events| {
+            queue.push(submissions(&conn, events, 0));
+            queue.state.lock().needs_verifier()
+        };
+        assert!(needs_verifier_after(1));
+        let first = verify_next(&queue);
+        assert!(!needs_verifier_after(BULK_SLICE_EVENTS - 1));
+        assert!(needs_verifier_after(1));
+        let second = verify_next(&queue).expect("events");
+        assert_eq!(second.submissions.len(), BULK_SLICE_EVENTS);
+        assert!(!needs_verifier_after(1));
+        drop((first, second));
+        assert!(needs_verifier_after(0));
     }
 
     /// The others have sent plain events, signed or not, or events with thousands of index keys.
