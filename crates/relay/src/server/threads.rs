@@ -49,8 +49,8 @@ use crate::jobs::members::ContactLists;
 use crate::jobs::retention::{Cause, RetentionThread};
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
-    EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, PLUGIN_INBOX_SLICES, RECENT_BYTES_MAX,
-    VERIFIER_KEYS_MAX,
+    EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, INGEST_BYTES_MAX, PLUGIN_INBOX_SLICES,
+    RECENT_BYTES_MAX, VERIFIER_KEYS_MAX,
 };
 use crate::live;
 use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
@@ -95,7 +95,9 @@ pub(super) fn start(
     };
     policy.log_unused_members();
     let contacts = ContactLists::load(&store, &policy).context("read the contact lists")?;
-    let queue = Arc::new(Queue::new(cores));
+    // Larger commits could use up the reserve of a small store before it is found to be full.
+    let is_bulk = connections_max == 0 && store.reserve_bytes() >= INGEST_BYTES_MAX;
+    let queue = Arc::new(if is_bulk { Queue::for_bulk(cores) } else { Queue::new(cores) });
     let scheduler = Arc::new(QueryScheduler::default());
     let (to_admitter, admitter_inbox) = bounded(ADMITTER_INBOX_SLICES);
     let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
