@@ -158,6 +158,10 @@ pub(crate) const UNPROVEN_COST: usize = 128;
 /// others.
 pub(crate) const PROVEN_SIGNATURES: u32 = 64;
 
+/// A client's events are compared with stored ones before they are hashed while its duplicates
+/// outnumber its other events by more than half of this.
+pub(crate) const DUPLICATES_SCORE_MAX: u8 = 32;
+
 /// The cost of one sender's turn: 170 usual events, or 7 with unproven signatures. Shorter turns
 /// scatter the answers to one connection over more writes to its socket: with 43 events a turn an
 /// event costs a tenth more.
@@ -177,6 +181,13 @@ pub(crate) const VERIFY_SLICE_EVENTS_SHARED: usize = 256;
 /// The cost of events that have left the queue and are not committed: 8,000 usual events, or 9 with
 /// 5,000 tags each. The next event to leave the queue waits for all of them.
 pub(crate) const IN_FLIGHT_COST_MAX: usize = 49_152;
+
+/// Events in a slice where no client waits, as in `zeolite-mirror`: one batch of the admitter.
+pub(crate) const BULK_SLICE_EVENTS: usize = ADMIT_EVENTS_MAX;
+
+/// A slice, and all that is not committed, may then cost so many times as much. [`INGEST_BYTES_MAX`]
+/// bounds their memory.
+pub(crate) const BULK_COST_FACTOR: usize = 4;
 
 /// Public keys whose points the verifiers remember, 80 bytes each: 5 MB.
 pub(crate) const VERIFIER_KEYS_MAX: usize = 65_536;

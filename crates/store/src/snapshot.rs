@@ -147,20 +147,30 @@ impl<'s> Snapshot<'s> {
         &self,
         events: impl Iterator<Item = EventRef<'e>>,
     ) -> Result<Vec<bool>, ReadError> {
+        Ok(self.find_each(events)?.iter().map(Option::is_some).collect())
+    }
+
+    /// As [`Self::contains_each`], with the stored event of each id. Their checksums are not verified.
+    pub fn find_each<'e>(
+        &self,
+        events: impl Iterator<Item = EventRef<'e>>,
+    ) -> Result<Vec<Option<EventRef<'_>>>, ReadError> {
         let mut events: Vec<_> = events.map(|it| (it.id(), it.created_at())).enumerate().collect();
         events.sort_unstable_by_key(|(_, (id, _))| u64::from_be_bytes(id_head(id)));
         let up_to = |newest| events.iter().filter(move |(_, (_, time))| *time <= newest);
-        let mut found = vec![false; events.len()];
+        let mut found = vec![None; events.len()];
         for run in &self.head.runs {
             for (at, (id, _)) in up_to(run.newest()) {
-                found[*at] = found[*at] || self.leads_to(run.keys_of_id(id), id)?;
+                if found[*at].is_none() {
+                    found[*at] = self.event_of_keys(run.keys_of_id(id), id)?;
+                }
             }
         }
         for run in &self.runs.runs {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
             for (at, (id, _)) in up_to(run.newest) {
-                if !found[*at] && filter.may_contain(id_head(id))? {
-                    found[*at] = self.leads_to(&self.keys_of_id(id, run)?, id)?;
+                if found[*at].is_none() && filter.may_contain(id_head(id))? {
+                    found[*at] = self.event_of_keys(&self.keys_of_id(id, run)?, id)?;
                 }
             }
         }
@@ -189,9 +199,14 @@ impl<'s> Snapshot<'s> {
         Ok(None)
     }
 
-    /// Whether one of the keys leads to the event with this id.
-    fn leads_to(&self, keys: &[IndexKey], id: &EventId) -> Result<bool, ReadError> {
-        Ok(self.find_in_keys(keys, |seq| self.if_it_has_id(seq, id))?.is_some())
+    /// The event with this id, if one of the keys leads to it.
+    fn event_of_keys(
+        &self,
+        keys: &[IndexKey],
+        id: &EventId,
+    ) -> Result<Option<EventRef<'_>>, ReadError> {
+        let found = self.find_in_keys(keys, |seq| self.if_it_has_id(seq, id))?;
+        Ok(found.map(|(_, event)| event))
     }
 
     fn if_it_has_id(
