@@ -157,6 +157,10 @@ autobahn CASES="*":
 bench-store:
     cargo bench -p zeolite-store
 
+# Searches in LMDB's pages, beside LMDB's own
+bench-tree:
+    cargo test --release -p zeolite-store --lib time_against_lmdb -- --ignored --nocapture
+
 # Time to the OK and to a subscriber on another node, with mirrors and with NATS; needs nats-server
 bench-cluster: build-programs
     CLUSTER_EVENTS=2000 CLUSTER_PROGRAM="$PWD/target/release/zeolite-relay" cargo test -p zeolite-cli --test mirror cluster::load::corpus -- --nocapture

@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 
 /// The names of `[[bench]]` targets, which are also their placeholders in the page's template.
-pub(super) const BENCHMARKS: &[&str] = &["batch", "compact", "frames", "deflate", "reconcile", "index"];
+pub(super) const BENCHMARKS: &[&str] =
+    &["batch", "compact", "frames", "deflate", "reconcile", "index"];
 
 /// A benchmark's name and what it printed.
 pub(super) type Output = (&'static str, String);

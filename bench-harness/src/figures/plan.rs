@@ -25,10 +25,10 @@ struct Step {
 /// Latencies come first, before large stores keep the disk busy. Steps with the same corpus and size
 /// share their imports.
 const STEPS: &[Step] = &[
-    Step { scenario: "fanout-scaling", events: None, rounds: 3 },
-    Step { scenario: "fanout-broadcast", events: None, rounds: 3 },
+    Step { scenario: "fanout-scaling", events: None, rounds: 2 },
+    Step { scenario: "fanout-broadcast", events: None, rounds: 2 },
     Step { scenario: "connections", events: None, rounds: 1 },
-    Step { scenario: "ingest", events: Some(100_000), rounds: 2 },
+    Step { scenario: "ingest", events: Some(50_000), rounds: 2 },
     Step { scenario: "transfer", events: Some(100_000), rounds: 2 },
     Step { scenario: SYNC_SLOW, events: Some(10_000), rounds: 1 },
     Step { scenario: "messenger", events: Some(200_000), rounds: 2 },

@@ -2,8 +2,7 @@
 //!
 //! LMDB finds one key at a time, always from the root, and waits for the memory at each level. Here a
 //! batch of seqs goes down level by level, so that their waits overlap, and sorted keys start from the
-//! leaf of the one before. To compare the two, run
-//! `cargo test --release -p zeolite-store --lib time_against_lmdb -- --ignored --nocapture`.
+//! leaf of the one before. `just bench-tree` compares the two.
 //!
 //! A search returns `None` wherever a page is not as expected, and on machines with other pages.
 //! Then the caller asks LMDB.
