@@ -139,8 +139,7 @@ impl Socket {
             IpAddr::V4(ip) => {
                 let socket = TcpSocket::new_v4()?;
                 if ip.is_loopback() && source > 0 {
-                    let source = u32::from(Ipv4Addr::LOCALHOST) + source as u32;
-                    socket.bind((Ipv4Addr::from(source), 0).into())?;
+                    socket.bind((source_address(std::process::id(), source), 0).into())?;
                 }
                 socket
             }
@@ -363,5 +362,28 @@ impl Sender {
     pub(crate) async fn send(&self, text: &str) -> io::Result<()> {
         push_masked(&mut self.waiting(), Opcode::Text, text.as_bytes());
         self.flush().await
+    }
+}
+
+/// A bound port stays taken for a minute after its connection, so runs that follow each other would use
+/// up the ports of one address. Each process has its own addresses: 127.N.0.0/16.
+fn source_address(pid: u32, source: usize) -> Ipv4Addr {
+    let first = Ipv4Addr::new(127, (1 + pid % 251) as u8, 0, 1);
+    Ipv4Addr::from(u32::from(first) + source as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processes_that_follow_each_other_share_no_source_address() {
+        let mut seen = std::collections::HashSet::new();
+        for pid in 4_000..4_200 {
+            for source in [1, 2, 10, 2_000] {
+                let address = source_address(pid, source);
+                assert!(address.is_loopback() && seen.insert(address), "{address}");
+            }
+        }
     }
 }
