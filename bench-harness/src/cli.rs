@@ -42,7 +42,8 @@ the documents stay as they are, and the exit code is 1.
 Examples:
   STRFRY_BIN=/path/to/strfry zeolite-bench figures
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
-  zeolite-bench figures --from results/DATE                 write the page again, without measuring";
+  zeolite-bench figures --from results/DATE                 write the page again, without measuring
+  zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -98,7 +99,7 @@ pub enum Command {
     },
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct CommonArgs {
     /// Describes one more relay; may be repeated
     #[arg(long, value_name = "FILE")]
@@ -142,6 +143,9 @@ pub struct FiguresArgs {
     /// Take the rows of this results folder instead of measuring
     #[arg(long, value_name = "DIR", conflicts_with_all = ["events", "out"])]
     pub from: Option<PathBuf>,
+    /// Measure those of its scenarios again that have a failed row
+    #[arg(long, requires = "from")]
+    pub retry: bool,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     pub docs: Option<PathBuf>,

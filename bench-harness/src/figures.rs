@@ -10,6 +10,7 @@ mod page;
 mod parts;
 mod plan;
 mod readme;
+mod retry;
 mod tables;
 
 use std::fs;
@@ -41,6 +42,9 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Some(folder) => folder.clone(),
         None => measure(args, &scenarios)?,
     };
+    if args.retry {
+        retry::failed_scenarios(&folder, &scenarios, &both_relays(args)?)?;
+    }
     let results = Results::read(&folder)?;
     let outputs = parts::read(&folder)?;
     print!("{}", report::write(&folder, &scenarios)?);
@@ -48,8 +52,12 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         eprintln!("The run did not come to its end: the documents stay as they are.");
         return Ok(ExitCode::from(INTERRUPTED));
     }
-    let files =
-        page::render(&results, &scenarios, &outputs).context("the documents stay as they are")?;
+    let files = page::render(&results, &scenarios, &outputs).with_context(|| {
+        let folder = folder.display();
+        format!(
+            "the documents stay as they are (to repeat what has failed: --from {folder} --retry)"
+        )
+    })?;
 
     let docs = args.docs.as_deref().unwrap_or(Path::new(DOCS));
     fs::create_dir_all(docs).with_context(|| format!("cannot create {}", docs.display()))?;
@@ -65,8 +73,8 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives the results folder.
-fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf> {
+/// Fails if one of them is not installed.
+fn both_relays(args: &FiguresArgs) -> anyhow::Result<CommonArgs> {
     let common = CommonArgs {
         engine_file: Vec::new(),
         engine: vec![OURS.to_owned(), PEER.to_owned()],
@@ -79,6 +87,12 @@ fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf
     if let Some(absent) = absent.first() {
         bail!("the page needs {}: {}", absent.name, absent.reason);
     }
+    Ok(common)
+}
+
+/// Gives the results folder.
+fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf> {
+    let common = both_relays(args)?;
     // They come first, so that one that does not build is seen before an hour has passed.
     let outputs = parts::measure()?;
     let names: Vec<String> = scenarios.iter().map(|scenario| scenario.name.clone()).collect();
