@@ -1,6 +1,6 @@
 //! One WebSocket connection, as the rest of the relay sees it.
 //!
-//! `http/websocket` reads and writes the socket. Everything else reaches the client through its
+//! `client` reads and writes the socket. Everything else reaches the client through its
 //! [`Conn`], which knows nothing of events, queries and subscriptions.
 
 pub(crate) mod clients;

@@ -1,7 +1,6 @@
 //! HTTP on the relay's one address: the upgrade to WebSocket, and the pages for browsers and
 //! monitors.
 
-mod admin;
 mod exposure;
 mod monitor;
 mod nip11;
@@ -12,7 +11,6 @@ mod proxies;
 mod send_queue;
 pub(crate) mod status;
 pub(crate) mod tls;
-mod websocket;
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -38,23 +36,24 @@ use zeolite_proto::normalise_relay_url;
 use zeolite_session::LoginTerms;
 use zeolite_websocket::{Compression, breaks_compression};
 
-use self::admin::Admin;
 pub use self::monitor::Monitor;
 use self::overflow::{Overflow, OverflowPermit};
 use self::paths::RelayPaths;
 use self::proxies::ProxyWarnings;
+use crate::admin::removal::Remover;
+use crate::admin::{self, Admin};
+use crate::client;
+use crate::cluster::{self, Node};
 use crate::config::{Config, RelayConfig};
 use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
 use crate::conn::send_limit::SendLimit;
 use crate::conn::sockets::ConnectionGuard;
-use crate::jobs::cluster::{self, Node};
-use crate::jobs::mirrors::MirrorStatus;
-use crate::jobs::removal::Remover;
 use crate::limits::{
     ACCEPT_PAUSE, ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX, OVERFLOW_REQUEST_MAX,
     SUSPEND_HANDSHAKES_MAX,
 };
+use crate::mirrors::MirrorStatus;
 use crate::server::suspend::{PendingInput, SuspendedConn};
 use crate::server::{AppState, Core};
 
@@ -172,7 +171,7 @@ pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: Suspended
     send_queue::bound(&socket, &http.config.server);
     let (conn, input) = suspended.state.restore(app, &http.auth);
     let guard = app.registry.sockets.resume(conn.client.address);
-    tokio::spawn(websocket::run(Arc::clone(app), guard, conn, socket, input.into()));
+    tokio::spawn(client::run(Arc::clone(app), guard, conn, socket, input.into()));
 }
 
 /// Accepts sockets until `stop`. An error ends one socket, never the loop. When this returns, no
@@ -340,7 +339,7 @@ async fn serve(
             conn.greet_node();
         }
         let input = PendingInput { unread: early.into(), ..PendingInput::default() };
-        tokio::spawn(websocket::run(app, guard.into_inner(), conn, socket, input.into()));
+        tokio::spawn(client::run(app, guard.into_inner(), conn, socket, input.into()));
     }
 }
 
@@ -429,7 +428,7 @@ fn start_upgrade(
     match upgrade(&mut *request) {
         Ok((mut answer, socket)) => {
             let compression = if may_compress(&http.config, request.headers()) {
-                websocket::negotiate(request.headers(), answer.headers_mut())
+                client::negotiate(request.headers(), answer.headers_mut())
             } else {
                 None
             };

@@ -1,7 +1,4 @@
-//! Background work: the cluster, members, mirrors, removal of banned events, and retention.
+//! Other paths of [`mirrors`] and of the modules of [`upkeep`](crate::upkeep).
 
-pub(crate) mod cluster;
-pub mod members;
-pub mod mirrors;
-pub(crate) mod removal;
-pub mod retention;
+pub use crate::mirrors;
+pub use crate::upkeep::{members, retention};

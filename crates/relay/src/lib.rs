@@ -3,6 +3,9 @@
 //! [`start`] is the place to begin reading. `docs/architecture.md` shows the life of an event and
 //! of a subscription. [`service`] adds signals, reloads and upgrades.
 
+mod admin;
+mod client;
+mod cluster;
 pub mod config;
 mod conn;
 pub mod data_dir;
@@ -12,10 +15,12 @@ pub mod jobs;
 mod limits;
 mod live;
 pub mod metrics;
+pub mod mirrors;
 mod query;
 pub mod server;
 pub mod service;
 pub mod system;
+pub mod upkeep;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,15 +34,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use crate::admin::removal::Remover;
+use crate::cluster::{Identity, Node};
 use crate::config::Config;
 pub use crate::http::Monitor;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{HttpState, Tls, accept};
 use crate::ingest::plugin::try_program;
-use crate::jobs::cluster::{Identity, Node};
-use crate::jobs::mirrors::{self, MirrorStatus};
-use crate::jobs::removal::Remover;
 use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
+use crate::mirrors::MirrorStatus;
 use crate::server::suspend::SuspendedConn;
 use crate::server::{AppState, Core, Inherited, OpenStore};
 use crate::system::raise_descriptor_limit;

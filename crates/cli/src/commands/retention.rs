@@ -11,8 +11,8 @@ use super::{Exit, terminal};
 use crate::args::RetentionArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::retention_floor;
-use zeolite_relay::jobs::retention::{Pass, Report, Start};
 use zeolite_relay::system::clock::now;
+use zeolite_relay::upkeep::retention::{Pass, Report, Start};
 
 pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit> {
     let retention = &config.rules().retention;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use zeolite_mirror::{Cause, Counts, Finding, Phase, Progress, Summary};
-use zeolite_relay::jobs::mirrors::MirrorStatus;
+use zeolite_relay::mirrors::MirrorStatus;
 
 use crate::commands::terminal;
 

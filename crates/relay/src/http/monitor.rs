@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use zeolite_store::Store;
 
 use super::{ACCEPT_PAUSE, Answer, content, empty, text};
+use crate::cluster::Node;
 use crate::config::Config;
-use crate::jobs::cluster::Node;
-use crate::jobs::mirrors::MirrorStatus;
 use crate::limits::{HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX};
 use crate::metrics::Metrics;
+use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};
 
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::HttpState;
-use crate::jobs::mirrors::MirrorStatus;
+use crate::mirrors::MirrorStatus;
 use crate::server::AppState;
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -4,8 +4,8 @@
 //! tasks of the tokio runtime             threads
 //! --------------------------             -------
 //! http::accept -> http::serve
-//!   -> websocket::run (writes)
-//!      websocket::read ----------- Queue ----> verifier x cores
+//!   -> client::run (writes)
+//!      client::read ----------- Queue ----> verifier x cores
 //!        |   |                                    | (plugin, if there is a policy program)
 //!        |   |                                    | AdmitterIn
 //!        |   |                                    v
@@ -45,8 +45,6 @@ use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
     self, AdmitterIn, AdmitterThread, Ingest, Queue, Removals, Replication, Verifiers,
 };
-use crate::jobs::members::ContactLists;
-use crate::jobs::retention::{Cause, RetentionThread};
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
     EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, INGEST_BYTES_MAX, PLUGIN_INBOX_SLICES,
@@ -59,6 +57,8 @@ use crate::live::recent::EphemeralCount;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{self, InlineQueries, Job, KeptSource, QueryContext, QueryScheduler};
 use crate::system::clock::DeletionClock;
+use crate::upkeep::members::ContactLists;
+use crate::upkeep::retention::{Cause, RetentionThread};
 
 pub(super) struct Threads {
     pub(super) app: Arc<AppState>,

@@ -35,8 +35,8 @@ use zeolite_mirror::program::close_descriptors_on_exec;
 
 use super::channel::Channel;
 use super::setup::{Setup, check_files_beside_store, check_store_format};
+use crate::cluster::Identity;
 use crate::config::{Config, UPGRADE_VARIABLE};
-use crate::jobs::cluster::Identity;
 use crate::limits::{UPGRADE_HELLO_MAX, UPGRADE_OPEN_MAX};
 use crate::server::suspend::SuspendedConn;
 use crate::system::systemd;

@@ -8,12 +8,12 @@ use anyhow::{Context, bail};
 use tokio::runtime::Runtime;
 use zeolite_store::{DATA_FILE, FORMAT_VERSION, format_of};
 
+use crate::cluster::{Identity, TombstoneLog, check_servers};
 use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::try_program;
-use crate::jobs::cluster::{Identity, TombstoneLog, check_servers};
-use crate::jobs::mirrors::MirrorSetup;
+use crate::mirrors::MirrorSetup;
 
 /// A configuration with the content of the files that it names. A relay can be opened from it any
 /// number of times, whatever has happened to the files.

@@ -13,8 +13,8 @@ use super::scan::{Found, Scanner};
 use super::tally::{Place, Tally};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::policy::PolicyState;
-use zeolite_relay::jobs::members::ContactLists;
 use zeolite_relay::system::clock::now;
+use zeolite_relay::upkeep::members::ContactLists;
 
 /// A smaller store is usually cached, and preloading would only repeat the look-ups.
 const PRELOADED_STORE_BYTES_MIN: usize = 2 << 30;

@@ -5,10 +5,10 @@ use zeolite_mirror::Phase;
 
 use super::{duration, with_commas};
 use crate::config::Config;
-use crate::jobs::mirrors::MirrorStatus;
 use crate::limits::ACTIVITY_SAMPLES;
 use crate::metrics::Metrics;
 use crate::metrics::activity::Sample;
+use crate::mirrors::MirrorStatus;
 
 #[derive(Serialize)]
 pub(super) struct ActivityView {

@@ -2,6 +2,7 @@
 
 mod auth;
 mod dry_run;
+pub(crate) mod removal;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -15,9 +16,9 @@ use zeolite_proto::{EventId, EventRef, Filter, Kind, Seq, TagRef, TagStr};
 use zeolite_store::{ArchivePart, ReadError, Scan, ScanState, SliceBudget, Store};
 
 use self::auth::AdminAuth;
+use crate::admin::removal::Remover;
+use crate::cluster::Node;
 use crate::config::Config;
-use crate::jobs::cluster::Node;
-use crate::jobs::removal::Remover;
 use crate::limits::{
     BANNED_EVENTS_MAX, REPORT_REASONS_MAX, REPORT_TAGS_READ_MAX, REPORTED_EVENTS_MAX,
     REPORTS_READ_MAX, SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX,
@@ -26,18 +27,18 @@ use crate::server::{AppState, Core};
 use crate::system::clock;
 
 /// The media type of requests (NIP-86).
-pub(super) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
+pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
 
 pub(crate) struct Admin {
     app: Arc<AppState>,
     store: Store,
     auth: AdminAuth,
     remover: Remover,
-    pub(super) node: Option<Arc<Node>>,
+    pub(crate) node: Option<Arc<Node>>,
 }
 
 impl Admin {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &Config,
         own_urls: Vec<String>,
         core: &Core,
@@ -50,7 +51,7 @@ impl Admin {
     }
 
     /// Carries out one request. Takes as long as a write to disk, or a short scan.
-    pub(super) fn answer(&self, token: Option<&str>, body: &[u8]) -> (StatusCode, String) {
+    pub(crate) fn answer(&self, token: Option<&str>, body: &[u8]) -> (StatusCode, String) {
         let (status, answer) =
             match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
                 Ok(admin) => match self.carry_out(body) {
@@ -67,7 +68,7 @@ impl Admin {
     }
 
     /// `None` if the request is not from another node.
-    pub(super) fn answer_node(&self, request: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn answer_node(&self, request: &[u8]) -> Option<Vec<u8>> {
         self.node
             .as_ref()?
             .answer(request, |signature, at| self.auth.take_for_node(signature, at, clock::now()))
@@ -114,7 +115,7 @@ impl Admin {
         outcome
     }
 
-    pub(super) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
+    pub(crate) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
         if let Some(request) = dry_run::asked_about(body) {
             return dry_run::effects(&self.app, &request);
         }

@@ -20,8 +20,8 @@ use super::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use super::{Node, blocking};
 use crate::data_dir::secret_key::SecretKey;
 use crate::ingest::Upstream;
-use crate::jobs::mirrors::MirroredStore;
 use crate::limits::COMPARE_RETRY_MAX;
+use crate::mirrors::MirroredStore;
 use crate::server::Core;
 
 /// Marks the URL of a WebSocket between nodes.

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use zeolite_policy::{HTTP_AUTH_AGE_S_MAX, read_http_auth};
 use zeolite_proto::{PubKey, Timestamp};
 
+use crate::cluster::Node;
 use crate::data_dir::{USED_REQUESTS_FILE as FILE, read_json, write_json};
-use crate::jobs::cluster::Node;
 
 pub(super) struct AdminAuth {
     admins: BTreeSet<PubKey>,

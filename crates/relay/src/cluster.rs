@@ -28,11 +28,11 @@ pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
 pub(crate) use self::tombstones::TombstoneLog;
-use super::mirrors::MirroredStore;
-use super::removal::Remover;
+use crate::admin::removal::Remover;
 use crate::config::Config;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
+use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
 

@@ -12,7 +12,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_store::{ReadError, Store, Tombstone};
 
 use super::tombstones::{TombstoneLog, fits};
-use crate::jobs::mirrors::MirroredStore;
+use crate::mirrors::MirroredStore;
 
 /// Refusals that are remembered. Those with the lowest ids stay, so two comparisons keep the same.
 const REFUSALS_MAX: usize = 1_000;

@@ -24,7 +24,7 @@ use crate::server::AppState;
 use crate::server::suspend::{PendingInput, StoppedConn};
 
 /// Accepts a client's offer of compression, and adds the header that says so to `answer`.
-pub(super) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
+pub(crate) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
     let mut offers = request.get_all(SEC_WEBSOCKET_EXTENSIONS).iter();
     let compression = offers.find_map(|offer| Compression::negotiate(offer.to_str().ok()?))?;
     answer.insert(SEC_WEBSOCKET_EXTENSIONS, compression.response_header().try_into().ok()?);
@@ -32,7 +32,7 @@ pub(super) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<C
 }
 
 /// Serves one socket until it ends or is suspended.
-pub(super) async fn run(
+pub(crate) async fn run(
     app: Arc<AppState>,
     _guard: ConnectionGuard,
     conn: Arc<Conn>,
