@@ -153,10 +153,10 @@ fn the_example_explains_the_defaults() {
     assert!(lines.len() > 90, "{example}");
 }
 
-/// All settings as a Markdown table, as it stands in `docs/operations.md`.
+/// `docs/configuration.md` has a Markdown table for each table of the file.
 #[test]
 fn the_manual_lists_every_setting() {
-    let mut expected = String::from("| key | default | accepts | meaning |\n|---|---|---|---|\n");
+    let mut tables: BTreeMap<String, String> = BTreeMap::new();
     for setting in Config::with_arrays(|_| 1).settings("") {
         let default = match &setting.default {
             _ if setting.is_required => "required".to_owned(),
@@ -164,9 +164,13 @@ fn the_manual_lists_every_setting() {
             None => "not set".to_owned(),
         };
         let name = setting.key.replace(".0.", ".");
-        expected += &format!("| `{name}` | {default} | {} | {} |\n", setting.accepts, setting.help);
+        let row = format!("| `{name}` | {default} | {} | {} |\n", setting.accepts, setting.help);
+        tables.entry(setting.table).or_default().push_str(&row);
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let manual = std::fs::read_to_string(path).expect("the manual");
-    assert!(manual.contains(&expected), "put this into docs/operations.md:\n{expected}");
+    for rows in tables.values() {
+        let expected = format!("| key | default | accepts | meaning |\n|---|---|---|---|\n{rows}");
+        assert!(manual.contains(&expected), "put this into docs/configuration.md:\n{expected}");
+    }
 }
