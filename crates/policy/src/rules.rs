@@ -47,7 +47,7 @@ settings! { pub struct Rules {
         one_of(&[("closed", FailMode::Closed), ("open", FailMode::Open)]);
     /// Milliseconds without any answer after which the command is started anew.
     plugin_answer_ms_max: u64 = 10_000, milliseconds(10, 600_000);
-    /// Questions that it is asked before it has answered the first of them.
+    /// Events that may wait for the command's answer at once.
     plugin_pending_max: usize = 1_000, integer(1, 100_000);
     fields {
         /// At most one for each kind.

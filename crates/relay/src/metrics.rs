@@ -44,7 +44,7 @@ series! {
     build_info: Configured = "zeolite_build_info",
     /// when the relay started, in seconds since 1970
     start_time: Gauge = "process_start_time_seconds",
-    /// processor time of all threads
+    /// CPU time of all threads
     cpu_seconds: Gauge = "process_cpu_seconds_total",
     /// open files and sockets
     open_fds: Gauge = "process_open_fds",
@@ -79,7 +79,7 @@ series! {
     connections_max: Gauge = "zeolite_connections_max",
     /// connections that were refused: beyond a limit, or from a blocked address
     connections_refused: Counter = "zeolite_connections_refused_total",
-    /// log lines that standard error did not take in time, or at all
+    /// log lines that could not be written in time, or at all
     log_lines_lost: Counter = "zeolite_log_lines_lost_total",
     /// memory that clients take, which `server.client_memory_bytes_max` bounds
     client_memory_bytes: Gauge = "zeolite_client_memory_bytes",
@@ -107,9 +107,8 @@ series! {
     jobs: JobCounters = "zeolite_jobs_total",
     /// how long one slice of a read of the store took; others wait meanwhile
     query_slice_seconds: Histogram = "zeolite_query_slice_seconds",
-    /// what clients wanted beyond what one address may spend (`clients.*`). By `what`: `events` and
-    /// `queries` that were refused, times that reading paused for `bytes`, times that writing
-    /// paused for `sent_bytes`
+    /// requests above a rate limit (`clients.*`). By `what`: `events` and `queries` that were
+    /// refused, times that reading paused for `bytes`, times that writing paused for `sent_bytes`
     over_budget: OverBudgetCounters = "zeolite_over_budget_total",
     /// live delivery. By `outcome`: `delivered`, `lagged` (times a subscription fell behind its
     /// outbox), `held_back` (times one got an event a second later, as its connection had many
@@ -148,7 +147,7 @@ series! {
     /// how long the policy program took for one event
     policy_seconds: Histogram = "zeolite_policy_seconds",
     /// what went wrong with the policy program. By `fault`: `late`, `died`, `garbage` (a line that
-    /// is no answer, and is skipped), `unasked` (an answer to no question)
+    /// is no answer, and is skipped), `unasked` (an answer for an event that the program was not sent)
     policy_faults: PolicyFaultCounters = "zeolite_policy_faults_total",
     /// open reconciliations (NIP-77)
     reconciliations: Gauge = "zeolite_reconciliations",
@@ -181,10 +180,10 @@ series! {
     /// events that a mirror moved. By `outcome`: `received`, and what became of them (`stored`,
     /// `duplicate`, `ephemeral`, `outdated`, `blocked`, `invalid`, `failed`), `gone` (listed and
     /// then not given), `unasked` (not asked for, dropped), `sent`, and what the upstream said
-    /// (`accepted`, `refused`), `ephemeral_dropped` (not sent, as the upstream was away or too
-    /// slow)
+    /// (`accepted`, `refused`), `ephemeral_dropped` (not sent, as the upstream was unreachable or
+    /// too slow)
     mirror_events: Configured = "zeolite_mirror_events_total",
-    /// 1 while this node of a cluster catches up or the stream is away; `/health` says which
+    /// 1 while this node of a cluster catches up or NATS is unreachable; `/health` says which
     cluster_not_ready: Gauge = "zeolite_cluster_not_ready",
     /// other nodes that do not answer
     cluster_unreachable: Gauge = "zeolite_cluster_unreachable_nodes",

@@ -55,7 +55,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} takes over a second to answer events"
-          description: Look at zeolite_commit_seconds (the disk), zeolite_policy_seconds and the processor time.
+          description: Look at zeolite_commit_seconds (the disk), zeolite_policy_seconds and the CPU time.
 
       - alert: ZeoliteDeliverySlow
         expr: histogram_quantile(0.9, rate(zeolite_delivery_seconds_bucket[5m])) > 0.25
@@ -63,7 +63,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} takes over 250 ms to deliver events"
-          description: Look at the processor time and zeolite_policy_seconds. Limit floods with clients.events_per_s.
+          description: Look at the CPU time and zeolite_policy_seconds. Limit floods with clients.events_per_s.
 
       - alert: ZeoliteQueriesSlow
         expr: histogram_quantile(0.5, rate(zeolite_query_seconds_bucket[5m])) > 1
@@ -102,7 +102,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is behind its cluster, or the stream is away"
+          summary: "{{ $labels.instance }} is behind its cluster, or NATS is unreachable"
           description: /health says which, and the log has the reason.
 
       - alert: ZeoliteNodeUnreachable

@@ -1,6 +1,6 @@
 //! The tables of the configuration file, except those that belong to other crates.
 //!
-//! The variables, `config --example` and the list in `docs/operations.md` come from them as well.
+//! The variables, `config --example` and the list in `docs/configuration.md` come from them as well.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -80,7 +80,7 @@ settings! { pub struct RelayConfig {
     payments_url: Option<String>, optional(web_url());
     /// URLs of this relay, for logins (NIP-42) and requests to vanish (NIP-62).
     urls: Vec<String>, list(own_url());
-    /// Whether the page shows live figures and mirrors; never with auth.required.
+    /// Whether the page shows live metrics and mirrors; never with auth.required.
     show_activity: bool = true, switch();
 } }
 
