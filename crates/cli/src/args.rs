@@ -47,15 +47,16 @@ shows every setting and where its value came from.
 While a relay uses the store, every command works except compact and retention. import, delete and
 admin go through that relay.
 
-A mistake in the configuration file is only a warning for admin, backup, check, export, scan, stats and
-delete --dry-run, if it is certain which store is meant.
+A mistake in the configuration file is only a warning for admin, backup, check, export, scan, stats,
+status and delete --dry-run, if it is certain which store is meant.
 
 Exit codes:
   0  done
   1  failed; standard error says why
   2  wrong usage or configuration; nothing was done
-  3  done, with findings: `check` found damage, `export` or `scan` left damaged events out, or
-     `import --strict` refused lines
+  3  done, with findings: `check` found damage, `export` or `scan` left damaged events out,
+     `import --strict` refused lines, `backup` or `compact` left a file out, or `status` found no
+     healthy relay
   130  interrupted; what was acknowledged is stored";
 
 #[derive(Args, Debug, Default)]
@@ -181,7 +182,7 @@ by author, the oldest first.
 right. To start a new store with them:
   zeolite-relay export --salvage --db DAMAGED --out saved.jsonl.zst
   zeolite-relay import --protected saved.jsonl.zst --db NEW
-and copy moderation.json, relay.key and retention.json from DAMAGED to NEW. Where the log itself is
+and copy moderation.json and retention.json, if they exist, from DAMAGED to NEW. Where the log itself is
 damaged, events that were removed and not overwritten yet may come back.";
 
 const RETENTION_HELP: &str = "\
