@@ -22,7 +22,7 @@ use zeolite_settings::secrets::{hide_password, hide_possible_secrets};
 use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 
 pub(crate) use resolve::UPGRADE_VARIABLE;
-pub use resolve::load;
+pub use resolve::{load, load_without_environment};
 pub use tables::*;
 
 /// The tables of which a file can have several, as `[[mirror]]`.
@@ -109,6 +109,11 @@ impl Resolved {
             }
         }
         WrittenMirror { settings, times }
+    }
+
+    /// Whether the file, a variable or a flag sets this key, even to its default.
+    pub fn is_given(&self, key: &str) -> bool {
+        self.sources.contains_key(key)
     }
 
     /// Where the first of these stands that is not a default.

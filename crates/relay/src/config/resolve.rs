@@ -1,6 +1,7 @@
 //! Reads the settings from flags, environment and file, and reports all errors at once.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
@@ -54,15 +55,34 @@ pub fn load(
     flags: &[(&str, Option<&String>)],
 ) -> anyhow::Result<Resolved> {
     let variable = || std::env::var_os(FILE_VARIABLE).map(PathBuf::from);
-    let file = file.map(Path::to_owned).or_else(variable).map(|path| {
+    let file = file.map(Path::to_owned).or_else(variable);
+    load_with(file.as_deref(), std::env::vars_os(), set, flags)
+}
+
+/// The same as [`load`], but no variable of the environment has an effect.
+pub fn load_without_environment(
+    file: Option<&Path>,
+    set: &[String],
+    flags: &[(&str, Option<&String>)],
+) -> anyhow::Result<Resolved> {
+    load_with(file, [], set, flags)
+}
+
+fn load_with(
+    file: Option<&Path>,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+    set: &[String],
+    flags: &[(&str, Option<&String>)],
+) -> anyhow::Result<Resolved> {
+    let file = file.map(|path| {
         let unreadable =
             || format!("cannot read {}", hide_possible_secrets(&path.to_string_lossy()));
-        let bytes = std::fs::read(&path).with_context(unreadable)?;
+        let bytes = std::fs::read(path).with_context(unreadable)?;
         let text = read::text_file(&bytes).with_context(unreadable)?;
         anyhow::Ok((path.display().to_string(), text))
     });
     let mut given = Vec::new();
-    for (name, value) in std::env::vars_os() {
+    for (name, value) in variables {
         let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else { continue };
         let source = format!("environment {name}");
         let value = value.to_str().with_context(|| format!("{source}: is not UTF-8"))?;
