@@ -140,7 +140,7 @@ fn warn_of_overridden_texts(texts: &RelayConfig, moderation: &Moderation) {
 
 /// The URLs by which logins and administrators may name this relay: those of the configuration,
 /// else the address itself, and its names on this machine.
-fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
+pub(crate) fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
     let urls = config.relay.urls.iter().filter_map(|url| normalise_relay_url(url));
     let urls: Vec<_> = urls.collect();
     if !urls.is_empty() {

@@ -14,6 +14,7 @@ mod commands;
 pub mod control;
 mod handover;
 mod setup;
+mod temporary;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -32,6 +33,8 @@ use self::commands::{Caller, Commands};
 use self::control::Request;
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
+pub use self::temporary::serve_temporarily;
+use self::temporary::{Lifetime, Temporary};
 use crate::config::Resolved;
 use crate::data_dir::store_options;
 use crate::http::tls::TlsTasks;
@@ -54,7 +57,7 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 /// If the store or the address cannot be opened, or if one of the relay's threads panics.
 pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
     let mut predecessor = Predecessor::find()?;
-    let service = Service::start(resolved, load, predecessor.as_mut());
+    let service = Service::start(resolved, load, predecessor.as_mut(), None);
     if let (Err(error), Some(predecessor)) = (&service, &mut predecessor) {
         predecessor.report_failure(error);
     }
@@ -77,6 +80,7 @@ struct Service<'a> {
     control: Option<UnixListener>,
     commands: Commands,
     inherited: Inherited,
+    lifetime: Lifetime,
     stop: CancellationToken,
     hangups: unix::Signal,
     tls: TlsTasks,
@@ -98,6 +102,7 @@ impl<'a> Service<'a> {
         resolved: Resolved,
         load: Loader<'a>,
         mut predecessor: Option<&mut Predecessor>,
+        temporary: Option<Temporary>,
     ) -> anyhow::Result<Self> {
         let log = Log::start(&resolved.config)?;
         let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
@@ -107,10 +112,14 @@ impl<'a> Service<'a> {
             runtime.thread_name("service").enable_all().build().context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let mut setup = Setup::load(resolved, &runtime)?;
+        let (lifetime, stop, bound) = match temporary {
+            Some(Temporary { stop, listener }) => (Lifetime::Temporary, stop, Some(listener)),
+            None => (Lifetime::Permanent, CancellationToken::new(), None),
+        };
         let Handover { listener, control, connections } = match &mut predecessor {
             Some(predecessor) => predecessor.take_over(&mut setup)?,
             None => Handover {
-                listener: listen(setup.config().listen)?,
+                listener: bound.map_or_else(|| listen(setup.config().listen), Ok)?,
                 control: None,
                 connections: Vec::new(),
             },
@@ -121,7 +130,8 @@ impl<'a> Service<'a> {
             successor: None,
             addr: listener.local_addr().context("read the listening address")?,
             inherited: Inherited::default(),
-            stop: CancellationToken::new(),
+            lifetime,
+            stop,
             tls: TlsTasks::new(runtime.handle()),
             setup: Rc::new(setup),
             load,
@@ -135,7 +145,9 @@ impl<'a> Service<'a> {
         let relay = service.open_as_before(&mut None)?;
         // Only the process that holds the store may replace the socket.
         service.control = service.control.or_else(|| control::listen(&service.setup.config().db));
-        stop_on_signal(&service.runtime, service.stop.clone())?;
+        if lifetime == Lifetime::Permanent {
+            stop_on_signal(&service.runtime, service.stop.clone())?;
+        }
         match predecessor {
             Some(predecessor) => predecessor.report_ready(service.stop.clone())?,
             None => systemd::notify("READY=1"),
@@ -257,6 +269,7 @@ impl<'a> Service<'a> {
                     let relay = self.reopen(None)?;
                     self.resume(relay, Vec::new());
                 }
+                Input::Hangup if self.lifetime == Lifetime::Temporary => self.stop.cancel(),
                 Input::Hangup => _ = self.change("reload", Self::reload),
                 Input::Command(caller, request) => {
                     let answer = request.and_then(|request| self.answer(request));
@@ -347,6 +360,7 @@ impl<'a> Service<'a> {
 
     /// Returns a report for the operator.
     fn upgrade(&mut self) -> anyhow::Result<String> {
+        ensure!(self.lifetime == Lifetime::Permanent, temporary::NO_UPGRADE);
         check_store_file(&self.setup.config().db)?;
         let mut successor = Successor::start()?;
         self.mirrors.stop();
