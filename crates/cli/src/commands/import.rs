@@ -30,7 +30,7 @@ use std::thread;
 use std::time::Instant;
 
 use indicatif::ProgressBar;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -52,6 +52,15 @@ const SPARE_CHUNKS: usize = 6;
 const SPARE_WORKERS: usize = 2;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
+    run_until(args, config, terminal::stop_on_signal)
+}
+
+/// The same for a caller that handles signals itself. `stop` makes the token that interrupts.
+pub(super) fn run_until(
+    args: &ImportArgs,
+    config: &Config,
+    stop: impl FnOnce(&Runtime) -> anyhow::Result<CancellationToken>,
+) -> anyhow::Result<Exit> {
     let start = Instant::now();
     // Reader, admitter and committer come first: all stages wait while one of them has no core.
     let runtime = Builder::new_multi_thread()
@@ -59,7 +68,7 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
         .max_blocking_threads(cores() + SPARE_WORKERS)
         .on_thread_start(lower_thread_priority)
         .build()?;
-    let stop = terminal::stop_on_signal(&runtime)?;
+    let stop = stop(&runtime)?;
     if args.files.iter().any(|path| path.as_os_str() == input::STDIN) && io::stdin().is_terminal() {
         terminal::say("reading events from standard input; end with Ctrl-D");
     }
