@@ -140,6 +140,8 @@ impl Import<'_> {
                     return;
                 }
             }
+            // It may hold the store, which the caller may open again once the results have ended.
+            drop(work);
         };
         thread::Builder::new().name("import-read".to_owned()).spawn(read_all)?;
         Ok(Results { ordered, next: None, stop: self.stop.clone() })
