@@ -28,6 +28,7 @@ const EXAMPLES: &str = "\
 Examples:
   zeolite-relay                                        serve on ws://127.0.0.1:7447, store in ./zeolite-data
   zeolite-relay --listen 0.0.0.0:7447 --db /srv/relay  serve elsewhere
+  zeolite-relay --temporary --seed events.jsonl        serve a test on a free port, and print the URL
   zeolite-relay status                                 show whether it runs, and how it is doing
   zeolite-relay import events.jsonl.zst more.jsonl     add events to the store
   zeolite-relay import --to ws://127.0.0.1:7447 -      send standard input through a running relay
@@ -77,6 +78,38 @@ pub struct ServeArgs {
     /// Address and port for clients [default: 127.0.0.1:7447]
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
+    /// For tests: take a free port and a store that removes itself, and print the URL
+    #[arg(long, long_help = TEMPORARY_HELP)]
+    pub temporary: bool,
+    /// With --temporary: fill the store from this file first; may be repeated
+    #[arg(long, value_name = "FILE", long_help = SEED_HELP)]
+    pub seed: Vec<PathBuf>,
+}
+
+const TEMPORARY_HELP: &str = "\
+For tests: take a free port and a store that removes itself, and print the URL
+
+The URL is the only line of standard output, and is printed when the relay is ready. If the
+relay cannot start it prints no line, and standard error says why.
+
+It stops on SIGTERM, SIGINT and SIGHUP, and when the process that started it ends. The store
+is in TMPDIR. After SIGKILL, the next temporary relay removes it.
+
+--config, --set and --listen apply. ZEOLITE_* variables, and db and listen in the
+configuration file, are ignored.";
+
+const SEED_HELP: &str = "\
+With --temporary: fill the store from this file first; may be repeated
+
+It takes every format of import, and - for standard input. Events may have any date, and must
+be signed. If one is refused, the relay does not start.";
+
+/// What the command line says about a temporary relay.
+#[derive(Debug)]
+pub(crate) struct TemporaryArgs<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) listen: Option<&'a String>,
+    pub(crate) seeds: Vec<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -367,6 +400,29 @@ impl Cli {
             (Some(Command::Serve(args)), before) => Ok(args.listen.as_ref().or(before.as_ref())),
             (Some(_), Some(_)) => Err("--listen has a meaning for serve only"),
             (_, listen) => Ok(listen.as_ref()),
+        }
+    }
+
+    /// `None` without `--temporary`. It and `--seed` may stand before or behind `serve`.
+    pub(crate) fn temporary(&self) -> Result<Option<TemporaryArgs<'_>>, &'static str> {
+        let mut is_temporary = self.serve.temporary;
+        let mut seeds = self.serve.seed.clone();
+        match &self.command {
+            Some(Command::Serve(behind)) => {
+                is_temporary |= behind.temporary;
+                seeds.extend_from_slice(&behind.seed);
+            }
+            Some(_) if is_temporary || !seeds.is_empty() => {
+                return Err("--temporary and --seed have a meaning for serve only");
+            }
+            _ => {}
+        }
+        if is_temporary {
+            Ok(Some(TemporaryArgs { settings: &self.settings, listen: self.listen()?, seeds }))
+        } else if seeds.is_empty() {
+            Ok(None)
+        } else {
+            Err("--seed needs --temporary; to fill a store that stays, use `zeolite-relay import`")
         }
     }
 }

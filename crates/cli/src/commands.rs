@@ -15,6 +15,7 @@ mod search;
 mod stats;
 mod status;
 mod store;
+mod temporary;
 pub(crate) mod terminal;
 
 use std::path::Path;
@@ -44,18 +45,31 @@ pub const FAILED: u8 = 1;
 
 const FINDINGS: u8 = 3;
 
+const PROGRAM: &str = "zeolite-relay";
+
+impl Exit {
+    fn code(self) -> u8 {
+        match self {
+            Self::Done => 0,
+            Self::Usage => 2,
+            Self::Findings => FINDINGS,
+            Self::Interrupted => 130,
+        }
+    }
+}
+
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(match exit {
-            Exit::Done => 0,
-            Exit::Usage => 2,
-            Exit::Findings => FINDINGS,
-            Exit::Interrupted => 130,
-        })
+        Self::from(exit.code())
     }
 }
 
 pub fn main(cli: Cli) -> ExitCode {
+    match cli.temporary() {
+        Ok(None) => {}
+        Ok(Some(args)) => return finish(PROGRAM, temporary::main(&args)),
+        Err(mistake) => return finish(PROGRAM, Err(anyhow::Error::msg(mistake))),
+    }
     let Settings { db, config, set } = &cli.settings;
     let flags =
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
@@ -63,7 +77,7 @@ pub fn main(cli: Cli) -> ExitCode {
         configure(config.as_deref(), set, &flags).or_else(|error| mistakes::tolerate(&cli, error))
     });
     let load = || config::load(config.as_deref(), set, &flags()?);
-    finish("zeolite-relay", resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
+    finish(PROGRAM, resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
 }
 
 /// Ends the program with help, or with the error of a command line, which may repeat a secret.

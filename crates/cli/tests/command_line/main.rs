@@ -35,6 +35,7 @@ mod stop;
 #[cfg(target_os = "linux")]
 mod strangers;
 mod support;
+mod temporary;
 mod tls;
 mod upgrade;
 mod values;

@@ -1,0 +1,67 @@
+//! `--temporary`: a relay for the tests of other programs.
+//!
+//! ```text
+//! this thread   settings -> directory -> seed -> search index -> serve, print the URL -> remove
+//! the watcher   a signal, or the parent has ended -> cancel `stop` -> deadline -> remove, exit
+//! ```
+//!
+//! - The URL is the only line of standard output, and is printed only if all before it succeeded.
+//! - Only directories that `directory` has made are written or removed, whatever the settings say.
+
+mod directory;
+mod parent;
+mod seed;
+mod settings;
+mod watcher;
+
+use std::io::{self, Write};
+
+use anyhow::Context;
+use zeolite_relay::config::Resolved;
+use zeolite_relay::service;
+use zeolite_relay::system::crash;
+
+use self::directory::Directory;
+use self::watcher::Watcher;
+use super::{Exit, FAILED, terminal};
+use crate::args::TemporaryArgs;
+
+/// The outer error is one of the command line or the configuration.
+pub(super) fn main(args: &TemporaryArgs<'_>) -> anyhow::Result<anyhow::Result<Exit>> {
+    let resolved = settings::load(args)?;
+    for warning in &resolved.warnings {
+        terminal::say(format_args!("warning: {warning}"));
+    }
+    Ok(run(args, resolved))
+}
+
+fn run(args: &TemporaryArgs<'_>, mut resolved: Resolved) -> anyhow::Result<Exit> {
+    crash::explain(FAILED);
+    // Signals are handled before there is anything to remove.
+    let watcher = Watcher::start()?;
+    let directory = Directory::create()?;
+    watcher.remove_at_deadline(&directory);
+    directory.remove_abandoned_siblings();
+
+    resolved.config.db = directory.store();
+    seed::fill(&args.seeds, &resolved.config, watcher.stop())?;
+    if watcher.stop().is_cancelled() {
+        return Ok(Exit::Interrupted);
+    }
+    let load = || {
+        let mut resolved = settings::load(args)?;
+        resolved.config.db = directory.store();
+        Ok(resolved)
+    };
+    service::serve_temporarily(resolved, &load, watcher.stop().clone(), |url| {
+        watcher.note_ready();
+        print_url(url).context("cannot print the URL; keep standard output open until it is read")
+    })?;
+    Ok(Exit::Done)
+}
+
+fn print_url(url: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{url}")?;
+    out.flush()
+}

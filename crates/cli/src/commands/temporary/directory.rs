@@ -1,0 +1,117 @@
+//! The directory of a temporary relay, and the removal of those that killed relays have left.
+//!
+//! ```text
+//! $TMPDIR/zeolite-temporary-XXXXXX/
+//!     temporary.lock     locked from before it has this name until its relay ends
+//!     store/
+//! ```
+//!
+//! So a directory is abandoned exactly if that file is there and can be locked. A real store has no
+//! such file, whatever its name.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use rustix::fs::{Mode, OFlags};
+
+use crate::commands::terminal;
+
+const PREFIX: &str = "zeolite-temporary-";
+const LOCK: &str = "temporary.lock";
+const STORE: &str = "store";
+
+/// A removal fails if a thread of the relay makes a file meanwhile.
+const REMOVAL_ATTEMPTS: usize = 5;
+
+/// Dropping it removes the directory.
+pub(super) struct Directory {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Directory {
+    pub(super) fn create() -> anyhow::Result<Self> {
+        let parent = std::env::temp_dir();
+        Self::create_in(&parent).with_context(|| {
+            let parent = parent.display();
+            format!("cannot make a store in {parent}; set TMPDIR to a directory that you may write")
+        })
+    }
+
+    fn create_in(parent: &Path) -> io::Result<Self> {
+        let private = Permissions::from_mode(0o700);
+        let dir =
+            tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?;
+        let unnamed = dir.path().join(format!("{LOCK}.new"));
+        let lock = File::create_new(&unnamed)?;
+        lock.lock()?;
+        fs::rename(unnamed, dir.path().join(LOCK))?;
+        Ok(Self { path: dir.keep(), _lock: lock })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn store(&self) -> PathBuf {
+        self.path.join(STORE)
+    }
+
+    /// Removes what killed relays of this user have left. What cannot be removed stays for the next.
+    pub(super) fn remove_abandoned_siblings(&self) {
+        let Some(Ok(entries)) = self.path.parent().map(fs::read_dir) else { return };
+        for entry in entries.flatten() {
+            let path = entry.path();
+            if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes())
+                && path != self.path
+                && let Some(_lock) = lock_if_abandoned(&path)
+            {
+                let _stays_for_the_next = remove(&path);
+            }
+        }
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.path) {
+            let path = self.path.display();
+            terminal::say(format_args!(
+                "warning: cannot remove {path}: {error}; remove it by hand"
+            ));
+        }
+    }
+}
+
+/// It follows no symbolic link.
+fn lock_if_abandoned(dir: &Path) -> Option<File> {
+    let metadata = fs::symlink_metadata(dir).ok()?;
+    if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
+        return None;
+    }
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let lock = File::from(rustix::fs::open(dir.join(LOCK), flags, Mode::empty()).ok()?);
+    lock.try_lock().ok()?;
+    Some(lock)
+}
+
+/// The lock's file goes last, so that the next relay finishes a removal that was killed.
+pub(super) fn remove(dir: &Path) -> io::Result<()> {
+    let attempt = || remove_tree(&dir.join(STORE)).and_then(|()| remove_tree(dir));
+    for _ in 1..REMOVAL_ATTEMPTS {
+        if attempt().is_ok() {
+            return Ok(());
+        }
+    }
+    attempt()
+}
+
+fn remove_tree(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}

@@ -1,0 +1,69 @@
+//! Fills the store of a temporary relay before it serves.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
+use tokio_util::sync::CancellationToken;
+use zeolite_relay::config::Config;
+
+use crate::args::ImportArgs;
+use crate::commands::{Exit, import};
+
+/// Fails unless every file is read and no event is refused. Returns early if `stop` is cancelled.
+pub(super) fn fill(
+    files: &[PathBuf],
+    config: &Config,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    if files.is_empty() {
+        return Ok(());
+    }
+    let args = ImportArgs {
+        files: files.to_vec(),
+        to: None,
+        ca: None,
+        strict: true,
+        policy: false,
+        no_verify: false,
+        protected: true,
+    };
+    let mut config = config.clone();
+    config.limits.created_at_past_s_max = None;
+    config.limits.created_at_future_s_max = None;
+    let exit = import::run_until(&args, &config, |_| Ok(stop.clone()))
+        .context("the relay did not start; give --seed a readable file of events")?;
+    match exit {
+        Exit::Done => {}
+        Exit::Interrupted => return Ok(()),
+        Exit::Findings | Exit::Usage => bail!(
+            "the relay did not start, because events of --seed were refused for the reasons \
+             above; correct and sign them, or remove them"
+        ),
+    }
+    #[cfg(feature = "search")]
+    if config.search.enabled {
+        index_for_search(&config, stop).context("cannot write the search index of the seed")?;
+    }
+    Ok(())
+}
+
+/// The relay would write the index while it serves, and its first searches would miss events.
+#[cfg(feature = "search")]
+fn index_for_search(config: &Config, stop: &CancellationToken) -> anyhow::Result<()> {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use zeolite_relay::data_dir;
+    use zeolite_relay::system::clock::now;
+    use zeolite_search::{SearchIndex, SearchKinds};
+
+    let (store, ..) = data_dir::open(&config.db, data_dir::store_options(config))?;
+    let kinds = SearchKinds::new(config.search.kinds.iter().copied(), config.private_kinds());
+    let time_max = Duration::from_millis(config.search.time_ms_max);
+    let (_, mut indexer) = SearchIndex::open(&store, Arc::new(kinds), time_max);
+    let mut has_more = true;
+    while has_more && !stop.is_cancelled() {
+        has_more = indexer.step(now())?;
+    }
+    Ok(())
+}
