@@ -6,6 +6,7 @@
 mod author;
 mod effective;
 mod generator;
+mod sample;
 mod stored;
 mod text;
 
@@ -26,6 +27,7 @@ pub use effective::{EffectiveBuilder, EffectiveSet, Fate};
 pub use generator::Generator;
 use generator::wraps::BACKDATED_S_MAX;
 pub(crate) use generator::wraps::{READERS, channel_key};
+pub use sample::generate_sample;
 pub use stored::Stored;
 
 /// The seed of published figures.

@@ -1,0 +1,70 @@
+//! The sample events in `corpus/`, which the README offers for a first look.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+use zeolite_loadgen::corpus::{generate_sample, verify};
+use zeolite_testkit::now;
+
+const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/sample.ndjson");
+
+fn events() -> Vec<Value> {
+    let lines = fs::read_to_string(COMMITTED).unwrap();
+    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn tag_values<'e>(event: &'e Value, name: &str) -> Vec<&'e str> {
+    let tags = event["tags"].as_array().unwrap().iter();
+    tags.filter(|tag| tag[0] == name).map(|tag| tag[1].as_str().unwrap()).collect()
+}
+
+#[test]
+fn committed_sample_is_what_the_generator_gives() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("sample.ndjson");
+    let manifest = generate_sample(&path).unwrap();
+    assert!(
+        fs::read(&path).unwrap() == fs::read(COMMITTED).unwrap(),
+        "corpus/sample.ndjson has other events; corpus/README.md says how to write it again"
+    );
+    assert_eq!(verify(Path::new(COMMITTED)).unwrap(), manifest);
+    assert_eq!(manifest.effective.events, manifest.events);
+    assert_eq!(Vec::from_iter(manifest.kinds.into_keys()), [0, 1, 3, 7, 30_023]);
+}
+
+#[test]
+fn every_event_says_that_it_is_generated_and_lies_in_the_past() {
+    for event in events() {
+        let alt = tag_values(&event, "alt").first().copied();
+        let text = alt.or(event["content"].as_str()).unwrap();
+        assert!(text.to_lowercase().contains("generated sample"), "{event}");
+        assert!(event["created_at"].as_u64().unwrap() < now(), "{event}");
+    }
+}
+
+#[test]
+fn addresses_are_in_the_reserved_example_domain() {
+    let lines = fs::read_to_string(COMMITTED).unwrap();
+    let addresses: Vec<_> = lines.split("://").skip(1).collect();
+    assert!(!addresses.is_empty());
+    for address in addresses {
+        let host = address.split(['/', '\\', '"', ' ']).next().unwrap();
+        assert!(host.ends_with(".example"), "{host}");
+    }
+}
+
+#[test]
+fn events_refer_only_to_earlier_events_and_to_authors_with_a_profile() {
+    let events = events();
+    let profiles = events.iter().filter(|event| event["kind"] == 0);
+    let authors: BTreeSet<_> = profiles.map(|event| event["pubkey"].as_str().unwrap()).collect();
+    let mut earlier = BTreeSet::new();
+    for event in &events {
+        assert!(authors.contains(event["pubkey"].as_str().unwrap()), "{event}");
+        assert!(tag_values(event, "p").iter().all(|key| authors.contains(key)), "{event}");
+        assert!(tag_values(event, "e").iter().all(|id| earlier.contains(id)), "{event}");
+        earlier.insert(event["id"].as_str().unwrap());
+    }
+}
