@@ -76,6 +76,17 @@ pub(crate) const ACTIVITY_SAMPLE_S: u64 = 2;
 /// The latency of a sample is the median of its first events: 64 kB.
 pub(crate) const ACTIVITY_LATENCIES_MAX: usize = 4096;
 
+/// The page counts public events up to this number, and says "more than" above it.
+pub(crate) const PAGE_COUNT_EVENTS_MAX: u64 = 1_000_000;
+
+/// A count for the page is given up after this time, since a request and a reload wait for it.
+pub(crate) const PAGE_COUNT_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// From one count for the page to the next: at least a second, and 20 times as long as the count
+/// took. So all visitors together cost at most 5 % of one core.
+pub(crate) const PAGE_COUNT_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const PAGE_COUNT_PAUSE_FACTOR: u32 = 20;
+
 /// Bytes of one read from a socket: most clients send less.
 pub(crate) const READ_BYTES: usize = 8 << 10;
 

@@ -2,6 +2,7 @@
 
 mod activity;
 mod console;
+mod event_count;
 mod terms;
 
 use std::sync::LazyLock;
@@ -14,6 +15,7 @@ use hyper::{Request, Uri};
 use sha2::{Digest, Sha256};
 
 use self::activity::ActivityView;
+pub(super) use self::event_count::EventCountCache;
 use self::terms::Term;
 use super::{Answer, HttpState, content, nip11, paths};
 use crate::config::{Config, RelayConfig};

@@ -1,0 +1,174 @@
+//! The number of stored events that a visitor may read: what `COUNT` answers without a login.
+//!
+//! Anybody can load the page, so all visitors share one cached count, and it stops at a bound.
+//! Private events must not show in it. So the bound is one of public events, and the cache expires
+//! by time, never because the store has changed.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use serde::{Serialize, Serializer};
+use tokio::task::block_in_place;
+use zeolite_proto::{Filter, Viewer};
+use zeolite_store::{Store, count};
+
+use super::with_commas;
+use crate::config::Config;
+use crate::limits::{
+    PAGE_COUNT_EVENTS_MAX, PAGE_COUNT_PAUSE_FACTOR, PAGE_COUNT_PAUSE_MIN, PAGE_COUNT_TIME_MAX,
+};
+use crate::system::clock;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum EventCount {
+    /// The page hides the number, or no count has ended yet.
+    #[default]
+    Unknown,
+    Exactly(u64),
+    MoreThan(u64),
+}
+
+impl EventCount {
+    /// The same however far above the bound the count has stopped.
+    fn bounded(counted: u64) -> Self {
+        if counted > PAGE_COUNT_EVENTS_MAX {
+            Self::MoreThan(PAGE_COUNT_EVENTS_MAX)
+        } else {
+            Self::Exactly(counted)
+        }
+    }
+
+    pub(super) fn is_zero(self) -> bool {
+        self == Self::Exactly(0)
+    }
+}
+
+impl fmt::Display for EventCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Unknown => f.write_str("–"),
+            Self::Exactly(events) => f.write_str(&with_commas(events)),
+            Self::MoreThan(events) => write!(f, "more than {}", with_commas(events)),
+        }
+    }
+}
+
+/// The script shows the same text as the document.
+impl Serialize for EventCount {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct EventCountCache {
+    last: Mutex<EventCount>,
+    /// When the next count may begin. The request that counts holds this lock.
+    due: Mutex<Option<Instant>>,
+}
+
+impl EventCountCache {
+    /// Must be called within the runtime.
+    pub(super) fn get(&self, store: &Store, config: &Config) -> EventCount {
+        self.get_or_count(Instant::now(), || block_in_place(|| count_public(store, config)))
+    }
+
+    /// Counts if that is due. Other requests meanwhile get the last number, and do not wait.
+    fn get_or_count(&self, now: Instant, count: impl FnOnce() -> Option<EventCount>) -> EventCount {
+        if let Some(mut due) = self.due.try_lock()
+            && due.is_none_or(|due| due <= now)
+        {
+            if let Some(counted) = count() {
+                *self.last.lock() = counted;
+            }
+            *due = Some(now + PAGE_COUNT_PAUSE_MIN.max(now.elapsed() * PAGE_COUNT_PAUSE_FACTOR));
+        }
+        *self.last.lock()
+    }
+}
+
+/// `None` if the store cannot be read, or not in time.
+fn count_public(store: &Store, config: &Config) -> Option<EventCount> {
+    let visitor = Arc::new(Viewer::anonymous(config.private_kinds()));
+    let start = Instant::now();
+    let mut so_far = 0;
+    let total = count(store, &[Filter::new()], &visitor, clock::now(), &mut |counted| {
+        so_far = counted;
+        counted <= PAGE_COUNT_EVENTS_MAX && start.elapsed() < PAGE_COUNT_TIME_MAX
+    });
+    match total {
+        Ok(Some(total)) => Some(EventCount::bounded(total)),
+        Ok(None) if so_far > PAGE_COUNT_EVENTS_MAX => Some(EventCount::bounded(so_far)),
+        Ok(None) => None,
+        Err(error) => {
+            tracing::error!(%error, "the events could not be counted for the page");
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::EventCount::{Exactly, Unknown};
+    use super::*;
+
+    /// No time has elapsed since this moment, however slowly the test runs.
+    fn tomorrow() -> Instant {
+        Instant::now() + Duration::from_secs(86_400)
+    }
+
+    #[test]
+    fn count_above_the_bound_shows_only_the_bound() {
+        for (counted, text) in [
+            (0, "0"),
+            (1_000_000, "1,000,000"),
+            (1_000_001, "more than 1,000,000"),
+            (7_654_321, "more than 1,000,000"),
+        ] {
+            assert_eq!(EventCount::bounded(counted).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn requests_share_a_count_until_the_pause_is_over() {
+        let cache = EventCountCache::default();
+        let start = tomorrow();
+        let due = start + PAGE_COUNT_PAUSE_MIN;
+        assert_eq!(cache.get_or_count(start, || Some(Exactly(1))), Exactly(1));
+        assert_eq!(cache.get_or_count(start, || Some(Exactly(2))), Exactly(1));
+        assert_eq!(cache.get_or_count(due, || Some(Exactly(3))), Exactly(3));
+    }
+
+    #[test]
+    fn slow_count_lengthens_the_pause() {
+        let cache = EventCountCache::default();
+        let taken = Duration::from_secs(1);
+        let start = Instant::now().checked_sub(taken).unwrap();
+        cache.get_or_count(start, || Some(Exactly(1)));
+        let too_early = start + taken * (PAGE_COUNT_PAUSE_FACTOR - 1);
+        assert_eq!(cache.get_or_count(too_early, || Some(Exactly(2))), Exactly(1));
+    }
+
+    #[test]
+    fn request_during_a_count_neither_waits_nor_counts() {
+        let cache = EventCountCache::default();
+        cache.get_or_count(tomorrow(), || {
+            assert_eq!(cache.get_or_count(tomorrow(), || Some(Exactly(2))), Unknown);
+            Some(Exactly(1))
+        });
+    }
+
+    #[test]
+    fn failed_count_keeps_the_last_number_and_pauses_too() {
+        let cache = EventCountCache::default();
+        let start = tomorrow();
+        let due = start + PAGE_COUNT_PAUSE_MIN;
+        cache.get_or_count(start, || Some(Exactly(1)));
+        assert_eq!(cache.get_or_count(due, || None), Exactly(1));
+        assert_eq!(cache.get_or_count(due, || Some(Exactly(2))), Exactly(1));
+    }
+}
