@@ -68,6 +68,7 @@ pub(crate) struct HttpState {
     paths: RelayPaths,
     proxy_warnings: ProxyWarnings,
     overflow: Overflow,
+    event_count: page::EventCountCache,
 }
 
 impl HttpState {
@@ -95,6 +96,7 @@ impl HttpState {
             paths: RelayPaths::new(&config.relay.urls),
             proxy_warnings: ProxyWarnings::new(),
             overflow: Overflow::default(),
+            event_count: page::EventCountCache::default(),
             config,
         }
     }
