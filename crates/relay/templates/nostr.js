@@ -1,6 +1,6 @@
 // The protocol: subscriptions, signed requests, and the spelling of keys.
 //
-// The relay joins nostr.js, elements.js, visitor.js and admin.js, in this order, into one module.
+// The relay joins nostr.js, elements.js, visitor.js, admin.js and notes.js, in this order, into one module.
 
 const HTTP_URL = location.origin + location.pathname
 const SOCKET_URL = HTTP_URL.replace(/^http/, 'ws')

@@ -28,8 +28,9 @@ $('copy').onclick = async () => {
 
 const figureTemplate = document.querySelector('figure')
 
-function showActivity({ uptime, figures, mirrors }) {
+function showActivity({ uptime, stored, figures, mirrors }) {
   $('uptime').textContent = uptime
+  $('stored').textContent = stored
   // Elements are changed in place, so that a screen reader keeps its position.
   const update = (parent, items, create, fill) => {
     while (parent.children.length > items.length) parent.lastElementChild.remove()

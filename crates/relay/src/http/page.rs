@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Uri};
 use sha2::{Digest, Sha256};
+use zeolite_proto::Kind;
 
 use self::activity::ActivityView;
 pub(super) use self::event_count::EventCountCache;
@@ -28,6 +29,7 @@ const SCRIPT: &str = concat!(
     include_str!("../../templates/elements.js"),
     include_str!("../../templates/visitor.js"),
     include_str!("../../templates/admin.js"),
+    include_str!("../../templates/notes.js"),
 );
 
 static DEFAULT_ICON: LazyLock<String> = LazyLock::new(|| {
@@ -64,18 +66,44 @@ struct Page<'a> {
     /// Numbers and targets.
     nips: Vec<(String, String)>,
     activity: ActivityView,
+    notes: Notes,
 }
 
-/// The page, or for `/?activity` its live figures as JSON, or for `/?filter=` what the console's
+/// What the page has in the place of the newest notes.
+enum Notes {
+    /// The script queries them, as any client without a login does.
+    Shown,
+    SwitchedOff,
+    /// Nothing can be read without a login.
+    LoginRequired,
+    /// Kind 1 is one of `auth.private_kinds`.
+    Private,
+}
+
+impl Notes {
+    fn new(config: &Config) -> Self {
+        if !config.relay.show_activity || !config.relay.show_notes {
+            Self::SwitchedOff
+        } else if config.auth.required {
+            Self::LoginRequired
+        } else if config.private_kinds().cover(Kind(1)) {
+            Self::Private
+        } else {
+            Self::Shown
+        }
+    }
+}
+
+/// The page, or for `/?activity` its live metrics as JSON, or for `/?filter=` what the console's
 /// filter means.
 pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer {
-    let activity = ActivityView::new(&http.config, &app.metrics, &http.mirrors);
     let mut answer = if request.uri().query() == Some("activity") {
+        let activity = ActivityView::new(app, http);
         content("application/json", serde_json::json!(activity).to_string().into())
     } else if let Some(read) = request.uri().query().and_then(console::read_filter) {
         content("application/json", read.to_string().into())
     } else {
-        document(app, http, request, activity)
+        document(app, http, request)
     };
     for (name, value) in [
         (header::CACHE_CONTROL, "no-store"),
@@ -88,12 +116,7 @@ pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) 
     answer
 }
 
-fn document<B>(
-    app: &AppState,
-    http: &HttpState,
-    request: &Request<B>,
-    activity: ActivityView,
-) -> Answer {
+fn document<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer {
     let (config, policy) = (&http.config, app.policy.current());
     let texts = http.relay_texts(&policy.moderation);
     let icon = texts.icon.as_deref().and_then(|icon| Some((icon, origin(icon)?)));
@@ -108,7 +131,8 @@ fn document<B>(
         terms: terms::describe(config, &policy),
         links: links(&texts),
         nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
-        activity,
+        activity: ActivityView::new(app, http),
+        notes: Notes::new(config),
     };
     let mut answer = content("text/html; charset=utf-8", page.to_string().into());
     let security_policy = format!("{}; img-src {icon_origin}", *SECURITY_POLICY);

@@ -1,10 +1,10 @@
-//! The text and the figures of the page. `scripts/page` tests it in a browser.
+//! The text and the metrics of the page. `scripts/page` tests it in a browser.
 
 use serde_json::{Value, json};
 use zeolite_relay::config::{self, Config};
 use zeolite_testkit::{Factory, eventually, now};
 
-use crate::support::{TestRelay, pubkey, relay};
+use crate::support::{TestRelay, count, pubkey, relay};
 
 fn relay_with(settings: &str) -> TestRelay {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -88,5 +88,64 @@ fn figures_are_hidden_if_switched_off_or_reading_needs_a_login() {
         let activity =
             activity(&relay_with(&format!("{setting}\n[[mirror]]\nurl = 'ws://127.0.0.1:1'")));
         assert_eq!([&activity["figures"], &activity["mirrors"]], [&json!([]); 2], "{setting}");
+    }
+}
+
+/// Publishes one event of each kind, all addressed to the same key.
+fn publish_kinds(relay: &TestRelay, kinds: &[u16]) {
+    let mut client = relay.client();
+    let mut factory = Factory::new(1);
+    let recipient = factory.pubkey(1);
+    for kind in kinds {
+        client.publish(&factory.draft(0).kind(*kind).at(now()).tag(&["p", &recipient]).build());
+    }
+}
+
+#[test]
+fn stored_events_are_those_that_a_visitor_may_read() {
+    for (settings, expected) in [("", 3), ("auth.private_kinds = [4, 7, 1059]", 2)] {
+        let relay = relay_with(settings);
+        publish_kinds(&relay, &[0, 1, 4, 7, 1059, 20_001]);
+        check_page(&relay, &[&format!("<strong id=\"stored\">{expected}</strong>")]);
+        assert_eq!(activity(&relay)["stored"], expected.to_string());
+        assert_eq!(count(&mut relay.client(), &json!({})), expected);
+    }
+}
+
+#[test]
+fn number_of_stored_events_follows_the_store() {
+    let relay = relay(|_| {});
+    assert_eq!(activity(&relay)["stored"], "0");
+    publish_kinds(&relay, &[1, 7]);
+    eventually("the events are counted", || activity(&relay)["stored"] == "2");
+}
+
+#[test]
+fn relay_with_only_private_events_looks_empty() {
+    let relay = relay(|_| {});
+    publish_kinds(&relay, &[4, 1059]);
+    check_page(&relay, &["<strong id=\"stored\">0</strong>", "<div id=\"no-notes\" >"]);
+}
+
+#[test]
+fn settings_decide_whether_number_and_notes_are_shown() {
+    const NUMBER: &str = "id=\"stored\"";
+    const NOTES: &str = "id=\"notes\"";
+    const LOGIN: &str = "Reading this relay needs a login";
+    const PRIVATE: &str = "Notes are private on this relay";
+    for (settings, expected) in [
+        ("", &[NUMBER, NOTES][..]),
+        ("relay.show_notes = false", &[NUMBER]),
+        ("relay.show_activity = false", &[]),
+        ("auth.required = true", &[LOGIN]),
+        ("auth.private_kinds = [1]", &[NUMBER, PRIVATE]),
+    ] {
+        let relay = relay_with(settings);
+        let page = relay.get("/", "");
+        let mut parts = vec![NUMBER, NOTES, LOGIN, PRIVATE];
+        parts.retain(|part| page.contains(part));
+        assert_eq!(parts, expected, "{settings}");
+        let stored = if expected.contains(&NUMBER) { "0" } else { "–" };
+        assert_eq!(activity(&relay)["stored"], stored, "{settings}");
     }
 }

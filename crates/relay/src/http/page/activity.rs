@@ -1,30 +1,36 @@
-//! The live figures of the page, formatted and plotted.
+//! The live metrics of the page, formatted and plotted.
 
 use serde::Serialize;
 use zeolite_mirror::Phase;
 
+use super::event_count::EventCount;
 use super::{duration, with_commas};
-use crate::config::Config;
+use crate::http::HttpState;
 use crate::limits::ACTIVITY_SAMPLES;
-use crate::metrics::Metrics;
 use crate::metrics::activity::Sample;
 use crate::mirrors::MirrorStatus;
+use crate::server::AppState;
 
 #[derive(Serialize)]
 pub(super) struct ActivityView {
     pub(super) uptime: String,
+    /// The number of stored events that a visitor may read.
+    pub(super) stored: EventCount,
     pub(super) figures: Vec<Figure>,
     pub(super) mirrors: Vec<MirrorView>,
 }
 
 impl ActivityView {
-    pub(super) fn new(config: &Config, metrics: &Metrics, mirrors: &[MirrorStatus]) -> Self {
-        let uptime = duration(metrics.started.elapsed().as_secs());
+    pub(super) fn new(app: &AppState, http: &HttpState) -> Self {
+        let HttpState { config, mirrors, event_count, .. } = http;
+        let uptime = duration(app.metrics.started.elapsed().as_secs());
         // If reading needs a login, no event is public.
         if config.auth.required || !config.relay.show_activity {
-            return Self { uptime, figures: Vec::new(), mirrors: Vec::new() };
+            let stored = EventCount::Unknown;
+            return Self { uptime, stored, figures: Vec::new(), mirrors: Vec::new() };
         }
-        let samples = metrics.activity.samples();
+        let stored = event_count.get(&app.store, config);
+        let samples = app.metrics.activity.samples();
         let figure = |title, unit, value: fn(&Sample) -> Option<f64>| {
             Figure::new(title, unit, &samples.iter().map(value).collect::<Vec<_>>())
         };
@@ -36,7 +42,7 @@ impl ActivityView {
         if !mirrors.is_empty() {
             figures.push(figure("From mirrors", "/s", |sample| Some(sample.mirrored_per_s)));
         }
-        Self { uptime, figures, mirrors: mirrors.iter().map(MirrorView::new).collect() }
+        Self { uptime, stored, figures, mirrors: mirrors.iter().map(MirrorView::new).collect() }
     }
 }
 
