@@ -11,13 +11,13 @@ use zeolite_testkit::now;
 const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/sample.ndjson");
 
 fn events() -> Vec<Value> {
-    let lines = fs::read_to_string(COMMITTED).unwrap();
-    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let lines = fs::read_to_string(COMMITTED).expect("the sample is committed");
+    lines.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
 }
 
 fn tag_values<'e>(event: &'e Value, name: &str) -> Vec<&'e str> {
-    let tags = event["tags"].as_array().unwrap().iter();
-    tags.filter(|tag| tag[0] == name).map(|tag| tag[1].as_str().unwrap()).collect()
+    let tags = event["tags"].as_array().expect("tags are a list").iter();
+    tags.filter(|tag| tag[0] == name).filter_map(|tag| tag[1].as_str()).collect()
 }
 
 #[test]
