@@ -14,13 +14,15 @@ mod factory;
 mod oracle;
 mod process;
 mod seeds;
+mod skip;
 mod universe;
 
 pub use client::{RelayEndpoint, WsClient, exchange};
 pub use factory::{Draft, Factory, canonical_id, id_of, ids_of};
 pub use oracle::{OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_may_read};
-pub use process::{CommandOutput, RelayProcess, TestDir, peak_memory_bytes, signal};
+pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use seeds::{Scheduler, run_seeds};
+pub use skip::{skip, skip_for_processor};
 pub use universe::Universe;
 
 /// The generator of all seeded randomness: the same bytes on every platform.
