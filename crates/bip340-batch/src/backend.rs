@@ -4,13 +4,17 @@
 //! sorts the points of each window by digit, and the back end sums them. [`portable`] is the plain
 //! one, against which the tests hold the others.
 
-#[cfg(target_arch = "x86_64")]
+#[cfg(any(target_arch = "x86_64", test))]
 #[allow(unsafe_code, reason = "vector instructions; see the module's justification")]
+#[cfg_attr(test, allow(unused_unsafe, reason = "emulated instructions need no features"))]
 mod avx2;
 mod buckets;
-#[cfg(target_arch = "x86_64")]
+#[cfg(any(target_arch = "x86_64", test))]
 #[allow(unsafe_code, reason = "vector instructions; see the module's justification")]
+#[cfg_attr(test, allow(unused_unsafe, reason = "emulated instructions need no features"))]
 mod ifma;
+#[cfg(any(target_arch = "x86_64", test))]
+mod instructions;
 mod portable;
 #[cfg(test)]
 pub(crate) mod test_cases;
@@ -45,24 +49,24 @@ impl Backend {
     pub fn is_available(self) -> bool {
         match self {
             Self::Portable => true,
-            #[cfg(target_arch = "x86_64")]
+            #[cfg(any(target_arch = "x86_64", test))]
             Self::Avx2 => avx2::Avx2::new().is_some(),
-            #[cfg(target_arch = "x86_64")]
+            #[cfg(any(target_arch = "x86_64", test))]
             Self::Ifma => ifma::Ifma::new().is_some(),
-            #[cfg(not(target_arch = "x86_64"))]
+            #[cfg(not(any(target_arch = "x86_64", test)))]
             Self::Avx2 | Self::Ifma => false,
         }
     }
 
     /// The portable one if the processor lacks this one.
     pub(crate) fn arithmetic(self) -> Box<dyn Arithmetic> {
-        #[cfg(target_arch = "x86_64")]
+        #[cfg(any(target_arch = "x86_64", test))]
         if self == Self::Ifma
             && let Some(ifma) = ifma::Ifma::new()
         {
             return Box::new(ifma);
         }
-        #[cfg(target_arch = "x86_64")]
+        #[cfg(any(target_arch = "x86_64", test))]
         if self == Self::Avx2
             && let Some(avx2) = avx2::Avx2::new()
         {

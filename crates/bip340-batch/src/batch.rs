@@ -175,7 +175,6 @@ mod tests {
     fn count_singles(signed: &[SignedMessage], expected: &[bool]) -> Vec<usize> {
         let backends = Backend::ALL.into_iter();
         backends
-            .filter(|backend| backend.is_available())
             .map(|backend| {
                 let count = Cell::new(0);
                 let single = |item: &SignedMessage| {

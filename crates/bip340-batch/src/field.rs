@@ -30,7 +30,7 @@ impl Fe {
         Self(words)
     }
 
-    #[cfg(target_arch = "x86_64")]
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn unreduced_words(&self) -> &[u64; 4] {
         &self.0
     }

@@ -2,11 +2,12 @@
 #![allow(unsafe_code, reason = "an allocator cannot be written otherwise")]
 
 mod adversary;
+mod backends;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use bip340_batch::{Backend, Verifier};
+use bip340_batch::Verifier;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
@@ -36,7 +37,7 @@ static ALLOCATOR: Counting = Counting;
 #[test]
 fn a_warm_batch_allocates_only_its_answers() {
     let items = adversary::plain(&mut ChaCha8Rng::seed_from_u64(1), 300);
-    for backend in Backend::ALL.into_iter().filter(|it| it.is_available()) {
+    for backend in backends::available() {
         let verifier = Verifier::with_backend(1000, backend);
         for len in [300, 200, 50, 10] {
             verifier.verify_batch(&items[..len]);

@@ -1,8 +1,9 @@
 //! A batch answers as single verification does, whatever is in it.
 
 mod adversary;
+mod backends;
 
-use bip340_batch::{Backend, SignedMessage, Verifier};
+use bip340_batch::{SignedMessage, Verifier};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -10,7 +11,7 @@ use self::adversary::expected;
 
 /// Every back end of this processor, without a cache of keys and with one.
 fn verifiers() -> Vec<(String, Verifier)> {
-    let backends = Backend::ALL.into_iter().filter(|it| it.is_available());
+    let backends = backends::available().into_iter();
     let with_caches = backends.flat_map(|backend| [(backend, 0), (backend, 1000)]);
     with_caches
         .map(|(backend, keys)| {

@@ -1,6 +1,7 @@
 //! The fuzz target's corpus, replayed without the fuzzer.
 
 mod adversary;
+mod backends;
 #[path = "../fuzz/input.rs"]
 mod input;
 
@@ -10,6 +11,8 @@ use std::path::Path;
 #[test]
 fn the_corpus_is_answered_as_by_k256() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/batch");
+    // The fuzz target finds the back ends itself, but reports none that is missing.
+    backends::available();
     let mut files = 0;
     for entry in fs::read_dir(corpus).expect("the corpus is there") {
         let path = entry.expect("a readable folder").path();

@@ -6,6 +6,7 @@
 mod field;
 
 use self::field::Fe4;
+use super::instructions::has_avx2;
 use super::portable::{Operations, ROOTS};
 use crate::field::{Fe, invert, root_without_last_squares};
 use crate::point::Affine;
@@ -18,7 +19,7 @@ pub(super) struct Avx2 {
 
 impl Avx2 {
     pub(super) fn new() -> Option<Self> {
-        is_x86_feature_detected!("avx2").then_some(Self { products: Vec::new() })
+        has_avx2().then_some(Self { products: Vec::new() })
     }
 }
 
@@ -34,7 +35,7 @@ impl Operations for Avx2 {
     }
 }
 
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn roots([a, b, c, d, rest @ ..]: &[Fe; ROOTS]) -> [Fe; ROOTS] {
     let values = [Fe4::load([a, b, c, d]), Fe4::load(rest.each_ref())];
     let power = root_without_last_squares(&values, |base, count, factors| {
@@ -47,7 +48,7 @@ fn roots([a, b, c, d, rest @ ..]: &[Fe; ROOTS]) -> [Fe; ROOTS] {
 
 /// Two side by side, because each square waits for the one before.
 #[inline(never)]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn squares(base: &[Fe4; 2], count: usize) -> [Fe4; 2] {
     let mut powers = *base;
     for _ in 0..count {
@@ -58,7 +59,7 @@ fn squares(base: &[Fe4; 2], count: usize) -> [Fe4; 2] {
     powers
 }
 
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn add_all(points: &mut [Affine], indexes: &[usize], distance: usize, products: &mut Vec<Fe4>) {
     let mut product = Fe4::load([&Fe::ONE; 4]);
     products.clear();
@@ -117,13 +118,13 @@ mod tests {
 
     #[test]
     fn points_and_sums_are_k256s() {
-        Avx2::new().into_iter().for_each(check_backend);
+        check_backend(Avx2::new().expect("it is emulated"));
     }
 
     /// Without this, wrong roots would only show in the time: k256 would compute them again.
     #[test]
     fn roots_need_no_correction() {
-        let Some(avx2) = Avx2::new() else { return };
+        let avx2 = Avx2::new().expect("it is emulated");
         let elements = field_elements(&mut rand_chacha::ChaCha8Rng::seed_from_u64(3), 200);
         for chunk in elements.as_chunks().0 {
             let values = chunk.map(|bytes| crate::field::parse(&bytes).expect("below p"));

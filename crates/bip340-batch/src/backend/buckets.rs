@@ -86,12 +86,12 @@ impl Buckets {
         self.starts.len() - 1
     }
 
-    #[cfg(target_arch = "x86_64")]
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn len(&self, bucket: usize) -> u32 {
         self.starts[bucket + 1] - self.starts[bucket]
     }
 
-    #[cfg(target_arch = "x86_64")]
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn members(&self, bucket: usize) -> &[Member] {
         &self.members[self.positions(bucket)]
     }

@@ -21,6 +21,7 @@ mod window_sums;
 
 use self::bucket_sums::BucketSums;
 use super::buckets::{Buckets, SetAside};
+use super::instructions::has_ifma;
 use super::portable::{Plain, Portable};
 use super::windows::Windows;
 use super::{Arithmetic, Term};
@@ -41,10 +42,8 @@ pub(super) struct Ifma {
 impl Ifma {
     /// The back end, if the processor has the features.
     pub(super) fn new() -> Option<Self> {
-        let has_features =
-            is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx512ifma");
         let (buckets, sums, set_aside, window_sums) = Default::default();
-        has_features.then_some(Self { buckets, sums, set_aside, window_sums })
+        has_ifma().then_some(Self { buckets, sums, set_aside, window_sums })
     }
 
     /// `None` if a computation failed.
@@ -106,14 +105,12 @@ mod tests {
 
     #[test]
     fn lifts_as_k256_does() {
-        if let Some(mut ifma) = Ifma::new() {
-            check_lifting(&mut ifma);
-        }
+        check_lifting(&mut Ifma::new().expect("it is emulated"));
     }
 
     #[test]
     fn sums_are_k256s_with_every_count_and_grouping() {
-        let Some(mut ifma) = Ifma::new() else { return };
+        let mut ifma = Ifma::new().expect("it is emulated");
         check_sums(GROUP_POINTS, |terms, windows, group_points| {
             let sum = ifma.sum_in(terms, windows, group_points).expect("no computation fails");
             (sum, ifma.set_aside.len())

@@ -8,15 +8,15 @@
 //! | [`Factor4`] | below 3 * 2^29 | below 2^26 |
 //! | [`Product4`] | below 2^63: eight times 3 * 2^58, and a little | below 2^60 |
 
-use std::arch::x86_64::{
+use std::array::from_fn;
+use std::hint::cold_path;
+
+use crate::backend::instructions::{
     __m256i, _mm256_add_epi64 as add, _mm256_and_si256 as and, _mm256_extract_epi64 as lane,
     _mm256_mul_epu32 as mul, _mm256_or_si256 as or, _mm256_set1_epi64x as splat,
     _mm256_setr_epi64x, _mm256_slli_epi64 as left, _mm256_srli_epi64 as right,
     _mm256_sub_epi64 as sub, _mm256_testz_si256,
 };
-use std::array::from_fn;
-use std::hint::cold_path;
-
 use crate::field::{Fe, GAP};
 
 const MASK: i64 = (1 << 29) - 1;
@@ -45,7 +45,7 @@ macro_rules! columns {
 
 impl Fe4 {
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn load(elements: [&Fe; 4]) -> Self {
         let word = |at: usize| {
             let of = |lane: usize| elements[lane].unreduced_words()[at] as i64;
@@ -66,7 +66,7 @@ impl Fe4 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn store(&self) -> [Fe; 4] {
         let limbs = &self.0;
         let words = [
@@ -90,19 +90,19 @@ impl Fe4 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn minus(&self, other: &Self) -> Factor4 {
         Factor4(Product4(self.0).minus(other).0)
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn mul(&self, other: &Factor4) -> Product4 {
         fold(columns!(product_column(&self.0, &other.0)))
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn square(&self) -> Product4 {
         let mut doubled = self.0;
         for limb in &mut doubled {
@@ -114,7 +114,7 @@ impl Fe4 {
 
 impl Product4 {
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn minus(mut self, other: &Fe4) -> Self {
         for (at, limb) in self.0.iter_mut().enumerate() {
             *limb = add(*limb, sub(splat(2 * P[at]), other.0[at]));
@@ -123,7 +123,7 @@ impl Product4 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx2")]
+    #[cfg_attr(not(test), target_feature(enable = "avx2"))]
     pub(super) fn carried(self) -> Fe4 {
         let mut limbs = self.0;
         carry(&mut limbs, 7);
@@ -140,7 +140,7 @@ impl Product4 {
 }
 
 #[inline]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn product_column<const K: usize>(a: &Limbs, b: &Limbs) -> __m256i {
     let mut sum = splat(0);
     for at in K.saturating_sub(8)..9.min(K + 1) {
@@ -150,7 +150,7 @@ fn product_column<const K: usize>(a: &Limbs, b: &Limbs) -> __m256i {
 }
 
 #[inline]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn square_column<const K: usize>(a: &Limbs, doubled: &Limbs) -> __m256i {
     let mut sum = if K.is_multiple_of(2) { mul(a[K / 2], a[K / 2]) } else { splat(0) };
     for at in K.saturating_sub(8)..K.div_ceil(2) {
@@ -161,7 +161,7 @@ fn square_column<const K: usize>(a: &Limbs, doubled: &Limbs) -> __m256i {
 
 /// Adds the upper columns to the lower ones: 2^261 = 32 * 977 + 2^8 * 2^29 modulo p.
 #[inline]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn fold(mut columns: [__m256i; 17]) -> Product4 {
     let mut high = right::<29>(columns[8]);
     columns[8] = and(columns[8], splat(MASK));
@@ -178,14 +178,14 @@ fn fold(mut columns: [__m256i; 17]) -> Product4 {
 }
 
 #[inline]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn carry(limbs: &mut Limbs, at: usize) {
     limbs[at + 1] = add(limbs[at + 1], right::<29>(limbs[at]));
     limbs[at] = and(limbs[at], splat(MASK));
 }
 
 #[inline]
-#[target_feature(enable = "avx2")]
+#[cfg_attr(not(test), target_feature(enable = "avx2"))]
 fn lanes(of: __m256i) -> [u64; 4] {
     [lane::<0>(of), lane::<1>(of), lane::<2>(of), lane::<3>(of)].map(i64::cast_unsigned)
 }
@@ -201,12 +201,10 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
-    use crate::backend::avx2::Avx2;
 
     const TOP_MAX: i64 = TOP_MASK + (1 << 7);
 
     /// The values by the plain field, if the limbs are within their bounds.
-    #[target_feature(enable = "avx2")]
     fn values(element: &Fe4) -> [Fe; 4] {
         from_fn(|lane| {
             let limbs = element.0.map(|limb| lanes(limb)[lane]);
@@ -217,7 +215,6 @@ mod tests {
     }
 
     /// The lanes have limbs that are all at one bound, each at a bound, near those of p, and random.
-    #[target_feature(enable = "avx2")]
     fn element(rng: &mut ChaCha8Rng) -> Fe4 {
         let all = rng.random_range(0..2);
         Fe4(from_fn(|at| {
@@ -227,7 +224,6 @@ mod tests {
         }))
     }
 
-    #[target_feature(enable = "avx2")]
     fn check_operations(rng: &mut ChaCha8Rng) {
         let elements = from_fn(|_| element(rng));
         let ([a, b, c], plain) = (&elements, elements.map(|element| values(&element)));
@@ -245,11 +241,9 @@ mod tests {
 
     #[test]
     fn operations_equal_the_plain_ones_at_the_bounds_of_limbs() {
-        let Some(_) = Avx2::new() else { return };
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         for _ in 0..20_000 {
-            // SAFETY: `Avx2::new` has found the feature.
-            unsafe { check_operations(&mut rng) };
+            check_operations(&mut rng);
         }
     }
 }

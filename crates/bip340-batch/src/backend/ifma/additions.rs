@@ -63,7 +63,7 @@ impl Additions {
 
     /// Adds pairs for so many levels, or until each bucket is one point. Returns how many places
     /// the points that are left lie apart.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn add_levels(&mut self, levels: u32, set_aside: &mut SetAside) -> usize {
         let mut stride = 1;
         for _ in 0..levels {
@@ -81,7 +81,7 @@ impl Additions {
     }
 
     /// Takes the groups of another one, with the points that are left of them.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn append(&mut self, other: &Self, stride: usize) {
         for group in &other.groups {
             let start = self.points.len();
@@ -92,7 +92,7 @@ impl Additions {
     }
 
     /// Plans the additions of a level. Returns the product of each chain's `dx`.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn plan(&mut self, stride: usize) -> [Factor8; CHAINS] {
         let one = *Fe8::small(1);
         self.planned = self.groups.iter().map(|group| group.lens[0] as usize / 2).sum();
@@ -124,7 +124,7 @@ impl Additions {
         products
     }
 
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn perform(&mut self, products: &[Factor8; CHAINS], set_aside: &mut SetAside) {
         let mut inverses = inverses(products).unwrap_or_else(|| {
             self.skip_equal(set_aside);
@@ -140,7 +140,7 @@ impl Additions {
     }
 
     /// Takes equal and opposite points out of the plan: their `dx` has no inverse.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn skip_equal(&mut self, set_aside: &mut SetAside) {
         let one = *Fe8::small(1);
         for addition in &mut self.additions[..self.planned] {
@@ -161,7 +161,7 @@ impl Additions {
     }
 
     /// The products once more, after the plan has changed.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn products(&mut self) -> [Factor8; CHAINS] {
         let mut products = [*Fe8::small(1); CHAINS];
         for row in self.additions[..self.planned].chunks_mut(CHAINS) {
@@ -175,7 +175,7 @@ impl Additions {
 }
 
 /// One over each product, by one inversion for all; `None` when one is zero.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn inverses(products: &[Factor8; CHAINS]) -> Option<[Factor8; CHAINS]> {
     let one = Fe8::small(1);
     let mut before = [*one; CHAINS];
@@ -196,7 +196,7 @@ fn inverses(products: &[Factor8; CHAINS]) -> Option<[Factor8; CHAINS]> {
 /// Performs one addition of each chain, step by step for all. `inverses` has one over the product
 /// of all `dx` of each chain up to here.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn add<const N: usize>(points: &mut [Point8], additions: [&Addition; N], inverses: &mut [Factor8]) {
     let mut slopes = additions.map(|addition| addition.before);
     for (slope, inverse) in slopes.iter_mut().zip(&*inverses) {

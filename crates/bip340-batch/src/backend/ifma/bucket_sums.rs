@@ -52,7 +52,7 @@ impl BucketSums {
 
     /// Begins to sum the buckets of a group of windows, of which the first is `first_bucket` among
     /// all.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn add_group(
         &mut self,
         buckets: &Buckets,
@@ -65,7 +65,7 @@ impl BucketSums {
     }
 
     /// Adds what is left and writes the sums to the table.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn finish(&mut self, set_aside: &mut SetAside) {
         self.late.add_levels(u32::MAX, set_aside);
         for group in &self.late.groups {
@@ -81,7 +81,7 @@ impl BucketSums {
     }
 
     /// Puts the buckets into lanes.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn fill(&mut self, buckets: &Buckets, first_bucket: usize) {
         self.sort(buckets);
         self.early.clear();
@@ -125,7 +125,7 @@ impl BucketSums {
 
 /// The points at one place of up to eight buckets; any point where a bucket has none there.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn load(terms: &[Row], buckets: &Buckets, lanes: &[u32], place: usize) -> Point8 {
     let (mut rows, mut negative) = ([&terms[0]; 8], 0);
     for (lane, (row, bucket)) in rows.iter_mut().zip(lanes).enumerate() {

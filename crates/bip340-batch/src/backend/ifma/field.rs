@@ -14,9 +14,8 @@
 
 mod products;
 
-use std::arch::x86_64::*;
-
 pub(super) use self::products::{Product8, Sum8};
+use crate::backend::instructions::*;
 use crate::field::{self, Fe};
 
 /// One element's limbs.
@@ -69,13 +68,13 @@ pub(super) fn to_fe([l0, l1, l2, l3, l4]: &Limbs) -> Fe {
 }
 
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn splat(value: u64) -> __m512i {
     _mm512_set1_epi64(value.cast_signed())
 }
 
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn register(lanes: &[u64; 8]) -> __m512i {
     let [a, b, c, d, e, f, g, h] = lanes.map(u64::cast_signed);
     _mm512_setr_epi64(a, b, c, d, e, f, g, h)
@@ -84,13 +83,13 @@ fn register(lanes: &[u64; 8]) -> __m512i {
 impl Fe8 {
     /// A number below 2^52 in all lanes.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn small(value: u64) -> Self {
         Self(Factor8([splat(value), splat(0), splat(0), splat(0), splat(0)]))
     }
 
     /// Lane k gets `elements[k]`.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn load(elements: &[Limbs; 8]) -> Self {
         let mut limbs = [splat(0); 5];
         for (index, limb) in limbs.iter_mut().enumerate() {
@@ -101,7 +100,7 @@ impl Fe8 {
 
     /// Two elements, of which lane k gets the two numbers in `rows[k]`: four words each, below p.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn load_words(rows: &[&[u64; 8]; 8]) -> [Self; 2] {
         let mut words = [splat(0); 8];
         for (word, row) in words.iter_mut().zip(rows) {
@@ -113,7 +112,7 @@ impl Fe8 {
 
     /// p less the element in the lanes of `mask`, for elements below p.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn opposite(&self, mask: u8) -> Self {
         let mut limbs = self.0.0;
         for (limb, p) in limbs.iter_mut().zip(P) {
@@ -130,7 +129,7 @@ impl Fe8 {
 
     /// Lane k gets the limbs at `offset` in row `rows[k]` of `table`.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn gather(table: &[[u64; 10]], rows: &[u32; 8], offset: usize) -> Self {
         let last = rows.iter().max().expect("there are eight");
         assert!((*last as usize) < table.len() && offset <= 5);
@@ -147,7 +146,7 @@ impl Fe8 {
     }
 
     /// The inverse of [`Fe8::load`].
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn store(&self) -> [Limbs; 8] {
         let mut elements = [[0; 5]; 8];
         for (index, limb) in self.0.0.iter().enumerate() {
@@ -164,13 +163,13 @@ impl Fe8 {
 
     /// Lane k is `other`'s where bit k of `mask` is set.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn blend(&self, other: &Self, mask: u8) -> Self {
         Self(self.0.blend(&other.0, mask))
     }
 
     /// A bit for each lane that is zero.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn zeros(&self) -> u8 {
         let (mut is_zero, mut is_p) = (0xff, 0xff);
         for (limb, p) in self.0.0.iter().zip(P) {
@@ -181,7 +180,7 @@ impl Fe8 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn plus(&self, other: &Self) -> Sum8 {
         let mut limbs = self.0.0;
         for (limb, other) in limbs.iter_mut().zip(&other.0.0) {
@@ -192,7 +191,7 @@ impl Fe8 {
 
     /// The difference, plus 2p so that no limb goes below zero.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn minus(&self, other: &Self) -> Sum8 {
         let mut limbs = self.0.0;
         for ((limb, other), p) in limbs.iter_mut().zip(&other.0.0).zip(P) {
@@ -202,7 +201,7 @@ impl Fe8 {
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn negate(&self) -> Sum8 {
         let mut limbs = self.0.0;
         for (limb, p) in limbs.iter_mut().zip(P) {
@@ -213,13 +212,13 @@ impl Fe8 {
 
     /// 21 times the element.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn times_21(&self) -> Self {
         Product8(self.0.0).times_21().carried()
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn times_3(&self) -> Sum8 {
         let mut limbs = self.0.0;
         for limb in &mut limbs {
@@ -232,7 +231,7 @@ impl Fe8 {
 impl Factor8 {
     /// Lane k is `other`'s where bit k of `mask` is set.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(super) fn blend(&self, other: &Self, mask: u8) -> Self {
         let mut limbs = self.0;
         for (limb, other) in limbs.iter_mut().zip(&other.0) {
@@ -244,7 +243,7 @@ impl Factor8 {
 
 /// Register i gets lane i of each.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn transpose(rows: [__m512i; 8]) -> [__m512i; 8] {
     let mut columns = rows;
     // Lanes i and i + 1 of two rows side by side.
@@ -269,7 +268,7 @@ fn transpose(rows: [__m512i; 8]) -> [__m512i; 8] {
 
 /// Cuts words into limbs.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn from_words([w0, w1, w2, w3]: [__m512i; 4]) -> Fe8 {
     let mask = splat(MASK_52);
     let l1 = _mm512_or_si512(_mm512_srli_epi64::<52>(w0), _mm512_slli_epi64::<12>(w1));
@@ -285,7 +284,7 @@ fn from_words([w0, w1, w2, w3]: [__m512i; 4]) -> Fe8 {
 }
 
 /// One over each lane. All lanes share one inversion; `None` when one is zero.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 pub(super) fn invert(elements: &Fe8) -> Option<Fe8> {
     let values = elements.store().map(|limbs| to_fe(&limbs));
     let mut before = [Fe::ONE; 8];

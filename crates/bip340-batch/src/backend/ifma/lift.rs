@@ -12,7 +12,7 @@ const REGISTERS: usize = 3;
 pub(super) const LANES: usize = 8 * REGISTERS;
 
 /// Appends `lift_x` of up to [`LANES`] x coordinates.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 pub(super) fn lift(xs: &[[u8; 32]], points: &mut Vec<Option<Affine>>) {
     match xs.len() {
         0..=8 => lift_in::<1>(xs, points),
@@ -22,7 +22,7 @@ pub(super) fn lift(xs: &[[u8; 32]], points: &mut Vec<Option<Affine>>) {
 }
 
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn lift_in<const N: usize>(xs: &[[u8; 32]], points: &mut Vec<Option<Affine>>) {
     let mut lanes = [[[0; 5]; 8]; N];
     for (lane, x) in lanes.as_flattened_mut().iter_mut().zip(xs) {
@@ -40,7 +40,7 @@ fn lift_in<const N: usize>(xs: &[[u8; 32]], points: &mut Vec<Option<Affine>>) {
 
 /// [`field::roots`], of each lane.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn roots<const N: usize>(x: &[Factor8; N]) -> [Fe8; N] {
     let power = field::root_without_last_squares(x, |base, squares, factor| {
         square_and_mul(base, squares, factor)
@@ -49,7 +49,7 @@ fn roots<const N: usize>(x: &[Factor8; N]) -> [Fe8; N] {
 }
 
 /// `base` squared so many times, times `factor`.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn square_and_mul<const N: usize>(
     base: &[Factor8; N],
     squares: usize,
@@ -73,25 +73,18 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
-    use crate::backend::ifma::Ifma;
     use crate::backend::test_cases;
 
     /// Without this, wrong roots would only show in the time: k256 would compute them again.
     #[test]
     fn roots_need_no_correction() {
-        if Ifma::new().is_none() {
-            return;
-        }
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         let elements = test_cases::field_elements(&mut rng, 200);
         for chunk in elements.as_chunks::<LANES>().0 {
             let lanes = chunk.map(|bytes| limbs(&bytes));
             let (eights, _) = lanes.as_chunks::<8>();
             let eights: [&[_; 8]; REGISTERS] = std::array::from_fn(|index| &eights[index]);
-            // JUSTIFICATION: features that are found at run time.
-            // SAFETY: `Ifma::new` has found the features.
-            let roots =
-                unsafe { roots(&eights.map(|lanes| *Fe8::load(lanes))).map(|it| it.store()) };
+            let roots = roots(&eights.map(|lanes| *Fe8::load(lanes))).map(|it| it.store());
             for (bytes, root) in chunk.iter().zip(roots.as_flattened()) {
                 let value = field::parse(bytes).expect("elements are below p");
                 let square = to_fe(root).square();

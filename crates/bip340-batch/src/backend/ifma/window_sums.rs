@@ -18,7 +18,7 @@ struct Projective8 {
 }
 
 /// Appends the sum of each window. `None` if one is not a point.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 pub(super) fn sum_windows(
     sums: &BucketSums,
     windows: Windows,
@@ -37,7 +37,7 @@ pub(super) fn sum_windows(
 }
 
 /// From the highest digit down: the running sum of the buckets is added once for each digit.
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn sum_eight(sums: &BucketSums, windows: Windows, first: usize, lanes: usize) -> Projective8 {
     let digits = windows.digits();
     let mut running = identity();
@@ -62,7 +62,7 @@ fn sum_eight(sums: &BucketSums, windows: Windows, first: usize, lanes: usize) ->
     total
 }
 
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn identity() -> Projective8 {
     let [zero, one] = [Fe8::small(0), Fe8::small(1)];
     Projective8 { x: zero, y: one, z: zero }
@@ -70,7 +70,7 @@ fn identity() -> Projective8 {
 
 impl Projective8 {
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn blend(&self, other: &Self, mask: u8) -> Self {
         Self {
             x: self.x.blend(&other.x, mask),
@@ -79,7 +79,7 @@ impl Projective8 {
         }
     }
 
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn add(&self, other: &Self) -> Self {
         let xx = self.x.mul(&other.x).carried();
         let yy = self.y.mul(&other.y).carried();
@@ -91,7 +91,7 @@ impl Projective8 {
     }
 
     /// The sum with points that have coordinates.
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     fn add_affine(&self, x: &Fe8, y: &Fe8) -> Self {
         let xx = self.x.mul(x).carried();
         let yy = self.y.mul(y).carried();
@@ -104,7 +104,7 @@ impl Projective8 {
 
 /// a1 b2 + a2 b1, given a1 a2 and b1 b2.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn cross(a1: &Fe8, b1: &Fe8, a2: &Fe8, b2: &Fe8, aa: &Fe8, bb: &Fe8) -> Product8 {
     a1.plus(b1).factor().mul_sub_both(&a2.plus(b2).factor(), aa, bb)
 }
@@ -112,7 +112,7 @@ fn cross(a1: &Fe8, b1: &Fe8, a2: &Fe8, b2: &Fe8, aa: &Fe8, bb: &Fe8) -> Product8
 /// The sum, from the products of two points' coordinates. 21 is three times the 7 of the curve's
 /// equation.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn finish(xx: &Fe8, yy: &Fe8, zz: &Fe8, xy: &Factor8, yz: &Fe8, xz21: &Factor8) -> Projective8 {
     let xx3 = xx.times_3().factor();
     let zz21 = zz.times_21();

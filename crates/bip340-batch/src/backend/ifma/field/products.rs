@@ -4,9 +4,8 @@
 //! shifts cost as much as multiplications. So halves of products are accumulated where they belong,
 //! accumulation starts with what is to be subtracted, and sums of products are reduced once.
 
-use std::arch::x86_64::*;
-
 use super::{FOLD_256, FOLD_260, Factor8, Fe8, MASK_48, MASK_52, P, Registers, splat};
+use crate::backend::instructions::*;
 
 /// Products before carrying: limbs below 2^63, so that carrying adds less than 2^11 to a limb.
 #[derive(Clone, Copy)]
@@ -21,34 +20,34 @@ type Columns = [__m512i; 10];
 
 impl Factor8 {
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn mul(&self, other: &Self) -> Product8 {
         reduce(multiply(zeros(), self, other))
     }
 
     /// `self` times `other`, less `subtrahend`.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn mul_sub(&self, other: &Self, subtrahend: &Fe8) -> Product8 {
         reduce(multiply(columns(&subtrahend.negate()), self, other))
     }
 
     /// `self` times `other`, less the sum of two values.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn mul_sub_both(&self, other: &Self, first: &Fe8, second: &Fe8) -> Product8 {
         reduce(multiply(columns(&less_both(first, second)), self, other))
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn square(&self) -> Product8 {
         reduce(squares(doubled_crosses(self), self))
     }
 
     /// The square, less the sum of two values.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn square_sub_both(&self, first: &Fe8, second: &Fe8) -> Product8 {
         let mut columns = doubled_crosses(self);
         for (column, start) in columns.iter_mut().zip(less_both(first, second).0) {
@@ -59,7 +58,7 @@ impl Factor8 {
 
     /// The sum of the product with `other` and the product of two more.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn mul_add(&self, other: &Self, third: &Self, fourth: &Self) -> Product8 {
         reduce(multiply(multiply(zeros(), self, other), third, fourth))
     }
@@ -67,19 +66,19 @@ impl Factor8 {
 
 impl Product8 {
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn factor(self) -> Factor8 {
         carry_on(fold_top(self.0))
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn carried(self) -> Fe8 {
         mask(self.factor())
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn plus(mut self, other: &Fe8) -> Self {
         for (limb, other) in self.0.iter_mut().zip(other.0.0) {
             *limb = _mm512_add_epi64(*limb, other);
@@ -89,7 +88,7 @@ impl Product8 {
 
     /// 21 times the product, of limbs below 2^63.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn times_21(mut self) -> Self {
         for limb in &mut self.0 {
             let five = _mm512_add_epi64(*limb, _mm512_slli_epi64::<2>(*limb));
@@ -102,26 +101,26 @@ impl Product8 {
 impl Sum8 {
     /// Limb 4 needs no fold: it has room.
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn factor(self) -> Factor8 {
         carry_on(self.0)
     }
 
     #[inline]
-    #[target_feature(enable = "avx512f,avx512ifma")]
+    #[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
     pub(crate) fn carried(self) -> Fe8 {
         mask(carry_on(fold_top(self.0)))
     }
 }
 
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn zeros() -> Columns {
     [splat(0); 10]
 }
 
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn columns(sum: &Sum8) -> Columns {
     let mut columns = zeros();
     columns[..5].copy_from_slice(&sum.0);
@@ -130,7 +129,7 @@ fn columns(sum: &Sum8) -> Columns {
 
 /// 4p less both values: no limb goes below zero.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn less_both(first: &Fe8, second: &Fe8) -> Sum8 {
     let mut limbs = [splat(0); 5];
     for (index, limb) in limbs.iter_mut().enumerate() {
@@ -142,7 +141,7 @@ fn less_both(first: &Fe8, second: &Fe8) -> Sum8 {
 
 /// Adds a product to `columns`. A column gets at most ten halves of 52 bits.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn multiply(mut columns: Columns, a: &Factor8, b: &Factor8) -> Columns {
     for i in 0..5 {
         for j in 0..5 {
@@ -155,7 +154,7 @@ fn multiply(mut columns: Columns, a: &Factor8, b: &Factor8) -> Columns {
 
 /// Twice the products of different limbs.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn doubled_crosses(a: &Factor8) -> Columns {
     let mut columns = zeros();
     for i in 0..5 {
@@ -172,7 +171,7 @@ fn doubled_crosses(a: &Factor8) -> Columns {
 
 /// Adds the squares of the limbs.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn squares(mut columns: Columns, a: &Factor8) -> Columns {
     for (index, limb) in a.0.iter().enumerate() {
         columns[2 * index] = _mm512_madd52lo_epu64(columns[2 * index], *limb, *limb);
@@ -184,7 +183,7 @@ fn squares(mut columns: Columns, a: &Factor8) -> Columns {
 /// Folds columns 5 to 9 into the others. Columns are sums of at most 20 halves of products and a
 /// [`Sum8`], below 2^57. Column 9 has the high halves of two products of limbs 4, below 2^51.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn reduce(mut columns: Columns) -> Product8 {
     let fold = splat(FOLD_260);
     // The carried bits also stay in place: the multiplications read 52 bits.
@@ -209,7 +208,7 @@ fn reduce(mut columns: Columns) -> Product8 {
 
 /// Folds what is above 2^256.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn fold_top(mut limbs: Registers) -> Registers {
     let top = _mm512_srli_epi64::<48>(limbs[4]);
     limbs[4] = _mm512_and_si512(limbs[4], splat(MASK_48));
@@ -219,7 +218,7 @@ fn fold_top(mut limbs: Registers) -> Registers {
 
 /// Carries. The carried bits also stay in place.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn carry_on(mut limbs: Registers) -> Factor8 {
     for index in 0..4 {
         let over = _mm512_srli_epi64::<52>(limbs[index]);
@@ -230,7 +229,7 @@ fn carry_on(mut limbs: Registers) -> Factor8 {
 
 /// Clears the bits that were carried. Limb 4 must have been folded.
 #[inline]
-#[target_feature(enable = "avx512f,avx512ifma")]
+#[cfg_attr(not(test), target_feature(enable = "avx512f,avx512ifma"))]
 fn mask(Factor8(mut limbs): Factor8) -> Fe8 {
     for limb in &mut limbs[..4] {
         *limb = _mm512_and_si512(*limb, splat(MASK_52));

@@ -4,24 +4,18 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::backend::ifma::Ifma;
 use crate::backend::test_cases;
 
 /// Each operation on operands that are results themselves, so that limbs are as large as they get.
 #[test]
 fn operations_are_those_of_the_plain_field() {
-    if Ifma::new().is_none() {
-        return;
-    }
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let elements = test_cases::field_elements(&mut rng, 1000);
     for _ in 0..20_000 {
         let [a, b]: [[[u8; 32]; 8]; 2] = std::array::from_fn(|_| {
             std::array::from_fn(|_| elements[rng.random_range(0..elements.len())])
         });
-        // JUSTIFICATION: features that are found at run time.
-        // SAFETY: `Ifma::new` has found the features.
-        let results = unsafe { all_operations(&a.map(|a| limbs(&a)), &b.map(|b| limbs(&b))) };
+        let results = all_operations(&a.map(|a| limbs(&a)), &b.map(|b| limbs(&b)));
         for lane in 0..8 {
             let [a, b] = [&a[lane], &b[lane]]
                 .map(|bytes| field::parse(bytes).expect("elements are below p"));
@@ -42,7 +36,6 @@ fn operations_are_those_of_the_plain_field() {
 
 const OPERATIONS: usize = 15;
 
-#[target_feature(enable = "avx512f,avx512ifma")]
 fn all_operations(a: &[Limbs; 8], b: &[Limbs; 8]) -> [[Limbs; 8]; OPERATIONS] {
     let [a, b] = [Fe8::load(a), Fe8::load(b)];
     let [sum, difference] = [a.plus(&b).carried(), a.minus(&b).carried()];
@@ -116,9 +109,6 @@ fn bytes_are_below_the_modulus() {
 
 #[test]
 fn zeros_and_inverses_are_found() {
-    if Ifma::new().is_none() {
-        return;
-    }
     let mut rng = ChaCha8Rng::seed_from_u64(3);
     for mask in 0..=255u8 {
         let mut lanes: [Limbs; 8] = std::array::from_fn(|_| {
@@ -132,13 +122,10 @@ fn zeros_and_inverses_are_found() {
         {
             *limbs = if lane % 2 == 0 { [0; 5] } else { P };
         }
-        // JUSTIFICATION: features that are found at run time.
-        // SAFETY: `Ifma::new` has found the features.
-        unsafe { check_zeros(&lanes, mask) };
+        check_zeros(&lanes, mask);
     }
 }
 
-#[target_feature(enable = "avx512f,avx512ifma")]
 fn check_zeros(lanes: &[Limbs; 8], mask: u8) {
     let elements = Fe8::load(lanes);
     assert_eq!(elements.zeros(), mask);
