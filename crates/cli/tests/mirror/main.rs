@@ -23,7 +23,6 @@ mod refusals;
 mod reload;
 mod retention;
 mod sizes;
-mod strfry;
 mod support;
 mod tcp_server;
 mod tls;

@@ -1,15 +1,23 @@
-//! Against strfry with the configuration that it ships. The tests need its program in `STRFRY_BIN`.
+//! The mirror against strfry, with the configuration that strfry ships.
+//!
+//! `cargo test` leaves this target out. `just check-strfry` runs it, with the program in `STRFRY_BIN`.
 
-use std::io::Write;
+#![allow(missing_docs, reason = "a test crate has no callers")]
+
+#[allow(dead_code, unused_imports, reason = "the mirror's other tests use the rest")]
+#[path = "mirror/support.rs"]
+mod support;
+
 use std::net::TcpStream;
 use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
-use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, id_of, ids_of, now};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, free_port, id_of, ids_of, now};
 
-use crate::cluster::free_port;
-use crate::logins::{KEY, NSEC};
-use crate::support::{Ids, Mirror, Relay, between, finding, ids_at, notes, publish, write_key};
+use crate::support::{Ids, Mirror, Relay, between, finding, ids_at, notes, publish};
+
+const SECRET_KEY: &str = "0000000000000000000000000000000000000000000000000000000000000001";
+const PUBLIC_KEY: &str = "79be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
 
 struct Strfry {
     url: String,
@@ -18,14 +26,10 @@ struct Strfry {
 }
 
 impl Strfry {
-    /// Starts one with these events. `None` if the program is missing.
-    fn start(events: &[Value], allows_logins: bool) -> Option<Self> {
-        let Ok(program) = std::env::var("STRFRY_BIN") else {
-            let test = std::thread::current().name().unwrap_or_default().to_owned();
-            // Not `eprintln`, which Cargo hides for a test that passes.
-            _ = writeln!(std::io::stderr(), "SKIPPED: {test}: STRFRY_BIN is not set");
-            return None;
-        };
+    /// Starts one with these events.
+    fn start(events: &[Value], allows_logins: bool) -> Self {
+        let program =
+            std::env::var("STRFRY_BIN").expect("set STRFRY_BIN to the absolute path of strfry");
         let dir = TestDir::new(program.leak());
         let port = free_port();
         let url = format!("ws://127.0.0.1:{port}");
@@ -41,7 +45,7 @@ impl Strfry {
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
         let strfry = Self { url, dir, process };
         eventually("strfry listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
-        Some(strfry)
+        strfry
     }
 
     fn ids(&self) -> Ids {
@@ -61,21 +65,22 @@ fn recently() -> u64 {
     now() - 100_000
 }
 
-/// Gift wraps for the key of [`NSEC`].
+/// Gift wraps for [`PUBLIC_KEY`].
 fn gift_wraps(count: u64) -> Vec<Value> {
     let mut factory = Factory::new(101);
-    let wrap = |at| factory.draft(0).kind(1059).at(recently() - 5000 + at).tag(&["p", KEY]).build();
+    let wrap =
+        |at| factory.draft(0).kind(1059).at(recently() - 5000 + at).tag(&["p", PUBLIC_KEY]).build();
     (0..count).map(wrap).collect()
 }
 
 #[test]
 fn gift_wraps_come_with_a_login_whatever_the_filter() {
     let (wraps, notes) = (gift_wraps(300), notes(102, recently(), 700));
-    let Some(strfry) = Strfry::start(&[&wraps[..], &notes].concat(), true) else { return };
-    let own = json!({"kinds": [1059], "#p": [KEY]});
+    let strfry = Strfry::start(&[&wraps[..], &notes].concat(), true);
+    let own = json!({"kinds": [1059], "#p": [PUBLIC_KEY]});
     for (filter, expected) in [(own, 300), (json!({"kinds": [1, 1059]}), 1000), (json!({}), 1000)] {
         let mirror = Mirror::new();
-        write_key(&mirror.0, "key", NSEC);
+        mirror.0.write_private("key", SECRET_KEY);
         let summary =
             mirror.ok(&strfry.url, &format!("--once --auth-key-file key --filter {filter}"));
         assert_eq!(mirror.ids().len(), expected, "{filter}: {summary}");
@@ -85,9 +90,7 @@ fn gift_wraps_come_with_a_login_whatever_the_filter() {
 #[test]
 fn withheld_messages_are_explained_and_a_refused_login_costs_only_them() {
     let notes = notes(103, recently(), 700);
-    let Some(strfry) = Strfry::start(&[gift_wraps(300), notes.clone()].concat(), false) else {
-        return;
-    };
+    let strfry = Strfry::start(&[gift_wraps(300), notes.clone()].concat(), false);
     let mirror = Mirror::new();
     for offered in [1000, 0] {
         let summary = mirror.ok(&strfry.url, "--once");
@@ -95,7 +98,7 @@ fn withheld_messages_are_explained_and_a_refused_login_costs_only_them() {
         assert!(finding(&summary, "withheld").is_some() && summary["pages"] == 0, "{summary}");
     }
     let mirror = Mirror::new();
-    write_key(&mirror.0, "key", NSEC);
+    mirror.0.write_private("key", SECRET_KEY);
     let ran = mirror.run(&strfry.url, "--once --auth-key-file key");
     assert_eq!((ran.code, mirror.ids()), (1, ids_of(&notes)), "{ran:?}");
     assert!(ran.stderr.contains("serviceUrl"), "{ran:?}");
@@ -109,7 +112,7 @@ fn event_above_its_limit_is_skipped_on_the_way_up_and_into_it() {
     let ours = Relay::start("");
     publish(&ours.url, &[&notes[..], std::slice::from_ref(&contacts)].concat());
     for is_into in [false, true] {
-        let Some(strfry) = Strfry::start(&[], false) else { return };
+        let strfry = Strfry::start(&[], false);
         let ran = if is_into {
             between(&ours.url, &strfry.url, "--once")
         } else {
@@ -126,7 +129,7 @@ fn event_above_its_limit_is_skipped_on_the_way_up_and_into_it() {
 #[test]
 fn ten_thousand_authors_are_copied_and_followed() {
     let (old, new) = (notes(106, recently(), 50), notes(106, recently() + 100, 50));
-    let Some(strfry) = Strfry::start(&old, false) else { return };
+    let strfry = Strfry::start(&old, false);
     let mut factory = Factory::new(106);
     let authors: Vec<String> = (0..10_000).map(|at| factory.pubkey(at)).collect();
     let filter = json!({"kinds": [1], "authors": authors});
@@ -146,7 +149,7 @@ fn large_events_do_not_make_the_mirror_a_slow_client() {
     let start = recently();
     let note = |at: u64| factory.note(0, start + at, &".".repeat(12_000 + 6 * at as usize));
     let events: Vec<Value> = (0..3000).map(note).collect();
-    let Some(strfry) = Strfry::start(&events, false) else { return };
+    let strfry = Strfry::start(&events, false);
     for mode in ["auto", "req"] {
         let summary = Mirror::new().ok(&strfry.url, &format!("--once --mode {mode}"));
         assert_eq!(
