@@ -9,19 +9,18 @@ use std::net::TcpListener;
 
 use support::{Rig, assert_no_stores, assert_success};
 use zeolite_bench::results::Record;
+use zeolite_testkit::skip;
 
 /// Answers the harness' handshake and ends when the load comes.
 ///
-/// Not a test: the engine `dies` runs it in its own process.
-#[test]
-fn relay_that_dies() {
-    let Ok(port) = std::env::var("DYING_RELAY_PORT") else { return };
+/// The engine `dies` runs it in its own process.
+fn relay_that_dies(port: &str) {
     let listener = TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();
     let (mut probe, _) = listener.accept().unwrap();
     probe.read_exact(&mut [0; 16]).unwrap();
     probe.write_all(b"HTTP/1.1 101 Switching Protocols\r\n\r\n").unwrap();
     let _load = listener.accept().unwrap();
-    eprintln!("the disk is on fire");
+    std::io::stderr().write_all(b"the disk is on fire\n").unwrap();
     std::process::exit(9);
 }
 
@@ -33,12 +32,16 @@ fn row<'a>(rows: &'a [Record], engine: &str) -> &'a Record {
 
 #[test]
 fn broken_relays_are_error_rows_and_the_run_goes_on() {
+    if let Ok(port) = std::env::var("DYING_RELAY_PORT") {
+        return relay_that_dies(&port);
+    }
     let rig = Rig::new();
     let test = std::env::current_exe().unwrap();
     let test = test.display();
     rig.engine("exits", "echo no license >&2; exit 7");
     rig.engine("sleeps", "exec sleep 60");
-    let dies = format!("DYING_RELAY_PORT={{port}} exec {test} --exact relay_that_dies --nocapture");
+    let name = "broken_relays_are_error_rows_and_the_run_goes_on";
+    let dies = format!("DYING_RELAY_PORT={{port}} exec {test} --exact {name} --nocapture");
     rig.engine("dies", &dies);
     rig.good_engine("good");
     rig.scenario(30, 200, "");
@@ -115,7 +118,7 @@ fn a_relay_with_a_memory_limit_runs_in_a_control_group() {
     let output = rig.command(&["good"]).output().unwrap();
     let skipped = "Without tiny of good: cannot ";
     if String::from_utf8_lossy(&output.stderr).contains(skipped) {
-        return;
+        return skip("this user cannot make a control group with a memory limit: run it as root");
     }
     assert_success(&output);
     assert_eq!(row(&rig.results().rows, "good").failure(), None);

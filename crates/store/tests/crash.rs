@@ -62,14 +62,11 @@ fn var<T: std::str::FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The process that is killed. It does nothing when it is run as a test.
-#[test]
-fn child_writer() {
-    let (Some(dir), Some(seed)) = (var::<std::path::PathBuf>(CHILD_DIR), var(CHILD_SEED)) else {
-        return;
-    };
+/// The process that is killed.
+fn child_writer(dir: &Path) {
+    let seed = var(CHILD_SEED).expect("the parent names the seed");
     let start = var(CHILD_START).expect("the parent says where to start");
-    let (_store, mut admitter, mut committer) = open(&dir, options(seed)).expect("a store");
+    let (_store, mut admitter, mut committer) = open(dir, options(seed)).expect("a store");
     let mut workload = Workload::new(seed);
     (0..start).for_each(|_| drop(workload.next()));
     let mut said = start;
@@ -89,7 +86,7 @@ fn child_writer() {
 
 fn start_child(dir: &Path, seed: u64, start: usize) -> Child {
     Command::new(std::env::current_exe().expect("this program has a path"))
-        .args(["child_writer", "--exact", "--nocapture"])
+        .args(["acknowledged_events_survive_a_kill", "--exact", "--nocapture"])
         .env(CHILD_DIR, dir)
         .env(CHILD_SEED, seed.to_string())
         .env(CHILD_START, start.to_string())
@@ -124,6 +121,9 @@ fn kill_after(mut child: Child, start: usize, batches: usize, grace: Duration) -
 /// acknowledged batches and perhaps of a few more. Its sums are those of what it shows.
 #[test]
 fn acknowledged_events_survive_a_kill() {
+    if let Some(dir) = std::env::var_os(CHILD_DIR) {
+        return child_writer(dir.as_ref());
+    }
     run_seeds("acknowledged_events_survive_a_kill", 6, |rng| {
         let seed = rng.random_range(0..1_000_000);
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -20,10 +20,8 @@ const NOW: u64 = 2_000;
 
 /// A reader that prints what it sees, at first and after each line that it is sent, and holds a
 /// snapshot meanwhile.
-#[test]
-fn child_reader() {
-    let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
-    let store = Store::open_read_only(dir.as_ref()).expect("a store");
+fn child_reader(dir: &Path) {
+    let store = Store::open_read_only(dir).expect("a store");
     let mut out = std::io::stdout().lock();
     loop {
         let snapshot = store.snapshot().expect("a snapshot");
@@ -46,7 +44,7 @@ struct Reader {
 impl Reader {
     fn start(dir: &Path) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this program has a path"))
-            .args(["child_reader", "--exact", "--nocapture"])
+            .args(["killed_readers_leave_nothing_behind", "--exact", "--nocapture"])
             .env(CHILD_DIR, dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -76,6 +74,9 @@ impl Reader {
 /// continues, and there are always free slots.
 #[test]
 fn killed_readers_leave_nothing_behind() {
+    if let Some(dir) = std::env::var_os(CHILD_DIR) {
+        return child_reader(dir.as_ref());
+    }
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (store, _admitter, mut committer) = open(dir.path(), Options::default()).expect("a store");
     for _ in 0..200 {

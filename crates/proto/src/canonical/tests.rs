@@ -31,6 +31,10 @@ fn random_string(rng: &mut impl RngExt) -> String {
 
 #[test]
 fn all_writers_give_the_text_of_serde_json() {
+    #[cfg(target_arch = "x86_64")]
+    if !is_x86_feature_detected!("avx2") {
+        zeolite_testkit::skip_for_processor("AVX2, so only the portable writer is tested");
+    }
     run_seeds("all_writers_give_the_text_of_serde_json", 20, |rng| {
         let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
         for _ in 0..100 {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use zeolite_policy::FailMode;
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, PATIENCE, eventually};
+use zeolite_testkit::{Factory, PATIENCE, eventually, skip};
 
 use crate::support::{TIME, relay};
 
@@ -68,15 +68,19 @@ fn policy_gets_the_login_of_the_publisher() {
     assert_eq!(client.try_publish(&other).unwrap(), ok(false, "blocked: who are you"));
 }
 
-/// A machine without the interpreter runs the other tests.
-fn has(interpreter: &str) -> bool {
+/// Reports a skip if the interpreter is missing.
+fn has(interpreter: &str, package: &str) -> bool {
     let version = Command::new(interpreter).arg("--version").stdout(Stdio::null()).status();
-    version.is_ok_and(|status| status.success())
+    let is_installed = version.is_ok_and(|status| status.success());
+    if !is_installed {
+        skip(&format!("{interpreter} is not on PATH: apt install {package}"));
+    }
+    is_installed
 }
 
 #[test]
 fn python_policy_decides() {
-    if !has("python3") {
+    if !has("python3", "python3") {
         return;
     }
     let command = format!("EVENTS_PER_MINUTE=3 {}", policy("rate-limit.py"));
@@ -91,7 +95,7 @@ fn python_policy_decides() {
 /// Its sender does not learn that an event is dropped.
 #[test]
 fn node_policy_decides() {
-    if !has("node") {
+    if !has("node", "nodejs") {
         return;
     }
     let command = format!("UNWANTED=casino,pills {}", policy("content-filter.mjs"));

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 use zeolite_store::Options;
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::{Factory, id_of, skip};
 
 use crate::test_store::{TestStore, event};
 
@@ -58,7 +58,7 @@ fn preloaded_events_are_replaced_and_deleted_without_the_disk() {
         let (old, new): (Vec<_>, Vec<_>) = (0..EVENTS).map(pair).unzip();
         let cold = waits(&old, &new, false);
         if cold < EVENTS as u64 / 2 {
-            return println!("skipped: pages of the temporary directory stay in memory");
+            return skip("pages of the temporary directory stay in memory: set TMPDIR to a disk");
         }
         let preloaded = waits(&old, &new, true);
         assert!(preloaded < cold / 4, "kind {kind}: {preloaded} waits instead of {cold}");

@@ -1,6 +1,6 @@
 //! NATS servers as processes, and a link to them that can be cut.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Stdio};
 use std::sync::Arc;
@@ -31,9 +31,7 @@ impl Nats {
         let (dir, ports) = (TestDir::new(PROGRAM), [(); 3].map(|()| free_port()));
         dir.write("probe.conf", "jetstream { sync_interval: always }");
         if !dir.command("-t -c probe.conf").output().is_ok_and(|output| output.status.success()) {
-            let test = thread::current().name().unwrap_or_default().to_owned();
-            // Not `eprintln`, which Cargo hides for a test that passes.
-            _ = writeln!(io::stderr(), "SKIPPED: {test}: {PROGRAM} 2.10 or newer is not on PATH");
+            zeolite_testkit::skip("no nats-server 2.10 on PATH: .ci/install-nats.sh && just test");
             return None;
         }
         dir.write("nats.conf", CONFIG);

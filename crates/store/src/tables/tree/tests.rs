@@ -3,6 +3,7 @@ use std::time::Instant;
 use heed::PutFlags;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use zeolite_testkit::skip;
 
 use super::*;
 use crate::options::{Durability, Options};
@@ -25,6 +26,9 @@ fn value(rng: &mut ChaCha8Rng) -> Vec<u8> {
 fn has_usual_pages(env: &Env) -> bool {
     env.unnamed_database_stat().page_size as usize == PAGE_BYTES && usize::BITS == 64
 }
+
+/// On other machines LMDB does every search, and the tests show only that.
+const OTHER_PAGES: &str = "the search in LMDB's pages needs 64 bits and pages of 4 kB";
 
 /// The log grows to three levels and loses single events and whole ranges. A transaction that was
 /// opened before a change still finds what it had.
@@ -62,7 +66,10 @@ fn values_of_the_log_are_those_that_lmdb_finds() {
             }
         }
     }
-    assert!(!has_usual_pages(&env) || tables.log.stat(&env.read_txn().unwrap()).unwrap().depth > 2);
+    if !has_usual_pages(&env) {
+        return skip(OTHER_PAGES);
+    }
+    assert!(tables.log.stat(&env.read_txn().unwrap()).unwrap().depth > 2);
 }
 
 #[test]
@@ -93,15 +100,21 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
         }
         assert!(changes < 3_000 || !has_usual_pages(&env) || found > 4_000, "{found} without LMDB");
     }
+    if !has_usual_pages(&env) {
+        skip(OTHER_PAGES);
+    }
 }
 
+/// `just bench-tree` shows the times, for a log of 400 MB.
 #[test]
-#[ignore = "a benchmark: it writes 400 MB, and needs --release"]
-#[allow(clippy::print_stdout, reason = "the times are its result")]
-fn time_against_lmdb() {
-    const EVENTS: u64 = 500_000;
+#[allow(clippy::print_stdout, reason = "the benchmark shows the times")]
+fn batches_find_every_event_of_an_appended_log() {
+    let events = std::env::var("TREE_EVENTS").map_or(10_000, |text| text.parse().unwrap());
     let (_dir, env, tables) = open();
-    for first in (0..EVENTS).step_by(10_000) {
+    if !has_usual_pages(&env) {
+        return skip(OTHER_PAGES);
+    }
+    for first in (0..events).step_by(10_000) {
         let mut txn = env.write_txn().unwrap();
         for seq in first..first + 10_000 {
             let key = seq_key(Seq(seq));
@@ -110,17 +123,18 @@ fn time_against_lmdb() {
         txn.commit().unwrap();
     }
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
-    let seqs: Vec<_> = (0..EVENTS).map(|_| Seq(rng.random_range(0..EVENTS))).collect();
+    let seqs: Vec<_> = (0..events).map(|_| Seq(rng.random_range(0..events))).collect();
     let txn = TreeTxn::begin(&env, &tables).unwrap();
     for _ in 0..3 {
         let start = Instant::now();
         let values = seqs.iter().map(|seq| tables.log.get(&txn, &seq_key(*seq)).unwrap());
         let by_lmdb = values.flatten().count();
         let lmdb_time = start.elapsed();
-        let batches = seqs.chunks(16).map(|seqs| txn.log_values::<16>(seqs, Seq(EVENTS)).unwrap());
+        let batches = seqs.chunks(16).map(|seqs| txn.log_values::<16>(seqs, Seq(events)).unwrap());
         assert_eq!(batches.flatten().flatten().count(), by_lmdb);
+        assert_eq!(by_lmdb, seqs.len());
         println!(
-            "{EVENTS} look-ups: LMDB {lmdb_time:?}, batches {:?}",
+            "{events} look-ups: LMDB {lmdb_time:?}, batches {:?}",
             start.elapsed() - lmdb_time
         );
     }
