@@ -8,9 +8,13 @@ serve:
 cluster *ARGS:
     cargo build --release && scripts/cluster/local.sh {{ARGS}}
 
-# All tests
-test:
-    cargo test --workspace
+# The Rust tests, and then a list of those that were skipped
+test *ARGS:
+    .ci/test.sh {{ARGS}}
+
+# Unit tests, and those of the protocol, the store and the database; under a minute when built
+test-quick:
+    cargo test --workspace --lib --test proto --test session --test store --test db
 
 # The tests with random seeds, each with N new ones: `just soak`, `just soak 20000 -p zeolite-store`. A failure prints how to replay it
 soak N="1000" *ARGS="--workspace":
@@ -24,9 +28,13 @@ power-cuts SEEDS="1000":
 cluster-kills KILLS="300":
     CLUSTER_KILLS={{KILLS}} cargo test -p zeolite-cli --test mirror cluster::load::upgrades -- --nocapture
 
-# What CI runs: format, clippy, docs, tests
+# What CI runs: format, linters, packages, clippy, docs, tests
 ci:
     bash .ci/run
+
+# The format of Rust, and the linters and type checkers for JavaScript, Python and shell
+lint:
+    .ci/lint.sh
 
 # Archives and Debian packages in target/dist: `just release`, `just release amd64 arm64`; see docs/install.md
 release *ARCHS:
@@ -159,7 +167,7 @@ bench-store:
 
 # Searches in LMDB's pages, beside LMDB's own
 bench-tree:
-    cargo test --release -p zeolite-store --lib time_against_lmdb -- --ignored --nocapture
+    TREE_EVENTS=500000 cargo test --release -p zeolite-store --lib batches_find_every_event -- --nocapture
 
 # Time to the OK and to a subscriber on another node, with mirrors and with NATS; needs nats-server
 bench-cluster: build-programs
@@ -180,6 +188,10 @@ live-worlds SEEDS="10000":
 # The relay's page in headless Chromium; needs Node and npm
 check-page:
     cargo build && scripts/page/run.sh
+
+# The mirror against strfry; fails unless STRFRY_BIN is the absolute path of its program
+check-strfry:
+    cargo test --workspace --test strfry
 
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm. Browsers: `just check-clients chromium firefox`
 check-clients *CLIENTS:

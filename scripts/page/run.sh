@@ -1,14 +1,22 @@
 #!/usr/bin/env bash
 # Tests the relay's page in headless Chromium, with the debug build that `cargo build` or `cargo test` left.
-# Skips the test, and says so, if Node, Chromium or the npm packages cannot be had.
+# Skips the tests, and says so, if Node, Chromium or the npm packages cannot be had; with CI set, that fails.
+# `run.sh SCRIPT ARGS` runs another script of this folder instead.
 #
 #   CHROMIUM=PATH    the browser, if it is not on PATH
 #   SCREENSHOTS=DIR  saves the page in light and dark, for phone and desktop
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+. .ci/common.sh
 
-skip() {
-  echo "SKIPPED: the browser test of the page (scripts/page/page.test.mjs): $1"
+script=${1:-}
+
+cannot_run() {
+  if [ -n "$script" ]; then
+    echo "$script cannot run: $1" >&2
+    exit 1
+  fi
+  for file in scripts/page/*.test.mjs; do skip "$file" "$1"; done
   exit 0
 }
 
@@ -16,13 +24,15 @@ find_browser() {
   command -v "${CHROMIUM:-chromium}" || command -v chromium-browser || command -v google-chrome
 }
 
-node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' 2>/dev/null || skip "Node 20 or newer is not installed"
-if ! find_browser >/dev/null && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-  echo "installing Chromium"
-  { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends chromium; } >/dev/null || true
-fi
-CHROMIUM=$(find_browser) || skip "Chromium is not installed"
-npm install --prefix scripts/page --no-package-lock --ignore-scripts --no-audit --no-fund || skip "its npm packages cannot be installed"
+has_node || cannot_run "npm and Node 20.19 or newer are not installed: apt install nodejs npm"
+find_browser >/dev/null || install_in_ci chromium || true
+CHROMIUM=$(find_browser) || cannot_run "Chromium is not installed: apt install chromium, or set CHROMIUM"
+install_npm scripts/page target/page || cannot_run "its npm packages cannot be installed"
+
+# Node finds packages only in folders above a script. The copies lie as deep as the originals, so relative paths hold.
+rm -f target/page/*.mjs
+cp scripts/page/*.mjs target/page
 
 export CHROMIUM RELAY="${CARGO_TARGET_DIR:-target}/debug/zeolite-relay"
-exec node --test-reporter=spec scripts/page/page.test.mjs
+[ -z "$script" ] || exec node "target/page/${script##*/}" "${@:2}"
+exec node --test --test-concurrency=1 --test-reporter=spec target/page/*.test.mjs
