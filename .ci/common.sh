@@ -72,11 +72,12 @@ has_node() {
     process.exit(major > 20 || (major === 20 && minor >= 19) ? 0 : 1)'
 }
 
-# install_npm FROM TO: installs the packages of FROM/package.json in TO/node_modules.
+# install_npm FROM TO: installs the packages of FROM/package.json in TO/node_modules, by its lock file if it has one.
 install_npm() {
-  cmp -s "$1/package.json" "$2/node_modules/installed.json" && return
-  mkdir -p "$2" && cp "$1/package.json" "$2" &&
-    npm install --prefix "$2" --cache "$tools/npm-cache" --no-package-lock --ignore-scripts \
+  local stamp=$2/node_modules/installed
+  cat "$1"/package*.json | cmp -s - "$stamp" && return
+  mkdir -p "$2" && cp "$1"/package*.json "$2" &&
+    npm install --prefix "$2" --cache "$tools/npm-cache" --ignore-scripts --loglevel error \
       --no-audit --no-fund --no-update-notifier &&
-    cp "$1/package.json" "$2/node_modules/installed.json"
+    cat "$1"/package*.json >"$stamp"
 }

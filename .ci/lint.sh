@@ -89,9 +89,13 @@ install_shellcheck() {
   local prefix=$tools/shellcheck-$SHELLCHECK_VERSION
   PATH=$prefix/bin:$PATH
   if [ ! -x "$prefix/bin/shellcheck" ] && command -v micromamba >/dev/null; then
-    MAMBA_ROOT_PREFIX=$tools/mamba CONDA_PKGS_DIRS=$tools/mamba/pkgs XDG_CACHE_HOME=$tools/mamba/cache \
-      MAMBA_REGISTER_ENVS=false \
-      micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "shellcheck=$SHELLCHECK_VERSION"
+    # It keeps its caches and a list of environments in the home directory.
+    local home=$tools/mamba
+    mkdir -p "$home"
+    [ ! -f ~/.condarc ] || cp ~/.condarc "$home"
+    HOME=$home MAMBA_ROOT_PREFIX=$home XDG_CACHE_HOME=$home \
+      micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "shellcheck=$SHELLCHECK_VERSION" ||
+      echo "micromamba cannot install shellcheck $SHELLCHECK_VERSION" >&2
   fi
   command -v shellcheck >/dev/null || install_in_ci shellcheck
 }
