@@ -4,4 +4,6 @@
 #[path = "../input.rs"]
 mod input;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| { let _ = input::check(data); });
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let _ = input::check(data);
+});
