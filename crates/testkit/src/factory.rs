@@ -9,6 +9,12 @@ use sha2::{Digest, Sha256};
 
 use crate::{TestRng, now};
 
+/// When the events of a test were made, if that does not matter.
+pub const BASE: u64 = 1_700_000_000;
+
+/// The ids of events, in hex.
+pub type Ids = BTreeSet<String>;
+
 /// Makes events; the same seed gives the same keys, ids and signatures.
 pub struct Factory {
     seed: u64,
@@ -46,10 +52,10 @@ impl Factory {
         &self.keys[author]
     }
 
-    /// Starts an event of this author: kind 1, `created_at` 1,700,000,000, no tags, no content.
+    /// Starts an event of this author: kind 1, `created_at` [`BASE`], no tags, no content.
     pub fn draft(&mut self, author: usize) -> Draft<'_> {
         let event = json!({
-            "id": "", "pubkey": self.pubkey(author), "created_at": 1_700_000_000, "kind": 1,
+            "id": "", "pubkey": self.pubkey(author), "created_at": BASE, "kind": 1,
             "tags": [], "content": "", "sig": "",
         });
         Draft { factory: self, author, event }
@@ -99,8 +105,14 @@ pub fn id_of(event: &Value) -> String {
     event["id"].as_str().expect("an event has an id").to_owned()
 }
 
-pub fn ids_of<'e>(events: impl IntoIterator<Item = &'e Value>) -> BTreeSet<String> {
+pub fn ids_of<'e>(events: impl IntoIterator<Item = &'e Value>) -> Ids {
     events.into_iter().map(id_of).collect()
+}
+
+/// Notes by a few authors, one a second from `from` on.
+pub fn notes(seed: u64, from: u64, count: u64) -> Vec<Value> {
+    let mut factory = Factory::new(seed);
+    (0..count).map(|at| factory.note(at as usize % 5, from + at, &format!("{seed}/{at}"))).collect()
 }
 
 /// An event under way.

@@ -17,9 +17,9 @@ mod seeds;
 mod universe;
 
 pub use client::{RelayEndpoint, WsClient, exchange};
-pub use factory::{Draft, Factory, canonical_id, id_of, ids_of};
+pub use factory::{BASE, Draft, Factory, Ids, canonical_id, id_of, ids_of, notes};
 pub use oracle::{OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_may_read};
-pub use process::{CommandOutput, RelayProcess, TestDir, peak_memory_bytes, signal};
+pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use seeds::{Scheduler, run_seeds};
 pub use universe::Universe;
 

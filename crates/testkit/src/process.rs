@@ -1,10 +1,13 @@
 //! The project's programs as processes, in temporary directories.
 
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::ops::Deref;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
@@ -31,6 +34,13 @@ impl TestDir {
 
     pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         std::fs::write(self.path(name), bytes).expect("a file can be written");
+    }
+
+    /// Writes a file that only its owner may read, as the programs require for secret keys.
+    pub fn write_private(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        self.write(name, bytes);
+        let private = Permissions::from_mode(0o600);
+        std::fs::set_permissions(self.path(name), private).expect("the file is ours");
     }
 
     /// Writes a file of one JSON value a line.
@@ -230,6 +240,19 @@ fn listening_address(line: &str) -> Option<SocketAddr> {
     let address = &line[line.find("127.0.0.1:")?..];
     let end = address.find(|c: char| !c.is_ascii_digit() && !".:".contains(c));
     address[..end.unwrap_or(address.len())].parse().ok()
+}
+
+/// A port on loopback below those that the system hands out, so it stays free while its process is
+/// down.
+pub fn free_port() -> u16 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    loop {
+        let nth = std::process::id() * 200 + NEXT.fetch_add(1, Ordering::Relaxed);
+        let port = 10_000 + (nth % 20_000) as u16;
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            return port;
+        }
+    }
 }
 
 /// Sends a signal, `TERM` for example, to a process that the test started.

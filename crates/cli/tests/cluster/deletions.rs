@@ -3,10 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, eventually, id_of, ids_of, now};
+use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of, notes, now};
 
 use super::{Cluster, PUBLIC_URL};
-use crate::support::{BASE, notes};
 
 /// A profile, a list and an article, in their `nth` version.
 fn versions(factory: &mut Factory, d: &str, nth: u64) -> Vec<Value> {

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, WsClient, eventually, id_of, now};
+use zeolite_testkit::{Factory, Ids, WsClient, eventually, id_of, now};
 
 use super::nats::Nats;
 use super::{Cluster, variable};
-use crate::support::Ids;
 
 #[derive(Default)]
 struct Tally {
@@ -167,7 +166,7 @@ fn reloads_double_no_delivery_between_mirrors() {
     assert_eq!((failed, doubled), (0, 0));
 }
 
-const CORPUS: &[u8] = include_bytes!("../../../../../corpus/network-v2-2k.ndjson.zst");
+const CORPUS: &[u8] = include_bytes!("../../../../corpus/network-v2-2k.ndjson.zst");
 
 /// One event is in flight. `just bench-cluster` shows the times.
 #[test]

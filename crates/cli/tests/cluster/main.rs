@@ -10,45 +10,26 @@ mod nats;
 mod nats_login;
 mod stream;
 
-use std::fs::{self, Permissions};
-use std::net::TcpListener;
 use std::ops::Index;
-use std::os::unix::fs::PermissionsExt;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now};
+use zeolite_testkit::{Factory, Ids, RelayProcess, TestDir, eventually, free_port, ids_of, now};
 
 use self::nats::{Link, Nats};
-use crate::support::Ids;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
 /// What clients call the cluster.
 const PUBLIC_URL: &str = "wss://relay.example";
 
-/// Below the ports that the system hands out, so it stays free while its process is down.
-pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let next =
-        || 10_000 + (std::process::id() * 200 + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-    let mut ports = std::iter::repeat_with(|| next() as u16);
-    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("there is no end")
-}
-
 fn variable(name: &str) -> Option<usize> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
-}
-
-fn write_private(dir: &TestDir, name: &str, content: &str) {
-    dir.write(name, content);
-    fs::set_permissions(dir.path(name), Permissions::from_mode(0o600)).expect("it is ours");
 }
 
 fn test_dir() -> TestDir {
     let other = std::env::var("CLUSTER_PROGRAM").map(|path| &*path.leak());
     let dir = TestDir::new(other.unwrap_or(env!("CARGO_BIN_EXE_zeolite-relay")));
-    write_private(&dir, "key", KEY);
+    dir.write_private("key", KEY);
     dir
 }
 

@@ -4,10 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use zeolite_testkit::{Factory, RelayEndpoint, WsClient, eventually, id_of, now};
+use zeolite_testkit::{BASE, Factory, RelayEndpoint, WsClient, eventually, id_of, notes, now};
 
-use super::{Cluster, PUBLIC_URL, test_dir, write_private};
-use crate::support::{BASE, notes};
+use super::{Cluster, PUBLIC_URL, test_dir};
 
 fn post(node: &RelayEndpoint, path: &str, token: &str, body: &str) -> String {
     node.http(&format!(
@@ -33,7 +32,7 @@ fn all_kinds_cross_once_and_only_to_holders_of_the_key() {
 
     cluster.kill(2);
     std::fs::remove_dir_all(cluster.dir.path("2")).unwrap();
-    write_private(&cluster.dir, "other", &"1".repeat(64));
+    cluster.dir.write_private("other", &"1".repeat(64));
     cluster.flags[2] = "--set cluster.key_file=other".into();
     cluster.start(2);
     cluster.run(2, "admin changerelayname forged");

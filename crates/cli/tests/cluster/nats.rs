@@ -9,14 +9,12 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
-use zeolite_testkit::{TestDir, eventually};
-
-use super::free_port;
+use zeolite_testkit::{TestDir, eventually, free_port};
 
 const PROGRAM: &str = "nats-server";
 
 /// The configuration of `just cluster nats`.
-pub(super) const CONFIG: &str = include_str!("../../../../../scripts/cluster/nats.conf");
+pub(super) const CONFIG: &str = include_str!("../../../../scripts/cluster/nats.conf");
 
 pub(super) struct Nats {
     servers: [Option<Child>; 3],

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use zeolite_testkit::{PATIENCE, eventually};
 
+use super::Cluster;
 use super::nats::{CONFIG, Nats};
-use super::{Cluster, write_private};
 
 #[test]
 fn creds_file_that_ends_with_its_end_line_logs_in() {
@@ -22,7 +22,7 @@ fn creds_file_that_ends_with_its_end_line_logs_in() {
     );
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut cluster = Cluster::new(None, "nats_key_file = 'creds'");
-    write_private(&cluster.dir, "creds", &creds);
+    cluster.dir.write_private("creds", &creds);
     cluster.flags[0] = format!("--set cluster.nats=nats://{}", server.local_addr().unwrap());
     cluster.start(0);
 
@@ -49,7 +49,7 @@ fn with_permissions(permissions: &str) -> Option<(Nats, Cluster)> {
     (0..3).for_each(|server| nats.start(server));
     nats.ask("STREAM.NAMES", std::time::Duration::from_millis(100));
     let cluster = Cluster::new(Some(&nats), "nats_key_file = 'seed'");
-    write_private(&cluster.dir, "seed", &user.seed().expect("it is a whole key"));
+    cluster.dir.write_private("seed", &user.seed().expect("it is a whole key"));
     Some((nats, cluster))
 }
 
@@ -73,7 +73,7 @@ fn denied_subjects_are_logged_with_the_next_step() {
 
 #[test]
 fn documented_permissions_are_enough() {
-    let mut page = include_str!("../../../../../docs/cluster.md").split("```nats\n");
+    let mut page = include_str!("../../../../docs/cluster.md").split("```nats\n");
     let block = page.find(|block| block.starts_with("permissions")).expect("the page has them");
     let (permissions, _) = block.split_once("```").expect("the block ends");
     let Some((_nats, cluster)) = with_permissions(permissions) else { return };

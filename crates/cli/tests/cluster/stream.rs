@@ -3,11 +3,10 @@
 use std::fs;
 
 use serde_json::json;
-use zeolite_testkit::{Factory, PATIENCE, eventually, id_of, ids_of, now};
+use zeolite_testkit::{BASE, Factory, PATIENCE, eventually, id_of, ids_of, notes, now};
 
 use super::nats::{CONFIG, Nats};
-use super::{Cluster, KEY, write_private};
-use crate::support::{BASE, notes};
+use super::{Cluster, KEY};
 
 #[test]
 fn acknowledged_events_and_decisions_outlive_every_node_that_had_them() {
@@ -134,7 +133,7 @@ fn unfit_servers_are_refused_at_start_and_no_secret_is_shown() {
         .replace("user: local", &format!("nkey: {}", user.public_key()));
     let cluster = Cluster::new(None, "ca_file = 'ca.pem'\nnats_key_file = 'seed'");
     cluster.dir.write("ca.pem", made.cert.pem());
-    write_private(&cluster.dir, "seed", &seed);
+    cluster.dir.write_private("seed", &seed);
     let flags = format!(
         "--config all.toml --set log=trace --set listen=127.0.0.1:{} --set cluster.nats=tls://127.0.0.1:{}",
         cluster.ports[0], nats.ports[0]

@@ -5,7 +5,7 @@ use zeolite_testkit::{Factory, eventually, ids_of};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::logins::{KEY, NSEC};
-use crate::support::{BASE, Mirror, Relay, finding, ids_at, notes, publish, write_key};
+use crate::support::{BASE, Mirror, Relay, finding, ids_at, notes, publish};
 
 fn upstream(behaviour: Behaviour, events: &[Value]) -> FakeRelay {
     let upstream = FakeRelay::start(behaviour);
@@ -81,7 +81,7 @@ fn private_messages_are_named_and_a_privileged_key_moves_them() {
     let mirror = Mirror::new();
     let summary = mirror.ok(&relay.url, "--once");
     assert!(summary["stored"] == 20 && finding(&summary, "private_kinds").is_some(), "{summary}");
-    write_key(&mirror.0, "key", NSEC);
+    mirror.0.write_private("key", NSEC);
     let summary = mirror.ok(&relay.url, "--once --auth-key-file key");
     assert_eq!((mirror.ids(), finding(&summary, "private_kinds")), (ids_of(&events), None));
 }

@@ -3,7 +3,6 @@
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
-mod cluster;
 mod compression;
 mod directions;
 mod ephemeral;

@@ -5,11 +5,10 @@ use std::net::TcpStream;
 use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
-use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, id_of, ids_of, now};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, free_port, id_of, ids_of, now};
 
-use crate::cluster::free_port;
 use crate::logins::{KEY, NSEC};
-use crate::support::{Ids, Mirror, Relay, between, finding, ids_at, notes, publish, write_key};
+use crate::support::{Ids, Mirror, Relay, between, finding, ids_at, notes, publish};
 
 struct Strfry {
     url: String,
@@ -75,7 +74,7 @@ fn gift_wraps_come_with_a_login_whatever_the_filter() {
     let own = json!({"kinds": [1059], "#p": [KEY]});
     for (filter, expected) in [(own, 300), (json!({"kinds": [1, 1059]}), 1000), (json!({}), 1000)] {
         let mirror = Mirror::new();
-        write_key(&mirror.0, "key", NSEC);
+        mirror.0.write_private("key", NSEC);
         let summary =
             mirror.ok(&strfry.url, &format!("--once --auth-key-file key --filter {filter}"));
         assert_eq!(mirror.ids().len(), expected, "{filter}: {summary}");
@@ -95,7 +94,7 @@ fn withheld_messages_are_explained_and_a_refused_login_costs_only_them() {
         assert!(finding(&summary, "withheld").is_some() && summary["pages"] == 0, "{summary}");
     }
     let mirror = Mirror::new();
-    write_key(&mirror.0, "key", NSEC);
+    mirror.0.write_private("key", NSEC);
     let ran = mirror.run(&strfry.url, "--once --auth-key-file key");
     assert_eq!((ran.code, mirror.ids()), (1, ids_of(&notes)), "{ran:?}");
     assert!(ran.stderr.contains("serviceUrl"), "{ran:?}");

@@ -1,19 +1,13 @@
 //! Relays and mirrors as processes, and the events that they hold.
 
-use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, WsClient, ids_of};
+pub(crate) use zeolite_testkit::{BASE, Ids, notes};
+use zeolite_testkit::{CommandOutput, RelayProcess, TestDir, WsClient, ids_of};
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
-
-/// When the events of these tests were made.
-pub(crate) const BASE: u64 = 1_700_000_000;
-
-pub(crate) type Ids = BTreeSet<String>;
 
 /// A relay with its own store.
 pub(crate) struct Relay {
@@ -88,19 +82,6 @@ impl Mirror {
 pub(crate) fn finding<'r>(report: &'r Value, cause: &str) -> Option<&'r Value> {
     let findings = report["findings"].as_array().expect("a report has findings");
     findings.iter().find(|finding| finding["cause"] == cause)
-}
-
-/// Writes a secret key that only its owner may read.
-pub(crate) fn write_key(dir: &TestDir, name: &str, secret: &str) {
-    dir.write(name, secret);
-    let private = std::fs::Permissions::from_mode(0o600);
-    std::fs::set_permissions(dir.path(name), private).expect("it is ours");
-}
-
-/// Notes by a few authors, one a second from `from` on.
-pub(crate) fn notes(seed: u64, from: u64, count: u64) -> Vec<Value> {
-    let mut factory = Factory::new(seed);
-    (0..count).map(|at| factory.note(at as usize % 5, from + at, &format!("{seed}/{at}"))).collect()
 }
 
 /// Publishes events, all of which must be accepted.
