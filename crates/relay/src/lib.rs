@@ -199,7 +199,3 @@ fn watch_clients(app: Arc<AppState>, config: &Config) -> impl Future<Output = ()
         }
     }
 }
-
-#[cfg(test)]
-#[path = "../tests/live_simulation/mod.rs"]
-mod live_simulation;

@@ -5,6 +5,8 @@
 
 mod inline;
 mod job;
+#[cfg(test)]
+mod live_simulation;
 pub(crate) mod reconcile;
 mod scheduler;
 mod with_kept;

@@ -5,8 +5,6 @@
 //! attaches, partial writes, lag and drain, replaced, closed and ended subscriptions, disconnects.
 //! Every byte that the sockets take is read back as a client would, and compared with an oracle
 //! that shares no code with the product.
-//!
-//! It uses private modules, so it is built as a part of the crate's unit tests.
 
 mod client;
 mod history;

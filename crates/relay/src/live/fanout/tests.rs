@@ -1,4 +1,4 @@
-//! The bounds of the fan-out, and ephemeral events. `tests/live_simulation` checks that each
+//! The bounds of the fan-out, and ephemeral events. `query/live_simulation` checks that each
 //! subscription gets every stored event once.
 
 mod costs;
