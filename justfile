@@ -22,7 +22,7 @@ power-cuts SEEDS="1000":
 
 # A rolling upgrade of three nodes under load, then that many kills of nodes and NATS servers; needs nats-server
 cluster-kills KILLS="300":
-    CLUSTER_KILLS={{KILLS}} cargo test -p zeolite-cli --test mirror cluster::load::upgrades -- --nocapture
+    CLUSTER_KILLS={{KILLS}} cargo test -p zeolite-cli --test cluster load::upgrades -- --nocapture
 
 # What CI runs: format, clippy, docs, tests
 ci:
@@ -163,7 +163,7 @@ bench-tree:
 
 # Time to the OK and to a subscriber on another node, with mirrors and with NATS; needs nats-server
 bench-cluster: build-programs
-    CLUSTER_EVENTS=2000 CLUSTER_PROGRAM="$PWD/target/release/zeolite-relay" cargo test -p zeolite-cli --test mirror cluster::load::corpus -- --nocapture
+    CLUSTER_EVENTS=2000 CLUSTER_PROGRAM="$PWD/target/release/zeolite-relay" cargo test -p zeolite-cli --test cluster load::corpus -- --nocapture
 
 # What feeds cost; with the absolute path of a corpus, also over its events
 bench-live CORPUS="":
