@@ -4,24 +4,10 @@
 //! same orders about a subject by their time have the same lists, and of each method only the
 //! newest order matters.
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::management::{FollowUp, MethodCall};
-use crate::moderation::{Moderation, Reasons};
-
-/// An order that changes the lists or the texts. The order of the fields is the order in which
-/// decisions are applied. Of two with the same time, a ban comes after a permission.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Decision {
-    /// A key, id, kind or range in its normal form; empty for the relay's texts.
-    pub(crate) subject: String,
-    /// Milliseconds since 1970; 0 if it is older than the cluster.
-    pub(crate) at_ms: u64,
-    pub(crate) method: String,
-    /// The reason, or the new text.
-    pub(crate) text: String,
-}
+use crate::moderation::{Decision, Moderation, Reasons};
 
 impl Decision {
     fn params(&self) -> Vec<Value> {

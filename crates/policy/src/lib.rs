@@ -22,20 +22,21 @@ mod plugin;
 mod rate_limits;
 mod retention;
 mod rules;
+mod settings;
 
-pub use decisions::Decision;
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
 pub use management::{FollowUp, METHODS, Method, encode_params, manage};
 pub use members::Follows;
-pub use moderation::Moderation;
+pub use moderation::{Decision, Moderation};
 pub use network::Network;
 pub use plugin::{
-    FailMode, PluginEffect, PluginFault, PluginSource, PluginState, Ruling, push_question,
+    PluginEffect, PluginFault, PluginSource, PluginState, Ruling, push_question,
     push_stored_question,
 };
 pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,
 };
 pub use retention::{Fate, KindRange, Retention, RetentionRule, SizePlan, SizeStep};
-pub use rules::{KindRule, Policy, Rules};
+pub use rules::Policy;
+pub use settings::{FailMode, KindRule, Rules};

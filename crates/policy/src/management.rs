@@ -6,9 +6,8 @@ use zeolite_proto::{EventId, PubKey};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
-use crate::decisions::Decision;
 use crate::limits::REASON_BYTES_MAX;
-use crate::moderation::{Moderation, Reasons, is_image_url};
+use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
 use crate::network::Network;
 
 /// One method: its name, its parameters for people, and its function.

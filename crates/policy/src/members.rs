@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 use zeolite_proto::{EventRef, Filter, Kind, PubKey, TagStr};
 
 use crate::limits::{FOLLOWED_KEYS_MAX, LISTED_MEMBERS_MAX};
-use crate::rules::{Policy, Rules};
+use crate::moderation::Moderation;
+use crate::settings::Rules;
 
 pub(crate) const CONTACTS: Kind = Kind(3);
 
@@ -91,13 +92,20 @@ impl fmt::Display for Membership {
     }
 }
 
-impl Policy {
+/// All that decides who is a member.
+pub(crate) struct Members<'a> {
+    pub(crate) rules: &'a Rules,
+    pub(crate) moderation: &'a Moderation,
+    pub(crate) follows: &'a Follows,
+}
+
+impl Members<'_> {
     pub(crate) fn is_denied(&self, key: &PubKey) -> bool {
         self.rules.authors_denied.contains(key) || self.moderation.banned_pubkeys.contains_key(key)
     }
 
     pub(crate) fn membership(&self, key: &PubKey) -> Option<Membership> {
-        let Self { rules, moderation, follows, .. } = self;
+        let Self { rules, moderation, follows } = self;
         let membership = if rules.authors.contains(key) {
             Membership::Listed
         } else if moderation.allowed_pubkeys.contains_key(key) {
@@ -113,13 +121,14 @@ impl Policy {
         (!self.is_denied(key)).then_some(membership)
     }
 
-    pub(crate) fn tags_member(&self, event: EventRef<'_>) -> bool {
+    /// Whether the event tags a member.
+    pub(crate) fn is_tagged_in(&self, event: EventRef<'_>) -> bool {
         tagged_keys(event).any(|key| self.membership(&key).is_some())
     }
 
-    /// The answer to `listmembers`: the nearest members with their reasons, or only this one.
-    pub fn list_members(&self, only: Option<PubKey>) -> Value {
-        let Self { rules, moderation, follows, .. } = self;
+    /// The nearest members with their reasons, or only this one.
+    pub(crate) fn list(&self, only: Option<PubKey>) -> Value {
+        let Self { rules, moderation, follows } = self;
         let listed = rules.authors.iter().chain(moderation.allowed_pubkeys.keys());
         let all = listed.chain(&rules.follows_of).chain(follows.followed.keys());
         let mut nearest = BTreeSet::new();
@@ -149,6 +158,7 @@ mod tests {
     use zeolite_testkit::Factory;
 
     use super::*;
+    use crate::rules::Policy;
 
     fn key(author: usize) -> PubKey {
         Factory::unsigned(1).pubkey(author).parse().unwrap()
@@ -177,8 +187,13 @@ mod tests {
         let lists = lists.map(|(author, followed)| event(3, author, followed.map(key)));
         for (follow_steps, expected) in [(1, 0..3), (2, 0..4)] {
             let policy = policy(Rules { follow_steps, ..Rules::default() }, &lists);
-            assert!((0..10).filter(|at| policy.membership(&key(*at)).is_some()).eq(expected));
-            assert_eq!(policy.membership(&key(2)), Some(Membership::Followed { root: key(0) }));
+            assert!(
+                (0..10).filter(|at| policy.members().membership(&key(*at)).is_some()).eq(expected)
+            );
+            assert_eq!(
+                policy.members().membership(&key(2)),
+                Some(Membership::Followed { root: key(0) })
+            );
         }
     }
 

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeolite_proto::{EventId, PubKey};
 
-use crate::decisions::Decision;
 use crate::network::Network;
 
 /// Entries of a list, each with the reason that was given, or an empty text.
@@ -114,6 +113,19 @@ impl Moderation {
         let other_members_of_entries = entries::other_members(&members);
         Ok(Self { other_members_of_entries, ..serde_json::from_value(members.into())? })
     }
+}
+
+/// An admin request that changes the lists or the texts. The order of the fields is the order in which
+/// decisions are applied. Of two with the same time, a ban comes after a permission.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Decision {
+    /// A key, id, kind or range in its normal form; empty for the relay's texts.
+    pub(crate) subject: String,
+    /// Milliseconds since 1970; 0 if it is older than the cluster.
+    pub(crate) at_ms: u64,
+    pub(crate) method: String,
+    /// The reason, or the new text.
+    pub(crate) text: String,
 }
 
 /// Whether clients can show what the URL names without running a script.

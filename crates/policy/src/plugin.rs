@@ -28,16 +28,7 @@ use zeolite_proto::{EventId, Reason};
 
 use self::protocol::read_answer;
 use crate::limits::{PLUGIN_SUSPECT_AFTER_END, PLUGIN_SUSPECT_AFTER_REFUSALS};
-use crate::rules::Rules;
-
-/// The decision about events when the child does not answer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FailMode {
-    /// They are refused with `error:`, so that clients can try again.
-    #[default]
-    Closed,
-    Open,
-}
+use crate::settings::{FailMode, Rules};
 
 /// The pause before the first restart; it doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
