@@ -4,20 +4,8 @@
 //! same orders about a subject by their time have the same lists, and of each method only the
 //! newest order matters.
 
-use serde_json::{Value, json};
-
 use crate::management::{FollowUp, MethodCall};
 use crate::moderation::{Decision, Moderation, Reasons};
-
-impl Decision {
-    fn params(&self) -> Vec<Value> {
-        match self.subject.parse::<u16>() {
-            Ok(kind) if self.method.ends_with("kind") => vec![json!(kind)],
-            _ if self.subject.is_empty() => vec![json!(self.text)],
-            _ => vec![json!(self.subject), json!(self.text)],
-        }
-    }
-}
 
 impl Moderation {
     /// Records an order that was carried out here. `None` if it only reads.
@@ -38,8 +26,9 @@ impl Moderation {
             if self.keep_newest(new) {
                 for known in self.about(&new.subject) {
                     // A method of a later version is only passed on.
-                    let order = MethodCall::new(&known.method, known.params());
-                    follow_ups.extend(order.and_then(|order| order.run(self)));
+                    if let Some(call) = MethodCall::of_decision(&known) {
+                        follow_ups.extend(call.run(self));
+                    }
                 }
             }
         }
@@ -93,22 +82,79 @@ impl Moderation {
 mod tests {
     use rand::RngExt;
     use rand::seq::SliceRandom;
+    use serde_json::json;
     use zeolite_testkit::{TestRng, run_seeds};
 
     use super::*;
-    use crate::{METHODS, manage};
+    use crate::management::{METHODS, Method, Parameter, manage};
+
+    /// A valid request, with the first or the second of two values as its first parameter.
+    fn request(method: &Method, nth: usize, reason: &str) -> Vec<u8> {
+        let first = match method.scope.parameter() {
+            Some(Parameter::Kind) => json!(nth),
+            Some(Parameter::Range) => json!(["10.0.0.1", "10.0.0.1/32"][nth]),
+            Some(Parameter::Text) => json!(["", "https://relay.example/icon.png"][nth]),
+            Some(Parameter::Key | Parameter::Id) | None => json!(format!("{nth:064}")),
+        };
+        json!({ "method": method.name, "params": [first, reason] }).to_string().into()
+    }
 
     fn random_order(rng: &mut TestRng) -> Vec<u8> {
-        let (method, nth) = (&METHODS[rng.random_range(0..METHODS.len())], rng.random_range(0..2));
-        let first = match method.params.split(' ').next() {
-            Some("KIND") => json!(nth),
-            Some("RANGE") => json!(["10.0.0.1", "10.0.0.1/32"][nth]),
-            Some("URL") => json!(["", "https://relay.example/icon.png"][nth]),
-            Some("TEXT") => json!(["", "text"][nth]),
-            _ => json!(format!("{nth:064}")),
-        };
-        let params = json!([first, rng.random::<u8>().to_string()]);
-        json!({ "method": method.name, "params": params }).to_string().into()
+        let method = &METHODS[rng.random_range(0..METHODS.len())];
+        let nth = rng.random_range(0..2);
+        request(method, nth, &rng.random::<u8>().to_string())
+    }
+
+    /// Every method, and whether the other nodes of a cluster carry it out too.
+    const IS_REPLICATED: [(&str, bool); 24] = [
+        ("supportedmethods", false),
+        ("banpubkey", true),
+        ("unbanpubkey", true),
+        ("listbannedpubkeys", false),
+        ("allowpubkey", true),
+        ("unallowpubkey", true),
+        ("listallowedpubkeys", false),
+        ("listeventsneedingmoderation", false),
+        ("allowevent", true),
+        ("banevent", true),
+        ("listbannedevents", false),
+        ("changerelayname", true),
+        ("changerelaydescription", true),
+        ("changerelayicon", true),
+        ("allowkind", true),
+        ("disallowkind", true),
+        ("listallowedkinds", false),
+        ("listdisallowedkinds", false),
+        ("blockip", true),
+        ("unblockip", true),
+        ("listblockedips", false),
+        ("listtopauthors", false),
+        ("listtopclients", false),
+        ("listmembers", false),
+    ];
+
+    #[test]
+    fn methods_that_change_something_are_replicated_and_no_others() {
+        let names: Vec<_> = METHODS.iter().map(|method| method.name).collect();
+        assert_eq!(names, IS_REPLICATED.map(|(name, _)| name));
+        for (method, (name, is_replicated)) in METHODS.iter().zip(IS_REPLICATED) {
+            let request = request(method, 1, "a reason");
+            let mut here = Moderation::default();
+            manage(&mut here, &request).unwrap();
+            let decision = here.record(&request, 1);
+            assert_eq!(decision.is_some(), is_replicated, "{name}");
+            let mut there = Moderation::default();
+            there.merge(decision.as_slice());
+            assert_eq!(here, there, "{name}");
+        }
+    }
+
+    #[test]
+    fn decision_of_an_unknown_method_is_kept_and_has_no_effect() {
+        let decision = Decision { method: "banword".into(), ..Decision::default() };
+        let mut state = Moderation::default();
+        assert_eq!(state.merge(std::slice::from_ref(&decision)), []);
+        assert!(state.decisions.contains(&decision));
     }
 
     #[test]

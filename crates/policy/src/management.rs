@@ -10,11 +10,42 @@ use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
 use crate::network::Network;
 
-/// One method: its name, its parameters for people, and its function.
+/// One method of NIP-86.
 pub struct Method {
     pub name: &'static str,
+    /// The parameters as `--help` shows them. No behaviour depends on this text.
     pub params: &'static str,
+    pub(crate) scope: Scope,
     run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
+}
+
+/// Which nodes of a cluster carry out a method, with the method's first parameter.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    /// The method only reads, so the node that was asked answers alone.
+    Local(Option<Parameter>),
+    /// The method changes [`Moderation`], so it becomes a [`Decision`] that every node applies.
+    Replicated(Parameter),
+}
+
+/// What the first parameter of a method is.
+#[derive(Clone, Copy)]
+pub(crate) enum Parameter {
+    Key,
+    Id,
+    Kind,
+    Range,
+    /// The new value of one of the relay's texts.
+    Text,
+}
+
+impl Scope {
+    pub(crate) fn parameter(self) -> Option<Parameter> {
+        match self {
+            Local(parameter) => parameter,
+            Replicated(parameter) => Some(parameter),
+        }
+    }
 }
 
 /// A task that remains after the method has changed the lists.
@@ -36,95 +67,105 @@ pub enum FollowUp {
 }
 
 use FollowUp::{Answer, ChangeDocument, Disconnect, Done, ListReports, RemoveAuthor, RemoveEvent};
+use Parameter::{Id, Key, Kind, Range, Text};
+use Scope::{Local, Replicated};
 
 const fn method(
     name: &'static str,
     params: &'static str,
+    scope: Scope,
     run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
 ) -> Method {
-    Method { name, params, run }
+    Method { name, params, scope, run }
 }
 
 /// Every method, in the order of the NIP.
 pub static METHODS: [Method; 24] = [
-    method("supportedmethods", "", |_, _| {
-        Ok(Answer(METHODS[1..].iter().map(|method| json!(method.name)).collect()))
+    method("supportedmethods", "", Local(None), |_, params| {
+        let names = METHODS.iter().map(|method| method.name);
+        Ok(Answer(names.filter(|name| *name != params.method).collect()))
     }),
-    method("banpubkey", "KEY [REASON]", |state, params| {
+    method("banpubkey", "KEY [REASON]", Replicated(Key), |state, params| {
         let key = params.pubkey()?;
         state.allowed_pubkeys.remove(&key);
         state.banned_pubkeys.insert(key, params.reason());
         Ok(RemoveAuthor(key))
     }),
-    method("unbanpubkey", "KEY", |state, params| {
+    method("unbanpubkey", "KEY", Replicated(Key), |state, params| {
         state.banned_pubkeys.remove(&params.pubkey()?);
         Ok(Done)
     }),
-    method("listbannedpubkeys", "", |state, _| Ok(list("pubkey", &state.banned_pubkeys))),
-    method("allowpubkey", "KEY [REASON]", |state, params| {
+    method("listbannedpubkeys", "", Local(None), |state, _| {
+        Ok(list("pubkey", &state.banned_pubkeys))
+    }),
+    method("allowpubkey", "KEY [REASON]", Replicated(Key), |state, params| {
         let key = params.pubkey()?;
         state.banned_pubkeys.remove(&key);
         state.allowed_pubkeys.insert(key, params.reason());
         Ok(Done)
     }),
-    method("unallowpubkey", "KEY", |state, params| {
+    method("unallowpubkey", "KEY", Replicated(Key), |state, params| {
         state.allowed_pubkeys.remove(&params.pubkey()?);
         Ok(Done)
     }),
-    method("listallowedpubkeys", "", |state, _| Ok(list("pubkey", &state.allowed_pubkeys))),
-    method("listeventsneedingmoderation", "", |_, _| Ok(ListReports)),
-    method("allowevent", "ID [REASON]", |state, params| {
+    method("listallowedpubkeys", "", Local(None), |state, _| {
+        Ok(list("pubkey", &state.allowed_pubkeys))
+    }),
+    method("listeventsneedingmoderation", "", Local(None), |_, _| Ok(ListReports)),
+    method("allowevent", "ID [REASON]", Replicated(Id), |state, params| {
         let id = params.event()?;
         state.banned_events.remove(&id);
         state.allowed_events.insert(id, params.reason());
         Ok(Done)
     }),
-    method("banevent", "ID [REASON]", |state, params| {
+    method("banevent", "ID [REASON]", Replicated(Id), |state, params| {
         let id = params.event()?;
         state.allowed_events.remove(&id);
         state.banned_events.insert(id, params.reason());
         Ok(RemoveEvent(id))
     }),
-    method("listbannedevents", "", |state, _| Ok(list("id", &state.banned_events))),
-    method("changerelayname", "TEXT", |state, params| {
+    method("listbannedevents", "", Local(None), |state, _| Ok(list("id", &state.banned_events))),
+    method("changerelayname", "TEXT", Replicated(Text), |state, params| {
         state.relay_name = unless_empty(params.text()?);
         Ok(ChangeDocument)
     }),
-    method("changerelaydescription", "TEXT", |state, params| {
+    method("changerelaydescription", "TEXT", Replicated(Text), |state, params| {
         state.relay_description = unless_empty(params.text()?);
         Ok(ChangeDocument)
     }),
-    method("changerelayicon", "URL", |state, params| {
+    method("changerelayicon", "URL", Replicated(Text), |state, params| {
         state.relay_icon = unless_empty(params.image_url()?);
         Ok(ChangeDocument)
     }),
-    method("allowkind", "KIND", |state, params| {
+    method("allowkind", "KIND", Replicated(Kind), |state, params| {
         let kind = params.kind()?;
         state.disallowed_kinds.remove(&kind);
         state.allowed_kinds.insert(kind);
         Ok(Done)
     }),
-    method("disallowkind", "KIND", |state, params| {
+    method("disallowkind", "KIND", Replicated(Kind), |state, params| {
         let kind = params.kind()?;
         state.allowed_kinds.remove(&kind);
         state.disallowed_kinds.insert(kind);
         Ok(Done)
     }),
-    method("listallowedkinds", "", |state, _| Ok(Answer(json!(state.allowed_kinds)))),
-    method("listdisallowedkinds", "", |state, _| Ok(Answer(json!(state.disallowed_kinds)))),
-    method("blockip", "RANGE [REASON]", |state, params| {
+    method("listallowedkinds", "", Local(None), |state, _| Ok(Answer(json!(state.allowed_kinds)))),
+    method("listdisallowedkinds", "", Local(None), |state, _| {
+        Ok(Answer(json!(state.disallowed_kinds)))
+    }),
+    method("blockip", "RANGE [REASON]", Replicated(Range), |state, params| {
         let network = params.network()?;
         state.blocked_networks.insert(network, params.reason());
         Ok(Disconnect(network))
     }),
-    method("unblockip", "RANGE", |state, params| {
+    method("unblockip", "RANGE", Replicated(Range), |state, params| {
         state.blocked_networks.remove(&params.network()?);
         Ok(Done)
     }),
-    method("listblockedips", "", |state, _| Ok(list("ip", &state.blocked_networks))),
-    method("listtopauthors", "", |_, _| Ok(FollowUp::ListTopAuthors)),
-    method("listtopclients", "", |_, _| Ok(FollowUp::ListTopClients)),
-    method("listmembers", "[KEY]", |_, params| {
+    method("listblockedips", "", Local(None), |state, _| Ok(list("ip", &state.blocked_networks))),
+    method("listtopauthors", "", Local(None), |_, _| Ok(FollowUp::ListTopAuthors)),
+    method("listtopclients", "", Local(None), |_, _| Ok(FollowUp::ListTopClients)),
+    method("listmembers", "[KEY]", Local(Some(Key)), |_, params| {
         Ok(FollowUp::ListMembers(params.values.first().map(|_| params.pubkey()).transpose()?))
     }),
 ];
@@ -141,17 +182,23 @@ pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, Strin
         return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
     }
     let mut values: Vec<Value> = typed.iter().map(|text| hide_secrets(text).into()).collect();
-    let known = METHODS.iter().find(|known| known.name == method);
-    let Some(method) = known.filter(|_| !values.is_empty()) else { return Ok(values) };
+    let Some(method) = find_method(method) else { return Ok(values) };
+    if values.is_empty() {
+        return Ok(values);
+    }
     let params = Params { method: method.name, values: &values };
-    values[0] = match method.params.split(' ').next() {
-        Some("KEY" | "[KEY]") => json!(params.pubkey()?),
-        Some("ID") => json!(params.event()?),
-        Some("KIND") => json!(params.kind()?),
-        Some("RANGE") => json!(params.network()?.to_string()),
-        _ => return Ok(values),
+    values[0] = match method.scope.parameter() {
+        Some(Key) => json!(params.pubkey()?),
+        Some(Id) => json!(params.event()?),
+        Some(Kind) => json!(params.kind()?),
+        Some(Range) => json!(params.network()?.to_string()),
+        Some(Text) | None => return Ok(values),
     };
     Ok(values)
+}
+
+fn find_method(name: &str) -> Option<&'static Method> {
+    METHODS.iter().find(|method| method.name == name)
 }
 
 /// A request with a known method.
@@ -177,31 +224,40 @@ impl MethodCall {
         if params.first().and_then(Value::as_str).is_some_and(has_secret) {
             return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
         }
-        Self::new(&method, params)
-    }
-
-    pub(crate) fn new(name: &str, values: Vec<Value>) -> Result<Self, String> {
-        let Some(method) = METHODS.iter().find(|method| method.name == name) else {
-            let name = shortened(&hide_possible_secrets(name));
+        let Some(method) = find_method(&method) else {
+            let name = shortened(&hide_possible_secrets(&method));
             return Err(format!("unknown method {name:?}; supportedmethods lists those there are"));
         };
-        Ok(Self { method, values })
+        Ok(Self { method, values: params })
+    }
+
+    /// The request that led to a decision. `None` if this version replicates no such method.
+    pub(crate) fn of_decision(decision: &Decision) -> Option<Self> {
+        let method = find_method(&decision.method)?;
+        let values = match method.scope {
+            Local(_) => return None,
+            Replicated(Text) => vec![json!(decision.text)],
+            Replicated(Key | Id | Kind | Range) => {
+                vec![json!(decision.subject), json!(decision.text)]
+            }
+        };
+        Some(Self { method, values })
     }
 
     pub(crate) fn run(&self, state: &mut Moderation) -> Result<FollowUp, String> {
         (self.method.run)(state, &self.params())
     }
 
-    /// Without its time. `None` for methods that only read: they require no parameter.
+    /// The decision has no time yet. `None` if the method is not replicated, or a parameter is wrong.
     pub(crate) fn to_decision(&self) -> Option<Decision> {
         let params = self.params();
-        let (subject, text) = match self.method.params.split(' ').next()? {
-            "KEY" => (params.pubkey().ok()?.to_string(), params.reason()),
-            "ID" => (params.event().ok()?.to_string(), params.reason()),
-            "RANGE" => (params.network().ok()?.to_string(), params.reason()),
-            "KIND" => (params.kind().ok()?.to_string(), String::new()),
-            "TEXT" | "URL" => (String::new(), params.text().ok()?),
-            _ => return None,
+        let (subject, text) = match self.method.scope {
+            Local(_) => return None,
+            Replicated(Key) => (params.pubkey().ok()?.to_string(), params.reason()),
+            Replicated(Id) => (params.event().ok()?.to_string(), params.reason()),
+            Replicated(Range) => (params.network().ok()?.to_string(), params.reason()),
+            Replicated(Kind) => (params.kind().ok()?.to_string(), String::new()),
+            Replicated(Text) => (String::new(), params.text().ok()?),
         };
         Some(Decision { subject, at_ms: 0, method: self.method.name.into(), text })
     }
