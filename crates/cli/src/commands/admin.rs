@@ -12,7 +12,7 @@ use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
-use zeolite_policy::encode_params;
+use zeolite_policy::{FollowUp, Moderation, encode_params, manage};
 use zeolite_proto::Kind;
 
 use super::{Exit, running_relay, terminal};
@@ -30,17 +30,16 @@ const HTTP_AUTH: Kind = Kind(27_235);
 
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// The methods that remove stored events.
-const BANS: [&str; 2] = ["banpubkey", "banevent"];
-
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = Relay::find(args, config)?;
     let request = body(&args.method, &args.params)?;
+    // `None` for a request that only the relay may understand.
+    let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes()).ok();
     if args.dry_run {
         let effects = relay.ask(&dry_run_of(&request))?;
         let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?;
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
-        if args.method == "blockip" {
+        if matches!(follow_up, Some(FollowUp::Disconnect(_))) {
             terminal::print(format_args!(
                 "{} connections would be closed",
                 effects["connections"]
@@ -48,7 +47,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
         }
         return Ok(Exit::Done);
     }
-    let is_ban = BANS.contains(&args.method.as_str());
+    let is_ban = matches!(follow_up, Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_)));
     // Other relays do not know this method, and the ban itself reports any other refusal.
     let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
     print(relay.ask(&request)?.map_err(anyhow::Error::msg)?)?;
