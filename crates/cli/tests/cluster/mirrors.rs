@@ -32,7 +32,7 @@ fn all_kinds_cross_once_and_only_to_holders_of_the_key() {
 
     cluster.kill(2);
     std::fs::remove_dir_all(cluster.dir.path("2")).unwrap();
-    cluster.dir.write_private("other", &"1".repeat(64));
+    cluster.dir.write_private("other", "1".repeat(64));
     cluster.flags[2] = "--set cluster.key_file=other".into();
     cluster.start(2);
     cluster.run(2, "admin changerelayname forged");

@@ -49,7 +49,7 @@ fn with_permissions(permissions: &str) -> Option<(Nats, Cluster)> {
     (0..3).for_each(|server| nats.start(server));
     nats.ask("STREAM.NAMES", std::time::Duration::from_millis(100));
     let cluster = Cluster::new(Some(&nats), "nats_key_file = 'seed'");
-    cluster.dir.write_private("seed", &user.seed().expect("it is a whole key"));
+    cluster.dir.write_private("seed", user.seed().expect("it is a whole key"));
     Some((nats, cluster))
 }
 
