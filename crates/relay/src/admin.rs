@@ -1,39 +1,51 @@
-//! Administration over HTTP (NIP-86), authorised by signed events (NIP-98).
+//! Administration (NIP-86): the one place that changes the bans, and acts on them.
+//!
+//! ```text
+//! HTTP, signed (NIP-98) --+
+//! control socket ---------+--> Admin --+--> Enforcer: save moderation.json, then
+//! `delete` in a cluster --+      |     |      remove banned events (removal.rs)
+//!                                v     |      and close blocked connections
+//!                        other nodes --+
+//! ```
+//!
+//! A decision is on disk before anything follows from it, and in force here before other nodes hear of
+//! it. Each start, reload and upgrade acts on all decisions again, since the relay before may not
+//! have finished, and the operator may have edited the file.
 
 mod auth;
 mod dry_run;
-pub(crate) mod removal;
+mod enforcer;
+mod removal;
+mod reports;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use anyhow::ensure;
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use zeolite_policy::{FollowUp, Moderation, manage};
-use zeolite_proto::{EventId, EventRef, Filter, Kind, Seq, TagRef, TagStr};
-use zeolite_store::{ArchivePart, ReadError, Scan, ScanState, SliceBudget, Store};
+use zeolite_policy::{FollowUp, manage};
+use zeolite_proto::Seq;
+use zeolite_store::{ArchivePart, Store};
 
 use self::auth::AdminAuth;
-use crate::admin::removal::Remover;
+pub(crate) use self::enforcer::Enforcer;
 use crate::cluster::Node;
 use crate::config::Config;
-use crate::limits::{
-    BANNED_EVENTS_MAX, REPORT_REASONS_MAX, REPORT_TAGS_READ_MAX, REPORTED_EVENTS_MAX,
-    REPORTS_READ_MAX, SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX,
-};
+use crate::limits::{ADMIN_LOGGED_BYTES_MAX, BANNED_EVENTS_MAX};
 use crate::server::{AppState, Core};
 use crate::system::clock;
 
 /// The media type of requests (NIP-86).
 pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
 
+/// Takes admin requests. Its methods block, for a write to disk, a short scan or other nodes.
 pub(crate) struct Admin {
     app: Arc<AppState>,
     store: Store,
     auth: AdminAuth,
-    remover: Remover,
+    pub(crate) enforcer: Enforcer,
     pub(crate) node: Option<Arc<Node>>,
 }
 
@@ -42,29 +54,34 @@ impl Admin {
         config: &Config,
         own_urls: Vec<String>,
         core: &Core,
-        remover: Remover,
+        enforcer: Enforcer,
         node: Option<Arc<Node>>,
     ) -> Self {
-        let auth = AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db);
-        let (app, store) = (Arc::clone(core.app()), core.store().clone());
-        Self { app, store, auth, remover, node }
+        Self {
+            app: Arc::clone(core.app()),
+            store: core.store().clone(),
+            auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),
+            enforcer,
+            node,
+        }
     }
 
-    /// Carries out one request. Takes as long as a write to disk, or a short scan.
+    /// Answers a request that came over HTTP.
     pub(crate) fn answer(&self, token: Option<&str>, body: &[u8]) -> (StatusCode, String) {
-        let (status, answer) =
-            match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
-                Ok(admin) => match self.carry_out(body) {
-                    Ok(result) => {
-                        let request = String::from_utf8_lossy(&body[..body.len().min(200)]);
-                        tracing::info!(%admin, %request, "administration");
-                        (StatusCode::OK, json!({ "result": result }))
-                    }
-                    Err(error) => (StatusCode::OK, json!({ "error": error })),
-                },
-                Err((status, why)) => (status, json!({ "error": why })),
-            };
-        (status, answer.to_string())
+        let admin = match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
+            Ok(admin) => admin,
+            Err((status, why)) => return (status, json!({ "error": why }).to_string()),
+        };
+        let answer = match self.carry_out(admin, body) {
+            Ok(result) => json!({ "result": result }),
+            Err(error) => json!({ "error": error }),
+        };
+        (StatusCode::OK, answer.to_string())
+    }
+
+    /// Answers a request that came over the control socket, which needs no signature.
+    pub(crate) fn answer_local(&self, body: &str) -> anyhow::Result<Value> {
+        self.carry_out("local", body.as_bytes()).map_err(anyhow::Error::msg)
     }
 
     /// `None` if the request is not from another node.
@@ -74,118 +91,105 @@ impl Admin {
             .answer(request, |signature, at| self.auth.take_for_node(signature, at, clock::now()))
     }
 
-    /// In a cluster, bans the events that `delete` removes: other nodes would bring them back.
-    pub(crate) fn ban_deleted(&self, seqs: &[u64]) -> anyhow::Result<()> {
-        if self.node.is_none() || seqs.is_empty() {
-            return Ok(());
+    /// Removes stored and archived events for the command `delete`, and returns when they are gone
+    /// from the disk.
+    pub(crate) fn delete(&self, seqs: Vec<u64>, archived: &[String]) -> anyhow::Result<()> {
+        let seqs: Vec<_> = seqs.into_iter().map(Seq).collect();
+        let archived = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
+        let archived = archived.collect::<Result<_, _>>()?;
+        if !seqs.is_empty() {
+            if self.node.is_some() {
+                self.ban_deleted(&seqs)?;
+            }
+            tracing::info!(events = seqs.len(), "the delete command removes events");
         }
+        self.enforcer.remover.remove_now(seqs, archived)
+    }
+
+    /// Without a ban, other nodes would bring these events back.
+    fn ban_deleted(&self, seqs: &[Seq]) -> anyhow::Result<()> {
         ensure!(
             self.app.policy.current().moderation.banned_events.len() < BANNED_EVENTS_MAX,
             "in a cluster, delete bans each event, and {BANNED_EVENTS_MAX} are banned; remove the \
              rest with `admin banpubkey` or a [[retention]] rule"
         );
-        let mut orders = Vec::new();
+        let mut requests = Vec::new();
         for seq in seqs {
-            if let Some(event) = self.store.snapshot()?.get(Seq(*seq))? {
+            if let Some(event) = self.store.snapshot()?.get(*seq)? {
                 let params = json!([event.id().to_string(), "deleted"]);
-                orders.push(json!({ "method": "banevent", "params": params }).to_string());
+                requests.push(json!({ "method": "banevent", "params": params }).to_string());
             }
         }
-        self.decide(&orders).map(|_| ()).map_err(anyhow::Error::msg)
+        self.decide(&requests).map_err(anyhow::Error::msg)?;
+        Ok(())
     }
 
-    /// Changes the lists, here and on other nodes. Returns the follow-up of the last order.
-    fn decide(&self, orders: &[impl AsRef<[u8]>]) -> Result<FollowUp, String> {
+    /// Returns the result of a request, and logs it unless it was refused.
+    fn carry_out(&self, admin: impl Display, body: &[u8]) -> Result<Value, String> {
+        let result = match dry_run::asked_about(body) {
+            Some(request) => dry_run::effects(&self.app, &request)?,
+            None => {
+                let follow_up = self.decide(&[body])?.pop().expect("one for each request");
+                self.result_of(follow_up)?
+            }
+        };
+        let request = String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)]);
+        tracing::info!(%admin, %request, "administration");
+        Ok(result)
+    }
+
+    /// Applies requests here and on the other nodes, up to the first that is refused. Returns the
+    /// follow-up of each.
+    fn decide(&self, requests: &[impl AsRef<[u8]>]) -> Result<Vec<FollowUp>, String> {
         let mut decisions = Vec::new();
-        let outcome = self.app.policy.change(|state| {
+        let mut refusal = None;
+        let changed = self.enforcer.change(|moderation| {
             // A store that was in a cluster may return to it.
-            let is_recorded = self.node.is_some() || !state.decisions.is_empty();
-            orders.iter().try_fold(FollowUp::Done, |_, order| {
-                let follow_up = manage(state, order.as_ref())?;
-                if is_recorded {
-                    decisions.extend(state.record(order.as_ref(), clock::now_ms()));
+            let is_recorded = self.node.is_some() || !moderation.decisions.is_empty();
+            let mut follow_ups = Vec::new();
+            for request in requests {
+                match manage(moderation, request.as_ref()) {
+                    Ok(follow_up) => follow_ups.push(follow_up),
+                    Err(why) => {
+                        refusal = Some(why);
+                        break;
+                    }
                 }
-                Ok(follow_up)
-            })
+                if is_recorded {
+                    decisions.extend(moderation.record(request.as_ref(), clock::now_ms()));
+                }
+            }
+            follow_ups
         });
-        let outcome = outcome.map_err(|error| format!("the decision was not written: {error}"))?;
+        let follow_ups =
+            changed.map_err(|error| format!("the decision was not written: {error}"))?;
         if let Some(node) = &self.node {
             node.announce(&decisions);
         }
-        outcome
+        match refusal {
+            Some(why) => Err(why),
+            None => Ok(follow_ups),
+        }
     }
 
-    pub(crate) fn carry_out(&self, body: &[u8]) -> Result<Value, String> {
-        if let Some(request) = dry_run::asked_about(body) {
-            return dry_run::effects(&self.app, &request);
-        }
-        match self.decide(&[body])? {
-            FollowUp::Done | FollowUp::ChangeDocument => {}
-            FollowUp::Answer(list) => return Ok(list),
+    /// What the administrator is told.
+    fn result_of(&self, follow_up: FollowUp) -> Result<Value, String> {
+        match follow_up {
+            FollowUp::Answer(list) => Ok(list),
             FollowUp::ListReports => {
                 let moderation = Arc::clone(&self.app.policy.current().moderation);
-                return undecided_reports(&self.store, &moderation)
-                    .map_err(|error| error.to_string());
+                reports::undecided(&self.store, &moderation).map_err(|error| error.to_string())
             }
             FollowUp::ListTopAuthors => {
-                return usage::top_authors(&self.store).map_err(|error| error.to_string());
+                usage::top_authors(&self.store).map_err(|error| error.to_string())
             }
-            FollowUp::ListTopClients => return Ok(usage::top_clients(&self.app.registry)),
-            FollowUp::ListMembers(only) => return Ok(self.app.policy.current().list_members(only)),
-            FollowUp::RemoveEvent(id) => self.remover.remove(ArchivePart::Event(id)),
-            FollowUp::RemoveAuthor(author) => self.remover.remove(ArchivePart::Author(author)),
-            FollowUp::Disconnect(network) => {
-                self.app.registry.close_where(|peer| network.contains(peer), "blocked");
-            }
-        }
-        Ok(true.into())
-    }
-}
-
-const REPORT: Kind = Kind(1984);
-
-/// Stored events that the newest reports name (NIP-56) and no administrator has decided on, with
-/// their reasons. The work is bounded whatever the reports hold, and no read transaction is held
-/// for long.
-fn undecided_reports(store: &Store, moderation: &Moderation) -> Result<Value, ReadError> {
-    let filter =
-        Filter { kinds: Some([REPORT].into()), limit: Some(REPORTS_READ_MAX), ..Filter::default() };
-    let mut scan = Scan::of_everything(store, &[filter]);
-    let mut reported: BTreeMap<EventId, Vec<String>> = BTreeMap::new();
-    let mut read = |report: EventRef<'_>| {
-        for (id, reason) in targets(report) {
-            if !moderation.is_event_settled(&id) {
-                let reasons = reported.entry(id).or_default();
-                if reasons.len() < REPORT_REASONS_MAX && !reasons.contains(&reason) {
-                    reasons.push(reason);
-                }
-            }
-        }
-        true
-    };
-    let budget = SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX };
-    while scan.slice(clock::now(), budget, &mut |_, report| read(report))? == ScanState::More {}
-    let mut list = Vec::new();
-    for (id, reasons) in reported {
-        if store.contains(&id)? {
-            list.push(json!({ "id": id.to_string(), "reason": reasons.join(", ") }));
+            FollowUp::ListTopClients => Ok(usage::top_clients(&self.app.registry)),
+            FollowUp::ListMembers(only) => Ok(self.app.policy.current().list_members(only)),
+            FollowUp::Done
+            | FollowUp::ChangeDocument
+            | FollowUp::RemoveEvent(_)
+            | FollowUp::RemoveAuthor(_)
+            | FollowUp::Disconnect(_) => Ok(true.into()),
         }
     }
-    Ok(list.into())
-}
-
-/// The events that a report names, each with a reason.
-fn targets(report: EventRef<'_>) -> Vec<(EventId, String)> {
-    let named = |tag: TagRef<'_>| {
-        let mut strings = tag.strings();
-        if strings.next() != Some(TagStr::Text(b"e")) {
-            return None;
-        }
-        let Some(TagStr::Hex(id)) = strings.next() else { return None };
-        let reason = strings.next().map(TagStr::to_bytes).unwrap_or_default();
-        // 40 characters, of at most four bytes.
-        let start = String::from_utf8_lossy(&reason[..reason.len().min(160)]);
-        Some((EventId(*id), start.chars().take(40).collect()))
-    };
-    report.tags().take(REPORT_TAGS_READ_MAX).filter_map(named).take(REPORTED_EVENTS_MAX).collect()
 }

@@ -17,16 +17,15 @@ use tokio::task::{block_in_place, yield_now};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamWorker};
-use zeolite_policy::{Decision, FollowUp, Moderation};
+use zeolite_policy::{Decision, Moderation};
 use zeolite_proto::{Outcome, PubKey, Timestamp};
-use zeolite_store::{ArchivePart, Store, Tombstone};
+use zeolite_store::{Store, Tombstone};
 
 pub(crate) use self::peer::NODE_QUERY;
 use self::peer::PeerNode;
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
-use crate::admin::removal::Remover;
 use crate::config::Config;
 use crate::data_dir::tombstone_log::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
@@ -34,6 +33,12 @@ use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
+
+/// Takes the decisions of other nodes. Administration implements it, since that uses the cluster.
+pub(crate) trait DecisionSink: Send + Sync {
+    /// Saves the decisions that are new, and acts on them. Blocks for the disk.
+    fn merge(&self, decisions: &[Decision]) -> std::io::Result<()>;
+}
 
 pub(crate) struct Node {
     /// As in `cluster.nodes`.
@@ -52,7 +57,7 @@ pub(crate) struct Node {
     admitter: Sender<AdmitterIn>,
     app: Arc<AppState>,
     store: Store,
-    remover: Remover,
+    decisions: Box<dyn DecisionSink>,
     runtime: Handle,
     stopping: CancellationToken,
 }
@@ -63,7 +68,7 @@ impl Node {
         config: &Config,
         Identity { address, secret, servers, peers, tombstones }: Identity,
         core: &Core,
-        remover: Remover,
+        decisions: impl DecisionSink + 'static,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
         let tombstones = match tombstones.get() {
@@ -99,7 +104,7 @@ impl Node {
             admitter: core.admitter().clone(),
             app: Arc::clone(app),
             store: core.store().clone(),
-            remover,
+            decisions: Box::new(decisions),
             runtime: core.runtime().handle().clone(),
             stopping: core.stopping().clone(),
         });
@@ -197,28 +202,6 @@ impl Node {
         self.tombstones.add(tombstones);
         Ok(())
     }
-
-    /// Applies decisions of other nodes. Writes to the disk.
-    fn merge(&self, decisions: &[Decision]) -> std::io::Result<()> {
-        let follow_ups = self.app.policy.change(|state| state.merge(decisions))?;
-        if !follow_ups.is_empty() {
-            tracing::info!("applied decisions of other nodes");
-        }
-        let moderation = Arc::clone(&self.app.policy.current().moderation);
-        let mut blocks = false;
-        for follow_up in follow_ups {
-            match follow_up {
-                FollowUp::RemoveEvent(id) => self.remover.remove(ArchivePart::Event(id)),
-                FollowUp::RemoveAuthor(author) => self.remover.remove(ArchivePart::Author(author)),
-                FollowUp::Disconnect(_) => blocks = true,
-                _ => {}
-            }
-        }
-        if blocks {
-            self.app.registry.close_where(|peer| moderation.is_address_blocked(peer), "blocked");
-        }
-        Ok(())
-    }
 }
 
 impl LocalNode for Node {
@@ -230,7 +213,7 @@ impl LocalNode for Node {
     async fn merge_decisions(&self, values: &[Vec<u8>]) -> std::io::Result<()> {
         let lists = values.iter().flat_map(|json| serde_json::from_slice::<Vec<Decision>>(json));
         let decisions: Vec<_> = lists.flatten().collect();
-        blocking(|| self.merge(&decisions)).await
+        blocking(|| self.decisions.merge(&decisions)).await
     }
 
     fn now(&self) -> Timestamp {

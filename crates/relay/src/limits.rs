@@ -65,6 +65,9 @@ pub(crate) const HTTP_BUFFER_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) const ADMIN_BODY_BYTES_MAX: usize = 1 << 20;
 
+/// Bytes of an admin request in the log. A ban with a reason of the most bytes, 256, has about 360.
+pub(crate) const ADMIN_LOGGED_BYTES_MAX: usize = 512;
+
 /// Open sockets on `metrics.listen`. Each carries one request.
 pub(crate) const MONITOR_CONNECTIONS_MAX: usize = 16;
 pub(crate) const MONITOR_REQUEST_MAX: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 //! Tests that need `nats-server` say that they are skipped if it is missing or too old. The recipes
 //! for long runs set variables that begin with `CLUSTER_`.
 
+mod admin;
 mod deletions;
 mod load;
 mod mirrors;

@@ -2,7 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use zeolite_testkit::CommandOutput;
+use serde_json::json;
+use zeolite_testkit::{CommandOutput, WsClient, eventually};
 
 use crate::policy_program::write_with_mode;
 use crate::support::{NSEC, PUBLIC, admin, test_dir};
@@ -65,4 +66,51 @@ fn stored_icon_with_a_script_is_not_shown_and_an_overridden_name_is_logged() {
     let relay = dir.serve("store --set relay.name=theirs");
     assert!(relay.document()["icon"].is_null());
     assert!(relay.log().contains("relay.name has no effect"), "{}", relay.log());
+}
+
+#[test]
+fn block_in_the_file_closes_open_connections_at_a_reload_or_upgrade() {
+    for command in ["reload --db db", "upgrade --db db"] {
+        let dir = test_dir();
+        let relay = dir.serve("db");
+        let mut client = relay.client();
+        client.query("open", &json!({}));
+        dir.write("db/moderation.json", r#"{"blocked_networks":[{"what":"192.0.2.1"}]}"#);
+        dir.ok(command);
+        client.query("still open", &json!({}));
+        dir.write("db/moderation.json", r#"{"blocked_networks":[{"what":"127.0.0.1"}]}"#);
+        dir.ok(command);
+        assert_eq!(client.close_code(), 1008, "{command}");
+    }
+}
+
+#[test]
+fn socket_that_was_accepted_before_a_block_is_closed_after_its_handshake() {
+    let dir = test_dir();
+    let relay = dir.serve("db --set server.handshake_s_max=60");
+    let socket = relay.raw();
+    // Sockets are accepted in order, so this shows that the first one was.
+    relay.client();
+    dir.ok("admin --db db blockip 127.0.0.1");
+    let mut client = WsClient::upgrade(&relay.url, socket).unwrap();
+    assert_eq!(client.close_code(), 1008);
+}
+
+#[test]
+fn local_and_signed_requests_are_logged_with_a_whole_reason_and_a_bound() {
+    let dir = test_dir();
+    let relay = dir.serve(&format!("db --set admin.pubkeys={PUBLIC}"));
+    let key = "aa".repeat(32);
+    let reason = "x".repeat(256);
+    let description = "y".repeat(1_000);
+    for words in [&["changerelaydescription", &description][..], &["banpubkey", &key, &reason]] {
+        dir.ok(&format!("admin --db db {}", words.join(" ")));
+        assert_eq!(admin(&dir, &relay.url, words).code, 0);
+    }
+    let logged = |method: &str| relay.log().matches(&format!(r#""method":"{method}""#)).count();
+    eventually("both bans are logged", || logged("banpubkey") == 2);
+    let log = relay.log();
+    assert_eq!(log.matches(&format!(r#"{reason}"]}}"#)).count(), 4, "with the dry runs: {log}");
+    assert_eq!(logged("changerelaydescription"), 2);
+    assert!(!log.contains(&description), "{log}");
 }

@@ -10,6 +10,7 @@ use zeolite_policy::{FollowUp, Moderation, manage};
 use zeolite_proto::{Filter, Timestamp, Viewer};
 use zeolite_store::count;
 
+use super::enforcer::connections_in;
 use crate::server::AppState;
 
 /// The body of the request that a dry run asks about. `None` if it is no dry run.
@@ -33,10 +34,7 @@ pub(super) fn effects(app: &AppState, body: &str) -> Result<Value, String> {
     let (events, connections) = match manage(&mut Moderation::default(), body.as_bytes())? {
         FollowUp::RemoveAuthor(author) => (stored(Filter::new().authors([author]))?, 0),
         FollowUp::RemoveEvent(id) => (stored(Filter::new().ids([id]))?, 0),
-        FollowUp::Disconnect(network) => {
-            let conns = app.registry.select(|_| true);
-            (0, conns.iter().filter(|conn| network.contains(conn.client.address)).count())
-        }
+        FollowUp::Disconnect(network) => (0, connections_in(app, &[network]).len()),
         _ => (0, 0),
     };
     Ok(json!({ "events": events, "connections": connections }))

@@ -1,4 +1,4 @@
-//! Removes what administrators banned from the store and its archive.
+//! Removes what administrators ban or delete from the store and its archive.
 
 use std::io;
 use std::sync::Arc;
@@ -17,27 +17,39 @@ use crate::server::Core;
 /// Sends bans to one thread for all: there may be millions of events, and thousands of bans in a
 /// row.
 #[derive(Clone)]
-pub(crate) struct Remover(Sender<ArchivePart>);
+pub(super) struct Remover {
+    bans: Sender<ArchivePart>,
+    removal: Arc<Removal>,
+}
 
 impl Remover {
-    /// Begins with what was banned before: the relay may have crashed between a ban and the
-    /// removal.
-    pub(crate) fn start(core: &Core) -> io::Result<Self> {
+    pub(super) fn start(core: &Core) -> io::Result<Self> {
+        let removal = Arc::new(Removal {
+            store: core.store().clone(),
+            admitter: core.admitter().clone(),
+            policy: Arc::clone(&core.app().policy),
+            stopping: core.stopping().clone(),
+        });
         let (bans, inbox) = unbounded();
-        let remover = Self(bans);
-        let moderation = Arc::clone(&core.app().policy.current().moderation);
-        moderation.banned_events.keys().for_each(|id| remover.remove(ArchivePart::Event(*id)));
-        moderation.banned_pubkeys.keys().for_each(|key| remover.remove(ArchivePart::Author(*key)));
-        let (store, admitter) = (core.store().clone(), core.admitter().clone());
-        let (policy, stopping) = (Arc::clone(&core.app().policy), core.stopping().clone());
-        let removal = Removal { store, admitter, policy, stopping };
-        thread::Builder::new().name("purge".into()).spawn(move || removal.run(&inbox))?;
-        Ok(remover)
+        let running = Arc::clone(&removal);
+        thread::Builder::new().name("purge".into()).spawn(move || running.run(&inbox))?;
+        Ok(Self { bans, removal })
     }
 
-    /// Events that are on their way are refused at admission.
-    pub(crate) fn remove(&self, ban: ArchivePart) {
-        let _stopping = self.0.send(ban);
+    /// Removes the events of a ban in the background, unless it is lifted by then. Events that are
+    /// on their way are refused at admission.
+    pub(super) fn remove_banned(&self, ban: ArchivePart) {
+        let _stopping = self.bans.send(ban);
+    }
+
+    /// Returns when these events are gone from the disk.
+    pub(super) fn remove_now(
+        &self,
+        seqs: Vec<Seq>,
+        archived: Vec<ArchivePart>,
+    ) -> anyhow::Result<()> {
+        self.removal.retire(seqs)?;
+        self.removal.wipe_archive(archived)
     }
 }
 
@@ -52,7 +64,7 @@ struct Removal {
 }
 
 impl Removal {
-    fn run(self, inbox: &Receiver<ArchivePart>) {
+    fn run(&self, inbox: &Receiver<ArchivePart>) {
         while let Ok(first) = inbox.recv() {
             let bans: Vec<_> =
                 std::iter::once(first).chain(inbox.try_iter()).take(BANS_AT_ONCE).collect();
@@ -78,11 +90,9 @@ impl Removal {
                 ArchivePart::Author(author) => self.author(*author)?,
             }
         }
-        if !events.is_empty() {
-            self.retire(events)?;
-        }
+        self.retire(events)?;
         // After the removals: what was replaced or deleted until then is in the archive by now.
-        self.wait_for(|done| AdmitterIn::WipeArchive { parts: bans, done })
+        self.wipe_archive(bans)
     }
 
     fn find(&self, id: &EventId) -> anyhow::Result<Option<Seq>> {
@@ -100,9 +110,7 @@ impl Removal {
                 found.push(seq);
                 true
             })?;
-            if !found.is_empty() {
-                self.retire(found)?;
-            }
+            self.retire(found)?;
             if matches!(state, ScanState::Done { .. }) {
                 return Ok(());
             }
@@ -110,7 +118,17 @@ impl Removal {
     }
 
     fn retire(&self, seqs: Vec<Seq>) -> anyhow::Result<()> {
+        if seqs.is_empty() {
+            return Ok(());
+        }
         self.wait_for(|done| AdmitterIn::Remove { seqs, done })
+    }
+
+    fn wipe_archive(&self, parts: Vec<ArchivePart>) -> anyhow::Result<()> {
+        if parts.is_empty() {
+            return Ok(());
+        }
+        self.wait_for(|done| AdmitterIn::WipeArchive { parts, done })
     }
 
     /// One message at a time, so that events of clients are admitted in between.

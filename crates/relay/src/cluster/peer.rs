@@ -138,7 +138,7 @@ impl PeerNode {
                 }
                 decisions.extend(page);
             }
-            blocking(|| node.merge(&decisions)).await?;
+            blocking(|| node.decisions.merge(&decisions)).await?;
         }
         // If its decisions changed between two pages, so has its digest.
         pulled.digest = digest;

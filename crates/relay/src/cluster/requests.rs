@@ -140,7 +140,7 @@ impl Node {
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
                 json!(page.collect::<Vec<_>>())
             }
-            NodeRequest::Merge(decisions) => json!(self.merge(&decisions)?),
+            NodeRequest::Merge(decisions) => json!(self.decisions.merge(&decisions)?),
             NodeRequest::Claim { signature, created_at } => {
                 json!(claim(signature, Timestamp(created_at))?)
             }

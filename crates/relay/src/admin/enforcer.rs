@@ -1,0 +1,98 @@
+//! Saves the decisions of administrators and acts on them, wherever they come from.
+
+use std::io;
+use std::sync::Arc;
+
+use zeolite_policy::{Decision, FollowUp, Moderation, Network};
+use zeolite_store::ArchivePart;
+
+use super::removal::Remover;
+use crate::cluster::DecisionSink;
+use crate::conn::Conn;
+use crate::server::{AppState, Core};
+
+/// The close code for a violation of a policy (RFC 6455).
+const POLICY_VIOLATION: u16 = 1008;
+
+#[derive(Clone)]
+pub(crate) struct Enforcer {
+    app: Arc<AppState>,
+    pub(super) remover: Remover,
+}
+
+impl Enforcer {
+    /// Begins to remove what was banned before: the relay may have crashed between a ban and the
+    /// removal.
+    pub(crate) fn start(core: &Core) -> io::Result<Self> {
+        let enforcer = Self { app: Arc::clone(core.app()), remover: Remover::start(core)? };
+        let moderation = Arc::clone(&core.app().policy.current().moderation);
+        let events = moderation.banned_events.keys().copied().map(FollowUp::RemoveEvent);
+        let authors = moderation.banned_pubkeys.keys().copied().map(FollowUp::RemoveAuthor);
+        enforcer.enforce(&events.chain(authors).collect::<Vec<_>>());
+        Ok(enforcer)
+    }
+
+    /// Saves a change of the decisions, acts on its follow-ups, and returns them. If the file cannot
+    /// be written, nothing happens.
+    pub(super) fn change(
+        &self,
+        change: impl FnOnce(&mut Moderation) -> Vec<FollowUp>,
+    ) -> io::Result<Vec<FollowUp>> {
+        let follow_ups = self.app.policy.change(change)?;
+        self.enforce(&follow_ups);
+        Ok(follow_ups)
+    }
+
+    /// To be called for each connection once it is registered. A block misses a connection that is
+    /// in its handshake, or suspended for a reload or an upgrade.
+    pub(crate) fn close_if_blocked(&self, conn: &Conn) {
+        if self.app.policy.current().moderation.is_address_blocked(conn.client.address) {
+            conn.outbox.close(POLICY_VIOLATION, "blocked");
+        }
+    }
+
+    /// A later decision may have lifted a ban or a block. So a follow-up only says where to look,
+    /// and the decisions in force say whether anything goes.
+    fn enforce(&self, follow_ups: &[FollowUp]) {
+        let mut networks = Vec::new();
+        for follow_up in follow_ups {
+            match follow_up {
+                FollowUp::RemoveEvent(id) => self.remover.remove_banned(ArchivePart::Event(*id)),
+                FollowUp::RemoveAuthor(key) => {
+                    self.remover.remove_banned(ArchivePart::Author(*key))
+                }
+                FollowUp::Disconnect(network) => networks.push(*network),
+                // Document and page read the texts for each visitor.
+                FollowUp::ChangeDocument => {}
+                FollowUp::Done
+                | FollowUp::Answer(_)
+                | FollowUp::ListReports
+                | FollowUp::ListTopAuthors
+                | FollowUp::ListTopClients
+                | FollowUp::ListMembers(_) => {}
+            }
+        }
+        if !networks.is_empty() {
+            for conn in connections_in(&self.app, &networks) {
+                self.close_if_blocked(&conn);
+            }
+        }
+    }
+}
+
+impl DecisionSink for Enforcer {
+    fn merge(&self, decisions: &[Decision]) -> io::Result<()> {
+        let follow_ups = self.change(|moderation| moderation.merge(decisions))?;
+        if !follow_ups.is_empty() {
+            tracing::info!("applied decisions of other nodes");
+        }
+        Ok(())
+    }
+}
+
+/// The connections that a block of these networks closes.
+pub(super) fn connections_in(app: &AppState, networks: &[Network]) -> Vec<Arc<Conn>> {
+    let mut conns = app.registry.select(|_| true);
+    conns.retain(|conn| networks.iter().any(|network| network.contains(conn.client.address)));
+    conns
+}
