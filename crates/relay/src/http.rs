@@ -40,8 +40,7 @@ pub use self::monitor::Monitor;
 use self::overflow::{Overflow, OverflowPermit};
 use self::paths::RelayPaths;
 use self::proxies::ProxyWarnings;
-use crate::admin::removal::Remover;
-use crate::admin::{self, Admin};
+use crate::admin::{self, Admin, Enforcer};
 use crate::client;
 use crate::cluster::{self, Node};
 use crate::config::{Config, RelayConfig};
@@ -76,7 +75,7 @@ impl HttpState {
         addr: SocketAddr,
         core: &Core,
         mirrors: Vec<MirrorStatus>,
-        remover: Remover,
+        enforcer: Enforcer,
         node: Option<Arc<Node>>,
     ) -> Self {
         if let Some(warning) = exposure::warning(&config, addr) {
@@ -84,7 +83,7 @@ impl HttpState {
         }
         warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);
         let own_urls = own_urls(&config, addr);
-        let admin = Admin::new(&config, own_urls.clone(), core, remover, node.clone());
+        let admin = Admin::new(&config, own_urls.clone(), core, enforcer, node.clone());
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
         let terms = LoginTerms { own_urls, node: login, ..config.auth.clone() };
         Self {
@@ -97,13 +96,6 @@ impl HttpState {
             overflow: Overflow::default(),
             config,
         }
-    }
-
-    /// Carries out a request of NIP-86 that came over the control socket.
-    pub(crate) fn administer(&self, request: &str) -> Result<serde_json::Value, String> {
-        let result = self.admin.carry_out(request.as_bytes())?;
-        tracing::info!(admin = %"local", %request, "administration");
-        Ok(result)
     }
 
     /// The texts of the configuration, with the changes of administrators.
@@ -170,6 +162,7 @@ pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: Suspended
     };
     send_queue::bound(&socket, &http.config.server);
     let (conn, input) = suspended.state.restore(app, &http.auth);
+    http.admin.enforcer.close_if_blocked(&conn);
     let guard = app.registry.sockets.resume(conn.client.address);
     tokio::spawn(client::run(Arc::clone(app), guard, conn, socket, input.into()));
 }
@@ -332,6 +325,7 @@ async fn serve(
         && let Some((socket, early)) = upgraded(socket).await
     {
         let conn = app.registry.register(client.unwrap_or(peer), &http.auth);
+        http.admin.enforcer.close_if_blocked(&conn);
         if let Some(compression) = compression {
             conn.compression.get_or_init(|| compression);
         }

@@ -34,7 +34,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::removal::Remover;
+use crate::admin::Enforcer;
 use crate::cluster::{Identity, Node};
 use crate::config::Config;
 pub use crate::http::Monitor;
@@ -140,8 +140,8 @@ impl Relay {
             .map(|addr| listen_for_metrics(addr, core.runtime()))
             .transpose()?;
         // After the sockets, since it removes what `moderation.json` bans.
-        let remover = Remover::start(core).context("start administration")?;
-        let node = identity.map(|identity| Node::start(&config, identity, core, remover.clone()));
+        let enforcer = Enforcer::start(core).context("start administration")?;
+        let node = identity.map(|identity| Node::start(&config, identity, core, enforcer.clone()));
         let node = node.transpose()?;
         if let Some(listener) = metrics_listener {
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
@@ -149,7 +149,7 @@ impl Relay {
         }
         let mirrors = prepare_mirrors(core)?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
-        Ok((Arc::new(HttpState::new(config, addr, core, mirrors, remover, node)), listener))
+        Ok((Arc::new(HttpState::new(config, addr, core, mirrors, enforcer, node)), listener))
     }
 
     /// Resumes these connections, and accepts new ones.

@@ -273,14 +273,11 @@ impl<'a> Service<'a> {
             Request::Reload => json!(self.change("reload", Self::reload)?),
             Request::Upgrade => json!(self.change("upgrade", Self::upgrade)?),
             Request::Status => json!(relay.http.status(relay.core.app(), self.addr)),
-            Request::Admin(body) => relay.http.administer(&body).map_err(anyhow::Error::msg)?,
+            Request::Admin(body) => relay.http.admin.answer_local(&body)?,
             Request::Import { events, is_trusted } => {
                 json!(control::import(&relay.core, &events, is_trusted)?)
             }
-            Request::Delete { seqs, archived } => {
-                relay.http.admin.ban_deleted(&seqs)?;
-                json!(control::delete(&relay.core, seqs, &archived)?)
-            }
+            Request::Delete { seqs, archived } => json!(relay.http.admin.delete(seqs, &archived)?),
         })
     }
 

@@ -1,7 +1,6 @@
 //! All WebSocket connections: their number, their memory, pings, and how they are closed.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -150,13 +149,6 @@ impl Registry {
     pub(crate) fn close_all(&self) {
         for conn in self.select(|_| true) {
             conn.outbox.close(1001, "relay is stopping");
-        }
-    }
-
-    pub(crate) fn close_where(&self, is_meant: impl Fn(IpAddr) -> bool, reason: &'static str) {
-        let conns = self.conns.lock();
-        for conn in conns.values().filter(|conn| is_meant(conn.client.address)) {
-            conn.outbox.close(1008, reason);
         }
     }
 

@@ -19,11 +19,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
-use zeolite_store::ArchivePart;
 
 use super::channel::Channel;
 pub use crate::http::status::{MirrorSummary, RelayStatus};
-use crate::ingest::{AdmitterIn, Upstream};
+use crate::ingest::Upstream;
 use crate::server::Core;
 
 const FILE: &str = "control.sock";
@@ -161,18 +160,4 @@ pub(super) fn import(
         async { core.app().ingest.submit_mirrored(events, is_trusted, &source, None).await.await };
     let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
     outcomes.and_then(Result::ok).context("the store takes no changes")
-}
-
-pub(super) fn delete(core: &Core, seqs: Vec<u64>, archived: &[String]) -> anyhow::Result<()> {
-    if !seqs.is_empty() {
-        tracing::info!(events = seqs.len(), "the delete command removes events");
-        let seqs = seqs.into_iter().map(Seq).collect();
-        AdmitterIn::send_and_wait(core.admitter(), |done| AdmitterIn::Remove { seqs, done })?;
-    }
-    if !archived.is_empty() {
-        let parts = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
-        let parts = parts.collect::<Result<_, _>>()?;
-        AdmitterIn::send_and_wait(core.admitter(), |done| AdmitterIn::WipeArchive { parts, done })?;
-    }
-    Ok(())
 }
