@@ -1,0 +1,244 @@
+//! In the listed crates, no top-level module uses another that leads back to it.
+//!
+//! A use is a path that begins with `crate` or `super`. A name that `lib.rs` imports or re-exports
+//! counts for the module that it comes from. Items that `lib.rs` defines, comments, and items under
+//! `#[cfg(test)]` do not count.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+/// The crates that must stay free of circles. Add another one when its last circle ends.
+const CRATES: &[&str] = &[
+    "cluster",
+    "db",
+    "filter-index",
+    "live",
+    "policy",
+    "session",
+    "settings",
+    "store",
+    "testkit",
+    "websocket",
+];
+
+/// For each top-level module, the others that it uses.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// Collects the uses of one crate.
+#[derive(Default)]
+struct Uses {
+    /// For each top-level module, the names that it takes from the crate's root.
+    names: BTreeMap<String, BTreeSet<String>>,
+    /// For each name in the crate's root, the module that it is or comes from.
+    origins: BTreeMap<String, String>,
+    /// The modules of which the root imports everything. Any other name may come from them.
+    globs: Vec<String>,
+}
+
+impl Uses {
+    /// `module` is the path from the crate's root, and `src` the crate's sources.
+    fn read_file(&mut self, src: &Path, module: &[String]) {
+        let stem = if module.is_empty() { src.join("lib") } else { src.join(module.join("/")) };
+        let text = fs::read_to_string(stem.with_extension("rs"))
+            .or_else(|_| fs::read_to_string(stem.join("mod.rs")))
+            .unwrap_or_else(|error| panic!("{}: {error}", stem.display()));
+        self.read(src, module, text.parse().expect("a source file consists of tokens"));
+    }
+
+    fn read(&mut self, src: &Path, module: &[String], code: TokenStream) {
+        let tokens: Vec<_> = code.into_iter().collect();
+        let mut rest = &tokens[..];
+        while let [token, after @ ..] = rest {
+            rest = match (token, after) {
+                (_, [attribute, item @ ..]) if is(token, "#") && is_cfg_test(attribute) => {
+                    split_item(item).1
+                }
+                (_, [TokenTree::Ident(name), body, after @ ..]) if is(token, "mod") => {
+                    let inner = [module, &[name.to_string()]].concat();
+                    self.origins.insert(inner[0].clone(), inner[0].clone());
+                    match body {
+                        TokenTree::Group(body) => self.read(src, &inner, body.stream()),
+                        _ => self.read_file(src, &inner),
+                    }
+                    after
+                }
+                (TokenTree::Group(group), _) => {
+                    self.read(src, module, group.stream());
+                    after
+                }
+                _ if module.is_empty() && is(token, "use") => {
+                    let (tree, after) = split_item(after);
+                    self.note_import(tree);
+                    after
+                }
+                _ => self.note_path(module, rest).unwrap_or(after),
+            };
+        }
+    }
+
+    /// Takes what follows a `use` in the crate's root.
+    fn note_import(&mut self, tree: &[TokenTree]) {
+        let mut words = words(tree.iter().cloned().collect());
+        words.retain(|word| word != "crate" && word != "self");
+        let [origin, names @ ..] = &words[..] else { return };
+        for name in names {
+            if name == "*" {
+                self.globs.push(origin.clone());
+            } else {
+                self.origins.entry(name.clone()).or_insert_with(|| origin.clone());
+            }
+        }
+    }
+
+    /// Notes a path that leads through the crate's root, and returns the tokens after the root.
+    fn note_path<'t>(
+        &mut self,
+        module: &[String],
+        path: &'t [TokenTree],
+    ) -> Option<&'t [TokenTree]> {
+        let top = module.first()?;
+        let rest = match strip_segment(path, "crate") {
+            Some(rest) => rest,
+            None => {
+                let mut rest = path;
+                for _ in module {
+                    rest = strip_segment(rest, "super")?;
+                }
+                rest
+            }
+        };
+        let names = self.names.entry(top.clone()).or_default();
+        match rest.first()? {
+            TokenTree::Group(list) => {
+                let list: Vec<_> = list.stream().into_iter().collect();
+                let paths = list.split(|token| is(token, ","));
+                names.extend(paths.filter_map(|path| path.first()).map(TokenTree::to_string));
+            }
+            name => _ = names.insert(name.to_string()),
+        }
+        assert!(!names.contains("*"), "name what {top} takes from lib.rs");
+        Some(rest)
+    }
+
+    fn into_graph(self) -> Graph {
+        let mut graph = Graph::new();
+        for (module, names) in &self.names {
+            let origins = names.iter().flat_map(|name| match self.origins.get(name) {
+                Some(origin) => std::slice::from_ref(origin),
+                None => &self.globs,
+            });
+            graph.insert(module.clone(), origins.filter(|used| *used != module).cloned().collect());
+        }
+        graph
+    }
+}
+
+fn is(token: &TokenTree, text: &str) -> bool {
+    !matches!(token, TokenTree::Group(_)) && token.to_string() == text
+}
+
+fn is_cfg_test(attribute: &TokenTree) -> bool {
+    let text = attribute.to_string().replace(' ', "");
+    text == "[cfg(test)]" || text.starts_with("[cfg(all(test,")
+}
+
+/// The tokens after `segment::`, if the path begins so.
+fn strip_segment<'t>(path: &'t [TokenTree], segment: &str) -> Option<&'t [TokenTree]> {
+    let [name, first, second, rest @ ..] = path else { return None };
+    (is(name, segment) && is(first, ":") && is(second, ":")).then_some(rest)
+}
+
+/// Splits after the first semicolon or block.
+fn split_item(tokens: &[TokenTree]) -> (&[TokenTree], &[TokenTree]) {
+    let is_end = |token: &TokenTree| match token {
+        TokenTree::Group(group) => group.delimiter() == Delimiter::Brace,
+        token => is(token, ";"),
+    };
+    tokens.split_at(tokens.iter().position(is_end).map_or(tokens.len(), |end| end + 1))
+}
+
+/// The names and stars of a `use`, in their order.
+fn words(tree: TokenStream) -> Vec<String> {
+    let mut found = Vec::new();
+    for token in tree {
+        match &token {
+            TokenTree::Group(group) => found.extend(words(group.stream())),
+            TokenTree::Ident(name) => found.push(name.to_string()),
+            _ if is(&token, "*") => found.push("*".to_owned()),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The uses that are part of a circle, as `a -> b`.
+fn uses_in_circles(src: &Path) -> Vec<String> {
+    let mut uses = Uses::default();
+    uses.read_file(src, &[]);
+    let graph = uses.into_graph();
+    let mut found = Vec::new();
+    for (module, used) in &graph {
+        let leading_back = used.iter().filter(|used| leads_to(&graph, used, module));
+        found.extend(leading_back.map(|used| format!("{module} -> {used}")));
+    }
+    found
+}
+
+fn leads_to(graph: &Graph, from: &str, to: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut open = vec![from];
+    while let Some(module) = open.pop() {
+        if seen.insert(module) {
+            open.extend(graph.get(module).into_iter().flatten().map(String::as_str));
+        }
+    }
+    seen.contains(to)
+}
+
+#[test]
+fn modules_of_a_crate_form_no_circle() {
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let mut circles = BTreeMap::new();
+    for name in CRATES {
+        let uses = uses_in_circles(&crates.join(name).join("src"));
+        if !uses.is_empty() {
+            circles.insert(name, uses);
+        }
+    }
+    assert!(circles.is_empty(), "move what both need into a module below them: {circles:#?}");
+}
+
+#[test]
+fn every_form_of_a_use_closes_a_circle_but_tests_and_comments_do_not() {
+    for (code, is_circle) in [
+        ("use crate::a::A;", true),
+        ("use crate::{other::{Name, a}, a::A};", true),
+        ("use crate::A;", true),
+        ("use crate::Renamed;", true),
+        ("use super::a;", true),
+        ("fn f() { crate::a::f() }", true),
+        ("mod inner { use super::super::A; }", true),
+        ("mod file;", true),
+        ("#[cfg(test)] mod tests; use crate::A;", true),
+        ("use crate::{b::B, other::{Name, a}};", false),
+        ("mod inner { use super::a; }", false),
+        ("#[cfg(test)] mod tests { use crate::A; }", false),
+        ("/// [`crate::A`]\nconst TEXT: &str = \"crate::A\";", false),
+    ] {
+        let src = tempfile::tempdir().unwrap();
+        fs::create_dir(src.path().join("b")).unwrap();
+        for (file, text) in [
+            ("lib.rs", "mod a; mod b; mod other {} pub use a::{A, Other as Renamed};"),
+            ("a.rs", "use crate::b::B;"),
+            ("b.rs", code),
+            ("b/file.rs", "use crate::A;"),
+        ] {
+            fs::write(src.path().join(file), text).unwrap();
+        }
+        let expected: &[&str] = if is_circle { &["a -> b", "b -> a"] } else { &[] };
+        assert_eq!(uses_in_circles(src.path()), expected, "{code}");
+    }
+}
