@@ -27,7 +27,7 @@ pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
 use crate::config::Config;
-use crate::data_dir::tombstone_log::TombstoneLog;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;

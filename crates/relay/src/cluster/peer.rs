@@ -18,7 +18,7 @@ use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
 use super::{Node, blocking};
 use crate::data_dir::secret_key::SecretKey;
-use crate::data_dir::tombstone_log::{LogPage, LogPosition, TombstoneLog, from_line};
+use crate::data_dir::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use crate::ingest::Upstream;
 use crate::limits::COMPARE_RETRY_MAX;
 use crate::mirrors::MirroredStore;

@@ -13,7 +13,7 @@ use zeolite_store::Store;
 use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
-use crate::data_dir::tombstone_log::TombstoneLog;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::data_dir::{read_json, write_json};
 
 /// With it a node can be started any number of times, without reading a file.

@@ -19,7 +19,7 @@ use super::origin::{Answer, Origin};
 use super::replicate::Replication;
 use super::verify::{Checked, CheckedSlice, Verifiers};
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::tombstone_log::TombstoneLog;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;

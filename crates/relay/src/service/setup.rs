@@ -11,7 +11,7 @@ use zeolite_store::{DATA_FILE, FORMAT_VERSION, format_of};
 use crate::cluster::{Identity, check_servers};
 use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::tombstone_log::TombstoneLog;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::try_program;
 use crate::mirrors::MirrorSetup;
