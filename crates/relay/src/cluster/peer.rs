@@ -16,9 +16,9 @@ use zeolite_policy::Decision;
 
 use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
-use super::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use super::{Node, blocking};
 use crate::data_dir::secret_key::SecretKey;
+use crate::data_dir::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use crate::ingest::Upstream;
 use crate::limits::COMPARE_RETRY_MAX;
 use crate::mirrors::MirroredStore;
@@ -138,7 +138,7 @@ impl PeerNode {
                 }
                 decisions.extend(page);
             }
-            blocking(|| node.merge(&decisions)).await?;
+            blocking(|| node.decisions.merge(&decisions)).await?;
         }
         // If its decisions changed between two pages, so has its digest.
         pulled.digest = digest;
