@@ -1,35 +1,58 @@
-//! The two tasks of a WebSocket: [`run`] writes what is in the outbox and ends the connection, and
-//! [`read`] handles the client's messages.
+//! One client's WebSocket, from the handshake to its end. The relay's main loop is in `dispatch`.
+//!
+//! ```text
+//!          reader task                                              other threads
+//! socket --> read --> dispatch <--> session (no IO)
+//!             |        | | +-- EVENT --------------------------> ingest queue ---+
+//!             |        | +---- REQ, COUNT, NEG-OPEN -----------> query workers --+
+//!          rate_limiter+------ CLOSE --------------------------> fan-out --------+
+//!                                                                                |
+//! socket <-- write <-- outbox <--------------- OK, EVENT, EOSE, CLOSED ----------+
+//!          writer task
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | `read` | reads the socket, and decodes its frames into messages (`payload`) |
+//! | `dispatch` | gives each message to the session, and carries out the effects |
+//! | `logins` | checks logins, and continues the requests that wait for one (`held`) |
+//! | `rate_limiter` | charges for messages, and pauses a client that is above its limits |
+//! | `write` | writes the outbox to the socket |
+//! | `suspend` | stops the reader for a reload or an upgrade, and resumes it |
+//!
+//! [`run`] is the writer task. It starts the reader task, and cleans up after both. The reader's
+//! files share one state, [`ConnReader`]. An idle connection holds no buffer.
 
+mod dispatch;
+mod held;
+mod logins;
+mod payload;
 mod rate_limiter;
 mod read;
+mod suspend;
+mod write;
 
-use std::io;
-use std::pin::pin;
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use hyper::header::{HeaderMap, SEC_WEBSOCKET_EXTENSIONS};
+use rustc_hash::FxBuildHasher;
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedWriteHalf;
-use tokio::time::{Instant, timeout};
-use zeolite_websocket::Compression;
+use tokio::time::timeout;
+use zeolite_session::{Session, SubKey};
+use zeolite_websocket::{Close, Decoder, Role};
 
+use self::held::HeldRequests;
+use self::rate_limiter::{LimiterState, RateLimiter};
 use crate::conn::Conn;
-use crate::conn::outbox::{Drained, Taken};
-use crate::conn::send_limit::SendLimit;
 use crate::conn::sockets::ConnectionGuard;
-use crate::limits::{CLOSE_LINGER_MAX, THROTTLE_LOOK_PERIOD, WRITE_STALL_MAX};
+use crate::ingest::SubmissionBatch;
+use crate::limits::{CLOSE_LINGER_MAX, READ_BYTES};
 use crate::live::fanout::FanoutIn;
+use crate::live::subscription::Subscription;
+use crate::query::reconcile::Reconciliation;
 use crate::server::AppState;
 use crate::server::suspend::{PendingInput, StoppedConn};
-
-/// Accepts a client's offer of compression, and adds the header that says so to `answer`.
-pub(crate) fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
-    let mut offers = request.get_all(SEC_WEBSOCKET_EXTENSIONS).iter();
-    let compression = offers.find_map(|offer| Compression::negotiate(offer.to_str().ok()?))?;
-    answer.insert(SEC_WEBSOCKET_EXTENSIONS, compression.response_header().try_into().ok()?);
-    Some(compression)
-}
 
 /// Serves one socket until it ends or is suspended.
 pub(crate) async fn run(
@@ -49,7 +72,7 @@ pub(crate) async fn run(
     let mut frames = Vec::new();
     let written = tokio::select! {
         biased;
-        written = write(&app, &conn, &write_half, &mut frames) => written,
+        written = write::run(&app, &conn, &write_half, &mut frames) => written,
         Ok(Some((read_half, reader))) = &mut reader => {
             conn.outbox.set_socket(None);
             let socket = Arc::into_inner(write_half).and_then(|half| half.reunite(read_half).ok());
@@ -78,138 +101,81 @@ pub(crate) async fn run(
     conn.log_end();
 }
 
-/// Writes until the outbox is closed. An idle connection holds no buffer.
-async fn write(
-    app: &AppState,
-    conn: &Conn,
-    socket: &OwnedWriteHalf,
-    frames: &mut Vec<u8>,
-) -> io::Result<()> {
-    loop {
-        match conn.outbox.take(frames) {
-            Taken::Frames => {
-                // Boxed, so that an idle connection does not hold its place.
-                Box::pin(write_frames(app, conn, socket, frames)).await?;
-                frames.clear();
-            }
-            Taken::Nothing => {
-                *frames = Vec::new();
-                conn.outbox.filled().await;
-            }
-            Taken::Closed => return Ok(()),
+/// Why the relay reads no further message.
+enum End {
+    Gone,
+    /// The client sent a close frame with this code, or broke the protocol: the code and reason to
+    /// answer.
+    Close(u16, &'static str),
+    /// The relay closes the connection.
+    Closing,
+    /// The connection is to be suspended. These frames were decoded and not handled.
+    Suspended(Vec<u8>),
+}
+
+impl From<Close> for End {
+    fn from(Close(code, reason): Close) -> Self {
+        Self::Close(code, reason)
+    }
+}
+
+/// The state of a connection's reader task.
+struct ConnReader<'a> {
+    app: &'a AppState,
+    conn: &'a Arc<Conn>,
+    /// Events that are not in the ingest queue yet.
+    batch: &'a SubmissionBatch,
+    session: Session,
+    decoder: Decoder,
+    /// The size of the next read.
+    read_bytes: usize,
+    /// How long the relay has waited for the rest of the current message.
+    message_time: Duration,
+    state: LimiterState,
+    subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
+    /// A subscription that has ended in this read, and that the fan-out still has.
+    closed: Option<SubKey>,
+    /// A few at most.
+    reconciliations: Vec<Arc<Reconciliation>>,
+    /// `None` unless a request waits for a login.
+    held: Option<Box<HeldRequests>>,
+    /// The number of logins that open requests were told of.
+    applied_logins: usize,
+}
+
+impl<'a> ConnReader<'a> {
+    fn new(app: &'a AppState, conn: &'a Arc<Conn>, batch: &'a SubmissionBatch) -> Self {
+        Self {
+            session: Session::new(Arc::clone(&app.session), conn.login.logins()),
+            decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
+                .with_compression(conn.compression.get().is_some()),
+            read_bytes: READ_BYTES,
+            message_time: Duration::ZERO,
+            state: LimiterState::default(),
+            subscriptions: HashMap::default(),
+            closed: None,
+            reconciliations: Vec::new(),
+            held: None,
+            applied_logins: 0,
+            app,
+            conn,
+            batch,
+        }
+    }
+
+    fn limiter(&mut self) -> RateLimiter<'_> {
+        RateLimiter {
+            state: &mut self.state,
+            quota: self.conn.client.quota.as_ref().filter(|_| !self.conn.login.is_node()),
+            counters: &self.app.metrics.over_budget,
         }
     }
 }
 
-async fn write_frames(
-    app: &AppState,
-    conn: &Conn,
-    socket: &OwnedWriteHalf,
-    frames: &[u8],
-) -> io::Result<()> {
-    let mut start = 0;
-    for (place, event) in conn.outbox.taken_events() {
-        write_all(app, conn, socket, &frames[start..place]).await?;
-        write_all(app, conn, socket, event.bytes()).await?;
-        start = place;
-    }
-    write_all(app, conn, socket, &frames[start..]).await
-}
-
-async fn write_all(
-    app: &AppState,
-    conn: &Conn,
-    socket: &OwnedWriteHalf,
-    bytes: &[u8],
-) -> io::Result<()> {
-    let Some(limit) = conn.send_limit() else { return write_paid(app, conn, socket, bytes).await };
-    for portion in bytes.chunks(limit.portion_bytes()) {
-        if !limit.try_pay(portion.len()) {
-            Box::pin(wait_for_limit(app, conn, limit, portion.len())).await?;
-        }
-        write_paid(app, conn, socket, portion).await?;
-    }
-    Ok(())
-}
-
-/// The limit holds for a closing connection too, or closing would be a way around it. Only a relay
-/// that stops sends its last answers at once.
-async fn wait_for_limit(
-    app: &AppState,
-    conn: &Conn,
-    limit: &SendLimit,
-    bytes: usize,
-) -> io::Result<()> {
-    app.metrics.over_budget.sent_bytes.increment(1);
-    let start = Instant::now();
-    let mut paid = pin!(limit.pay(bytes));
-    while !app.registry.is_stopping() {
-        conn.throttled.mark();
-        if timeout(THROTTLE_LOOK_PERIOD, &mut paid).await.is_ok() {
-            break;
-        }
-        if conn.outbox.is_closing() && start.elapsed() >= CLOSE_LINGER_MAX {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-    }
-    Ok(())
-}
-
-async fn write_paid(
-    app: &AppState,
-    conn: &Conn,
-    socket: &OwnedWriteHalf,
-    bytes: &[u8],
-) -> io::Result<()> {
-    let mut rest = bytes;
-    while !rest.is_empty() {
-        let written = match socket.try_write(rest) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let written = write_in_time(conn, socket, rest).await?;
-                // The socket was full and has room again: the client reads, if only slowly. Its
-                // answers to pings may wait behind what it has not read.
-                conn.mark_alive();
-                written
-            }
-            written => written?,
-        };
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        rest = &rest[written..];
-        app.metrics.sent_bytes.increment(written as u64);
-        let Drained { jobs, lag } = conn.outbox.written(written);
-        if jobs {
-            app.scheduler.unpark(conn.id);
-        }
-        if lag {
-            app.tell_fanout(FanoutIn::Drained(conn.id)).await;
-        }
-    }
-    Ok(())
-}
-
-/// Disconnects a client that reads nothing, sooner if its connection is being closed.
-async fn write_in_time(conn: &Conn, socket: &OwnedWriteHalf, bytes: &[u8]) -> io::Result<usize> {
-    let start = Instant::now();
-    loop {
-        match timeout(CLOSE_LINGER_MAX, write_some(socket, bytes)).await {
-            Ok(written) => return written,
-            Err(late) if conn.outbox.is_closing() || start.elapsed() >= WRITE_STALL_MAX => {
-                return Err(late.into());
-            }
-            Err(_) => {}
-        }
-    }
-}
-
-/// As much as the socket takes, once it takes anything.
-async fn write_some(socket: &OwnedWriteHalf, bytes: &[u8]) -> io::Result<usize> {
-    loop {
-        match socket.try_write(bytes) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => socket.writable().await?,
-            written => return written,
-        }
+impl Drop for ConnReader<'_> {
+    fn drop(&mut self) {
+        self.app.metrics.subscriptions.decrement(self.subscriptions.len() as f64);
+        self.reconciliations.iter().for_each(|one| one.end());
     }
 }
 

@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
@@ -37,11 +36,12 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::removal::Remover;
 use crate::cluster::{Identity, Node};
 use crate::config::Config;
+use crate::http::HttpState;
 pub use crate::http::Monitor;
+use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
 use crate::http::tls::{Certificate, TlsTasks};
-use crate::http::{HttpState, Tls, accept};
 use crate::ingest::plugin::try_program;
-use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
+use crate::limits::{LOOKS_PER_S, TLS_DESCRIPTORS};
 use crate::mirrors::MirrorStatus;
 use crate::server::suspend::SuspendedConn;
 use crate::server::{AppState, Core, Inherited, OpenStore};
@@ -67,21 +67,8 @@ pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
     let mut relay =
         Relay::open(config, identity, &listener, &mut None, Inherited::default(), start_mirrors)?;
     let tasks = TlsTasks::new(relay.core.runtime().handle());
-    relay.serve(Vec::new(), certificate.zip(Some(tasks)));
+    relay.serve(Vec::new(), certificate.map(|certificate| Tls { certificate, tasks }));
     Ok((listener.local_addr()?, relay.core))
-}
-
-fn listen(addr: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let listener =
-        std::net::TcpListener::bind(addr).with_context(|| format!("listen on {addr}"))?;
-    rustix::net::listen(&listener, LISTEN_BACKLOG)?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
-}
-
-fn listen_for_metrics(addr: SocketAddr, runtime: &Runtime) -> anyhow::Result<TcpListener> {
-    let listener = runtime.block_on(TcpListener::bind(addr));
-    listener.with_context(|| format!("listen on {addr} (metrics.listen)"))
 }
 
 /// A relay with one configuration. A reload replaces it.
@@ -159,9 +146,9 @@ impl Relay {
         let _context = core.runtime().enter();
         for mut suspended in connections {
             suspended.state.input.ingest_permits = Some(Arc::clone(&permits));
-            http::resume(core.app(), &self.http, suspended);
+            http::upgrade::resume(core.app(), &self.http, suspended);
         }
-        if let Some((certificate, _)) = &tls {
+        if let Some(Tls { certificate, .. }) = &tls {
             core.spawn(Arc::clone(certificate).watch());
         }
         let (app, http, stop) =

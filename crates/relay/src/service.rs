@@ -32,8 +32,10 @@ use self::commands::{Caller, Commands};
 use self::control::Request;
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
+use crate::Relay;
 use crate::config::Resolved;
 use crate::data_dir::store_options;
+use crate::http::accept::{Tls, listen, listen_for_metrics};
 use crate::http::tls::TlsTasks;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::mirrors::MirrorSet;
@@ -41,7 +43,6 @@ use crate::server::suspend::SuspendedConn;
 use crate::server::{Core, Inherited, OpenStore, return_memory};
 use crate::system::log::Log;
 use crate::system::systemd;
-use crate::{Relay, listen, listen_for_metrics};
 
 /// Reads the configuration again.
 pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
@@ -188,10 +189,9 @@ impl<'a> Service<'a> {
     }
 
     fn resume(&mut self, mut relay: Relay, connections: Vec<SuspendedConn>) {
-        relay.serve(
-            connections,
-            self.setup.certificate.clone().map(|certificate| (certificate, self.tls.clone())),
-        );
+        let certificate = self.setup.certificate.clone();
+        let tls = certificate.map(|certificate| Tls { certificate, tasks: self.tls.clone() });
+        relay.serve(connections, tls);
         self.mirrors.resume(&relay.core);
         self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
         self.inherited.kept_ephemerals.clone_from(&relay.core.app().kept_ephemerals);

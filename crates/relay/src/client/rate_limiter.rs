@@ -33,11 +33,20 @@ pub(super) struct RateLimiter<'a> {
     pub(super) counters: &'a OverBudgetCounters,
 }
 
+/// What is left of the current read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backlog {
+    /// Further messages may follow.
+    More,
+    /// All its messages are handled.
+    Empty,
+}
+
 impl LimiterState {
     /// How long to read nothing, if it is time for that: after many refusals, or if there is
     /// nothing more to read at the moment.
-    pub(super) fn pause(&mut self, has_more: bool) -> Option<Duration> {
-        if self.pause_ms == 0 || has_more && self.refused < OVER_BUDGET_AT_ONCE {
+    pub(super) fn pause(&mut self, backlog: Backlog) -> Option<Duration> {
+        if self.pause_ms == 0 || backlog == Backlog::More && self.refused < OVER_BUDGET_AT_ONCE {
             return None;
         }
         self.refused = 0;
@@ -108,26 +117,29 @@ mod tests {
             RateLimiter { state, quota: Some(&quota), counters: &counters }.pay_query(cost)
         };
         assert!(pay(&mut state, 1));
-        assert_eq!(state.pause(false), None);
+        assert_eq!(state.pause(Backlog::Empty), None);
         assert!(!pay(&mut state, TOO_DEAR));
-        assert_eq!(state.pause(true), None);
+        assert_eq!(state.pause(Backlog::More), None);
         let is_long = |pause: Option<Duration>| {
             let least = OVER_BUDGET_PAUSE_MAX / 2;
             pause.is_some_and(|pause| (least..=OVER_BUDGET_PAUSE_MAX).contains(&pause))
         };
-        assert!(is_long(state.pause(false)));
-        assert_eq!(state.pause(false), None);
+        assert!(is_long(state.pause(Backlog::Empty)));
+        assert_eq!(state.pause(Backlog::Empty), None);
         assert!((0..OVER_BUDGET_AT_ONCE).all(|_| !pay(&mut state, TOO_DEAR)));
-        assert!(is_long(state.pause(true)), "a flood does not wait until there is nothing to read");
+        assert!(
+            is_long(state.pause(Backlog::More)),
+            "a flood does not wait until there is nothing to read"
+        );
         let pauses = (0..64).map(|_| {
             assert!(!pay(&mut state, TOO_DEAR));
-            state.pause(false).filter(|pause| is_long(Some(*pause)))
+            state.pause(Backlog::Empty).filter(|pause| is_long(Some(*pause)))
         });
         let pauses: std::collections::BTreeSet<_> = pauses.map(Option::unwrap).collect();
         assert!(pauses.len() > 32, "clients that are refused together do not return together");
         let mut free = RateLimiter { state: &mut state, quota: None, counters: &counters };
         assert!(free.pay_query(TOO_DEAR) && free.pay_event());
         assert!(free.charge_bytes(usize::MAX).is_none() && !free.limits_events());
-        assert_eq!(state.pause(false), None);
+        assert_eq!(state.pause(Backlog::Empty), None);
     }
 }

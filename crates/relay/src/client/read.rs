@@ -1,12 +1,5 @@
-//! Reads a client's messages from its socket.
+//! Reads a client's socket, and decodes the frames of each read into messages for `dispatch`.
 
-mod effects;
-mod held;
-mod logins;
-mod payload;
-mod suspend;
-
-use std::collections::HashMap;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
@@ -15,44 +8,23 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use rustc_hash::FxBuildHasher;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Instant, timeout, timeout_at};
-use zeolite_session::{Input, Session, SubKey};
-use zeolite_websocket::{Close, Decoder, Inflater, Message, Role};
+use zeolite_session::Input;
+use zeolite_websocket::{Close, Inflater, Message};
 
-use self::held::HeldRequests;
-use self::payload::Payload;
-use super::rate_limiter::{LimiterState, RateLimiter};
+use super::payload::{self, Decoded, Format, Payload};
+use super::rate_limiter::Backlog;
+use super::{ConnReader, End, suspend};
 use crate::conn::Conn;
 use crate::ingest::SubmissionBatch;
 use crate::limits::{
     CLOSE_DRAIN_BYTES_MAX, INFLATE_COST_BYTES_MIN, MESSAGE_BYTES_PER_S_MIN, MESSAGE_TIME_MIN,
     READ_BYTES, READ_TURN_BYTES,
 };
-use crate::live::subscription::Subscription;
-use crate::query::reconcile::Reconciliation;
 use crate::server::AppState;
 use crate::server::suspend::{PendingInput, StoppedReader};
-
-/// Why the relay reads no further message.
-enum End {
-    Gone,
-    /// The client sent a close frame with this code, or broke the protocol: the code and reason to
-    /// answer.
-    Close(u16, &'static str),
-    /// The relay closes the connection.
-    Closing,
-    /// The connection is to be suspended. These frames were decoded and not handled.
-    Suspended(Vec<u8>),
-}
-
-impl From<Close> for End {
-    fn from(Close(code, reason): Close) -> Self {
-        Self::Close(code, reason)
-    }
-}
 
 /// Reads until the connection ends, or is suspended: then it returns what it holds.
 pub(super) async fn run(
@@ -127,49 +99,7 @@ async fn drain(socket: &mut OwnedReadHalf) {
     }
 }
 
-struct ConnReader<'a> {
-    app: &'a AppState,
-    conn: &'a Arc<Conn>,
-    /// Events that are not in the ingest queue yet.
-    batch: &'a SubmissionBatch,
-    session: Session,
-    decoder: Decoder,
-    /// The size of the next read.
-    read_bytes: usize,
-    /// How long the relay has waited for the rest of the current message.
-    message_time: Duration,
-    state: LimiterState,
-    subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
-    /// A subscription that has ended in this read, and that the fan-out still has.
-    closed: Option<SubKey>,
-    /// A few at most.
-    reconciliations: Vec<Arc<Reconciliation>>,
-    /// `None` unless a request waits for a login.
-    held: Option<Box<HeldRequests>>,
-    /// The number of logins that open requests were told of.
-    applied_logins: usize,
-}
-
-impl<'a> ConnReader<'a> {
-    fn new(app: &'a AppState, conn: &'a Arc<Conn>, batch: &'a SubmissionBatch) -> Self {
-        Self {
-            session: Session::new(Arc::clone(&app.session), conn.login.logins()),
-            decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
-                .with_compression(conn.compression.get().is_some()),
-            read_bytes: READ_BYTES,
-            message_time: Duration::ZERO,
-            state: LimiterState::default(),
-            subscriptions: HashMap::default(),
-            closed: None,
-            reconciliations: Vec::new(),
-            held: None,
-            applied_logins: 0,
-            app,
-            conn,
-            batch,
-        }
-    }
-
+impl ConnReader<'_> {
     async fn read_all(&mut self, socket: &mut OwnedReadHalf, mut input: Box<PendingInput>) -> End {
         if let Err(end) = Box::pin(self.resume(&mut input)).await {
             return end;
@@ -193,7 +123,7 @@ impl<'a> ConnReader<'a> {
             if let Err(end) = read {
                 return end;
             }
-            if let Some(pause) = self.state.pause(false) {
+            if let Some(pause) = self.state.pause(Backlog::Empty) {
                 self.pause(pause).await;
             }
         }
@@ -257,14 +187,21 @@ impl<'a> ConnReader<'a> {
         if let Some(wait) = self.limiter().charge_bytes(bytes.len()) {
             self.pause(wait).await;
         }
-        let (mut messages, mut close) = (Vec::new(), None);
+        let mut messages = Vec::new();
+        let mut close = None;
         let outbox = &self.conn.outbox;
         let read = payload::addresses(bytes);
+        let plain = |format, bytes: &[u8]| Decoded {
+            format,
+            is_compressed: false,
+            payload: Payload::new(bytes, &read),
+        };
         let decoded = self.decoder.decode(bytes, |message| match message {
-            Message::Text(text) => messages.push((true, false, Payload::new(text, &read))),
-            Message::Binary(bytes) => messages.push((false, false, Payload::new(bytes, &read))),
+            Message::Text(text) => messages.push(plain(Format::Text, text)),
+            Message::Binary(bytes) => messages.push(plain(Format::Binary, bytes)),
             Message::Compressed { is_text, payload } => {
-                messages.push((is_text, true, Payload::new(payload, &read)))
+                let format = if is_text { Format::Text } else { Format::Binary };
+                messages.push(Decoded { is_compressed: true, ..plain(format, payload) });
             }
             Message::Ping(payload) => outbox.pong(payload),
             Message::Pong => {}
@@ -274,14 +211,14 @@ impl<'a> ConnReader<'a> {
             self.message_time = Duration::ZERO;
         }
         let mut inflated_bytes = 0;
-        let (mut messages, close) =
-            (messages.into_iter(), close.or(decoded.err().map(Close::from)));
+        let mut messages = messages.into_iter();
+        let close = close.or(decoded.err().map(Close::from));
         loop {
             self.room().await?;
             if self.conn.outbox.is_suspending() {
                 return Err(End::Suspended(suspend::encode_unhandled(messages, bytes, close)));
             }
-            let Some((is_text, is_compressed, payload)) = messages.next() else { break };
+            let Some(Decoded { format, is_compressed, payload }) = messages.next() else { break };
             let mut message = payload.into_bytes(bytes);
             if is_compressed {
                 // A few bytes can inflate to much work, so other connections get their turns in between.
@@ -292,13 +229,13 @@ impl<'a> ConnReader<'a> {
                 message = self.inflate(&message, unread_bytes).await?.into();
                 inflated_bytes += message.len().max(INFLATE_COST_BYTES_MIN);
             }
-            if is_text {
+            if format == Format::Text {
                 let text = simdutf8::basic::from_utf8(&message).map_err(|_| Close::NOT_UTF8)?;
-                self.message(Input::Text(text)).await?;
+                self.dispatch(Input::Text(text)).await?;
             } else {
-                self.message(Input::Binary(&message)).await?;
+                self.dispatch(Input::Binary(&message)).await?;
             }
-            if let Some(pause) = self.state.pause(true) {
+            if let Some(pause) = self.state.pause(Backlog::More) {
                 self.pause(pause).await;
             }
         }
@@ -323,25 +260,10 @@ impl<'a> ConnReader<'a> {
     /// Waits until the client has read enough replies, and enough of its events are answered.
     async fn room(&self) -> Result<(), End> {
         self.conn.outbox.reader_room().await;
-        match self.conn.outbox.is_closing() || self.app.registry.is_stopping() {
-            true => Err(End::Closing),
-            false => Ok(()),
+        if self.conn.outbox.is_closing() || self.app.registry.is_stopping() {
+            return Err(End::Closing);
         }
-    }
-
-    fn limiter(&mut self) -> RateLimiter<'_> {
-        RateLimiter {
-            state: &mut self.state,
-            quota: self.conn.client.quota.as_ref().filter(|_| !self.conn.login.is_node()),
-            counters: &self.app.metrics.over_budget,
-        }
-    }
-}
-
-impl Drop for ConnReader<'_> {
-    fn drop(&mut self) {
-        self.app.metrics.subscriptions.decrement(self.subscriptions.len() as f64);
-        self.reconciliations.iter().for_each(|one| one.end());
+        Ok(())
     }
 }
 

@@ -16,10 +16,12 @@ use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 use zeolite_store::Store;
 
-use super::{ACCEPT_PAUSE, Answer, content, empty, text};
+use super::{Answer, content, empty, text};
 use crate::cluster::Node;
 use crate::config::Config;
-use crate::limits::{HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX};
+use crate::limits::{
+    ACCEPT_PAUSE, HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX,
+};
 use crate::metrics::Metrics;
 use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};

@@ -14,12 +14,15 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zeolite_policy::client_group;
 
-use super::{FULL, HttpState};
+use super::HttpState;
 use crate::conn::sockets::Full;
 use crate::limits::{
     FEW_SOCKETS, FULL_LOG_PERIOD, HTTP_BUFFER_BYTES_MAX, OVERFLOW_REQUEST_MAX, OVERFLOW_SOCKETS_MAX,
 };
 use crate::server::AppState;
+
+pub(super) const FULL: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 #[derive(Default)]
 pub(super) struct Overflow {

@@ -1,7 +1,20 @@
-//! Where the bytes of a decoded message are.
+//! A decoded message, and where its bytes are.
 
 use std::borrow::Cow;
 use std::ops::Range;
+
+/// A message that is decoded, and not handled yet.
+pub(super) struct Decoded {
+    pub(super) format: Format,
+    pub(super) is_compressed: bool,
+    pub(super) payload: Payload,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Text,
+    Binary,
+}
 
 pub(super) enum Payload {
     /// In the buffer of the read.

@@ -8,7 +8,7 @@ use zeolite_proto::Seq;
 use zeolite_session::{Effect, Input};
 use zeolite_websocket::{Close, Opcode, push_masked};
 
-use super::payload::Payload;
+use super::payload::{Decoded, Format};
 use super::{ConnReader, End};
 use crate::live::fanout::FanoutIn;
 use crate::query::Job;
@@ -89,19 +89,18 @@ impl ConnReader<'_> {
     }
 }
 
-/// Turns decoded messages back into a client's frames. Each comes with whether it is text, and
-/// whether it is compressed.
+/// Turns decoded messages back into a client's frames.
 pub(super) fn encode_unhandled(
-    messages: impl Iterator<Item = (bool, bool, Payload)>,
+    messages: impl Iterator<Item = Decoded>,
     read: &[u8],
     close: Option<Close>,
 ) -> Vec<u8> {
     let mut frames = Vec::new();
-    for (is_text, is_compressed, payload) in messages {
-        let opcode = match (is_text, is_compressed) {
-            (_, true) => Opcode::CompressedText,
-            (true, false) => Opcode::Text,
-            (false, false) => Opcode::Binary,
+    for Decoded { format, is_compressed, payload } in messages {
+        let opcode = match format {
+            _ if is_compressed => Opcode::CompressedText,
+            Format::Text => Opcode::Text,
+            Format::Binary => Opcode::Binary,
         };
         push_masked(&mut frames, opcode, &payload.into_bytes(read));
     }

@@ -1,4 +1,7 @@
-//! Gives a client's messages to its session, and carries out the effects.
+//! The relay's main loop: gives each message of a client to its session, and carries out the effects.
+//!
+//! The session (`zeolite_session`) knows the protocol and does no IO. `dispatch` feeds it, and `apply`
+//! has one arm for each thing that it can ask of the relay.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +23,8 @@ use crate::query::{Inline, Job, JobOwner, has_match};
 use crate::system::clock;
 
 impl ConnReader<'_> {
-    pub(super) async fn message(&mut self, input: Input<'_>) -> Result<(), End> {
+    /// Handles one message of the client.
+    pub(super) async fn dispatch(&mut self, input: Input<'_>) -> Result<(), End> {
         let now = clock::now();
         self.forget_ended(now);
         if self.is_refused_unread(input) {

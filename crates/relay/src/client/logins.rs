@@ -8,7 +8,7 @@ use zeolite_policy::query_cost;
 use zeolite_proto::{Event, RelayMsg, Viewer};
 use zeolite_session::Input;
 
-use super::effects::too_fast;
+use super::dispatch::too_fast;
 use super::{ConnReader, End};
 use crate::conn::clients::Resource;
 use crate::limits::LOGINS_PER_EVENT;

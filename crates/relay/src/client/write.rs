@@ -1,0 +1,149 @@
+//! Writes a connection's outbox to its socket, within the client's limit on sent bytes.
+
+use std::io;
+use std::pin::pin;
+
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::time::{Instant, timeout};
+
+use crate::conn::Conn;
+use crate::conn::outbox::{Drained, Taken};
+use crate::conn::send_limit::SendLimit;
+use crate::limits::{CLOSE_LINGER_MAX, THROTTLE_LOOK_PERIOD, WRITE_STALL_MAX};
+use crate::live::fanout::FanoutIn;
+use crate::server::AppState;
+
+/// Writes until the outbox is closed. An idle connection holds no buffer.
+pub(super) async fn run(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    frames: &mut Vec<u8>,
+) -> io::Result<()> {
+    loop {
+        match conn.outbox.take(frames) {
+            Taken::Frames => {
+                // Boxed, so that an idle connection does not hold its place.
+                Box::pin(write_frames(app, conn, socket, frames)).await?;
+                frames.clear();
+            }
+            Taken::Nothing => {
+                *frames = Vec::new();
+                conn.outbox.filled().await;
+            }
+            Taken::Closed => return Ok(()),
+        }
+    }
+}
+
+async fn write_frames(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    frames: &[u8],
+) -> io::Result<()> {
+    let mut start = 0;
+    for (place, event) in conn.outbox.taken_events() {
+        write_all(app, conn, socket, &frames[start..place]).await?;
+        write_all(app, conn, socket, event.bytes()).await?;
+        start = place;
+    }
+    write_all(app, conn, socket, &frames[start..]).await
+}
+
+async fn write_all(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let Some(limit) = conn.send_limit() else { return write_paid(app, conn, socket, bytes).await };
+    for portion in bytes.chunks(limit.portion_bytes()) {
+        if !limit.try_pay(portion.len()) {
+            Box::pin(wait_for_limit(app, conn, limit, portion.len())).await?;
+        }
+        write_paid(app, conn, socket, portion).await?;
+    }
+    Ok(())
+}
+
+/// The limit holds for a closing connection too, or closing would be a way around it. Only a relay
+/// that stops sends its last answers at once.
+async fn wait_for_limit(
+    app: &AppState,
+    conn: &Conn,
+    limit: &SendLimit,
+    bytes: usize,
+) -> io::Result<()> {
+    app.metrics.over_budget.sent_bytes.increment(1);
+    let start = Instant::now();
+    let mut paid = pin!(limit.pay(bytes));
+    while !app.registry.is_stopping() {
+        conn.throttled.mark();
+        if timeout(THROTTLE_LOOK_PERIOD, &mut paid).await.is_ok() {
+            break;
+        }
+        if conn.outbox.is_closing() && start.elapsed() >= CLOSE_LINGER_MAX {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+    }
+    Ok(())
+}
+
+async fn write_paid(
+    app: &AppState,
+    conn: &Conn,
+    socket: &OwnedWriteHalf,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let mut rest = bytes;
+    while !rest.is_empty() {
+        let written = match socket.try_write(rest) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let written = write_in_time(conn, socket, rest).await?;
+                // The socket was full and has room again: the client reads, if only slowly. Its
+                // answers to pings may wait behind what it has not read.
+                conn.mark_alive();
+                written
+            }
+            written => written?,
+        };
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        rest = &rest[written..];
+        app.metrics.sent_bytes.increment(written as u64);
+        let Drained { jobs, lag } = conn.outbox.written(written);
+        if jobs {
+            app.scheduler.unpark(conn.id);
+        }
+        if lag {
+            app.tell_fanout(FanoutIn::Drained(conn.id)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Disconnects a client that reads nothing, sooner if its connection is being closed.
+async fn write_in_time(conn: &Conn, socket: &OwnedWriteHalf, bytes: &[u8]) -> io::Result<usize> {
+    let start = Instant::now();
+    loop {
+        match timeout(CLOSE_LINGER_MAX, write_some(socket, bytes)).await {
+            Ok(written) => return written,
+            Err(late) if conn.outbox.is_closing() || start.elapsed() >= WRITE_STALL_MAX => {
+                return Err(late.into());
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// As much as the socket takes, once it takes anything.
+async fn write_some(socket: &OwnedWriteHalf, bytes: &[u8]) -> io::Result<usize> {
+    loop {
+        match socket.try_write(bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => socket.writable().await?,
+            written => return written,
+        }
+    }
+}

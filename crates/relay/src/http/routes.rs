@@ -1,0 +1,182 @@
+//! Serves HTTP on one socket, and chooses who answers each request.
+//!
+//! | request | answered by |
+//! |---|---|
+//! | `POST` with the media type of NIP-86 | `admin` |
+//! | the path of the cluster | `cluster` |
+//! | `/metrics`, `/health` | `monitor` |
+//! | WebSocket handshake | `upgrade` |
+//! | `GET` that accepts the information document | `nip11` |
+//! | any other `GET` | `page` |
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastwebsockets::upgrade::is_upgrade_request;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::{Body, Incoming};
+use hyper::header::{self, HeaderMap};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::upgrade::{Upgrade, start_upgrade};
+use super::{
+    Answer, HttpState, content, empty, monitor, nip11, page, paths, text, with_close, with_cors,
+};
+use crate::conn::clients::ClientInfo;
+use crate::conn::send_limit::SendLimit;
+use crate::conn::sockets::ConnectionGuard;
+use crate::limits::{ADMIN_BODY_BYTES_MAX, HTTP_BUFFER_BYTES_MAX};
+use crate::server::AppState;
+use crate::{admin, cluster};
+
+/// Serves one socket: HTTP for `server.handshake_s_max`, then, if it asked for an upgrade,
+/// WebSocket in another task, so that HTTP's memory is free again.
+///
+/// hyper's own time-out counts from a request's first byte, and only while headers are read.
+pub(super) async fn serve(
+    app: Arc<AppState>,
+    http: Arc<HttpState>,
+    socket: TcpStream,
+    guard: ConnectionGuard,
+    peer: ClientInfo,
+) {
+    let upgrading = Mutex::new(None);
+    let guard = Mutex::new(guard);
+    let address = peer.address;
+    let service = service_fn(|mut request| {
+        let (app, http, guard, upgrading) = (&app, &http, &guard, &upgrading);
+        async move {
+            Ok::<_, Infallible>(
+                if !http.config.admin.pubkeys.is_empty() && is_admin_request(http, &request) {
+                    answer_admin(http, request).await
+                } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
+                    answer_node(http, request).await
+                } else {
+                    let answer = answer(app, http, address, &mut request, guard, upgrading);
+                    if let Some(limit) = send_limit(app, http, address, &request) {
+                        limit.pay(answer.body().size_hint().lower() as usize).await;
+                    }
+                    answer
+                },
+            )
+        }
+    });
+    let handshake_max = Duration::from_secs(http.config.server.handshake_s_max);
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(handshake_max)
+        .max_buf_size(HTTP_BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(socket), service)
+        .with_upgrades();
+    match timeout(handshake_max, connection).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return tracing::debug!(%error, "http failed"),
+        Err(_) => return tracing::debug!("http took too long"),
+    }
+    if let Some(upgrade) = upgrading.into_inner() {
+        upgrade.finish(app, &http, guard.into_inner(), peer).await;
+    }
+}
+
+/// The limit that the answer to this request counts against. Monitors never wait.
+fn send_limit(
+    app: &AppState,
+    http: &HttpState,
+    peer: IpAddr,
+    request: &Request<Incoming>,
+) -> Option<Arc<SendLimit>> {
+    if request.method() == Method::HEAD || matches!(request.uri().path(), "/health" | "/metrics") {
+        return None;
+    }
+    app.clients.send_limit(http.config.clients.client_behind(peer, request.headers()))
+}
+
+fn answer(
+    app: &AppState,
+    http: &HttpState,
+    peer: IpAddr,
+    request: &mut Request<Incoming>,
+    guard: &Mutex<ConnectionGuard>,
+    upgrading: &Mutex<Option<Upgrade>>,
+) -> Answer {
+    let is_upgrade = is_upgrade_request(request);
+    match (request.method(), request.uri().path()) {
+        (_, "/metrics") if !is_upgrade => monitor::refusal(&http.config, peer, request.headers())
+            .unwrap_or_else(|| http.monitor.answer(request)),
+        (_, "/health") if !is_upgrade => http.monitor.answer(request),
+        (_, path) if !http.paths.contain(path) => text(StatusCode::NOT_FOUND, paths::NOT_FOUND),
+        (&Method::GET, _) if is_upgrade => {
+            start_upgrade(app, http, peer, request, guard, upgrading)
+        }
+        (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "a WebSocket begins with GET\n"),
+        (&Method::OPTIONS, _) => with_cors(empty(StatusCode::NO_CONTENT)),
+        (&Method::GET | &Method::HEAD, _) if wants_document(request.headers()) => {
+            let policy = app.policy.current();
+            let texts = http.relay_texts(&policy.moderation);
+            let document = nip11::document(&http.config, &texts, &policy.rules);
+            with_close(with_cors(content(nip11::MEDIA_TYPE, document.into())))
+        }
+        (&Method::GET | &Method::HEAD, _) => {
+            with_close(with_cors(page::answer(app, http, request)))
+        }
+        _ => empty(StatusCode::METHOD_NOT_ALLOWED),
+    }
+}
+
+/// NIP-86.
+fn is_admin_request(http: &HttpState, request: &Request<Incoming>) -> bool {
+    let media_type = request.headers().get(header::CONTENT_TYPE);
+    let media_type = media_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let media_type = media_type.split(';').next().unwrap_or_default().trim();
+    request.method() == Method::POST
+        && http.paths.contain(request.uri().path())
+        && media_type.eq_ignore_ascii_case(admin::MEDIA_TYPE)
+}
+
+async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answer {
+    let token = request.headers().get(header::AUTHORIZATION);
+    let token = token.and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let body = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await;
+    let Ok(body) = body.map(|body| body.to_bytes()) else {
+        return with_cors(text(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n"));
+    };
+    let state = Arc::clone(http);
+    // It writes to the disk.
+    let done = tokio::task::spawn_blocking(move || state.admin.answer(token.as_deref(), &body));
+    let Ok((status, body)) = done.await else {
+        return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
+    };
+    let mut answer = content("application/json", body.into());
+    *answer.status_mut() = status;
+    with_close(with_cors(answer))
+}
+
+async fn answer_node(http: &Arc<HttpState>, request: Request<Incoming>) -> Answer {
+    let refusal = || text(StatusCode::FORBIDDEN, "this is for the nodes of the cluster\n");
+    let token = request.headers().get(header::AUTHORIZATION);
+    if !http.admin.node.as_ref().zip(token).is_some_and(|(node, token)| node.accepts(token)) {
+        return refusal();
+    }
+    let Ok(body) = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await else {
+        return text(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n");
+    };
+    let state = Arc::clone(http);
+    match tokio::task::spawn_blocking(move || state.admin.answer_node(&body.to_bytes())).await {
+        Ok(Some(answer)) => content("application/octet-stream", answer.into()),
+        Ok(None) => refusal(),
+        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n"),
+    }
+}
+
+fn wants_document(headers: &HeaderMap) -> bool {
+    let mut accepts = headers.get_all(header::ACCEPT).iter();
+    accepts.any(|accept| accept.to_str().is_ok_and(nip11::is_accepted))
+}

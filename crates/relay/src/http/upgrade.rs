@@ -1,0 +1,151 @@
+//! Hands sockets to `client`: new ones after the WebSocket handshake, and suspended ones after a reload
+//! or an upgrade of the program.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use fastwebsockets::upgrade::{UpgradeFut, upgrade};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderMap, HeaderValue, SEC_WEBSOCKET_EXTENSIONS};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use zeolite_websocket::{Compression, breaks_compression};
+
+use super::{Answer, HttpState, empty, send_queue, text, with_close};
+use crate::config::Config;
+use crate::conn::clients::ClientInfo;
+use crate::conn::sockets::ConnectionGuard;
+use crate::server::AppState;
+use crate::server::suspend::{PendingInput, SuspendedConn};
+use crate::{client, cluster};
+
+/// A handshake that is accepted, and whose answer may not be sent yet.
+pub(super) struct Upgrade {
+    socket: UpgradeFut,
+    /// If a proxy asked for it.
+    client: Option<ClientInfo>,
+    compression: Option<Compression>,
+    claims_node: bool,
+}
+
+impl Upgrade {
+    /// Registers the connection, and gives its socket to a task of `client`.
+    pub(super) async fn finish(
+        self,
+        app: Arc<AppState>,
+        http: &HttpState,
+        guard: ConnectionGuard,
+        peer: ClientInfo,
+    ) {
+        let Self { socket, client, compression, claims_node } = self;
+        let Some((socket, early)) = upgraded(socket).await else { return };
+        let conn = app.registry.register(client.unwrap_or(peer), &http.auth);
+        if let Some(compression) = compression {
+            conn.compression.get_or_init(|| compression);
+        }
+        if claims_node {
+            conn.greet_node();
+        }
+        let input = PendingInput { unread: early.into(), ..PendingInput::default() };
+        tokio::spawn(client::run(app, guard, conn, socket, input.into()));
+    }
+}
+
+/// The socket itself, and what was read of it beyond the request: a copy, since even an empty view
+/// of HTTP's buffer would keep its 8 kB.
+async fn upgraded(socket: UpgradeFut) -> Option<(TcpStream, Box<[u8]>)> {
+    let socket = socket.await.ok()?.into_inner().into_inner();
+    let parts = socket.downcast::<TokioIo<TcpStream>>().ok()?;
+    Some((parts.io.into_inner(), parts.read_buf[..].into()))
+}
+
+/// Answers a handshake. If it is accepted, `upgrading` gets what is to follow the answer.
+pub(super) fn start_upgrade(
+    app: &AppState,
+    http: &HttpState,
+    peer: IpAddr,
+    request: &mut Request<Incoming>,
+    guard: &Mutex<ConnectionGuard>,
+    upgrading: &Mutex<Option<Upgrade>>,
+) -> Answer {
+    const VERSION: HeaderValue = HeaderValue::from_static("13");
+    if request.headers().get(header::SEC_WEBSOCKET_VERSION) != Some(&VERSION) {
+        let mut answer = empty(StatusCode::UPGRADE_REQUIRED);
+        answer.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, VERSION);
+        return answer;
+    }
+    let client = match client_of_proxy(app, http, peer, request.headers(), &mut guard.lock()) {
+        Ok(client) => client,
+        Err(refusal) => {
+            app.metrics.connections_refused.increment(1);
+            return *refusal;
+        }
+    };
+    match upgrade(&mut *request) {
+        Ok((mut answer, socket)) => {
+            let compression = if may_compress(&http.config, request.headers()) {
+                negotiate(request.headers(), answer.headers_mut())
+            } else {
+                None
+            };
+            let claims_node = request.uri().query() == Some(cluster::NODE_QUERY);
+            *upgrading.lock() = Some(Upgrade { socket, client, compression, claims_node });
+            answer.map(|_| Full::default())
+        }
+        Err(_) => text(StatusCode::BAD_REQUEST, "not a WebSocket handshake\n"),
+    }
+}
+
+/// Accepts a client's offer of compression, and adds the header that says so to `answer`.
+fn negotiate(request: &HeaderMap, answer: &mut HeaderMap) -> Option<Compression> {
+    let mut offers = request.get_all(SEC_WEBSOCKET_EXTENSIONS).iter();
+    let compression = offers.find_map(|offer| Compression::negotiate(offer.to_str().ok()?))?;
+    answer.insert(SEC_WEBSOCKET_EXTENSIONS, compression.response_header().try_into().ok()?);
+    Some(compression)
+}
+
+fn may_compress(config: &Config, headers: &HeaderMap) -> bool {
+    let user_agent = headers.get(header::USER_AGENT).map_or(&[][..], HeaderValue::as_bytes);
+    config.server.compression && !breaks_compression(&String::from_utf8_lossy(user_agent))
+}
+
+/// Registers the client that a trusted proxy names; `None` if the peer is no such proxy.
+fn client_of_proxy(
+    app: &AppState,
+    http: &HttpState,
+    peer: IpAddr,
+    headers: &HeaderMap,
+    guard: &mut ConnectionGuard,
+) -> Result<Option<ClientInfo>, Box<Answer>> {
+    http.proxy_warnings.check(&http.config, peer, headers);
+    if !http.config.clients.trusts(peer) {
+        return Ok(None);
+    }
+    let address = http.config.clients.client_behind(peer, headers);
+    if app.policy.current().moderation.is_address_blocked(address) {
+        return Err(text(StatusCode::FORBIDDEN, "this address is blocked\n").into());
+    }
+    let Some(quota) = app.clients.register(address) else {
+        return Err(text(StatusCode::TOO_MANY_REQUESTS, "too many connections\n").into());
+    };
+    if let Err(full) = guard.assign(address) {
+        http.overflow.log(full, address, app.registry.connections_max());
+        return Err(with_close(text(StatusCode::SERVICE_UNAVAILABLE, "the relay is full\n")).into());
+    }
+    Ok(Some(ClientInfo { address, quota: Some(quota) }))
+}
+
+/// Continues a suspended connection. Must be called within the runtime.
+pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: SuspendedConn) {
+    let socket = match TcpStream::from_std(suspended.socket) {
+        Ok(socket) => socket,
+        Err(error) => return tracing::error!(%error, "a connection could not be resumed"),
+    };
+    send_queue::bound(&socket, &http.config.server);
+    let (conn, input) = suspended.state.restore(app, &http.auth);
+    let guard = app.registry.sockets.resume(conn.client.address);
+    tokio::spawn(client::run(Arc::clone(app), guard, conn, socket, input.into()));
+}
