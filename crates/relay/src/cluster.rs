@@ -5,7 +5,6 @@ mod peer;
 mod replica;
 mod requests;
 mod setup;
-mod tombstones;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +26,9 @@ use self::peer::PeerNode;
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
-pub(crate) use self::tombstones::TombstoneLog;
 use crate::admin::removal::Remover;
 use crate::config::Config;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;

@@ -181,6 +181,12 @@ impl Resolved {
     }
 }
 
+/// Whether a key was given where the name of its file belongs.
+pub(crate) fn is_key_for_path(path: &Path) -> bool {
+    let name = path.to_string_lossy();
+    !name.contains(['/', '.']) && hide_possible_secrets(&name) != name && !path.exists()
+}
+
 fn without_secrets(name: &str, value: &Value) -> Value {
     match value.as_str() {
         Some(url) if name == "proxy" => hide_password(url).into(),

@@ -21,6 +21,7 @@ mod copy;
 pub mod policy;
 pub mod retention_floor;
 pub mod secret_key;
+pub(crate) mod tombstones;
 
 /// Requests of administrators that were carried out (NIP-98). None is accepted twice, also not
 /// after a restart.

@@ -5,6 +5,7 @@ mod inbox;
 pub(crate) mod kept;
 pub(crate) mod recent;
 pub(crate) mod subscription;
+pub(crate) mod withheld;
 
 use std::time::Instant;
 

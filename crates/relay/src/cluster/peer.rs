@@ -16,9 +16,9 @@ use zeolite_policy::Decision;
 
 use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
-use super::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use super::{Node, blocking};
 use crate::data_dir::secret_key::SecretKey;
+use crate::data_dir::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
 use crate::ingest::Upstream;
 use crate::limits::COMPARE_RETRY_MAX;
 use crate::mirrors::MirroredStore;

@@ -11,7 +11,7 @@ use zeolite_mirror::{LocalSet, LocalStore, ReconcileError};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_store::{ReadError, Store, Tombstone};
 
-use super::tombstones::{TombstoneLog, fits};
+use crate::data_dir::tombstones::{TombstoneLog, fits};
 use crate::mirrors::MirroredStore;
 
 /// Refusals that are remembered. Those with the lowest ids stay, so two comparisons keep the same.

@@ -22,7 +22,7 @@ use zeolite_proto::Timestamp;
 
 use super::Node;
 use super::peer::PeerNode;
-use super::tombstones::LogPosition;
+use crate::data_dir::tombstones::LogPosition;
 use crate::limits::DECISIONS_PAGE;
 use crate::system::{clock, random_bytes};
 

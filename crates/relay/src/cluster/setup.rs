@@ -10,10 +10,10 @@ use zeolite_cluster::{Servers, Settings, StreamPosition};
 use zeolite_mirror::RelayAddress;
 use zeolite_store::Store;
 
-use super::TombstoneLog;
 use super::peer::PeerRoute;
 use crate::config::Config;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::data_dir::{read_json, write_json};
 
 /// With it a node can be started any number of times, without reading a file.

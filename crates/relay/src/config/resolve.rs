@@ -13,8 +13,7 @@ use zeolite_settings::{Setting, Table, Value, read};
 
 use super::idle;
 use super::names::{RETIRED, Successor, hint};
-use super::{ARRAYS, Config, Resolved};
-use crate::data_dir::secret_key::is_key_for_path;
+use super::{ARRAYS, Config, Resolved, is_key_for_path};
 
 const PREFIX: &str = "ZEOLITE_";
 

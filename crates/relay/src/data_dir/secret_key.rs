@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256};
 use zeolite_cluster::ClusterKey;
 use zeolite_proto::{EventId, Kind, PubKey, Timestamp};
 use zeolite_settings::read;
-use zeolite_settings::secrets::hide_possible_secrets;
 
+use crate::config::is_key_for_path;
 use crate::system::clock;
 
 /// The longest file that may hold a key. Credentials for NATS have a few kB.
@@ -67,12 +67,6 @@ impl SecretKey {
         let (id, event) = self.sign(Kind::AUTH, &tags, clock::now());
         (id, event.to_string())
     }
-}
-
-/// Whether a key was given where the name of its file belongs.
-pub(crate) fn is_key_for_path(path: &Path) -> bool {
-    let name = path.to_string_lossy();
-    !name.contains(['/', '.']) && hide_possible_secrets(&name) != name && !path.exists()
 }
 
 /// Reads a file with a secret, which must be readable by its owner only.

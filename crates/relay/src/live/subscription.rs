@@ -14,7 +14,7 @@ use zeolite_websocket::{Opcode, compress_suffix, prefix_header};
 use crate::conn::Conn;
 use crate::conn::outbox::{Flush, Offer, SharedEvent, SubscriptionToken};
 use crate::limits::SHARED_EVENT_BYTES_MIN;
-use crate::query::withheld::Withheld;
+use crate::live::withheld::Withheld;
 
 /// Memory beside the filters: this type, and the entries of session, fan-out and index.
 const SUBSCRIPTION_BYTES: usize = 750;

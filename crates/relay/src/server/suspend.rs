@@ -23,8 +23,8 @@ use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, LoginState};
 use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
 use crate::live::subscription::Subscription;
+use crate::live::withheld::Answered;
 use crate::query::reconcile::Reconciliation;
-use crate::query::withheld::Answered;
 use crate::query::{QueryScheduler, request_text};
 
 pub(crate) struct SuspendedConn {

@@ -8,9 +8,10 @@ use anyhow::{Context, bail};
 use tokio::runtime::Runtime;
 use zeolite_store::{DATA_FILE, FORMAT_VERSION, format_of};
 
-use crate::cluster::{Identity, TombstoneLog, check_servers};
+use crate::cluster::{Identity, check_servers};
 use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
+use crate::data_dir::tombstones::TombstoneLog;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::try_program;
 use crate::mirrors::MirrorSetup;

@@ -43,16 +43,16 @@ const PAGE_BYTES: u64 = 256 << 10;
 
 /// A place in the log of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LogPosition {
+pub(crate) struct LogPosition {
     /// Changes whenever the log is opened, since it may be another file by then.
-    pub(super) epoch: u64,
-    pub(super) offset: u64,
+    pub(crate) epoch: u64,
+    pub(crate) offset: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct LogPage {
-    pub(super) lines: Vec<String>,
-    pub(super) next: LogPosition,
+pub(crate) struct LogPage {
+    pub(crate) lines: Vec<String>,
+    pub(crate) next: LogPosition,
 }
 
 pub(crate) struct TombstoneLog {
@@ -87,12 +87,12 @@ impl TombstoneLog {
         Ok(Self { written: Mutex::new(written), ..log })
     }
 
-    pub(super) fn end(&self) -> LogPosition {
+    pub(crate) fn end(&self) -> LogPosition {
         LogPosition { epoch: self.epoch, offset: self.written.lock().bytes }
     }
 
     /// The lines from `from` on, or from the beginning if that is of another epoch.
-    pub(super) fn page(&self, from: LogPosition) -> io::Result<LogPage> {
+    pub(crate) fn page(&self, from: LogPosition) -> io::Result<LogPage> {
         let start = if from.epoch == self.epoch { from.offset } else { 0 };
         let bytes = self.end().offset.saturating_sub(start).min(PAGE_BYTES);
         let mut lines = Vec::new();
@@ -164,7 +164,7 @@ impl TombstoneLog {
 }
 
 /// Whether the log takes this tombstone.
-pub(super) fn fits(tombstone: &Tombstone) -> bool {
+pub(crate) fn fits(tombstone: &Tombstone) -> bool {
     !matches!(tombstone, Tombstone::Versions { address, .. } if address.d.len() > D_BYTES_MAX)
 }
 
@@ -198,7 +198,7 @@ fn to_line(tombstone: &Tombstone) -> Option<String> {
 }
 
 /// `None` for the header, a damaged line, or one of a later release.
-pub(super) fn from_line(line: &str) -> Option<Tombstone> {
+pub(crate) fn from_line(line: &str) -> Option<Tombstone> {
     let key = |hex: String| PubKey::from_hex(&hex).ok();
     let event = |hex: String| EventId::from_hex(&hex).ok();
     Some(match serde_json::from_str(line).ok()? {
