@@ -16,7 +16,7 @@ use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{MirroredStore, mirror_into};
-use zeolite_relay::server::Core;
+use zeolite_relay::server::{Core, Role};
 use zeolite_relay::system::crash;
 use zeolite_relay::system::log::Log;
 use zeolite_store::DATA_FILE;
@@ -50,7 +50,7 @@ fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<E
         bail!("there is no store at {db}, so there is nothing to send; name yours with --db");
     }
     if cli.into.is_none() && !settings.dry_run {
-        let core = Core::start(config, 0).map_err(|error| in_use(error, HELD))?;
+        let core = Core::start_as(config, Role::Mirror).map_err(|error| in_use(error, HELD))?;
         let target = Target::Store(MirroredStore::new(&core, &settings));
         let ended = drive(cli, settings, target, core.runtime(), Some(&core), start);
         // This commits everything before it is reported.

@@ -2,7 +2,6 @@
 
 mod auth;
 mod dry_run;
-pub(crate) mod removal;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -16,7 +15,6 @@ use zeolite_proto::{EventId, EventRef, Filter, Kind, Seq, TagRef, TagStr};
 use zeolite_store::{ArchivePart, ReadError, Scan, ScanState, SliceBudget, Store};
 
 use self::auth::AdminAuth;
-use crate::admin::removal::Remover;
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::{
@@ -25,6 +23,7 @@ use crate::limits::{
 };
 use crate::server::{AppState, Core};
 use crate::system::clock;
+use crate::upkeep::removal::Remover;
 
 /// The media type of requests (NIP-86).
 pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";

@@ -26,7 +26,6 @@ use self::peer::PeerNode;
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
-use crate::admin::removal::Remover;
 use crate::config::Config;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
@@ -34,6 +33,7 @@ use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
+use crate::upkeep::removal::Remover;
 
 pub(crate) struct Node {
     /// As in `cluster.nodes`.

@@ -37,12 +37,12 @@ use self::paths::RelayPaths;
 use self::proxies::ProxyWarnings;
 use self::response::{Answer, content, empty, text, with_close, with_cors};
 use crate::admin::Admin;
-use crate::admin::removal::Remover;
 use crate::cluster::Node;
 use crate::config::{Config, RelayConfig};
 use crate::conn::login::AuthService;
 use crate::mirrors::MirrorStatus;
 use crate::server::Core;
+use crate::upkeep::removal::Remover;
 
 pub(crate) struct HttpState {
     config: Config,

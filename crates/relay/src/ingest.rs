@@ -14,7 +14,7 @@ mod replicate;
 mod verify;
 
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
-pub(crate) use commit::commit;
+pub(crate) use commit::{CommitterIn, commit};
 pub(crate) use origin::Upstream;
 pub(crate) use queue::{Ingest, Queue, Received, SubmissionBatch};
 pub(crate) use replicate::{AnswerTicket, Replication};

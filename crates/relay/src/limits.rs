@@ -453,6 +453,10 @@ pub(crate) const STOP_MAX: Duration = Duration::from_millis(4500);
 /// The part of it in which events that are under way are answered. In the rest connections close.
 pub(crate) const STOP_ANSWERS_MAX: Duration = Duration::from_millis(3000);
 
+/// How long a stop waits for others to drop the relay's state, so that the store is closed when it
+/// returns. Only a program that embeds the relay can keep the state longer.
+pub(crate) const STOP_SHARED_STATE_MAX: Duration = Duration::from_secs(2);
+
 /// How long all mirrors that are stopped together may take to end. One waits half a second for its
 /// upstream to close the connection.
 pub(crate) const MIRRORS_END_MAX: Duration = Duration::from_secs(2);

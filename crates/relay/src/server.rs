@@ -1,49 +1,68 @@
 //! A relay without its sockets: the store, every thread, and the timers. A mirror that owns a store
 //! needs no more.
+//!
+//! [`Core`] is the handle. `threads` starts each stage, `supervisor` watches the threads and ends them,
+//! and `state` is what the tasks share. `suspend` stops a core and keeps its connections.
 
+mod state;
+pub(crate) mod supervisor;
 pub(crate) mod suspend;
 mod threads;
+pub(crate) mod timers;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use crossbeam_channel::Sender;
-use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use zeolite_cluster::PublishQueue;
 use zeolite_proto::{Event, Seq};
-use zeolite_search::SearchKinds;
-use zeolite_session::SessionLimits;
 use zeolite_store::{Admitter, Committer, Store};
 
-use self::suspend::StoppedConn;
+pub use self::state::AppState;
+use self::supervisor::{in_background, outside_runtime};
 use self::threads::Threads;
 use crate::config::{Config, RulesDigest};
-use crate::conn::clients::Clients;
-use crate::conn::registry::Registry;
+use crate::data_dir;
 use crate::data_dir::policy::PolicyState;
+use crate::ingest::AdmitterIn;
 use crate::ingest::plugin::try_program;
-use crate::ingest::{AdmitterIn, AnswerTicket, Ingest};
-use crate::limits::{
-    ACTIVITY_SAMPLE_S, EPHEMERALS_FOLLOWED_MAX, LOG_PERIOD_S, MIRRORS_END_MAX, RETURN_MEMORY_S,
-    STOP_ANSWERS_MAX, STOP_MAX,
-};
-use crate::live::fanout::{FanoutIn, FanoutSender};
+use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::kept::KeptEphemerals;
-use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
-use crate::query::reconcile::Reconciliations;
-use crate::query::{InlineQueries, QueryScheduler};
 use crate::system::crash;
-use crate::{conn, data_dir};
+use crate::upkeep::removal::Remover;
 
 pub(crate) type OpenStore = (Store, Admitter, Committer);
+
+/// What a [`Core`] is started for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// It serves clients, over at most this many sockets.
+    Relay { connections_max: usize },
+    /// It stores the events of a mirror, as in `zeolite-mirror`. No client waits, so events are
+    /// committed in larger batches. It keeps no search index and no recent events, and is no node of a
+    /// cluster, whatever its configuration says.
+    Mirror,
+}
+
+impl Role {
+    fn is_relay(self) -> bool {
+        matches!(self, Self::Relay { .. })
+    }
+
+    fn connections_max(self) -> usize {
+        match self {
+            Self::Relay { connections_max } => connections_max,
+            Self::Mirror => 0,
+        }
+    }
+}
 
 /// What a core takes over from the one before a reload, so that counters continue and mirrors miss
 /// no event.
@@ -72,6 +91,10 @@ impl Default for Inherited {
     }
 }
 
+/// A running relay, or the store of a mirror. It has its own threads and its own tokio runtime, and
+/// runs until it is stopped or dropped. Both are allowed inside another runtime too.
+///
+/// After [`Core::stop`] it has no runtime, state or store, and the methods that return them panic.
 pub struct Core {
     /// `None` once it was stopped.
     running: Option<(Runtime, Threads)>,
@@ -89,17 +112,34 @@ pub struct Core {
 }
 
 impl Core {
+    /// The same as [`Core::start_as`], with [`Role::Mirror`] for 0 and else [`Role::Relay`].
     pub fn start(config: &Config, connections_max: usize) -> anyhow::Result<Self> {
-        try_program(&config.policy)?;
-        let core = Self::open(config, connections_max, None, Inherited::default())?;
-        core.start_jobs();
-        Ok(core)
+        let role = match connections_max {
+            0 => Role::Mirror,
+            _ => Role::Relay { connections_max },
+        };
+        Self::start_as(config, role)
+    }
+
+    /// Opens the store and starts every thread, but does not listen: [`start`](crate::start) does all
+    /// three.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot be opened, or the policy program cannot be started.
+    pub fn start_as(config: &Config, role: Role) -> anyhow::Result<Self> {
+        outside_runtime(|| {
+            try_program(&config.policy)?;
+            let core = Self::open(config, role, None, Inherited::default())?;
+            core.start_jobs();
+            Ok(core)
+        })
     }
 
     /// Starts all but the jobs. `store` is that of the core before a reload.
     pub(crate) fn open(
         config: &Config,
-        connections_max: usize,
+        role: Role,
         store: Option<OpenStore>,
         inherited: Inherited,
     ) -> anyhow::Result<Self> {
@@ -107,15 +147,12 @@ impl Core {
             .map_or_else(|| data_dir::open(&config.db, data_dir::store_options(config)), Ok)
             .with_context(|| format!("open the store {}", config.db.display()))?;
         crash::leave_to_signal();
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        if let Some(threads) = config.server.worker_threads {
-            runtime.worker_threads(threads);
-        }
-        let runtime = runtime.thread_name("socket").enable_all().build();
+        let runtime = supervisor::runtime("socket", config.server.worker_threads);
         let runtime = runtime.context("start the runtime")?;
-        let threads = threads::start(config, opened, inherited.clone(), connections_max)?;
-        let (stopping, failed) = (CancellationToken::new(), threads.failed.clone());
-        let timer = every_second(&threads);
+        let stopping = CancellationToken::new();
+        let threads = threads::start(config, role, opened, &inherited, &stopping)?;
+        let failed = threads.failed();
+        let timer = timers::every_second(&threads);
         let core = Self {
             running: Some((runtime, threads)),
             config: Arc::new(config.clone()),
@@ -138,19 +175,23 @@ impl Core {
     }
 
     fn running(&self) -> &(Runtime, Threads) {
-        self.running.as_ref().expect("only stopping takes it")
+        self.running.as_ref().expect("the relay is used after `Core::stop`")
     }
 
+    /// The relay's own runtime. Inside another runtime, await what you spawn on it: tokio forbids
+    /// `block_on` there.
     pub fn runtime(&self) -> &Runtime {
         &self.running().0
     }
 
+    /// The shared state, with the metrics. A clone keeps the store open after a stop.
     pub fn app(&self) -> &Arc<AppState> {
         &self.running().1.app
     }
 
+    /// The store, for reading. A clone keeps it open after a stop.
     pub fn store(&self) -> &Store {
-        &self.running().1.store
+        &self.app().store
     }
 
     pub(crate) fn config(&self) -> &Arc<Config> {
@@ -169,13 +210,19 @@ impl Core {
         &self.running().1.admitter
     }
 
+    pub(crate) fn remover(&self) -> &Remover {
+        &self.running().1.remover
+    }
+
     pub(crate) fn stopping(&self) -> &CancellationToken {
         &self.stopping
     }
 
+    /// Runs a task on the relay's runtime until the relay stops. After a stop it drops the task.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let Some((runtime, _)) = &self.running else { return };
         let token = self.stopping.clone();
-        self.runtime().spawn(async move { token.run_until_cancelled(task).await });
+        runtime.spawn(async move { token.run_until_cancelled(task).await });
     }
 
     /// Runs a task that ends by itself once the core is stopping. [`Core::stop`] waits for it.
@@ -183,9 +230,22 @@ impl Core {
         self.mirrors.spawn_on(task, self.runtime().handle());
     }
 
-    /// Stops in order: answers what is under way, closes every connection, ends the threads. Takes
-    /// at most `STOP_MAX`.
+    /// Stops in order: answers what is under way, closes every connection, ends the threads. It blocks
+    /// the calling thread, for a few seconds if clients do not answer. A second call does nothing.
     pub fn stop(&mut self) {
+        if self.running.is_some() {
+            outside_runtime(|| self.stop_in_order());
+        }
+    }
+
+    /// Stops as [`Core::stop`] does, while the caller's tokio runtime continues its other tasks. The
+    /// relay also stops if the future is dropped.
+    pub async fn stop_async(self) {
+        // A runtime that is shutting down drops the work, and so the core.
+        let _is_stopped_anyway = in_background(move || drop(self)).await;
+    }
+
+    fn stop_in_order(&mut self) {
         let Some((runtime, Threads { app, .. })) = &self.running else { return };
         self.stopping.cancel();
         self.mirrors.close();
@@ -202,28 +262,18 @@ impl Core {
         if mirrors.is_err() {
             tracing::warn!("some mirrors did not end in time");
         }
-        self.end_threads();
+        if let Some(mut threads) = self.end_tasks() {
+            threads.detach_fanout_if_shared();
+            threads.stop();
+        }
     }
 
-    /// Returns the store, unless it has failed.
-    fn end_threads(&mut self) -> Option<OpenStore> {
+    /// Drops the tasks, and with them the connections and their senders to the threads. Returns the
+    /// threads, which still run.
+    fn end_tasks(&mut self) -> Option<Threads> {
         let (runtime, threads) = self.running.take()?;
-        let Threads { app, queue, store, admitter, handles, writers, .. } = threads;
-        drop((threads.start_retention, threads.stop_retention));
-        #[cfg(feature = "search")]
-        app.search.iter().for_each(|index| index.close());
-        // This drops the connections, and with them and `app` the last senders to the threads.
         runtime.shutdown_timeout(Duration::from_millis(200));
-        queue.close();
-        app.scheduler.close();
-        drop((app, queue, admitter));
-        for handle in handles {
-            if handle.join().is_err() {
-                tracing::error!("a thread had panicked");
-            }
-        }
-        let (admitter, committer) = (writers.0.try_recv().ok()?, writers.1.try_recv().ok()?);
-        store.refuses_because().is_none().then_some((store, admitter, committer))
+        Some(threads)
     }
 }
 
@@ -241,92 +291,4 @@ async fn close_connections(app: &AppState) {
     }
     app.registry.close_all();
     app.registry.empty().await;
-}
-
-pub struct AppState {
-    pub(crate) session: Arc<SessionLimits>,
-    pub(crate) store: Store,
-    pub(crate) ingest: Ingest,
-    pub(crate) scheduler: Arc<QueryScheduler>,
-    pub(crate) inline_queries: InlineQueries,
-    pub(crate) reconciliations: Arc<Reconciliations>,
-    pub(crate) search_kinds: Arc<SearchKinds>,
-    /// `None` if search is off.
-    #[cfg(feature = "search")]
-    pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
-    pub(crate) fanout: FanoutSender,
-    pub(crate) ephemerals: EphemeralCount,
-    pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
-    /// Events for the stream, in a cluster that has one.
-    pub(crate) publish_queue: Option<Arc<PublishQueue<AnswerTicket>>>,
-    /// The newest event that was fanned out.
-    pub(crate) newest: watch::Receiver<Seq>,
-    pub(crate) newest_at_start: Seq,
-    pub(crate) registry: Registry,
-    /// Collects the connections while they are suspended.
-    pub(crate) stopped: Mutex<Vec<StoppedConn>>,
-    pub(crate) clients: Clients,
-    pub(crate) policy: Arc<PolicyState>,
-    /// Whether events are refused because the policy program fails.
-    pub(crate) plugin_refuses_all: Arc<AtomicBool>,
-    pub metrics: Arc<Metrics>,
-}
-
-impl AppState {
-    /// The events in the search index, and those that it has still to read.
-    pub(crate) fn search_progress(&self) -> (u64, u64) {
-        #[cfg(feature = "search")]
-        if let Some(index) = &self.search {
-            let newest = *self.newest.borrow();
-            return (index.events(), newest.0.saturating_sub(index.indexed_through().0));
-        }
-        (0, 0)
-    }
-
-    /// Waits while the inbox is full.
-    pub(crate) async fn tell_fanout(&self, message: FanoutIn) {
-        // Without a fan-out thread the relay is stopping.
-        let _stopping = self.fanout.send(message).await;
-    }
-}
-
-fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static {
-    let (app, admitter) = (Arc::clone(&threads.app), threads.admitter.clone());
-    let (store, clock, failed) = (threads.store.clone(), threads.clock, threads.failed.clone());
-    async move {
-        let start = Instant::now();
-        let mut second = interval(Duration::from_secs(1));
-        second.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for seconds in 1_u64.. {
-            second.tick().await;
-            app.tell_fanout(FanoutIn::Tick(start.elapsed())).await;
-            // If the inbox is full, a second later is soon enough.
-            let _later = admitter.try_send(AdmitterIn::Expire(clock.now()));
-            app.reconciliations.end_idle(Instant::now());
-            app.clients.sweep();
-            app.metrics.run_upkeep();
-            if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {
-                app.metrics.activity.take_sample(app.registry.len());
-            }
-            if store.must_reopen() {
-                failed.cancel();
-            }
-            if seconds.is_multiple_of(LOG_PERIOD_S) {
-                conn::log::end_period();
-            }
-            if seconds.is_multiple_of(RETURN_MEMORY_S) {
-                _ = tokio::task::spawn_blocking(return_memory).await;
-            }
-        }
-    }
-}
-
-/// Returns free memory to the system. glibc's allocator keeps what clients left behind.
-pub(crate) fn return_memory() {
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code, reason = "the standard library cannot ask the allocator for this")]
-    // SAFETY: a call without conditions; glibc locks its own structures.
-    unsafe {
-        libc::malloc_trim(0);
-    }
 }

@@ -14,6 +14,7 @@ mod commands;
 pub mod control;
 mod handover;
 mod setup;
+pub(crate) mod signals;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -22,9 +23,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use crossbeam_channel::bounded;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -32,15 +34,17 @@ use self::commands::{Caller, Commands};
 use self::control::Request;
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
-use crate::Relay;
+use self::signals::stop_on_signal;
 use crate::config::Resolved;
 use crate::data_dir::store_options;
 use crate::http::accept::{Tls, listen, listen_for_metrics};
 use crate::http::tls::TlsTasks;
+use crate::instance::Relay;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::mirrors::MirrorSet;
 use crate::server::suspend::SuspendedConn;
-use crate::server::{Core, Inherited, OpenStore, return_memory};
+use crate::server::timers::return_memory;
+use crate::server::{Core, Inherited, OpenStore, supervisor};
 use crate::system::log::Log;
 use crate::system::systemd;
 
@@ -50,10 +54,32 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 /// Runs a relay until SIGTERM or SIGINT, then stops it in order. A second signal ends the process
 /// at once.
 ///
+/// It takes over the process: its signals and its `tracing` subscriber. To run a relay beside other
+/// work, use [`start`](crate::start).
+///
 /// # Errors
 ///
 /// If the store or the address cannot be opened, or if one of the relay's threads panics.
 pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
+    if Handle::try_current().is_err() {
+        return serve_on_this_thread(resolved, load);
+    }
+    // The service must leave the caller's runtime, and `load` cannot leave the caller's thread.
+    let (ask, asked) = bounded(0);
+    let (answer, answered) = bounded(0);
+    let load_there = move || {
+        ask.send(())?;
+        answered.recv()?
+    };
+    let answer_loads = move || {
+        for () in asked {
+            let _has_ended = answer.send(load());
+        }
+    };
+    supervisor::on_other_thread(move || serve_on_this_thread(resolved, &load_there), answer_loads)
+}
+
+fn serve_on_this_thread(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
     let mut predecessor = Predecessor::find()?;
     let service = Service::start(resolved, load, predecessor.as_mut());
     if let (Err(error), Some(predecessor)) = (&service, &mut predecessor) {
@@ -103,9 +129,7 @@ impl<'a> Service<'a> {
         let log = Log::start(&resolved.config)?;
         let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
         tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime =
-            runtime.thread_name("service").enable_all().build().context("start the runtime")?;
+        let runtime = supervisor::runtime("service", None).context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let mut setup = Setup::load(resolved, &runtime)?;
         let Handover { listener, control, connections } = match &mut predecessor {
@@ -404,21 +428,4 @@ impl<'a> Service<'a> {
 
 fn describe_pause(connections: &[SuspendedConn], start: Instant) -> String {
     format!("{} connections paused for {} ms", connections.len(), start.elapsed().as_millis())
-}
-
-/// The first SIGINT or SIGTERM cancels `stop`. A second one ends the process.
-fn stop_on_signal(runtime: &Runtime, stop: CancellationToken) -> anyhow::Result<()> {
-    let _context = runtime.enter();
-    let mut interrupt = signal(SignalKind::interrupt()).context("listen for SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
-    runtime.spawn(async move {
-        let mut next = async || {
-            tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
-        };
-        next().await;
-        stop.cancel();
-        next().await;
-        std::process::exit(1);
-    });
-    Ok(())
 }

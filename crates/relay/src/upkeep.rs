@@ -1,4 +1,6 @@
-//! Threads that look after the store in the background: the list of members, and retention.
+//! Threads that look after the store in the background: the list of members, the removal of banned
+//! events, and retention. `server` starts them.
 
 pub mod members;
+pub(crate) mod removal;
 pub mod retention;

@@ -15,7 +15,7 @@
 use std::mem;
 
 use anyhow::Context;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -27,7 +27,7 @@ use super::setup::{MirrorIdentity, MirrorSetup};
 use super::{MirrorStatus, MirroredStore};
 use crate::limits::{MIRROR_THREADS_END_MAX, MIRRORS_END_MAX};
 use crate::metrics::Metrics;
-use crate::server::Core;
+use crate::server::{Core, supervisor};
 
 #[derive(Default)]
 pub(crate) struct MirrorSet {
@@ -76,7 +76,7 @@ impl MirrorSet {
         setups: &[MirrorSetup],
     ) -> anyhow::Result<Vec<MirrorStatus>> {
         if self.runtime.is_none() && !setups.is_empty() {
-            let runtime = Builder::new_multi_thread().thread_name("mirror").enable_all().build();
+            let runtime = supervisor::runtime("mirror", None);
             self.runtime = Some(runtime.context("start the runtime of the mirrors")?);
         }
         let Some(runtime) = self.runtime.as_ref().map(|runtime| runtime.handle().clone()) else {

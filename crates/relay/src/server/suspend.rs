@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use zeolite_proto::Timestamp;
 use zeolite_websocket::Compression;
 
+use super::threads::Threads;
 use super::{AppState, Core, OpenStore};
 use crate::conn::Conn;
 use crate::conn::clients::ClientInfo;
@@ -105,7 +106,7 @@ impl Core {
         self.stopping.cancel();
         let stopped = self.runtime().block_on(stop_connections(self.app()));
         let scheduler = Arc::clone(&self.app().scheduler);
-        let store = self.end_threads();
+        let store = self.end_tasks().and_then(Threads::stop);
         (stopped.into_iter().filter_map(|conn| conn.save(&scheduler)).collect(), store)
     }
 }

@@ -1,15 +1,15 @@
-//! Every thread and every channel of a running relay, on one screen.
+//! Every thread and every channel of a running relay, with one function for each stage.
 //!
 //! ```text
 //! tasks of the tokio runtime             threads
 //! --------------------------             -------
-//! http::accept -> http::serve
-//!   -> client::run (writes)
-//!      client::read ----------- Queue ----> verifier x cores
+//! http::accept -> http::routes
+//!   -> client::write
+//!      client::dispatch ------- Queue ----> verifier x cores
 //!        |   |                                    | (plugin, if there is a policy program)
 //!        |   |                                    | AdmitterIn
 //!        |   |                                    v
-//!        |   |                  retention --> admitter --CommitterIn--> committer
+//!        |   |           retention, purge --> admitter --CommitterIn--> committer
 //!        |   +-- FanoutIn --> fanout <-FanoutIn--+                          |
 //!        |                      |  ^                                        |
 //!        +------ QueryScheduler ---> query x cores                          |
@@ -19,288 +19,365 @@
 //!                               +-------+---------> Outbox <----------------+
 //! ```
 //!
-//! The indexer has no channel: it reads the store, and query workers read its index.
+//! The indexer and the thread for members have no channel: they read the store. `supervisor` lists the
+//! threads that do not end with a relay.
 
 use std::io;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bip340_batch::Verifier;
 use crossbeam_channel::{Receiver, Sender, bounded};
-use tokio::sync::mpsc;
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
-use zeolite_search::SearchKinds;
+use zeolite_proto::{Event, Seq};
 use zeolite_store::{Admitter, Committer, Store};
 
-use super::{AppState, Inherited, OpenStore};
+use super::supervisor::Supervisor;
+use super::{AppState, Inherited, OpenStore, Role};
 use crate::config::Config;
-use crate::conn::clients::Clients;
-use crate::conn::outbox::OutboxBounds;
-use crate::conn::registry::Registry;
-use crate::data_dir::policy::PolicyState;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, Ingest, Queue, Removals, Replication, Verifiers,
+    self, AdmitterIn, AdmitterThread, CommitterIn, Queue, Removals, Replication, Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
     EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, INGEST_BYTES_MAX, PLUGIN_INBOX_SLICES,
-    RECENT_BYTES_MAX, VERIFIER_KEYS_MAX,
+    RECENT_BYTES_MAX, STOP_SHARED_STATE_MAX, VERIFIER_KEYS_MAX,
 };
 use crate::live;
-use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, Replay};
-use crate::live::kept::KeptEphemerals;
-use crate::live::recent::EphemeralCount;
-use crate::query::reconcile::Reconciliations;
-use crate::query::{self, InlineQueries, Job, KeptSource, QueryContext, QueryScheduler};
+use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, FanoutIn, Replay};
+use crate::query::{self, Job};
 use crate::system::clock::DeletionClock;
 use crate::upkeep::members::ContactLists;
+use crate::upkeep::removal::{Removal, Remover};
 use crate::upkeep::retention::{Cause, RetentionThread};
+
+const FANOUT_THREAD: &str = "fanout";
 
 pub(super) struct Threads {
     pub(super) app: Arc<AppState>,
-    pub(super) queue: Arc<Queue>,
-    pub(super) store: Store,
     pub(super) admitter: Sender<AdmitterIn>,
-    pub(super) handles: Vec<JoinHandle<()>>,
+    pub(super) remover: Remover,
     pub(super) clock: DeletionClock,
-    /// The two threads return these when they end.
-    pub(super) writers: (Receiver<Admitter>, Receiver<Committer>),
     pub(super) start_retention: Sender<()>,
-    /// To be dropped.
-    pub(super) stop_retention: Sender<()>,
-    /// Cancelled when one of the threads panics.
-    pub(super) failed: CancellationToken,
+    /// The two threads return these when they end.
+    writers: (Receiver<Admitter>, Receiver<Committer>),
+    /// Dropped last, since it waits for threads that the senders above keep running.
+    supervisor: Supervisor,
 }
 
+/// Starts the stages from the last to the first, so that each gets the inbox of the next. After an
+/// error no thread is left.
 pub(super) fn start(
     config: &Config,
-    (store, admitter, mut committer): OpenStore,
-    Inherited { metrics, newest: set_newest, ephemeral_feed, policy, kept_ephemerals }: Inherited,
-    connections_max: usize,
+    role: Role,
+    (store, admitter, committer): OpenStore,
+    inherited: &Inherited,
+    stopping: &CancellationToken,
 ) -> anyhow::Result<Threads> {
+    // Declared first, so that an error drops it after all senders.
+    let mut supervisor = Supervisor::default();
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let query_workers = config.query.worker_threads.unwrap_or(cores);
-    let newest = store.snapshot().context("read the store")?.ceiling();
     let clock = DeletionClock::start(&store).context("read the store")?;
-
-    metrics.stored_bytes.set(committer.stored_bytes() as f64);
-    metrics.archived_events.set(committer.archived_events() as f64);
-    let policy = match policy {
-        Some(policy) => policy,
-        None => Arc::new(PolicyState::open(config.rules(), &config.db)?),
-    };
-    policy.log_unused_members();
-    let contacts = ContactLists::load(&store, &policy).context("read the contact lists")?;
-    // Larger commits could use up the reserve of a small store before it is found to be full.
-    let is_bulk = connections_max == 0 && store.reserve_bytes() >= INGEST_BYTES_MAX;
-    let queue = Arc::new(if is_bulk { Queue::for_bulk(cores) } else { Queue::new(cores) });
-    let scheduler = Arc::new(QueryScheduler::default());
-    let (to_admitter, admitter_inbox) = bounded(ADMITTER_INBOX_SLICES);
-    let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
+    let queue = ingest_queue(role, &store, cores);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
-    set_newest.send_replace(newest);
-    let (start_retention, retention_started) = bounded(1);
-    let (stop_retention, retention_stopped) = bounded(0);
-    let (return_admitter, returned_admitter) = bounded(1);
-    let (return_committer, returned_committer) = bounded(1);
-
-    let search_kinds = config.search.kinds.iter().copied();
-    let search_kinds = Arc::new(SearchKinds::new(search_kinds, config.private_kinds()));
-    // Without clients, as in `zeolite-mirror`, nobody searches.
+    let app = AppState::new(config, role, store, inherited, &queue, to_fanout)?;
+    let contacts = ContactLists::load(&app.store, &app.policy).context("read the contact lists")?;
     #[cfg(feature = "search")]
-    let (search, indexer) = (config.search.enabled && connections_max > 0)
-        .then(|| {
-            let time_max = Duration::from_millis(config.search.time_ms_max);
-            zeolite_search::SearchIndex::open(&store, Arc::clone(&search_kinds), time_max)
-        })
-        .unzip();
-
-    let ephemerals = EphemeralCount::default();
-    let kept_ephemerals = if connections_max > 0 {
-        KeptEphemerals::new(&config.live, kept_ephemerals.as_deref(), Instant::now()).map(Arc::new)
-    } else {
-        None
-    };
-    let kept = kept_ephemerals.clone().map(|events| KeptSource {
-        events,
-        policy: Arc::clone(&policy),
-        store: store.clone(),
-    });
-    let query_context = QueryContext { kept, ..QueryContext::new(&config.query, &store) };
-    let events_max = config.server.ingest_events_max;
-    let app = Arc::new(AppState {
-        session: Arc::new(config.session_limits()),
-        store: store.clone(),
-        ingest: Ingest::new(Arc::clone(&queue), events_max, Arc::clone(&metrics)),
-        scheduler: Arc::clone(&scheduler),
-        inline_queries: InlineQueries::new(query_context.clone()),
-        reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(&metrics)),
-        search_kinds: Arc::clone(&search_kinds),
-        #[cfg(feature = "search")]
-        search,
-        fanout: to_fanout.clone(),
-        ephemerals: ephemerals.clone(),
-        kept_ephemerals: kept_ephemerals.clone(),
-        // `zeolite-mirror` is no node, whatever its configuration says.
-        publish_queue: (config.cluster.has_stream() && connections_max > 0).then(Arc::default),
-        newest: set_newest.subscribe(),
-        newest_at_start: newest,
-        stopped: Default::default(),
-        clients: Clients::new(config.clients.clone()),
-        registry: Registry::new(connections_max, OutboxBounds::new(config.live.outbox_bytes_max)),
-        policy: Arc::clone(&policy),
-        plugin_refuses_all: Arc::default(),
-        metrics: Arc::clone(&metrics),
-    });
+    let app = AppState { search: start_indexer(&mut supervisor, config, role, &app)?, ..app };
     let verifiers = Arc::new(Verifiers {
         queue: Arc::clone(&queue),
-        store: store.clone(),
+        store: app.store.clone(),
         verifier: Verifier::new(VERIFIER_KEYS_MAX),
         deletions: Default::default(),
     });
-    let admitter = AdmitterThread {
-        admitter,
-        policy: Arc::clone(&policy),
-        verifiers: Arc::clone(&verifiers),
-        fanout: to_fanout.clone(),
-        ephemerals,
-        known_ephemerals: RecentIds::new(EPHEMERALS_KNOWN_MAX),
-        kept_ephemerals,
-        ephemeral_feed,
-        committer: to_committer,
-        replication: app.publish_queue.clone().map(|queue| Replication {
-            queue,
-            ok: config.cluster.ok,
-            store: store.clone(),
-            metrics: Arc::clone(&metrics),
-        }),
-        start: Instant::now(),
-        removals: Removals::default(),
-        lost_at: 0,
-    };
-    let retention = RetentionThread {
-        store: store.clone(),
-        policy,
-        queue: Arc::clone(&queue),
-        admitter: to_admitter.clone(),
-        metrics: Arc::clone(&metrics),
-        clock,
-        start: retention_started,
-        dir: config.db.clone(),
-        period: Duration::from_secs(config.store.retention_s),
-        stop: retention_stopped.clone(),
-    };
-    // Every series exists from the start.
-    let causes = (0..config.retention.len()).map(Cause::Rule);
-    causes.chain([Cause::Size, Cause::Archive]).for_each(|cause| _ = cause.counter(&metrics));
-    let fanout_bounds = FanoutBounds {
-        // Without clients, as in `zeolite-mirror`, no recent events are kept.
-        recent_bytes_max: if connections_max > 0 { RECENT_BYTES_MAX } else { 0 },
-        lag_events_max: config.live.lag_events_max,
-        lag_max: Duration::from_secs(config.live.lag_s_max),
-        steps_max: EVENT_STEPS_MAX,
-        at_once_max: if cores > FEW_CORES { AT_ONCE_WRITES_MAX } else { usize::MAX },
-    };
-    let mut fanout = Fanout::new(fanout_bounds, config.private_kinds(), newest);
-    fanout.search_kinds = search_kinds;
-    fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max));
 
-    let mut threads = Spawner::default();
-    let checked = match &config.policy.plugin {
-        None => to_admitter.clone(),
-        Some(command) => {
-            let (to_plugin, plugin_inbox) = bounded(PLUGIN_INBOX_SLICES);
-            let (admitter, metrics) = (to_admitter.clone(), Arc::clone(&metrics));
-            let refuses_all = Arc::clone(&app.plugin_refuses_all);
-            let plugin =
-                PluginThread::new(command, config.policy.clone(), admitter, metrics, refuses_all);
-            threads.start("plugin", move || plugin.run(&plugin_inbox))?;
-            to_plugin
-        }
-    };
-    for at in 0..cores {
-        let (verifiers, checked) = (Arc::clone(&verifiers), checked.clone());
-        threads.start(format!("verifier-{at}"), move || verifiers.run(&checked))?;
-    }
-    drop(checked);
-    for at in 0..query_workers {
-        let (scheduler, fanout) = (Arc::clone(&scheduler), to_fanout.clone());
-        let metrics = Arc::clone(&metrics);
-        let context = query_context.clone();
-        #[cfg(feature = "search")]
-        let context = QueryContext { search: app.search.clone(), ..context };
-        threads.start(format!("query-{at}"), move || {
-            query::work(&scheduler, &fanout, context, &metrics)
-        })?;
-    }
-    if !config.policy.follows_of.is_empty() {
-        let (store, policy) = (store.clone(), Arc::clone(&app.policy));
-        threads.start("members", move || contacts.watch(&store, &policy, &retention_stopped))?;
-    }
-    threads.start("retention", move || retention.run())?;
-    threads.start("admitter", move || _ = return_admitter.send(admitter.run(&admitter_inbox)))?;
-    threads.start("committer", {
-        let metrics = Arc::clone(&metrics);
-        move || {
-            ingest::commit(&mut committer, &committer_inbox, &metrics);
-            _ = return_committer.send(committer);
-        }
-    })?;
-    threads.start("fanout", move || {
-        let start_replay = |replay: Replay| {
-            metrics.jobs.replay.increment(1);
-            let conn = Arc::clone(&replay.subscription.conn);
-            scheduler.push(&conn, Job::Replay(replay));
-        };
-        live::run(fanout, fanout_inbox, &set_newest, start_replay, &metrics)
-    })?;
-    #[cfg(feature = "search")]
-    if let Some(indexer) = indexer {
-        threads.start("indexer", move || {
-            crate::system::lower_thread_priority();
-            indexer.run(crate::system::clock::now);
-        })?;
-    }
-    let Spawner { handles, failed } = threads;
-    let (admitter, writers) = (to_admitter, (returned_admitter, returned_committer));
+    let mut stages = Stages { supervisor: &mut supervisor, config, role, cores, app: &app };
+    stages.fanout(fanout_inbox, inherited.newest.clone())?;
+    stages.query_workers()?;
+    let (to_committer, returned_committer) = stages.committer(committer)?;
+    let (to_admitter, returned_admitter) =
+        stages.admitter(admitter, &verifiers, inherited.ephemeral_feed.clone(), to_committer)?;
+    let checked = stages.plugin(to_admitter.clone())?;
+    stages.verifiers(&verifiers, &checked)?;
+    stages.members(contacts)?;
+    let start_retention = stages.retention(queue, to_admitter.clone(), clock)?;
+    let remover = stages.purge(to_admitter.clone(), stopping.clone())?;
     Ok(Threads {
-        app,
-        queue,
-        store,
-        admitter,
-        handles,
-        writers,
+        app: Arc::new(app),
+        admitter: to_admitter,
+        remover,
         clock,
         start_retention,
-        stop_retention,
-        failed,
+        writers: (returned_admitter, returned_committer),
+        supervisor,
     })
 }
 
-#[derive(Default)]
-struct Spawner {
-    handles: Vec<JoinHandle<()>>,
-    failed: CancellationToken,
+impl Threads {
+    /// Cancelled when one of the threads panics.
+    pub(super) fn failed(&self) -> CancellationToken {
+        self.supervisor.failed.clone()
+    }
+
+    /// A program that embeds the relay may keep the state, and with it the fan-out's inbox. Then
+    /// [`Self::stop`] must not wait for that thread, which ends when the state is dropped.
+    pub(super) fn detach_fanout_if_shared(&mut self) {
+        let start = Instant::now();
+        // The relay's own tasks may need a moment to let go.
+        while Arc::strong_count(&self.app) > 1 {
+            if start.elapsed() >= STOP_SHARED_STATE_MAX {
+                tracing::warn!("the relay's state is still in use, and keeps the store open");
+                return self.supervisor.detach(FANOUT_THREAD);
+            }
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Waits for the end of all threads. Returns the store, unless it has failed.
+    pub(super) fn stop(self) -> Option<OpenStore> {
+        let Self { app, admitter, remover, start_retention, writers, supervisor, .. } = self;
+        let store = app.store.clone();
+        drop((app, admitter, remover, start_retention));
+        drop(supervisor);
+        let admitter = writers.0.try_recv().ok()?;
+        let committer = writers.1.try_recv().ok()?;
+        store.refuses_because().is_none().then_some((store, admitter, committer))
+    }
 }
 
-impl Spawner {
-    fn start(
+fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
+    // Larger commits could use up the reserve of a small store before it is found to be full.
+    let is_bulk = role == Role::Mirror && store.reserve_bytes() >= INGEST_BYTES_MAX;
+    Arc::new(if is_bulk { Queue::for_bulk(verifiers) } else { Queue::new(verifiers) })
+}
+
+/// Keeps the search index up to date. Returns the index; `None` if nobody searches. It precedes the
+/// other stages, since their state holds the index.
+#[cfg(feature = "search")]
+fn start_indexer(
+    supervisor: &mut Supervisor,
+    config: &Config,
+    role: Role,
+    app: &AppState,
+) -> io::Result<Option<Arc<zeolite_search::SearchIndex>>> {
+    if !config.search.enabled || !role.is_relay() {
+        return Ok(None);
+    }
+    let time_max = Duration::from_millis(config.search.time_ms_max);
+    let (index, indexer) =
+        zeolite_search::SearchIndex::open(&app.store, Arc::clone(&app.search_kinds), time_max);
+    let closing = Arc::clone(&index);
+    supervisor.on_stop(move || closing.close());
+    supervisor.start("indexer", move || {
+        crate::system::lower_thread_priority();
+        indexer.run(crate::system::clock::now);
+    })?;
+    Ok(Some(index))
+}
+
+/// Each method starts one stage. No thread may hold `app`: that would keep the fan-out's inbox open.
+struct Stages<'a> {
+    supervisor: &'a mut Supervisor,
+    config: &'a Config,
+    role: Role,
+    cores: usize,
+    app: &'a AppState,
+}
+
+impl Stages<'_> {
+    /// Gives admitted events to the subscriptions that want them.
+    fn fanout(
         &mut self,
-        name: impl Into<String>,
-        body: impl FnOnce() + Send + 'static,
+        inbox: mpsc::Receiver<FanoutIn>,
+        newest: watch::Sender<Seq>,
     ) -> io::Result<()> {
-        let failed = self.failed.clone();
-        let thread = thread::Builder::new().name(name.into());
-        self.handles.push(thread.spawn(move || {
-            // A panic drops the guard: a relay without one of its threads has to stop.
-            let guard = failed.drop_guard();
-            body();
-            guard.disarm();
-        })?);
+        let Self { config, app, .. } = *self;
+        let bounds = FanoutBounds {
+            recent_bytes_max: if self.role.is_relay() { RECENT_BYTES_MAX } else { 0 },
+            lag_events_max: config.live.lag_events_max,
+            lag_max: Duration::from_secs(config.live.lag_s_max),
+            steps_max: EVENT_STEPS_MAX,
+            at_once_max: if self.cores > FEW_CORES { AT_ONCE_WRITES_MAX } else { usize::MAX },
+        };
+        let mut fanout = Fanout::new(bounds, config.private_kinds(), app.newest_at_start);
+        fanout.search_kinds = Arc::clone(&app.search_kinds);
+        fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max));
+        newest.send_replace(app.newest_at_start);
+        let scheduler = Arc::clone(&app.scheduler);
+        let metrics = Arc::clone(&app.metrics);
+        self.supervisor.start(FANOUT_THREAD, move || {
+            let start_replay = |replay: Replay| {
+                metrics.jobs.replay.increment(1);
+                let conn = Arc::clone(&replay.subscription.conn);
+                scheduler.push(&conn, Job::Replay(replay));
+            };
+            live::run(fanout, inbox, &newest, start_replay, &metrics)
+        })
+    }
+
+    /// Run queries, counts, replays and reconciliation, one slice at a time.
+    fn query_workers(&mut self) -> io::Result<()> {
+        let Self { config, app, .. } = *self;
+        let scheduler = Arc::clone(&app.scheduler);
+        self.supervisor.on_stop(move || scheduler.close());
+        for at in 0..config.query.worker_threads.unwrap_or(self.cores) {
+            let scheduler = Arc::clone(&app.scheduler);
+            let fanout = app.fanout.clone();
+            let context = app.worker_context(config);
+            let metrics = Arc::clone(&app.metrics);
+            self.supervisor.start(format!("query-{at}"), move || {
+                query::work(&scheduler, &fanout, context, &metrics)
+            })?;
+        }
         Ok(())
+    }
+
+    /// Writes admitted events to the disk, and answers them. Returns its inbox, and where it puts
+    /// `committer` when it ends.
+    fn committer(
+        &mut self,
+        mut committer: Committer,
+    ) -> io::Result<(Sender<CommitterIn>, Receiver<Committer>)> {
+        let metrics = Arc::clone(&self.app.metrics);
+        metrics.stored_bytes.set(committer.stored_bytes() as f64);
+        metrics.archived_events.set(committer.archived_events() as f64);
+        let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
+        let (return_committer, returned) = bounded(1);
+        self.supervisor.start("committer", move || {
+            ingest::commit(&mut committer, &committer_inbox, &metrics);
+            _ = return_committer.send(committer);
+        })?;
+        Ok((to_committer, returned))
+    }
+
+    /// Decides on verified events. Returns its inbox, and where it puts `admitter` when it ends.
+    fn admitter(
+        &mut self,
+        admitter: Admitter,
+        verifiers: &Arc<Verifiers>,
+        ephemeral_feed: broadcast::Sender<Event>,
+        to_committer: Sender<CommitterIn>,
+    ) -> io::Result<(Sender<AdmitterIn>, Receiver<Admitter>)> {
+        let Self { config, app, .. } = *self;
+        let admitter = AdmitterThread {
+            admitter,
+            policy: Arc::clone(&app.policy),
+            verifiers: Arc::clone(verifiers),
+            fanout: app.fanout.clone(),
+            ephemerals: app.ephemerals.clone(),
+            known_ephemerals: RecentIds::new(EPHEMERALS_KNOWN_MAX),
+            kept_ephemerals: app.kept_ephemerals.clone(),
+            ephemeral_feed,
+            committer: to_committer,
+            replication: app.publish_queue.clone().map(|queue| Replication {
+                queue,
+                ok: config.cluster.ok,
+                store: app.store.clone(),
+                metrics: Arc::clone(&app.metrics),
+            }),
+            start: Instant::now(),
+            removals: Removals::default(),
+            lost_at: 0,
+        };
+        let (to_admitter, inbox) = bounded(ADMITTER_INBOX_SLICES);
+        let (return_admitter, returned) = bounded(1);
+        self.supervisor
+            .start("admitter", move || _ = return_admitter.send(admitter.run(&inbox)))?;
+        Ok((to_admitter, returned))
+    }
+
+    /// Asks the policy program, if there is one. Returns where verified events go.
+    fn plugin(&mut self, admitter: Sender<AdmitterIn>) -> io::Result<Sender<AdmitterIn>> {
+        let rules = &self.config.policy;
+        let Some(command) = &rules.plugin else { return Ok(admitter) };
+        let metrics = Arc::clone(&self.app.metrics);
+        let refuses_all = Arc::clone(&self.app.plugin_refuses_all);
+        let plugin = PluginThread::new(command, rules.clone(), admitter, metrics, refuses_all);
+        let (to_plugin, inbox) = bounded(PLUGIN_INBOX_SLICES);
+        self.supervisor.start("plugin", move || plugin.run(&inbox))?;
+        Ok(to_plugin)
+    }
+
+    /// Take events from the ingest queue, drop duplicates and verify signatures.
+    fn verifiers(
+        &mut self,
+        verifiers: &Arc<Verifiers>,
+        checked: &Sender<AdmitterIn>,
+    ) -> io::Result<()> {
+        let queue = Arc::clone(&verifiers.queue);
+        self.supervisor.on_stop(move || queue.close());
+        for at in 0..self.cores {
+            let verifiers = Arc::clone(verifiers);
+            let checked = checked.clone();
+            self.supervisor.start(format!("verifier-{at}"), move || verifiers.run(&checked))?;
+        }
+        Ok(())
+    }
+
+    /// Follows the contact lists of `policy.follows_of`, if that is set.
+    fn members(&mut self, contacts: ContactLists) -> io::Result<()> {
+        if self.config.policy.follows_of.is_empty() {
+            return Ok(());
+        }
+        let store = self.app.store.clone();
+        let policy = Arc::clone(&self.app.policy);
+        let stop = self.stop_signal();
+        self.supervisor.start("members", move || contacts.watch(&store, &policy, &stop))
+    }
+
+    /// Removes what the rules of retention do not keep. It begins when the result gets a message.
+    fn retention(
+        &mut self,
+        queue: Arc<Queue>,
+        admitter: Sender<AdmitterIn>,
+        clock: DeletionClock,
+    ) -> io::Result<Sender<()>> {
+        let Self { config, app, .. } = *self;
+        // Every series exists from the start.
+        let causes = (0..config.retention.len()).map(Cause::Rule);
+        for cause in causes.chain([Cause::Size, Cause::Archive]) {
+            _ = cause.counter(&app.metrics);
+        }
+        let (start_retention, start) = bounded(1);
+        let retention = RetentionThread {
+            store: app.store.clone(),
+            policy: Arc::clone(&app.policy),
+            queue,
+            admitter,
+            metrics: Arc::clone(&app.metrics),
+            clock,
+            start,
+            dir: config.db.clone(),
+            period: Duration::from_secs(config.store.retention_s),
+            stop: self.stop_signal(),
+        };
+        self.supervisor.start("retention", move || retention.run())?;
+        Ok(start_retention)
+    }
+
+    /// Removes the events that administrators ban.
+    fn purge(
+        &mut self,
+        admitter: Sender<AdmitterIn>,
+        stopping: CancellationToken,
+    ) -> io::Result<Remover> {
+        let store = self.app.store.clone();
+        let policy = Arc::clone(&self.app.policy);
+        let removal = Removal { store, admitter, policy, stopping };
+        let (remover, inbox) = Remover::new();
+        self.supervisor.start("purge", move || removal.run(&inbox))?;
+        Ok(remover)
+    }
+
+    /// A channel that is disconnected at the stop, for a thread that sleeps between its passes.
+    fn stop_signal(&mut self) -> Receiver<()> {
+        let (stop, stopped) = bounded(0);
+        self.supervisor.on_stop(move || drop(stop));
+        stopped
     }
 }

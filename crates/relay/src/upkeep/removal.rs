@@ -1,18 +1,16 @@
 //! Removes what administrators banned from the store and its archive.
 
-use std::io;
 use std::sync::Arc;
-use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
+use zeolite_policy::Moderation;
 use zeolite_proto::{EventId, Filter, PubKey, Seq, Timestamp};
 use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget, Store};
 
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::AdmitterIn;
 use crate::limits::PURGE_SLICE_EVENTS;
-use crate::server::Core;
 
 /// Sends bans to one thread for all: there may be millions of events, and thousands of bans in a
 /// row.
@@ -20,19 +18,16 @@ use crate::server::Core;
 pub(crate) struct Remover(Sender<ArchivePart>);
 
 impl Remover {
-    /// Begins with what was banned before: the relay may have crashed between a ban and the
-    /// removal.
-    pub(crate) fn start(core: &Core) -> io::Result<Self> {
+    /// Also returns the inbox for [`Removal::run`].
+    pub(crate) fn new() -> (Self, Receiver<ArchivePart>) {
         let (bans, inbox) = unbounded();
-        let remover = Self(bans);
-        let moderation = Arc::clone(&core.app().policy.current().moderation);
-        moderation.banned_events.keys().for_each(|id| remover.remove(ArchivePart::Event(*id)));
-        moderation.banned_pubkeys.keys().for_each(|key| remover.remove(ArchivePart::Author(*key)));
-        let (store, admitter) = (core.store().clone(), core.admitter().clone());
-        let (policy, stopping) = (Arc::clone(&core.app().policy), core.stopping().clone());
-        let removal = Removal { store, admitter, policy, stopping };
-        thread::Builder::new().name("purge".into()).spawn(move || removal.run(&inbox))?;
-        Ok(remover)
+        (Self(bans), inbox)
+    }
+
+    /// Removes all that is banned: the relay may have crashed between a ban and the removal.
+    pub(crate) fn remove_banned(&self, moderation: &Moderation) {
+        moderation.banned_events.keys().for_each(|id| self.remove(ArchivePart::Event(*id)));
+        moderation.banned_pubkeys.keys().for_each(|key| self.remove(ArchivePart::Author(*key)));
     }
 
     /// Events that are on their way are refused at admission.
@@ -44,15 +39,16 @@ impl Remover {
 /// Bans whose events are removed at once.
 const BANS_AT_ONCE: usize = 1_000;
 
-struct Removal {
-    store: Store,
-    admitter: Sender<AdmitterIn>,
-    policy: Arc<PolicyState>,
-    stopping: CancellationToken,
+pub(crate) struct Removal {
+    pub(crate) store: Store,
+    pub(crate) admitter: Sender<AdmitterIn>,
+    pub(crate) policy: Arc<PolicyState>,
+    pub(crate) stopping: CancellationToken,
 }
 
 impl Removal {
-    fn run(self, inbox: &Receiver<ArchivePart>) {
+    /// Runs until every [`Remover`] is gone.
+    pub(crate) fn run(self, inbox: &Receiver<ArchivePart>) {
         while let Ok(first) = inbox.recv() {
             let bans: Vec<_> =
                 std::iter::once(first).chain(inbox.try_iter()).take(BANS_AT_ONCE).collect();

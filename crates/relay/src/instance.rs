@@ -1,0 +1,140 @@
+//! Puts one relay together: the core, and around it HTTP, administration, the cluster and the mirrors.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::cluster::{Identity, Node};
+use crate::config::Config;
+use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
+use crate::http::tls::{Certificate, TlsTasks};
+use crate::http::{self, HttpState, Monitor};
+use crate::ingest::plugin::try_program;
+use crate::limits::TLS_DESCRIPTORS;
+use crate::mirrors::{self, MirrorStatus};
+use crate::server::suspend::SuspendedConn;
+use crate::server::timers::watch_clients;
+use crate::server::{Core, Inherited, OpenStore, Role};
+use crate::system::raise_descriptor_limit;
+
+/// A relay with one configuration. A reload replaces it.
+pub(crate) struct Relay {
+    pub(crate) http: Arc<HttpState>,
+    /// Until it serves.
+    listener: Option<TcpListener>,
+    /// The task that accepts sockets, and the token that ends it.
+    accepting: Option<(JoinHandle<()>, CancellationToken)>,
+    /// Dropped last: its threads end when nothing refers to them.
+    pub(crate) core: Core,
+}
+
+impl Relay {
+    /// Starts a relay that is never reloaded, so that its mirrors and its TLS run on its own runtime.
+    pub(crate) fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
+        let listener = listen(config.listen)?;
+        let addr = listener.local_addr().context("read the listening address")?;
+        let certificate = Certificate::load(&config.tls)?;
+        let identity = Identity::load(&config)?;
+        try_program(&config.policy)?;
+        let start_mirrors = |core: &Core| {
+            core.config().mirror.iter().map(|settings| mirrors::start(core, settings)).collect()
+        };
+        let inherited = Inherited::default();
+        let mut relay =
+            Self::open(config, identity, &listener, &mut None, inherited, start_mirrors)?;
+        let tasks = TlsTasks::new(relay.core.runtime().handle());
+        relay.serve(Vec::new(), certificate.map(|certificate| Tls { certificate, tasks }));
+        Ok((addr, relay.core))
+    }
+
+    /// Does everything that can fail, and nothing that clients notice. `prepare_mirrors` is the last
+    /// step that can fail.
+    ///
+    /// It takes `store`, and opens the store if there is none. After an error `store` holds the store
+    /// if that is still open.
+    pub(crate) fn open(
+        mut config: Config,
+        identity: Option<Identity>,
+        listener: &std::net::TcpListener,
+        store: &mut Option<OpenStore>,
+        inherited: Inherited,
+        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
+    ) -> anyhow::Result<Self> {
+        let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
+        let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
+        config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
+        let role = Role::Relay { connections_max };
+        let mut core = Core::open(&config, role, store.take(), inherited)?;
+        match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
+            Ok((http, listener)) => {
+                Ok(Self { http, listener: Some(listener), accepting: None, core })
+            }
+            Err(error) => {
+                *store = core.suspend().1;
+                Err(error)
+            }
+        }
+    }
+
+    fn open_http(
+        config: Config,
+        identity: Option<Identity>,
+        listener: &std::net::TcpListener,
+        core: &Core,
+        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
+    ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
+        let listener =
+            core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
+        let addr = listener.local_addr().context("read the listening address")?;
+        let metrics_listener = config
+            .metrics
+            .listen
+            .map(|addr| listen_for_metrics(addr, core.runtime()))
+            .transpose()?;
+        // After the sockets, since it removes what `moderation.json` bans.
+        let remover = core.remover().clone();
+        remover.remove_banned(&core.app().policy.current().moderation);
+        let node = identity.map(|identity| Node::start(&config, identity, core, remover.clone()));
+        let node = node.transpose()?;
+        if let Some(listener) = metrics_listener {
+            tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
+            core.spawn(Monitor::of_relay(core, node.clone()).serve(listener));
+        }
+        let mirrors = prepare_mirrors(core)?;
+        core.spawn(watch_clients(Arc::clone(core.app()), &config));
+        Ok((Arc::new(HttpState::new(config, addr, core, mirrors, remover, node)), listener))
+    }
+
+    /// Resumes these connections, and accepts new ones.
+    pub(crate) fn serve(&mut self, connections: Vec<SuspendedConn>, tls: Option<Tls>) {
+        let core = &self.core;
+        let listener = self.listener.take().expect("it serves once");
+        let permits = core.runtime().block_on(core.app().ingest.idle());
+        let _context = core.runtime().enter();
+        for mut suspended in connections {
+            suspended.state.input.ingest_permits = Some(Arc::clone(&permits));
+            http::upgrade::resume(core.app(), &self.http, suspended);
+        }
+        if let Some(Tls { certificate, .. }) = &tls {
+            core.spawn(Arc::clone(certificate).watch());
+        }
+        let app = Arc::clone(core.app());
+        let http = Arc::clone(&self.http);
+        let stop = core.stopping().child_token();
+        self.accepting = Some((tokio::spawn(accept(listener, tls, app, http, stop.clone())), stop));
+        core.start_jobs();
+    }
+
+    /// New sockets wait in the listener's backlog from here on.
+    pub(crate) fn stop_accepting(self) -> Core {
+        if let Some((task, stop)) = self.accepting {
+            stop.cancel();
+            let _ended = self.core.runtime().block_on(task);
+        }
+        self.core
+    }
+}

@@ -1,0 +1,152 @@
+//! The state that the tasks of a relay share, and their ways to its threads.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use zeolite_cluster::PublishQueue;
+use zeolite_proto::Seq;
+use zeolite_search::SearchKinds;
+use zeolite_session::SessionLimits;
+use zeolite_store::Store;
+
+use super::suspend::StoppedConn;
+use super::{Inherited, Role};
+use crate::config::Config;
+use crate::conn::clients::Clients;
+use crate::conn::outbox::OutboxBounds;
+use crate::conn::registry::Registry;
+use crate::data_dir::policy::PolicyState;
+use crate::ingest::{AnswerTicket, Ingest, Queue};
+use crate::live::fanout::{FanoutIn, FanoutSender};
+use crate::live::kept::KeptEphemerals;
+use crate::live::recent::EphemeralCount;
+use crate::metrics::Metrics;
+use crate::query::reconcile::Reconciliations;
+use crate::query::{InlineQueries, KeptSource, QueryContext, QueryScheduler};
+
+/// What connections, requests and mirrors share. It keeps the store open.
+pub struct AppState {
+    pub(crate) session: Arc<SessionLimits>,
+    pub(crate) store: Store,
+    pub(crate) ingest: Ingest,
+    pub(crate) scheduler: Arc<QueryScheduler>,
+    pub(crate) inline_queries: InlineQueries,
+    pub(crate) reconciliations: Arc<Reconciliations>,
+    pub(crate) search_kinds: Arc<SearchKinds>,
+    /// `None` if search is off.
+    #[cfg(feature = "search")]
+    pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
+    pub(crate) fanout: FanoutSender,
+    pub(crate) ephemerals: EphemeralCount,
+    pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
+    /// Events for the stream, in a cluster that has one.
+    pub(crate) publish_queue: Option<Arc<PublishQueue<AnswerTicket>>>,
+    /// The newest event that was fanned out.
+    #[cfg(feature = "search")]
+    pub(crate) newest: tokio::sync::watch::Receiver<Seq>,
+    pub(crate) newest_at_start: Seq,
+    pub(crate) registry: Registry,
+    /// Collects the connections while they are suspended.
+    pub(crate) stopped: Mutex<Vec<StoppedConn>>,
+    pub(crate) clients: Clients,
+    pub(crate) policy: Arc<PolicyState>,
+    /// Whether events are refused because the policy program fails.
+    pub(crate) plugin_refuses_all: Arc<AtomicBool>,
+    pub metrics: Arc<Metrics>,
+}
+
+impl AppState {
+    /// Has no search index yet: the indexer's stage adds it.
+    pub(super) fn new(
+        config: &Config,
+        role: Role,
+        store: Store,
+        inherited: &Inherited,
+        queue: &Arc<Queue>,
+        fanout: FanoutSender,
+    ) -> anyhow::Result<Self> {
+        let metrics = &inherited.metrics;
+        let newest = store.snapshot().context("read the store")?.ceiling();
+        let policy = match &inherited.policy {
+            Some(policy) => Arc::clone(policy),
+            None => Arc::new(PolicyState::open(config.rules(), &config.db)?),
+        };
+        policy.log_unused_members();
+        let kept_ephemerals = if role.is_relay() {
+            let before = inherited.kept_ephemerals.as_deref();
+            KeptEphemerals::new(&config.live, before, Instant::now()).map(Arc::new)
+        } else {
+            None
+        };
+        let queries = query_context(config, &store, &policy, kept_ephemerals.as_ref());
+        let search_kinds = config.search.kinds.iter().copied();
+        let events_max = config.server.ingest_events_max;
+        let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
+        Ok(Self {
+            session: Arc::new(config.session_limits()),
+            store,
+            ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics)),
+            scheduler: Arc::default(),
+            inline_queries: InlineQueries::new(queries),
+            reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(metrics)),
+            search_kinds: Arc::new(SearchKinds::new(search_kinds, config.private_kinds())),
+            #[cfg(feature = "search")]
+            search: None,
+            fanout,
+            ephemerals: EphemeralCount::default(),
+            kept_ephemerals,
+            publish_queue: (config.cluster.has_stream() && role.is_relay()).then(Arc::default),
+            #[cfg(feature = "search")]
+            newest: inherited.newest.subscribe(),
+            newest_at_start: newest,
+            registry: Registry::new(role.connections_max(), outbox),
+            stopped: Mutex::default(),
+            clients: Clients::new(config.clients.clone()),
+            policy,
+            plugin_refuses_all: Arc::default(),
+            metrics: Arc::clone(metrics),
+        })
+    }
+
+    /// What a query worker needs. Unlike the queries on a socket's thread, it can search.
+    pub(super) fn worker_context(&self, config: &Config) -> QueryContext {
+        let context =
+            query_context(config, &self.store, &self.policy, self.kept_ephemerals.as_ref());
+        #[cfg(feature = "search")]
+        let context = QueryContext { search: self.search.clone(), ..context };
+        context
+    }
+
+    /// The events in the search index, and those that it has still to read.
+    pub(crate) fn search_progress(&self) -> (u64, u64) {
+        #[cfg(feature = "search")]
+        if let Some(index) = &self.search {
+            let newest = *self.newest.borrow();
+            return (index.events(), newest.0.saturating_sub(index.indexed_through().0));
+        }
+        (0, 0)
+    }
+
+    /// Waits while the inbox is full.
+    pub(crate) async fn tell_fanout(&self, message: FanoutIn) {
+        // Without a fan-out thread the relay is stopping.
+        let _stopping = self.fanout.send(message).await;
+    }
+}
+
+fn query_context(
+    config: &Config,
+    store: &Store,
+    policy: &Arc<PolicyState>,
+    kept_ephemerals: Option<&Arc<KeptEphemerals>>,
+) -> QueryContext {
+    let kept = kept_ephemerals.map(|events| KeptSource {
+        events: Arc::clone(events),
+        policy: Arc::clone(policy),
+        store: store.clone(),
+    });
+    QueryContext { kept, ..QueryContext::new(&config.query, store) }
+}

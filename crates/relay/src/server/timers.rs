@@ -1,0 +1,81 @@
+//! The tasks that run by the clock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::AppState;
+use super::threads::Threads;
+use crate::config::Config;
+use crate::conn;
+use crate::ingest::AdmitterIn;
+use crate::limits::{ACTIVITY_SAMPLE_S, LOG_PERIOD_S, LOOKS_PER_S, RETURN_MEMORY_S};
+use crate::live::fanout::FanoutIn;
+
+/// Tells the threads the time, and does the chores that have no thread.
+pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static {
+    let app = Arc::clone(&threads.app);
+    let admitter = threads.admitter.clone();
+    let clock = threads.clock;
+    let failed = threads.failed();
+    async move {
+        let start = Instant::now();
+        let mut second = interval(Duration::from_secs(1));
+        second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for seconds in 1_u64.. {
+            second.tick().await;
+            app.tell_fanout(FanoutIn::Tick(start.elapsed())).await;
+            // If the inbox is full, a second later is soon enough.
+            let _later = admitter.try_send(AdmitterIn::Expire(clock.now()));
+            app.reconciliations.end_idle(Instant::now());
+            app.clients.sweep();
+            app.metrics.run_upkeep();
+            if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {
+                app.metrics.activity.take_sample(app.registry.len());
+            }
+            if app.store.must_reopen() {
+                failed.cancel();
+            }
+            if seconds.is_multiple_of(LOG_PERIOD_S) {
+                conn::log::end_period();
+            }
+            if seconds.is_multiple_of(RETURN_MEMORY_S) {
+                _ = tokio::task::spawn_blocking(return_memory).await;
+            }
+        }
+    }
+}
+
+/// Pings idle clients, and bounds the memory of all.
+pub(crate) fn watch_clients(
+    app: Arc<AppState>,
+    config: &Config,
+) -> impl Future<Output = ()> + use<> {
+    let (ping_s, bytes_max) = (config.server.ping_s, config.server.client_memory_bytes_max);
+    async move {
+        let mut look = interval(Duration::from_secs(1) / LOOKS_PER_S as u32);
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for nth in 0.. {
+            look.tick().await;
+            app.registry.keep_alive(nth, ping_s);
+            let (bytes, closed) = app.registry.bound_memory(bytes_max);
+            app.metrics.client_memory_bytes.set(bytes as f64);
+            app.metrics.clients_shed.increment(closed);
+            if closed > 0 {
+                let what = "clients took too much memory; closed those that took most";
+                tracing::warn!(bytes, closed, "{what}");
+            }
+        }
+    }
+}
+
+/// Returns free memory to the system. glibc's allocator keeps what clients left behind.
+pub(crate) fn return_memory() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code, reason = "the standard library cannot ask the allocator for this")]
+    // SAFETY: a call without conditions; glibc locks its own structures.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
