@@ -1,4 +1,5 @@
-//! Checks what docs/architecture.md says about the crates, from their manifests and sources.
+//! Checks what docs/architecture.md says about the crates and the relay's modules, from their
+//! manifests and sources.
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
@@ -80,6 +81,17 @@ const PURE: [&str; 9] = [
     "live",
 ];
 
+/// The modules of `relay`. Outside its tests, each may use only those that come after it.
+const RELAY_MODULES: [&str; 19] = [
+    "service", "instance", "jobs", "http", "client", "admin", "cluster", "mirrors", "server",
+    "upkeep", "query", "ingest", "live", "conn", "data_dir", "metrics", "system", "config",
+    "limits",
+];
+
+/// The files of `relay` that may start a thread or a runtime. The first explains the others.
+const THREAD_STARTERS: [&str; 3] =
+    ["server/supervisor.rs", "service/handover.rs", "ingest/plugin/child.rs"];
+
 fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -140,6 +152,106 @@ fn pure_crates_do_no_io_and_read_no_clock() {
             }
         }
     }
+}
+
+/// The path and the code of each source of `relay`, without comments and tests.
+fn relay_sources() -> Vec<(PathBuf, String)> {
+    let src = crates_dir().join("relay/src");
+    let mut sources = Vec::new();
+    let mut test_modules = Vec::new();
+    for file in texts(&src) {
+        let path = file.strip_prefix(&src).expect("it is below").to_owned();
+        let text = read(&file);
+        let mut code = String::new();
+        let mut lines = text.lines().filter(|line| !line.trim_start().starts_with("//")).peekable();
+        while let Some(line) = lines.next() {
+            let next = lines.peek().filter(|_| line == "#[cfg(test)]");
+            match next.and_then(|next| next.split_once("mod ")) {
+                Some((_, name)) if name.ends_with(';') => {
+                    test_modules.push(path.with_extension("").join(name.trim_end_matches(';')));
+                }
+                Some(_) => _ = lines.find(|line| *line == "}"),
+                None => code.extend([line, "\n"]),
+            }
+        }
+        sources.push((path, code));
+    }
+    sources.retain(|(path, _)| {
+        !test_modules.iter().any(|module| path.with_extension("").starts_with(module))
+    });
+    sources
+}
+
+/// The names that `code` takes from the root of its crate. Its module is `depth` levels below the root.
+fn used_from_root(code: &str, depth: usize) -> BTreeSet<String> {
+    let code = code.replace(&"super::".repeat(depth), "crate::");
+    let name = |path: &str| {
+        let path = path.trim_start().chars();
+        path.take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>()
+    };
+    let mut names = BTreeSet::new();
+    for path in code.split("crate::").skip(1) {
+        if !path.starts_with('{') {
+            names.insert(name(path));
+            continue;
+        }
+        let mut open_braces = 0;
+        for (at, sign) in path.match_indices(['{', ',', '}']) {
+            match sign {
+                "{" => open_braces += 1,
+                "}" => open_braces -= 1,
+                _ => {}
+            }
+            match open_braces {
+                0 => break,
+                1 => _ = names.insert(name(&path[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names.remove("");
+    names
+}
+
+#[test]
+fn uses_of_the_root_are_found_in_every_form() {
+    let code =
+        "use crate::{a::{x, y}, b,\n    c::z,\n};\nuse super::w;\nsuper::super::d::v(crate::e::u);";
+    assert_eq!(Vec::from_iter(used_from_root(code, 2)), ["a", "b", "c", "d", "e"]);
+}
+
+#[test]
+fn modules_of_the_relay_use_only_later_ones() {
+    let mut found = BTreeSet::new();
+    let mut upward = Vec::new();
+    for (path, code) in relay_sources() {
+        let stem = path.with_extension("");
+        let module = stem.iter().next().and_then(|name| name.to_str()).expect("a name in UTF-8");
+        if module == "lib" {
+            continue;
+        }
+        let at = RELAY_MODULES.iter().position(|listed| *listed == module);
+        let at = at.unwrap_or_else(|| panic!("give {module} its place in RELAY_MODULES"));
+        found.insert(RELAY_MODULES[at]);
+        for used in used_from_root(&code, stem.iter().count()) {
+            if !RELAY_MODULES[at..].contains(&&*used) {
+                upward.push(format!("{} uses {used}", path.display()));
+            }
+        }
+    }
+    assert_eq!(found, BTreeSet::from(RELAY_MODULES));
+    assert!(upward.is_empty(), "move what these need further down: {upward:#?}");
+}
+
+#[test]
+fn threads_of_the_relay_are_started_by_the_supervisor() {
+    let starts =
+        ["thread::spawn", "thread::Builder", "thread::scope", "new_multi_thread", "Runtime::new"];
+    let mut starters = relay_sources();
+    starters.retain(|(_, code)| starts.iter().any(|start| code.contains(start)));
+    let found: BTreeSet<_> = starters.into_iter().map(|(path, _)| path).collect();
+    let listed = THREAD_STARTERS.map(PathBuf::from).into();
+    assert_eq!(found, listed, "add a stage to server/threads.rs instead");
 }
 
 /// The file or folder that a document means by `relay/ingest/queue.rs`.
