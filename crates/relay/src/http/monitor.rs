@@ -11,6 +11,7 @@ use hyper::service::service_fn;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
@@ -77,8 +78,12 @@ impl Monitor {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         match request.uri().path() {
             "/metrics" if is_read => {
-                // It visits every connection and every open file.
-                let metrics = block_in_place(|| self.render());
+                // It visits every connection and every open file. A program that embeds the relay
+                // may serve this on a runtime that has no other thread for its tasks.
+                let metrics = match Handle::current().runtime_flavor() {
+                    RuntimeFlavor::MultiThread => block_in_place(|| self.render()),
+                    _ => self.render(),
+                };
                 content("text/plain; version=0.0.4; charset=utf-8", metrics.into())
             }
             "/health" if is_read => self.health(),

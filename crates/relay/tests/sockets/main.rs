@@ -12,6 +12,7 @@ mod compression;
 mod defaults;
 mod document;
 mod duplicates;
+mod embedding;
 mod ephemeral;
 mod exemptions;
 mod frames;
