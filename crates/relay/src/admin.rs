@@ -15,7 +15,6 @@
 mod auth;
 mod dry_run;
 mod enforcer;
-mod removal;
 mod reports;
 mod usage;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use zeolite_policy::{Decision, FollowUp, Moderation, Network};
 use zeolite_store::ArchivePart;
 
-use super::removal::Remover;
 use crate::cluster::DecisionSink;
 use crate::conn::Conn;
 use crate::server::{AppState, Core};
+use crate::upkeep::removal::Remover;
 
 /// The close code for a violation of a policy (RFC 6455).
 const POLICY_VIOLATION: u16 = 1008;
@@ -23,13 +23,13 @@ pub(crate) struct Enforcer {
 impl Enforcer {
     /// Begins to remove what was banned before: the relay may have crashed between a ban and the
     /// removal.
-    pub(crate) fn start(core: &Core) -> io::Result<Self> {
-        let enforcer = Self { app: Arc::clone(core.app()), remover: Remover::start(core)? };
+    pub(crate) fn start(core: &Core) -> Self {
+        let enforcer = Self { app: Arc::clone(core.app()), remover: core.remover().clone() };
         let moderation = Arc::clone(&core.app().policy.current().moderation);
         let events = moderation.banned_events.keys().copied().map(FollowUp::RemoveEvent);
         let authors = moderation.banned_pubkeys.keys().copied().map(FollowUp::RemoveAuthor);
         enforcer.enforce(&events.chain(authors).collect::<Vec<_>>());
-        Ok(enforcer)
+        enforcer
     }
 
     /// Saves a change of the decisions, acts on its follow-ups, and returns them. If the file cannot

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use zeolite_proto::Timestamp;
 use zeolite_websocket::Compression;
 
+use super::threads::Threads;
 use super::{AppState, Core, OpenStore};
 use crate::conn::Conn;
 use crate::conn::clients::ClientInfo;
@@ -23,8 +24,8 @@ use crate::conn::log::Usage;
 use crate::conn::login::{AuthService, LoginState};
 use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
 use crate::live::subscription::Subscription;
+use crate::live::withheld::Answered;
 use crate::query::reconcile::Reconciliation;
-use crate::query::withheld::Answered;
 use crate::query::{QueryScheduler, request_text};
 
 pub(crate) struct SuspendedConn {
@@ -105,7 +106,7 @@ impl Core {
         self.stopping.cancel();
         let stopped = self.runtime().block_on(stop_connections(self.app()));
         let scheduler = Arc::clone(&self.app().scheduler);
-        let store = self.end_threads();
+        let store = self.end_tasks().and_then(Threads::stop);
         (stopped.into_iter().filter_map(|conn| conn.save(&scheduler)).collect(), store)
     }
 }

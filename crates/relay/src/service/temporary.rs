@@ -7,8 +7,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Loader, Service};
 use crate::config::{Config, Resolved};
+use crate::http::accept::listen;
 use crate::http::own_urls;
-use crate::listen;
 
 pub(super) const NO_UPGRADE: &str =
     "a temporary relay cannot be upgraded, since its store ends with its process; start a new one";

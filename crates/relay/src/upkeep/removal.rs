@@ -1,8 +1,6 @@
 //! Removes what administrators ban or delete from the store and its archive.
 
-use std::io;
 use std::sync::Arc;
-use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
@@ -12,38 +10,30 @@ use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget, Store};
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::AdmitterIn;
 use crate::limits::PURGE_SLICE_EVENTS;
-use crate::server::Core;
 
 /// Sends bans to one thread for all: there may be millions of events, and thousands of bans in a
 /// row.
 #[derive(Clone)]
-pub(super) struct Remover {
+pub(crate) struct Remover {
     bans: Sender<ArchivePart>,
     removal: Arc<Removal>,
 }
 
 impl Remover {
-    pub(super) fn start(core: &Core) -> io::Result<Self> {
-        let removal = Arc::new(Removal {
-            store: core.store().clone(),
-            admitter: core.admitter().clone(),
-            policy: Arc::clone(&core.app().policy),
-            stopping: core.stopping().clone(),
-        });
+    /// Also returns the inbox for [`Removal::run`].
+    pub(crate) fn new(removal: Arc<Removal>) -> (Self, Receiver<ArchivePart>) {
         let (bans, inbox) = unbounded();
-        let running = Arc::clone(&removal);
-        thread::Builder::new().name("purge".into()).spawn(move || running.run(&inbox))?;
-        Ok(Self { bans, removal })
+        (Self { bans, removal }, inbox)
     }
 
     /// Removes the events of a ban in the background, unless it is lifted by then. Events that are
     /// on their way are refused at admission.
-    pub(super) fn remove_banned(&self, ban: ArchivePart) {
+    pub(crate) fn remove_banned(&self, ban: ArchivePart) {
         let _stopping = self.bans.send(ban);
     }
 
     /// Returns when these events are gone from the disk.
-    pub(super) fn remove_now(
+    pub(crate) fn remove_now(
         &self,
         seqs: Vec<Seq>,
         archived: Vec<ArchivePart>,
@@ -56,15 +46,16 @@ impl Remover {
 /// Bans whose events are removed at once.
 const BANS_AT_ONCE: usize = 1_000;
 
-struct Removal {
-    store: Store,
-    admitter: Sender<AdmitterIn>,
-    policy: Arc<PolicyState>,
-    stopping: CancellationToken,
+pub(crate) struct Removal {
+    pub(crate) store: Store,
+    pub(crate) admitter: Sender<AdmitterIn>,
+    pub(crate) policy: Arc<PolicyState>,
+    pub(crate) stopping: CancellationToken,
 }
 
 impl Removal {
-    fn run(&self, inbox: &Receiver<ArchivePart>) {
+    /// Runs until every [`Remover`] is gone.
+    pub(crate) fn run(&self, inbox: &Receiver<ArchivePart>) {
         while let Ok(first) = inbox.recv() {
             let bans: Vec<_> =
                 std::iter::once(first).chain(inbox.try_iter()).take(BANS_AT_ONCE).collect();
