@@ -19,9 +19,10 @@ use zeolite_proto::{
 };
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
+use crate::inbox::{Checked, Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, DELETED_IDS_MAX, VERIFIER_KEYS_MAX};
 use crate::subscriptions::Subscriptions;
-use crate::writer::{Checked, Reply, Writer, WriterIn};
+use crate::writer::Writer;
 use crate::{Error, Options, consumer};
 
 /// A database of events in one directory. Cheap to clone, and usable from any thread.

@@ -72,6 +72,7 @@
 mod consumer;
 mod db;
 mod error;
+mod inbox;
 mod limits;
 #[cfg(feature = "nostr-sdk")]
 mod nostr_sdk;

@@ -18,7 +18,7 @@ use zeolite_proto::{
 };
 
 use crate::db::invalid;
-use crate::writer::WriterIn;
+use crate::inbox::WriterIn;
 use crate::{Db, Error};
 
 type Answer<'a, T> = BoxedFuture<'a, Result<T, DatabaseError>>;

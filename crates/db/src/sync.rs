@@ -19,8 +19,8 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 
 use self::newest::newest;
 use crate::db::{Shared, supported};
+use crate::inbox::WriterIn;
 use crate::limits::SYNC_RETRY_MAX;
-use crate::writer::WriterIn;
 use crate::{Db, Error};
 
 /// A running sync. It ends when this is dropped.

@@ -8,27 +8,16 @@ use std::time::Instant;
 use tokio::sync::watch;
 use zeolite_live::Change;
 use zeolite_mirror::note_removal;
-use zeolite_proto::{Event, EventId, Filter, Outcome, RemovalCause, Seq, Timestamp, Verified};
+use zeolite_proto::{Event, EventId, Filter, Outcome, RemovalCause, Seq, Timestamp};
 use zeolite_store::{
     Admitted, Admitter, CommitError, Committer, OldestFirst, ReadError, SliceBudget, Snapshot,
     WriteError, event_bytes,
 };
 
-use crate::Error;
 use crate::db::Shared;
+use crate::error::Error;
+use crate::inbox::{Checked, Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, EVICTED_FRACTION, EXPIRY_PERIOD, SYNC_SHUTDOWN_MAX};
-
-/// An event to store, or why it was refused on the way.
-pub(crate) type Checked = Result<Verified<Event>, Outcome>;
-
-pub(crate) type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
-
-pub(crate) enum WriterIn {
-    Insert(Vec<Checked>, Reply<Vec<Outcome>>),
-    Remove(Vec<Filter>, Reply<usize>),
-    Expire(Reply<()>),
-    Close,
-}
 
 /// Becomes an [`Error::Write`] for each caller that shares the write.
 #[derive(Debug, thiserror::Error)]
