@@ -1,25 +1,15 @@
 //! Consumers read the log in order, and keep their position across restarts.
-//!
-//! The position is in `consumers/NAME.cursor`: a `Seq` in 8 big-endian bytes and the file's version in
-//! one, overwritten in place. A file that ends after the `Seq` has version 1.
-//! It is not synced: a power cut can move it back, which repeats events and skips none.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 use zeolite_proto::{Event, Filter, Seq};
 use zeolite_store::SliceBudget;
 
-use crate::db::supported;
+use crate::cursor::Cursor;
+use crate::db::{Db, supported};
+use crate::error::Error;
 use crate::limits::BATCH_EVENTS;
-use crate::{Db, Error};
-
-const DIR: &str = "consumers";
-const EXTENSION: &str = "cursor";
-const VERSION: u8 = 1;
 
 /// Gives each stored event that matches at least once, in the order of arrival.
 ///
@@ -66,11 +56,11 @@ impl Db {
         if open.contains(&name) {
             return Err(Error::ConsumerInUse(name));
         }
-        let path = self.shared.store.dir().join(DIR).join(&name).with_extension(EXTENSION);
-        let cursor = Cursor::open(&path).map_err(Error::at(&path))?;
+        let cursor = Cursor::of_consumer(self.shared.store.dir(), &name)?;
         open.insert(name.clone());
-        let (db, committed, read) = (self.clone(), self.shared.committed.clone(), cursor.done);
-        Ok(Consumer { db, name, filters, committed, cursor, read, delivered: read })
+        let committed = self.shared.committed.clone();
+        let read = cursor.done();
+        Ok(Consumer { db: self.clone(), name, filters, committed, cursor, read, delivered: read })
     }
 }
 
@@ -91,7 +81,7 @@ impl Consumer {
             })?;
         }
         // The next start need not read events again that do not match.
-        if self.delivered <= self.cursor.done {
+        if self.delivered <= self.cursor.done() {
             self.cursor.advance(self.read)?;
         }
         Ok(found)
@@ -116,80 +106,5 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.db.shared.consumers.lock().remove(&self.name);
-    }
-}
-
-struct Cursor {
-    path: PathBuf,
-    file: File,
-    done: Seq,
-}
-
-impl Cursor {
-    fn open(path: &Path) -> io::Result<Self> {
-        let mut options = File::options();
-        let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        let done = match bytes.split_first_chunk() {
-            None => Seq::ZERO,
-            Some((seq, [] | [VERSION])) => Seq(u64::from_be_bytes(*seq)),
-            Some((_, [version, ..])) => {
-                let name = path.file_name().unwrap_or_default().display();
-                let why = format!("{name} has version {version}, this one reads {VERSION}");
-                return Err(io::Error::new(ErrorKind::InvalidData, why));
-            }
-        };
-        Ok(Self { path: path.into(), file, done })
-    }
-
-    fn advance(&mut self, to: Seq) -> Result<(), Error> {
-        if to > self.done { self.write(to).map_err(Error::at(&self.path)) } else { Ok(()) }
-    }
-
-    fn write(&mut self, done: Seq) -> io::Result<()> {
-        self.file.rewind()?;
-        let mut bytes = [VERSION; 9];
-        bytes[..8].copy_from_slice(&done.0.to_be_bytes());
-        self.file.write_all(&bytes)?;
-        self.done = done;
-        Ok(())
-    }
-}
-
-/// Moves cursors back to the end of the log. With relaxed durability a power cut can undo a commit
-/// that a consumer has read, and new events then get the same seqs.
-pub(crate) fn rewind_cursors(store_dir: &Path, end: Seq) -> Result<(), Error> {
-    let dir = store_dir.join(DIR);
-    let rewind = || -> io::Result<()> {
-        fs::create_dir_all(&dir)?;
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
-            if path.extension().is_none_or(|extension| extension != EXTENSION) {
-                continue;
-            }
-            let mut cursor = Cursor::open(&path)?;
-            if cursor.done > end {
-                cursor.write(end)?;
-                cursor.file.sync_data()?;
-            }
-        }
-        Ok(())
-    };
-    rewind().map_err(Error::at(&dir))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursor_is_read_with_this_version_or_none() {
-        let dir = tempfile::tempdir().expect("a directory can be made");
-        let path = dir.path().join("a.cursor");
-        for (version, expected) in [(&[][..], Some(Seq(7))), (&[1], Some(Seq(7))), (&[2], None)] {
-            fs::write(&path, [&7_u64.to_be_bytes(), version].concat()).expect("a file");
-            assert_eq!(Cursor::open(&path).ok().map(|cursor| cursor.done), expected);
-        }
     }
 }

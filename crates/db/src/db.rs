@@ -1,29 +1,25 @@
 //! The handle of a database: opening, writing and one-time queries.
 
-use std::collections::HashSet;
+use std::fmt;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
-use std::{fmt, slice};
 
 use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use tokio::runtime::Runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use zeolite_mirror::RecentIds;
-use zeolite_proto::{
-    Event, EventError, EventId, EventParser, EventRef, Filter, Outcome, Seq, Timestamp, Verified,
-    Viewer,
-};
-use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+use zeolite_proto::{Event, EventError, EventId, EventParser, Filter, Outcome, Verified, Viewer};
 
-use crate::inbox::{Checked, Reply, WriterIn};
+use crate::cursor::rewind_cursors;
+use crate::error::Error;
+use crate::inbox::{Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, DELETED_IDS_MAX, VERIFIER_KEYS_MAX};
-use crate::subscriptions::Subscriptions;
+use crate::options::Options;
+use crate::shared::Shared;
 use crate::writer::Writer;
-use crate::{Error, Options, consumer};
 
 /// A database of events in one directory. Cheap to clone, and usable from any thread.
 ///
@@ -33,26 +29,6 @@ use crate::{Error, Options, consumer};
 pub struct Db {
     pub(crate) shared: Arc<Shared>,
     writer: Arc<WriterGuard>,
-}
-
-/// The state that handles, the writer and syncs share.
-pub(crate) struct Shared {
-    pub(crate) store: Store,
-    pub(crate) options: Options,
-    pub(crate) subscriptions: Arc<Subscriptions>,
-    /// The log is committed up to here.
-    pub(crate) committed: watch::Receiver<Seq>,
-    /// The names of open consumers.
-    pub(crate) consumers: Mutex<HashSet<String>>,
-    /// Events before this `created_at` were evicted for the size bound.
-    pub(crate) evicted_before: AtomicU64,
-    /// Stored events that were deleted lately.
-    pub(crate) deleted: Mutex<RecentIds>,
-    /// Started by the first sync, and stopped by the writer.
-    pub(crate) runtime: Mutex<Option<Runtime>>,
-    verifier: Verifier,
-    /// Needs no bound, since senders wait for their replies.
-    inbox: mpsc::Sender<WriterIn>,
 }
 
 /// Stops the writer when it is dropped.
@@ -86,7 +62,7 @@ impl Db {
         supported(&options.keep)?;
         let (store, admitter, committer) = zeolite_store::open(dir.as_ref(), options.of_store())?;
         let ceiling = store.snapshot()?.ceiling();
-        consumer::rewind_cursors(store.dir(), ceiling)?;
+        rewind_cursors(store.dir(), ceiling)?;
         let (inbox, messages) = mpsc::channel();
         let committed = watch::Sender::new(ceiling);
         let shared = Arc::new(Shared {
@@ -189,56 +165,6 @@ impl Db {
 impl fmt::Debug for Db {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Db").field(&self.shared.store.dir()).finish()
-    }
-}
-
-impl Shared {
-    pub(crate) fn now(&self) -> Timestamp {
-        (self.options.clock)()
-    }
-
-    /// Passes the matches of one moment to `sink` until it returns false.
-    pub(crate) fn scan(
-        &self,
-        filters: &[Filter],
-        mut sink: impl FnMut(Seq, EventRef<'_>) -> bool,
-    ) -> Result<(), ReadError> {
-        let mut scan = Scan::of_everything(&self.store, filters);
-        scan.slice(self.now(), SliceBudget::UNLIMITED, &mut sink).map(drop)
-    }
-
-    fn query(&self, filters: &[Filter]) -> Result<Vec<Event>, ReadError> {
-        let mut events = Vec::new();
-        self.scan(filters, |_, event| {
-            events.push(Event::from_stored(event));
-            true
-        })?;
-        Ok(events)
-    }
-
-    /// The store as feeds read it.
-    pub(crate) fn source(&self) -> impl Fn(&Filter) -> Result<Vec<Event>, ReadError> {
-        |filter| self.query(slice::from_ref(filter))
-    }
-
-    /// Checks the signatures of the events that are not refused already.
-    pub(crate) fn verify(&self, events: Vec<Result<Event, Outcome>>) -> Vec<Checked> {
-        let unchecked = events.iter().flatten().cloned().collect();
-        let checked = Verified::check_all(unchecked, |signed| self.verifier.verify_batch(signed));
-        let mut checked = checked.into_iter();
-        let mut next = |_| checked.next().and_then(Result::ok).ok_or(Outcome::BAD_SIGNATURE);
-        events.into_iter().map(|event| event.and_then(&mut next)).collect()
-    }
-
-    /// Sends a message to the writer at once. The future gives the reply.
-    pub(crate) fn send<T: Send + 'static, M: FnOnce(Reply<T>) -> WriterIn>(
-        &self,
-        message: M,
-    ) -> impl Future<Output = Result<T, Error>> + Send + use<T, M> {
-        let (reply, replied) = oneshot::channel();
-        // If the writer has ended, this drops `reply`.
-        _ = self.inbox.send(message(Box::new(move |result| _ = reply.send(result))));
-        async { replied.await.unwrap_or(Err(Error::Closed)) }
     }
 }
 

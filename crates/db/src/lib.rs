@@ -70,13 +70,17 @@
 #![forbid(unsafe_code)]
 
 mod consumer;
+mod cursor;
 mod db;
 mod error;
+mod feed;
 mod inbox;
 mod limits;
 #[cfg(feature = "nostr-sdk")]
 mod nostr_sdk;
+mod observer;
 mod options;
+mod shared;
 mod subscriptions;
 mod sync;
 mod writer;
@@ -84,8 +88,9 @@ mod writer;
 pub use consumer::{Consumer, Delivery};
 pub use db::Db;
 pub use error::Error;
+pub use feed::Feed;
+pub use observer::Observer;
 pub use options::Options;
-pub use subscriptions::{Feed, Observer};
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
 pub use zeolite_mirror::{Cause, Finding, Phase, Progress};

@@ -17,9 +17,9 @@ use zeolite_proto::{
     Timestamp, Verified,
 };
 
-use crate::db::invalid;
+use crate::db::{Db, invalid};
+use crate::error::Error;
 use crate::inbox::WriterIn;
-use crate::{Db, Error};
 
 type Answer<'a, T> = BoxedFuture<'a, Result<T, DatabaseError>>;
 

@@ -18,10 +18,11 @@ use zeolite_mirror::{
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 
 use self::newest::newest;
-use crate::db::{Shared, supported};
+use crate::db::{Db, supported};
+use crate::error::Error;
 use crate::inbox::WriterIn;
 use crate::limits::SYNC_RETRY_MAX;
-use crate::{Db, Error};
+use crate::shared::Shared;
 
 /// A running sync. It ends when this is dropped.
 #[must_use = "a sync ends when its handle is dropped"]

@@ -14,10 +14,10 @@ use zeolite_store::{
     WriteError, event_bytes,
 };
 
-use crate::db::Shared;
 use crate::error::Error;
 use crate::inbox::{Checked, Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, EVICTED_FRACTION, EXPIRY_PERIOD, SYNC_SHUTDOWN_MAX};
+use crate::shared::Shared;
 
 /// Becomes an [`Error::Write`] for each caller that shares the write.
 #[derive(Debug, thiserror::Error)]

@@ -41,6 +41,22 @@ fn cursor_beyond_an_undone_commit_skips_no_new_event() {
 }
 
 #[test]
+fn cursor_is_read_with_this_version_or_none() {
+    let (dir, db) = open();
+    insert(&db, &notes(0..2));
+    drop(db);
+    let open_with_version = |version: &[u8]| {
+        let cursor = [&1_u64.to_be_bytes(), version].concat();
+        fs::write(dir.path().join("consumers/test.cursor"), cursor).unwrap();
+        Db::open(&dir)
+    };
+    assert_eq!(consume(&open_with_version(&[]).unwrap(), 0), [1]);
+    assert_eq!(consume(&open_with_version(&[1]).unwrap(), 0), [1]);
+    let error = open_with_version(&[2]).unwrap_err().to_string();
+    assert!(error.contains("test.cursor has version 2"), "{error}");
+}
+
+#[test]
 fn names_are_checked_and_exclusive() {
     let (_dir, db) = open();
     let named = |name| db.consumer(name, Filter::new());

@@ -1,0 +1,80 @@
+//! Feeds: query results that stay up to date.
+
+use std::mem;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use zeolite_live::{Diff, SubscriberKey};
+use zeolite_proto::{Event, Filter};
+
+use crate::db::{Db, supported};
+use crate::error::Error;
+use crate::subscriptions::{Signal, Source, Subscriptions};
+
+impl Db {
+    /// Opens a feed: the result of [`Self::query`], kept up to date.
+    ///
+    /// All rows are in memory, and updates of other feeds wait while they are first read. Give each
+    /// filter a `limit`.
+    pub fn live(&self, filters: impl AsRef<[Filter]>) -> Result<Feed, Error> {
+        let filters: Arc<[Filter]> = supported(&filters)?.into();
+        let all = Arc::clone(&self.shared.subscriptions);
+        let signal = Arc::new(Signal::raised());
+        let source = |filter: &Filter| self.shared.matches(filter);
+        let key = all.feeds.lock().open(Arc::clone(&filters), Arc::clone(&signal), source)?;
+        Ok(Feed { all, key, filters, signal, seen: Mutex::default() })
+    }
+}
+
+/// A query result that stays up to date.
+///
+/// It keeps the current rows and those that its reader saw last, and no queue. A reader that was away
+/// gets one difference. At first the reader has seen no rows.
+pub struct Feed {
+    all: Arc<Subscriptions>,
+    key: SubscriberKey,
+    filters: Arc<[Filter]>,
+    signal: Arc<Signal>,
+    seen: Mutex<Vec<Event>>,
+}
+
+impl Feed {
+    pub fn filters(&self) -> &[Filter] {
+        &self.filters
+    }
+
+    /// The current rows: newest first, then lowest id first. The next difference starts from them.
+    pub fn events(&self) -> Vec<Event> {
+        let mut seen = self.seen.lock();
+        self.advance(&mut seen);
+        seen.clone()
+    }
+
+    /// The difference to the rows last seen, if there is one. Cheap enough for every frame.
+    pub fn poll(&self) -> Option<Diff> {
+        let mut seen = self.seen.lock();
+        Diff::between(&self.advance(&mut seen)?, &seen)
+    }
+
+    /// Waits for a difference. `None` when the database is closed. Cancelling loses nothing.
+    pub async fn changed(&self) -> Option<Diff> {
+        self.all.wait(&self.signal, || self.poll()).await
+    }
+
+    /// Calls `wake` when [`Self::poll`] may have a difference, and not again until the feed was read.
+    /// It runs on the writer's thread, or at once if the feed is unread. It must be quick.
+    pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.signal.set_callback(Arc::new(wake));
+    }
+
+    /// Brings `seen` up to date. Returns the earlier rows, unless nothing has changed.
+    fn advance(&self, seen: &mut Vec<Event>) -> Option<Vec<Event>> {
+        self.signal.lower().then(|| mem::replace(seen, self.all.feeds.lock().rows(self.key)))
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.all.feeds.lock().close(self.key);
+    }
+}

@@ -1,0 +1,67 @@
+//! Observers: each change of the stored events, one by one.
+
+use std::sync::Arc;
+
+use zeolite_live::{Change, SubscriberKey};
+use zeolite_proto::{Event, Filter};
+
+use crate::db::{Db, supported};
+use crate::error::Error;
+use crate::subscriptions::{Mailbox, Predicate, Subscriptions};
+
+impl Db {
+    /// Observes every later change of matching events. A replacement matches if either version does.
+    /// Limits have no effect.
+    pub fn observe(&self, filters: impl AsRef<[Filter]>) -> Result<Observer, Error> {
+        Ok(self.observer(supported(&filters)?, Box::new(|_| true)))
+    }
+
+    /// Like [`Self::observe`], for conditions that a filter cannot express. The predicate runs on the
+    /// writer's thread for every event, so it must be quick.
+    pub fn observe_with(
+        &self,
+        predicate: impl Fn(&Event) -> bool + Send + Sync + 'static,
+    ) -> Observer {
+        self.observer(&[Filter::new()], Box::new(predicate))
+    }
+
+    fn observer(&self, filters: &[Filter], predicate: Predicate) -> Observer {
+        let all = Arc::clone(&self.shared.subscriptions);
+        let mailbox = Arc::new(Mailbox::new(predicate));
+        let key = all.observers.lock().insert(filters.into(), Arc::clone(&mailbox));
+        Observer { all, key, mailbox }
+    }
+}
+
+/// Receives single changes, in the order of the writes.
+///
+/// The writer never waits for it. Of more than 16,384 unread changes the oldest are dropped; the next
+/// read fails with [`Error::Lagged`], and later reads continue.
+pub struct Observer {
+    all: Arc<Subscriptions>,
+    key: SubscriberKey,
+    mailbox: Arc<Mailbox>,
+}
+
+impl Observer {
+    /// The next change, if there is one.
+    pub fn poll(&self) -> Result<Option<Change>, Error> {
+        self.mailbox.pop()
+    }
+
+    /// Waits for the next change. `None` when the database is closed. Cancelling loses nothing.
+    pub async fn next(&self) -> Result<Option<Change>, Error> {
+        self.all.wait(&self.mailbox.signal, || self.poll().transpose()).await.transpose()
+    }
+
+    /// Like [`Feed::on_change`]. After each call, poll until there is no change.
+    pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.mailbox.signal.set_callback(Arc::new(wake));
+    }
+}
+
+impl Drop for Observer {
+    fn drop(&mut self) {
+        self.all.observers.lock().remove(self.key);
+    }
+}

@@ -1,0 +1,90 @@
+//! The state of an open database, below its handles and its writer.
+
+use std::collections::HashSet;
+use std::slice;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, mpsc};
+
+use bip340_batch::Verifier;
+use parking_lot::Mutex;
+use tokio::runtime::Runtime;
+use tokio::sync::{oneshot, watch};
+use zeolite_mirror::RecentIds;
+use zeolite_proto::{Event, EventRef, Filter, Outcome, Seq, Timestamp, Verified};
+use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+
+use crate::error::Error;
+use crate::inbox::{Checked, Reply, WriterIn};
+use crate::options::Options;
+use crate::subscriptions::{Source, Subscriptions};
+
+/// The state that handles, the writer and syncs share.
+pub(crate) struct Shared {
+    pub(crate) store: Store,
+    pub(crate) options: Options,
+    pub(crate) subscriptions: Arc<Subscriptions>,
+    /// The log is committed up to here.
+    pub(crate) committed: watch::Receiver<Seq>,
+    /// The names of open consumers.
+    pub(crate) consumers: Mutex<HashSet<String>>,
+    /// Events before this `created_at` were evicted for the size bound.
+    pub(crate) evicted_before: AtomicU64,
+    /// Stored events that were deleted lately.
+    pub(crate) deleted: Mutex<RecentIds>,
+    /// Started by the first sync, and stopped by the writer.
+    pub(crate) runtime: Mutex<Option<Runtime>>,
+    pub(crate) verifier: Verifier,
+    /// Needs no bound, since senders wait for their replies.
+    pub(crate) inbox: mpsc::Sender<WriterIn>,
+}
+
+impl Shared {
+    pub(crate) fn now(&self) -> Timestamp {
+        (self.options.clock)()
+    }
+
+    /// Passes the matches of one moment to `sink` until it returns false.
+    pub(crate) fn scan(
+        &self,
+        filters: &[Filter],
+        mut sink: impl FnMut(Seq, EventRef<'_>) -> bool,
+    ) -> Result<(), ReadError> {
+        let mut scan = Scan::of_everything(&self.store, filters);
+        scan.slice(self.now(), SliceBudget::UNLIMITED, &mut sink).map(drop)
+    }
+
+    pub(crate) fn query(&self, filters: &[Filter]) -> Result<Vec<Event>, ReadError> {
+        let mut events = Vec::new();
+        self.scan(filters, |_, event| {
+            events.push(Event::from_stored(event));
+            true
+        })?;
+        Ok(events)
+    }
+
+    /// Checks the signatures of the events that are not refused already.
+    pub(crate) fn verify(&self, events: Vec<Result<Event, Outcome>>) -> Vec<Checked> {
+        let unchecked = events.iter().flatten().cloned().collect();
+        let checked = Verified::check_all(unchecked, |signed| self.verifier.verify_batch(signed));
+        let mut checked = checked.into_iter();
+        let mut next = |_| checked.next().and_then(Result::ok).ok_or(Outcome::BAD_SIGNATURE);
+        events.into_iter().map(|event| event.and_then(&mut next)).collect()
+    }
+
+    /// Sends a message to the writer at once. The future gives the reply.
+    pub(crate) fn send<T: Send + 'static, M: FnOnce(Reply<T>) -> WriterIn>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<T, Error>> + Send + use<T, M> {
+        let (reply, replied) = oneshot::channel();
+        // If the writer has ended, this drops `reply`.
+        _ = self.inbox.send(message(Box::new(move |result| _ = reply.send(result))));
+        async { replied.await.unwrap_or(Err(Error::Closed)) }
+    }
+}
+
+impl Source for Shared {
+    fn matches(&self, filter: &Filter) -> Result<Vec<Event>, ReadError> {
+        self.query(slice::from_ref(filter))
+    }
+}
