@@ -7,11 +7,10 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 use zeolite_live::Change;
-use zeolite_mirror::note_removal;
 use zeolite_proto::{Event, EventId, Filter, Outcome, RemovalCause, Seq, Timestamp};
 use zeolite_store::{
     Admitted, Admitter, CommitError, Committer, OldestFirst, ReadError, SliceBudget, Snapshot,
-    WriteError, event_bytes,
+    WriteError, event_bytes, note_removal,
 };
 
 use crate::error::Error;

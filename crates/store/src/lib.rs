@@ -56,6 +56,7 @@ pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
+pub use self::maintenance::journal::note_removal;
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
 pub use self::options::{Durability, Exempt, Options, SliceBudget};

@@ -2,5 +2,6 @@
 
 pub(crate) mod check;
 pub(crate) mod copy;
+pub(crate) mod journal;
 pub(crate) mod salvage;
 pub(crate) mod stats;

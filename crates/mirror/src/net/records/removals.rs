@@ -1,37 +1,22 @@
 //! The journal of removals: a line with two times for each span of which events were removed from the
-//! store. It is only appended to, so that a command can write it while mirrors read it.
+//! store. It is only appended to, so that a command can write it while mirrors read it. The store's
+//! crate appends, since programs without a mirror remove events too.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use zeolite_proto::Timestamp;
 
-use super::DIR;
 use crate::machine::Span;
 
 const FILE: &str = "removed";
 
-/// Removals of so few events are noted second by second, and larger ones as one span.
-const SECONDS_MAX: usize = 64;
-
 /// Tells the mirrors of a store that events of these times are removed from it, so that they fetch them
 /// again. Call it before the removal, and again after it if a mirror may be running.
 pub fn note_removal(store_dir: &Path, times: &[Timestamp]) -> io::Result<()> {
-    let mut file = match OpenOptions::new().append(true).open(store_dir.join(DIR).join(FILE)) {
-        // No mirror trusts a record without the journal.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        file => file?,
-    };
-    let line = |(since, until): (&Timestamp, &Timestamp)| format!("{since} {until}\n");
-    let lines: String = if times.len() <= SECONDS_MAX {
-        times.iter().zip(times).map(line).collect()
-    } else {
-        times.iter().min().zip(times.iter().max()).into_iter().map(line).collect()
-    };
-    file.write_all(lines.as_bytes())?;
-    file.sync_data()
+    zeolite_store::note_removal(store_dir, times)
 }
 
 pub(super) fn exists(dir: &Path) -> bool {
@@ -80,6 +65,7 @@ mod tests {
     use zeolite_testkit::run_seeds;
 
     use super::*;
+    use crate::net::records::DIR;
 
     #[test]
     fn every_noted_time_is_read_back_wherever_the_reader_begins() {
@@ -90,7 +76,7 @@ mod tests {
             create(&dir).expect("a journal");
             let mut read = 0;
             for _ in 0..4 {
-                let count = rng.random_range(0..2 * SECONDS_MAX);
+                let count = rng.random_range(0..128);
                 let times: Vec<_> =
                     (0..count).map(|_| Timestamp(rng.random_range(0..1 << 32))).collect();
                 note_removal(store.path(), &times).expect("a note");

@@ -1,0 +1,31 @@
+//! Appends to the journal of removals, which the mirrors of a store create and read.
+//! `docs/store-format.md` has its format.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::path::Path;
+
+use zeolite_proto::Timestamp;
+
+const FILE: &str = "mirrors/removed";
+
+/// Removals of so few events are noted second by second, and larger ones as one span.
+const SECONDS_MAX: usize = 64;
+
+/// Tells the mirrors of a store that events of these times are removed from it, so that they fetch them
+/// again. Call it before the removal, and again after it if a mirror may be running.
+pub fn note_removal(store_dir: &Path, times: &[Timestamp]) -> io::Result<()> {
+    let mut file = match OpenOptions::new().append(true).open(store_dir.join(FILE)) {
+        // No mirror trusts a record without the journal.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
+    };
+    let line = |(since, until): (&Timestamp, &Timestamp)| format!("{since} {until}\n");
+    let lines: String = if times.len() <= SECONDS_MAX {
+        times.iter().zip(times).map(line).collect()
+    } else {
+        times.iter().min().zip(times.iter().max()).into_iter().map(line).collect()
+    };
+    file.write_all(lines.as_bytes())?;
+    file.sync_data()
+}
