@@ -10,13 +10,12 @@ use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
-use zeolite_mirror::RecentIds;
 use zeolite_proto::{Event, EventError, EventId, EventParser, Filter, Outcome, Verified, Viewer};
 
 use crate::cursor::rewind_cursors;
 use crate::error::Error;
 use crate::inbox::{Reply, WriterIn};
-use crate::limits::{BATCH_EVENTS, DELETED_IDS_MAX, VERIFIER_KEYS_MAX};
+use crate::limits::{BATCH_EVENTS, VERIFIER_KEYS_MAX};
 use crate::options::Options;
 use crate::shared::Shared;
 use crate::writer::Writer;
@@ -72,7 +71,7 @@ impl Db {
             committed: committed.subscribe(),
             consumers: Mutex::default(),
             evicted_before: AtomicU64::new(0),
-            deleted: Mutex::new(RecentIds::new(DELETED_IDS_MAX)),
+            deleted: Mutex::default(),
             runtime: Mutex::default(),
             verifier: Verifier::new(VERIFIER_KEYS_MAX),
             inbox: inbox.clone(),

@@ -72,6 +72,7 @@
 mod consumer;
 mod cursor;
 mod db;
+mod deleted_ids;
 mod error;
 mod feed;
 mod inbox;

@@ -21,7 +21,7 @@ pub(crate) const OBSERVER_CHANGES_MAX: usize = 16_384;
 /// The part of the size bound that an eviction frees, so that evictions are rare: a sixteenth.
 pub(crate) const EVICTED_FRACTION: u64 = 16;
 
-/// Ids of deleted events that are remembered for nostr-sdk, in about 34 bytes each.
+/// Ids of deleted events that are remembered for nostr-sdk, in about 100 bytes each: 800 kB.
 pub(crate) const DELETED_IDS_MAX: usize = 8192;
 
 /// The longest pause between attempts to get the first page of a sync. It doubles from a second.

@@ -9,10 +9,10 @@ use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
-use zeolite_mirror::RecentIds;
 use zeolite_proto::{Event, EventRef, Filter, Outcome, Seq, Timestamp, Verified};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
+use crate::deleted_ids::DeletedIds;
 use crate::error::Error;
 use crate::inbox::{Checked, Reply, WriterIn};
 use crate::options::Options;
@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     /// Events before this `created_at` were evicted for the size bound.
     pub(crate) evicted_before: AtomicU64,
     /// Stored events that were deleted lately.
-    pub(crate) deleted: Mutex<RecentIds>,
+    pub(crate) deleted: Mutex<DeletedIds>,
     /// Started by the first sync, and stopped by the writer.
     pub(crate) runtime: Mutex<Option<Runtime>>,
     pub(crate) verifier: Verifier,

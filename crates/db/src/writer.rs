@@ -236,7 +236,7 @@ impl Writer {
         }
         for change in &changes {
             if let Change::Removed { event, cause: RemovalCause::Deleted } = change {
-                shared.deleted.lock().insert(&event.id(), 0);
+                shared.deleted.lock().insert(&event.id());
             }
         }
         shared.subscriptions.publish(&changes, shared);

@@ -1,0 +1,33 @@
+//! A bounded memory of deleted events, which nostr-sdk asks for by id.
+
+use std::collections::{HashSet, VecDeque};
+
+use zeolite_proto::EventId;
+
+use crate::limits::DELETED_IDS_MAX;
+
+/// The ids of the stored events that were deleted last.
+#[derive(Default)]
+pub(crate) struct DeletedIds {
+    ids: HashSet<EventId>,
+    oldest_first: VecDeque<EventId>,
+}
+
+impl DeletedIds {
+    pub(crate) fn insert(&mut self, id: &EventId) {
+        if !self.ids.insert(*id) {
+            return;
+        }
+        if self.oldest_first.len() == DELETED_IDS_MAX
+            && let Some(oldest) = self.oldest_first.pop_front()
+        {
+            self.ids.remove(&oldest);
+        }
+        self.oldest_first.push_back(*id);
+    }
+
+    #[cfg(feature = "nostr-sdk")]
+    pub(crate) fn contains(&self, id: &EventId) -> bool {
+        self.ids.contains(id)
+    }
+}
