@@ -128,6 +128,13 @@ impl fmt::Debug for Event {
     }
 }
 
+/// Writes the event's JSON.
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(self.json()))
+    }
+}
+
 /// The id is the hash of all other fields. Records of one event may differ between versions.
 impl PartialEq for Event {
     fn eq(&self, other: &Self) -> bool {

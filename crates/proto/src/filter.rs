@@ -133,11 +133,19 @@ impl Filter {
     /// If `letter` is not in a-z or A-Z.
     #[must_use]
     pub fn tag(self, letter: char, values: impl IntoIterator<Item = impl ToString>) -> Self {
-        assert!(letter.is_ascii_alphabetic(), "filters match only tags named a-z or A-Z");
-        let letter = letter as u8;
-        let values = sorted(values.into_iter().map(|value| TagValue::new(&value.to_string())));
+        self.with_tag(TagFilter::any_of(letter, values))
+    }
+
+    /// Like [`Self::tag`], for events that have all of the values (NIP-91).
+    #[must_use]
+    pub fn tag_all(self, letter: char, values: impl IntoIterator<Item = impl ToString>) -> Self {
+        self.with_tag(TagFilter { all: true, ..TagFilter::any_of(letter, values) })
+    }
+
+    fn with_tag(self, new: TagFilter) -> Self {
+        let letter = new.letter;
         let others = self.tags.into_iter().filter(|tag| tag.letter != letter);
-        Self { tags: others.chain([TagFilter { letter, all: false, values }]).collect(), ..self }
+        Self { tags: others.chain([new]).collect(), ..self }
     }
 
     #[must_use]
@@ -153,6 +161,12 @@ impl Filter {
     #[must_use]
     pub fn limit(self, events: u64) -> Self {
         Self { limit: Some(events), ..self }
+    }
+
+    /// A full-text query (NIP-50).
+    #[must_use]
+    pub fn search(self, query: &str) -> Self {
+        Self { search: Some(query.into()), ..self }
     }
 }
 
@@ -269,6 +283,12 @@ fn contains<T: Ord>(list: Option<&[T]>, value: impl FnOnce() -> T) -> bool {
 }
 
 impl TagFilter {
+    fn any_of(letter: char, values: impl IntoIterator<Item = impl ToString>) -> Self {
+        assert!(letter.is_ascii_alphabetic(), "filters match only tags named a-z or A-Z");
+        let values = sorted(values.into_iter().map(|value| TagValue::new(&value.to_string())));
+        Self { letter: letter as u8, all: false, values }
+    }
+
     pub fn matches(&self, event: EventRef<'_>) -> bool {
         if self.all {
             // Sorted, so that many values on many tags do not cost their product.

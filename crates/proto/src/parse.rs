@@ -39,6 +39,14 @@ impl From<EventError> for Reason {
     }
 }
 
+impl Event {
+    /// Parses an event and checks its id, but not its signature. For many events, one
+    /// [`EventParser`] is faster.
+    pub fn from_json(json: &str) -> Result<Self, EventError> {
+        EventParser::new().parse(json)
+    }
+}
+
 /// Parses events; keeps its buffers from one event to the next.
 #[derive(Default)]
 pub struct EventParser {

@@ -20,9 +20,8 @@ mod tags;
 use std::borrow::Cow;
 
 use self::content::Content;
-use self::tags::Tags;
 pub(crate) use self::tags::TagsWriter;
-pub use self::tags::{TagRef, TagStr};
+pub use self::tags::{TagRef, TagStr, TagStrings, Tags};
 use crate::canonical;
 use crate::ids::{EventId, PubKey, Signature, Timestamp, decode_hex};
 use crate::kind::{Kind, KindClass};
