@@ -22,8 +22,8 @@ use crate::writer::Writer;
 
 /// A database of events in one directory. Cheap to clone, and usable from any thread.
 ///
-/// It closes when the last clone, [`Consumer`](crate::Consumer) and
-/// [`SyncHandle`](crate::SyncHandle) are dropped. Methods take one filter or a list of them.
+/// It closes when the last clone, [`Consumer`](crate::Consumer) and `SyncHandle` are dropped.
+/// Methods take one filter or a list of them.
 #[derive(Clone)]
 pub struct Db {
     pub(crate) shared: Arc<Shared>,

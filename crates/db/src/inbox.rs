@@ -15,3 +15,15 @@ pub(crate) enum WriterIn {
     Expire(Reply<()>),
     Close,
 }
+
+/// Sends a message to the writer at once. The future gives the reply.
+#[cfg(any(feature = "sync", feature = "nostr-sdk"))]
+pub(crate) fn send<T: Send + 'static, M: FnOnce(Reply<T>) -> WriterIn>(
+    inbox: &std::sync::mpsc::Sender<WriterIn>,
+    message: M,
+) -> impl Future<Output = Result<T, Error>> + Send + use<T, M> {
+    let (reply, replied) = tokio::sync::oneshot::channel();
+    // If the writer has ended, this drops `reply`.
+    _ = inbox.send(message(Box::new(move |result| _ = reply.send(result))));
+    async { replied.await.unwrap_or(Err(Error::Closed)) }
+}

@@ -6,9 +6,14 @@
 //! | show a list that stays correct | [`Db::live`] |
 //! | react to each change | [`Db::observe`] |
 //! | process each event, across restarts | [`Db::consumer`] |
-//! | get events from a relay | [`Db::sync`] |
+//! | get events from a relay | `Db::sync` |
 //!
-//! The async methods work with any executor. `docs/database.md` is the guide.
+//! The async methods and the streams work with any executor.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `sync`, on by default | `Db::sync`. Without it the crate builds no HTTP or TLS |
+//! | `nostr-sdk` | the trait `NostrDatabase` for [`Db`] |
 //!
 //! # A feed
 //!
@@ -83,6 +88,7 @@ mod observer;
 mod options;
 mod shared;
 mod subscriptions;
+#[cfg(feature = "sync")]
 mod sync;
 mod writer;
 
@@ -92,8 +98,10 @@ pub use error::Error;
 pub use feed::Feed;
 pub use observer::Observer;
 pub use options::Options;
+#[cfg(feature = "sync")]
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
+#[cfg(feature = "sync")]
 pub use zeolite_mirror::{Cause, Finding, Phase, Progress};
 pub use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, RemovalCause, Timestamp};
 pub use zeolite_store::Durability;

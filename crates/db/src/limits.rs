@@ -25,6 +25,7 @@ pub(crate) const EVICTED_FRACTION: u64 = 16;
 pub(crate) const DELETED_IDS_MAX: usize = 8192;
 
 /// The longest pause between attempts to get the first page of a sync. It doubles from a second.
+#[cfg(feature = "sync")]
 pub(crate) const SYNC_RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// How long closing waits for the blocking work of syncs, such as the lookup of a host name.

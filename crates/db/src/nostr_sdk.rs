@@ -19,7 +19,7 @@ use zeolite_proto::{
 
 use crate::db::{Db, invalid};
 use crate::error::Error;
-use crate::inbox::WriterIn;
+use crate::inbox::{WriterIn, send};
 
 type Answer<'a, T> = BoxedFuture<'a, Result<T, DatabaseError>>;
 
@@ -45,7 +45,7 @@ impl NostrDatabase for Db {
                 return Ok(SaveEventStatus::Rejected(RejectedReason::InvalidDelete));
             }
             let batch = vec![event.map(Verified::trusted)];
-            let outcomes = self.shared.send(|reply| WriterIn::Insert(batch, reply)).await?;
+            let outcomes = send(&self.shared.inbox, |reply| WriterIn::Insert(batch, reply)).await?;
             Ok(SaveEventStatus::Rejected(match outcomes[0] {
                 Outcome::Stored => return Ok(SaveEventStatus::Success),
                 Outcome::Ephemeral => RejectedReason::Ephemeral,
@@ -104,7 +104,9 @@ impl NostrDatabase for Db {
     fn delete(&self, filter: sdk::Filter) -> Answer<'_, ()> {
         Box::pin(async move {
             let filters = vec![Filter::new().ids(self.select(&filter, |event| event.id())?)];
-            Ok(self.shared.send(|reply| WriterIn::Remove(filters, reply)).await.map(drop)?)
+            Ok(send(&self.shared.inbox, |reply| WriterIn::Remove(filters, reply))
+                .await
+                .map(drop)?)
         })
     }
 
@@ -112,7 +114,9 @@ impl NostrDatabase for Db {
     fn wipe(&self) -> Answer<'_, ()> {
         Box::pin(async {
             let filters = vec![Filter::new()];
-            Ok(self.shared.send(|reply| WriterIn::Remove(filters, reply)).await.map(drop)?)
+            Ok(send(&self.shared.inbox, |reply| WriterIn::Remove(filters, reply))
+                .await
+                .map(drop)?)
         })
     }
 }

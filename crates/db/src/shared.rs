@@ -8,13 +8,12 @@ use std::sync::{Arc, mpsc};
 use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use zeolite_proto::{Event, EventRef, Filter, Outcome, Seq, Timestamp, Verified};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
 use crate::deleted_ids::DeletedIds;
-use crate::error::Error;
-use crate::inbox::{Checked, Reply, WriterIn};
+use crate::inbox::{Checked, WriterIn};
 use crate::options::Options;
 use crate::subscriptions::{Source, Subscriptions};
 
@@ -69,17 +68,6 @@ impl Shared {
         let mut checked = checked.into_iter();
         let mut next = |_| checked.next().and_then(Result::ok).ok_or(Outcome::BAD_SIGNATURE);
         events.into_iter().map(|event| event.and_then(&mut next)).collect()
-    }
-
-    /// Sends a message to the writer at once. The future gives the reply.
-    pub(crate) fn send<T: Send + 'static, M: FnOnce(Reply<T>) -> WriterIn>(
-        &self,
-        message: M,
-    ) -> impl Future<Output = Result<T, Error>> + Send + use<T, M> {
-        let (reply, replied) = oneshot::channel();
-        // If the writer has ended, this drops `reply`.
-        _ = self.inbox.send(message(Box::new(move |result| _ = reply.send(result))));
-        async { replied.await.unwrap_or(Err(Error::Closed)) }
     }
 }
 

@@ -20,7 +20,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 use self::newest::newest;
 use crate::db::{Db, supported};
 use crate::error::Error;
-use crate::inbox::WriterIn;
+use crate::inbox::{WriterIn, send};
 use crate::limits::SYNC_RETRY_MAX;
 use crate::shared::Shared;
 
@@ -142,7 +142,7 @@ impl LocalStore for Local {
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
         let count = events.len();
         let batch = self.0.verify(events.into_iter().map(|event| self.check_age(event)).collect());
-        let written = self.0.send(|reply| WriterIn::Insert(batch, reply));
+        let written = send(&self.0.inbox, |reply| WriterIn::Insert(batch, reply));
         async move { written.await.unwrap_or_else(|_| vec![Outcome::Failed; count]) }
     }
 

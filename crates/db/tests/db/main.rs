@@ -4,7 +4,10 @@
 mod consumers;
 mod feeds;
 mod nostr_sdk;
+mod package;
+mod relay;
 mod storage;
+#[cfg(feature = "sync")]
 mod sync;
 mod worlds;
 

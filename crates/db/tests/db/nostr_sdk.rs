@@ -9,7 +9,7 @@ use nostr_sdk::prelude::{
 use serde_json::{Value, json};
 use zeolite_testkit::{Factory, id_of};
 
-use crate::sync::relay;
+use crate::relay::relay;
 use crate::{deletion, notes, open, times};
 
 fn to_sdk(event: &Value) -> Event {

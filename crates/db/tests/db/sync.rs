@@ -1,22 +1,10 @@
 //! Syncs with a relay that shares no code with this project.
 
-use nostr_relay_builder::prelude::{LocalRelay, RateLimit, RelayBuilder};
-use tokio::runtime::Runtime;
 use zeolite_db::{Db, Error, Filter, Options, PubKey};
 use zeolite_testkit::{Factory, WsClient, eventually};
 
+use crate::relay::relay;
 use crate::{deletion, insert, notes, open, open_with, options, times};
-
-/// A relay with notes of the times 100 to 199, and its URL.
-pub(crate) fn relay() -> (Runtime, LocalRelay, String) {
-    let runtime = Runtime::new().unwrap();
-    let rate_limit = RateLimit { notes_per_minute: u32::MAX, ..RateLimit::default() };
-    let relay = LocalRelay::new(RelayBuilder::default().rate_limit(rate_limit));
-    runtime.block_on(relay.run()).unwrap();
-    let url = runtime.block_on(relay.url()).to_string().trim_end_matches('/').to_owned();
-    WsClient::connect(&url).publish_all(&notes(100..200));
-    (runtime, relay, url)
-}
 
 #[test]
 fn feed_gets_its_limit_then_new_events_and_deletions() {
