@@ -1,5 +1,6 @@
 //! Consumers read the log in order, and keep their position across restarts.
 
+use std::fmt;
 use std::ops::Deref;
 
 use tokio::sync::watch;
@@ -100,6 +101,12 @@ impl Consumer {
     /// Records that this event and all earlier ones of this consumer are processed.
     pub fn done(&mut self, event: &Delivery) -> Result<(), Error> {
         self.cursor.advance(event.seq.min(self.delivered))
+    }
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -10,7 +10,9 @@ use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
-use zeolite_proto::{Event, EventError, EventId, EventParser, Filter, Outcome, Verified, Viewer};
+use zeolite_proto::{
+    Event, EventError, EventId, EventParser, Filter, IntoEvent, Outcome, Verified, Viewer,
+};
 
 use crate::cursor::rewind_cursors;
 use crate::error::Error;
@@ -57,6 +59,7 @@ impl Db {
         Self::open_with(dir, Options::default())
     }
 
+    /// Like [`Self::open`], with other options than the defaults.
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         supported(&options.keep)?;
         let (store, admitter, committer) = zeolite_store::open(dir.as_ref(), options.of_store())?;
@@ -82,19 +85,20 @@ impl Db {
         Ok(Self { shared, writer: Arc::new(WriterGuard { inbox, thread }) })
     }
 
-    /// Verifies an event and stores it. Blocks until it is durable and all feeds show it.
-    pub fn insert(&self, json: impl AsRef<str>) -> Result<Outcome, Error> {
-        Ok(self.insert_all([json])?.remove(0))
+    /// Verifies an [`Event`] or its JSON, and stores it. Blocks until it is durable and all feeds
+    /// show it.
+    pub fn insert(&self, event: impl IntoEvent) -> Result<Outcome, Error> {
+        Ok(self.insert_all([event])?.remove(0))
     }
 
     /// Like [`Self::insert`] for each event in order, but faster: events share the check of their
     /// signatures and the wait for the disk. After an error some of them may be stored.
     pub fn insert_all(
         &self,
-        events: impl IntoIterator<Item = impl AsRef<str>>,
+        events: impl IntoIterator<Item = impl IntoEvent>,
     ) -> Result<Vec<Outcome>, Error> {
         let mut parser = EventParser::new();
-        let parse = |json: _| parser.parse(AsRef::as_ref(&json)).map_err(invalid);
+        let parse = |event| IntoEvent::into_event(event, &mut parser).map_err(invalid);
         let mut events = events.into_iter().map(parse).peekable();
         let mut outcomes = Vec::new();
         while events.peek().is_some() {
@@ -142,6 +146,7 @@ impl Db {
         Ok(zeolite_store::count(store, filters, &viewer, now, &mut |_| true)?.unwrap_or_default())
     }
 
+    /// The stored event with this id.
     pub fn get(&self, id: EventId) -> Result<Option<Event>, Error> {
         Ok(self.query(Filter::new().ids([id]))?.pop())
     }

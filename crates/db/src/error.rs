@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use zeolite_store::{OpenError, ReadError};
 
+/// Why a method of the database failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -1,7 +1,7 @@
 //! Feeds: query results that stay up to date.
 
-use std::mem;
 use std::sync::Arc;
+use std::{fmt, mem};
 
 use parking_lot::Mutex;
 use zeolite_live::{Diff, SubscriberKey};
@@ -70,6 +70,12 @@ impl Feed {
     /// Brings `seen` up to date. Returns the earlier rows, unless nothing has changed.
     fn advance(&self, seen: &mut Vec<Event>) -> Option<Vec<Event>> {
         self.signal.lower().then(|| mem::replace(seen, self.all.feeds.lock().rows(self.key)))
+    }
+}
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed").field("filters", &self.filters).finish_non_exhaustive()
     }
 }
 

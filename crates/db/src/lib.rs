@@ -96,12 +96,19 @@ pub use consumer::{Consumer, Delivery};
 pub use db::Db;
 pub use error::Error;
 pub use feed::Feed;
+pub use getrandom::Error as RandomError;
+pub use heed::{Error as LmdbError, MdbError};
 pub use observer::Observer;
 pub use options::Options;
 #[cfg(feature = "sync")]
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
 #[cfg(feature = "sync")]
-pub use zeolite_mirror::{Cause, Finding, Phase, Progress};
-pub use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, RemovalCause, Timestamp};
-pub use zeolite_store::Durability;
+pub use zeolite_mirror::{Cause, Counts, Finding, Phase, Progress};
+pub use zeolite_proto::{
+    Address, Event, EventError, EventId, EventParser, EventRef, Filter, FilterError, HexError,
+    HllOffset, IntoEvent, Kind, KindClass, Outcome, Prefix, PubKey, Reason, RecordError,
+    RemovalCause, Seq, Signature, TagFilter, TagRef, TagStr, TagStrings, TagValue, Tags, Timestamp,
+    Written,
+};
+pub use zeolite_store::{Damage, Durability, OpenError, ReadError};

@@ -1,5 +1,6 @@
 //! Observers: each change of the stored events, one by one.
 
+use std::fmt;
 use std::sync::Arc;
 
 use zeolite_live::{Change, SubscriberKey};
@@ -57,6 +58,12 @@ impl Observer {
     /// Like [`Feed::on_change`]. After each call, poll until there is no change.
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.mailbox.signal.set_callback(Arc::new(wake));
+    }
+}
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The choices when a database is opened.
 
+use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -9,6 +10,10 @@ use zeolite_store::{Durability, Exempt};
 
 use crate::limits::MAP_BYTES_DEFAULT;
 
+/// The choices for [`Db::open_with`](crate::Db::open_with).
+///
+/// Later versions may add fields. The setters keep compiling then, and so does a literal that ends
+/// with `..Options::default()`.
 #[derive(Clone)]
 pub struct Options {
     /// What holds when a write returns. By default it is on disk.
@@ -37,7 +42,54 @@ impl Default for Options {
     }
 }
 
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("durability", &self.durability)
+            .field("bytes_max", &self.bytes_max)
+            .field("keep", &self.keep)
+            .field("map_bytes", &self.map_bytes)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Each setter replaces the field of its name.
 impl Options {
+    /// The defaults: durable writes, no size bound, and the system clock.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets what holds when a write returns.
+    #[must_use]
+    pub fn durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    /// Sets the size above which the oldest events are evicted. `None` removes the bound.
+    #[must_use]
+    pub fn bytes_max(self, bytes: impl Into<Option<u64>>) -> Self {
+        Self { bytes_max: bytes.into(), ..self }
+    }
+
+    /// Sets one filter or several whose matches are never evicted.
+    #[must_use]
+    pub fn keep(self, filters: impl AsRef<[Filter]>) -> Self {
+        Self { keep: filters.as_ref().to_vec(), ..self }
+    }
+
+    /// Sets the address space, beyond which the file cannot grow.
+    #[must_use]
+    pub fn map_bytes(self, bytes: usize) -> Self {
+        Self { map_bytes: bytes, ..self }
+    }
+
+    /// Sets the clock that decides which events have expired.
+    #[must_use]
+    pub fn clock(self, clock: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
+        Self { clock: Arc::new(clock), ..self }
+    }
+
     pub(crate) fn of_store(&self) -> zeolite_store::Options {
         let keep = self.keep.clone();
         let texts: Vec<_> = keep.iter().map(Filter::to_string).collect();

@@ -2,7 +2,7 @@
 
 mod newest;
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,6 +27,7 @@ use crate::shared::Shared;
 /// A running sync. It ends when this is dropped.
 #[must_use = "a sync ends when its handle is dropped"]
 pub struct SyncHandle {
+    url: RelayAddress,
     progress: Vec<watch::Receiver<Progress>>,
     _stop: DropGuard,
     _db: Db,
@@ -43,6 +44,26 @@ impl SyncHandle {
     pub fn is_live(&self) -> bool {
         self.progress.iter().all(|progress| progress.borrow().phase == Phase::Live)
     }
+
+    /// Waits until the relay's stored events are here, for each filter. While the relay is unreachable
+    /// the sync keeps trying, so give this a timeout. Fails if the sync has ended for good, for
+    /// instance because the relay requires a login.
+    pub async fn wait_until_live(&self) -> Result<(), Error> {
+        for mut progress in self.progress.clone() {
+            let has_ended = progress.wait_for(|now| now.phase == Phase::Live).await.is_err();
+            if has_ended {
+                let reason = progress.borrow().trouble.clone().ok_or(Error::Closed)?;
+                return Err(Error::Sync { url: self.url.to_string(), reason });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for SyncHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SyncHandle").field("is_live", &self.is_live()).finish_non_exhaustive()
+    }
 }
 
 impl Db {
@@ -55,7 +76,7 @@ impl Db {
         let failed = |why: &dyn Display| Error::Sync { url: url.into(), reason: why.to_string() };
         let url = RelayAddress::parse(url).map_err(|error| failed(&error))?;
         let settings = Settings { url: url.clone(), vanish: true, ..Settings::default() };
-        let upstream = Connector::new(url, None, Duration::from_secs(settings.timeout_s));
+        let upstream = Connector::new(url.clone(), None, Duration::from_secs(settings.timeout_s));
         let upstream = upstream.map_err(|error| failed(&error))?;
         let (runtime, stop) = (self.runtime()?, CancellationToken::new());
         let start = |filter: &Filter| {
@@ -72,7 +93,7 @@ impl Db {
             seen
         };
         let progress = supported(&filters)?.iter().map(start).collect();
-        Ok(SyncHandle { progress, _stop: stop.drop_guard(), _db: self.clone() })
+        Ok(SyncHandle { url, progress, _stop: stop.drop_guard(), _db: self.clone() })
     }
 
     fn runtime(&self) -> Result<Handle, Error> {

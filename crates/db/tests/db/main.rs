@@ -1,6 +1,7 @@
 //! The database as an application uses it.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod api;
 mod consumers;
 mod feeds;
 mod nostr_sdk;

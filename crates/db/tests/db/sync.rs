@@ -1,7 +1,8 @@
 //! Syncs with a relay that shares no code with this project.
 
+use tokio::time::timeout;
 use zeolite_db::{Db, Error, Filter, Options, PubKey};
-use zeolite_testkit::{Factory, WsClient, eventually};
+use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually};
 
 use crate::relay::relay;
 use crate::{deletion, insert, notes, open, open_with, options, times};
@@ -29,6 +30,25 @@ fn only_missing_events_are_downloaded_and_none_is_uploaded() {
     let progress = sync.progress().remove(0);
     assert_eq!((progress.method, progress.counts.need), (Some("negentropy"), 40));
     assert_eq!((db.count(Filter::new()).unwrap(), progress.counts.sent), (110, 0));
+}
+
+#[test]
+fn waiting_until_live_ends_when_the_stored_events_are_here() {
+    let (runtime, _relay, url) = relay();
+    let (_dir, db) = open();
+    let sync = db.sync(&url, [Filter::new().kinds([]), Filter::new()]).unwrap();
+    runtime.block_on(async { timeout(PATIENCE, sync.wait_until_live()).await }).unwrap().unwrap();
+    assert_eq!(db.count(Filter::new()).unwrap(), 100);
+}
+
+#[test]
+fn waiting_until_live_fails_when_the_database_stops() {
+    let (runtime, _relay, url) = relay();
+    let (_dir, db) = open();
+    let _observer = db.observe_with(|_| panic!("a bug of the application"));
+    let sync = db.sync(&url, Filter::new()).unwrap();
+    let waited = runtime.block_on(async { timeout(PATIENCE, sync.wait_until_live()).await });
+    assert!(matches!(waited, Ok(Err(Error::Closed | Error::Sync { .. }))), "{waited:?}");
 }
 
 #[test]
