@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use tokio::sync::watch;
 use zeolite_proto::{Event, Filter, Seq};
 use zeolite_store::SliceBudget;
@@ -102,6 +105,11 @@ impl Consumer {
     pub fn done(&mut self, event: &Delivery) -> Result<(), Error> {
         self.cursor.advance(event.seq.min(self.delivered))
     }
+
+    /// Turns the consumer into a [`Stream`] of its events.
+    pub fn into_stream(self) -> ConsumerStream {
+        ConsumerStream { consumer: self, next_commit: None }
+    }
 }
 
 impl fmt::Debug for Consumer {
@@ -113,5 +121,52 @@ impl fmt::Debug for Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.db.shared.consumers.lock().remove(&self.name);
+    }
+}
+
+/// The events of a [`Consumer`].
+///
+/// Like the consumer, the stream keeps the database open. It ends only if the database stops because
+/// a callback has panicked.
+#[must_use = "a stream does nothing unless it is polled"]
+#[non_exhaustive]
+pub struct ConsumerStream {
+    consumer: Consumer,
+    /// Set while the consumer has read all of the log. Gives false if the writer has ended.
+    next_commit: Option<Pin<Box<dyn Future<Output = bool> + Send + Sync>>>,
+}
+
+impl ConsumerStream {
+    /// See [`Consumer::done`].
+    pub fn done(&mut self, event: &Delivery) -> Result<(), Error> {
+        self.consumer.done(event)
+    }
+}
+
+impl Stream for ConsumerStream {
+    type Item = Result<Delivery, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(next_commit) = &mut self.next_commit {
+                let is_open = ready!(next_commit.as_mut().poll(context));
+                self.next_commit = None;
+                if !is_open {
+                    return Poll::Ready(None);
+                }
+            }
+            if let Some(item) = self.consumer.poll().transpose() {
+                return Poll::Ready(Some(item));
+            }
+            // The clone knows which commit the consumer saw last, so it misses none.
+            let mut committed = self.consumer.committed.clone();
+            self.next_commit = Some(Box::pin(async move { committed.changed().await.is_ok() }));
+        }
+    }
+}
+
+impl fmt::Debug for ConsumerStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConsumerStream").field("consumer", &self.consumer).finish_non_exhaustive()
     }
 }

@@ -1,8 +1,11 @@
 //! Feeds: query results that stay up to date.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::{fmt, mem};
 
+use futures_core::Stream;
 use parking_lot::Mutex;
 use zeolite_live::{Diff, SubscriberKey};
 use zeolite_proto::{Event, Filter};
@@ -30,6 +33,8 @@ impl Db {
 ///
 /// It keeps the current rows and those that its reader saw last, and no queue. A reader that was away
 /// gets one difference. At first the reader has seen no rows.
+///
+/// A feed is also a [`Stream`] of the differences that [`Self::changed`] returns.
 pub struct Feed {
     all: Arc<Subscriptions>,
     key: SubscriberKey,
@@ -70,6 +75,15 @@ impl Feed {
     /// Brings `seen` up to date. Returns the earlier rows, unless nothing has changed.
     fn advance(&self, seen: &mut Vec<Event>) -> Option<Vec<Event>> {
         self.signal.lower().then(|| mem::replace(seen, self.all.feeds.lock().rows(self.key)))
+    }
+}
+
+/// The stream ends when the database is closed and the last difference was read.
+impl Stream for Feed {
+    type Item = Diff;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Diff>> {
+        self.all.poll_next(&self.signal, context, || self.poll())
     }
 }
 

@@ -92,13 +92,13 @@ mod subscriptions;
 mod sync;
 mod writer;
 
-pub use consumer::{Consumer, Delivery};
+pub use consumer::{Consumer, ConsumerStream, Delivery};
 pub use db::Db;
 pub use error::Error;
 pub use feed::Feed;
 pub use getrandom::Error as RandomError;
 pub use heed::{Error as LmdbError, MdbError};
-pub use observer::Observer;
+pub use observer::{Observer, ObserverStream};
 pub use options::Options;
 #[cfg(feature = "sync")]
 pub use sync::SyncHandle;

@@ -1,8 +1,11 @@
 //! Observers: each change of the stored events, one by one.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures_core::Stream;
 use zeolite_live::{Change, SubscriberKey};
 use zeolite_proto::{Event, Filter};
 
@@ -59,6 +62,11 @@ impl Observer {
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.mailbox.signal.set_callback(Arc::new(wake));
     }
+
+    /// Turns the observer into a [`Stream`] of its changes.
+    pub fn into_stream(self) -> ObserverStream {
+        ObserverStream { observer: self }
+    }
 }
 
 impl fmt::Debug for Observer {
@@ -70,5 +78,23 @@ impl fmt::Debug for Observer {
 impl Drop for Observer {
     fn drop(&mut self) {
         self.all.observers.lock().remove(self.key);
+    }
+}
+
+/// The changes of an [`Observer`]. The stream continues after [`Error::Lagged`], and ends when the
+/// database is closed and all changes were read.
+#[derive(Debug)]
+#[must_use = "a stream does nothing unless it is polled"]
+#[non_exhaustive]
+pub struct ObserverStream {
+    observer: Observer,
+}
+
+impl Stream for ObserverStream {
+    type Item = Result<Change, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Observer { all, mailbox, .. } = &self.observer;
+        all.poll_next(&mailbox.signal, context, || mailbox.pop().transpose())
     }
 }

@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -82,8 +83,10 @@ impl Subscriptions {
 
     pub(crate) fn close(&self) {
         self.is_closed.store(true, SeqCst);
-        self.feeds.lock().values().for_each(|signal| signal.tasks.notify_waiters());
-        self.observers.lock().values().for_each(|mailbox| mailbox.signal.tasks.notify_waiters());
+        let feeds: Vec<_> = self.feeds.lock().values().cloned().collect();
+        feeds.iter().for_each(|signal| signal.wake_tasks());
+        let observers: Vec<_> = self.observers.lock().values().cloned().collect();
+        observers.iter().for_each(|mailbox| mailbox.signal.wake_tasks());
     }
 
     /// Waits until `poll` gives a value. `None` if there is none and the database is closed.
@@ -96,13 +99,32 @@ impl Subscriptions {
             }
         }
     }
+
+    /// One step of [`Self::wait`], for the one stream of a signal.
+    pub(crate) fn poll_next<T>(
+        &self,
+        signal: &Signal,
+        context: &Context<'_>,
+        poll: impl FnOnce() -> Option<T>,
+    ) -> Poll<Option<T>> {
+        // The waker is set first, so that a change or the end after this line wakes the task.
+        let _earlier = signal.stream.lock().replace(context.waker().clone());
+        let is_closed = self.is_closed.load(SeqCst);
+        match poll() {
+            None if !is_closed => Poll::Pending,
+            value => Poll::Ready(value),
+        }
+    }
 }
 
 /// Wakes a reader once, and again only after it has read.
 #[derive(Default)]
 pub(crate) struct Signal {
     is_raised: AtomicBool,
+    /// Wakes the tasks that wait in an async method.
     tasks: Notify,
+    /// Wakes the task that polled the reader as a stream.
+    stream: Mutex<Option<Waker>>,
     callback: Mutex<Option<Arc<dyn Fn() + Send + Sync>>>,
 }
 
@@ -116,10 +138,18 @@ impl Signal {
         if self.is_raised.swap(true, SeqCst) {
             return;
         }
-        self.tasks.notify_waiters();
+        self.wake_tasks();
         let callback = self.callback.lock().clone();
         if let Some(callback) = callback {
             callback();
+        }
+    }
+
+    fn wake_tasks(&self) {
+        self.tasks.notify_waiters();
+        let stream = self.stream.lock().take();
+        if let Some(waker) = stream {
+            waker.wake();
         }
     }
 

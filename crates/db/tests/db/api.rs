@@ -5,9 +5,9 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use zeolite_db::{
-    Consumer, Damage, Db, Durability, Error, Event, EventError, Feed, Filter, FilterError,
-    HexError, LmdbError, Observer, OpenError, Options, Outcome, Prefix, RandomError, ReadError,
-    Reason, RecordError, Timestamp,
+    Consumer, ConsumerStream, Damage, Db, Durability, Error, Event, EventError, Feed, Filter,
+    FilterError, HexError, LmdbError, Observer, ObserverStream, OpenError, Options, Outcome,
+    Prefix, RandomError, ReadError, Reason, RecordError, Timestamp,
 };
 use zeolite_testkit::Factory;
 
@@ -111,8 +111,10 @@ const _: () = {
 
     const fn is_handle<H: Debug + Send + Sync + Unpin + 'static>() {}
     is_handle::<Consumer>();
+    is_handle::<ConsumerStream>();
     is_handle::<Db>();
     is_handle::<Feed>();
     is_handle::<Observer>();
+    is_handle::<ObserverStream>();
     is_handle::<Options>();
 };

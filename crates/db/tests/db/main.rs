@@ -8,6 +8,7 @@ mod nostr_sdk;
 mod package;
 mod relay;
 mod storage;
+mod streams;
 #[cfg(feature = "sync")]
 mod sync;
 mod worlds;
