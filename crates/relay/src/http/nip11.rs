@@ -9,6 +9,10 @@ use zeolite_proto::limits::SUB_ID_CHARS_MAX;
 
 use crate::config::{Config, Fee, FeePurpose, RelayConfig};
 
+/// NIP-11 asks for the URL of the project. While `Cargo.toml` has none, its name stands in.
+const SOFTWARE: &str =
+    if env!("CARGO_PKG_REPOSITORY").is_empty() { "zeolite" } else { env!("CARGO_PKG_REPOSITORY") };
+
 /// NIPs that are supported with every configuration.
 const SUPPORTED_NIPS: [u16; 10] = [1, 2, 9, 11, 40, 42, 45, 62, 70, 91];
 
@@ -57,7 +61,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "pubkey": relay.pubkey.map(|key| key.to_string()),
         "contact": relay.contact,
         "supported_nips": supported_nips(config, rules),
-        "software": env!("CARGO_PKG_REPOSITORY"),
+        "software": SOFTWARE,
         "version": env!("CARGO_PKG_VERSION"),
         "limitation": without_nulls(limitation),
         "terms_of_service": relay.terms_of_service,

@@ -45,6 +45,17 @@ fn rules_are_described_in_sentences() {
 }
 
 #[test]
+fn project_is_linked_only_if_the_manifest_names_a_repository() {
+    let relay = relay(|_| {});
+    let (software, footer) = match env!("CARGO_PKG_REPOSITORY") {
+        "" => ("zeolite", "zeolite".to_owned()),
+        url => (url, format!("<a href=\"{url}\">zeolite</a>")),
+    };
+    assert_eq!(relay.document()["software"], software);
+    check_page(&relay, &[&format!("\">{footer} {}</footer>", env!("CARGO_PKG_VERSION"))]);
+}
+
+#[test]
 fn links_and_fees_are_in_document_and_page() {
     let relay = relay_with(
         "relay.icon = 'https://pictures.example/icon.png'
