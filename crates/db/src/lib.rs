@@ -112,3 +112,8 @@ pub use zeolite_proto::{
     Written,
 };
 pub use zeolite_store::{Damage, Durability, OpenError, ReadError};
+
+/// Compiles the example of the README.
+#[cfg(all(doctest, feature = "sync"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -46,8 +46,8 @@ impl SyncHandle {
     }
 
     /// Waits until the relay's stored events are here, for each filter. While the relay is unreachable
-    /// the sync keeps trying, so give this a timeout. Fails if the sync has ended for good, for
-    /// instance because the relay requires a login.
+    /// the sync keeps trying, so give this a timeout. Fails if the sync has ended for good.
+    /// [`Self::progress`] tells what the relay has not let be copied.
     pub async fn wait_until_live(&self) -> Result<(), Error> {
         for mut progress in self.progress.clone() {
             let has_ended = progress.wait_for(|now| now.phase == Phase::Live).await.is_err();

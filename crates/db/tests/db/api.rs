@@ -118,3 +118,20 @@ const _: () = {
     is_handle::<ObserverStream>();
     is_handle::<Options>();
 };
+
+#[test]
+fn code_of_the_manual_is_taken_from_sources_that_compile() {
+    let without_indent = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let sources = without_indent(concat!(
+        include_str!("../../examples/download.rs"),
+        include_str!("../../examples/notes.rs"),
+        include_str!("nostr_sdk.rs"),
+    ));
+    let manual = include_str!("../../../../docs/database.md");
+    let blocks: Vec<_> = manual.split("```rust\n").skip(1).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let (code, _) = block.split_once("```").unwrap();
+        assert!(sources.contains(&without_indent(code)), "no example has:\n{code}");
+    }
+}
