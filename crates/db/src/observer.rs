@@ -58,7 +58,7 @@ impl Observer {
         self.all.wait(&self.mailbox.signal, || self.poll().transpose()).await.transpose()
     }
 
-    /// Like [`Feed::on_change`]. After each call, poll until there is no change.
+    /// Like [`Feed::on_change`](crate::Feed::on_change). After each call, poll until there is no change.
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.mailbox.signal.set_callback(Arc::new(wake));
     }
