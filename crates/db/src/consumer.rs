@@ -1,25 +1,19 @@
 //! Consumers read the log in order, and keep their position across restarts.
-//!
-//! The position is in `consumers/NAME.cursor`: a `Seq` in 8 big-endian bytes and the file's version in
-//! one, overwritten in place. A file that ends after the `Seq` has version 1.
-//! It is not synced: a power cut can move it back, which repeats events and skips none.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::fmt;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use tokio::sync::watch;
 use zeolite_proto::{Event, Filter, Seq};
 use zeolite_store::SliceBudget;
 
-use crate::db::supported;
+use crate::cursor::Cursor;
+use crate::db::{Db, supported};
+use crate::error::Error;
 use crate::limits::BATCH_EVENTS;
-use crate::{Db, Error};
-
-const DIR: &str = "consumers";
-const EXTENSION: &str = "cursor";
-const VERSION: u8 = 1;
 
 /// Gives each stored event that matches at least once, in the order of arrival.
 ///
@@ -66,11 +60,11 @@ impl Db {
         if open.contains(&name) {
             return Err(Error::ConsumerInUse(name));
         }
-        let path = self.shared.store.dir().join(DIR).join(&name).with_extension(EXTENSION);
-        let cursor = Cursor::open(&path).map_err(Error::at(&path))?;
+        let cursor = Cursor::of_consumer(self.shared.store.dir(), &name)?;
         open.insert(name.clone());
-        let (db, committed, read) = (self.clone(), self.shared.committed.clone(), cursor.done);
-        Ok(Consumer { db, name, filters, committed, cursor, read, delivered: read })
+        let committed = self.shared.committed.clone();
+        let read = cursor.done();
+        Ok(Consumer { db: self.clone(), name, filters, committed, cursor, read, delivered: read })
     }
 }
 
@@ -91,7 +85,7 @@ impl Consumer {
             })?;
         }
         // The next start need not read events again that do not match.
-        if self.delivered <= self.cursor.done {
+        if self.delivered <= self.cursor.done() {
             self.cursor.advance(self.read)?;
         }
         Ok(found)
@@ -111,6 +105,17 @@ impl Consumer {
     pub fn done(&mut self, event: &Delivery) -> Result<(), Error> {
         self.cursor.advance(event.seq.min(self.delivered))
     }
+
+    /// Turns the consumer into a [`Stream`] of its events.
+    pub fn into_stream(self) -> ConsumerStream {
+        ConsumerStream { consumer: self, next_commit: None }
+    }
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Consumer").field("name", &self.name).finish_non_exhaustive()
+    }
 }
 
 impl Drop for Consumer {
@@ -119,77 +124,49 @@ impl Drop for Consumer {
     }
 }
 
-struct Cursor {
-    path: PathBuf,
-    file: File,
-    done: Seq,
+/// The events of a [`Consumer`].
+///
+/// Like the consumer, the stream keeps the database open. It ends only if the database stops because
+/// a callback has panicked.
+#[must_use = "a stream does nothing unless it is polled"]
+#[non_exhaustive]
+pub struct ConsumerStream {
+    consumer: Consumer,
+    /// Set while the consumer has read all of the log. Gives false if the writer has ended.
+    next_commit: Option<Pin<Box<dyn Future<Output = bool> + Send + Sync>>>,
 }
 
-impl Cursor {
-    fn open(path: &Path) -> io::Result<Self> {
-        let mut options = File::options();
-        let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        let done = match bytes.split_first_chunk() {
-            None => Seq::ZERO,
-            Some((seq, [] | [VERSION])) => Seq(u64::from_be_bytes(*seq)),
-            Some((_, [version, ..])) => {
-                let name = path.file_name().unwrap_or_default().display();
-                let why = format!("{name} has version {version}, this one reads {VERSION}");
-                return Err(io::Error::new(ErrorKind::InvalidData, why));
-            }
-        };
-        Ok(Self { path: path.into(), file, done })
-    }
-
-    fn advance(&mut self, to: Seq) -> Result<(), Error> {
-        if to > self.done { self.write(to).map_err(Error::at(&self.path)) } else { Ok(()) }
-    }
-
-    fn write(&mut self, done: Seq) -> io::Result<()> {
-        self.file.rewind()?;
-        let mut bytes = [VERSION; 9];
-        bytes[..8].copy_from_slice(&done.0.to_be_bytes());
-        self.file.write_all(&bytes)?;
-        self.done = done;
-        Ok(())
+impl ConsumerStream {
+    /// See [`Consumer::done`].
+    pub fn done(&mut self, event: &Delivery) -> Result<(), Error> {
+        self.consumer.done(event)
     }
 }
 
-/// Moves cursors back to the end of the log. With relaxed durability a power cut can undo a commit
-/// that a consumer has read, and new events then get the same seqs.
-pub(crate) fn rewind_cursors(store_dir: &Path, end: Seq) -> Result<(), Error> {
-    let dir = store_dir.join(DIR);
-    let rewind = || -> io::Result<()> {
-        fs::create_dir_all(&dir)?;
-        for entry in fs::read_dir(&dir)? {
-            let path = entry?.path();
-            if path.extension().is_none_or(|extension| extension != EXTENSION) {
-                continue;
+impl Stream for ConsumerStream {
+    type Item = Result<Delivery, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(next_commit) = &mut self.next_commit {
+                let is_open = ready!(next_commit.as_mut().poll(context));
+                self.next_commit = None;
+                if !is_open {
+                    return Poll::Ready(None);
+                }
             }
-            let mut cursor = Cursor::open(&path)?;
-            if cursor.done > end {
-                cursor.write(end)?;
-                cursor.file.sync_data()?;
+            if let Some(item) = self.consumer.poll().transpose() {
+                return Poll::Ready(Some(item));
             }
+            // The clone knows which commit the consumer saw last, so it misses none.
+            let mut committed = self.consumer.committed.clone();
+            self.next_commit = Some(Box::pin(async move { committed.changed().await.is_ok() }));
         }
-        Ok(())
-    };
-    rewind().map_err(Error::at(&dir))
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cursor_is_read_with_this_version_or_none() {
-        let dir = tempfile::tempdir().expect("a directory can be made");
-        let path = dir.path().join("a.cursor");
-        for (version, expected) in [(&[][..], Some(Seq(7))), (&[1], Some(Seq(7))), (&[2], None)] {
-            fs::write(&path, [&7_u64.to_be_bytes(), version].concat()).expect("a file");
-            assert_eq!(Cursor::open(&path).ok().map(|cursor| cursor.done), expected);
-        }
+impl fmt::Debug for ConsumerStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConsumerStream").field("consumer", &self.consumer).finish_non_exhaustive()
     }
 }

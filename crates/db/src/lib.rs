@@ -6,9 +6,14 @@
 //! | show a list that stays correct | [`Db::live`] |
 //! | react to each change | [`Db::observe`] |
 //! | process each event, across restarts | [`Db::consumer`] |
-//! | get events from a relay | [`Db::sync`] |
+//! | get events from a relay | `Db::sync` |
 //!
-//! The async methods work with any executor. `docs/database.md` is the guide.
+//! The async methods and the streams work with any executor.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `sync`, on by default | `Db::sync`. Without it the crate builds no HTTP or TLS |
+//! | `nostr-sdk` | the trait `NostrDatabase` for [`Db`] |
 //!
 //! # A feed
 //!
@@ -70,23 +75,45 @@
 #![forbid(unsafe_code)]
 
 mod consumer;
+mod cursor;
 mod db;
+mod deleted_ids;
 mod error;
+mod feed;
+mod inbox;
 mod limits;
 #[cfg(feature = "nostr-sdk")]
 mod nostr_sdk;
+mod observer;
 mod options;
+mod shared;
 mod subscriptions;
+#[cfg(feature = "sync")]
 mod sync;
 mod writer;
 
-pub use consumer::{Consumer, Delivery};
+pub use consumer::{Consumer, ConsumerStream, Delivery};
 pub use db::Db;
 pub use error::Error;
+pub use feed::Feed;
+pub use getrandom::Error as RandomError;
+pub use heed::{Error as LmdbError, MdbError};
+pub use observer::{Observer, ObserverStream};
 pub use options::Options;
-pub use subscriptions::{Feed, Observer};
+#[cfg(feature = "sync")]
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
-pub use zeolite_mirror::{Cause, Finding, Phase, Progress};
-pub use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, RemovalCause, Timestamp};
-pub use zeolite_store::Durability;
+#[cfg(feature = "sync")]
+pub use zeolite_mirror::{Cause, Counts, Finding, Phase, Progress};
+pub use zeolite_proto::{
+    Address, Event, EventError, EventId, EventParser, EventRef, Filter, FilterError, HexError,
+    HllOffset, IntoEvent, Kind, KindClass, Outcome, Prefix, PubKey, Reason, RecordError,
+    RemovalCause, Seq, Signature, TagFilter, TagRef, TagStr, TagStrings, TagValue, Tags, Timestamp,
+    Written,
+};
+pub use zeolite_store::{Damage, Durability, OpenError, ReadError};
+
+/// Compiles the example of the README.
+#[cfg(all(doctest, feature = "sync"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,10 +1,15 @@
 //! The database as an application uses it.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod api;
 mod consumers;
 mod feeds;
 mod nostr_sdk;
+mod package;
+mod relay;
 mod storage;
+mod streams;
+#[cfg(feature = "sync")]
 mod sync;
 mod worlds;
 

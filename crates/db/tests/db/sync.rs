@@ -1,22 +1,11 @@
 //! Syncs with a relay that shares no code with this project.
 
-use nostr_relay_builder::prelude::{LocalRelay, RateLimit, RelayBuilder};
-use tokio::runtime::Runtime;
+use tokio::time::timeout;
 use zeolite_db::{Db, Error, Filter, Options, PubKey};
-use zeolite_testkit::{Factory, WsClient, eventually};
+use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually};
 
+use crate::relay::relay;
 use crate::{deletion, insert, notes, open, open_with, options, times};
-
-/// A relay with notes of the times 100 to 199, and its URL.
-pub(crate) fn relay() -> (Runtime, LocalRelay, String) {
-    let runtime = Runtime::new().unwrap();
-    let rate_limit = RateLimit { notes_per_minute: u32::MAX, ..RateLimit::default() };
-    let relay = LocalRelay::new(RelayBuilder::default().rate_limit(rate_limit));
-    runtime.block_on(relay.run()).unwrap();
-    let url = runtime.block_on(relay.url()).to_string().trim_end_matches('/').to_owned();
-    WsClient::connect(&url).publish_all(&notes(100..200));
-    (runtime, relay, url)
-}
 
 #[test]
 fn feed_gets_its_limit_then_new_events_and_deletions() {
@@ -41,6 +30,25 @@ fn only_missing_events_are_downloaded_and_none_is_uploaded() {
     let progress = sync.progress().remove(0);
     assert_eq!((progress.method, progress.counts.need), (Some("negentropy"), 40));
     assert_eq!((db.count(Filter::new()).unwrap(), progress.counts.sent), (110, 0));
+}
+
+#[test]
+fn waiting_until_live_ends_when_the_stored_events_are_here() {
+    let (runtime, _relay, url) = relay();
+    let (_dir, db) = open();
+    let sync = db.sync(&url, [Filter::new().kinds([]), Filter::new()]).unwrap();
+    runtime.block_on(async { timeout(PATIENCE, sync.wait_until_live()).await }).unwrap().unwrap();
+    assert_eq!(db.count(Filter::new()).unwrap(), 100);
+}
+
+#[test]
+fn waiting_until_live_fails_when_the_database_stops() {
+    let (runtime, _relay, url) = relay();
+    let (_dir, db) = open();
+    let _observer = db.observe_with(|_| panic!("a bug of the application"));
+    let sync = db.sync(&url, Filter::new()).unwrap();
+    let waited = runtime.block_on(async { timeout(PATIENCE, sync.wait_until_live()).await });
+    assert!(matches!(waited, Ok(Err(Error::Closed | Error::Sync { .. }))), "{waited:?}");
 }
 
 #[test]
