@@ -2,6 +2,8 @@
 //! lines, and those that cannot be written (full disk, closed pipe, stuck reader) are dropped and
 //! counted.
 
+mod aliases;
+
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -80,7 +82,7 @@ impl Log {
         };
         self.formatter.reload(lines).expect("the subscriber is global");
         // The NATS client logs each attempt to connect, and at `trace` its login.
-        let levels = EnvFilter::new(format!("async_nats=error,{}", config.log));
+        let levels = EnvFilter::new(format!("async_nats=error,{}", aliases::resolve(&config.log)));
         self.filter.reload(levels).expect("the subscriber is global");
     }
 }

@@ -1,0 +1,64 @@
+//! The setting `log` names modules by their paths. This keeps the paths that a release had in force.
+
+/// Each path of a release, and the module that writes its lines.
+const ALIASES: [(&str, &str); 7] = [
+    ("zeolite_relay::http::admin", "zeolite_relay::admin"),
+    ("zeolite_relay::http::websocket", "zeolite_relay::client"),
+    ("zeolite_relay::jobs::cluster", "zeolite_relay::cluster"),
+    ("zeolite_relay::jobs::members", "zeolite_relay::upkeep::members"),
+    ("zeolite_relay::jobs::mirrors", "zeolite_relay::mirrors"),
+    ("zeolite_relay::jobs::removal", "zeolite_relay::upkeep::removal"),
+    ("zeolite_relay::jobs::retention", "zeolite_relay::upkeep::retention"),
+];
+
+/// Puts a directive for each module that `directives` names by an alias in front of them. Of two
+/// directives for one module the later counts, so the more specific ones come last.
+pub(super) fn resolve(directives: &str) -> String {
+    let mut given: Vec<_> = directives.split(',').filter_map(|it| it.split_once('=')).collect();
+    given.sort_by_key(|(target, _)| target.len());
+    let mut resolved = String::new();
+    for (target, level) in given {
+        for (alias, module) in ALIASES {
+            if let Some(submodule) = target.strip_prefix(alias) {
+                resolved.push_str(&format!("{module}{submodule}={level},"));
+            } else if alias.starts_with(target) && !module.starts_with(target) {
+                resolved.push_str(&format!("{module}={level},"));
+            }
+        }
+    }
+    resolved + directives
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    use super::*;
+
+    #[test]
+    fn paths_of_a_release_select_the_same_lines() {
+        for (directives, module, has_debug_lines) in [
+            ("info,zeolite_relay::jobs::mirrors=debug", "mirrors::status", true),
+            ("info,zeolite_relay::jobs::mirrors=debug", "cluster", false),
+            ("info,zeolite_relay::jobs=debug", "upkeep::retention::thread", true),
+            ("debug,zeolite_relay::http=warn", "client::read", false),
+            ("info,zeolite_relay::http::admin::auth=debug", "admin::auth", true),
+            ("info,zeolite_relay::http::admin::auth=debug", "admin", false),
+            ("zeolite_relay::jobs::cluster=warn,zeolite_relay::jobs=debug", "cluster", false),
+            ("zeolite_relay::cluster=warn,zeolite_relay::jobs=debug", "cluster", false),
+        ] {
+            let targets: Targets = resolve(directives).parse().unwrap();
+            let is_on = targets.would_enable(&format!("zeolite_relay::{module}"), &Level::DEBUG);
+            assert_eq!(is_on, has_debug_lines, "{directives} for {module}");
+        }
+    }
+
+    #[test]
+    fn other_directives_stay_as_they_are() {
+        for directives in ["info", "warn,zeolite_relay=debug", "info,zeolite_relay::conn::log=off"]
+        {
+            assert_eq!(resolve(directives), directives);
+        }
+    }
+}
