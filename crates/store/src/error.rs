@@ -123,6 +123,23 @@ pub enum CommitError {
     Read(#[from] ReadError),
 }
 
+/// Why a call of a [`Writer`](crate::Writer) was not completed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriterError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Admit(#[from] WriteError),
+    #[error(transparent)]
+    Commit(#[from] CommitError),
+    /// Only [`Writer::load`](crate::Writer::load) ends for this reason.
+    #[error("the store is full: free disk space, remove events or raise Options::map_bytes")]
+    Full,
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+}
+
 /// Damaged events that were left out of answers: counted, and logged from time to time.
 #[derive(Default)]
 pub(crate) struct Skipped {

@@ -6,6 +6,9 @@
 //! makes batches durable and moves keys from the head into LMDB in slices. Admitter and committer
 //! may live on different threads; batches go from one to the other in order.
 //!
+//! Most callers give both to a [`Writer`], which drives them and returns final outcomes. A caller
+//! with a thread for each uses the writer's two halves, [`Backlog`] and [`GroupCommit`].
+//!
 //! Readers [scan](Scan) for events that match filters, [count] them, read the log in order, and get
 //! [sets](ReconcileSet) to reconcile with other relays.
 //!
@@ -22,7 +25,9 @@
 //! | `head` | the index in memory, and how it is rebuilt |
 //! | `snapshot` | a consistent view of head and LMDB |
 //! | `scan`, `reconcile` | answers to REQ and COUNT; sets for NIP-77 |
-//! | `write` | the admitter and the committer |
+//! | `verify` | finds duplicates, and has the other events verified |
+//! | `write` | the admitter and the committer, and the rules for driving each |
+//! | `writer` | drives both |
 //! | `maintenance` | check, statistics, copies, and saving a damaged store |
 //!
 //! The bytes on disk are described in `docs/store-format.md`.
@@ -40,8 +45,10 @@ mod snapshot;
 mod sums;
 mod system;
 mod tables;
+mod verify;
 mod work;
 mod write;
+mod writer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,7 +59,7 @@ use zeolite_proto::{EventId, Seq};
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
 pub use self::deletion::Tombstone;
-pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError};
+pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
@@ -71,9 +78,13 @@ pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
+pub use self::verify::Duplicates;
 pub use self::work::Work;
 pub use self::write::admitter::{Admitted, Admitter};
+pub use self::write::backlog::{Backlog, BacklogStep, Removal, RemovalStep};
 pub use self::write::committer::Committer;
+pub use self::write::group_commit::GroupCommit;
+pub use self::writer::{WriteObserver, Writer};
 
 use self::deletion::OwnUrls;
 use self::error::Skipped;

@@ -87,6 +87,21 @@ pub(crate) const VANISH_SLICE_KEYS: usize = 4_096;
 /// The cost of starting a walk over index keys, in keys: most requests to vanish find nothing.
 pub(crate) const VANISH_WALK_COST: usize = 4;
 
+/// Expired events that one batch of a backlog removes at most. The next batch follows when that is on
+/// disk.
+pub(crate) const EXPIRE_EVENTS_MAX: usize = 512;
+
+/// The part of a writer's size bound that an eviction frees, so that evictions are rare: a sixteenth.
+pub(crate) const EVICTED_FRACTION: u64 = 16;
+
+/// Batches of a load between admitter and committer; the admitter waits when there are so many. A
+/// commit takes all that wait, so a slow disk gets fewer syncs. Its memory grows with them.
+pub(crate) const LOAD_BATCHES_WAITING: usize = 2;
+
+/// Twice [`LOAD_BATCHES_WAITING`] and two more batches can be between admission and commit. They take
+/// less than the store keeps free, so that a full store is noticed before a commit fails.
+pub(crate) const LOAD_BATCHES_PER_RESERVE: usize = 2 * LOAD_BATCHES_WAITING + 4;
+
 /// Dead index keys that one call for the removal of expired events looks at, for each event it may
 /// remove.
 pub(crate) const EXPIRE_KEYS_PER_EVENT: usize = 8;

@@ -1,11 +1,13 @@
 //! Writing: the admitter decides about events and publishes them, the committer makes them durable.
 
 pub(crate) mod admitter;
+pub(crate) mod backlog;
 pub(crate) mod committer;
 pub(crate) mod decision;
 mod draft;
 pub(crate) mod failure;
 pub(crate) mod free_space;
+pub(crate) mod group_commit;
 mod merge;
 mod tombstone_filter;
 mod vanish_job;

@@ -45,7 +45,7 @@ type Outcomes = Result<Vec<Option<Outcome>>, ReadError>;
 
 /// Decides which events are stored, numbers them and makes them visible.
 pub struct Admitter {
-    pub(super) inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
     last_seq: Seq,
     next_number: u64,
     jobs: VanishJobs,
@@ -204,7 +204,13 @@ impl Admitter {
         Ok(Admitted { ended, ..admitted })
     }
 
-    /// True while there is something to remove that [`Self::expire`] did not come to.
+    /// The deletions that are not done, the oldest first.
+    pub(crate) fn deferred_ids(&self) -> impl Iterator<Item = EventId> {
+        self.deferred.iter().map(|arrival| arrival.event.id())
+    }
+
+    /// True while there is something to remove that [`Self::expire`] did not come to. With a `max` of
+    /// 0 it never comes to an expired event.
     pub fn has_unfinished_removals(&self) -> bool {
         !self.jobs.is_empty() || !self.deferred.is_empty() || self.has_expired
     }

@@ -8,6 +8,7 @@ mod quiet;
 mod simulated;
 #[path = "../test_store/mod.rs"]
 mod test_store;
+mod writer;
 
 fn is_kept_kind(event: &serde_json::Value) -> bool {
     !(20_000..30_000).contains(&event["kind"].as_u64().expect("a kind"))

@@ -23,3 +23,5 @@ mod sets;
 #[path = "../test_store/mod.rs"]
 mod test_store;
 mod tombstones;
+mod verify;
+mod writer;

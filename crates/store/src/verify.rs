@@ -1,0 +1,74 @@
+//! The step before a write: duplicates are found before their signatures cost anything, and the other
+//! signatures are verified in one batch.
+
+use zeolite_proto::{Event, EventRef, Outcome, SignedId, Timestamp, Verified};
+
+use crate::Store;
+
+/// What [`Store::verify_new`] does with an event that is stored already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Duplicates {
+    /// Answers [`Outcome::Duplicate`], whatever its signature is. It costs the writer nothing.
+    Drop,
+    /// Leaves the outcome to the writer, which knows of deletions that are under way. Its signature is
+    /// verified unless it is the stored one.
+    Keep,
+}
+
+impl Store {
+    /// Verifies events for a [`Writer`](crate::Writer), without the signatures of duplicates. Returns
+    /// each event as verified, or its outcome, in the order given. `verify_batch` tells which
+    /// signatures are right, see [`Verified::check_all`].
+    pub fn verify_new(
+        &self,
+        events: Vec<Event>,
+        now: Timestamp,
+        duplicates: Duplicates,
+        verify_batch: impl FnOnce(&[SignedId]) -> Vec<bool>,
+    ) -> Vec<Result<Verified<Event>, Outcome>> {
+        let needs_no_check = |event: &Event, stored: EventRef<'_>| match duplicates {
+            Duplicates::Drop => true,
+            Duplicates::Keep => stored.has_signature() && stored.sig() == event.view().sig(),
+        };
+        let found = self.find_duplicates(&events, Event::view, now, needs_no_check);
+        let mut results = Vec::with_capacity(events.len());
+        let mut unknown = Vec::with_capacity(events.len());
+        for (event, found) in events.into_iter().zip(found) {
+            results.push(match (found, duplicates) {
+                (Some(true), Duplicates::Drop) => Some(Err(Outcome::Duplicate)),
+                (Some(true), Duplicates::Keep) => Some(Ok(Verified::trusted(event))),
+                _ => {
+                    unknown.push(event);
+                    None
+                }
+            });
+        }
+        let mut checked = Verified::check_all(unknown, verify_batch).into_iter();
+        let mut next = || checked.next().and_then(Result::ok).ok_or(Outcome::BAD_SIGNATURE);
+        results.into_iter().map(|result| result.unwrap_or_else(&mut next)).collect()
+    }
+
+    /// For each item whose event is a duplicate, what `compare` makes of it and the stored event with
+    /// its id. This is the first step of [`Self::verify_new`], for a caller that forms its own batches.
+    ///
+    /// An expired event is no duplicate: it is refused, though it may still be stored (NIP-40). A store
+    /// that cannot be read has no duplicates, and reports its error when the events are written.
+    pub fn find_duplicates<I, T>(
+        &self,
+        items: &[I],
+        view: impl Fn(&I) -> EventRef<'_>,
+        now: Timestamp,
+        compare: impl Fn(&I, EventRef<'_>) -> T,
+    ) -> Vec<Option<T>> {
+        let found = self.snapshot().and_then(|snapshot| {
+            let stored = snapshot.find_each(items.iter().map(&view))?;
+            let duplicate = |(item, stored): (&I, Option<EventRef<'_>>)| {
+                let stored = stored?;
+                (!view(item).is_expired(now)).then(|| compare(item, stored))
+            };
+            Ok(items.iter().zip(stored).map(duplicate).collect())
+        });
+        found.unwrap_or_else(|_| items.iter().map(|_| None).collect())
+    }
+}

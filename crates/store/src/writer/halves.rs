@@ -1,0 +1,190 @@
+//! The two halves of a [`Writer`](super::Writer). They share nothing but batches, so each can have a
+//! thread.
+
+use std::sync::Arc;
+
+use zeolite_proto::{Event, Outcome, RemovalCause, Seq, Timestamp, Verified};
+
+use super::WriteObserver;
+use crate::Store;
+use crate::error::{ReadError, WriterError};
+use crate::head::batch::PendingBatch;
+use crate::snapshot::Snapshot;
+use crate::write::admitter::{Admitted, Admitter};
+use crate::write::backlog::{Backlog, Removal};
+use crate::write::committer::Committer;
+use crate::write::group_commit::GroupCommit;
+
+/// A batch on its way from one half to the other.
+pub(super) struct AdmittedBatch {
+    pending: PendingBatch,
+    /// Set if the writer has an observer.
+    changes: Option<Result<Changes, ReadError>>,
+}
+
+struct Changes {
+    stored: Arc<[(Seq, Event)]>,
+    removed: Vec<(Event, RemovalCause)>,
+}
+
+/// Commits a batch, or passes it to the thread that does.
+type Commit<'a> = dyn FnMut(AdmittedBatch) -> Result<(), WriterError> + 'a;
+
+pub(super) struct Admitting {
+    store: Store,
+    admitter: Admitter,
+    /// The ticket of a deletion is its index in `outcomes`.
+    backlog: Backlog<usize, ()>,
+    /// The outcomes of the events that are being inserted, without the ephemeral ones.
+    outcomes: Vec<Option<Outcome>>,
+    pub(super) is_observed: bool,
+}
+
+impl Admitting {
+    pub(super) fn new(store: Store, admitter: Admitter) -> Self {
+        let backlog = Backlog::default();
+        Self { store, admitter, backlog, outcomes: Vec::new(), is_observed: false }
+    }
+
+    /// Admits events, and all that follows from them. Gives each batch but the last to `commit`. The
+    /// outcomes are final when the last one is committed too.
+    pub(super) fn insert(
+        &mut self,
+        mut events: Vec<Verified<Event>>,
+        now: Timestamp,
+        commit: &mut Commit<'_>,
+    ) -> Result<(AdmittedBatch, Vec<Outcome>), WriterError> {
+        let are_ephemeral: Vec<_> = events.iter().map(|it| it.kind().is_ephemeral()).collect();
+        events.retain(|event| !event.kind().is_ephemeral());
+        let mut last = self.admit(events, now)?;
+        while self.backlog.has_work(&self.admitter) {
+            self.pass_on(last, commit)?;
+            last = self.next_batch()?;
+        }
+        let mut outcomes = self.outcomes.drain(..);
+        let outcome = |is_ephemeral| {
+            if is_ephemeral {
+                return Outcome::Ephemeral;
+            }
+            outcomes.next().flatten().expect("no deletion is deferred when the backlog is empty")
+        };
+        Ok((last, are_ephemeral.into_iter().map(outcome).collect()))
+    }
+
+    pub(super) fn push_removal(&mut self, removal: Removal) {
+        if !removal.is_empty() {
+            self.backlog.push_removal(removal, ());
+        }
+    }
+
+    /// Admits the first batch of expired events. Only that tells whether there are any.
+    pub(super) fn expire(&mut self, now: Timestamp) -> Result<AdmittedBatch, WriterError> {
+        self.backlog.expire_through(now);
+        self.next_batch()
+    }
+
+    /// Gives batches to `commit` until the backlog is empty.
+    pub(super) fn finish(&mut self, commit: &mut Commit<'_>) -> Result<(), WriterError> {
+        while self.backlog.has_work(&self.admitter) {
+            let batch = self.next_batch()?;
+            self.pass_on(batch, commit)?;
+        }
+        Ok(())
+    }
+
+    /// No ticket outlives the call that has failed.
+    fn pass_on(
+        &mut self,
+        batch: AdmittedBatch,
+        commit: &mut Commit<'_>,
+    ) -> Result<(), WriterError> {
+        commit(batch).inspect_err(|_| drop(self.backlog.abandon()))
+    }
+
+    fn admit(
+        &mut self,
+        events: Vec<Verified<Event>>,
+        now: Timestamp,
+    ) -> Result<AdmittedBatch, WriterError> {
+        self.with_changes(|this| {
+            // A call that has failed may have left deletions.
+            let earlier = this.admitter.deferred_ids().count();
+            let mut admitted = this.admitter.admit(events, now)?;
+            this.outcomes = std::mem::take(&mut admitted.outcomes);
+            let deferred = (0..this.outcomes.len()).filter(|at| this.outcomes[*at].is_none());
+            for (id, at) in this.admitter.deferred_ids().skip(earlier).zip(deferred) {
+                this.backlog.defer(id, at);
+            }
+            Ok(admitted)
+        })
+    }
+
+    fn next_batch(&mut self) -> Result<AdmittedBatch, WriterError> {
+        let batch = self.with_changes(|this| {
+            if let Some(step) = this.backlog.removal_step(&mut this.admitter)? {
+                return Ok(step.admitted);
+            }
+            let step = this.backlog.step(&mut this.admitter);
+            for (at, outcome) in step.ended {
+                this.outcomes[at] = Some(outcome);
+            }
+            Ok(step.admitted?)
+        });
+        batch.inspect_err(|_| drop(self.backlog.abandon()))
+    }
+
+    /// Runs one admission, and reads its changes for the observer. The snapshot ends here, since it
+    /// would keep the commit from reusing pages.
+    fn with_changes(
+        &mut self,
+        admit: impl FnOnce(&mut Self) -> Result<Admitted, WriterError>,
+    ) -> Result<AdmittedBatch, WriterError> {
+        let store = self.store.clone();
+        let before = self.is_observed.then(|| store.snapshot()).transpose()?;
+        let admitted = admit(self)?;
+        let changes = before.map(|before| Changes::read(&before, &admitted));
+        Ok(AdmittedBatch { pending: admitted.pending, changes })
+    }
+}
+
+impl Changes {
+    fn read(before: &Snapshot<'_>, admitted: &Admitted) -> Result<Self, ReadError> {
+        let mut removed = Vec::with_capacity(admitted.removed.len());
+        for one in admitted.removed.iter() {
+            if let Some(event) = before.get_removed(one)? {
+                removed.push((Event::from_stored(event), one.cause));
+            }
+        }
+        Ok(Self { stored: Arc::clone(&admitted.stored), removed })
+    }
+}
+
+pub(super) struct Committing {
+    pub(super) committer: Committer,
+    pub(super) group: GroupCommit,
+    pub(super) observer: Option<Box<dyn WriteObserver>>,
+}
+
+impl Committing {
+    pub(super) fn new(committer: Committer) -> Self {
+        Self { committer, group: GroupCommit::default(), observer: None }
+    }
+
+    /// Commits batches, all or none, and tells the observer.
+    pub(super) fn commit(&mut self, batches: Vec<AdmittedBatch>) -> Result<(), WriterError> {
+        let (pending, changes): (Vec<_>, Vec<_>) =
+            batches.into_iter().map(|batch| (batch.pending, batch.changes)).unzip();
+        let committed = self.group.commit(&mut self.committer, pending);
+        let Some(observer) = &mut self.observer else { return Ok(committed?) };
+        committed.inspect_err(|_| observer.invalidated())?;
+        for changes in changes.into_iter().flatten() {
+            let Changes { stored, removed } = changes.inspect_err(|_| observer.invalidated())?;
+            observer.committed(&stored, removed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn merge_until<M>(&mut self, poll: impl FnMut() -> Option<M>) -> Option<M> {
+        self.group.merge_until(&mut self.committer, poll)
+    }
+}
