@@ -210,9 +210,6 @@ pub(crate) const ADMIT_EVENTS_MAX: usize = 2048;
 /// Batches that wait for the committer. [`INGEST_BYTES_MAX`] bounds their memory.
 pub(crate) const COMMITTER_INBOX_BATCHES: usize = 256;
 
-/// Expired events removed in one batch. The next batch follows when that is on disk.
-pub(crate) const EXPIRE_EVENTS_MAX: usize = 512;
-
 /// Other events removed in one batch: about 5 ms of the admitter's time.
 pub(crate) const PURGE_SLICE_EVENTS: usize = 512;
 

@@ -1,7 +1,7 @@
 //! The admitter thread gives events their place in the log, and sends them to the fan-out and the
 //! committer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,10 @@ use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::Moderation;
 use zeolite_proto::{Event, EventId, Kind, Outcome, Reason, Seq, Timestamp, Verified};
-use zeolite_store::{Admitted, Admitter, ArchivePart, PendingBatch, Tombstone, WriteError};
+use zeolite_store::{
+    Admitted, Admitter, ArchivePart, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep,
+    Tombstone, WriteError,
+};
 
 use super::commit::CommitterIn;
 use super::origin::{Answer, Origin};
@@ -20,7 +23,7 @@ use super::replicate::Replication;
 use super::verify::{Checked, CheckedSlice, Verifiers};
 use crate::cluster::TombstoneLog;
 use crate::data_dir::policy::PolicyState;
-use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN, EXPIRE_EVENTS_MAX};
+use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
@@ -90,38 +93,12 @@ pub(crate) struct AdmitterThread {
 /// no event waits for more than one.
 #[derive(Default)]
 pub(crate) struct Removals {
-    /// Of deletions that the store has not finished, to answer.
-    origins: Vec<Origin>,
-    /// The removals that messages have requested.
-    wanted: VecDeque<(Removal, Sender<()>)>,
+    /// The senders of deletions wait for their outcomes here, and messages for their removals.
+    backlog: Backlog<Origin, Sender<()>>,
     /// Set on the node of a cluster.
     log: Option<Arc<TombstoneLog>>,
-    /// By the timer: nothing expires by another clock.
-    expired_at: Timestamp,
     /// Gets a message when the last batch is on disk.
     written: Option<Receiver<()>>,
-}
-
-enum Removal {
-    Events(Vec<Seq>),
-    Tombstones(Vec<Tombstone>),
-}
-
-impl Removal {
-    /// Carries out as much as one batch may.
-    fn go_on(&mut self, admitter: &mut Admitter) -> Result<Admitted, WriteError> {
-        match self {
-            Self::Events(seqs) => admitter.remove(seqs),
-            Self::Tombstones(tombstones) => admitter.add_tombstones(tombstones, clock::steady()),
-        }
-    }
-
-    fn is_done(&self) -> bool {
-        match self {
-            Self::Events(seqs) => seqs.is_empty(),
-            Self::Tombstones(tombstones) => tombstones.is_empty(),
-        }
-    }
 }
 
 /// The events of one call to the store's admitter.
@@ -163,7 +140,7 @@ impl AdmitterThread {
     }
 
     fn has_removals(&self) -> bool {
-        !self.removals.wanted.is_empty() || self.admitter.has_unfinished_removals()
+        self.removals.backlog.has_work(&self.admitter)
     }
 
     fn is_removal_due(&self) -> bool {
@@ -179,20 +156,20 @@ impl AdmitterThread {
                 if let Some(kept) = &self.kept_ephemerals {
                     kept.trim(Instant::now());
                 }
-                self.removals.expired_at = now;
+                self.removals.backlog.expire_through(now);
                 self.expire();
             }
             AdmitterIn::Remove { seqs, done } => {
-                self.removals.wanted.push_back((Removal::Events(seqs), done));
+                self.removals.backlog.push_removal(Removal::Events(seqs), done);
             }
             AdmitterIn::AddTombstones { tombstones, done } => {
-                self.removals.wanted.push_back((Removal::Tombstones(tombstones), done));
+                let removal = Removal::Tombstones(tombstones, clock::steady());
+                self.removals.backlog.push_removal(removal, done);
             }
             AdmitterIn::LogTombstones(log) => self.removals.log = Some(log),
-            AdmitterIn::WipeArchive { parts, done } => match self.admitter.wipe_archive(&parts) {
-                Ok(admitted) => self.commit(Some(admitted.pending), Vec::new(), Some(done)),
-                Err(error) => tracing::error!(%error, "the archive was not wiped"),
-            },
+            AdmitterIn::WipeArchive { parts, done } => {
+                self.removals.backlog.push_removal(Removal::Archived(parts), done);
+            }
         }
     }
 
@@ -230,8 +207,7 @@ impl AdmitterThread {
             let message = FanoutIn::Ephemeral { number, event, is_from_node, receipts };
             let _stopping = self.fanout.blocking_send(message);
         }
-        let offered = self.replication.iter().flat_map(|_| &batch.events);
-        let offered = offered.map(|event| Event::clone(event)).collect();
+        let offered = if self.replication.is_some() { batch.cloned_events() } else { Vec::new() };
         let (pending, outcomes) = self.admit_stored(&mut batch, now);
         self.recheck_known(&mut batch);
         if let Some(replication) = &self.replication {
@@ -244,7 +220,9 @@ impl AdmitterThread {
             match known.or_else(next) {
                 Some(outcome) => answers.push(Answer { origin, outcome }),
                 // It waits for its own removals, and no other event has to wait for it.
-                None => self.removals.origins.push(Origin { in_flight: None, ..origin }),
+                None => {
+                    self.removals.backlog.defer(origin.id, Origin { in_flight: None, ..origin })
+                }
             }
         }
         self.commit(pending, answers, None);
@@ -331,49 +309,38 @@ impl AdmitterThread {
     }
 
     fn go_on_removing(&mut self) {
-        if let Some((mut removal, done)) = self.removals.wanted.pop_front() {
-            match removal.go_on(&mut self.admitter) {
-                Ok(admitted) => {
-                    // A known event may be gone, as after a deletion.
-                    self.publish(&admitted, Vec::new(), true);
-                    let is_done = removal.is_done();
-                    self.commit(Some(admitted.pending), Vec::new(), is_done.then(|| done.clone()));
-                    if !is_done {
-                        self.removals.wanted.push_front((removal, done));
-                    }
-                }
-                Err(error) => tracing::error!(%error, "events were not removed"),
+        match self.removals.backlog.removal_step(&mut self.admitter) {
+            Ok(Some(RemovalStep { admitted, done, .. })) => {
+                // A known event may be gone, as after a deletion.
+                self.publish(&admitted, Vec::new(), true);
+                self.commit(Some(admitted.pending), Vec::new(), done);
             }
+            Ok(None) => {}
+            Err(error) => tracing::error!(%error, "events were not removed"),
         }
         self.expire();
     }
 
     /// Removes what has expired, and continues with unfinished deletions and requests to vanish.
     fn expire(&mut self) {
-        let origins = &mut self.removals.origins;
-        let has_deletions = !origins.is_empty();
-        let admitted = match self.admitter.expire(self.removals.expired_at, EXPIRE_EVENTS_MAX) {
-            Ok(admitted) => admitted,
+        let has_deletions = self.removals.backlog.has_deferred();
+        let BacklogStep { admitted, ended, .. } = self.removals.backlog.step(&mut self.admitter);
+        let answers = ended.into_iter().map(|(origin, outcome)| Answer { origin, outcome });
+        let answers = answers.collect();
+        match admitted {
+            Ok(admitted) => {
+                self.publish(&admitted, Vec::new(), has_deletions);
+                let (done, written) = bounded(1);
+                self.commit(Some(admitted.pending), answers, Some(done));
+                self.removals.written = Some(written);
+            }
             Err(error) => {
                 log(&error, "expired events were not removed");
-                let failed = |origin| Answer { origin, outcome: Outcome::Failed };
-                let answers = mem::take(origins).into_iter().map(failed).collect();
+                self.commit(None, answers, None);
                 // The timer tries again.
-                self.removals.wanted.clear();
-                self.removals.expired_at = Timestamp::default();
                 self.removals.written = Some(never());
-                return self.commit(None, answers, None);
             }
-        };
-        let answers = admitted.ended.iter().filter_map(|(id, outcome)| {
-            let at = origins.iter().position(|origin| origin.id == *id)?;
-            Some(Answer { origin: origins.remove(at), outcome: outcome.clone() })
-        });
-        let answers = answers.collect();
-        self.publish(&admitted, Vec::new(), has_deletions);
-        let (done, written) = bounded(1);
-        self.commit(Some(admitted.pending), answers, Some(done));
-        self.removals.written = Some(written);
+        }
     }
 }
 
@@ -385,6 +352,10 @@ fn log(error: &WriteError, what: &str) {
 }
 
 impl Batch {
+    fn cloned_events(&self) -> Vec<Event> {
+        self.events.iter().map(|event| Event::clone(event)).collect()
+    }
+
     /// The receipts of the events that were stored.
     fn receipts(&self, admitted: &Admitted) -> Vec<Receipt> {
         let offered = self.origins.iter().filter(|(_, outcome)| outcome.is_none());

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
-use zeolite_proto::Outcome;
-use zeolite_store::{CommitError, Committer, PendingBatch};
+use zeolite_store::{CommitError, Committer, GroupCommit, PendingBatch};
 
 use super::origin::Answer;
 use crate::metrics::Metrics;
@@ -26,62 +25,53 @@ pub(crate) fn commit(
     inbox: &Receiver<CommitterIn>,
     metrics: &Arc<Metrics>,
 ) {
-    let mut is_failing = false;
-    while let Some(first) = next(committer, inbox, &mut is_failing) {
-        // After a failure one by one: what was admitted before it is lost, and the first batch that
-        // can be committed shows where that ends.
-        let more = if is_failing { 0 } else { usize::MAX };
+    let mut group = GroupCommit::default();
+    while let Some(first) = next(&mut group, committer, inbox) {
         let mut batches = Vec::new();
         let mut answers = Vec::new();
         let mut done = Vec::new();
-        for message in std::iter::once(first).chain(inbox.try_iter().take(more)) {
+        for message in group.gather(first, inbox.try_iter()) {
             batches.extend(message.pending);
             answers.extend(message.answers);
             done.extend(message.done);
         }
-        if !batches.is_empty() {
-            is_failing = commit_all(committer, batches, metrics).is_err();
-        }
-        if is_failing {
+        if commit_all(&mut group, committer, batches, metrics).is_err() {
             done.clear();
         }
         for done in done {
             // The channel has room, or the receiver is gone.
             let _ = done.try_send(());
         }
-        send(answers, is_failing, metrics);
+        for answer in &mut answers {
+            group.finalize(&mut answer.outcome);
+        }
+        send(answers, metrics);
     }
 }
 
-/// The next message. Until there is one the store merges its runs, so that later
-/// commits need not.
+/// The next message. Until there is one the store merges its runs.
 fn next(
+    group: &mut GroupCommit,
     committer: &mut Committer,
     inbox: &Receiver<CommitterIn>,
-    is_failing: &mut bool,
 ) -> Option<CommitterIn> {
-    while committer.has_more_to_do() {
-        match inbox.try_recv() {
-            Err(TryRecvError::Empty) => {
-                if committer.commit(Vec::new()).is_err() {
-                    *is_failing = true;
-                    break;
-                }
-            }
-            message => return message.ok(),
-        }
-    }
-    inbox.recv().ok()
+    // A closed inbox ends the merges too.
+    let poll = || match inbox.try_recv() {
+        Err(TryRecvError::Empty) => None,
+        received => Some(received.ok()),
+    };
+    group.merge_until(committer, poll).unwrap_or_else(|| inbox.recv().ok())
 }
 
 fn commit_all(
+    group: &mut GroupCommit,
     committer: &mut Committer,
     batches: Vec<PendingBatch>,
     metrics: &Metrics,
 ) -> Result<(), CommitError> {
     let events: usize = batches.iter().map(PendingBatch::events).sum();
     let start = Instant::now();
-    committer.commit(batches)?;
+    group.commit(committer, batches)?;
     // Expiry sends an empty batch every second, which would be the median on a quiet relay.
     if events > 0 {
         metrics.commit_seconds.record(start.elapsed().as_secs_f64());
@@ -92,13 +82,7 @@ fn commit_all(
     Ok(())
 }
 
-/// After a failure even a known event is not confirmed: it may have been in the lost batch.
-fn send(mut answers: Vec<Answer>, is_failing: bool, metrics: &Metrics) {
-    for answer in &mut answers {
-        if is_failing && matches!(answer.outcome, Outcome::Stored | Outcome::Duplicate) {
-            answer.outcome = Outcome::Failed;
-        }
-    }
+fn send(mut answers: Vec<Answer>, metrics: &Metrics) {
     for mut answer in answers.extract_if(.., |answer| answer.origin.held.is_some()) {
         if let Some(held) = answer.origin.held.take() {
             held.set(answer);

@@ -155,6 +155,10 @@ impl Submission {
         Self { origin, event, store_cost }
     }
 
+    pub(super) fn view(&self) -> EventRef<'_> {
+        self.event.view()
+    }
+
     /// In index keys: each takes about a microsecond of the threads that all senders share.
     fn cost(&self) -> usize {
         let is_proven = self.origin.signatures().are_proven();

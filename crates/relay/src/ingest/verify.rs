@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bip340_batch::Verifier;
 use crossbeam_channel::Sender;
-use zeolite_proto::{Event, EventRef, Outcome, SignedId, Timestamp, Verified};
+use zeolite_proto::{Event, EventRef, Outcome, SignedId, Verified};
 use zeolite_store::Store;
 
 use super::admit::AdmitterIn;
@@ -54,11 +54,13 @@ impl Verifiers {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
-        let matches = self.look_up(&slice.submissions);
+        let matches =
+            self.store.find_duplicates(&slice.submissions, Submission::view, clock::now(), compare);
         let mut scratch = Vec::new();
         for (Submission { mut origin, event, .. }, found) in
             slice.submissions.into_iter().zip(matches)
         {
+            let found = found.unwrap_or(Found::Nothing);
             origin.in_flight = Some(Arc::clone(&slice.in_flight));
             origin.count_duplicate(found == Found::Duplicate);
             if found == Found::Duplicate {
@@ -79,17 +81,6 @@ impl Verifiers {
         verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
         CheckedSlice { number: slice.number, events }
     }
-
-    fn look_up(&self, submissions: &[Submission]) -> Vec<Found> {
-        let now = clock::now();
-        let found = self.store.snapshot().and_then(|snapshot| {
-            let stored = snapshot.find_each(submissions.iter().map(|it| it.event.view()))?;
-            let pairs = submissions.iter().zip(stored);
-            Ok(pairs.map(|(submission, stored)| compare(submission, stored, now)).collect())
-        });
-        // If the store cannot be read, the admitter will fail in the same way.
-        found.unwrap_or_else(|_| vec![Found::Nothing; submissions.len()])
-    }
 }
 
 /// What the store has of an event, as far as its sender may know.
@@ -101,11 +92,9 @@ enum Found {
     Duplicate,
 }
 
-fn compare(submission: &Submission, stored: Option<EventRef<'_>>, now: Timestamp) -> Found {
+fn compare(submission: &Submission, stored: EventRef<'_>) -> Found {
     let Submission { origin, event, .. } = submission;
-    let Some(stored) = stored else { return Found::Nothing };
-    // Expired events are refused, though they may still be stored (NIP-40).
-    if !origin.may_know_duplicates() || event.view().is_expired(now) {
+    if !origin.may_know_duplicates() {
         return Found::Nothing;
     }
     match event {
