@@ -7,6 +7,7 @@
 mod admit;
 mod commit;
 mod fair_queue;
+mod gate;
 mod origin;
 pub(crate) mod plugin;
 mod queue;
@@ -15,6 +16,8 @@ mod verify;
 
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
 pub(crate) use commit::commit;
+pub use gate::EventGate;
+pub(crate) use gate::check_policy;
 pub(crate) use origin::Upstream;
 pub(crate) use queue::{Ingest, Queue, Received, SubmissionBatch};
 pub(crate) use replicate::{AnswerTicket, Replication};

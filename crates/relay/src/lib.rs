@@ -40,6 +40,7 @@ use crate::config::Config;
 pub use crate::http::Monitor;
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{HttpState, Tls, accept};
+pub use crate::ingest::EventGate;
 use crate::ingest::plugin::try_program;
 use crate::limits::{LISTEN_BACKLOG, LOOKS_PER_S, TLS_DESCRIPTORS};
 use crate::mirrors::MirrorStatus;

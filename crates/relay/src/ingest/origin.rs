@@ -63,28 +63,43 @@ pub(super) enum SenderId {
     Client(ConnId),
     /// By the URL of its upstream.
     Mirror(Arc<str>),
+    Import,
 }
 
+/// A sender whose events come in batches.
 pub(crate) struct Upstream {
-    /// Empty for an import.
-    url: Arc<str>,
+    kind: UpstreamKind,
     signatures: SignatureRecord,
-    /// Another node of the cluster, or its stream.
-    pub(crate) is_node: bool,
+}
+
+enum UpstreamKind {
+    /// The relay at this URL, which a mirror copies.
+    Relay(Arc<str>),
+    /// Another node of the cluster at this URL, or the cluster's stream.
+    Node(Arc<str>),
+    /// The `import` command.
+    Import,
 }
 
 impl Upstream {
-    /// The `import` command, whose events come in batches like those of a mirror.
-    pub(crate) fn import() -> Self {
-        Self::new("")
-    }
-
-    pub(crate) fn new(url: &str) -> Self {
-        Self { url: url.into(), signatures: SignatureRecord::default(), is_node: false }
+    pub(crate) fn relay(url: &str) -> Self {
+        Self::new(UpstreamKind::Relay(url.into()))
     }
 
     pub(crate) fn node(url: &str) -> Self {
-        Self { is_node: true, ..Self::new(url) }
+        Self::new(UpstreamKind::Node(url.into()))
+    }
+
+    pub(crate) fn import() -> Self {
+        Self::new(UpstreamKind::Import)
+    }
+
+    fn new(kind: UpstreamKind) -> Self {
+        Self { kind, signatures: SignatureRecord::default() }
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self.kind, UpstreamKind::Node(_))
     }
 }
 
@@ -133,7 +148,12 @@ impl Origin {
     pub(super) fn sender(&self) -> SenderId {
         match &self.source {
             Source::Client { conn, .. } => SenderId::Client(conn.id),
-            Source::Mirror(batch, _) => SenderId::Mirror(Arc::clone(&batch.upstream.url)),
+            Source::Mirror(batch, _) => match &batch.upstream.kind {
+                UpstreamKind::Relay(url) | UpstreamKind::Node(url) => {
+                    SenderId::Mirror(Arc::clone(url))
+                }
+                UpstreamKind::Import => SenderId::Import,
+            },
         }
     }
 
@@ -144,16 +164,12 @@ impl Origin {
         }
     }
 
-    pub(super) fn is_import(&self) -> bool {
-        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.url.is_empty())
-    }
-
     pub(super) fn is_from_client(&self) -> bool {
         matches!(self.source, Source::Client { .. })
     }
 
     pub(super) fn is_from_node(&self) -> bool {
-        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.is_node)
+        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.is_node())
     }
 
     /// When another node admitted the event.
@@ -162,10 +178,15 @@ impl Origin {
         batch.admitted_at
     }
 
-    pub(super) fn plugin_source(&self) -> PluginSource<'_> {
+    /// The sender as the policy program is told of it. `None` if the program is not asked: the
+    /// operator's imports are always accepted, and so are events that another node has accepted.
+    pub(super) fn plugin_source(&self) -> Option<PluginSource<'_>> {
         match &self.source {
-            Source::Client { conn, .. } => PluginSource::Client(conn.client.address),
-            Source::Mirror(batch, _) => PluginSource::Mirror(&batch.upstream.url),
+            Source::Client { conn, .. } => Some(PluginSource::Client(conn.client.address)),
+            Source::Mirror(batch, _) => match &batch.upstream.kind {
+                UpstreamKind::Relay(url) => Some(PluginSource::Mirror(url)),
+                UpstreamKind::Node(_) | UpstreamKind::Import => None,
+            },
         }
     }
 

@@ -143,19 +143,19 @@ impl PluginThread {
         deadline.saturating_sub(self.start.elapsed()).min(LOOK_EVERY)
     }
 
-    /// Asks about every valid event of a slice. Requests to vanish (NIP-62) and the operator's
-    /// imports are always accepted, and so are events that another node has accepted.
+    /// Asks about every valid event of a slice whose sender the program judges. Requests to vanish
+    /// are always accepted (NIP-62).
     fn take(&mut self, slice: CheckedSlice) {
         let now = self.start.elapsed();
         let (number, first_token) = (slice.number, self.next_token);
         for (at, (origin, checked)) in slice.events.iter().enumerate() {
             let Checked::Valid(event) = checked else { continue };
-            if event.view().kind() == Kind::VANISH || origin.is_import() || origin.is_from_node() {
+            let Some(source) = origin.plugin_source() else { continue };
+            if event.view().kind() == Kind::VANISH {
                 continue;
             }
             let mut line = Vec::new();
             let login = origin.login(&event.view().pubkey());
-            let source = origin.plugin_source();
             push_question(&mut line, event, clock::now(), source, login.as_ref());
             let token = self.next_token;
             self.next_token += 1;

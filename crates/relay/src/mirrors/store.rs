@@ -6,16 +6,15 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
 use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, Settings, stored_set};
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp, Viewer};
-use zeolite_session::{Publisher, check_event};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
+use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
 use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
-use crate::ingest::Upstream;
+use crate::ingest::{EventGate, Upstream};
 use crate::limits::JSON_BYTES_PER_RECORD_BYTE_MAX;
-use crate::query::has_match;
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 
@@ -41,7 +40,7 @@ struct Submitted {
 
 impl MirroredStore {
     pub fn new(core: &Core, mirror: &Settings) -> Self {
-        Self::with_upstream(core, Upstream::new(mirror.url.url()), mirror.trust)
+        Self::with_upstream(core, Upstream::relay(mirror.url.url()), mirror.trust)
     }
 
     pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
@@ -95,15 +94,17 @@ impl MirroredStore {
         admitted_at: Option<Timestamp>,
     ) -> Submitted {
         let policy = app.policy.current();
-        let now = clock::now();
         let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
+        let gate = EventGate::new(config, publisher).with_policy(&policy, &self.store);
         let mut refusals = Vec::with_capacity(events.len());
         let mut accepted = Vec::with_capacity(events.len());
         for event in events {
-            let checked = if self.upstream.is_node {
+            let checked = if self.upstream.is_node() {
                 check_replica(&policy, event)
+            } else if fits_in_message(event, config.limits.message_bytes_max) {
+                gate.check(event.view())
             } else {
-                check(config, &self.store, &policy, event, now, publisher)
+                Err(Outcome::Blocked(Reason::blocked("the event is too long")))
             };
             if checked.is_ok() {
                 accepted.push(event.clone());
@@ -161,7 +162,7 @@ impl LocalStore for MirroredStore {
 
     fn records(&self) -> Option<Records> {
         // Nodes compare whole sets, and so need no record.
-        if self.upstream.is_node {
+        if self.upstream.is_node() {
             return None;
         }
         let link = self.link.borrow();
@@ -174,27 +175,6 @@ impl LocalStore for MirroredStore {
 /// removed again: by retention, or by a ban, which the admitter checks.
 fn check_replica(policy: &Policy, event: &Event) -> Result<(), Outcome> {
     policy.judge_age(event.view(), clock::steady()).map_err(Outcome::refused)
-}
-
-fn check(
-    config: &Config,
-    store: &Store,
-    policy: &Policy,
-    event: &Event,
-    now: Timestamp,
-    publisher: Publisher<'_>,
-) -> Result<(), Outcome> {
-    let limits = &config.limits;
-    if !fits_in_message(event, limits.message_bytes_max) {
-        return Err(Outcome::Blocked(Reason::blocked("the event is too long")));
-    }
-    let view = event.view();
-    let is_stored = |filters: &[Filter]| {
-        has_match(store, filters, &Arc::new(Viewer::anonymous(config.private_kinds())))
-    };
-    let checked = check_event(limits, view, now, publisher)
-        .and_then(|()| policy.judge_with_store(view, clock::steady(), is_stored));
-    checked.map_err(Outcome::refused)
 }
 
 /// Whether a client could publish the event in a message of this size. `import` takes it then, too.

@@ -12,11 +12,11 @@ use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, SubKey};
 
 use super::{ConnReader, End};
-use crate::ingest::Received;
+use crate::ingest::{Received, check_policy};
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
-use crate::query::{Inline, Job, JobOwner, has_match};
+use crate::query::{Inline, Job, JobOwner};
 use crate::system::clock;
 
 impl ConnReader<'_> {
@@ -176,12 +176,9 @@ impl ConnReader<'_> {
         Ok(())
     }
 
-    /// The look-up sees only what the client may read, so the answer to a forged deletion tells
-    /// nothing of private events.
     fn judge(&self, event: EventRef<'_>) -> Result<(), Reason> {
-        let is_stored =
-            |filters: &[Filter]| has_match(&self.app.store, filters, &self.conn.login.viewer());
-        self.app.policy.current().judge_with_store(event, clock::steady(), is_stored)
+        let policy = self.app.policy.current();
+        check_policy(&policy, &self.app.store, event, clock::steady(), || self.conn.login.viewer())
     }
 
     fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
