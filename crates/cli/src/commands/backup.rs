@@ -31,8 +31,8 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         let source = source.map_err(|error| in_use(error, STOP_IT_FIRST)).context(UNREADABLE)?;
         return copy(args, config, || source.compact(&args.out).context(FAILED));
     }
-    let (store, _admitter, mut committer) = open_to_write(config, STOP_IT_FIRST)?;
-    committer.flush_all()?;
+    let (store, mut writer) = open_to_write(config, STOP_IT_FIRST)?;
+    writer.flush()?;
     copy(args, config, || store.compact(&args.out).context(FAILED))
 }
 

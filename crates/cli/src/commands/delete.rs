@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use zeolite_mirror::note_removal;
-use zeolite_store::ArchivePart;
+use zeolite_store::{ArchivePart, Removal};
 
 use super::search::Selection;
-use super::store::{self, Walk, open_to_read, open_to_write};
+use super::store::{Walk, open_to_read, open_to_write};
 use super::{Exit, filters, terminal};
 use crate::args::DeleteArgs;
 use zeolite_relay::config::Config;
@@ -30,9 +30,8 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     let (store, mut writer) = if args.dry_run || relay.is_some() {
         (open_to_read(config)?, None)
     } else {
-        let instead = "stop it first";
-        let (store, admitter, committer) = open_to_write(config, instead)?;
-        (store, Some((admitter, committer)))
+        let (store, writer) = open_to_write(config, "stop it first")?;
+        (store, Some(writer))
     };
     if config.cluster.is_on() && !args.archived && !args.dry_run {
         terminal::say(match relay {
@@ -73,14 +72,15 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
             relay.delete(&seqs, &archived)?;
             // A mirror may have read these seconds again meanwhile.
             tell_mirrors()?;
-        } else if let Some((admitter, committer)) = &mut writer {
+        } else if let Some(writer) = &mut writer {
             tell_mirrors()?;
-            let archived: Vec<_> = archived.into_iter().map(ArchivePart::Event).collect();
-            store::remove(admitter, committer, seqs, &archived)?;
+            let archived = archived.into_iter().map(ArchivePart::Event).collect();
+            writer.remove(Removal::Events(seqs))?;
+            writer.remove(Removal::Archived(archived))?;
         }
     }
-    if let Some((_, committer)) = &mut writer {
-        committer.flush_all()?;
+    if let Some(writer) = &mut writer {
+        writer.flush()?;
     }
     report(&kinds, args.dry_run)?;
     Ok(Exit::Done)

@@ -69,7 +69,7 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
             Some(url) => remote::run(&import, url).await,
             None => match RunningRelay::find(&config.db)? {
                 Some(relay) => running::run(&import, &relay).await,
-                None => local::run(&import).await,
+                None => local::run(&import),
             },
         }
     });

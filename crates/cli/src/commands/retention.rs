@@ -4,7 +4,7 @@ use anyhow::Context;
 use serde_json::json;
 use tokio::runtime::Runtime;
 use zeolite_policy::Retention;
-use zeolite_store::Store;
+use zeolite_store::{Removal, Store};
 
 use super::store::{self, open_to_read, open_to_write};
 use super::{Exit, terminal};
@@ -59,14 +59,15 @@ fn remove(
     let instead = "a running relay removes by itself what its configuration does not keep; \
                    --dry-run works beside it";
     store::ensure_exists(config)?;
-    let (store, mut admitter, mut committer) = open_to_write(config, instead)?;
+    let (store, mut writer) = open_to_write(config, instead)?;
     // Each slice is on disk before the next one is searched for.
     let report = pass(&store, retention, false).run(&mut |slice| {
         let events = slice.events();
-        store::remove(&mut admitter, &mut committer, slice.seqs, &slice.archived)?;
+        writer.remove(Removal::Events(slice.seqs))?;
+        writer.remove(Removal::Archived(slice.archived))?;
         Ok(done(events))
     })?;
-    committer.flush_all()?;
+    writer.flush()?;
     if let (Some(bytes_max), Some(_)) = (retention.bytes_max, report.floor) {
         let before = retention_floor::read(&config.db, Some(bytes_max));
         retention_floor::write(&config.db, bytes_max, before.max(report.floor))?;

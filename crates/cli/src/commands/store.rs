@@ -1,12 +1,11 @@
-//! The store for commands: opening it, reading much of it, and removing events.
+//! The store for commands: opening it, and reading much of it.
 
 use std::io;
 use std::time::Duration;
 
 use zeolite_proto::{EventRef, Filter, Seq};
 use zeolite_store::{
-    Admitter, ArchivePart, ArchiveWalk, Committer, DATA_FILE, OpenError, Scan, ScanState,
-    SliceBudget, Store,
+    ArchiveWalk, DATA_FILE, OpenError, Scan, ScanState, SliceBudget, Store, Writer,
 };
 
 use zeolite_relay::config::Config;
@@ -40,38 +39,22 @@ pub(crate) fn ensure_exists(config: &Config) -> anyhow::Result<()> {
 
 /// Opens the store to write, and creates it if there is none. If another process holds it, the error names that process and
 /// `instead`, the command to use beside it.
-pub(crate) fn open_to_write(
-    config: &Config,
-    instead: &str,
-) -> anyhow::Result<(Store, Admitter, Committer)> {
+pub(crate) fn open_to_write(config: &Config, instead: &str) -> anyhow::Result<(Store, Writer)> {
     // Commands have no log, and a conversion of the store reports to it.
     let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false);
     let log = log.without_time().with_level(false).with_target(false).finish();
     let open = || data_dir::open(&config.db, data_dir::store_options(config));
-    tracing::subscriber::with_default(log, open).map_err(|error| match is_in_use(&error) {
-        true => anyhow::anyhow!("cannot write to the store: {error}; {instead}"),
-        false => error.context("cannot write to the store"),
-    })
+    match tracing::subscriber::with_default(log, open) {
+        Ok((store, admitter, committer)) => Ok((store, Writer::new(admitter, committer))),
+        Err(error) if is_in_use(&error) => {
+            Err(anyhow::anyhow!("cannot write to the store: {error}; {instead}"))
+        }
+        Err(error) => Err(error.context("cannot write to the store")),
+    }
 }
 
 pub(crate) fn is_in_use(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::InUse { .. }))
-}
-
-/// Returns when the events are gone from the disk.
-pub(crate) fn remove(
-    admitter: &mut Admitter,
-    committer: &mut Committer,
-    mut seqs: Vec<Seq>,
-    archived: &[ArchivePart],
-) -> anyhow::Result<()> {
-    while !seqs.is_empty() {
-        committer.commit(vec![admitter.remove(&mut seqs)?.pending])?;
-    }
-    if !archived.is_empty() {
-        committer.commit(vec![admitter.wipe_archive(archived)?.pending])?;
-    }
-    Ok(())
 }
 
 /// Passes on the events that filters select, slice by slice.

@@ -15,6 +15,7 @@ mod failed_changes;
 mod failing_disk;
 mod files;
 mod import;
+mod import_outcomes;
 mod kept_ephemerals;
 mod late_logins;
 mod limits;

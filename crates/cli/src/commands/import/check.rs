@@ -3,14 +3,15 @@
 use anyhow::Context;
 use bip340_batch::Verifier;
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventRef, Outcome, Reason, Timestamp, Verified};
-use zeolite_session::{Publisher, SessionLimits, check_event};
-use zeolite_store::Store;
+use zeolite_proto::{Event, Outcome, Verified};
+use zeolite_session::Publisher;
+use zeolite_store::{Duplicates, Store};
 
 use super::Import;
 use super::chunk::{Chunk, Item};
 use super::scan::{Found, Scanner};
 use super::tally::{Place, Tally};
+use zeolite_relay::EventGate;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::policy::PolicyState;
 use zeolite_relay::system::clock::now;
@@ -25,47 +26,49 @@ pub(super) struct Checked<E> {
     pub(super) events: Vec<(Place, E)>,
 }
 
-/// The rules that are checked before the signature.
+/// The rules that are checked before the signature, in a form that workers can share.
 pub(super) struct Gate {
-    limits: SessionLimits,
+    config: Config,
     publisher: Publisher<'static>,
     /// With `--policy`.
-    policy: Option<Policy>,
+    policy: Option<(Policy, Store)>,
 }
 
 impl Gate {
-    pub(super) fn new(import: &Import<'_>, policy: Option<Policy>) -> Self {
+    pub(super) fn new(import: &Import<'_>) -> Self {
         // Protected events are for their authors only (NIP-70).
-        let publisher = match import.args.protected || import.args.no_verify {
-            true => Publisher::Trusted,
-            false => Publisher::Carrier,
-        };
-        Self { limits: import.config.limits.clone(), publisher, policy }
+        let is_trusted = import.args.protected || import.args.no_verify;
+        let publisher = if is_trusted { Publisher::Trusted } else { Publisher::Carrier };
+        Self { config: import.config.clone(), publisher, policy: None }
     }
 
-    fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
-        check_event(&self.limits, event, now, self.publisher)?;
-        self.policy.as_ref().map_or(Ok(()), |policy| policy.judge(event, now))
+    /// Adds the policy that a relay with this configuration and store would apply.
+    pub(super) fn load_policy(&mut self, store: Store) -> anyhow::Result<()> {
+        let state = PolicyState::open(self.config.rules(), &self.config.db)?;
+        ContactLists::load(&store, &state).context("read the contact lists")?;
+        self.policy = Some((Policy::clone(&state.current()), store));
+        Ok(())
     }
-}
 
-/// The policy that a relay with this configuration and store would apply.
-pub(super) fn load_policy(config: &Config, store: &Store) -> anyhow::Result<Policy> {
-    let state = PolicyState::open(config.rules(), &config.db)?;
-    ContactLists::load(store, &state).context("read the contact lists")?;
-    Ok(Policy::clone(&state.current()))
+    fn for_chunk(&self) -> EventGate<'_> {
+        let gate = EventGate::new(&self.config, self.publisher);
+        match &self.policy {
+            Some((policy, store)) => gate.with_policy(policy, store),
+            None => gate,
+        }
+    }
 }
 
 /// Parses a chunk, and takes out what a relay would refuse or never store.
 pub(super) fn parse(chunk: Chunk, gate: &Gate) -> Checked<Event> {
-    let mut scanner = Scanner::new(gate.limits.message_bytes_max);
-    let now = now();
+    let mut scanner = Scanner::new(gate.config.limits.message_bytes_max);
+    let gate = gate.for_chunk();
     let mut checked = Checked { tally: chunk.tally, events: Vec::with_capacity(chunk.items.len()) };
     for (place, item) in chunk.items {
         match item {
-            Item::Event(event) => checked.judge(event, place, gate, now),
+            Item::Event(event) => checked.judge(event, place, &gate),
             Item::Line(range) => scanner.scan_line(&chunk.text[range], |found| match found {
-                Found::Event(event, _) => checked.judge(event, place.clone(), gate, now),
+                Found::Event(event, _) => checked.judge(event, place.clone(), &gate),
                 Found::Damaged(reason) | Found::Other(reason) => {
                     checked.tally.refuse(&reason, place.clone());
                 }
@@ -77,13 +80,13 @@ pub(super) fn parse(chunk: Chunk, gate: &Gate) -> Checked<Event> {
 }
 
 impl Checked<Event> {
-    fn judge(&mut self, event: Event, place: Place, gate: &Gate, now: Timestamp) {
+    fn judge(&mut self, event: Event, place: Place, gate: &EventGate<'_>) {
         if event.view().kind().is_ephemeral() {
             return self.tally.add(Outcome::Ephemeral, place);
         }
-        match gate.judge(event.view(), now) {
+        match gate.check(event.view()) {
             Ok(()) => self.events.push((place, event)),
-            Err(reason) => self.tally.add(Outcome::refused(reason), place),
+            Err(outcome) => self.tally.add(outcome, place),
         }
     }
 }
@@ -109,25 +112,14 @@ pub(super) fn verify(
         let trusted = |(place, event)| (place, Verified::trusted(event));
         return Checked { tally, events: events.into_iter().map(trusted).collect() };
     };
-    let (mut places, mut unverified) = (Vec::new(), Vec::new());
-    let views = events.iter().map(|(_, event)| event.view());
-    let stored = store.snapshot().and_then(|snapshot| snapshot.contains_each(views));
-    // A store that cannot be read will say so when it admits.
-    let mut stored = stored.unwrap_or_default().into_iter();
-    for (place, event) in events {
-        if stored.next() == Some(true) {
-            tally.add(Outcome::Duplicate, place);
-        } else {
-            places.push(place);
-            unverified.push(event);
-        }
-    }
+    let (places, events): (Vec<_>, Vec<_>) = events.into_iter().unzip();
+    let verified =
+        store.verify_new(events, now(), Duplicates::Drop, |signed| verifier.verify_batch(signed));
     let mut events = Vec::with_capacity(places.len());
-    let verified = Verified::check_all(unverified, |signed| verifier.verify_batch(signed));
     for (place, verified) in places.into_iter().zip(verified) {
         match verified {
             Ok(event) => events.push((place, event)),
-            Err(_) => tally.add(Outcome::BAD_SIGNATURE, place),
+            Err(outcome) => tally.add(outcome, place),
         }
     }
     Checked { tally, events }

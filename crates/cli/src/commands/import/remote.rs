@@ -40,7 +40,7 @@ const NOTICES_MAX: usize = 3;
 pub(super) async fn run(import: &Import<'_>, url: &str) -> anyhow::Result<Ended> {
     let ca = import.args.ca.as_deref();
     let connector = Connector::new(RelayAddress::parse(url)?, ca, CONNECT_MAX)?;
-    let gate = Gate::new(import, None);
+    let gate = Gate::new(import);
     let mut results = import.read(usize::MAX, move |chunk| parse(chunk, &gate))?;
     let mut sender = EventSender {
         connection: Connection::new(connector, true),

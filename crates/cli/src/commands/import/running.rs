@@ -3,7 +3,7 @@
 use anyhow::bail;
 use zeolite_proto::{Event, Outcome};
 
-use super::check::{Checked, Gate, load_policy, parse};
+use super::check::{Checked, Gate, parse};
 use super::tally::Tally;
 use super::{Ended, Import, show};
 use crate::commands::disk;
@@ -17,8 +17,10 @@ const CHUNK_BYTES: usize = 2 << 20;
 /// Sends events until the input ends, the user interrupts or the relay fails.
 pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Result<Ended> {
     let Import { args, config, bar, .. } = import;
-    let policy = args.policy.then(|| load_policy(config, &open_to_read(config)?)).transpose()?;
-    let gate = Gate::new(import, policy);
+    let mut gate = Gate::new(import);
+    if args.policy {
+        gate.load_policy(open_to_read(config)?)?;
+    }
     let mut results = import.read(CHUNK_BYTES, move |chunk| parse(chunk, &gate))?;
     let (mut tally, mut result) = (Tally::default(), Ok(()));
     while result.is_ok()
