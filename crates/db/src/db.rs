@@ -17,7 +17,7 @@ use zeolite_proto::{
     Event, EventError, EventId, EventParser, EventRef, Filter, Outcome, Seq, Timestamp, Verified,
     Viewer,
 };
-use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+use zeolite_store::{Duplicates, ReadError, Scan, SliceBudget, Store};
 
 use crate::limits::{BATCH_EVENTS, DELETED_IDS_MAX, VERIFIER_KEYS_MAX};
 use crate::subscriptions::Subscriptions;
@@ -223,9 +223,10 @@ impl Shared {
     /// Checks the signatures of the events that are not refused already.
     pub(crate) fn verify(&self, events: Vec<Result<Event, Outcome>>) -> Vec<Checked> {
         let unchecked = events.iter().flatten().cloned().collect();
-        let checked = Verified::check_all(unchecked, |signed| self.verifier.verify_batch(signed));
+        let verify_batch = |signed: &[_]| self.verifier.verify_batch(signed);
+        let checked = self.store.verify_new(unchecked, self.now(), Duplicates::Keep, verify_batch);
         let mut checked = checked.into_iter();
-        let mut next = |_| checked.next().and_then(Result::ok).ok_or(Outcome::BAD_SIGNATURE);
+        let mut next = |_| checked.next().expect("each event has a result");
         events.into_iter().map(|event| event.and_then(&mut next)).collect()
     }
 

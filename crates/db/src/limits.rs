@@ -18,9 +18,6 @@ pub(crate) const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
 /// Unread changes of one observer: about 16 MB of events, which observers share.
 pub(crate) const OBSERVER_CHANGES_MAX: usize = 16_384;
 
-/// The part of the size bound that an eviction frees, so that evictions are rare: a sixteenth.
-pub(crate) const EVICTED_FRACTION: u64 = 16;
-
 /// Ids of deleted events that are remembered for nostr-sdk, in about 34 bytes each.
 pub(crate) const DELETED_IDS_MAX: usize = 8192;
 

@@ -1,4 +1,4 @@
-//! The thread that changes the store: it admits, commits, updates the feeds, and then replies.
+//! The thread that changes the store: it writes, updates the feeds, and then replies.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,15 +8,14 @@ use std::time::Instant;
 use tokio::sync::watch;
 use zeolite_live::Change;
 use zeolite_mirror::note_removal;
-use zeolite_proto::{Event, EventId, Filter, Outcome, RemovalCause, Seq, Timestamp, Verified};
+use zeolite_proto::{Event, Filter, Outcome, RemovalCause, Seq, Timestamp, Verified};
 use zeolite_store::{
-    Admitted, Admitter, CommitError, Committer, OldestFirst, ReadError, SliceBudget, Snapshot,
-    WriteError, event_bytes,
+    Admitter, Committer, ReadError, Removal, WriteError, WriteObserver, WriterError,
 };
 
 use crate::Error;
 use crate::db::Shared;
-use crate::limits::{BATCH_EVENTS, EVICTED_FRACTION, EXPIRY_PERIOD, SYNC_SHUTDOWN_MAX};
+use crate::limits::{BATCH_EVENTS, EXPIRY_PERIOD, SYNC_SHUTDOWN_MAX};
 
 /// An event to store, or why it was refused on the way.
 pub(crate) type Checked = Result<Verified<Event>, Outcome>;
@@ -36,9 +35,7 @@ enum Failure {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
-    Admit(#[from] WriteError),
-    #[error(transparent)]
-    Commit(#[from] CommitError),
+    Write(#[from] WriterError),
     #[error("cannot note the removal for later syncs: {0}")]
     Journal(std::io::Error),
 }
@@ -49,12 +46,7 @@ impl Failure {
     }
 }
 
-/// The outcomes of a write; see [`Admitted`].
-struct Written {
-    outcomes: Vec<Option<Outcome>>,
-    ended: Vec<(EventId, Outcome)>,
-}
-
+/// The parts from which the thread starts.
 pub(crate) struct Writer {
     pub(crate) shared: Arc<Shared>,
     pub(crate) admitter: Admitter,
@@ -63,14 +55,29 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn run(mut self, inbox: &Receiver<WriterIn>) {
+    pub(crate) fn run(self, inbox: &Receiver<WriterIn>) {
+        let Self { shared, admitter, committer, committed } = self;
+        let mut writer = zeolite_store::Writer::new(admitter, committer);
+        writer.set_bytes_max(shared.options.bytes_max);
+        writer.set_observer(Publisher { shared: Arc::clone(&shared), committed });
+        WriterThread { shared, writer }.run(inbox);
+    }
+}
+
+struct WriterThread {
+    shared: Arc<Shared>,
+    writer: zeolite_store::Writer,
+}
+
+impl WriterThread {
+    fn run(mut self, inbox: &Receiver<WriterIn>) {
         let mut due = Instant::now();
         let mut next = None;
         loop {
             if Instant::now() >= due {
                 // The store has logged why it stopped writing.
-                match self.expire().and_then(|_| self.evict()) {
-                    Ok(()) | Err(Failure::Admit(WriteError::Stopped(_))) => {}
+                match self.expire() {
+                    Ok(()) | Err(Failure::Write(WriterError::Admit(WriteError::Stopped(_)))) => {}
                     Err(error) => tracing::error!(%error, "old events were not removed"),
                 }
                 due = Instant::now() + EXPIRY_PERIOD;
@@ -83,28 +90,27 @@ impl Writer {
                     reply(self.remove_matches(&filters).map_err(|failure| failure.to_error()));
                 }
                 Some(WriterIn::Expire(reply)) => {
-                    reply(self.expire().map(drop).map_err(|failure| failure.to_error()));
+                    reply(self.expire().map_err(|failure| failure.to_error()));
                 }
                 Some(WriterIn::Close) => break,
                 None => {}
             }
         }
-        if let Err(error) = self.committer.flush_all() {
+        if let Err(error) = self.writer.flush() {
             tracing::error!(%error, "the index was not written; opening will rebuild it");
         }
     }
 
     /// Waits for a message until `due`. Meanwhile the store merges its runs.
     fn receive(&mut self, inbox: &Receiver<WriterIn>, due: Instant) -> Option<WriterIn> {
-        while self.committer.has_more_to_do() && Instant::now() < due {
-            if let Ok(message) = inbox.try_recv() {
-                return Some(message);
+        let poll = || {
+            if Instant::now() >= due {
+                return Some(None);
             }
-            if self.committer.commit(Vec::new()).is_err() {
-                break;
-            }
-        }
-        inbox.recv_timeout(due.saturating_duration_since(Instant::now())).ok()
+            inbox.try_recv().ok().map(Some)
+        };
+        let wait = || inbox.recv_timeout(due.saturating_duration_since(Instant::now())).ok();
+        self.writer.merge_until(poll).unwrap_or_else(wait)
     }
 
     /// Writes the events together with those that wait behind them. Returns a message of another
@@ -137,71 +143,22 @@ impl Writer {
     }
 
     fn insert(&mut self, events: Vec<Checked>) -> Result<Vec<Outcome>, Failure> {
-        let valid = events.iter().flatten().cloned();
-        let (ephemeral, lasting): (Vec<_>, _) =
-            valid.partition(|event| event.kind().is_ephemeral());
-        if !ephemeral.is_empty() {
-            let added = ephemeral.into_iter().map(|event| Change::Added(event.into_inner()));
-            self.shared.subscriptions.publish(&added.collect::<Vec<_>>(), &self.shared);
+        let valid: Vec<_> = events.iter().flatten().cloned().collect();
+        let ephemeral = valid.iter().filter(|event| event.kind().is_ephemeral());
+        let added: Vec<_> = ephemeral.map(|event| Change::Added(Event::clone(event))).collect();
+        if !added.is_empty() {
+            self.shared.subscriptions.publish(&added, &self.shared);
         }
-        let now = self.shared.now();
-        let mut admitted =
-            self.write(|admitter| admitter.admit(lasting, now))?.outcomes.into_iter();
-        let is_unfinished = self.admitter.has_unfinished_removals();
-        let mut ended = if is_unfinished { self.expire()? } else { Vec::new() };
-        self.evict()?;
+        let mut written = self.writer.insert(valid, self.shared.now())?.into_iter();
         let outcomes = events.into_iter().map(|event| match event {
+            Ok(_) => written.next().expect("each event has an outcome"),
             Err(refusal) => refusal,
-            Ok(event) if event.kind().is_ephemeral() => Outcome::Ephemeral,
-            Ok(event) => admitted.next().flatten().unwrap_or_else(|| {
-                let at = ended.iter().position(|(id, _)| *id == event.id());
-                at.map_or(Outcome::Failed, |at| ended.remove(at).1)
-            }),
         });
         Ok(outcomes.collect())
     }
 
-    /// Removes expired events, and finishes large deletions and requests to vanish. Returns the
-    /// outcomes of those deletions.
-    fn expire(&mut self) -> Result<Vec<(EventId, Outcome)>, Failure> {
-        let (now, mut ended) = (self.shared.now(), Vec::new());
-        loop {
-            ended.extend(self.write(|admitter| admitter.expire(now, BATCH_EVENTS))?.ended);
-            if !self.admitter.has_unfinished_removals() {
-                return Ok(ended);
-            }
-        }
-    }
-
-    /// Removes the oldest events if the size bound is exceeded.
-    fn evict(&mut self) -> Result<(), Failure> {
-        let Shared { store, options, evicted_before, .. } = &*self.shared;
-        let Some((max, keep)) = options.bytes_max.zip(store.options().exempt.as_ref()) else {
-            return Ok(());
-        };
-        let mut bytes = self.committer.stored_bytes();
-        if bytes > max {
-            bytes = bytes.saturating_sub(store.exempt_bytes(keep)?);
-        }
-        if bytes <= max {
-            return Ok(());
-        }
-        let (mut seqs, now) = (Vec::new(), self.shared.now());
-        OldestFirst::new(store, Timestamp(0)).slice(
-            SliceBudget::UNLIMITED,
-            &mut |seq, event| {
-                if !(keep.contains)(event) {
-                    seqs.push(seq);
-                    bytes = bytes.saturating_sub(event_bytes(event));
-                    let before = event.created_at().saturating_add(1).min(now);
-                    evicted_before.fetch_max(before.0, Ordering::Relaxed);
-                }
-                bytes > max - max / EVICTED_FRACTION
-            },
-        )?;
-        // They are taken from the end. Newest first, feeds would be refilled with the next victims.
-        seqs.reverse();
-        self.remove(seqs)
+    fn expire(&mut self) -> Result<(), Failure> {
+        Ok(self.writer.expire(self.shared.now())?)
     }
 
     fn remove_matches(&mut self, filters: &[Filter]) -> Result<usize, Failure> {
@@ -218,55 +175,45 @@ impl Writer {
         // There may be room for older events again.
         self.shared.evicted_before.store(0, Ordering::Relaxed);
         let count = seqs.len();
-        self.remove(seqs).map(|()| count)
+        self.writer.remove(Removal::Events(seqs))?;
+        Ok(count)
     }
+}
 
-    fn remove(&mut self, mut seqs: Vec<Seq>) -> Result<(), Failure> {
-        while !seqs.is_empty() {
-            self.write(|admitter| admitter.remove(&mut seqs))?;
-        }
-        Ok(())
-    }
+/// Passes the changes of the store to feeds, observers, consumers and syncs.
+struct Publisher {
+    shared: Arc<Shared>,
+    committed: watch::Sender<Seq>,
+}
 
-    /// Makes one call to the admitter, commits it and publishes its changes.
-    fn write(
-        &mut self,
-        admit: impl FnOnce(&mut Admitter) -> Result<Admitted, WriteError>,
-    ) -> Result<Written, Failure> {
+impl WriteObserver for Publisher {
+    fn committed(&mut self, stored: &[(Seq, Event)], removed: Vec<(Event, RemovalCause)>) {
         let shared = &*self.shared;
-        let before = shared.store.snapshot()?;
-        let admitted = admit(&mut self.admitter)?;
-        let changes = changes(before, &admitted);
-        let Admitted { outcomes, ended, stored, pending, .. } = admitted;
-        let committed = self.committer.commit(vec![pending]).map_err(Failure::from);
-        // A feed that was opened meanwhile shows events that are now undone.
-        let changes = committed
-            .and_then(|()| Ok(changes?))
-            .inspect_err(|_| shared.subscriptions.reload(shared))?;
         if let Some((newest, _)) = stored.last() {
             self.committed.send_replace(*newest);
         }
+        let changes = Change::of_write(stored.iter().map(|(_, new)| new.clone()), removed);
         for change in &changes {
             if let Change::Removed { event, cause: RemovalCause::Deleted } = change {
                 shared.deleted.lock().insert(&event.id(), 0);
             }
         }
         shared.subscriptions.publish(&changes, shared);
-        Ok(Written { outcomes, ended })
     }
-}
 
-/// Ends the snapshot, which would keep the commit from reusing pages.
-fn changes(before: Snapshot<'_>, admitted: &Admitted) -> Result<Vec<Change>, ReadError> {
-    let mut removed = Vec::with_capacity(admitted.removed.len());
-    for one in admitted.removed.iter() {
-        removed.extend(before.get_removed(one)?.map(|old| (Event::from_stored(old), one.cause)));
+    /// A feed that was opened meanwhile shows events that are undone.
+    fn invalidated(&mut self) {
+        self.shared.subscriptions.reload(&self.shared);
     }
-    Ok(Change::of_write(admitted.stored.iter().map(|(_, new)| new.clone()), removed))
+
+    fn evicting(&mut self, newest: Timestamp) {
+        let before = newest.saturating_add(1).min(self.shared.now());
+        self.shared.evicted_before.fetch_max(before.0, Ordering::Relaxed);
+    }
 }
 
 /// Also runs after a panic, so that no reader waits for ever.
-impl Drop for Writer {
+impl Drop for WriterThread {
     fn drop(&mut self) {
         let runtime = self.shared.runtime.lock().take();
         if let Some(runtime) = runtime {
