@@ -13,8 +13,8 @@ pub(crate) mod withheld;
 use std::sync::Arc;
 use std::time::Instant;
 
-use zeolite_proto::{Filter, SubId, Viewer};
-use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
+use zeolite_proto::{Filter, SubId};
+use zeolite_store::{ScanOptions, SliceBudget, Store};
 
 pub(crate) use self::inline::{Inline, InlineQueries};
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
@@ -105,19 +105,4 @@ fn run_slice(
         metrics.query_seconds.record(query.received.elapsed());
     }
     (status, message)
-}
-
-/// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the
-/// filters must name their events by id or address.
-pub(crate) fn has_match(store: &Store, filters: &[Filter], viewer: &Arc<Viewer>) -> bool {
-    let mut is_found = false;
-    let mut scan = Scan::new(store, filters, ScanOptions::default(), viewer);
-    let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, _| {
-        is_found = true;
-        false
-    });
-    if let Err(error) = scanned {
-        tracing::error!(%error, "query failed");
-    }
-    is_found
 }

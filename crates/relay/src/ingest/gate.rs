@@ -5,10 +5,9 @@ use std::sync::Arc;
 use zeolite_policy::Policy;
 use zeolite_proto::{EventRef, Filter, Outcome, Reason, Timestamp, Viewer};
 use zeolite_session::{Publisher, check_event};
-use zeolite_store::Store;
+use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
 
 use crate::config::Config;
-use crate::query::has_match;
 use crate::system::clock;
 
 /// Applies the rules for clients to events that come in batches, from a mirror or a file.
@@ -60,4 +59,19 @@ pub(crate) fn check_policy(
 ) -> Result<(), Reason> {
     let is_stored = |filters: &[Filter]| has_match(store, filters, &viewer());
     policy.judge_with_store(event, steady, is_stored)
+}
+
+/// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the
+/// filters must name their events by id or address.
+fn has_match(store: &Store, filters: &[Filter], viewer: &Arc<Viewer>) -> bool {
+    let mut is_found = false;
+    let mut scan = Scan::new(store, filters, ScanOptions::default(), viewer);
+    let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, _| {
+        is_found = true;
+        false
+    });
+    if let Err(error) = scanned {
+        tracing::error!(%error, "query failed");
+    }
+    is_found
 }
