@@ -93,7 +93,7 @@ fn both_relays(args: &FiguresArgs) -> anyhow::Result<CommonArgs> {
 /// Gives the results folder.
 fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf> {
     let common = both_relays(args)?;
-    // They come first, so that one that does not build is seen before an hour has passed.
+    // They come first, so that one that does not build is seen before the long measurements.
     let outputs = parts::measure()?;
     let names: Vec<String> = scenarios.iter().map(|scenario| scenario.name.clone()).collect();
     let folder = run::measure(scenarios, &names, args.events, &plan::sync_options, &common)?;

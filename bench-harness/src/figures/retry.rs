@@ -1,4 +1,4 @@
-//! Repeats the scenarios of a run that have a failed row, so that one failure does not cost an hour.
+//! Repeats the scenarios of a run that have a failed row, so that one failure does not cost the whole run.
 
 use std::path::Path;
 

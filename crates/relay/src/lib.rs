@@ -41,6 +41,7 @@ use std::net::SocketAddr;
 
 use crate::config::Config;
 pub use crate::http::Monitor;
+pub use crate::ingest::EventGate;
 use crate::instance::Relay;
 use crate::server::Core;
 use crate::server::supervisor::{in_background, outside_runtime};

@@ -78,7 +78,7 @@ pub(super) fn run_until(
             Some(url) => remote::run(&import, url).await,
             None => match RunningRelay::find(&config.db)? {
                 Some(relay) => running::run(&import, &relay).await,
-                None => local::run(&import).await,
+                None => local::run(&import),
             },
         }
     });
