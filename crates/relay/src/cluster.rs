@@ -33,7 +33,6 @@ use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
-use crate::upkeep::removal::Remover;
 
 /// Takes the decisions of other nodes. Administration implements it, since that uses the cluster.
 pub(crate) trait DecisionSink: Send + Sync {
