@@ -40,6 +40,10 @@ lint:
 release *ARCHS:
     scripts/deploy/release.sh {{ARCHS}}
 
+# A Python wheel and an npm package that carry the relay, in target/dist; needs Python
+packages:
+    cargo build --release --locked && scripts/packages/build.py
+
 # The Rust API of the library crates against a release; installs cargo-semver-checks if it is missing
 check-api RELEASE="22e9b1c":
     cargo semver-checks --version || cargo install --locked cargo-semver-checks
@@ -70,7 +74,7 @@ bench-sync-slow *ARGS: build-programs
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}
 
-# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about an hour, needs strfry
+# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about 40 minutes, needs strfry
 figures *ARGS: build-programs
     target/release/zeolite-bench figures {{ARGS}}
 
@@ -98,9 +102,10 @@ bench-plugin: build-programs
 bench-search *ARGS: build-programs
     target/release/zeolite-bench run search ingest --engine-file bench-harness/more/zeolite-no-search.toml --engine zeolite,zeolite-no-search {{ARGS}}
 
-# All programs in one build: one after the other, they would build most dependencies twice
+# All programs. The first command reuses what `cargo run --release` has built, and the second as much as its features allow
 build-programs:
-    cargo build --release --workspace --bins
+    cargo build --release
+    cargo build --release --workspace --bin zeolite-bench --bin zeolite-load
 
 # Parts on their own
 # ------------------
@@ -192,6 +197,10 @@ check-page:
 # The mirror against strfry; fails unless STRFRY_BIN is the absolute path of its program
 check-strfry:
     cargo test --workspace --test strfry
+
+# Take docs/page.png again, in two minutes; needs Node, Chromium, pngquant and the font Inter
+page-picture:
+    cargo build && scripts/page/run.sh screenshot.mjs
 
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm. Browsers: `just check-clients chromium firefox`
 check-clients *CLIENTS:

@@ -34,16 +34,16 @@ release() {
     arm64 | aarch64) arch=arm64 cpu=aarch64 ;;
     *) fail "unknown architecture $1: expected amd64 or arm64" ;;
   esac
-  local target=$cpu-unknown-linux-gnu built=target/release tools='' cross=() emulator=()
+  local target=$cpu-unknown-linux-gnu built=target/distribution tools='' cross=() emulator=()
   if [ "$cpu" != "$(uname -m)" ]; then
-    built=target/$target/release
+    built=target/$target/distribution
     tools=$cpu-linux-gnu-
     cross=(--target "$target" --config "target.$target.linker='${tools}gcc'")
     emulator=("qemu-$cpu" -L "/usr/$cpu-linux-gnu")
     need "${tools}gcc" "apt install gcc-${cpu/_/-}-linux-gnu libc6-dev-$arch-cross"
     need "qemu-$cpu" "apt install qemu-user"
   fi
-  cargo build --release --locked --workspace --bin zeolite-relay --bin zeolite-mirror "${cross[@]}"
+  cargo build --profile distribution --locked "${cross[@]}"
 
   rm -rf "$stage"
   mkdir -p "$stage"/{bin,share/zeolite} "$dist"
