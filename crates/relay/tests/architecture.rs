@@ -268,7 +268,8 @@ fn exists(path: &str) -> bool {
 fn paths_in_documents_exist() {
     for document in ["architecture.md", "threat-model.md"] {
         let text = read(&crates_dir().join("../docs").join(document));
-        let quoted = text.split('`').skip(1).step_by(2);
+        let outside_blocks: String = text.split("```").step_by(2).collect();
+        let quoted = outside_blocks.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|quoted| quoted.contains('/') && !quoted.starts_with('/'));
         let missing: Vec<_> = paths.filter(|path| !exists(path)).collect();
         assert!(missing.is_empty(), "{document} names {missing:?}");
