@@ -12,9 +12,9 @@ cluster *ARGS:
 test *ARGS:
     .ci/test.sh {{ARGS}}
 
-# Unit tests, and those of the protocol, the store and the database; under a minute when built
+# Unit tests, and those of the protocol and the database; under a minute when built
 test-quick:
-    cargo test --workspace --lib --test proto --test session --test store --test db
+    cargo test --workspace --lib --test proto --test session --test db
 
 # The tests with random seeds, each with N new ones: `just soak`, `just soak 20000 -p zeolite-store`. A failure prints how to replay it
 soak N="1000" *ARGS="--workspace":
