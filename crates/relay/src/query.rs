@@ -12,6 +12,7 @@ mod scheduler;
 mod with_kept;
 pub(crate) mod withheld;
 
+#[cfg(feature = "search")]
 use std::sync::Arc;
 use std::time::Instant;
 
