@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use hyper::Uri;
+use sha2::{Digest, Sha256};
 use zeolite_proto::normalise_relay_url;
 use zeolite_settings::read::{self, ValueError};
 
@@ -43,6 +44,15 @@ impl RelayAddress {
     /// operator. Others get the [`Display`](fmt::Display) form, host and port.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// The URL for pages and reports. A short hash stands for the path, so that URLs of one host differ.
+    pub fn shown(&self) -> String {
+        let origin = format!("{}://{}", self.scheme(), self.authority());
+        match self.path().as_str() {
+            "/" => origin,
+            path => format!("{origin}/...{}", faster_hex::hex_string(&Sha256::digest(path)[..3])),
+        }
     }
 
     pub fn is_tls(&self) -> bool {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod guard;
 mod machine;
 mod net;
 #[doc(hidden)]
@@ -15,13 +16,13 @@ mod settings;
 
 pub use address::{AddressError, RelayAddress};
 pub use machine::{
-    Cause, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits, Machine, Phase,
-    Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits, SetStep, Side,
-    Summary, split_filter,
+    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits,
+    Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits,
+    SetStep, Side, Summary, UpstreamReport, UpstreamState, split_filter,
 };
 pub use net::{
-    Connection, ConnectionError, Connector, LocalSet, LocalStore, LoginSigner, Mirror, Records,
-    RecordsCopy, Target, note_removal, stored_set,
+    Connection, ConnectionError, Connector, HostShare, LocalSet, LocalStore, LoginSigner, Mirror,
+    Pool, Records, RecordsCopy, Target, note_removal, stored_set,
 };
 pub use proxy::Proxy;
-pub use settings::{Direction, Mode, Settings};
+pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, Settings};

@@ -19,6 +19,7 @@
 //! | `schedule` | when the next catch-up begins |
 
 mod catch_up;
+mod collection;
 mod coverage;
 mod interface;
 mod into_relay;
@@ -43,6 +44,7 @@ use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
 
+pub use collection::{Collection, UpstreamReport, UpstreamState};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };

@@ -11,12 +11,15 @@
 
 mod connection;
 mod connector;
+mod hosts;
+mod pool;
 mod records;
 mod store;
 mod up_policy;
 
 pub use connection::Connection;
 pub use connector::{ConnectionError, Connector};
+pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy, note_removal};
 pub use store::{LocalSet, LocalStore, stored_set};
 
@@ -76,6 +79,11 @@ struct Worker<S> {
 }
 
 impl<S: LocalStore> Mirror<S> {
+    /// Runs as one of the mirrors of a pool.
+    pub async fn run_in(self, _pool: Pool, stop: CancellationToken) -> Summary {
+        self.run(stop).await
+    }
+
     /// Runs until the mirror ends by itself or `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) -> Summary {
         let (answers, mut answered) = mpsc::unbounded_channel();

@@ -1,12 +1,13 @@
 //! The settings of one mirror: those of a `[[mirror]]` table, which are also flags of
 //! `zeolite-mirror`.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, Timestamp};
+use zeolite_proto::{Filter, PubKey, Timestamp};
 use zeolite_settings::*;
 
 use crate::address::RelayAddress;
@@ -45,11 +46,46 @@ pub enum Mode {
     Req,
 }
 
+/// Whose mentions and gift wraps are collected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Inboxes {
+    /// Those of the people and of their follows.
+    #[default]
+    All,
+    People,
+    None,
+}
+
+/// Where a mirror logs in with its key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AuthAt {
+    /// At the upstreams that the settings name.
+    #[default]
+    Named,
+    /// Also at the relays in the people's own lists, but not in those of their follows.
+    People,
+    All,
+}
+
 settings! { pub struct Settings {
-    /// The upstream.
-    url: RelayAddress = "ws://localhost",
-        from_reader("a ws or wss URL", RelayAddress::read).required();
-    /// The name in metrics and logs; unless it is given, the URL's host, with a suffix if that is taken.
+    /// The upstream, unless urls names several.
+    url: RelayAddress = "ws://localhost", address().required();
+    /// Several upstreams in place of one; an event that many have is downloaded once.
+    urls: Vec<RelayAddress>, list(address());
+    /// Collect the events of these people from the relays in their lists; the upstreams provide the lists.
+    people: Vec<PubKey>, list(pubkey());
+    /// Also collect everybody in the people's contact lists.
+    follows: bool = false, switch();
+    /// Whose mentions and gift wraps are collected: everybody's, the people's without their follows, or nobody's.
+    inboxes: Inboxes = "all", one_of(&[
+        ("all", Inboxes::All), ("people", Inboxes::People), ("none", Inboxes::None)]);
+    /// Put the people's own public events back on their write relays where they are missing.
+    restore: bool = false, switch();
+    /// Also call relays in lists whose addresses are private, loopback or link-local.
+    allow_private: bool = false, switch();
+    /// The name in metrics and logs; unless it is given, the first host or "people", with a suffix if that is taken.
     name: String, text_if("1 to 64 letters, digits, dots, dashes, colons and underscores", |text| {
         text.len() <= NAME_CHARS_MAX && text.chars().all(is_name_char)
     });
@@ -81,6 +117,9 @@ settings! { pub struct Settings {
     timeout_s: u64 = 30, seconds(1, 3_600);
     /// File with the secret key for logins (NIP-42), which only its owner may read.
     auth_key_file: Option<PathBuf>, optional(path());
+    /// Where that key logs in: at the named upstreams, also at the relays in the people's own lists, or everywhere.
+    auth_at: AuthAt = "named", one_of(&[
+        ("named", AuthAt::Named), ("people", AuthAt::People), ("all", AuthAt::All)]);
     /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
     up_plugin: Option<String>, optional(parsed("a text"));
     /// The proxy for connections: that of ALL_PROXY, HTTPS_PROXY or HTTP_PROXY, none, or this one.
@@ -96,11 +135,22 @@ settings! { pub struct Settings {
     }
 } }
 
+settings! { pub struct Budget {
+    /// Connections of all mirrors together; upstreams beyond them take turns.
+    sockets_max: usize = 256, integer(2, 65_536);
+    /// Memory for the downloads of all mirrors together; less makes fewer upstreams catch up at once.
+    memory_bytes_max: usize = "128M", size("8M", "64G");
+} }
+
 /// Names are labels of metrics.
 const NAME_CHARS_MAX: usize = 64;
 
 fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':')
+}
+
+fn address() -> Form<RelayAddress> {
+    from_reader("a ws or wss URL", RelayAddress::read)
 }
 
 fn filter() -> Form<Filter> {
@@ -171,11 +221,17 @@ fn read_time(text: &str, now: Timestamp) -> Result<u64, read::ValueError> {
 }
 
 impl Settings {
-    /// Moves `since` and `until` into the filter, and names the mirror if it has no name. Fails if
-    /// the settings contradict each other or one of the `others`.
+    /// Moves `since` and `until` into the filter, makes the first of `urls` the `url`, and names the
+    /// mirror if it has no name. Fails if the settings contradict each other or one of the `others`.
     pub fn complete(&mut self, others: &[Self]) -> Result<(), String> {
-        if self.up_plugin.is_some() && !self.dir.is_up() {
-            return Err("up_plugin needs dir = \"up\" or \"both\"".to_owned());
+        if self.up_plugin.is_some() && !self.dir.is_up() && !self.restore {
+            return Err("up_plugin needs dir = \"up\" or \"both\", or restore".to_owned());
+        }
+        self.check_people()?;
+        let mut seen = HashSet::new();
+        self.urls.retain(|address| seen.insert(address.url().to_owned()));
+        if let Some(first) = self.urls.first() {
+            self.url = first.clone();
         }
         // Before an age, which is another time at each start, becomes part of the filter.
         let suffix = self.name_suffix();
@@ -205,20 +261,68 @@ impl Settings {
         Ok(())
     }
 
+    /// Fails if a setting about people is given without them, or one that cannot work with them.
+    pub(crate) fn check_people(&self) -> Result<(), String> {
+        if self.people.is_empty() {
+            let given = [
+                ("follows", self.follows),
+                ("inboxes", self.inboxes != Inboxes::default()),
+                ("restore", self.restore),
+                ("allow_private", self.allow_private),
+                ("auth_at", self.auth_at != AuthAt::default()),
+            ];
+            return match given.into_iter().find(|(_, is_given)| *is_given) {
+                Some((name, _)) => Err(format!("{name} needs people; name them by their keys")),
+                None => Ok(()),
+            };
+        }
+        let names_people = |filter: &Filter| {
+            filter.authors.is_some() || filter.tags.iter().any(|tag| tag.letter == b'p')
+        };
+        let fault = if self.dir != Direction::Down {
+            "people are only collected, so leave out dir; restore sends their own events back"
+        } else if self.live_only {
+            "people are found by their stored lists, so leave out live_only; since bounds the past"
+        } else if self.dry_run {
+            "people are found by lists that must be stored first, so leave out --dry-run"
+        } else if self.all_filters().iter().any(names_people) {
+            "people take the place of authors and #p; leave those out of the filter"
+        } else if self.auth_at != AuthAt::Named && self.auth_key_file.is_none() {
+            "auth_at needs auth_key_file"
+        } else {
+            return Ok(());
+        };
+        Err(fault.to_owned())
+    }
+
+    /// The upstreams that the settings name: `urls`, or else `url`.
+    pub fn upstreams(&self) -> &[RelayAddress] {
+        if self.urls.is_empty() { std::slice::from_ref(&self.url) } else { &self.urls }
+    }
+
+    /// Whether there are several upstreams, or people whose lists name some. The progress has a
+    /// [`Collection`](crate::Collection) then.
+    pub fn is_collector(&self) -> bool {
+        self.urls.len() > 1 || !self.people.is_empty()
+    }
+
     /// Tells mirrors of one host apart wherever they stand in the file. Names are public and a path
     /// may be a secret, so it is a hash, and too short to identify a long path.
     fn name_suffix(&self) -> String {
         let ways = [self.dir.is_down(), self.dir.is_up()].map(u8::from);
         let filters: Vec<String> = self.all_filters().iter().map(Filter::to_string).collect();
-        let text = format!("{} {}", self.url.url(), filters.join(" "));
+        let mut text = format!("{} {}", self.url.url(), filters.join(" "));
+        text.extend(self.urls.iter().skip(1).map(RelayAddress::url));
+        text.extend(self.people.iter().map(PubKey::to_string));
         faster_hex::hex_string(&Sha256::new_with_prefix(ways).chain_update(text).finalize()[..3])
     }
 
-    /// The host, with `suffix` and then a number if `others` have taken it. A mere copy of the table
+    /// The host or "people", with `suffix` and then a number if `others` have taken it. A mere copy of the table
     /// that has a name is a mistake, so that name counts as free and is then refused.
     fn default_name(&self, suffix: &str, others: &[Self]) -> String {
         let with_tail = |tail: String| {
-            let host = self.url.authority().chars().filter(|c| is_name_char(*c));
+            let host = if self.people.is_empty() { self.url.authority() } else { "people" };
+            let host = host.chars().filter(|c| is_name_char(*c));
             host.take(NAME_CHARS_MAX - tail.len()).chain(tail.chars()).collect::<String>()
         };
         let numbered = (2..=others.len()).map(|number| format!("-{suffix}-{number}"));

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
+
+use super::collection::{Collection, UpstreamState};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
@@ -46,12 +49,32 @@ pub struct Progress {
     pub trouble: Option<String>,
     /// What is missing or may be, as of the latest catch-up, the gravest first.
     pub findings: Vec<Finding>,
+    /// The state of each upstream, if there are several or people. The other fields are sums then.
+    pub collection: Option<Arc<Collection>>,
 }
 
 impl Progress {
     /// Whether the latest catch-up has left a difference that nothing explains.
     pub fn is_incomplete(&self) -> bool {
         self.findings.iter().any(|finding| finding.is_failure)
+    }
+
+    /// How a mirror with one upstream stands, and why if that is not good.
+    pub fn state(&self) -> (UpstreamState, Option<&str>) {
+        let failure = self.findings.iter().find(|finding| finding.is_failure);
+        match (self.phase, failure) {
+            (Phase::Connecting, _) if self.trouble.is_some() => {
+                (UpstreamState::Dead, self.trouble.as_deref())
+            }
+            (_, Some(failure)) if matches!(failure.cause, Cause::Login | Cause::Refused) => {
+                (UpstreamState::Refused, Some(&failure.what))
+            }
+            (_, Some(failure)) => (UpstreamState::Behind, Some(&failure.what)),
+            (Phase::Live, None) => (UpstreamState::Live, None),
+            (Phase::Connecting, None) => (UpstreamState::Behind, Some("connecting")),
+            (Phase::Finished, None) => (UpstreamState::Behind, Some("the mirror has ended")),
+            (_, None) => (UpstreamState::Behind, Some("catching up")),
+        }
     }
 }
 

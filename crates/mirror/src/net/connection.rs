@@ -1,6 +1,7 @@
 //! The connection to a relay, with one task for reading and one for writing.
 
 mod reader;
+mod shared;
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,6 +14,7 @@ use zeolite_proto::Timestamp;
 use zeolite_websocket::{ClientCompression, FrameError, Inflater, Opcode, push_masked};
 
 use self::reader::Reader;
+pub(crate) use self::shared::SharedConnections;
 use super::connector::{Connector, Socket};
 use crate::machine::Input;
 

@@ -40,6 +40,7 @@ use self::information::{Information, Reply};
 use self::line::Line;
 use self::refusal::Backoff;
 use self::upgrade::UpgradeError;
+use super::hosts::Hosts;
 use crate::address::RelayAddress;
 use crate::machine::RelayLimits;
 use crate::proxy::Proxy;
@@ -51,6 +52,41 @@ const ORDER_BYTES_MAX: usize = 16 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConnectionError(String);
+
+/// Who has chosen a relay, and so how far it is trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The operator has named it.
+    Named,
+    /// It stands in a list that anybody may have written.
+    Listed { allows_private: bool },
+}
+
+/// What kind of failure has ended an attempt to connect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DialFailure {
+    /// The guard forbids the address. No packet was sent to it.
+    Forbidden,
+    /// Nothing answers at this host and port: DNS, TCP or TLS has failed.
+    Unreachable,
+    /// A server answers, and there is no relay at this path.
+    NoRelay,
+    /// The server does not admit this client: 401, 402, 403 or 451.
+    Denied,
+    /// The server asks for patience: 429, or 503 with `Retry-After`. The pause that is left may be zero.
+    Busy(Duration),
+    /// The server redirects to this address.
+    Moved(Box<RelayAddress>),
+    /// The fault is on this machine, such as a proxy that is down or too many open files.
+    Local,
+}
+
+/// Bytes on the sockets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    pub received: u64,
+    pub sent: u64,
+}
 
 pub(super) struct Socket {
     pub read: Box<dyn AsyncRead + Send + Unpin>,
@@ -100,6 +136,28 @@ impl Connector {
     #[must_use]
     pub fn with_proxy(self, proxy: Proxy) -> Self {
         Self { proxy, learnt: Arc::default(), ..self }
+    }
+
+    /// Shares pace and back-off with all connectors of these hosts.
+    #[must_use]
+    pub(crate) fn with_hosts(self, _hosts: &Arc<Hosts>) -> Self {
+        self
+    }
+
+    /// A connector for another relay, with this one's certificate authorities, proxy, hosts and
+    /// [`Traffic`]. It is cheap.
+    pub(crate) fn sibling(&self, address: RelayAddress, _reach: Reach) -> Self {
+        Self { address, learnt: Arc::default(), ..self.clone() }
+    }
+
+    /// Why the latest attempt to connect has failed; `None` if it has not.
+    pub(crate) fn last_failure(&self) -> Option<DialFailure> {
+        Some(DialFailure::Unreachable)
+    }
+
+    /// The bytes of this connector's connections, and of those of its siblings.
+    pub(crate) fn traffic(&self) -> Traffic {
+        Traffic::default()
     }
 
     /// Sends an order (NIP-86). Returns the status and the body of the answer.

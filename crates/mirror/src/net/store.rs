@@ -9,6 +9,7 @@ use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
 use super::records::Records;
+use crate::address::RelayAddress;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
@@ -38,6 +39,16 @@ pub trait LocalStore: Send + Sync + 'static {
     /// Where mirrors keep what they have read. Without a place each start reads everything from an
     /// upstream that has no NIP-77. It is called every second.
     fn records(&self) -> Option<Records> {
+        None
+    }
+
+    /// The same store for the events of one of several upstreams, if it tells sources apart. A store
+    /// that skips the check of signatures must implement this: `is_trusted` is false for every relay
+    /// that was found in a list.
+    fn for_upstream(&self, _url: &RelayAddress, _is_trusted: bool) -> Option<Self>
+    where
+        Self: Sized,
+    {
         None
     }
 }

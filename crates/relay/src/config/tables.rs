@@ -45,6 +45,7 @@ settings! { pub struct Config {
         auth: LoginTerms;
         policy: Rules;
         cluster: zeolite_cluster::Settings;
+        upstreams: zeolite_mirror::Budget;
         // Their names differ.
         mirror: Vec<zeolite_mirror::Settings>;
         // Their kinds differ.

@@ -1,0 +1,95 @@
+//! The report of a mirror with many upstreams.
+
+use zeolite_proto::Timestamp;
+
+/// What a mirror with several upstreams, or with people, has found where.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Collection {
+    /// The people who are collected, with their follows.
+    pub people: u64,
+    /// Those of them without a usable relay list, whom the named upstreams are asked for.
+    pub people_without_list: u64,
+    /// Those of them whose new events arrive only when their relays have their turn.
+    pub people_not_live: u64,
+    /// The named upstreams first, and then the others by the number of their people.
+    pub upstreams: Vec<UpstreamReport>,
+    /// Entries of lists that are no URLs, or that exceed the bounds of a list or of a host.
+    pub urls_left_out: u64,
+    /// Upstreams that another node of the cluster calls. They are not in `upstreams`.
+    pub upstreams_elsewhere: u64,
+    /// Upstreams that are connected or being dialled.
+    pub sockets: u64,
+    /// Bytes on the sockets.
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+    /// How many of the events that this run has stored were on one relay only. It is counted at the end,
+    /// by a pool that [counts copies](crate::Pool::count_copies), unless the run stored millions.
+    pub single_copies: Option<u64>,
+}
+
+impl Collection {
+    /// The number of upstreams with this state.
+    pub fn count(&self, state: UpstreamState) -> usize {
+        self.upstreams.iter().filter(|upstream| upstream.state == state).count()
+    }
+}
+
+/// One upstream of a [`Collection`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UpstreamReport {
+    /// The URL, as [`RelayAddress::shown`](crate::RelayAddress::shown) has it if the settings name it.
+    pub url: String,
+    /// Whether the settings name it. Otherwise a list does.
+    pub is_named: bool,
+    pub state: UpstreamState,
+    /// Why it is behind, refused or dead.
+    pub reason: Option<String>,
+    /// Whether it has answered in this run. A refused relay that has not was never called.
+    pub has_answered: bool,
+    /// How differences are found, "negentropy" or "req", once that is known.
+    pub method: Option<&'static str>,
+    /// The people whom it is asked for.
+    pub people: u64,
+    /// New events that came from it, and events that it has accepted.
+    pub stored: u64,
+    pub sent: u64,
+    /// Its part of [`Collection::single_copies`].
+    pub single_copies: u64,
+    /// When it is called again, if it is waiting for that.
+    pub next_visit: Option<Timestamp>,
+}
+
+/// The outcome of an upstream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum UpstreamState {
+    /// It was read completely at its latest turn, and is not connected.
+    Complete,
+    /// It was read completely, and its new events arrive.
+    Live,
+    /// It is being read, waits for its turn, or could not be read completely.
+    #[default]
+    Behind,
+    /// It refuses this client, or it may not be called.
+    Refused,
+    /// It does not answer.
+    Dead,
+}
+
+impl UpstreamState {
+    /// Every state, the best first.
+    pub const ALL: &[Self] = &[Self::Complete, Self::Live, Self::Behind, Self::Refused, Self::Dead];
+
+    /// The name in reports and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Complete => "complete",
+            Self::Live => "live",
+            Self::Behind => "behind",
+            Self::Refused => "refused",
+            Self::Dead => "dead",
+        }
+    }
+}
