@@ -1,13 +1,16 @@
 //! Mirroring: keeps a store, or a second relay, equal to an upstream relay (NIP-77).
 //!
 //! `machine` decides what to do, without any IO. `net` has the sockets and the worker that carries it
-//! out. [`Mirror::run`] puts both together.
+//! out. [`Mirror::run`] puts both together. The `collector` runs many of them, for many upstreams or for
+//! people, and a [`Pool`] holds what they share.
 
 #![forbid(unsafe_code)]
 
 mod address;
+mod collector;
 mod guard;
 mod machine;
+mod mirror;
 mod net;
 #[doc(hidden)]
 pub mod program;
@@ -20,9 +23,10 @@ pub use machine::{
     Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits,
     SetStep, Side, Summary, UpstreamReport, UpstreamState, split_filter,
 };
+pub use mirror::Mirror;
 pub use net::{
-    Connection, ConnectionError, Connector, HostShare, LocalSet, LocalStore, LoginSigner, Mirror,
-    Pool, Records, RecordsCopy, Target, note_removal, stored_set,
+    Connection, ConnectionError, Connector, HostShare, LocalSet, LocalStore, LoginSigner, Pool,
+    Records, RecordsCopy, Target, note_removal, stored_set,
 };
 pub use proxy::Proxy;
 pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, Settings};

@@ -17,15 +17,19 @@
 //! | `coverage`, `memory` | which spans were read; with the peer's habits they make the `record` |
 //! | `verdict` | what was observed, and what follows from it |
 //! | `schedule` | when the next catch-up begins |
+//! | `claims` | which events other machines are fetching, if it runs in a pool (`visit`) |
 
 mod catch_up;
+mod claims;
 mod collection;
 mod coverage;
 mod interface;
 mod into_relay;
 mod limits;
 mod lists;
+mod members;
 mod memory;
+mod outline;
 mod peer;
 mod progress;
 mod recent_ids;
@@ -38,6 +42,7 @@ mod span;
 mod steps;
 mod transfers;
 mod verdict;
+mod visit;
 mod window;
 
 use std::time::Duration;
@@ -53,12 +58,12 @@ pub use lists::split_filter;
 pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
 pub use record::Record;
-pub(crate) use span::Span;
+pub(crate) use {claims::Claims, members::short_hash, scope::Selection, span::Span};
 
 use catch_up::{CatchUp, Work};
 use coverage::Coverage;
 use into_relay::IntoRelay;
-use limits::FRUITLESS_CONNECTIONS_MAX;
+use limits::{FRUITLESS_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX};
 use memory::Memory;
 use peer::Peer;
 use schedule::Schedule;
@@ -99,6 +104,8 @@ pub struct Machine {
     progress: Progress,
     last_comparison: ComparisonId,
     link: Link,
+    /// A collector has made this machine, for one visit to the upstream.
+    is_visit: bool,
     is_following: bool,
     is_local_lost: bool,
     /// Times in a row that the local side was lost and nothing was moved, and the events moved by then.
@@ -140,6 +147,7 @@ impl Machine {
             progress: Progress::default(),
             last_comparison: ComparisonId(0),
             link: Link::Down,
+            is_visit: false,
             is_following: false,
             is_local_lost: false,
             local_losses: (0, 0),
@@ -232,7 +240,7 @@ impl Machine {
             return;
         }
         self.peer.known_mut().restore(record.habits);
-        self.coverage.restore(record.pieces);
+        self.coverage.restore(record.pieces, record.outlines);
         self.memory.restore(record.state);
         self.transfers.restore(&record.ids);
     }
@@ -242,6 +250,7 @@ impl Machine {
         Record {
             habits: self.peer.known().habits().clone(),
             pieces: self.coverage.pieces(),
+            outlines: self.coverage.outlines(),
             state: self.memory.state(&self.transfers),
             ids: self.transfers.lists(),
         }
@@ -256,6 +265,7 @@ impl Machine {
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.forget_outdated();
+        self.transfers.forget_settled();
     }
 
     /// Notes that the local side may accept events that it has refused, or that it has evicted.
@@ -273,7 +283,8 @@ impl Machine {
             return self.memory.set_followed(None, &self.transfers);
         };
         if is_final || self.memory.is_followed_for_long(until) {
-            let pieces = self.catch_up.paged_pieces().filter(|piece| self.coverage.has(*piece));
+            let pieces = self.catch_up.paged_pieces().filter(|piece| self.scope.follows(piece));
+            let pieces = pieces.map(|piece| piece.key).filter(|key| self.coverage.has(*key));
             let pieces: Vec<_> = pieces.collect();
             let span =
                 self.memory.cover_followed(until, &pieces, &mut self.coverage, &mut self.transfers);
@@ -344,7 +355,11 @@ impl Machine {
     fn reconnect(&mut self, reason: String) {
         let fruitless = self.peer.disconnect(&reason);
         self.memory.set_followed(None, &self.transfers);
-        if self.settings.is_bounded() && fruitless >= FRUITLESS_CONNECTIONS_MAX {
+        let is_silent = self.is_visit
+            && self.transfers.counts().connections >= SILENT_CONNECTIONS_MAX
+            && !self.peer.has_answered();
+        let may_end = self.settings.is_bounded() || self.is_visit;
+        if is_silent || (may_end && fruitless >= FRUITLESS_CONNECTIONS_MAX) {
             return self.finish(End::Unreachable(reason));
         }
         self.peer.take_trouble();
@@ -373,6 +388,7 @@ impl Machine {
     }
 
     fn ingested(&mut self, outcomes: &[(EventId, Outcome)]) {
+        self.transfers.settle(outcomes, self.peer.now());
         for (id, outcome) in outcomes {
             let outcome = match outcome {
                 // A policy program that does not answer has said nothing about the event.

@@ -7,12 +7,14 @@
 mod comparing;
 mod list_check;
 mod offering;
+mod outlining;
 mod reading;
 mod work;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
-use self::comparing::Comparing;
+use self::comparing::{Comparing, Thrift};
 use self::list_check::ListCheck;
 use self::offering::Offering;
 use self::reading::Reading;
@@ -26,7 +28,7 @@ use super::progress::Cause;
 use super::scope::Scope;
 use super::set_check::SAMPLE_EVENTS_MIN;
 use super::verdict::Observation;
-use super::window::{PieceKey, Role, Window};
+use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
 
 /// The newest events by which the sets are checked at first and at each audit, in all windows together.
@@ -44,6 +46,8 @@ pub(super) enum Occasion {
     Return,
     /// So many seconds have passed since the latest one.
     Audit(u64),
+    /// The filters have changed since a complete one.
+    Addition,
 }
 
 #[derive(Debug)]
@@ -71,6 +75,16 @@ pub(super) struct CatchUp {
     stopped_checks: u32,
     /// The latest check was stopped so. The catch-up is repeated, as the fault may be over before it ends.
     is_check_owed: bool,
+    /// The longest list of people among the windows whose lists are being checked.
+    checked_people: usize,
+    is_visit: bool,
+    thrift: Thrift,
+    /// The pieces of this catch-up, and those of the complete ones since the latest gap or audit.
+    planned: Vec<PieceKey>,
+    completed: HashSet<PieceKey>,
+    /// The windows of those that were not compared by NIP-77.
+    completed_paged: Vec<Window>,
+    has_succeeded: bool,
 }
 
 impl CatchUp {
@@ -87,6 +101,43 @@ impl CatchUp {
             paged: Vec::new(),
             stopped_checks: 0,
             is_check_owed: false,
+            checked_people: 0,
+            is_visit: false,
+            thrift: Thrift::None,
+            planned: Vec::new(),
+            completed: HashSet::new(),
+            completed_paged: Vec::new(),
+            has_succeeded: false,
+        }
+    }
+
+    /// Outlines need a store, which tells when it has lost events, and a mirror that only downloads.
+    pub(super) fn become_visit(&mut self, has_store: bool) {
+        self.is_visit = true;
+        if has_store && !self.settings.dir.is_up() && !self.settings.dry_run {
+            self.thrift = Thrift::Outlines;
+        }
+    }
+
+    pub(super) fn set_scope(&mut self, scope: Scope) {
+        let roles = [Role::OtherDeletions, Role::Main, Role::Private];
+        let windows = roles.into_iter().flat_map(|role| scope.windows(role, self.planned_for));
+        let keys: HashSet<PieceKey> = windows.map(|window| window.piece.key).collect();
+        self.completed.retain(|key| keys.contains(key));
+        self.completed_paged.retain(|window| keys.contains(&window.piece.key));
+        self.scope = scope;
+    }
+
+    /// Whether a catch-up has succeeded, and none has failed or been cut short but for additions.
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_succeeded
+    }
+
+    pub(super) fn note_result(&mut self, is_success: bool) {
+        self.has_succeeded = is_success;
+        if is_success && self.scope.is_selection() {
+            self.completed.extend(self.planned.drain(..));
+            self.completed_paged.append(&mut self.paged);
         }
     }
 
@@ -108,8 +159,8 @@ impl CatchUp {
     }
 
     /// The pieces that are read page by page.
-    pub(super) fn paged_pieces(&self) -> impl Iterator<Item = PieceKey> {
-        self.paged.iter().map(|window| window.piece.key)
+    pub(super) fn paged_pieces(&self) -> impl Iterator<Item = &Piece> {
+        self.paged.iter().chain(&self.completed_paged).map(|window| &*window.piece)
     }
 
     /// Has NIP-77 tried again.
@@ -120,6 +171,11 @@ impl CatchUp {
     pub(super) fn begin(&mut self, occasion: Occasion, work: &mut Work<'_>) {
         self.occasion = occasion;
         self.stopped_checks = 0;
+        if occasion != Occasion::Addition {
+            self.has_succeeded = false;
+            self.completed.clear();
+            self.completed_paged.clear();
+        }
         self.plan(work);
     }
 
@@ -142,16 +198,28 @@ impl CatchUp {
         self.stop_stage(work);
         self.is_check_owed = false;
         work.transfers.begin_catch_up();
-        work.evidence.begin_catch_up();
+        if self.occasion != Occasion::Addition {
+            work.evidence.begin_catch_up();
+        }
         self.planned_for = work.peer.known().lists();
-        let is_checked = work.peer.known().habits().checked_lists == Some(self.planned_for);
-        let needs_check = self.settings.dir.is_down() && !is_checked;
-        let windows = if needs_check { self.windows(&[Role::Main]) } else { Vec::new() };
+        let mut windows = self.windows(&[Role::Main]);
+        if self.scope.is_selection() {
+            let people = |window: &Window| window.piece.members().map_or(0, |it| it.people.len());
+            windows.sort_by_key(|window| std::cmp::Reverse(people(window)));
+            self.checked_people = windows.first().map_or(0, people);
+        }
+        let habits = work.peer.known().habits();
+        let is_checked = habits.checked_lists == Some(self.planned_for)
+            && habits.checked_people >= self.checked_people;
+        if is_checked || !self.settings.dir.is_down() {
+            windows.clear();
+        }
         self.stage = Stage::Lists(ListCheck::new(&windows));
     }
 
     fn windows(&self, roles: &[Role]) -> Vec<Window> {
-        roles.iter().flat_map(|role| self.scope.windows(*role, self.planned_for)).collect()
+        let windows = roles.iter().flat_map(|role| self.scope.windows(*role, self.planned_for));
+        windows.filter(|window| !self.completed.contains(&window.piece.key)).collect()
     }
 
     /// Does what can be done now. True when the catch-up ends, once.
@@ -182,6 +250,9 @@ impl CatchUp {
     }
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
+        let mut windows =
+            self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Main, Role::Private]);
+        self.planned = windows.iter().map(|window| window.piece.key).collect();
         let contradiction = work.peer.known().habits().contradiction.clone();
         let reason = match self.settings.mode {
             Mode::Req => None,
@@ -190,16 +261,17 @@ impl CatchUp {
         let reason = reason.or(self.no_negentropy.clone().map(Observation::NoNegentropy));
         if reason.is_some() || self.settings.mode == Mode::Req {
             reason.into_iter().for_each(|reason| work.evidence.add(reason));
-            return self.read(self.windows(&[Role::OtherDeletions, Role::Main]), work);
+            windows.retain(|window| window.piece.role != Role::EarlyDeletions);
+            return self.read(windows, work);
         }
-        let windows = self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Main]);
         let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
-        let sample = if self.occasion == Occasion::Return { 0 } else { share };
+        // Samples are duplicates, and a collector takes them at every upstream.
+        let sample = if self.occasion == Occasion::Return || self.is_visit { 0 } else { share };
         let sample = sample.max(SAMPLE_EVENTS_MIN);
         Stage::Comparing(Box::new(Comparing::new(
             windows,
             sample,
-            (&self.settings, self.jitter),
+            (&self.settings, self.jitter, self.thrift),
             work,
         )))
     }
@@ -218,6 +290,9 @@ impl CatchUp {
         work.transfers.track_presence();
         if !self.settings.dir.is_down() {
             return self.offer(work);
+        }
+        if self.scope.is_selection() {
+            work.coverage.inherit(&self.paged, work.peer.wall());
         }
         let audit_s =
             if let Occasion::Audit(seconds) = self.occasion { Some(seconds) } else { None };
@@ -270,6 +345,7 @@ impl CatchUp {
     fn shorten_lists(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
         let may_help = match refused.kind {
             Refusal::LongList | Refusal::TooLarge => true,
+            _ if window.piece.role == Role::Private => false,
             // Smaller pieces would have to be read from the beginning.
             Refusal::Final | Refusal::Unclear => !work.coverage.has(window.piece.key),
             Refusal::RateLimited | Refusal::Crowded | Refusal::Failed | Refusal::Auth => false,
@@ -306,7 +382,7 @@ impl CatchUp {
                     work.peer.known_mut().note_cut_list(list, &filter);
                     self.plan(work);
                 } else if check.has_passed() {
-                    work.peer.known_mut().note_checked_lists();
+                    work.peer.known_mut().note_checked_lists(self.checked_people);
                 }
             }
             _ => {}

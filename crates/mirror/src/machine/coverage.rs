@@ -8,12 +8,17 @@
 //! | newest | each catch-up | from the end, for as long as it finds new events | 1 in 400 |
 //! | recent | each audit | the last three days, in turns | 1 in 50 |
 //! | past | each audit | all, in turns | all in 30 days |
+//!
+//! A collector also keeps the [`Outline`]s of the pieces that were compared by NIP-77 here. They are
+//! dropped whenever the local side may lack an event that it had.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use zeolite_proto::Timestamp;
 
+use super::members::Members;
+use super::outline::Outline;
 use super::span::{Span, Spans};
 use super::transfers::Ticket;
 use super::window::{Item, PieceKey, Window};
@@ -52,6 +57,9 @@ pub(super) struct Covered {
     past_until: Option<u64>,
     /// The time of day at which a span was last added.
     used_at: u64,
+    /// The people of a collector's piece, so that later pieces can inherit its spans.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    members: Option<Members>,
 }
 
 #[derive(Debug)]
@@ -73,12 +81,20 @@ pub(super) struct Coverage {
     barred_for_all: Spans,
     /// Pieces of which a page has brought a new event.
     news: HashSet<PieceKey>,
+    outlines: BTreeMap<PieceKey, Outline>,
+    /// Grows whenever the outlines are dropped.
+    outline_epoch: u64,
     changes: u64,
 }
 
 impl Coverage {
-    pub(super) fn restore(&mut self, pieces: BTreeMap<PieceKey, Covered>) {
+    pub(super) fn restore(
+        &mut self,
+        pieces: BTreeMap<PieceKey, Covered>,
+        outlines: BTreeMap<PieceKey, Outline>,
+    ) {
         self.pieces = pieces;
+        self.outlines = outlines;
     }
 
     pub(super) fn pieces(&self) -> BTreeMap<PieceKey, Covered> {
@@ -171,6 +187,7 @@ impl Coverage {
 
     /// Notes that the local side may lack events of this span.
     pub(super) fn forget(&mut self, span: Span) {
+        self.forget_outlines();
         self.barred_for_all.insert(span);
         for covered in self.pieces.values_mut() {
             covered.spans.remove(span);
@@ -185,7 +202,11 @@ impl Coverage {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self { changes: self.changes + 1, ..Self::default() };
+        *self = Self {
+            changes: self.changes + 1,
+            outline_epoch: self.outline_epoch + 1,
+            ..Self::default()
+        };
     }
 
     pub(super) fn note_news(&mut self, piece: PieceKey) {
@@ -241,6 +262,82 @@ impl Coverage {
             Lane::Recent => covered.recent_until = until,
             Lane::Past => covered.past_until = until,
         }
+        self.changes += 1;
+    }
+}
+
+/// What only collectors keep.
+impl Coverage {
+    /// Gives each new piece the spans that were read for all of its people in other pieces.
+    pub(super) fn inherit(&mut self, windows: &[Window], wall: Timestamp) {
+        let mut by_age: Vec<_> =
+            self.pieces.iter().filter(|(_, it)| !it.spans.is_empty()).collect();
+        by_age.sort_by_key(|(_, covered)| covered.used_at);
+        let mut latest = HashMap::new();
+        for (key, covered) in by_age {
+            let Some(Members { shape, people }) = &covered.members else { continue };
+            latest.extend(people.iter().map(|person| ((*shape, *person), *key)));
+        }
+        for Window { piece, .. } in windows {
+            let Some(members) = piece.members() else { continue };
+            let parents: Option<Vec<PieceKey>> = members
+                .people
+                .iter()
+                .map(|it| latest.get(&(members.shape, *it)).copied())
+                .collect();
+            if let Some(parents) = parents.filter(|_| !self.has(piece.key)) {
+                self.pieces.insert(piece.key, self.common_part(&parents));
+            }
+            let covered = self.pieces.entry(piece.key).or_default();
+            covered.members = Some(members.clone());
+            covered.used_at = wall.0;
+        }
+    }
+
+    /// What all these pieces have read. A piece stands there once for each person whom it passes on.
+    fn common_part(&self, parents: &[PieceKey]) -> Covered {
+        let mut common = Covered { spans: vec![Span::ALL].into(), ..Covered::default() };
+        for parent in parents.iter().map(|key| &self.pieces[key]) {
+            let people = parent.members.as_ref().map_or(1, |members| members.people.len());
+            common.spans.keep_only(&parent.spans);
+            common.events += parent.events / people as u64;
+            common.extent = common.extent.into_iter().chain(parent.extent).reduce(Span::hull);
+        }
+        common
+    }
+
+    pub(super) fn outlines(&self) -> BTreeMap<PieceKey, Outline> {
+        self.outlines.clone()
+    }
+
+    /// The outline of exactly this window, unless it has expired or the clock has gone back.
+    pub(super) fn outline(&self, window: &Window, wall: Timestamp) -> Option<Outline> {
+        let outline = self.outlines.get(&window.piece.key)?;
+        let is_valid = (outline.taken_at..outline.expires_at).contains(&wall.0);
+        (is_valid && outline.span == window.span).then(|| outline.clone())
+    }
+
+    pub(super) fn outline_epoch(&self) -> u64 {
+        self.outline_epoch
+    }
+
+    /// Keeps outlines of sets whose events are all answered, unless all were dropped since `epoch`.
+    pub(super) fn keep_outlines(
+        &mut self,
+        outlines: impl IntoIterator<Item = (PieceKey, Outline)>,
+        epoch: u64,
+        wall: Timestamp,
+    ) {
+        if epoch == self.outline_epoch {
+            self.outlines.extend(outlines);
+            self.outlines.retain(|_, outline| outline.expires_at > wall.0);
+            self.changes += 1;
+        }
+    }
+
+    pub(super) fn forget_outlines(&mut self) {
+        self.outlines.clear();
+        self.outline_epoch += 1;
         self.changes += 1;
     }
 }

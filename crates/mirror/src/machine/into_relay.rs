@@ -94,7 +94,12 @@ impl IntoRelay {
             peer: Peer::new(settings, scope.main_only(), jitter),
             is_source: settings.dir.is_up(),
             // The machine bounds what it asks for.
-            room: Room { events: settings.limits.ingest_events_max, is_empty: true, is_read: true },
+            room: Room {
+                events: settings.limits.ingest_events_max,
+                bytes: usize::MAX,
+                is_empty: true,
+                is_read: true,
+            },
             is_lost: true,
             is_following: false,
             comparison: None,

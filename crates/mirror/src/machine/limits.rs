@@ -6,6 +6,9 @@ use std::time::Duration;
 /// 7/8 full and double: below 64 MB. The oldest are dropped.
 pub(super) const REFUSED_IDS_MAX: usize = 1 << 20;
 
+/// The same for an upstream that a list names, of which hundreds are connected: 4 MB at most.
+pub(super) const LISTED_REFUSED_IDS_MAX: usize = 96 * 1024;
+
 /// Remembered ids that recently went either way, each in a table like those above.
 pub(super) const RECENT_IDS_MAX: usize = 128 * 1024;
 
@@ -52,6 +55,12 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Connections in a row without any progress until a mirror that ends by itself gives up.
 pub(super) const FRUITLESS_CONNECTIONS_MAX: u32 = 5;
+
+/// Connections on which the upstream sends nothing at all until a collector's visit gives up.
+pub(super) const SILENT_CONNECTIONS_MAX: u64 = 2;
+
+/// Events that a machine may ask for however small its share of a pool's memory is.
+pub(super) const SHARE_EVENTS_MIN: usize = 100;
 
 /// Bounds that tests lower, so that few events reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]

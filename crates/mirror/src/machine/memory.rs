@@ -93,6 +93,7 @@ impl Memory {
             coverage.forget(span);
         }
         if std::mem::take(&mut self.state.has_anonymous_ids) {
+            coverage.forget_outlines();
             transfers.forget_withheld();
         }
     }

@@ -25,6 +25,7 @@ mod upload;
 mod wire;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
@@ -45,8 +46,9 @@ pub(super) use self::session::SessionEvent;
 use self::tail::Tail;
 use self::upload::Upload;
 pub(super) use self::upload::{Errand, Fate, UploadEvent};
+use super::claims::Claimant;
 use super::interface::Effect;
-use super::limits::RelayLimits;
+use super::limits::{RelayLimits, SHARE_EVENTS_MIN};
 use super::scope::Scope;
 use super::window::{Role, Window};
 use crate::settings::Settings;
@@ -81,6 +83,8 @@ pub(super) enum PeerEvent {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Room {
     pub events: usize,
+    /// What is left of the machine's share of a pool's memory.
+    pub bytes: usize,
     /// Nothing waits there, so that more room is not to be expected.
     pub is_empty: bool,
     /// The relay's messages are being read.
@@ -109,6 +113,7 @@ pub(super) struct Peer {
     connected_at: (Timestamp, Duration),
     /// When the latest message came.
     heard_at: Duration,
+    has_answered: bool,
     /// Whether an answer was due when the parts were pumped last.
     was_asking: bool,
     unasked: u64,
@@ -140,6 +145,7 @@ impl Peer {
             fruitless: 0,
             connected_at: Default::default(),
             heard_at: Duration::ZERO,
+            has_answered: false,
             was_asking: false,
             unasked: 0,
             events: VecDeque::new(),
@@ -214,7 +220,8 @@ impl Peer {
         self.line.connect(limits);
         self.was_asking = false;
         if self.has_key {
-            let windows = self.scope.windows(Role::Main, self.known().lists());
+            let mut windows = self.scope.windows(Role::Private, self.known().lists());
+            windows.extend(self.scope.windows(Role::Main, self.known().lists()));
             let pieces: Vec<Filter> = windows.iter().map(|it| it.piece.filter.clone()).collect();
             self.knock = Knock::new(&pieces, wall);
         }
@@ -222,9 +229,9 @@ impl Peer {
 
     /// Forgets the connection, if there is one. Returns how many in a row have brought nothing.
     pub(super) fn disconnect(&mut self, reason: &str) -> u32 {
+        let asked = self.asked();
         let line = &mut self.line;
         if line.is_up() {
-            let asked = self.download.asked() + self.lookup.asked() + self.paging.asked();
             if asked > 0 {
                 line.known_mut().note_lost_flight(asked);
             }
@@ -323,8 +330,10 @@ impl Peer {
         self.session.pump(&mut self.line);
         self.probe.pump(&mut self.line);
         let space = |peer: &Self| {
-            let asked = peer.download.asked() + peer.lookup.asked() + peer.paging.asked();
-            let events = room.events.min(peer.known().flight_events_max()).saturating_sub(asked);
+            let asked = peer.asked();
+            let share = peer.known().events_within(room.bytes).max(SHARE_EVENTS_MIN);
+            let events = room.events.min(peer.known().flight_events_max()).min(share);
+            let events = events.saturating_sub(asked);
             (events, asked == 0 && room.is_empty)
         };
         let (events, is_alone) = space(self);
@@ -350,6 +359,15 @@ impl Peer {
         }
     }
 
+    /// Events that were asked for and have not come.
+    pub(super) fn asked(&self) -> usize {
+        self.download.asked() + self.lookup.asked() + self.paging.asked()
+    }
+
+    pub(super) fn has_answered(&self) -> bool {
+        self.has_answered
+    }
+
     fn is_asking(&self) -> bool {
         let is_reconciling = self.session.asked_at().is_some() && !self.session.is_opening();
         self.line.is_asking() || self.upload.is_asking() || is_reconciling
@@ -368,6 +386,7 @@ impl Peer {
             line.complaint_deadline(),
             self.idle_deadline(),
             self.session.deadline(line),
+            self.download.deadline(),
         ];
         let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(line));
         deadlines.filter(|at| self.is_up() && *at > self.now()).min()
@@ -376,6 +395,28 @@ impl Peer {
 
 /// The work.
 impl Peer {
+    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
+        self.download.share(claimant);
+    }
+
+    pub(super) fn set_scope(&mut self, scope: Scope) {
+        self.scope = scope;
+    }
+
+    pub(super) fn is_changing_tail(&self) -> bool {
+        self.tail.is_changing()
+    }
+
+    pub(super) fn is_live_refused(&self) -> bool {
+        self.tail.is_refused()
+    }
+
+    /// Gives back the memory of a catch-up.
+    pub(super) fn shrink(&mut self) {
+        self.download.shrink();
+        self.events.shrink_to_fit();
+    }
+
     /// Subscribes to new events, on this connection and on all later ones.
     pub(super) fn follow(&mut self) {
         self.tail.follow(self.scope.live_filters());

@@ -198,6 +198,27 @@ pub struct Counts {
 }
 
 impl Counts {
+    /// Adds the counts of another mirror.
+    pub(crate) fn add(&mut self, other: &Self) {
+        macro_rules! add {
+            ($($count:ident)+) => {{
+                let Self { $($count,)+ refused_here: _, refused_there: _ } = other;
+                $(self.$count += $count;)+
+            }};
+        }
+        add!(
+            connections reconciliations rounds need have received stored duplicate ephemeral outdated
+            blocked invalid failed gone unasked sent accepted accepted_duplicate refused
+            ephemeral_dropped splits pages dense_seconds
+        );
+        for (word, count) in &other.refused_here {
+            *self.refused_here.entry(word).or_default() += count;
+        }
+        for (word, count) in &other.refused_there {
+            *self.refused_there.entry(word).or_default() += count;
+        }
+    }
+
     /// The outcomes of events, by their names in metrics and reports.
     pub fn outcomes(&self) -> [(&'static str, u64); 14] {
         [

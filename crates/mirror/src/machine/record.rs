@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::coverage::Covered;
+use super::outline::Outline;
 use super::peer::Habits;
 use super::span::Span;
 use super::window::PieceKey;
@@ -19,6 +20,8 @@ use super::window::PieceKey;
 pub struct Record {
     pub(super) habits: Habits,
     pub(super) pieces: BTreeMap<PieceKey, Covered>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) outlines: BTreeMap<PieceKey, Outline>,
     pub(super) state: State,
     pub(super) ids: IdLists,
 }
@@ -55,17 +58,17 @@ pub(super) struct IdLists {
     pub present: Vec<u8>,
 }
 
-mod base64_text {
+pub(super) mod base64_text {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&STANDARD.encode(bytes))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
         STANDARD.decode(String::deserialize(from)?).map_err(D::Error::custom)
     }
 }

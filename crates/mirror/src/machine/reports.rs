@@ -37,6 +37,9 @@ impl Machine {
                     self.memory.note_anonymous_id();
                 }
             }
+            PeerEvent::Download(DownloadEvent::Settled { id, is_outdated }) => {
+                self.transfers.note_settled(&id, is_outdated);
+            }
             PeerEvent::Download(DownloadEvent::Unserved(_, refused)) => {
                 let (catch_up, mut work) = self.work();
                 catch_up.take_unserved(refused, &mut work);
@@ -89,7 +92,9 @@ impl Machine {
         if self.is_local_lost {
             return;
         }
-        if !self.transfers.receive(event, origin) {
+        // The subscription for people who were dropped stays open until its successor is.
+        let is_expected = origin == Origin::Live && self.peer.is_changing_tail();
+        if !self.transfers.receive(event, origin) && !is_expected {
             self.peer.note_unasked();
         } else if origin == Origin::Live {
             self.peer.note_gain();

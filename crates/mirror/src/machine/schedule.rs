@@ -19,12 +19,15 @@ pub(super) enum Due {
     Gap,
     /// An audit or a retry, which gives everything another chance that was refused.
     Timer,
+    /// The filters have changed, and only their new pieces are due.
+    Addition,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     audit: Duration,
     has_gap: bool,
+    has_addition: bool,
     timer: Option<Duration>,
     /// A new event was lost, and the next catch-up should find it soon.
     is_urgent: bool,
@@ -45,6 +48,15 @@ impl Schedule {
         self.has_gap = true;
     }
 
+    pub(super) fn note_addition(&mut self) {
+        self.has_addition = true;
+    }
+
+    /// Whether a catch-up begins as soon as it can.
+    pub(super) fn is_due(&self) -> bool {
+        self.has_gap || self.has_addition
+    }
+
     pub(super) fn has_gap(&self) -> bool {
         self.has_gap
     }
@@ -57,11 +69,12 @@ impl Schedule {
     /// Why a catch-up begins now, if one does.
     pub(super) fn take_due(&mut self, now: Duration) -> Option<Due> {
         let has_gap = std::mem::take(&mut self.has_gap);
+        let has_addition = std::mem::take(&mut self.has_addition);
         if self.timer.take_if(|at| now >= *at).is_some() {
             self.is_urgent = false;
             return Some(Due::Timer);
         }
-        has_gap.then_some(Due::Gap)
+        if has_gap { Some(Due::Gap) } else { has_addition.then_some(Due::Addition) }
     }
 
     pub(super) fn note_success(&mut self, now: Duration) {

@@ -1,25 +1,50 @@
 //! What a mirror copies: its filters, and the deletions that come with them.
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use zeolite_proto::{EventRef, Filter, Kind};
 
 use super::lists::ListLimits;
-use super::window::{Role, Window};
+use super::members::Members;
+use super::window::{Piece, Role, Window};
 use crate::settings::Settings;
 
 /// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
 const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
 
+/// What a collector copies from one upstream.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Selection {
+    pub stored: Vec<Filter>,
+    /// The part of it that is followed live.
+    pub live: Vec<Filter>,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scope {
     filters: Vec<(Filter, Role)>,
+    /// What is followed live, if not all is.
+    followed: Option<Arc<Followed>>,
+}
+
+#[derive(Debug)]
+struct Followed {
+    filters: Vec<Filter>,
+    /// The shapes and the people of their [`Members`].
+    members: HashSet<(u64, u64)>,
 }
 
 impl Scope {
     pub(super) fn new(settings: &Settings) -> Self {
+        Self::of_filters(settings.all_filters(), settings.vanish)
+    }
+
+    fn of_filters(main: &[Filter], with_vanish: bool) -> Self {
         let mut filters = Vec::new();
-        for filter in settings.all_filters() {
+        for filter in main {
             let filter = Filter { limit: None, ..filter.clone() };
-            if let Some(deletions) = deletions(&filter, settings.vanish) {
+            if let Some(deletions) = deletions(&filter, with_vanish) {
                 let is_part = is_part_of(&deletions, &filter);
                 let role = if is_part { Role::EarlyDeletions } else { Role::OtherDeletions };
                 filters.push((deletions, role));
@@ -27,7 +52,52 @@ impl Scope {
             filters.push((filter, Role::Main));
         }
         filters.retain(|(filter, _)| !filter.matches_nothing());
-        Self { filters }
+        Self { filters, followed: None }
+    }
+
+    pub(super) fn of_selection(selection: &Selection) -> Self {
+        let live = Self::of_people(&selection.live);
+        let endless = live.filters.iter().filter(|(filter, _)| filter.until.is_none());
+        let mut members = HashSet::new();
+        for Members { shape, people } in endless.filter_map(|(filter, _)| Members::of(filter)) {
+            members.extend(people.into_iter().map(|person| (shape, person)));
+        }
+        let followed = Followed { filters: live.live_filters(), members };
+        Self { followed: Some(Arc::new(followed)), ..Self::of_people(&selection.stored) }
+    }
+
+    /// Deletions are not pulled first, which would double the comparisons of every small piece.
+    fn of_people(filters: &[Filter]) -> Self {
+        let mut scope = Self::default();
+        for (filter, role) in Self::of_filters(filters, true).filters {
+            let entry = match role {
+                Role::EarlyDeletions => continue,
+                Role::Main if is_gift_wraps(&filter) => (filter, Role::Private),
+                role => (filter, role),
+            };
+            if !scope.filters.contains(&entry) {
+                scope.filters.push(entry);
+            }
+        }
+        scope
+    }
+
+    /// Whether a collector has selected it, by people.
+    pub(super) fn is_selection(&self) -> bool {
+        self.followed.is_some()
+    }
+
+    /// Whether it has every filter of the other.
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        other.filters.iter().all(|filter| self.filters.contains(filter))
+    }
+
+    /// Whether the live subscription brings all new events of a piece.
+    pub(super) fn follows(&self, piece: &Piece) -> bool {
+        let Some(followed) = &self.followed else { return true };
+        piece.members().is_some_and(|Members { shape, people }| {
+            people.iter().all(|person| followed.members.contains(&(*shape, *person)))
+        })
     }
 
     fn of(&self, wanted: Role) -> impl Iterator<Item = &Filter> {
@@ -46,7 +116,8 @@ impl Scope {
 
     /// The same without deletions that the filters leave out.
     pub(super) fn main_only(&self) -> Self {
-        Self { filters: self.of(Role::Main).map(|filter| (filter.clone(), Role::Main)).collect() }
+        let filters = self.of(Role::Main).map(|filter| (filter.clone(), Role::Main));
+        Self { filters: filters.collect(), followed: self.followed.clone() }
     }
 
     /// Everything of one role, in pieces within the limits.
@@ -62,6 +133,9 @@ impl Scope {
     /// Filters for the live subscription. Where one filter can stand for a main one and its
     /// deletions, the authors are named once.
     pub(super) fn live_filters(&self) -> Vec<Filter> {
+        if let Some(followed) = &self.followed {
+            return followed.filters.clone();
+        }
         let mut live: Vec<Filter> = self.of(Role::Main).cloned().collect();
         for deletions in self.of(Role::OtherDeletions) {
             let is_plain = |filter: &&mut Filter| {
@@ -80,11 +154,12 @@ impl Scope {
                 filter.kinds = Filter::new().kinds(all.map(|kind| kind.0)).kinds;
             }
         }
+        live.extend(self.of(Role::Private).cloned());
         live
     }
 
     pub(super) fn has_private_kinds(&self) -> bool {
-        self.of(Role::Main).any(|filter| private_part(filter).is_some())
+        self.of(Role::Main).chain(self.of(Role::Private)).any(|it| private_part(it).is_some())
     }
 
     /// Whether deletions by the authors of mirrored events are left behind.
@@ -92,13 +167,19 @@ impl Scope {
         let is_stored = |filter: &Filter| {
             filter.kinds.iter().flatten().any(|kind| !kind.is_ephemeral() && *kind != Kind::VANISH)
         };
-        self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
+        !self.is_selection()
+            && self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
             && !self.of(Role::Main).any(|it| it.authors.is_none() && admits(it, Kind::DELETION))
     }
 }
 
 fn admits(filter: &Filter, kind: Kind) -> bool {
     filter.kinds.as_deref().is_none_or(|kinds| kinds.contains(&kind))
+}
+
+/// Whether a filter asks for nothing but gift wraps.
+pub(super) fn is_gift_wraps(filter: &Filter) -> bool {
+    filter.authors.is_none() && filter.kinds.as_deref() == Some(&[Kind::GIFT_WRAP])
 }
 
 /// The filter with only its private kinds; `None` if it has none.

@@ -141,6 +141,11 @@ impl Spans {
         self.0.splice(first..end, older.into_iter().chain(newer));
     }
 
+    /// Removes the seconds that the other set lacks.
+    pub(super) fn keep_only(&mut self, other: &Self) {
+        other.gaps(Span::ALL).iter().for_each(|gap| self.remove(gap));
+    }
+
     /// The parts of `span` that the set lacks.
     pub(super) fn gaps(&self, span: Span) -> Self {
         let mut gaps = Self(vec![span]);

@@ -1,6 +1,7 @@
 //! What the machine does after its inputs: it lets the parts work, begins and ends catch-ups, and
 //! publishes its progress.
 
+use super::catch_up::Occasion;
 use super::interface::Effect;
 use super::peer::prefix;
 use super::progress::{Cause, End, Phase, Summary};
@@ -29,6 +30,7 @@ impl Machine {
         if !events.is_empty() {
             self.peer.push_effect(Effect::Ingest(events));
         }
+        self.transfers.note_work(self.peer.asked() > 0, now);
         self.cover_followed(false);
         self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
         self.note_progress();
@@ -72,7 +74,11 @@ impl Machine {
             self.evidence.forget(Cause::NotAccepted);
         }
         let wall = self.peer.wall();
-        let occasion = self.memory.begin(wall, self.settings.audit_s, &mut self.transfers);
+        let occasion = if due == Due::Addition && self.catch_up.is_complete() {
+            Occasion::Addition
+        } else {
+            self.memory.begin(wall, self.settings.audit_s, &mut self.transfers)
+        };
         self.memory.set_followed(Some(wall), &self.transfers);
         self.duplicates_before = self.transfers.counts().duplicate;
         self.evidence.forget(Cause::PrivateKinds);
@@ -93,6 +99,8 @@ impl Machine {
     pub(super) fn caught_up(&mut self) {
         self.memory.end(self.peer.wall());
         self.coverage.note_change();
+        self.peer.shrink();
+        self.transfers.shrink();
         if self.settings.is_bounded() && self.schedule.has_gap() {
             return;
         }
@@ -100,6 +108,7 @@ impl Machine {
             self.evidence.add(Observation::LoginRefused(text.clone()));
         }
         let end = self.conclude();
+        self.catch_up.note_result(end.is_success());
         if self.settings.is_bounded() {
             return self.finish(end);
         }
@@ -138,7 +147,7 @@ impl Machine {
             Link::Up if !self.peer.is_settled() => Phase::Tail,
             Link::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
             Link::Up if self.catch_up.is_running() => Phase::CatchUp,
-            Link::Up if self.schedule.has_gap() && !self.settings.live_only => Phase::CatchUp,
+            Link::Up if self.schedule.is_due() && !self.settings.live_only => Phase::CatchUp,
             Link::Up => Phase::Live,
         };
         let trouble = self.peer.take_trouble();

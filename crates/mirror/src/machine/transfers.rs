@@ -3,6 +3,7 @@
 mod inbox;
 mod ledger;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Kind, Outcome};
@@ -10,6 +11,7 @@ use zeolite_proto::{Event, EventId, Kind, Outcome};
 use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
 use self::ledger::{Ledger, Mark};
+use super::claims::Claimant;
 use super::peer::{Errand, Fate, Peer, Room, UploadEvent, prefix};
 use super::progress::Counts;
 use super::record::IdLists;
@@ -43,6 +45,9 @@ pub(super) struct Transfers {
     is_barred: bool,
     /// Events that the local side has failed to store or to give.
     local_failures: u64,
+    claimant: Option<Arc<Claimant>>,
+    /// Events that this machine needed and another one has brought.
+    settled: u64,
 }
 
 impl Transfers {
@@ -60,6 +65,8 @@ impl Transfers {
             tracks_presence: false,
             is_barred: false,
             local_failures: 0,
+            claimant: None,
+            settled: 0,
         }
     }
 
@@ -76,7 +83,7 @@ impl Transfers {
     }
 
     pub(super) fn room(&self) -> Room {
-        self.inbox.room()
+        self.inbox.room(self.claimant.as_deref().map_or(usize::MAX, Claimant::share_bytes))
     }
 
     /// Whether the catch-up waits for the outcome of an event.
@@ -99,17 +106,74 @@ impl Transfers {
     /// Forgets the events that the local side has not answered.
     pub(super) fn lose_local(&mut self) {
         self.inbox = Inbox::new(self.inbox_events_max);
+        self.claimant.iter().for_each(|claimant| claimant.release_all());
     }
 
     /// Grows with every event that makes the sets more alike.
     pub(super) fn moved(&self) -> u64 {
         let counts = &self.counts;
-        let down = counts.stored + counts.outdated;
+        let down = counts.stored + counts.outdated + self.settled;
         down + counts.accepted + counts.accepted_duplicate + counts.refused
     }
 
     pub(super) fn local_failures(&self) -> u64 {
         self.local_failures
+    }
+}
+
+/// Beside other machines.
+impl Transfers {
+    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
+        self.claimant = Some(claimant);
+    }
+
+    pub(super) fn set_scope(&mut self, scope: Scope) {
+        self.scope = scope;
+    }
+
+    pub(super) fn remember_less(&mut self) {
+        self.ledger = Ledger::small();
+    }
+
+    /// Gives back the memory of a catch-up.
+    pub(super) fn shrink(&mut self) {
+        self.inbox.shrink();
+    }
+
+    /// Tells the others whether this machine needs its share of the memory.
+    pub(super) fn note_work(&self, is_asking: bool, now: Duration) {
+        if let Some(claimant) = &self.claimant {
+            claimant.note_work(is_asking || self.inbox.is_awaited(), now);
+        }
+    }
+
+    /// Tells the others what the local side did with events.
+    pub(super) fn settle(&self, outcomes: &[(EventId, Outcome)], now: Duration) {
+        self.claimant.iter().for_each(|claimant| claimant.settle(outcomes, now));
+    }
+
+    /// Notes that another machine has brought an event that this one needed.
+    pub(super) fn note_settled(&mut self, id: &EventId, is_outdated: bool) {
+        self.settled += 1;
+        self.counts.need = self.counts.need.saturating_sub(1);
+        if is_outdated {
+            self.ledger.mark(id, Mark::Outdated);
+        }
+    }
+
+    /// Has events fetched that are still missing, even if another machine has brought them.
+    pub(super) fn insist(&self, need: &[EventId]) {
+        if let Some(claimant) = &self.claimant {
+            need.iter().for_each(|id| claimant.doubt(id));
+        }
+    }
+
+    pub(super) fn forget_settled(&self) {
+        self.claimant.iter().for_each(|claimant| claimant.forget_settled());
+    }
+
+    fn release(&self, id: EventId) {
+        self.claimant.iter().for_each(|claimant| claimant.release([id]));
     }
 }
 
@@ -236,6 +300,7 @@ impl Transfers {
         if event.kind() == Kind::AUTH || !self.scope.wants(event.view()) {
             if origin == Origin::Fetched {
                 self.ledger.mark(&id, Mark::Skipped);
+                self.release(id);
             }
             return false;
         }
@@ -250,16 +315,20 @@ impl Transfers {
         }
         self.counts.received += 1;
         if !event.kind().is_ephemeral() {
-            self.ledger.note_received(&id);
+            // It is remembered so that it is not sent back.
+            if self.direction.is_up() {
+                self.ledger.note_received(&id);
+            }
         } else if origin == Origin::Live {
             self.ledger.mark(&id, Mark::Ephemeral);
         } else {
             // The relay stores it for a while. Live subscribers here have had it already.
             self.counts.outdated += 1;
             self.ledger.mark(&id, Mark::Outdated);
+            self.release(id);
             return true;
         }
-        if origin == Origin::Live {
+        if origin == Origin::Live && self.direction.is_up() {
             self.ledger.mark(&id, Mark::SeenLive);
         }
         self.inbox.push(event, origin);

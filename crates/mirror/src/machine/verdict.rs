@@ -49,6 +49,8 @@ pub(super) enum Observation {
     LoginRefused(String),
     /// Events were read without a login.
     Anonymous,
+    /// The upstream refuses the gift wraps of a collector's people.
+    PrivateRefused(String),
     /// The upstream has shown at least one event, or none for a whole piece.
     ShowedEvents,
     ShowedNothing,
@@ -87,7 +89,7 @@ impl Observation {
             Self::Contradicted(_) => Cause::Contradicted,
             Self::Withheld(_) => Cause::Withheld,
             Self::LoginWanted(_) | Self::LoginRefused(_) => Cause::Login,
-            Self::Anonymous => Cause::PrivateKinds,
+            Self::Anonymous | Self::PrivateRefused(_) => Cause::PrivateKinds,
             Self::ShowedEvents => return None,
             Self::ShowedNothing => Cause::NothingShown,
             Self::Skimmed => Cause::PastNotRead,
@@ -176,6 +178,8 @@ pub(super) fn conclude(
     let is_worth_telling = |cause: Cause| match cause {
         Cause::NoNegentropy | Cause::LargeSet => settings.mode == Mode::Negentropy,
         Cause::PrivateKinds => settings.dir.is_down() && scope.has_private_kinds(),
+        // Many relays in a list have nothing of its author.
+        Cause::NothingShown if scope.is_selection() => false,
         Cause::NothingShown => settings.dir.is_down() && !evidence.has_events,
         _ => true,
     };
@@ -227,6 +231,7 @@ fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settin
             format!("skipped {events} above the other relay's limit: {}", names.join(", "))
         }
         Cause::RefusedThere => format!("the other side refuses {events}: {}", say(&kept[0])),
+        Cause::PrivateKinds => say(&kept[kept.len() - 1]),
         _ if *count > 1 => format!("{} (and {} more of this kind)", say(&kept[0]), count - 1),
         _ => say(&kept[0]),
     };
@@ -271,6 +276,7 @@ fn say(observation: &Observation) -> String {
             "private messages (kinds 4 and 1059) need a login at most relays, and there was none"
                 .into()
         }
+        Observation::PrivateRefused(text) => format!("gift wraps are refused: \"{text}\""),
         Observation::ShowedNothing => "the upstream has shown no event at all".into(),
         Observation::Skimmed => {
             "what was read before was only sampled, so back-dated events may be missing".into()

@@ -1,11 +1,11 @@
 //! Windows: the parts of a mirror's filters that are compared or read one by one.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use sha2::{Digest, Sha256};
 use zeolite_proto::{EventId, Filter, Timestamp};
 
+use super::members::{Members, short_hash};
 use super::span::{Span, Spans};
 
 /// An event, by what orders it.
@@ -23,6 +23,8 @@ pub(super) enum Role {
     EarlyDeletions,
     /// They are deletions by the filter's authors that the filter leaves out.
     OtherDeletions,
+    /// They are gift wraps for a collector's people. Most relays refuse them, which is no failure.
+    Private,
 }
 
 /// A filter that is small enough for one request, without its bounds of time.
@@ -31,6 +33,13 @@ pub(super) struct Piece {
     pub filter: Filter,
     pub key: PieceKey,
     pub role: Role,
+    members: OnceLock<Option<Members>>,
+}
+
+impl Piece {
+    pub(super) fn members(&self) -> Option<&Members> {
+        self.members.get_or_init(|| Members::of(&self.filter)).as_ref()
+    }
 }
 
 /// The events of one piece in one span.
@@ -45,9 +54,8 @@ impl Window {
     pub(super) fn new(filter: &Filter, role: Role) -> Option<Self> {
         let span = Span::of(filter)?;
         let filter = Filter { since: None, until: None, limit: None, ..filter.clone() };
-        let hash = Sha256::digest(filter.to_string());
-        let key = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
-        Some(Self { piece: Arc::new(Piece { filter, key, role }), span })
+        let key = short_hash(filter.to_string());
+        Some(Self { piece: Arc::new(Piece { filter, key, role, members: OnceLock::new() }), span })
     }
 
     pub(super) fn filter(&self) -> Filter {
@@ -76,6 +84,6 @@ impl Window {
     }
 
     pub(super) fn is_deletions(&self) -> bool {
-        self.piece.role != Role::Main
+        matches!(self.piece.role, Role::EarlyDeletions | Role::OtherDeletions)
     }
 }

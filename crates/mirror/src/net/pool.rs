@@ -1,28 +1,240 @@
 //! What all mirrors of a process share.
 
+use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::connection::SharedConnections;
+use super::hosts::Hosts;
+use crate::machine::Claims;
 use crate::settings::Budget;
+
+/// The part of the memory that is for the records of events under way. They are there once more as
+/// JSON in buffers, and have entries in several tables. The rest is for lists of ids and for sets.
+const EVENT_BYTES_DIVISOR: usize = 4;
+
+/// The memory that is reckoned for an upstream that catches up: buffers, ids, and its smallest share.
+const CATCH_UP_BYTES: usize = 512 << 10;
+
+/// Threads that read the store for comparisons at the same time.
+const READERS_MAX: usize = 4;
+
+/// Sets of the store that are kept for comparisons may take this part of the memory, counted in so many
+/// units. Three fit whatever their size, so that one slow upstream does not hold up all others.
+const SET_BYTES_DIVISOR: usize = 2;
+const SET_UNITS: usize = 3000;
+const SET_UNITS_OF_ONE_MAX: usize = SET_UNITS / 3;
+
+/// Sockets that collectors have even if mirrors with one upstream take the whole budget.
+const COLLECTOR_SOCKETS_MIN: usize = 2;
 
 /// Says whether this process calls a host. It is asked again every second.
 pub type HostShare = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// What mirrors into one local side share: the ids under way, one budget of memory and of sockets, one
 /// connection for each URL, and the pace of each host. Clones are the same pool.
-#[derive(Clone, Default)]
-pub struct Pool;
+#[derive(Clone)]
+pub struct Pool(Arc<Shared>);
+
+struct Shared {
+    /// The beginning of the clock of all machines.
+    start: Instant,
+    claims: Arc<Claims>,
+    hosts: Arc<Hosts>,
+    connections: SharedConnections,
+    readers: Arc<Semaphore>,
+    set_units: Arc<Semaphore>,
+    counts_copies: AtomicBool,
+    state: Mutex<State>,
+}
+
+/// A URL, and whether its connection has a login.
+type SocketKey = (Box<str>, bool);
+
+#[derive(Default)]
+struct State {
+    budget: Budget,
+    share: Option<HostShare>,
+    /// The number of leases of each socket.
+    sockets: HashMap<SocketKey, usize>,
+    /// The same for the mirrors with one upstream, which keep theirs.
+    kept: HashMap<SocketKey, usize>,
+    collectors: usize,
+}
+
+impl State {
+    /// The sockets of all collectors together.
+    fn collector_sockets(&self) -> usize {
+        self.budget.sockets_max.saturating_sub(self.kept.len()).max(COLLECTOR_SOCKETS_MIN)
+    }
+}
+
+impl Default for Pool {
+    fn default() -> Self {
+        Self::new(&Budget::default())
+    }
+}
+
+impl fmt::Debug for Pool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pool").field("budget", &self.0.state.lock().budget).finish_non_exhaustive()
+    }
+}
 
 impl Pool {
-    pub fn new(_budget: &Budget) -> Self {
-        Self
+    pub fn new(budget: &Budget) -> Self {
+        Self(Arc::new(Shared {
+            start: Instant::now(),
+            claims: Arc::new(Claims::new(budget.memory_bytes_max / EVENT_BYTES_DIVISOR)),
+            hosts: Arc::default(),
+            connections: SharedConnections::default(),
+            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            set_units: Arc::new(Semaphore::new(SET_UNITS)),
+            counts_copies: AtomicBool::new(false),
+            state: Mutex::new(State { budget: budget.clone(), ..State::default() }),
+        }))
     }
 
     /// Changes the budget of running mirrors.
-    pub fn set_budget(&self, _budget: &Budget) {}
+    pub fn set_budget(&self, budget: &Budget) {
+        self.0.claims.set_bytes_max(budget.memory_bytes_max / EVENT_BYTES_DIVISOR);
+        self.0.state.lock().budget = budget.clone();
+    }
 
     /// Has collectors call only some hosts, since other processes call the rest.
-    pub fn set_share(&self, _share: Option<HostShare>) {}
+    pub fn set_share(&self, share: Option<HostShare>) {
+        self.0.state.lock().share = share;
+    }
 
-    /// Has collectors that start from now on count how many relays hold each new event.
-    pub fn count_copies(&self) {}
+    /// Has collectors of people that start from now on count how many relays hold each new event.
+    pub fn count_copies(&self) {
+        self.0.counts_copies.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn counts_copies(&self) -> bool {
+        self.0.counts_copies.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn share(&self) -> Option<HostShare> {
+        self.0.state.lock().share.clone()
+    }
+
+    pub(crate) fn hosts(&self) -> &Arc<Hosts> {
+        &self.0.hosts
+    }
+
+    pub(super) fn start(&self) -> Instant {
+        self.0.start
+    }
+
+    pub(super) fn claims(&self) -> Arc<Claims> {
+        Arc::clone(&self.0.claims)
+    }
+
+    pub(super) fn connections(&self) -> &SharedConnections {
+        &self.0.connections
+    }
+
+    /// Waits for the right to read the store on a blocking thread.
+    pub(super) async fn reader(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0.readers).acquire_owned().await.ok()
+    }
+
+    /// Waits for the memory of a set.
+    pub(super) async fn set_memory(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let bytes_max = self.0.state.lock().budget.memory_bytes_max / SET_BYTES_DIVISOR;
+        let units = (bytes / (bytes_max / SET_UNITS).max(1)).min(SET_UNITS_OF_ONE_MAX);
+        Arc::clone(&self.0.set_units).acquire_many_owned(units as u32).await.ok()
+    }
+}
+
+/// Sockets.
+impl Pool {
+    /// Counts a collector until the result is dropped. Collectors have equal parts of the budget.
+    pub(crate) fn add_collector(&self) -> impl Drop + Send + use<> {
+        struct Counted(Pool);
+        impl Drop for Counted {
+            fn drop(&mut self) {
+                self.0.0.state.lock().collectors -= 1;
+            }
+        }
+        self.0.state.lock().collectors += 1;
+        Counted(self.clone())
+    }
+
+    /// The sockets of one collector, and how many of its upstreams may catch up at the same time.
+    pub(crate) fn collector_budget(&self) -> (usize, usize) {
+        let state = self.0.state.lock();
+        let collectors = state.collectors.max(1);
+        let catch_ups = state.budget.memory_bytes_max / CATCH_UP_BYTES;
+        ((state.collector_sockets() / collectors).max(1), (catch_ups / collectors).max(1))
+    }
+
+    /// The socket of a mirror with one upstream, which never waits for one.
+    pub(crate) fn keep_socket(&self, url: &str, has_login: bool) -> SocketLease {
+        let key: SocketKey = (url.into(), has_login);
+        let mut state = self.0.state.lock();
+        *state.sockets.entry(key.clone()).or_default() += 1;
+        *state.kept.entry(key.clone()).or_default() += 1;
+        SocketLease { pool: self.clone(), key, is_kept: true }
+    }
+
+    /// A socket for a visit, if the URL has one already or the budget has room.
+    pub(crate) fn try_socket(&self, url: &str, has_login: bool) -> Option<SocketLease> {
+        let key: SocketKey = (url.into(), has_login);
+        let mut state = self.0.state.lock();
+        let has_room = state.sockets.len() - state.kept.len() < state.collector_sockets();
+        if !has_room && !state.sockets.contains_key(&key) {
+            return None;
+        }
+        *state.sockets.entry(key.clone()).or_default() += 1;
+        Some(SocketLease { pool: self.clone(), key, is_kept: false })
+    }
+}
+
+/// The right to be connected to a URL.
+pub(crate) struct SocketLease {
+    pool: Pool,
+    key: SocketKey,
+    is_kept: bool,
+}
+
+impl Drop for SocketLease {
+    fn drop(&mut self) {
+        let mut state = self.pool.0.state.lock();
+        count_down(&mut state.sockets, &self.key);
+        if self.is_kept {
+            count_down(&mut state.kept, &self.key);
+        }
+    }
+}
+
+fn count_down(leases: &mut HashMap<SocketKey, usize>, key: &SocketKey) {
+    match leases.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => _ = leases.remove(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_are_counted_by_url_and_given_back() {
+        let pool = Pool::new(&Budget { sockets_max: 3, ..Budget::default() });
+        let _kept = pool.keep_socket("ws://a", false);
+        let leases =
+            ["ws://a", "ws://b", "ws://b", "ws://c"].map(|url| pool.try_socket(url, false));
+        assert!(leases.iter().all(Option::is_some));
+        assert!(pool.try_socket("ws://d", false).is_none());
+        assert!(pool.try_socket("ws://a", true).is_none(), "a login needs its own connection");
+        drop(leases);
+        assert!(pool.try_socket("ws://d", false).is_some());
+    }
 }

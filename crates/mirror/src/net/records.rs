@@ -11,7 +11,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,7 @@ const ANCHORS: usize = 16;
 
 /// A record that no mirror has written for so long is removed.
 const UNUSED_MAX: Duration = Duration::from_secs(90 * 24 * 3600);
+const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// Where the mirrors of a store keep their [`Record`]s.
 #[derive(Clone)]
@@ -58,6 +59,21 @@ impl Records {
 
     fn dir(&self) -> PathBuf {
         self.store.dir().join(DIR)
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Reads a file among the records, which is copied and cleared away with them. Blocks.
+    pub(crate) fn read_file(&self, name: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.dir().join(name))
+    }
+
+    /// Replaces such a file. Blocks.
+    pub(crate) fn write_file(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        prepare_dir(&self.dir())?;
+        replace_file(&self.dir().join(name), content)
     }
 }
 
@@ -117,7 +133,7 @@ impl StoreMark {
     }
 }
 
-fn digest(bytes: impl AsRef<[u8]>) -> String {
+pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
     faster_hex::hex_string(&Sha256::digest(bytes)[..16])
 }
 
@@ -142,7 +158,28 @@ fn record_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
+/// Makes the directory and the journal. Without a journal no record can be trusted.
+fn prepare_dir(dir: &Path) -> io::Result<()> {
+    // Otherwise one mirror may remove the record that another has just written.
+    static PREPARING: Mutex<()> = Mutex::new(());
+    let _preparing = PREPARING.lock();
+    create_private_dir(dir)?;
+    if !removals::exists(dir) {
+        record_paths(dir)?.iter().for_each(|path| _ = fs::remove_file(path));
+        removals::create(dir)?;
+    }
+    Ok(())
+}
+
 fn remove_unused(dir: &Path) -> io::Result<()> {
+    // A collector begins thousands of records, and each would list all the others.
+    static LATEST: Mutex<Option<(PathBuf, Instant)>> = Mutex::new(None);
+    let mut latest = LATEST.lock();
+    if latest.as_ref().is_some_and(|(swept, at)| swept == dir && at.elapsed() < SWEEP_EVERY) {
+        return Ok(());
+    }
+    *latest = Some((dir.to_owned(), Instant::now()));
+    drop(latest);
     for path in record_paths(dir)? {
         if path.metadata()?.modified()?.elapsed().is_ok_and(|age| age > UNUSED_MAX) {
             fs::remove_file(path)?;

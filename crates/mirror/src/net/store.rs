@@ -1,13 +1,16 @@
 //! The local store: what a mirror needs of it, and the tasks and threads that wait for it.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
+use super::census::Tally;
+use super::pool::Pool;
 use super::records::Records;
 use crate::address::RelayAddress;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
@@ -15,6 +18,7 @@ use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
 /// of time.
 const SET_ITEMS_MAX: usize = 1_000_000;
+const SET_ITEM_BYTES: usize = 41;
 
 /// A store that events go into and come from.
 pub trait LocalStore: Send + Sync + 'static {
@@ -93,21 +97,35 @@ pub(super) struct StoreWorker<S> {
     /// Taken when the machine wants to follow the store.
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The latest comparison by NIP-77, once its set is there.
-    comparison: Arc<Mutex<Option<(LocalSet, Initiator)>>>,
+    comparison: Arc<Mutex<Option<Comparison>>>,
+    pool: Option<Pool>,
+    tally: Option<Tally>,
+}
+
+struct Comparison {
+    set: LocalSet,
+    initiator: Initiator,
+    /// The events of the set that the upstream lacks, if there is a tally.
+    lacks: HashSet<EventId>,
+    _memory: Option<OwnedSemaphorePermit>,
 }
 
 impl<S: LocalStore> StoreWorker<S> {
     pub(super) fn new(
-        store: S,
+        store: Arc<S>,
         filter: Filter,
         answers: mpsc::UnboundedSender<Input>,
         followed: mpsc::Sender<Vec<Event>>,
     ) -> Self {
-        let store = Arc::new(store);
         let (submissions, submitted) = mpsc::unbounded_channel();
         tokio::spawn(submit_in_order(Arc::clone(&store), submitted, answers.clone()));
         let (followed, comparison) = (Some(followed), Arc::default());
-        Self { store, filter, answers, submissions, followed, comparison }
+        Self { store, filter, answers, submissions, followed, comparison, pool: None, tally: None }
+    }
+
+    /// Has the store read within the bounds of a pool, and the upstream's events counted.
+    pub(super) fn in_pool(self, pool: Option<Pool>, tally: Option<Tally>) -> Self {
+        Self { pool, tally, ..self }
     }
 
     pub(super) fn records(&self) -> Option<Records> {
@@ -117,10 +135,13 @@ impl<S: LocalStore> StoreWorker<S> {
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Ingest(events) => {
+                if let Some(tally) = &self.tally {
+                    tally.note(&events.iter().map(Event::id).collect::<Vec<_>>());
+                }
                 self.submissions.send(events).expect("its task ends with the worker");
             }
             Effect::FetchLocal { ids, bytes_max } => {
-                self.spawn(move |store| {
+                self.spawn(0, move |store, _| {
                     let found = store.fetch(&ids, bytes_max).unwrap_or_else(|error| {
                         tracing::warn!(%error, "cannot read events to send up");
                         vec![None; ids.len()]
@@ -134,12 +155,15 @@ impl<S: LocalStore> StoreWorker<S> {
                 }
             }
             Effect::Reconcile { id, step } => {
-                if let ReconcileStep::Start { .. } = step {
+                let mut set_bytes = 0;
+                if let ReconcileStep::Start { filter, .. } = &step {
                     self.comparison = Arc::default();
+                    set_bytes = self.set_bytes_max(filter);
                 }
+                let tally = self.tally.clone();
                 let comparison = Arc::clone(&self.comparison);
-                self.spawn(move |store| {
-                    let result = reconcile(store, &comparison, step);
+                self.spawn(set_bytes, move |store, memory| {
+                    let result = reconcile(store, &comparison, step, memory, tally.as_ref());
                     Input::Reconciled { id, result }
                 });
             }
@@ -148,33 +172,83 @@ impl<S: LocalStore> StoreWorker<S> {
         }
     }
 
-    /// Works on a thread that may wait for the disk.
-    fn spawn(&self, work: impl FnOnce(&S) -> Input + Send + 'static) {
-        let (store, answers) = (Arc::clone(&self.store), self.answers.clone());
-        // A worker that has ended wants no answer.
-        tokio::task::spawn_blocking(move || _ = answers.send(work(&store)));
+    /// The memory that the set of a filter may take, if it can be a large part of the store. The store
+    /// needs none for a span of time.
+    fn set_bytes_max(&self, filter: &Filter) -> usize {
+        let is_broad = filter.kinds.is_some() && filter.authors.is_none() && filter.tags.is_empty();
+        let records = if is_broad && self.pool.is_some() { self.records() } else { None };
+        let events = records.map_or(0, |records| records.store().last_seq().0);
+        events.min(SET_ITEMS_MAX as u64) as usize * SET_ITEM_BYTES
+    }
+
+    /// Works on a thread that may wait for the disk. In a pool it waits for its turn, and for the memory
+    /// of a set.
+    fn spawn(
+        &self,
+        set_bytes: usize,
+        work: impl FnOnce(&S, Option<OwnedSemaphorePermit>) -> Input + Send + 'static,
+    ) {
+        let store = Arc::clone(&self.store);
+        let answers = self.answers.clone();
+        let Some(pool) = self.pool.clone() else {
+            // A worker that has ended wants no answer.
+            tokio::task::spawn_blocking(move || _ = answers.send(work(&store, None)));
+            return;
+        };
+        tokio::spawn(async move {
+            let memory = if set_bytes > 0 { pool.set_memory(set_bytes).await } else { None };
+            let turn = pool.reader().await;
+            if !answers.is_closed() {
+                tokio::task::spawn_blocking(move || {
+                    _ = answers.send(work(&store, memory));
+                    drop(turn);
+                });
+            }
+        });
     }
 }
 
 fn reconcile<S: LocalStore>(
     store: &S,
-    comparison: &Mutex<Option<(LocalSet, Initiator)>>,
+    comparison: &Mutex<Option<Comparison>>,
     step: ReconcileStep,
+    memory: Option<OwnedSemaphorePermit>,
+    tally: Option<&Tally>,
 ) -> Result<Differences, ReconcileError> {
     match step {
         ReconcileStep::Start { filter, frame_bytes_max } => {
             let frame = FrameLimit::new(frame_bytes_max);
             let frame = frame.map_err(|error| ReconcileError::Unsupported(error.to_string()))?;
-            let (mut set, mut initiator) = (store.set(&filter)?, Initiator::new(frame));
+            let mut set = store.set(&filter)?;
+            let mut initiator = Initiator::new(frame);
             let first = set(SetStep::Start(&mut initiator))?;
-            *comparison.lock() = Some((set, initiator));
+            *comparison.lock() =
+                Some(Comparison { set, initiator, lacks: HashSet::new(), _memory: memory });
             Ok(first)
         }
         ReconcileStep::Answer(message) => match &mut *comparison.lock() {
-            Some((set, initiator)) => set(SetStep::Answer(initiator, &message)),
+            Some(comparison) => comparison.answer(&message, tally),
             None => Err(ReconcileError::Failed("the comparison is over".to_owned())),
         },
         ReconcileStep::List { filter, items } => store.set(&filter)?(SetStep::List(&items)),
+    }
+}
+
+impl Comparison {
+    fn answer(
+        &mut self,
+        message: &[u8],
+        tally: Option<&Tally>,
+    ) -> Result<Differences, ReconcileError> {
+        let found = (self.set)(SetStep::Answer(&mut self.initiator, message))?;
+        if let Some(tally) = tally {
+            tally.note(&found.need);
+            self.lacks.extend(&found.have);
+            if found.next.is_none() {
+                tally.note_common((self.set)(SetStep::List(&[])), &self.lacks);
+            }
+        }
+        Ok(found)
     }
 }
 

@@ -1,16 +1,18 @@
 //! Comparing windows by NIP-77, in rounds, until nothing differs that is not explained. Windows that
 //! cannot be compared are left for pages.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use super::outlining::{Outlining, Rest};
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
+use crate::machine::outline::{self, Outline};
 use crate::machine::peer::{Backoff, Probed, Refusal, Refused, SessionEvent};
 use crate::machine::set_check::{Checked, SetCheck};
 use crate::machine::verdict::Observation;
-use crate::machine::window::{Role, Window};
+use crate::machine::window::{PieceKey, Role, Window};
 use crate::settings::Settings;
 
 /// Sessions in a row that either side ends early until NIP-77 is given up.
@@ -22,9 +24,35 @@ const LARGE_SECONDS_MAX: u32 = 16;
 /// Failures of the local side in a row until the catch-up ends.
 const LOCAL_FAILURES_MAX: u32 = 5;
 
+/// How long an outline spares the whole comparison at most, and at least half as long. The second time
+/// is for a set of which the rules here have refused events, since they may be admitted later.
+const OUTLINE_LASTS_S: u64 = 14 * 24 * 3600;
+const OUTLINE_WITH_REFUSALS_LASTS_S: u64 = 12 * 3600;
+
+/// How comparisons save traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Thrift {
+    None,
+    /// They begin with the outline of the upstream's set, and list no ids of the local side.
+    Outlines,
+}
+
+/// The outlines that are kept if their windows end without a doubt.
+#[derive(Debug)]
+struct Staged {
+    outlines: HashMap<PieceKey, Outline>,
+    /// The time of day, the epoch of the outlines, and the counts at the beginning.
+    began_at: u64,
+    epoch: u64,
+    invalid: u64,
+    blocked: u64,
+}
+
 #[derive(Clone, Debug)]
 struct Task {
     window: Window,
+    /// Whether the window is a whole piece whose outline has not been taken.
+    needs_outline: bool,
     /// Whether the upstream's set needs no check any more.
     is_checked: bool,
     /// Rounds in a row that found differences although nothing was moved since.
@@ -36,7 +64,8 @@ struct Task {
 impl Task {
     fn new(window: Window) -> Self {
         // The check of a main window covers its deletions.
-        Self { is_checked: window.piece.role == Role::EarlyDeletions, window, rounds: 0, moved: 0 }
+        let is_checked = window.piece.role == Role::EarlyDeletions;
+        Self { window, needs_outline: false, is_checked, rounds: 0, moved: 0 }
     }
 }
 
@@ -45,6 +74,7 @@ impl Task {
 struct Comparison {
     id: ComparisonId,
     task: Task,
+    outlining: Option<Outlining>,
     /// The next message, until there is room for what its answer may list.
     held: Option<Vec<u8>>,
     is_answered: bool,
@@ -63,6 +93,8 @@ pub(super) struct Comparing {
     windows_max: usize,
     jitter: f64,
     sample_events: u64,
+    thrift: Thrift,
+    staged: Staged,
     /// Deletions first, and then the newest.
     waiting: VecDeque<Task>,
     /// Deletions that are pulled first as soon as something differs.
@@ -88,18 +120,31 @@ impl Comparing {
     pub(super) fn new(
         windows: Vec<Window>,
         sample_events: u64,
-        (settings, jitter): (&Settings, f64),
+        (settings, jitter, thrift): (&Settings, f64, Thrift),
         work: &Work<'_>,
     ) -> Self {
         let is_early = |window: &Window| window.piece.role == Role::EarlyDeletions;
         let (early_deletions, windows): (Vec<_>, Vec<_>) = windows.into_iter().partition(is_early);
+        let needs_outline = thrift == Thrift::Outlines;
+        let staged = Staged {
+            outlines: HashMap::new(),
+            began_at: work.peer.wall().0,
+            epoch: work.coverage.outline_epoch(),
+            invalid: work.transfers.counts().invalid,
+            blocked: work.transfers.counts().blocked,
+        };
         Self {
+            thrift,
+            staged,
             is_dry_run: settings.dry_run,
             windows_max: settings.limits.windows_max,
             jitter,
             sample_events,
             is_at_deletions: windows.first().is_some_and(Window::is_deletions),
-            waiting: windows.into_iter().map(Task::new).collect(),
+            waiting: windows
+                .into_iter()
+                .map(|it| Task { needs_outline, ..Task::new(it) })
+                .collect(),
             early_deletions,
             dirty: Vec::new(),
             comparison: None,
@@ -146,6 +191,7 @@ impl Comparing {
             } else if !work.is_idle() {
                 break;
             } else if !self.begin_round(work) {
+                self.keep_outlines(work);
                 return Some(std::mem::take(&mut self.left));
             }
         }
@@ -160,8 +206,13 @@ impl Comparing {
         work.transfers.begin_comparison();
         let check = (!task.is_checked)
             .then(|| SetCheck::new(task.window.clone(), self.sample_events, true, work.peer));
+        let outlining = task.needs_outline.then(|| {
+            let earlier = work.coverage.outline(&task.window, work.peer.wall());
+            Outlining::new(task.window.clone(), earlier)
+        });
         self.comparison = Some(Comparison {
             id,
+            outlining,
             task: Task { moved: work.transfers.moved(), ..task },
             held: None,
             is_answered: false,
@@ -190,6 +241,9 @@ impl Comparing {
             return;
         };
         work.peer.note_gain();
+        if !matches!(checked, Checked::Whole | Checked::Outdated { is_explained: true }) {
+            self.staged.outlines.remove(&task.window.piece.key);
+        }
         match checked {
             Checked::Whole if !differs => {}
             // A set that a passing fault has emptied must not be taken for the rest of a cut one.
@@ -217,8 +271,12 @@ impl Comparing {
         let round = self.health.end_round(work);
         if round == Round::Hopeless {
             self.dirty.clear();
+            self.staged.outlines.clear();
         }
         for task in std::mem::take(&mut self.dirty) {
+            if task.rounds >= ROUNDS_MAX {
+                self.staged.outlines.remove(&task.window.piece.key);
+            }
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == Round::Clean;
                 self.waiting.push_back(Task { is_checked, ..task });
@@ -253,13 +311,60 @@ impl Comparing {
     }
 
     pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
-        if let Some(Comparison { check: Some(check), .. }) = &mut self.comparison {
-            check.take_probed(probed, work.peer);
+        match &mut self.comparison {
+            Some(Comparison { outlining: Some(outlining), .. }) => {
+                if let Some(rest) = outlining.take_probed(&probed) {
+                    self.end_outlining(rest, work);
+                }
+            }
+            Some(Comparison { check: Some(check), .. }) => check.take_probed(probed, work.peer),
+            _ => {}
         }
+    }
+
+    /// Stages the new outline, and has the rest of the window compared.
+    fn end_outlining(&mut self, rest: Rest, work: &mut Work<'_>) {
+        let Some(Comparison { task, outlining, .. }) = &mut self.comparison else { return };
+        task.needs_outline = false;
+        let window = task.window.clone();
+        let lasts_s = (OUTLINE_LASTS_S as f64 * (1.0 + self.jitter) / 2.0) as u64;
+        let outline =
+            outlining.take().and_then(|it| it.into_outline(self.staged.began_at, lasts_s));
+        self.staged.outlines.extend(outline.map(|outline| (window.piece.key, outline)));
+        match rest {
+            Rest::Whole => return,
+            Rest::Part(span) => self.waiting.push_front(Task::new(window.over(span))),
+            Rest::Nothing => {}
+        }
+        work.peer.note_gain();
+        self.end_comparison(work);
+    }
+
+    /// An event that was invalid may come valid next time, so no outline is kept after one.
+    fn keep_outlines(&mut self, work: &mut Work<'_>) {
+        let Staged { outlines, began_at, epoch, invalid, blocked } = &mut self.staged;
+        let counts = work.transfers.counts();
+        if outlines.is_empty() || counts.invalid > *invalid {
+            return;
+        }
+        for window in &self.left {
+            outlines.remove(&window.piece.key);
+        }
+        if counts.blocked > *blocked {
+            let latest = *began_at + OUTLINE_WITH_REFUSALS_LASTS_S;
+            outlines.values_mut().for_each(|it| it.expires_at = it.expires_at.min(latest));
+        }
+        work.coverage.keep_outlines(outlines.drain(), *epoch, work.peer.wall());
     }
 
     /// Takes what the upstream says in the session.
     pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
+        if let Some(Comparison { outlining: Some(outlining), .. }) = &mut self.comparison
+            && let SessionEvent::Answer(message) = &event
+        {
+            let Some(rest) = outlining.take_answer(message, work.peer) else { return };
+            self.end_outlining(rest, work);
+        }
         let Some(comparison) = &mut self.comparison else { return };
         match (event, &mut comparison.check) {
             (event, Some(check)) if comparison.is_compared => check.take_session(event),
@@ -280,7 +385,9 @@ impl Comparing {
     }
 
     fn interrupt(&mut self, text: String, work: &mut Work<'_>) {
-        let Some(Comparison { task, differs, .. }) = self.end_comparison(work) else { return };
+        let Some(Comparison { mut task, differs, .. }) = self.end_comparison(work) else { return };
+        // Some relays end a session at a question that they do not expect.
+        task.needs_outline = false;
         if differs {
             // The differences found so far are being moved, and the next round finds the rest.
             return self.dirty.push(task);
@@ -321,8 +428,14 @@ impl Comparing {
 
     fn take_step(&mut self, Differences { next, have, need }: Differences, work: &mut Work<'_>) {
         let Some(comparison) = &mut self.comparison else { return };
+        if comparison.outlining.is_some() {
+            comparison.held = Some(outline::question());
+            return;
+        }
         let is_main = !comparison.task.window.is_deletions();
-        let differs = || !have.is_empty() || need.iter().any(|id| work.transfers.is_needed(id));
+        // A collector has the events of other upstreams too.
+        let has_more = !have.is_empty() && self.thrift == Thrift::None;
+        let differs = || has_more || need.iter().any(|id| work.transfers.is_needed(id));
         if is_main && !self.early_deletions.is_empty() && differs() {
             let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
             self.waiting.push_front(task);
@@ -337,13 +450,17 @@ impl Comparing {
         if withheld > 0 {
             work.evidence.add(Observation::Withheld(withheld));
         }
+        if comparison.task.rounds > 0 {
+            work.transfers.insist(&need);
+        }
         let down = work.transfers.fetch(&need, work.peer);
         let up = work.transfers.send(if is_main { &have } else { &[] }, work.peer);
         comparison.differs |= down.differs || up.differs;
         comparison.is_cut |= down.is_cut || up.is_cut;
         comparison.is_answered = work.peer.is_session_answered();
         comparison.is_compared = next.is_none();
-        comparison.held = next;
+        comparison.held =
+            if self.thrift == Thrift::Outlines { next.map(outline::without_ids) } else { next };
         if comparison.is_compared {
             self.backoff.reset();
             self.local_failures = 0;
@@ -361,6 +478,7 @@ impl Comparing {
         work.evidence.add(Observation::LocalFailed(text));
         self.waiting.clear();
         self.dirty.clear();
+        self.staged.outlines.clear();
     }
 
     fn refuse(&mut self, task: Task, refused: Refused, work: &mut Work<'_>) {

@@ -96,6 +96,7 @@ impl Offering {
         match event {
             DownloadEvent::Came(event) => work.transfers.note_present(&event.id()),
             DownloadEvent::Withheld(id) => self.absent.push(id),
+            DownloadEvent::Settled { .. } => {}
             DownloadEvent::Unserved(ids, _) => {
                 self.is_blind = true;
                 self.absent.extend(ids);

@@ -93,7 +93,8 @@ impl Reading {
                     work.coverage.begin_round(self.began_at);
                     Pass::Whole(Role::OtherDeletions)
                 }
-                Pass::Whole(Role::Main) => Pass::Skim(Lane::Newest),
+                Pass::Whole(Role::Main) => Pass::Whole(Role::Private),
+                Pass::Whole(Role::Private) => Pass::Skim(Lane::Newest),
                 Pass::Whole(_) => Pass::Whole(Role::Main),
                 Pass::Skim(Lane::Newest) if self.audit_s.is_some() => Pass::Skim(Lane::Recent),
                 Pass::Skim(Lane::Recent) => Pass::Skim(Lane::Past),
@@ -211,17 +212,23 @@ impl Reading {
     pub(super) fn give_up(&mut self, window: &Window, refused: Refused, work: &mut Work<'_>) {
         self.skims.remove(&window.piece.key);
         let Refused { kind, text } = refused;
+        let role = window.piece.role;
         self.refusals += 1;
-        if self.refusals >= REFUSALS_MAX {
+        let lacks_login =
+            role == Role::Private && kind == Refusal::Auth && !work.peer.is_logged_in();
+        if self.refusals >= REFUSALS_MAX || (lacks_login && self.pass == Pass::Whole(role)) {
             work.peer.stop_paging();
-            if window.is_deletions() {
+            if role != Role::Main {
                 // The main filter may still be answered.
-                self.windows.retain(|window| !window.is_deletions());
+                self.windows.retain(|window| window.piece.role != role);
                 self.skims.clear();
                 self.refusals = 0;
             }
         }
         work.evidence.add(match kind {
+            Refusal::Final | Refusal::Auth if role == Role::Private => {
+                Observation::PrivateRefused(text)
+            }
             Refusal::Auth if !window.is_deletions() => Observation::LoginWanted(text),
             Refusal::Final | Refusal::Auth if window.is_deletions() => {
                 Observation::DeletionsRefused(text)

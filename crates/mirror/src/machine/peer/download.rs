@@ -3,13 +3,18 @@
 //! An event that does not come is asked for again, in a request too small to be cut, and beside a
 //! control: an event that the relay has served. It counts as withheld only when the control comes
 //! alone. An answer without the control shows a fault of the relay, and nothing about the events.
+//!
+//! In a pool an id is claimed when it is asked for. One that another machine has claimed is deferred.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Filter, KindClass};
 
 use super::line::{Asker, Ending, Line, RequestId};
 use super::refusal::{Refusal, Refused};
+use crate::machine::claims::{Claimant, Status};
 use crate::machine::limits::Limits;
 
 /// Ids in a request that few relays cut, and in one that none is expected to cut.
@@ -30,9 +35,19 @@ const CONTROL_MISSES_MAX: u32 = 6;
 /// Whole answers in a row after which requests may exceed a size that was refused or cut.
 const CEILING_ANSWERS: u32 = 64;
 
+/// The time between two looks at the deferred ids, and how much each of them adds to it. A look takes
+/// 0.1 us for each, so that 20 machines spend less than half a core on waiting.
+const RECHECK_MIN: Duration = Duration::from_millis(10);
+const RECHECK_PER_ID: Duration = Duration::from_micros(10);
+
 #[derive(Debug)]
 pub(in crate::machine) enum DownloadEvent {
     Came(Event),
+    /// Another machine has brought the event.
+    Settled {
+        id: EventId,
+        is_outdated: bool,
+    },
     /// The relay answers, and leaves this event out.
     Withheld(EventId),
     /// The relay does not answer requests for ids. These were wanted, and are dropped.
@@ -70,6 +85,10 @@ pub(super) struct Download {
     limits: Limits,
     fresh: VecDeque<EventId>,
     missed: VecDeque<Missed>,
+    /// Ids that another machine has claimed, and whether each was missed before.
+    deferred: Vec<(Missed, bool)>,
+    recheck_at: Duration,
+    claimant: Option<Arc<Claimant>>,
     /// All ids that wait or are in flight.
     wanted: HashSet<EventId>,
     batches: Vec<Batch>,
@@ -92,6 +111,9 @@ impl Download {
             limits: limits.clone(),
             fresh: VecDeque::new(),
             missed: VecDeque::new(),
+            deferred: Vec::new(),
+            recheck_at: Duration::ZERO,
+            claimant: None,
             wanted: HashSet::new(),
             batches: Vec::new(),
             size: limits.fetch_batch_ids_max,
@@ -107,6 +129,23 @@ impl Download {
 
     pub(super) fn poll(&mut self) -> Option<DownloadEvent> {
         self.events.pop_front()
+    }
+
+    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
+        self.claimant = Some(claimant);
+    }
+
+    /// Gives back the memory of a catch-up.
+    pub(super) fn shrink(&mut self) {
+        self.fresh.shrink_to_fit();
+        self.missed.shrink_to_fit();
+        self.deferred.shrink_to_fit();
+        self.wanted.shrink_to_fit();
+        self.events.shrink_to_fit();
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        (!self.deferred.is_empty()).then_some(self.recheck_at)
     }
 
     /// Adds an id whose event is to be fetched. False if there is no room for it.
@@ -131,7 +170,7 @@ impl Download {
     }
 
     pub(super) fn waiting(&self) -> usize {
-        self.fresh.len() + self.missed.len()
+        self.fresh.len() + self.missed.len() + self.deferred.len()
     }
 
     /// Events that were asked for and have not come.
@@ -147,6 +186,7 @@ impl Download {
     /// Has all that is in flight asked for again.
     pub(super) fn rewind(&mut self) {
         while let Some(batch) = self.batches.pop() {
+            self.release(&batch);
             self.put_back(&batch);
         }
     }
@@ -155,8 +195,11 @@ impl Download {
     pub(super) fn clear(&mut self, line: &mut Line) -> Vec<EventId> {
         for batch in &self.batches {
             line.close(batch.request);
+            self.release(batch);
         }
-        let cleared = Self { control: self.control, ..Self::new(self.asker, &self.limits) };
+        let claimant = self.claimant.take();
+        let cleared =
+            Self { control: self.control, claimant, ..Self::new(self.asker, &self.limits) };
         let old = std::mem::replace(self, cleared);
         self.events = old.events;
         old.wanted.into_iter().collect()
@@ -164,7 +207,8 @@ impl Download {
 
     /// Asks for up to `room` events. A request waits for its full size unless `is_alone`.
     pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, line: &mut Line) {
-        while self.waiting() > 0
+        self.recheck(line.now());
+        while self.waiting() > self.deferred.len()
             && self.batches.len() < self.limits.fetch_batches_max
             && line.may_ask()
         {
@@ -182,19 +226,71 @@ impl Download {
             if room == 0 || (room < wish && !is_alone) {
                 return;
             }
-            let len = wish.min(room);
-            self.ask(len, is_retry, line);
-            room -= len;
-            is_alone = false;
+            let ids = self.claim(wish.min(room), is_retry, line.now());
+            if !ids.is_empty() {
+                room -= ids.len();
+                is_alone = false;
+                self.ask(ids, is_retry, line);
+            }
         }
     }
 
-    fn ask(&mut self, len: usize, is_retry: bool, line: &mut Line) {
-        let mut ids: Vec<_> = if is_retry {
-            self.missed.drain(..len).map(|missed| (missed, false)).collect()
-        } else {
-            self.fresh.drain(..len).map(|id| (Missed { id, barren_answers: 0 }, false)).collect()
-        };
+    /// Takes up to `len` waiting ids that no other machine is fetching.
+    fn claim(&mut self, len: usize, is_retry: bool, now: Duration) -> Vec<(Missed, bool)> {
+        let claimant = self.claimant.clone().filter(|claimant| !claimant.is_alone());
+        let mut ids = Vec::with_capacity(len);
+        while ids.len() < len {
+            let next = if is_retry {
+                self.missed.pop_front()
+            } else {
+                self.fresh.pop_front().map(|id| Missed { id, barren_answers: 0 })
+            };
+            let Some(missed) = next else { break };
+            match claimant.as_ref().map_or(Status::Free, |it| it.claim(&missed.id, now)) {
+                Status::Free => ids.push((missed, false)),
+                Status::Claimed => self.defer(missed, is_retry, now),
+                status => self.note_settled(missed.id, status),
+            }
+        }
+        ids
+    }
+
+    fn defer(&mut self, missed: Missed, is_retry: bool, now: Duration) {
+        if self.deferred.is_empty() {
+            self.recheck_at = now + RECHECK_MIN;
+        }
+        self.deferred.push((missed, is_retry));
+    }
+
+    /// Looks at what has become of the deferred ids.
+    fn recheck(&mut self, now: Duration) {
+        let is_due = !self.deferred.is_empty() && now >= self.recheck_at;
+        let Some(claimant) = self.claimant.clone().filter(|_| is_due) else { return };
+        for (missed, is_retry) in std::mem::take(&mut self.deferred) {
+            match claimant.status(&missed.id, now) {
+                Status::Free if is_retry => self.missed.push_back(missed),
+                Status::Free => self.fresh.push_back(missed.id),
+                Status::Claimed => self.deferred.push((missed, is_retry)),
+                status => self.note_settled(missed.id, status),
+            }
+        }
+        self.recheck_at = now + RECHECK_MIN + RECHECK_PER_ID * self.deferred.len() as u32;
+    }
+
+    fn note_settled(&mut self, id: EventId, status: Status) {
+        self.wanted.remove(&id);
+        let is_outdated = status == Status::Outdated;
+        self.events.push_back(DownloadEvent::Settled { id, is_outdated });
+    }
+
+    /// Lets other machines ask for what has not come.
+    fn release(&self, batch: &Batch) {
+        if let Some(claimant) = &self.claimant {
+            claimant.release(batch.missing().map(|missed| missed.id));
+        }
+    }
+
+    fn ask(&mut self, mut ids: Vec<(Missed, bool)>, is_retry: bool, line: &mut Line) {
         ids.sort_unstable_by_key(|(missed, _)| missed.id);
         // A lookup that misses an event only causes it to be sent, which is harmless.
         let needs_control = is_retry && self.asker == Asker::Download;
@@ -223,6 +319,9 @@ impl Download {
             _ => return false,
         }
         batch.delivered += 1;
+        if let Some(claimant) = self.claimant.as_ref().filter(|claimant| !claimant.is_alone()) {
+            claimant.note_came(&id, line.now());
+        }
         self.wanted.remove(&id);
         self.note_served(&event);
         line.note_progress();
@@ -236,6 +335,7 @@ impl Download {
             return;
         };
         let batch = self.batches.remove(at);
+        self.release(&batch);
         let half = (batch.ids.len() / 2).max(1);
         match ending {
             Ending::Answered { .. } if !batch.is_retry => {

@@ -51,6 +51,8 @@ pub(in crate::machine) struct Habits {
     pub lists: ListLimits,
     /// Lists of these sizes it has read to their end.
     pub checked_lists: Option<ListLimits>,
+    /// The longest list of people that a collector has had checked.
+    pub checked_people: usize,
     pub ignores_limit: bool,
     /// It does so, and has more events than a probe can wait for.
     pub floods: bool,
@@ -128,7 +130,8 @@ impl Knowledge {
         self.lists = lists;
     }
 
-    pub(in crate::machine) fn note_checked_lists(&mut self) {
+    pub(in crate::machine) fn note_checked_lists(&mut self, people: usize) {
+        self.habits.checked_people = people;
         self.habits.checked_lists = Some(self.lists);
     }
 
@@ -190,7 +193,12 @@ impl Knowledge {
 
     /// How many events may be asked for and not have come.
     pub(super) fn flight_events_max(&self) -> usize {
-        (self.flight_bytes_max / self.event_bytes.max(1)).max(1)
+        self.events_within(self.flight_bytes_max).max(1)
+    }
+
+    /// About how many of its events have so many bytes.
+    pub(super) fn events_within(&self, bytes: usize) -> usize {
+        bytes / self.event_bytes.max(1)
     }
 
     /// Whether an answer of so many events looks as if a cap had cut it.

@@ -15,6 +15,7 @@ const UNASKED_MAX: u64 = 10_000;
 impl Peer {
     pub(in crate::machine) fn receive(&mut self, message: FromRelay) {
         self.heard_at = self.now();
+        self.has_answered = true;
         let line = &mut self.line;
         let reply = match message {
             FromRelay::Event { sub, event } => return self.take_event(&sub, event),

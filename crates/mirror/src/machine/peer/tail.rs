@@ -12,6 +12,7 @@ use super::probe::is_far_beyond;
 use super::refusal::{Refusal, Refused};
 use crate::machine::limits::{BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX};
 use crate::machine::lists::{List, ListLimits};
+use crate::machine::scope::is_gift_wraps;
 
 /// Subscriptions that stay free for the catch-up.
 const SUBSCRIPTIONS_FREE: usize = 2;
@@ -63,6 +64,11 @@ pub(super) struct Tail {
     filters: Vec<Filter>,
     jitter: f64,
     subscriptions: Vec<Subscription>,
+    /// Subscriptions for former filters. They stay open until their successors are, so that no event
+    /// falls between them.
+    retiring: Vec<RequestId>,
+    /// The filters have changed since the subscriptions were made.
+    is_outdated: bool,
     /// The limits by which the subscriptions were made; `None` if they are still to be made.
     made_for: Option<ListLimits>,
     /// How often the number of filters in a request was halved.
@@ -77,7 +83,17 @@ impl Tail {
     }
 
     pub(super) fn follow(&mut self, filters: Vec<Filter>) {
+        self.is_outdated |= self.made_for.is_some() && self.filters != filters;
         self.filters = filters;
+    }
+
+    pub(super) fn is_changing(&self) -> bool {
+        self.is_outdated || !self.retiring.is_empty()
+    }
+
+    /// Whether there are subscriptions, and the relay refuses each.
+    pub(super) fn is_refused(&self) -> bool {
+        !self.subscriptions.is_empty() && self.subscriptions.iter().all(|it| it.refusal.is_some())
     }
 
     /// Has all subscriptions opened anew.
@@ -85,7 +101,13 @@ impl Tail {
         for id in self.subscriptions.drain(..).filter_map(|subscription| subscription.id()) {
             line.close(id);
         }
+        self.close_retiring(line);
         self.made_for = None;
+        self.is_outdated = false;
+    }
+
+    fn close_retiring(&mut self, line: &mut Line) {
+        self.retiring.drain(..).for_each(|id| line.close(id));
     }
 
     pub(super) fn take_gap(&mut self) -> bool {
@@ -99,6 +121,7 @@ impl Tail {
                 && subscription.refusal.is_none()
         };
         (self.made_for.is_none() && !self.filters.is_empty())
+            || self.is_outdated
             || self.subscriptions.iter().any(is_first)
     }
 
@@ -123,11 +146,13 @@ impl Tail {
     }
 
     pub(super) fn pump(&mut self, wall: Timestamp, line: &mut Line) {
-        if self.filters.is_empty() || !line.is_up() {
+        if (self.filters.is_empty() && !self.is_outdated) || !line.is_up() {
             return;
         }
         if self.made_for != Some(line.known().lists()) {
             self.make(line);
+        } else if self.is_outdated {
+            self.remake(line);
         }
         let slots = line.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
         let eose_max = TAIL_EOSE_MAX.min(line.timeout());
@@ -158,14 +183,44 @@ impl Tail {
                 _ => {}
             }
         }
+        if !self.is_opening() {
+            self.close_retiring(line);
+        }
     }
 
-    /// Packs the pieces of the filters into as few requests as the relay takes.
     fn make(&mut self, line: &mut Line) {
         self.has_gap |= !self.subscriptions.is_empty();
         self.restart(line);
+        self.made_for = Some(line.known().lists());
+        self.pack(line);
+    }
+
+    /// Makes the subscriptions for changed filters, and keeps those that stay the same.
+    fn remake(&mut self, line: &mut Line) {
+        self.is_outdated = false;
+        let former = std::mem::take(&mut self.subscriptions);
+        self.pack(line);
+        for old in former {
+            match self.subscriptions.iter_mut().find(|new| new.filters == old.filters) {
+                Some(same) => *same = old,
+                None => self.retiring.extend(old.id()),
+            }
+        }
+        if self.subscriptions.len() + self.retiring.len() > line.known().subscriptions_max() {
+            self.retire_early(line);
+        }
+    }
+
+    /// Makes room for the new subscriptions, at the price of a gap.
+    fn retire_early(&mut self, line: &mut Line) {
+        self.has_gap |= !self.retiring.is_empty();
+        self.close_retiring(line);
+    }
+
+    /// Packs the pieces of the filters into as few requests as the relay takes. Gift wraps get their
+    /// own, since a relay may refuse them.
+    fn pack(&mut self, line: &Line) {
         let lists = line.known().lists();
-        self.made_for = Some(lists);
         let filters_max = (FILTERS_MAX >> self.halvings).max(1);
         let bytes_max = line.known().request_bytes_max() - 64;
         let mut bytes = 0;
@@ -174,7 +229,11 @@ impl Tail {
             let piece_bytes = piece.to_string().len() + 32;
             bytes += piece_bytes;
             match self.subscriptions.last_mut() {
-                Some(last) if last.filters.len() < filters_max && bytes <= bytes_max => {
+                Some(last)
+                    if last.filters.len() < filters_max
+                        && bytes <= bytes_max
+                        && is_gift_wraps(&last.filters[0]) == is_gift_wraps(&piece) =>
+                {
                     last.filters.push(piece);
                 }
                 _ => {
@@ -204,6 +263,9 @@ impl Tail {
     }
 
     pub(super) fn end(&mut self, id: RequestId, ending: Ending, line: &mut Line) {
+        if matches!(ending, Ending::Again) {
+            self.retire_early(line);
+        }
         let Some(at) = self.find(id) else { return };
         let subscription = &mut self.subscriptions[at];
         let now = line.now();

@@ -120,14 +120,22 @@ impl Inbox {
         self.catch_up_events > 0
     }
 
+    /// Gives back the memory of a catch-up.
+    pub(super) fn shrink(&mut self) {
+        self.unanswered.shrink_to_fit();
+    }
+
     /// At the bounds nothing more is asked for, and at twice the bounds the socket is not read.
-    pub(super) fn room(&self) -> Room {
+    /// `share_bytes` is the machine's share of a pool's memory.
+    pub(super) fn room(&self, share_bytes: usize) -> Room {
         let events = self.unanswered.len();
-        let has_bytes = self.bytes < INGEST_BYTES_MAX;
+        let bytes_max = INGEST_BYTES_MAX.min(share_bytes).max(1);
+        let has_bytes = self.bytes < bytes_max;
         Room {
             events: if has_bytes { self.events_max.saturating_sub(events) } else { 0 },
+            bytes: share_bytes.saturating_sub(self.bytes),
             is_empty: events == 0,
-            is_read: events < 2 * self.events_max && self.bytes < 2 * INGEST_BYTES_MAX,
+            is_read: events < 2 * self.events_max && self.bytes < 2 * bytes_max,
         }
     }
 }

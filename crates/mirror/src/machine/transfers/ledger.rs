@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use zeolite_proto::EventId;
 
-use crate::machine::limits::{PRESENT_IDS_MAX, RECENT_IDS_MAX, REFUSED_IDS_MAX};
+use crate::machine::limits::{
+    LISTED_REFUSED_IDS_MAX, PRESENT_IDS_MAX, RECENT_IDS_MAX, REFUSED_IDS_MAX,
+};
 use crate::machine::recent_ids::RecentIds;
 use crate::machine::record::IdLists;
 
@@ -59,19 +61,28 @@ pub(super) struct Ledger {
 
 impl Default for Ledger {
     fn default() -> Self {
+        Self::new(REFUSED_IDS_MAX, RECENT_IDS_MAX)
+    }
+}
+
+impl Ledger {
+    /// The ledger of an upstream that a list names.
+    pub(super) fn small() -> Self {
+        Self::new(LISTED_REFUSED_IDS_MAX, LISTED_REFUSED_IDS_MAX)
+    }
+
+    fn new(refused_ids_max: usize, recent_ids_max: usize) -> Self {
         let is_large = |mark| mark <= Mark::Failed as usize && mark != Mark::Skipped as usize;
-        let size = |mark| if is_large(mark) { REFUSED_IDS_MAX } else { RECENT_IDS_MAX };
+        let size = |mark| if is_large(mark) { refused_ids_max } else { recent_ids_max };
         Self {
             marks: std::array::from_fn(|mark| RecentIds::new(size(mark))),
-            recent: RecentIds::new(RECENT_IDS_MAX),
+            recent: RecentIds::new(recent_ids_max),
             present: HashSet::new(),
             changes: 0,
             started_at: None,
         }
     }
-}
 
-impl Ledger {
     pub(super) fn mark(&mut self, id: &EventId, mark: Mark) {
         self.marks[mark as usize].insert(id, 0);
         self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));

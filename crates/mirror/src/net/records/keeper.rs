@@ -9,10 +9,9 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 use zeolite_proto::Filter;
-use zeolite_store::create_private_dir;
 
 use super::{
-    Records, Saved, StoreMark, VERSION, digest, record_paths, removals, remove_unused, replace_file,
+    Records, Saved, StoreMark, VERSION, digest, prepare_dir, removals, remove_unused, replace_file,
 };
 use crate::machine::{Machine, Span};
 use crate::settings::Settings;
@@ -38,14 +37,16 @@ pub(in crate::net) struct RecordKeeper {
 
 impl RecordKeeper {
     /// Lets the machine resume from its record, if there is one that the store bears out. `login` tells
-    /// keys apart, since each may be shown other events. `None` if no record can be kept.
+    /// keys apart, since each may be shown other events. `purpose` names a record whose filters
+    /// change. `None` if no record can be kept.
     pub(in crate::net) async fn load(
         records: Records,
         login: &str,
+        purpose: Option<String>,
         machine: &mut Machine,
     ) -> Option<Self> {
         let name = machine.settings().name.clone();
-        let path = records.dir().join(file_name(machine.settings(), login));
+        let path = records.dir().join(file_name(machine.settings(), login, purpose));
         let reading = {
             let (records, path, name) = (records.clone(), path.clone(), name.clone());
             spawn_blocking(move || prepare(&records, &path, &name))
@@ -151,22 +152,12 @@ impl RecordKeeper {
 
 /// A hash, since the URL may hold a secret. The bounds of time are left out: an age gives other ones at
 /// each start.
-fn file_name(settings: &Settings, login: &str) -> String {
+fn file_name(settings: &Settings, login: &str, purpose: Option<String>) -> String {
     let timeless =
         |filter: &Filter| Filter { since: None, until: None, ..filter.clone() }.to_string();
     let filters: Vec<String> = settings.all_filters().iter().map(timeless).collect();
-    digest(format!("{} {login} {}", settings.url.url(), filters.join(" "))) + ".json"
-}
-
-/// Makes the directory and the journal. Without a journal no record can be trusted.
-fn prepare_dir(dir: &Path) -> io::Result<()> {
-    create_private_dir(dir)?;
-    if !removals::exists(dir) {
-        // Another mirror may be doing the same.
-        record_paths(dir)?.iter().for_each(|path| _ = fs::remove_file(path));
-        removals::create(dir)?;
-    }
-    Ok(())
+    let purpose = purpose.unwrap_or_else(|| filters.join(" "));
+    digest(format!("{} {login} {purpose}", settings.url.url())) + ".json"
 }
 
 /// Returns the record, if it can be trusted, and the bytes of the journal of removals.

@@ -1,0 +1,280 @@
+//! A mirror with many upstreams, or with people whose lists name them.
+//!
+//! ```text
+//!   store --> lists --> planner --> live --> scheduler --> visits --> a worker each --> store
+//!                          ^                   |   ^          |
+//!                          +--dead or moved----+   +---news---+
+//!                                              |
+//!                                            notes --> file
+//! ```
+//!
+//! Only this file, `visits`, `restore` and the reader in `lists` do IO.
+//!
+//! - Nothing but the store says what was collected. Notes and records only save work.
+//! - A relay in a list passes the guard in the planner, and again in its connector after each look-up.
+
+mod job;
+mod lists;
+mod live;
+mod notes;
+mod planner;
+mod restore;
+mod scheduler;
+mod upstream;
+mod visits;
+mod wants;
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use zeolite_proto::{PubKey, Timestamp};
+
+use self::lists::{ListReader, Lists};
+use self::notes::Notes;
+use self::scheduler::{Room, Scheduler};
+use self::visits::Visits;
+use crate::machine::{Collection, Counts, End, Phase, Progress, Summary};
+use crate::net::{Census, Connector, LocalStore, Pool, Records, Run, Target, digest, login_key};
+
+/// The longest time between two looks at the lists and the schedule, and the shortest.
+const TICK: Duration = Duration::from_millis(250);
+const GATHERING: Duration = Duration::from_millis(2);
+
+/// After planning or scheduling, the same work rests so many times as long as it has taken. With
+/// thousands of relays something changes all the time.
+const REST_FACTOR: u32 = 8;
+
+/// The time between two reports, and between two searches for lists that are gone.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// How fast the notes are rewritten at most. Those of 5,000 relays take 2 MB.
+const SAVED_BYTES_PER_S: usize = 200_000;
+
+struct Collector {
+    name: String,
+    scheduler: Scheduler,
+    pool: Pool,
+    connector: Connector,
+    progress: watch::Sender<Progress>,
+    records: Option<Records>,
+    /// It is away while it reads.
+    lists: Option<ListReader>,
+    /// The time of day at the start, which a monotonic clock continues.
+    start: (Duration, Instant),
+    review_at: Instant,
+    report_at: Instant,
+    save_at: Instant,
+    has_warned: bool,
+}
+
+/// Runs until a bounded collector is done or `stop` is cancelled.
+pub(crate) async fn run<S: LocalStore>(
+    run: Run<S>,
+    pool: Pool,
+    stop: CancellationToken,
+) -> Summary {
+    let _counted = pool.add_collector();
+    let mut collector = match Collector::new(&run, &pool).await {
+        Ok(collector) => collector,
+        Err(why) => return Summary { end: End::LocalFailed(why), counts: Counts::default() },
+    };
+    let store = collector.records.as_ref().map(|records| records.store().clone());
+    let first_seq = store.as_ref().map(|store| store.last_seq());
+    let census = (collector.lists.is_some() && pool.counts_copies()).then(Census::default);
+    let mut visits = Visits::new(run, pool, census.clone());
+    let end = collector.collect(&mut visits, &stop).await;
+    visits.stop(&mut collector.scheduler).await;
+    collector.save().await;
+    let mut single_copies = None;
+    if let (Some(census), Some(store), Some(after)) = (census, store, first_seq) {
+        let counting = spawn_blocking(move || census.single_copies(&store, after));
+        single_copies = counting.await.unwrap_or_default();
+    }
+    let progress = Progress { phase: Phase::Finished, ..collector.report(single_copies.as_ref()) };
+    let counts = progress.counts.clone();
+    collector.progress.send_replace(progress);
+    Summary { end, counts }
+}
+
+impl Collector {
+    async fn new<S: LocalStore>(run: &Run<S>, pool: &Pool) -> Result<Self, String> {
+        let settings = run.settings.clone();
+        settings.check_people()?;
+        let records = match &run.target {
+            Target::Store(store) if !settings.dry_run => store.records(),
+            _ => None,
+        };
+        let lists = match &records {
+            _ if settings.people.is_empty() => None,
+            Some(it) => {
+                Some(ListReader::new(it.store().clone(), &settings.people, settings.follows))
+            }
+            None => return Err("people are collected into a store, which keeps their lists".into()),
+        };
+        let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let name = settings.name.clone();
+        let notes = load_notes(records.clone(), name.clone(), wall).await;
+        let login = run.signer.as_ref().and_then(|it| PubKey::from_hex(&login_key(it)).ok());
+        let now = Instant::now();
+        Ok(Self {
+            name,
+            scheduler: Scheduler::new(settings, login, notes, RandomState::new().hash_one(())),
+            pool: pool.clone(),
+            connector: run.upstream.clone(),
+            progress: run.progress.clone(),
+            records,
+            lists,
+            start: (wall, now),
+            review_at: now,
+            report_at: now,
+            save_at: now,
+            has_warned: false,
+        })
+    }
+
+    /// The time since 1970.
+    fn now(&self) -> Duration {
+        self.start.0 + self.start.1.elapsed()
+    }
+
+    async fn collect<S: LocalStore>(
+        &mut self,
+        visits: &mut Visits<S>,
+        stop: &CancellationToken,
+    ) -> End {
+        let mut has_news = false;
+        loop {
+            let is_report_due = Instant::now() >= self.report_at;
+            if Instant::now() >= self.review_at {
+                if let Err(why) = self.review(is_report_due).await {
+                    return End::LocalFailed(why);
+                }
+                has_news = false;
+                if self.scheduler.is_done(self.now()) {
+                    return self.scheduler.end();
+                }
+            }
+            let began = Instant::now();
+            let now = self.now();
+            visits.obey(&mut self.scheduler, now);
+            let rest = GATHERING.max(began.elapsed() * REST_FACTOR).min(TICK);
+            if is_report_due {
+                visits.tell_progress(&mut self.scheduler, now);
+                self.publish();
+            }
+            if Instant::now() >= self.save_at {
+                self.save().await;
+            }
+            let mut wake_at = began + TICK;
+            if has_news {
+                wake_at = wake_at.min(self.review_at);
+            }
+            loop {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return End::Stopped,
+                    () = sleep_until(wake_at) => break,
+                    news = visits.next() => {
+                        let now = self.now();
+                        visits.tell(news, &mut self.scheduler, now);
+                        has_news = true;
+                        wake_at = wake_at.min(began + rest);
+                    }
+                }
+            }
+        }
+    }
+
+    async fn review(&mut self, is_thorough: bool) -> Result<(), String> {
+        let began = Instant::now();
+        let lists = self.read_lists(is_thorough).await?;
+        let (sockets, catch_ups) = self.pool.collector_budget();
+        let share = self.pool.share();
+        let is_ours = |host: &str| share.as_ref().is_none_or(|share| share(host));
+        let had_caught_up = self.scheduler.has_caught_up();
+        self.scheduler.review(self.now(), lists, Room { sockets, catch_ups }, &is_ours);
+        if self.scheduler.has_caught_up() != had_caught_up {
+            self.report_at = Instant::now();
+        }
+        self.review_at = Instant::now() + REPORT_EVERY.min(began.elapsed() * REST_FACTOR);
+        Ok(())
+    }
+
+    async fn read_lists(&mut self, is_thorough: bool) -> Result<Option<Lists>, String> {
+        let Some(mut reader) = self.lists.take() else { return Ok(None) };
+        let now = Timestamp(self.now().as_secs());
+        let reading = spawn_blocking(move || (reader.read_if_changed(now, is_thorough), reader));
+        let failed = |why: String| format!("the stored lists cannot be read: {why}");
+        let (lists, reader) = reading.await.map_err(|error| failed(error.to_string()))?;
+        self.lists = Some(reader);
+        lists.map_err(|error| failed(error.to_string()))
+    }
+
+    fn report(&self, single_copies: Option<&HashMap<u32, u64>>) -> Progress {
+        let traffic = self.connector.traffic();
+        let collection = Collection {
+            bytes_received: traffic.received,
+            bytes_sent: traffic.sent,
+            ..self.scheduler.collection(single_copies)
+        };
+        Progress { collection: Some(Arc::new(collection)), ..self.scheduler.progress() }
+    }
+
+    fn publish(&mut self) {
+        let progress = self.report(None);
+        self.progress.send_if_modified(|published| {
+            let is_new = *published != progress;
+            *published = progress;
+            is_new
+        });
+        self.report_at = Instant::now() + REPORT_EVERY;
+    }
+
+    async fn save(&mut self) {
+        let Some(records) = self.records.clone() else { return };
+        let Some(notes) = self.scheduler.take_notes(self.now()) else { return };
+        let file = notes_file(&self.name);
+        let saving = spawn_blocking(move || {
+            let json = serde_json::to_vec(&notes)?;
+            records.write_file(&file, &json).map(|()| json.len())
+        });
+        match saving.await {
+            Ok(Ok(bytes)) => {
+                let wait = Duration::from_secs_f64(bytes as f64 / SAVED_BYTES_PER_S as f64);
+                self.save_at = Instant::now() + wait.max(TICK);
+                self.has_warned = false;
+            }
+            Ok(Err(error)) if !std::mem::replace(&mut self.has_warned, true) => {
+                tracing::warn!(mirror = %self.name, %error, "a collector cannot keep its notes");
+            }
+            _ => {}
+        }
+    }
+}
+
+fn notes_file(name: &str) -> String {
+    format!("collector-{}.json", digest(name))
+}
+
+async fn load_notes(records: Option<Records>, name: String, now: Duration) -> Notes {
+    let Some(records) = records else { return Notes::default() };
+    let loading = spawn_blocking(move || {
+        let why = match records.read_file(&notes_file(&name)).map(|json| Notes::read(&json, now)) {
+            Ok(Some(notes)) => return notes,
+            Ok(None) => "they are damaged, or of another version".to_owned(),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Notes::default(),
+            Err(error) => error.to_string(),
+        };
+        let what = "a collector cannot use its notes, and calls every relay again";
+        tracing::warn!(mirror = %name, why, "{what}");
+        Notes::default()
+    });
+    loading.await.unwrap_or_default()
+}

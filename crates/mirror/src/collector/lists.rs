@@ -1,0 +1,199 @@
+//! The people of a collector and their lists, as the store has them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use zeolite_proto::{Event, EventRef, Filter, PubKey, Seq, Timestamp};
+use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+
+/// NIP-02, NIP-65, NIP-51 and NIP-17.
+pub(super) const CONTACTS: u16 = 3;
+pub(super) const RELAYS: u16 = 10_002;
+pub(super) const BLOCKED_RELAYS: u16 = 10_006;
+pub(super) const INBOX_RELAYS: u16 = 10_050;
+
+pub(super) const RELAY_LIST_KINDS: [u16; 3] = [RELAYS, BLOCKED_RELAYS, INBOX_RELAYS];
+
+/// Entries of one list that count. NIP-65 advises two to four, and few real lists have more than 20.
+pub(super) const LIST_URLS_MAX: usize = 24;
+
+/// The same for relays never to call, which cost nothing.
+const BLOCKED_URLS_MAX: usize = 1000;
+
+/// Longer entries are no URLs of relays.
+const URL_BYTES_MAX: usize = 256;
+
+/// The relays of one person, as they are written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PersonLists {
+    pub write: Vec<String>,
+    pub read: Vec<String>,
+    pub inbox: Vec<String>,
+    pub blocked: Vec<String>,
+    /// Entries beyond the bounds.
+    pub left_out: u64,
+}
+
+impl PersonLists {
+    fn add(&mut self, list: &Event) {
+        let kind = list.kind().0;
+        for tag in list.tags() {
+            let [name, url, rest @ ..] = &tag[..] else { continue };
+            let marker = rest.first().map(|marker| marker.trim().to_ascii_lowercase());
+            let (lists, urls_max) = match (kind, name.as_str(), marker.as_deref()) {
+                (RELAYS, "r", Some("write")) => (vec![&mut self.write], LIST_URLS_MAX),
+                (RELAYS, "r", Some("read")) => (vec![&mut self.read], LIST_URLS_MAX),
+                (RELAYS, "r", _) => (vec![&mut self.write, &mut self.read], LIST_URLS_MAX),
+                (INBOX_RELAYS, "relay", _) => (vec![&mut self.inbox], LIST_URLS_MAX),
+                (BLOCKED_RELAYS, "relay", _) => (vec![&mut self.blocked], BLOCKED_URLS_MAX),
+                _ => continue,
+            };
+            let mut is_left_out = false;
+            for list in lists.into_iter().filter(|list| !list.contains(url)) {
+                if list.len() < urls_max && url.len() <= URL_BYTES_MAX {
+                    list.push(url.clone());
+                } else {
+                    is_left_out = true;
+                }
+            }
+            self.left_out += u64::from(is_left_out);
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Lists {
+    /// The people whom the settings name.
+    pub people: BTreeSet<PubKey>,
+    /// The same with their follows, and the lists of each.
+    pub everybody: BTreeMap<PubKey, PersonLists>,
+}
+
+/// Finds out when the lists in a store have changed.
+pub(super) struct ListReader {
+    store: Store,
+    people: BTreeSet<PubKey>,
+    has_follows: bool,
+    /// Everybody, and the lists that were read; `None` before the first reading.
+    read: Option<(BTreeSet<PubKey>, Vec<Seq>)>,
+    /// The log has no other list that counts up to here.
+    checked: Seq,
+}
+
+impl ListReader {
+    pub(super) fn new(store: Store, people: &[PubKey], has_follows: bool) -> Self {
+        let people = people.iter().copied().collect();
+        Self { store, people, has_follows, read: None, checked: Seq::ZERO }
+    }
+
+    /// The lists, if they have changed since the last call. `is_thorough` also finds lists that are gone
+    /// without an event of their author, as by a ban or by expiry. Blocks.
+    pub(super) fn read_if_changed(
+        &mut self,
+        now: Timestamp,
+        is_thorough: bool,
+    ) -> Result<Option<Lists>, ReadError> {
+        let Some((everybody, seqs)) = &self.read else { return self.read(now).map(Some) };
+        let counts = |event: EventRef<'_>| match event.kind().0 {
+            CONTACTS => self.has_follows && self.people.contains(&event.pubkey()),
+            kind => RELAY_LIST_KINDS.contains(&kind) && everybody.contains(&event.pubkey()),
+        };
+        let mut has_new = false;
+        let end = Seq(u64::MAX);
+        let checked =
+            self.store.read_log(self.checked, end, SliceBudget::UNLIMITED, &mut |_, it| {
+                has_new = counts(it);
+                !has_new
+            })?;
+        if has_new || (is_thorough && self.lacks_any(seqs)?) {
+            return self.read(now).map(Some);
+        }
+        self.checked = checked;
+        Ok(None)
+    }
+
+    fn lacks_any(&self, seqs: &[Seq]) -> Result<bool, ReadError> {
+        let snapshot = self.store.snapshot()?;
+        for seq in seqs {
+            if snapshot.get(*seq)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn read(&mut self, now: Timestamp) -> Result<Lists, ReadError> {
+        let checked = self.store.snapshot()?.ceiling();
+        let mut seqs = Vec::new();
+        let mut scan = |filter: Filter, found: &mut dyn FnMut(Event)| {
+            let mut scan = Scan::of_everything(&self.store, &[filter]);
+            let state = scan.slice(now, SliceBudget::UNLIMITED, &mut |seq, list| {
+                seqs.push(seq);
+                found(Event::from_stored(list));
+                true
+            });
+            state.map(drop)
+        };
+        let mut keys = self.people.clone();
+        if self.has_follows {
+            scan(Filter::new().authors(&self.people).kinds([CONTACTS]), &mut |list| {
+                keys.extend(list.tag_values("p").filter_map(|key| PubKey::from_hex(key).ok()));
+            })?;
+        }
+        let mut everybody: BTreeMap<_, _> =
+            keys.iter().map(|key| (*key, PersonLists::default())).collect();
+        scan(Filter::new().authors(&keys).kinds(RELAY_LIST_KINDS), &mut |list| {
+            everybody.entry(list.pubkey()).or_default().add(&list);
+        })?;
+        self.read = Some((keys, seqs));
+        self.checked = checked;
+        Ok(Lists { people: self.people.clone(), everybody })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    fn read(lists: &[(u16, Value)]) -> PersonLists {
+        let mut person = PersonLists::default();
+        for (kind, tags) in lists {
+            let json = Factory::unsigned(1).draft(0).kind(*kind).tags(tags.clone()).json();
+            person.add(&EventParser::new().parse(&json).expect("an event"));
+        }
+        person
+    }
+
+    #[test]
+    fn markers_and_kinds_decide_what_a_relay_is_for() {
+        let relays = json!([
+            ["r", "b"],
+            ["r", "w", "write"],
+            ["r", "r", "Read"],
+            ["r", "e", ""],
+            ["r"],
+            ["t", "x"]
+        ]);
+        let person = read(&[
+            (RELAYS, relays),
+            (INBOX_RELAYS, json!([["relay", "i"], ["relay", "i"]])),
+            (BLOCKED_RELAYS, json!([["relay", "n"]])),
+        ]);
+        assert_eq!(person.write, ["b", "w", "e"]);
+        assert_eq!(person.read, ["b", "r", "e"]);
+        assert_eq!(person.inbox, ["i"]);
+        assert_eq!(person.blocked, ["n"]);
+    }
+
+    #[test]
+    fn entries_beyond_the_bounds_are_counted_and_left_out() {
+        let long = json!(["r", "x".repeat(URL_BYTES_MAX + 1)]);
+        let many = (0..100).map(|number| json!(["r", format!("wss://r{number}.example")]));
+        let person = read(&[(RELAYS, [long].into_iter().chain(many).collect())]);
+        assert_eq!(person.write.len(), LIST_URLS_MAX);
+        assert_eq!(person.left_out, 101 - LIST_URLS_MAX as u64);
+    }
+}

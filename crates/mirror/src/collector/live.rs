@@ -1,0 +1,115 @@
+//! Which relays are followed live, and for whom. It is a pure function.
+//!
+//! The best relay is the one that serves the most wants that still lack a live relay. So few sockets
+//! serve many people.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+
+use super::wants::{Want, Wants};
+
+/// Live relays for each want. With two, one may fail without a pause.
+const COPIES: usize = 2;
+
+pub(super) struct Candidate<'a> {
+    pub wants: &'a Wants,
+    /// What is followed there now. It stays, unless the sockets run out.
+    pub followed: &'a Wants,
+}
+
+/// For each candidate, what is followed there. At most `relays_max` get anything.
+pub(super) fn choose(candidates: &[Candidate<'_>], relays_max: usize) -> Vec<Wants> {
+    let mut chosen = vec![Wants::new(); candidates.len()];
+    let relays = choose_relays(candidates, relays_max);
+    let mut copies: HashMap<Want, usize> = HashMap::new();
+    for keeps_followed in [true, false] {
+        for &at in &relays {
+            let Candidate { wants, followed } = candidates[at];
+            for want in wants.iter().filter(|want| followed.contains(want) == keeps_followed) {
+                let count = copies.entry(*want).or_default();
+                if *count < COPIES {
+                    *count += 1;
+                    chosen[at].insert(*want);
+                }
+            }
+        }
+    }
+    chosen
+}
+
+/// The places of the best candidates, the best first.
+fn choose_relays(candidates: &[Candidate<'_>], relays_max: usize) -> Vec<usize> {
+    let mut copies: HashMap<Want, usize> = HashMap::new();
+    // A first live relay counts more than a second, and one that is connected more than a new one.
+    let worth = |at: usize, copies: &HashMap<Want, usize>| {
+        let Candidate { wants, followed } = candidates[at];
+        let lacking = |want| COPIES.saturating_sub(copies.get(want).copied().unwrap_or(0));
+        let worth: usize = wants.iter().map(lacking).sum();
+        if followed.is_empty() { worth } else { 4 * worth }
+    };
+    let mut heap: BinaryHeap<_> =
+        (0..candidates.len()).map(|at| (worth(at, &copies), Reverse(at))).collect();
+    let mut relays = Vec::new();
+    while relays.len() < relays_max
+        && let Some((earlier_worth, Reverse(at))) = heap.pop()
+    {
+        // Worths only fall, so one that has not is the greatest.
+        match worth(at, &copies) {
+            0 => {}
+            worth if worth < earlier_worth => heap.push((worth, Reverse(at))),
+            _ => {
+                relays.push(at);
+                for want in candidates[at].wants {
+                    *copies.entry(*want).or_default() += 1;
+                }
+            }
+        }
+    }
+    relays
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_proto::PubKey;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+    use crate::collector::wants::Topic;
+
+    fn wants(people: impl IntoIterator<Item = u8>) -> Wants {
+        people.into_iter().map(|person| (Topic::Events, PubKey([person; 32]))).collect()
+    }
+
+    fn choose_among(relays: &[Wants], followed: &[Wants], relays_max: usize) -> Vec<Wants> {
+        let pairs = relays.iter().zip(followed);
+        let candidates: Vec<_> =
+            pairs.map(|(wants, followed)| Candidate { wants, followed }).collect();
+        choose(&candidates, relays_max)
+    }
+
+    #[test]
+    fn everybody_is_live_on_two_relays_and_the_choice_is_stable() {
+        run_seeds("everybody_is_live_on_two_relays_and_the_choice_is_stable", 30, |rng| {
+            let relays: Vec<Wants> = (1..12)
+                .map(|rank| wants((0..40).filter(|_| rng.random_range(0..=rank) == 0)))
+                .collect();
+            let chosen = choose_among(&relays, &vec![Wants::new(); relays.len()], usize::MAX);
+            for want in wants(0..40) {
+                let count = |sets: &[Wants]| sets.iter().filter(|set| set.contains(&want)).count();
+                assert_eq!(count(&chosen), count(&relays).min(COPIES));
+            }
+            let again = choose_among(&relays, &chosen, usize::MAX);
+            let moved: usize =
+                again.iter().zip(&chosen).map(|(a, b)| a.difference(b).count()).sum();
+            assert!(moved <= 8, "{moved} of 80 have moved");
+        });
+    }
+
+    #[test]
+    fn few_sockets_go_to_the_people_without_a_live_relay() {
+        let relays = [wants(0..4), wants(0..4), wants(4..7), wants([0])];
+        let chosen = choose_among(&relays, &vec![Wants::new(); 4], 2);
+        assert_eq!(chosen, [wants(0..4), wants([]), wants(4..7), wants([])]);
+    }
+}

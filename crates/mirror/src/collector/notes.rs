@@ -1,0 +1,188 @@
+//! What a collector keeps on disk beside the records of its upstreams: their failures, and its batches.
+//! Losing it costs some calls and comparisons, and no event.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::wants::Batches;
+use crate::net::digest;
+
+/// The version of the file. A file of another version is not used.
+const VERSION: u32 = 1;
+
+const MINUTE_S: u64 = 60;
+const DAY_S: u64 = 24 * 3600;
+
+/// The longest wait for a relay that stays away.
+pub(super) const WAIT_MAX_S: u64 = 4 * DAY_S;
+
+/// How long a redirect is believed.
+const REDIRECT_S: u64 = DAY_S;
+
+/// How long notes are kept about a relay that no list names any more.
+const UNUSED_S: u64 = 14 * DAY_S;
+
+/// Why a relay could not be called.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Fault {
+    Dead,
+    /// It does not admit this client.
+    Denied,
+    Moved(String),
+    /// Its address is private. The next run may allow that, so this does not outlast a restart.
+    Forbidden,
+}
+
+/// The failures in a row of one relay. Times are seconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub fault: Fault,
+    pub reason: String,
+    pub count: u32,
+    pub since: u64,
+    pub retry_at: u64,
+}
+
+/// The wait after so many failures in a row of a relay in a list: 1 minute, 4, 16, and so on.
+pub(super) fn listed_wait_s(count: u32) -> u64 {
+    (MINUTE_S << (2 * count.saturating_sub(1).min(10))).min(WAIT_MAX_S)
+}
+
+/// The same for an upstream that the operator has named. It doubles from a second to a minute, and then
+/// is an eighth of the outage.
+fn named_wait_s(count: u32, outage_s: u64) -> u64 {
+    (1 << count.min(6)).min(MINUTE_S).max(outage_s / 8).min(WAIT_MAX_S)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct RelayNotes {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+    pub batches: Batches,
+    /// The day on which a plan has last had the relay.
+    pub planned_on: u64,
+}
+
+impl RelayNotes {
+    /// Notes a failed call. While no relay answers the fault may lie here, and waits do not grow.
+    pub(super) fn fail(&mut self, fault: Fault, reason: String, call: FailedCall) {
+        let FailedCall { now, is_named, is_online, jitter } = call;
+        let now = now.as_secs();
+        let earlier = self.failure.take().filter(|failure| failure.since <= now);
+        let count = earlier.as_ref().map_or(1, |it| it.count + u32::from(is_online || is_named));
+        let since = earlier.filter(|_| is_online).map_or(now, |failure| failure.since);
+        let wait_s = match fault {
+            _ if is_named => named_wait_s(count, now - since),
+            Fault::Moved(_) => REDIRECT_S,
+            _ => listed_wait_s(count),
+        };
+        let retry_at = now + wait_s + (wait_s as f64 * jitter / 4.0) as u64;
+        self.failure = Some(Failure { fault, reason, count, since, retry_at });
+    }
+}
+
+/// The circumstances of a failure. `jitter` is a number from 0 to 1.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FailedCall {
+    pub now: Duration,
+    pub is_named: bool,
+    pub is_online: bool,
+    pub jitter: f64,
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Notes {
+    version: u32,
+    /// By a hash of the URL, which may hold a secret.
+    relays: BTreeMap<String, RelayNotes>,
+}
+
+impl Default for Notes {
+    fn default() -> Self {
+        Self { version: VERSION, relays: BTreeMap::new() }
+    }
+}
+
+impl Notes {
+    /// `None` if the file is damaged, or of another version.
+    pub(super) fn read(json: &[u8], now: Duration) -> Option<Self> {
+        let mut notes =
+            serde_json::from_slice::<Self>(json).ok().filter(|it| it.version == VERSION)?;
+        for relay in notes.relays.values_mut() {
+            // A time beyond the longest wait is from a clock that was wrong.
+            relay.failure.take_if(|failure| {
+                failure.fault == Fault::Forbidden
+                    || failure.retry_at > now.as_secs() + 2 * WAIT_MAX_S
+            });
+        }
+        Some(notes)
+    }
+
+    pub(super) fn forget_failures(&mut self) {
+        self.relays.values_mut().for_each(|relay| relay.failure = None);
+    }
+
+    pub(super) fn get(&self, url: &str) -> Option<&RelayNotes> {
+        self.relays.get(&digest(url))
+    }
+
+    /// Takes the notes of a relay out, for as long as a plan has it.
+    pub(super) fn take(&mut self, url: &str) -> RelayNotes {
+        self.relays.remove(&digest(url)).unwrap_or_default()
+    }
+
+    pub(super) fn put(&mut self, url: &str, notes: RelayNotes, now: Duration) {
+        self.relays.insert(digest(url), RelayNotes { planned_on: now.as_secs() / DAY_S, ..notes });
+    }
+
+    pub(super) fn forget_unused(&mut self, now: Duration) {
+        self.relays.retain(|_, relay| relay.planned_on * DAY_S + UNUSED_S > now.as_secs());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The waits of a relay that fails at each call.
+    fn waits(is_named: bool, is_online: bool) -> Vec<u64> {
+        let mut notes = RelayNotes::default();
+        let mut now = Duration::from_secs(1_800_000_000);
+        let wait = |_| {
+            notes.fail(
+                Fault::Dead,
+                String::new(),
+                FailedCall { now, is_named, is_online, jitter: 0.0 },
+            );
+            let retry_at = Duration::from_secs(notes.failure.as_ref().expect("a failure").retry_at);
+            (retry_at - std::mem::replace(&mut now, retry_at)).as_secs()
+        };
+        (0..120).map(wait).collect()
+    }
+
+    #[test]
+    fn waits_grow_to_days_unless_this_machine_is_offline() {
+        assert_eq!(waits(false, true)[..4], [60, 240, 960, 3840]);
+        assert_eq!(waits(true, true)[..7], [2, 4, 8, 16, 32, 60, 60]);
+        for is_named in [false, true] {
+            assert_eq!(waits(is_named, true).last(), Some(&WAIT_MAX_S));
+            assert_eq!(waits(is_named, false).last(), Some(&MINUTE_S));
+        }
+    }
+
+    #[test]
+    fn file_of_version_1_is_read() {
+        let json = br#"{"version":1,"relays":{"KEY":{"failure":{"fault":{"Moved":"wss://b.example"},
+            "reason":"301","count":2,"since":5,"retry_at":9},"batches":[["Events",[7]]],"planned_on":0}}}"#;
+        let json = String::from_utf8_lossy(json).replace("KEY", &digest("wss://a.example"));
+        let notes = Notes::read(json.as_bytes(), Duration::ZERO).expect("notes");
+        let relay = notes.get("wss://a.example").expect("the relay");
+        assert_eq!(relay.failure.as_ref().map(|failure| failure.retry_at), Some(9));
+        assert_ne!(relay.batches, Batches::default());
+        assert_eq!(Notes::read(&json.as_bytes()[..40], Duration::ZERO), None);
+    }
+}

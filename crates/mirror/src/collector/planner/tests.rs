@@ -1,0 +1,170 @@
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_testkit::run_seeds;
+
+use super::*;
+use crate::collector::lists::LIST_URLS_MAX;
+
+const ME: PubKey = PubKey([1; 32]);
+const FOLLOW: PubKey = PubKey([2; 32]);
+const INDEXER: &str = "wss://indexer.example.org";
+
+#[derive(Default)]
+struct Known {
+    not_looked_up: Vec<PubKey>,
+    down: Vec<&'static str>,
+    moved: Vec<(&'static str, &'static str)>,
+}
+
+impl Experience for Known {
+    fn is_looked_up(&self, person: &PubKey) -> bool {
+        !self.not_looked_up.contains(person)
+    }
+
+    fn is_down(&self, url: &str) -> bool {
+        self.down.contains(&url)
+    }
+
+    fn moved_to(&self, url: &str) -> Option<&str> {
+        self.moved.iter().find(|(from, _)| *from == url).map(|(_, to)| *to)
+    }
+}
+
+fn settings() -> Settings {
+    let url = RelayAddress::parse(INDEXER).expect("a URL");
+    Settings { url, people: vec![ME], follows: true, ..Settings::default() }
+}
+
+fn texts(urls: &[&str]) -> Vec<String> {
+    urls.iter().map(ToString::to_string).collect()
+}
+
+fn writes_to(urls: &[&str]) -> PersonLists {
+    PersonLists { write: texts(urls), ..PersonLists::default() }
+}
+
+fn plan_for(settings: &Settings, mine: PersonLists, theirs: PersonLists, known: &Known) -> Plan {
+    let lists = Lists { people: [ME].into(), everybody: [(ME, mine), (FOLLOW, theirs)].into() };
+    plan(settings, &lists, known)
+}
+
+fn asked(plan: &Plan, topic: Topic, person: PubKey) -> Vec<&str> {
+    let routes = plan.routes.iter().filter(|(_, route)| route.wants.contains(&(topic, person)));
+    routes.map(|(url, _)| &**url).collect()
+}
+
+#[test]
+fn each_topic_goes_to_its_list_and_a_person_without_one_to_the_named_upstreams() {
+    let mine = PersonLists {
+        read: texts(&["wss://r.example.org"]),
+        inbox: texts(&["wss://i.example.org"]),
+        ..writes_to(&["wss://w.example.org", " WSS://W.example.org:443/ ", "w.example.org?a", "no"])
+    };
+    let plan = plan_for(&settings(), mine, PersonLists::default(), &Known::default());
+    assert_eq!(asked(&plan, Topic::Lists, ME), [INDEXER]);
+    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://w.example.org"]);
+    assert_eq!(asked(&plan, Topic::Mentions, ME), ["wss://r.example.org"]);
+    assert_eq!(asked(&plan, Topic::GiftWraps, ME), ["wss://i.example.org"]);
+    for topic in [Topic::Lists, Topic::Events, Topic::Mentions, Topic::GiftWraps] {
+        assert_eq!(asked(&plan, topic, FOLLOW), [INDEXER]);
+    }
+    assert_eq!((plan.people, plan.people_without_list, plan.urls_left_out), (2, 1, 1));
+}
+
+#[test]
+fn inboxes_and_restore_tell_the_people_from_their_follows() {
+    let settings = Settings { inboxes: Inboxes::People, restore: true, ..settings() };
+    let both = PersonLists {
+        read: texts(&["wss://a.example.org"]),
+        ..writes_to(&["wss://a.example.org"])
+    };
+    let plan = plan_for(&settings, both.clone(), both, &Known::default());
+    let route = &plan.routes["wss://a.example.org"];
+    let wants = [(Topic::Events, ME), (Topic::Events, FOLLOW), (Topic::Mentions, ME)];
+    assert_eq!(route.wants, wants.into());
+    assert_eq!(route.restores, [(Topic::Events, ME)].into());
+}
+
+#[test]
+fn own_blocks_hold_for_everybody_and_those_of_a_follow_only_for_that_follow() {
+    let urls = ["ws://bad.example.org/path", "wss://good.example.org"];
+    let mine = PersonLists { blocked: texts(&["wss://BAD.example.org./"]), ..writes_to(&urls) };
+    let theirs = PersonLists { blocked: texts(&["wss://good.example.org"]), ..writes_to(&urls) };
+    let plan = plan_for(&settings(), mine, theirs, &Known::default());
+    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://good.example.org"]);
+    assert_eq!(asked(&plan, Topic::Events, FOLLOW), [INDEXER]);
+    assert!(plan.routes[urls[0]].forbidden.is_some());
+}
+
+#[test]
+fn nobody_is_routed_before_the_lists_of_the_people_are_looked_up() {
+    let known = Known { not_looked_up: vec![ME], ..Known::default() };
+    let theirs = writes_to(&["wss://a.example.org"]);
+    let plan = plan_for(&settings(), PersonLists::default(), theirs, &known);
+    assert_eq!(plan.routes.len(), 1);
+    assert_eq!(plan.routes[INDEXER].wants, [(Topic::Lists, ME), (Topic::Lists, FOLLOW)].into());
+}
+
+#[test]
+fn private_addresses_are_forbidden_also_after_a_redirect_unless_allowed() {
+    let private = "ws://127.0.0.1:7447";
+    let known = Known { moved: vec![("wss://a.example.org", private)], ..Known::default() };
+    for entry in [private, "wss://a.example.org"] {
+        for (allow_private, expected) in [(false, INDEXER), (true, private)] {
+            let settings = Settings { allow_private, ..settings() };
+            let plan = plan_for(&settings, writes_to(&[entry]), PersonLists::default(), &known);
+            assert_eq!(asked(&plan, Topic::Events, ME), [expected]);
+            assert_eq!(plan.routes[private].forbidden.is_none(), allow_private);
+        }
+    }
+}
+
+#[test]
+fn person_whose_relays_are_all_down_is_also_asked_for_at_the_named_upstreams() {
+    let known = Known { down: vec!["wss://a.example.org"], ..Known::default() };
+    let theirs = writes_to(&["wss://a.example.org", "wss://b.example.org"]);
+    let plan = plan_for(&settings(), writes_to(&["wss://a.example.org"]), theirs, &known);
+    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://a.example.org", INDEXER]);
+    assert!(!asked(&plan, Topic::Events, FOLLOW).contains(&INDEXER));
+}
+
+#[test]
+fn any_lists_give_bounded_hosts_no_forbidden_wants_and_a_place_for_everybody() {
+    run_seeds(
+        "any_lists_give_bounded_hosts_no_forbidden_wants_and_a_place_for_everybody",
+        30,
+        |rng| {
+            let schemes = ["wss://", "ws://", "", " https://", "ftp://"];
+            let hosts = [
+                "a.example.org",
+                "A.example.org:444",
+                "b.example.org.",
+                "localhost",
+                "[::1]",
+                "",
+                "é",
+            ];
+            let mut lists = Lists { people: [PubKey([0; 32])].into(), ..Lists::default() };
+            for person in 0..20 {
+                let mut own = PersonLists::default();
+                for _ in 0..rng.random_range(0..LIST_URLS_MAX) {
+                    let scheme = schemes.choose(rng).expect("a scheme");
+                    let host = hosts.choose(rng).expect("a host");
+                    own.write.push(format!("{scheme}{host}/{}", rng.random_range(0..30)));
+                }
+                lists.everybody.insert(PubKey([person; 32]), own);
+            }
+            let plan = plan(&settings(), &lists, &Known::default());
+            let mut urls_of_host: HashMap<String, usize> = HashMap::new();
+            for route in plan.routes.values().filter(|route| !route.wants.is_empty()) {
+                assert!(
+                    route.forbidden.is_none() && check_url(&route.address).is_ok(),
+                    "{route:?}"
+                );
+                *urls_of_host.entry(host_key(&route.address)).or_default() += 1;
+            }
+            assert!(urls_of_host.values().all(|urls| *urls <= HOST_URLS_MAX), "{urls_of_host:?}");
+            assert!(lists.everybody.keys().all(|it| !asked(&plan, Topic::Events, *it).is_empty()));
+        },
+    );
+}

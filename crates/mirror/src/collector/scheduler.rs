@@ -1,0 +1,299 @@
+//! Decides which relay is visited when, and for whom, without any IO. Times are since 1970.
+//!
+//! [`Scheduler::review`] plans anew after changes, which takes a while with thousands of relays.
+//! [`Scheduler::actions`] says what to do. The results of visits come back by the methods in `results`.
+
+mod report;
+mod results;
+mod review;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
+
+use zeolite_proto::{Filter, PubKey};
+
+pub(super) use self::results::VisitEnd;
+use super::job::{Job, Task, Turn};
+use super::lists::Lists;
+use super::notes::Notes;
+use super::planner::Url;
+use super::upstream::Upstream;
+use super::wants::{Selector, Wants};
+use crate::address::RelayAddress;
+use crate::machine::{Counts, Selection};
+use crate::settings::{AuthAt, Settings};
+
+/// URLs of one host that dial or catch up at the same time, if lists name them, and else.
+const HOST_VISITS_LISTED_MAX: usize = 2;
+const HOST_VISITS_NAMED_MAX: usize = 8;
+
+pub(super) type JobId = (Url, Task);
+
+/// What one collector may use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Room {
+    pub sockets: usize,
+    /// Relays that dial or catch up at the same time.
+    pub catch_ups: usize,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    Start(Box<Start>),
+    /// Gives a live visit another selection, with its number.
+    Select(JobId, u64, Selection),
+    Stop(JobId),
+}
+
+#[derive(Debug)]
+pub(super) struct Start {
+    pub job: JobId,
+    pub number: u32,
+    pub address: RelayAddress,
+    pub is_named: bool,
+    pub logs_in: bool,
+    pub is_live: bool,
+    /// Whether the job has had no turn in this run.
+    pub is_first: bool,
+    pub errand: Errand,
+}
+
+/// What a visit moves.
+#[derive(Debug)]
+pub(super) enum Errand {
+    /// What the filters of the settings match.
+    Filters,
+    People(Selection),
+    Restore(Vec<Filter>),
+}
+
+pub(super) struct Scheduler {
+    settings: Settings,
+    selector: Selector,
+    /// Makes times differ from relay to relay, and from process to process.
+    seed: u64,
+    room: Room,
+    lists: Lists,
+    upstreams: BTreeMap<Url, Upstream>,
+    last_number: u32,
+    /// The notes about relays that are not among the upstreams.
+    notes: Notes,
+    has_new_notes: bool,
+    /// People whose lists were asked for, and the others with the time at which the wait for them ends.
+    looked_up: HashSet<PubKey>,
+    looking_up: HashMap<PubKey, Option<Duration>>,
+    /// Something has happened that may change the plan, or the choice of live relays.
+    needs_plan: bool,
+    planned_at: Duration,
+    totals: report::Totals,
+    /// The counts of the visits that have ended.
+    counts: Counts,
+    /// When a relay has last answered.
+    answered_at: Option<Duration>,
+    /// Every relay has had its first turn.
+    has_caught_up: bool,
+    local_failure: Option<String>,
+}
+
+impl Scheduler {
+    pub(super) fn new(
+        settings: Settings,
+        login: Option<PubKey>,
+        mut notes: Notes,
+        seed: u64,
+    ) -> Self {
+        if settings.full {
+            notes.forget_failures();
+        }
+        Self {
+            selector: Selector::new(&settings, login),
+            settings,
+            seed,
+            room: Room::default(),
+            lists: Lists::default(),
+            upstreams: BTreeMap::new(),
+            last_number: 0,
+            notes,
+            has_new_notes: false,
+            looked_up: HashSet::new(),
+            looking_up: HashMap::new(),
+            needs_plan: true,
+            planned_at: Duration::ZERO,
+            totals: report::Totals::default(),
+            counts: Counts::default(),
+            answered_at: None,
+            has_caught_up: false,
+            local_failure: None,
+        }
+    }
+
+    /// Whether every relay has had its first turn.
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.has_caught_up
+    }
+
+    fn has_people(&self) -> bool {
+        !self.settings.people.is_empty()
+    }
+
+    fn logs_in(&self, upstream: &Upstream) -> bool {
+        let is_wanted = match self.settings.auth_at {
+            AuthAt::Named => upstream.is_named,
+            AuthAt::People => upstream.is_named || upstream.is_own,
+            AuthAt::All => true,
+        };
+        is_wanted && self.settings.auth_key_file.is_some()
+    }
+
+    /// The notes to save, if they have changed since the last call.
+    pub(super) fn take_notes(&mut self, now: Duration) -> Option<Notes> {
+        if !std::mem::take(&mut self.has_new_notes) {
+            return None;
+        }
+        self.notes.forget_unused(now);
+        let mut notes = self.notes.clone();
+        for (url, upstream) in &self.upstreams {
+            notes.put(url, upstream.notes.clone(), now);
+        }
+        Some(notes)
+    }
+
+    /// Whether any of these jobs waits for its first reading at a relay that may be called.
+    fn owes(&self, is_meant: impl Fn(Task) -> bool, now: Duration) -> bool {
+        let is_owed = |upstream: &Upstream| {
+            let mut jobs = upstream.jobs.iter().filter(|(task, _)| is_meant(**task));
+            jobs.any(|(_, job)| job.is_owed() && (job.visit.is_some() || upstream.may_call(now)))
+        };
+        self.needs_plan || !self.looking_up.is_empty() || self.upstreams.values().any(is_owed)
+    }
+
+    /// Whether a run that ends by itself has nothing left to do. Review first.
+    pub(super) fn is_done(&self, now: Duration) -> bool {
+        let is_idle = || !self.upstreams.values().any(Upstream::is_visited);
+        self.settings.is_bounded()
+            && (self.local_failure.is_some() || (is_idle() && !self.owes(|_| true, now)))
+    }
+
+    /// What to do now. `take_socket` is asked for the socket of each visit before it is started.
+    pub(super) fn actions(
+        &mut self,
+        now: Duration,
+        take_socket: &mut dyn FnMut(&JobId, bool) -> bool,
+    ) -> Vec<Action> {
+        let mut actions = self.steer_visits();
+        let mut sockets = self.upstreams.values().filter(|it| it.is_visited()).count();
+        let mut hosts: HashMap<String, usize> = HashMap::new();
+        for upstream in self.upstreams.values().filter(|it| it.is_catching_up()) {
+            *hosts.entry(upstream.host.clone()).or_default() += 1;
+        }
+        let mut catch_ups: usize = hosts.values().sum();
+        for (job, turn) in self.due_jobs(now) {
+            let upstream = &self.upstreams[&job.0];
+            let needs_socket = !upstream.is_visited();
+            let adds_load = !upstream.is_catching_up();
+            if (needs_socket && sockets >= self.room.sockets)
+                || (adds_load && catch_ups >= self.room.catch_ups)
+            {
+                continue;
+            }
+            let host_max =
+                if upstream.is_named { HOST_VISITS_NAMED_MAX } else { HOST_VISITS_LISTED_MAX };
+            let host_visits = hosts.entry(upstream.host.clone()).or_default();
+            if (adds_load && *host_visits >= host_max) || !take_socket(&job, self.logs_in(upstream))
+            {
+                continue;
+            }
+            *host_visits += usize::from(adds_load);
+            catch_ups += usize::from(adds_load);
+            sockets += usize::from(needs_socket);
+            actions.push(Action::Start(Box::new(self.start(job, turn))));
+        }
+        actions
+    }
+
+    /// Tells live visits what has changed, and stops the visits that are not needed any more.
+    fn steer_visits(&mut self) -> Vec<Action> {
+        let has_people = self.has_people();
+        let mut actions = Vec::new();
+        for (url, upstream) in &mut self.upstreams {
+            for (task, job) in &mut upstream.jobs {
+                let Job { wants, added, live, has_news, visit: Some(visit), .. } = job else {
+                    continue;
+                };
+                let id = (Url::clone(url), *task);
+                let is_live = visit.turn == Turn::Live;
+                // One that is not chosen any more ends its catch-up first.
+                let is_spare = is_live && live.is_none() && visit.has_caught_up;
+                if visit.is_stopping {
+                    continue;
+                } else if is_spare || !upstream.is_ours || (has_people && wants.is_empty()) {
+                    visit.is_stopping = true;
+                    actions.push(Action::Stop(id));
+                } else if is_live && has_people && std::mem::take(has_news) {
+                    let followed = live.clone().unwrap_or_default();
+                    let batches = &mut upstream.notes.batches;
+                    let selection = self.selector.select(batches, wants, wants, &followed);
+                    self.has_new_notes = true;
+                    visit.pending.append(added);
+                    visit.version += 1;
+                    visit.has_caught_up = false;
+                    actions.push(Action::Select(id, visit.version, selection));
+                }
+            }
+        }
+        actions
+    }
+
+    /// The jobs that should begin, the most urgent first.
+    fn due_jobs(&self, now: Duration) -> Vec<(JobId, Turn)> {
+        // A restore must know the deletions and the newer versions that other relays have.
+        let may_restore = self.settings.restore && !self.owes(|task| task != Task::Restore, now);
+        let mut due = Vec::new();
+        for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.may_call(now)) {
+            for (task, job) in &upstream.jobs {
+                let Some(turn) = job.due_turn(now) else { continue };
+                let is_barred = (*task == Task::Restore && !may_restore)
+                    || (self.settings.live_only && turn != Turn::Live);
+                if !is_barred {
+                    let has_failed = upstream.notes.failure.is_some();
+                    let rank = (*task, turn, job.due_at, has_failed, Reverse(job.wants.len()));
+                    due.push((rank, (Url::clone(url), *task), turn));
+                }
+            }
+        }
+        due.sort_by_key(|(rank, ..)| *rank);
+        due.into_iter().map(|(_, job, turn)| (job, turn)).collect()
+    }
+
+    fn start(&mut self, id: JobId, turn: Turn) -> Start {
+        let has_people = self.has_people();
+        let logs_in = self.logs_in(&self.upstreams[&id.0]);
+        let upstream = self.upstreams.get_mut(&id.0).expect("a due job has an upstream");
+        let job = upstream.jobs.get_mut(&id.1).expect("a due job exists");
+        let errand = if !has_people {
+            Errand::Filters
+        } else if id.1 == Task::Restore {
+            Errand::Restore(self.selector.restored(&job.wants))
+        } else {
+            let nothing = Wants::new();
+            let due = if turn == Turn::Added { &job.added } else { &job.wants };
+            let live = job.live.as_ref().filter(|_| turn == Turn::Live).unwrap_or(&nothing);
+            self.has_new_notes = true;
+            Errand::People(self.selector.select(&mut upstream.notes.batches, &job.wants, due, live))
+        };
+        job.begin(turn);
+        Start {
+            number: upstream.number,
+            address: upstream.address.clone(),
+            is_named: upstream.is_named,
+            logs_in,
+            is_live: turn == Turn::Live,
+            is_first: job.result.is_none(),
+            errand,
+            job: id,
+        }
+    }
+}

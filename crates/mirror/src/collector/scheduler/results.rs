@@ -1,0 +1,190 @@
+//! What the scheduler makes of the news from its visits.
+
+use std::time::Duration;
+
+use super::{JobId, Scheduler};
+use crate::collector::job::{JobResult, Running, Turn};
+use crate::collector::notes::{FailedCall, Fault};
+use crate::collector::upstream::Upstream;
+use crate::machine::{Counts, End, Finding, Progress, Summary, short_hash};
+use crate::net::{CaughtUp, DialFailure};
+
+/// How long a relay that refuses live subscriptions is only visited in turns.
+const UNFIT_FOR: Duration = Duration::from_secs(24 * 3600);
+
+/// This machine counts as online for so long after any relay has answered.
+const ONLINE_FOR: Duration = Duration::from_secs(600);
+
+/// The end of a visit.
+#[derive(Debug)]
+pub(in crate::collector) struct VisitEnd {
+    pub summary: Summary,
+    pub findings: Vec<Finding>,
+    pub has_answered: bool,
+    /// Why its last attempt to connect has failed.
+    pub failure: Option<DialFailure>,
+}
+
+impl Scheduler {
+    /// A number from 0 to 1 for each URL.
+    fn jitter(&self, url: &str) -> f64 {
+        (short_hash(url) ^ self.seed) as f64 / u64::MAX as f64
+    }
+
+    /// The time between two complete turns. It differs a little, so that turns spread out.
+    fn rotation(&self, url: &str) -> Option<Duration> {
+        let audit = Duration::from_secs(self.settings.audit_s);
+        (!self.settings.is_bounded()).then(|| audit.mul_f64(1.0 - self.jitter(url) / 4.0))
+    }
+
+    fn note_answer(&mut self, url: &str, now: Duration) {
+        let Some(upstream) = self.upstreams.get_mut(url) else { return };
+        self.answered_at = Some(now);
+        upstream.has_answered = true;
+        if upstream.notes.failure.take().is_some() {
+            self.needs_plan = true;
+            self.has_new_notes = true;
+        }
+    }
+
+    pub(in crate::collector) fn note_progress(
+        &mut self,
+        id: &JobId,
+        progress: Progress,
+        now: Duration,
+    ) {
+        let Some(upstream) = self.upstreams.get_mut(&id.0) else { return };
+        let Some(visit) = upstream.jobs.get_mut(&id.1).and_then(|job| job.visit.as_mut()) else {
+            return;
+        };
+        let activity = |progress: &Progress| progress.counts.received + progress.counts.rounds;
+        let has_answered = activity(&progress) > activity(&visit.progress);
+        upstream.method = progress.method.or(upstream.method);
+        visit.progress = progress;
+        if has_answered {
+            self.note_answer(&id.0, now);
+        }
+    }
+
+    /// Notes what a visit has moved that ends with the collector.
+    pub(in crate::collector) fn note_final_counts(&mut self, id: &JobId, counts: Counts) {
+        let job = self.upstreams.get_mut(&id.0).and_then(|upstream| upstream.jobs.get_mut(&id.1));
+        if let Some(visit) = job.and_then(|job| job.visit.as_mut()) {
+            visit.progress.counts = counts;
+        }
+    }
+
+    /// Notes that a live visit has ended a catch-up. Note its progress first.
+    pub(in crate::collector) fn note_caught_up(
+        &mut self,
+        id: &JobId,
+        news: CaughtUp,
+        now: Duration,
+    ) {
+        if news.has_answered {
+            self.note_answer(&id.0, now);
+        }
+        let rotation = self.rotation(&id.0);
+        let Some(upstream) = self.upstreams.get_mut(&id.0) else { return };
+        let was_down = upstream.is_down();
+        let Some(job) = upstream.jobs.get_mut(&id.1) else { return };
+        let Some(visit) = job.visit.as_mut().filter(|visit| visit.version == news.version) else {
+            return;
+        };
+        visit.has_caught_up = true;
+        visit.pending.clear();
+        let result = JobResult::of_progress(&visit.progress);
+        job.note_result(Turn::Live, result, now, rotation);
+        if news.is_live_refused {
+            job.unfit_until = now + UNFIT_FOR;
+        }
+        self.needs_plan |= news.is_live_refused || was_down != upstream.is_down();
+    }
+
+    pub(in crate::collector) fn note_end(&mut self, id: &JobId, ended: VisitEnd, now: Duration) {
+        let VisitEnd { summary: Summary { end, counts }, findings, has_answered, failure } = ended;
+        self.counts.add(&counts);
+        if has_answered {
+            self.note_answer(&id.0, now);
+        }
+        let rotation = self.rotation(&id.0);
+        let has_people = self.has_people();
+        let Some(upstream) = self.upstreams.get_mut(&id.0) else { return };
+        upstream.stored += counts.stored;
+        upstream.sent += counts.accepted;
+        let was_down = upstream.is_down();
+        let Some(job) = upstream.jobs.get_mut(&id.1) else { return };
+        let Some(Running { turn, has_caught_up, pending, .. }) = job.visit.take() else { return };
+        let fault = match &end {
+            End::Unreachable(_) => fault(failure.as_ref(), has_answered),
+            _ => None,
+        };
+        if end == End::Stopped {
+            job.added.extend(pending.intersection(&job.wants));
+            // One that was stopped while it followed is as good as a complete turn.
+            let wait = rotation.filter(|_| has_caught_up).unwrap_or_default();
+            job.due_at = if job.has_failed() { job.due_at } else { now + wait };
+        } else {
+            job.note_result(turn, JobResult::of_end(&end, findings), now, rotation);
+        }
+        if fault.is_some() && rotation.is_some() {
+            // The relay's own wait decides.
+            job.due_at = now;
+        }
+        if has_people && job.wants.is_empty() {
+            upstream.jobs.remove(&id.1);
+        }
+        self.needs_plan |= was_down != upstream.is_down() || !upstream.is_planned;
+        match (end, fault) {
+            (End::Unreachable(reason), Some(fault)) => {
+                let is_whole_server = failure == Some(DialFailure::Unreachable);
+                self.note_failure(&id.0, &fault, &reason, is_whole_server, now);
+            }
+            (End::LocalFailed(why), _) => self.local_failure = Some(why),
+            _ => {}
+        }
+    }
+
+    /// `is_whole_server` if no other path at this host and port can answer either.
+    fn note_failure(
+        &mut self,
+        url: &str,
+        fault: &Fault,
+        reason: &str,
+        is_whole_server: bool,
+        now: Duration,
+    ) {
+        let is_live = |it: &Upstream| it.is_visited() && !it.is_catching_up();
+        let is_online = self.answered_at.is_some_and(|at| now < at + ONLINE_FOR)
+            || self.upstreams.values().any(is_live);
+        let jitter = self.jitter(url);
+        let is_once = self.settings.is_bounded();
+        let server = self.upstreams[url].address.clone();
+        for (other, upstream) in &mut self.upstreams {
+            let is_beside = is_whole_server
+                && upstream.address.authority() == server.authority()
+                && upstream.address.is_tls() == server.is_tls()
+                && !upstream.is_visited();
+            // The other jobs of a relay fail together with the first.
+            if (**other == *url || is_beside) && upstream.may_call(now) {
+                let call = FailedCall { now, is_named: upstream.is_named, is_online, jitter };
+                upstream.notes.fail(fault.clone(), reason.to_owned(), call);
+                upstream.is_given_up = is_once;
+            }
+        }
+        self.needs_plan = true;
+        self.has_new_notes = true;
+    }
+}
+
+/// What is wrong with a relay that a visit has given up. `None` if it is there, or may be.
+fn fault(failure: Option<&DialFailure>, has_answered: bool) -> Option<Fault> {
+    match failure {
+        None => (!has_answered).then_some(Fault::Dead),
+        Some(DialFailure::Unreachable | DialFailure::NoRelay) => Some(Fault::Dead),
+        Some(DialFailure::Denied) => Some(Fault::Denied),
+        Some(DialFailure::Forbidden) => Some(Fault::Forbidden),
+        Some(DialFailure::Moved(target)) => Some(Fault::Moved(target.url().to_owned())),
+        Some(DialFailure::Busy(_) | DialFailure::Local) => None,
+    }
+}

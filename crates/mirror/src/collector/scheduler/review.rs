@@ -1,0 +1,215 @@
+//! Planning anew: whose lists are known, which relay is asked for whom, and which ones stay connected.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use zeolite_proto::PubKey;
+
+use super::{Room, Scheduler};
+use crate::collector::job::{Job, Task};
+use crate::collector::lists::Lists;
+use crate::collector::live::{self, Candidate};
+use crate::collector::notes::{Failure, Fault};
+use crate::collector::planner::{self, Experience, Url};
+use crate::collector::upstream::Upstream;
+use crate::collector::wants::{Topic, Wants, count_people};
+
+/// How long a person waits for further named upstreams once one has answered, or for another node.
+const LOOKUP_GRACE: Duration = Duration::from_secs(15);
+
+/// Redirects, and the unfitness of relays for live subscriptions, end with time alone.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// The part of the sockets that never stays connected, so that all other relays get their turns.
+const ROTATION_DIVISOR: usize = 4;
+
+struct Known<'a> {
+    scheduler: &'a Scheduler,
+    now: Duration,
+}
+
+impl Known<'_> {
+    fn failure(&self, url: &str) -> Option<&Failure> {
+        let Scheduler { upstreams, notes, .. } = self.scheduler;
+        upstreams.get(url).map(|it| &it.notes).or_else(|| notes.get(url))?.failure.as_ref()
+    }
+}
+
+impl Experience for Known<'_> {
+    fn is_looked_up(&self, person: &PubKey) -> bool {
+        self.scheduler.looked_up.contains(person)
+    }
+
+    fn is_down(&self, url: &str) -> bool {
+        let upstream = self.scheduler.upstreams.get(url);
+        upstream.map_or_else(|| self.failure(url).is_some(), Upstream::is_down)
+    }
+
+    fn moved_to(&self, url: &str) -> Option<&str> {
+        let is_recent = |failure: &&Failure| self.now.as_secs() < failure.retry_at;
+        match &self.failure(url).filter(is_recent)?.fault {
+            Fault::Moved(target) => Some(target),
+            _ => None,
+        }
+    }
+}
+
+impl Scheduler {
+    /// Plans anew if anything has changed. `lists` are those of the store, if they have; they must have
+    /// been read after the latest result of a visit was noted. `is_ours` says which hosts to call.
+    pub(in crate::collector) fn review(
+        &mut self,
+        now: Duration,
+        lists: Option<Lists>,
+        room: Room,
+        is_ours: &dyn Fn(&str) -> bool,
+    ) {
+        self.needs_plan |= std::mem::replace(&mut self.room, room) != room;
+        self.needs_plan |= now >= self.planned_at + PLAN_AGE_MAX;
+        self.end_lookups(now);
+        if let Some(lists) = lists.filter(|lists| *lists != self.lists) {
+            self.set_lists(lists);
+        }
+        if self.needs_plan {
+            self.plan(now);
+        }
+        for upstream in self.upstreams.values_mut() {
+            let is_ours = is_ours(&upstream.host);
+            self.needs_plan |= std::mem::replace(&mut upstream.is_ours, is_ours) != is_ours;
+        }
+        if std::mem::take(&mut self.needs_plan) && !self.settings.is_bounded() {
+            self.choose_live(now);
+        }
+        self.has_caught_up |= self.settings.live_only || !self.owes(|_| true, now);
+    }
+
+    fn set_lists(&mut self, lists: Lists) {
+        self.looked_up.retain(|person| lists.everybody.contains_key(person));
+        self.looking_up.retain(|person, _| lists.everybody.contains_key(person));
+        for person in lists.everybody.keys().filter(|it| !self.looked_up.contains(it)) {
+            self.looking_up.entry(*person).or_default();
+        }
+        self.lists = lists;
+        self.needs_plan = true;
+    }
+
+    /// Ends the wait of the people for whom the named upstreams have answered or failed.
+    fn end_lookups(&mut self, now: Duration) {
+        if self.looking_up.is_empty() {
+            return;
+        }
+        let named = || self.upstreams.values().filter(|it| it.is_named);
+        let is_shared = named().any(|upstream| !upstream.is_ours);
+        let callable = named().filter(|upstream| upstream.may_call(now));
+        let lookups: Vec<&Job> = callable.filter_map(|it| it.jobs.get(&Task::Lookup)).collect();
+        let ended = self.looking_up.extract_if(|person, deadline| {
+            let want = (Topic::Lists, *person);
+            let is_open = |job: &&&Job| {
+                job.added.contains(&want) || job.visit.iter().any(|it| it.pending.contains(&want))
+            };
+            let open = lookups.iter().filter(is_open).count();
+            if open < lookups.len() || lookups.is_empty() {
+                deadline.get_or_insert(now + LOOKUP_GRACE);
+            }
+            (open == 0 && !is_shared) || deadline.is_some_and(|deadline| now >= deadline)
+        });
+        for (person, _) in ended {
+            self.looked_up.insert(person);
+            self.needs_plan = true;
+        }
+    }
+
+    fn plan(&mut self, now: Duration) {
+        let has_people = self.has_people();
+        let plan = if has_people {
+            planner::plan(&self.settings, &self.lists, &Known { scheduler: self, now })
+        } else {
+            planner::named_only(&self.settings)
+        };
+        self.planned_at = now;
+        self.totals.people = plan.people;
+        self.totals.people_without_list = plan.people_without_list;
+        self.totals.urls_left_out = plan.urls_left_out;
+        let is_once = self.settings.is_bounded();
+        let gone = self.upstreams.extract_if(.., |url, upstream| {
+            if !plan.routes.contains_key(url) {
+                upstream.leave_plan();
+            }
+            // The summary says where each event came from.
+            let is_reported = is_once && upstream.stored > 0;
+            !upstream.is_planned && !upstream.is_visited() && !is_reported
+        });
+        for (url, upstream) in gone {
+            self.notes.put(&url, upstream.notes, now);
+        }
+        for (url, route) in plan.routes {
+            let upstream = self.upstreams.entry(url).or_insert_with_key(|url| {
+                self.last_number += 1;
+                Upstream::new(self.last_number, &route, self.notes.take(url))
+            });
+            upstream.follow(route, has_people);
+        }
+    }
+
+    fn choose_live(&mut self, now: Duration) {
+        let callable = |it: &&Upstream| it.is_ours && it.forbidden.is_none();
+        let sockets = self.room.sockets;
+        let fits = self.upstreams.values().filter(callable).count() <= sockets;
+        let rotating =
+            if self.settings.live_only { 0 } else { (sockets / ROTATION_DIVISOR).max(1) };
+        let slots = if fits { usize::MAX } else { sockets.saturating_sub(rotating) };
+        if !self.has_people() {
+            self.choose_named(Task::Collect, slots);
+            return;
+        }
+        let lookups = self.choose_named(Task::Lookup, slots.div_ceil(ROTATION_DIVISOR));
+        self.choose_for_people(slots - lookups, now);
+    }
+
+    /// Keeps up to `slots` named upstreams connected, the healthy ones first. Returns their number.
+    fn choose_named(&mut self, task: Task, slots: usize) -> usize {
+        let mut jobs: Vec<(bool, bool, &mut Job)> = Vec::new();
+        for upstream in self.upstreams.values_mut() {
+            let is_down = upstream.is_down();
+            jobs.extend(upstream.jobs.get_mut(&task).map(|job| (upstream.is_ours, is_down, job)));
+        }
+        jobs.sort_by_key(|(is_ours, is_down, job)| (!is_ours, *is_down, job.live.is_none()));
+        let mut chosen = 0;
+        for (is_ours, _, job) in jobs {
+            let is_chosen = is_ours && chosen < slots;
+            chosen += usize::from(is_chosen);
+            job.set_live(is_chosen.then(|| job.wants.clone()));
+        }
+        chosen
+    }
+
+    /// In a cluster each node chooses among its own hosts, since it knows nothing of the others.
+    fn choose_for_people(&mut self, slots: usize, now: Duration) {
+        let nothing = Wants::new();
+        let mut urls: Vec<Url> = Vec::new();
+        let mut candidates = Vec::new();
+        for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.is_ours && !it.is_down()) {
+            if let Some(job) = upstream.jobs.get(&Task::Collect).filter(|it| now >= it.unfit_until)
+            {
+                let followed = job.live.as_ref().unwrap_or(&nothing);
+                urls.push(Url::clone(url));
+                candidates.push(Candidate { wants: &job.wants, followed });
+            }
+        }
+        let chosen = live::choose(&candidates, slots);
+        let elsewhere = self.upstreams.values().filter(|upstream| !upstream.is_ours);
+        let elsewhere =
+            elsewhere.filter_map(|it| it.jobs.get(&Task::Collect)).map(|job| &job.wants);
+        let served: HashSet<_> = chosen.iter().chain(elsewhere).flatten().collect();
+        let live_people = count_people(served.into_iter().filter(|(it, _)| *it == Topic::Events));
+        self.totals.people_not_live = self.totals.people.saturating_sub(live_people as u64);
+
+        let mut chosen = urls.into_iter().zip(chosen).peekable();
+        for (url, upstream) in &mut self.upstreams {
+            let wants = chosen.next_if(|(of, _)| of == url).map(|(_, wants)| wants);
+            if let Some(job) = upstream.jobs.get_mut(&Task::Collect) {
+                job.set_live(wants.filter(|wants| !wants.is_empty()));
+            }
+        }
+    }
+}

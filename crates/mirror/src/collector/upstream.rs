@@ -1,0 +1,167 @@
+//! One relay of a collector: its jobs, its failures, and what it has brought.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use zeolite_proto::Timestamp;
+
+use super::job::{Job, Task};
+use super::notes::{Fault, RelayNotes};
+use super::planner::Route;
+use super::wants::{Topic, Wants, count_people};
+use crate::address::RelayAddress;
+use crate::guard::host_key;
+use crate::machine::{UpstreamReport, UpstreamState};
+
+#[derive(Clone, Debug)]
+pub(super) struct Upstream {
+    /// Stands for it in the census.
+    pub number: u32,
+    pub address: RelayAddress,
+    pub host: String,
+    pub is_named: bool,
+    pub is_own: bool,
+    pub forbidden: Option<String>,
+    /// Whether this process calls it, and not another node.
+    pub is_ours: bool,
+    /// Whether the plan has it. Otherwise it is kept for its visits to end, and for the report.
+    pub is_planned: bool,
+    pub jobs: BTreeMap<Task, Job>,
+    pub notes: RelayNotes,
+    pub has_answered: bool,
+    /// A call has failed in a run that makes only one.
+    pub is_given_up: bool,
+    pub method: Option<&'static str>,
+    pub people: u64,
+    /// The events of its visits that have ended.
+    pub stored: u64,
+    pub sent: u64,
+}
+
+impl Upstream {
+    pub(super) fn new(number: u32, route: &Route, mut notes: RelayNotes) -> Self {
+        // The operator may have started the program because the upstream is back.
+        if let Some(failure) = notes.failure.as_mut().filter(|_| route.is_named) {
+            failure.retry_at = 0;
+        }
+        Self {
+            number,
+            address: route.address.clone(),
+            host: host_key(&route.address),
+            is_named: route.is_named,
+            is_own: false,
+            forbidden: None,
+            is_ours: true,
+            is_planned: true,
+            jobs: BTreeMap::new(),
+            notes,
+            has_answered: false,
+            is_given_up: false,
+            method: None,
+            people: 0,
+            stored: 0,
+            sent: 0,
+        }
+    }
+
+    /// Takes its part of a new plan. Without people there is one job, which needs no wants.
+    pub(super) fn follow(&mut self, route: Route, has_people: bool) {
+        self.is_planned = true;
+        self.is_own = route.is_own;
+        self.forbidden = route.forbidden;
+        self.people = count_people(&route.wants) as u64;
+        let (lists, events): (Wants, Wants) =
+            route.wants.into_iter().partition(|(topic, _)| *topic == Topic::Lists);
+        for (task, wants) in
+            [(Task::Lookup, lists), (Task::Collect, events), (Task::Restore, route.restores)]
+        {
+            if !wants.is_empty() || (task == Task::Collect && !has_people) {
+                self.jobs.entry(task).or_default().set_wants(wants);
+            } else {
+                self.drop_job(task);
+            }
+        }
+    }
+
+    pub(super) fn leave_plan(&mut self) {
+        self.is_planned = false;
+        self.people = 0;
+        for task in [Task::Lookup, Task::Collect, Task::Restore] {
+            self.drop_job(task);
+        }
+    }
+
+    /// A job with a visit stays without wants until that has ended.
+    fn drop_job(&mut self, task: Task) {
+        match self.jobs.get_mut(&task) {
+            Some(job) if job.visit.is_some() => job.set_wants(Wants::new()),
+            _ => _ = self.jobs.remove(&task),
+        }
+    }
+
+    pub(super) fn may_call(&self, now: Duration) -> bool {
+        let is_waiting = self.notes.failure.as_ref().is_some_and(|it| now.as_secs() < it.retry_at);
+        self.is_ours && self.forbidden.is_none() && !self.is_given_up && !is_waiting
+    }
+
+    /// Whether its people need another relay.
+    pub(super) fn is_down(&self) -> bool {
+        let result = self.jobs.get(&Task::Collect).and_then(|job| job.result.as_ref());
+        self.notes.failure.is_some() || result.is_some_and(|it| it.state == UpstreamState::Refused)
+    }
+
+    pub(super) fn is_visited(&self) -> bool {
+        self.jobs.values().any(|job| job.visit.is_some())
+    }
+
+    /// Whether a visit is dialling or downloading, and so loads the host.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.jobs.values().filter_map(|job| job.visit.as_ref()).any(|visit| !visit.has_caught_up)
+    }
+
+    /// The URL for reports. Anybody can read one that stands in a list.
+    pub(super) fn shown(&self) -> String {
+        if self.is_named { self.address.shown() } else { self.address.url().to_owned() }
+    }
+
+    /// The worst state of its jobs, and why if that is not good.
+    pub(super) fn state(&self) -> (UpstreamState, Option<&str>) {
+        if let Some(why) = &self.forbidden {
+            return (UpstreamState::Refused, Some(why));
+        }
+        match &self.notes.failure {
+            Some(failure) if matches!(failure.fault, Fault::Denied | Fault::Forbidden) => {
+                (UpstreamState::Refused, Some(&failure.reason))
+            }
+            Some(failure) => (UpstreamState::Dead, Some(&failure.reason)),
+            None => {
+                let worst = self.jobs.values().map(Job::state).max_by_key(|(state, _)| *state);
+                worst.unwrap_or((UpstreamState::Complete, None))
+            }
+        }
+    }
+
+    pub(super) fn report(&self, is_once: bool) -> UpstreamReport {
+        let (state, reason) = self.state();
+        let visits = || self.jobs.values().filter_map(|job| job.visit.as_ref());
+        let next_visit = match &self.notes.failure {
+            _ if self.is_visited() => None,
+            Some(failure) => Some(failure.retry_at),
+            None if is_once => None,
+            None => self.jobs.values().map(|job| job.due_at.as_secs()).min().filter(|at| *at > 0),
+        };
+        UpstreamReport {
+            url: self.shown(),
+            is_named: self.is_named,
+            state,
+            reason: reason.map(str::to_owned),
+            has_answered: self.has_answered,
+            method: self.method,
+            people: self.people,
+            stored: self.stored + visits().map(|it| it.progress.counts.stored).sum::<u64>(),
+            sent: self.sent + visits().map(|it| it.progress.counts.accepted).sum::<u64>(),
+            single_copies: 0,
+            next_visit: next_visit.map(Timestamp),
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The running visits of a collector, each a worker in a task of its own.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::{self, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::job::Task;
+use super::restore::PublicEvents;
+use super::scheduler::{Action, Errand, JobId, Scheduler, Start, VisitEnd};
+use crate::machine::{Counts, End, Limits, Progress, Selection, Summary};
+use crate::net::{
+    CaughtUp, Census, Connector, Ended, LocalStore, LoginSigner, Pool, Reach, Run, SocketLease,
+    Target, Visit,
+};
+use crate::settings::{Direction, Settings};
+
+/// Ids that wait at one upstream: 64 Ki in a queue and a set, 5 MB while it catches up.
+const WAITING_IDS_MAX: usize = 64 * 1024;
+
+struct Running {
+    progress: watch::Receiver<Progress>,
+    selection: Option<watch::Sender<(u64, Selection)>>,
+    connector: Connector,
+    stop: CancellationToken,
+    _socket: Option<SocketLease>,
+}
+
+/// News from a visit.
+pub(super) enum News {
+    CaughtUp(JobId, CaughtUp),
+    /// `None` if its task has panicked.
+    Ended(task::Id, Option<Box<Ended>>),
+}
+
+pub(super) struct Visits<S> {
+    /// The collector's settings without its lists, and the template of all connectors.
+    settings: Settings,
+    connector: Connector,
+    target: Target<Arc<S>>,
+    signer: Option<LoginSigner>,
+    pool: Pool,
+    census: Option<Census>,
+    running: HashMap<JobId, Running>,
+    tasks: JoinSet<Ended>,
+    jobs: HashMap<task::Id, JobId>,
+    caught_up: mpsc::UnboundedSender<(JobId, CaughtUp)>,
+    catch_ups: mpsc::UnboundedReceiver<(JobId, CaughtUp)>,
+}
+
+impl<S: LocalStore> Visits<S> {
+    pub(super) fn new(run: Run<S>, pool: Pool, census: Option<Census>) -> Self {
+        let Run { upstream, target, settings, signer, .. } = run;
+        let waiting_ids_max = settings.limits.waiting_ids_max.min(WAITING_IDS_MAX);
+        let limits = Limits { waiting_ids_max, ..settings.limits.clone() };
+        let (caught_up, catch_ups) = mpsc::unbounded_channel();
+        Self {
+            settings: Settings { urls: Vec::new(), people: Vec::new(), limits, ..settings },
+            connector: upstream,
+            target,
+            signer,
+            pool,
+            census,
+            running: HashMap::new(),
+            tasks: JoinSet::new(),
+            jobs: HashMap::new(),
+            caught_up,
+            catch_ups,
+        }
+    }
+
+    /// Carries out what the scheduler wants.
+    pub(super) fn obey(&mut self, scheduler: &mut Scheduler, now: Duration) {
+        let mut sockets = HashMap::new();
+        let actions = scheduler.actions(now, &mut |job, has_login| {
+            let Some(socket) = self.pool.try_socket(&job.0, has_login) else { return false };
+            sockets.insert(job.clone(), socket);
+            true
+        });
+        for action in actions {
+            match action {
+                Action::Start(start) => {
+                    let socket = sockets.remove(&start.job);
+                    self.start(*start, socket);
+                }
+                Action::Select(job, version, selection) => {
+                    if let Some(Running { selection: Some(sender), .. }) = self.running.get(&job) {
+                        sender.send_replace((version, selection));
+                    }
+                }
+                Action::Stop(job) => self.running.get(&job).iter().for_each(|it| it.stop.cancel()),
+            }
+        }
+    }
+
+    /// The settings of one visit. Only what the operator has named is trusted.
+    fn settings(&self, start: &Start) -> Settings {
+        let own = &self.settings;
+        let mut settings = Settings {
+            url: start.address.clone(),
+            once: !start.is_live,
+            full: own.full && start.is_first,
+            trust: own.trust && start.is_named,
+            auth_key_file: own.auth_key_file.clone().filter(|_| start.logs_in),
+            ..own.clone()
+        };
+        match &start.errand {
+            Errand::Filters => {}
+            Errand::People(_) => settings.up_plugin = None,
+            Errand::Restore(filters) => {
+                settings.dir = Direction::Up;
+                settings.filters.clone_from(filters);
+            }
+        }
+        settings
+    }
+
+    fn start(&mut self, start: Start, socket: Option<SocketLease>) {
+        let settings = self.settings(&start);
+        let Start { job, number, address, is_named, logs_in, errand, .. } = start;
+        let allows_private = self.settings.allow_private;
+        let reach = if is_named { Reach::Named } else { Reach::Listed { allows_private } };
+        let connector = self.connector.sibling(address.clone(), reach);
+        let (selection, selected) = match errand {
+            Errand::People(selection) => Some(watch::channel((0, selection))).unzip(),
+            Errand::Filters | Errand::Restore(_) => (None, None),
+        };
+        let caught_up = self.caught_up.clone();
+        let id = job.clone();
+        let visit = Visit {
+            is_listed: !is_named,
+            record_name: selected.is_some().then(|| format!("{:?} {}", job.1, settings.name)),
+            tally: self.census.as_ref().filter(|_| selected.is_some()).map(|it| it.tally(number)),
+            selection: selected,
+            on_caught_up: Box::new(move |news| _ = caught_up.send((id.clone(), news))),
+        };
+        let target = match &self.target {
+            Target::Store(store) => {
+                let own = store.for_upstream(&address, settings.trust).map(Arc::new);
+                Target::Store(own.unwrap_or_else(|| Arc::clone(store)))
+            }
+            Target::Relay(connector) => Target::Relay(connector.clone()),
+        };
+        let (sender, progress) = watch::channel(Progress::default());
+        let run = Run {
+            upstream: connector.clone(),
+            target,
+            settings,
+            signer: self.signer.clone().filter(|_| logs_in),
+            progress: sender,
+            pool: Some(self.pool.clone()),
+            visit: Some(visit),
+        };
+        let stop = CancellationToken::new();
+        let task = if job.1 == Task::Restore {
+            self.tasks.spawn(of_public_events(run).run(stop.clone()))
+        } else {
+            self.tasks.spawn(run.run(stop.clone()))
+        };
+        self.jobs.insert(task.id(), job.clone());
+        self.running.insert(job, Running { progress, selection, connector, stop, _socket: socket });
+    }
+
+    /// Waits for news. It is safe to cancel.
+    pub(super) async fn next(&mut self) -> News {
+        tokio::select! {
+            // In this order, so that the news of a visit does not reach its successor.
+            biased;
+            Some((job, news)) = self.catch_ups.recv() => News::CaughtUp(job, news),
+            Some(joined) = self.tasks.join_next_with_id() => match joined {
+                Ok((id, ended)) => News::Ended(id, Some(Box::new(ended))),
+                Err(error) => News::Ended(error.id(), None),
+            },
+        }
+    }
+
+    /// Passes news on.
+    pub(super) fn tell(&mut self, news: News, scheduler: &mut Scheduler, now: Duration) {
+        match news {
+            News::CaughtUp(job, news) => {
+                if let Some(running) = self.running.get(&job) {
+                    scheduler.note_progress(&job, running.progress.borrow().clone(), now);
+                    scheduler.note_caught_up(&job, news, now);
+                }
+            }
+            News::Ended(task, ended) => {
+                let Some(job) = self.jobs.remove(&task) else { return };
+                let Some(running) = self.running.remove(&job) else { return };
+                let progress = running.progress.borrow().clone();
+                let Ended { summary, has_answered } =
+                    ended.map_or_else(|| panicked(&progress.counts), |it| *it);
+                let findings = progress.findings.clone();
+                let failure = running.connector.last_failure();
+                scheduler.note_progress(&job, progress, now);
+                scheduler.note_end(
+                    &job,
+                    VisitEnd { summary, findings, has_answered, failure },
+                    now,
+                );
+            }
+        }
+    }
+
+    /// Passes on the progress of all visits.
+    pub(super) fn tell_progress(&mut self, scheduler: &mut Scheduler, now: Duration) {
+        for (job, running) in &mut self.running {
+            if running.progress.has_changed().unwrap_or(false) {
+                scheduler.note_progress(job, running.progress.borrow_and_update().clone(), now);
+            }
+        }
+    }
+
+    /// Stops all visits in order. The scheduler is not told, so that its report shows them as they were.
+    pub(super) async fn stop(&mut self, scheduler: &mut Scheduler) {
+        self.running.values().for_each(|running| running.stop.cancel());
+        while let Some(joined) = self.tasks.join_next_with_id().await {
+            let Ok((task, Ended { summary, .. })) = joined else { continue };
+            scheduler.note_final_counts(&self.jobs[&task], summary.counts);
+        }
+        self.running.clear();
+    }
+}
+
+fn panicked(counts: &Counts) -> Ended {
+    let end = End::Incomplete("its task has failed; please report this".to_owned());
+    Ended { summary: Summary { end, counts: counts.clone() }, has_answered: true }
+}
+
+fn of_public_events<S: LocalStore>(run: Run<S>) -> Run<PublicEvents<S>> {
+    let Run { upstream, target, settings, signer, progress, pool, visit } = run;
+    let Target::Store(store) = target else { unreachable!("people are collected into a store") };
+    let records = store.records().expect("people are collected into a store with records");
+    let target = Target::Store(Arc::new(PublicEvents { store, records }));
+    Run { upstream, target, settings, signer, progress, pool, visit }
+}

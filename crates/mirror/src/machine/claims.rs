@@ -1,0 +1,323 @@
+//! The one table of ids under way, which the machines of a pool share.
+//!
+//! ```text
+//!   free --a machine asks--> claimed --the event is admitted, or outdated--> settled
+//!     ^                         |
+//!     +-------------------------+  it does not come, it is refused, or the deadline passes
+//! ```
+//!
+//! Only the local side settles an id. So an upstream that sends a wrong signature, or nothing, delays
+//! the event by a few seconds at most. All machines of a table must use the same clock.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use zeolite_proto::{EventId, Outcome};
+
+use super::recent_ids::RecentIds;
+
+/// A claim ends when its upstream has delivered nothing for so long.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// It also ends at this age, so that an upstream cannot keep ids by delivering others slowly.
+const CLAIM_MAX: Duration = Duration::from_secs(30);
+
+/// Settled ids that are remembered, for the machines that compared their sets before: 18 bytes each in
+/// two tables, below 32 MB. A forgotten id costs one more download.
+const SETTLED_IDS_MAX: usize = 768 * 1024;
+const SETTLED_KNOWN: Duration = Duration::from_secs(600);
+
+/// The numbers beside settled ids.
+const FORGOTTEN: u8 = 0;
+const STORED: u8 = 1;
+const OUTDATED: u8 = 2;
+
+/// What a machine should do about an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// Ask for it.
+    Free,
+    /// Wait, since another upstream is being asked.
+    Claimed,
+    Stored,
+    /// The local side has a newer version or a deletion, or the event has expired.
+    Outdated,
+}
+
+#[derive(Debug)]
+struct Claim {
+    owner: u64,
+    asked_at: Duration,
+    /// The event is on its way into the local side.
+    has_come: bool,
+}
+
+#[derive(Debug)]
+struct Table {
+    claims: HashMap<EventId, Claim>,
+    /// When each claimant's upstream has last delivered an event.
+    delivered_at: HashMap<u64, Duration>,
+    settled: RecentIds,
+    last_owner: u64,
+}
+
+impl Table {
+    fn status(&self, id: &EventId, asker: u64, now: Duration) -> Status {
+        match self.settled.get(id) {
+            Some(STORED) => return Status::Stored,
+            Some(OUTDATED) => return Status::Outdated,
+            _ => {}
+        }
+        let Some(claim) = self.claims.get(id).filter(|claim| claim.owner != asker) else {
+            return Status::Free;
+        };
+        let delivered_at = self.delivered_at.get(&claim.owner).copied().unwrap_or_default();
+        let is_active = claim.has_come || now < claim.asked_at.max(delivered_at) + SILENCE_MAX;
+        if is_active && now < claim.asked_at + CLAIM_MAX { Status::Claimed } else { Status::Free }
+    }
+
+    fn release(&mut self, id: &EventId, owner: u64) {
+        if self.claims.get(id).is_some_and(|claim| claim.owner == owner) {
+            self.claims.remove(id);
+        }
+    }
+}
+
+/// The table, and the memory for the events under way.
+#[derive(Debug)]
+pub(crate) struct Claims {
+    table: Mutex<Table>,
+    bytes_max: AtomicUsize,
+    claimants: AtomicUsize,
+    /// The claimants that have events under way.
+    busy: AtomicUsize,
+}
+
+impl Claims {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let table = Table {
+            claims: HashMap::new(),
+            delivered_at: HashMap::new(),
+            settled: RecentIds::new(SETTLED_IDS_MAX),
+            last_owner: 0,
+        };
+        Self {
+            table: Mutex::new(table),
+            bytes_max: AtomicUsize::new(bytes_max),
+            claimants: AtomicUsize::new(0),
+            busy: AtomicUsize::new(0),
+        }
+    }
+
+    pub(crate) fn set_bytes_max(&self, bytes_max: usize) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+}
+
+/// One machine's access to the table. Its claims end when it is dropped.
+#[derive(Debug)]
+pub(super) struct Claimant {
+    claims: Arc<Claims>,
+    owner: u64,
+    is_busy: AtomicBool,
+}
+
+impl Claimant {
+    pub(super) fn new(claims: Arc<Claims>) -> Self {
+        claims.claimants.fetch_add(1, Ordering::Relaxed);
+        let mut table = claims.table.lock();
+        table.last_owner += 1;
+        let owner = table.last_owner;
+        drop(table);
+        Self { claims, owner, is_busy: AtomicBool::new(false) }
+    }
+
+    /// A machine that is alone claims and settles nothing, and so costs what it does without a table.
+    pub(super) fn is_alone(&self) -> bool {
+        self.claims.claimants.load(Ordering::Relaxed) == 1
+    }
+
+    pub(super) fn status(&self, id: &EventId, now: Duration) -> Status {
+        self.claims.table.lock().status(id, self.owner, now)
+    }
+
+    /// Claims the id if it is [`Status::Free`].
+    pub(super) fn claim(&self, id: &EventId, now: Duration) -> Status {
+        let mut table = self.claims.table.lock();
+        let status = table.status(id, self.owner, now);
+        if status == Status::Free {
+            table.claims.insert(*id, Claim { owner: self.owner, asked_at: now, has_come: false });
+        }
+        status
+    }
+
+    /// Notes that the upstream has delivered a claimed event.
+    pub(super) fn note_came(&self, id: &EventId, now: Duration) {
+        let mut table = self.claims.table.lock();
+        table.delivered_at.insert(self.owner, now);
+        if let Some(claim) = table.claims.get_mut(id).filter(|claim| claim.owner == self.owner) {
+            claim.has_come = true;
+        }
+    }
+
+    /// Lets others ask for these ids.
+    pub(super) fn release(&self, ids: impl IntoIterator<Item = EventId>) {
+        let mut table = self.claims.table.lock();
+        for id in ids {
+            table.release(&id, self.owner);
+        }
+    }
+
+    pub(super) fn release_all(&self) {
+        let mut table = self.claims.table.lock();
+        table.claims.retain(|_, claim| claim.owner != self.owner);
+        table.delivered_at.remove(&self.owner);
+    }
+
+    /// Notes what the local side did with events. A refusal settles nothing: the signature may be
+    /// wrong, and rules may depend on the upstream.
+    pub(super) fn settle(&self, outcomes: &[(EventId, Outcome)], now: Duration) {
+        let is_alone = self.is_alone();
+        let mut table = self.claims.table.lock();
+        if is_alone && table.claims.is_empty() {
+            return;
+        }
+        // Its socket is not read while its events wait for the local side.
+        table.delivered_at.insert(self.owner, now);
+        for (id, outcome) in outcomes {
+            let number = match outcome {
+                Outcome::Stored | Outcome::Duplicate => STORED,
+                Outcome::Superseded | Outcome::Deleted | Outcome::Vanished | Outcome::Expired => {
+                    OUTDATED
+                }
+                _ => {
+                    table.release(id, self.owner);
+                    continue;
+                }
+            };
+            table.claims.remove(id);
+            table.settled.insert(id, number);
+        }
+    }
+
+    /// Notes that the local side lacks an event that it may have stored before.
+    pub(super) fn doubt(&self, id: &EventId) {
+        let mut table = self.claims.table.lock();
+        if table.settled.get(id) == Some(STORED) {
+            table.settled.insert(id, FORGOTTEN);
+        }
+    }
+
+    /// Notes that events were removed from the local side.
+    pub(super) fn forget_settled(&self) {
+        self.claims.table.lock().settled.clear();
+    }
+
+    /// Forgets what is too old, and notes whether this machine has events under way.
+    pub(super) fn note_work(&self, is_busy: bool, now: Duration) {
+        if self.is_busy.swap(is_busy, Ordering::Relaxed) == is_busy {
+            return;
+        }
+        if is_busy {
+            self.claims.busy.fetch_add(1, Ordering::Relaxed);
+            self.claims.table.lock().settled.forget_after(SETTLED_KNOWN, now);
+        } else {
+            self.claims.busy.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The bytes of events that this machine may have under way. Shares are equal, so that a slow
+    /// upstream holds back no more than its own.
+    pub(super) fn share_bytes(&self) -> usize {
+        let is_counted = self.is_busy.load(Ordering::Relaxed);
+        let busy = self.claims.busy.load(Ordering::Relaxed) + usize::from(!is_counted);
+        self.claims.bytes_max.load(Ordering::Relaxed) / busy.max(1)
+    }
+}
+
+impl Drop for Claimant {
+    fn drop(&mut self) {
+        self.release_all();
+        self.note_work(false, Duration::ZERO);
+        self.claims.claimants.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::Reason;
+
+    use super::*;
+
+    const ID: EventId = EventId([1; 32]);
+    const START: Duration = Duration::from_secs(100);
+
+    /// The first has claimed [`ID`].
+    fn pair() -> (Claimant, Claimant) {
+        let claims = Arc::new(Claims::new(1000));
+        let first = Claimant::new(Arc::clone(&claims));
+        let second = Claimant::new(claims);
+        assert_eq!(first.claim(&ID, START), Status::Free);
+        assert_eq!(second.claim(&ID, START), Status::Claimed);
+        (first, second)
+    }
+
+    #[test]
+    fn only_an_admitted_or_outdated_event_settles_its_id() {
+        for (outcome, expected) in [
+            (Outcome::Stored, Status::Stored),
+            (Outcome::Duplicate, Status::Stored),
+            (Outcome::Superseded, Status::Outdated),
+            (Outcome::Invalid(Reason::invalid("bad signature")), Status::Free),
+            (Outcome::Blocked(Reason::blocked("not from there")), Status::Free),
+            (Outcome::Failed, Status::Free),
+        ] {
+            let (first, second) = pair();
+            first.note_came(&ID, START);
+            assert_eq!(second.status(&ID, START + SILENCE_MAX), Status::Claimed);
+            first.settle(&[(ID, outcome)], START);
+            assert_eq!(second.status(&ID, START), expected);
+        }
+    }
+
+    #[test]
+    fn silent_upstream_loses_its_claim_and_cannot_end_the_next() {
+        let (first, second) = pair();
+        let later = START + SILENCE_MAX;
+        assert_eq!(second.claim(&ID, later), Status::Free);
+        first.release([ID]);
+        assert_eq!(first.status(&ID, later), Status::Claimed);
+    }
+
+    #[test]
+    fn dripping_upstream_keeps_its_claim_only_until_the_deadline() {
+        let (first, second) = pair();
+        for seconds in 1..=CLAIM_MAX.as_secs() {
+            let now = START + Duration::from_secs(seconds);
+            first.note_came(&EventId([2; 32]), now);
+            let is_free = second.status(&ID, now) == Status::Free;
+            assert_eq!(is_free, now == START + CLAIM_MAX, "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn machine_that_ends_gives_back_its_claims_and_its_memory() {
+        let (first, second) = pair();
+        first.note_work(true, START);
+        assert_eq!(second.share_bytes(), 500);
+        drop(first);
+        assert_eq!(second.status(&ID, START), Status::Free);
+        assert_eq!(second.share_bytes(), 1000);
+    }
+
+    #[test]
+    fn stored_event_that_is_missing_again_is_free() {
+        let (first, second) = pair();
+        first.settle(&[(ID, Outcome::Stored)], START);
+        second.doubt(&ID);
+        assert_eq!(second.status(&ID, START), Status::Free);
+    }
+}

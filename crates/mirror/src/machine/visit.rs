@@ -1,0 +1,69 @@
+//! A machine as one of many: in a pool, and as a collector's visit to one upstream.
+
+use std::sync::Arc;
+
+use super::claims::{Claimant, Claims};
+use super::progress::End;
+use super::scope::{Scope, Selection};
+use super::{Link, Machine};
+
+/// Call these before the first input.
+impl Machine {
+    /// Asks for no event that another machine of this table is fetching.
+    pub(crate) fn share(&mut self, claims: Arc<Claims>) {
+        let claimant = Arc::new(Claimant::new(claims));
+        self.peer.share(Arc::clone(&claimant));
+        self.transfers.share(claimant);
+    }
+
+    /// Makes this a collector's visit. It takes small samples, keeps outlines of the upstream's sets,
+    /// and ends when the upstream stays away, since the collector decides when to try again.
+    pub(crate) fn become_visit(&mut self, is_listed: bool) {
+        self.is_visit = true;
+        self.catch_up.become_visit(self.into.is_none());
+        if is_listed {
+            self.transfers.remember_less();
+        }
+    }
+}
+
+impl Machine {
+    /// Changes what is copied. Only what is new in it is compared or read.
+    pub(crate) fn select(&mut self, selection: &Selection) {
+        self.cover_followed(true);
+        self.memory.set_followed(None, &self.transfers);
+        let scope = Scope::of_selection(selection);
+        // Events of a piece that is dropped would count as read although they are not stored.
+        if self.catch_up.is_running() && !scope.includes(&self.scope) {
+            let (catch_up, mut work) = self.work();
+            catch_up.cancel(&mut work);
+        }
+        self.peer.set_scope(scope.clone());
+        if !self.settings.is_bounded() {
+            self.peer.follow();
+            self.schedule.note_addition();
+        }
+        self.transfers.set_scope(scope.clone());
+        self.catch_up.set_scope(scope.clone());
+        self.scope = scope;
+        self.is_stale = true;
+    }
+
+    /// Ends now if there is no connection.
+    pub(crate) fn give_up(&mut self) {
+        if self.link == Link::Down {
+            let reason = self.progress.trouble.clone().unwrap_or_default();
+            self.finish(End::Unreachable(reason));
+        }
+    }
+
+    /// Whether the upstream has sent any message.
+    pub(crate) fn has_answered(&self) -> bool {
+        self.peer.has_answered()
+    }
+
+    /// Whether the upstream refuses all live subscriptions.
+    pub(crate) fn is_live_refused(&self) -> bool {
+        self.peer.is_live_refused()
+    }
+}

@@ -1,0 +1,407 @@
+//! Runs a mirror: passes what happens to the machine, and carries out what it wants.
+//!
+//! ```text
+//!              +--> writer task ----> upstream ----> reader task, which parses
+//!              |                                          | batches, bounded
+//!   machine <--+-- worker <-------------------------------+
+//!              |     ^  ^---- new events of the store, bounded
+//!              |     +------- answers of the store
+//!              +--> store: a task that submits events, and blocking threads
+//! ```
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio_util::sync::CancellationToken;
+use zeolite_proto::{Event, EventId, Filter};
+
+use super::census::Tally;
+use super::connection::Connection;
+use super::connector::{Connector, DialFailure};
+use super::pool::Pool;
+use super::records::RecordKeeper;
+use super::store::{LocalStore, StoreWorker};
+use super::up_policy::{UpPolicy, Verdict};
+use crate::machine::{Effect, Input, Machine, Phase, Progress, Selection, Side, Summary};
+use crate::settings::Settings;
+
+/// Batches of new local events that wait for the worker. When it is full, the store's side waits.
+const FOLLOWED_BATCHES_MAX: usize = 4;
+
+/// Answers that are handled before effects are carried out, which are fewer and larger then.
+const ANSWERS_AT_ONCE: usize = 64;
+
+/// Failed attempts to connect after which a visit ends, if the operator has named the upstream or it has
+/// answered before. It may be restarting.
+const KNOWN_DIALS_MAX: u32 = 3;
+
+/// Signs a login (NIP-42) for the relay of this URL that answers this challenge. Returns the id of the
+/// event, and the event as JSON.
+pub type LoginSigner = Arc<dyn Fn(&str, &str) -> (EventId, String) + Send + Sync>;
+
+/// The side that is kept equal to the upstream.
+pub enum Target<S> {
+    Store(S),
+    Relay(Connector),
+}
+
+/// What a worker needs.
+pub(crate) struct Run<S> {
+    pub upstream: Connector,
+    pub target: Target<Arc<S>>,
+    pub settings: Settings,
+    pub signer: Option<LoginSigner>,
+    pub progress: watch::Sender<Progress>,
+    pub pool: Option<Pool>,
+    pub visit: Option<Visit>,
+}
+
+/// The terms of a collector's visit to one upstream.
+pub(crate) struct Visit {
+    /// Whether a list names the upstream, and not the operator.
+    pub is_listed: bool,
+    /// What is copied in place of the settings' filters, with a number that grows at each change.
+    pub selection: Option<watch::Receiver<(u64, Selection)>>,
+    /// Names the record in place of the filters.
+    pub record_name: Option<String>,
+    pub tally: Option<Tally>,
+    /// Is told of the end of each catch-up of a live visit.
+    pub on_caught_up: Box<dyn Fn(CaughtUp) + Send>,
+}
+
+/// The end of a catch-up of a live visit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CaughtUp {
+    /// The number of its selection.
+    pub version: u64,
+    pub has_answered: bool,
+    pub is_live_refused: bool,
+}
+
+/// The end of a worker.
+pub(crate) struct Ended {
+    pub summary: Summary,
+    /// Whether the upstream has sent any message.
+    pub has_answered: bool,
+}
+
+struct Worker<S> {
+    machine: Machine,
+    start: Instant,
+    upstream: Connection,
+    /// One of these is the target.
+    relay: Option<Connection>,
+    store: Option<StoreWorker<S>>,
+    keeper: Option<RecordKeeper>,
+    up_policy: Option<UpPolicy>,
+    signer: Option<LoginSigner>,
+    progress: watch::Sender<Progress>,
+    summary: Option<Summary>,
+    visit: Option<Visit>,
+    /// The number of the selection in force, and what the collector was told last.
+    version: u64,
+    told: Option<CaughtUp>,
+    failed_dials: u32,
+}
+
+impl<S: LocalStore> Run<S> {
+    fn into_worker(
+        self,
+        answers: mpsc::UnboundedSender<Input>,
+        follow: mpsc::Sender<Vec<Event>>,
+    ) -> Worker<S> {
+        // Many mirrors must not come back at the same moment.
+        let seed = RandomState::new().hash_one(()) as u32;
+        let up_policy = UpPolicy::new(&self.settings);
+        let connect = |connector| match &self.pool {
+            Some(pool) => {
+                let login = self.signer.as_ref().map(login_key).unwrap_or_default();
+                pool.connections().join(connector, &login)
+            }
+            None => Connection::new(connector, true),
+        };
+        let (mut machine, relay, store) = match self.target {
+            Target::Store(store) => {
+                // The machine checks each event against a list of filters.
+                let filter = match self.settings.all_filters() {
+                    [filter] => filter.clone(),
+                    _ => Filter::default(),
+                };
+                let tally = self.visit.as_ref().and_then(|visit| visit.tally.clone());
+                let store = StoreWorker::new(store, filter, answers, follow);
+                let store = store.in_pool(self.pool.clone(), tally);
+                (Machine::new(self.settings, seed), None, Some(store))
+            }
+            Target::Relay(connector) => {
+                (Machine::between_relays(self.settings, seed), Some(connect(connector)), None)
+            }
+        };
+        if let Some(pool) = &self.pool {
+            machine.share(pool.claims());
+        }
+        if let Some(visit) = &self.visit {
+            machine.become_visit(visit.is_listed);
+        }
+        Worker {
+            machine,
+            start: self.pool.as_ref().map_or_else(Instant::now, Pool::start),
+            upstream: connect(self.upstream),
+            relay,
+            store,
+            keeper: None,
+            up_policy,
+            signer: self.signer,
+            progress: self.progress,
+            summary: None,
+            visit: self.visit,
+            version: 0,
+            told: None,
+            failed_dials: 0,
+        }
+    }
+
+    /// Runs until the machine ends by itself or `stop` is cancelled.
+    pub(crate) async fn run(self, stop: CancellationToken) -> Ended {
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let (follow, mut followed) = mpsc::channel(FOLLOWED_BATCHES_MAX);
+        let mut worker = self.into_worker(answers, follow);
+        worker.select();
+        worker.load_record().await;
+        let mut is_stopping = false;
+        let mut every_second = interval(Duration::from_secs(1));
+        every_second.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            worker.carry_out_all();
+            if let Some(summary) = worker.summary.take() {
+                let has_answered = worker.machine.has_answered();
+                worker.close().await;
+                return Ended { summary, has_answered };
+            }
+            let wants_messages = worker.machine.wants_messages(Side::From);
+            tokio::select! {
+                biased;
+                () = stop.cancelled(), if !is_stopping => {
+                    is_stopping = true;
+                    worker.handle(Side::From, Input::Stop);
+                }
+                Some(answer) = answered.recv() => {
+                    worker.handle(Side::From, answer);
+                    for _ in 1..ANSWERS_AT_ONCE {
+                        let Ok(answer) = answered.try_recv() else { break };
+                        worker.handle(Side::From, answer);
+                    }
+                }
+                () = until(worker.machine.deadline().map(|at| worker.start + at)) => {
+                    worker.handle(Side::From, Input::DeadlineReached);
+                }
+                _ = every_second.tick() => {
+                    worker.keep_record().await;
+                    worker.publish_progress(true);
+                }
+                () = next_selection(&mut worker.visit) => worker.select(),
+                verdicts = next_verdicts(&mut worker.up_policy) => {
+                    verdicts.into_iter().for_each(|verdict| worker.obey(verdict));
+                }
+                Some(events) = followed.recv(), if worker.machine.wants_local_events() => {
+                    let inputs = events.into_iter().map(Input::LocalLive);
+                    inputs.for_each(|input| worker.handle(Side::From, input));
+                }
+                inputs = next(&mut worker.relay) => {
+                    inputs.into_iter().for_each(|input| worker.handle(Side::Into, input));
+                }
+                inputs = worker.upstream.next(wants_messages) => {
+                    inputs.into_iter().for_each(|input| worker.handle(Side::From, input));
+                }
+            }
+        }
+    }
+}
+
+/// The public key of the logins, in hex. A login for no relay tells it, and is never sent.
+pub(crate) fn login_key(signer: &LoginSigner) -> String {
+    let login: serde_json::Value = serde_json::from_str(&signer("", "").1).unwrap_or_default();
+    login["pubkey"].as_str().unwrap_or_default().to_owned()
+}
+
+async fn next(relay: &mut Option<Connection>) -> Vec<Input> {
+    match relay {
+        Some(relay) => relay.next(true).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn next_verdicts(up_policy: &mut Option<UpPolicy>) -> Vec<Verdict> {
+    match up_policy {
+        Some(up_policy) => up_policy.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn next_selection(visit: &mut Option<Visit>) {
+    if let Some(Visit { selection: Some(selection), .. }) = visit
+        && selection.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
+async fn until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}
+
+impl<S: LocalStore> Worker<S> {
+    async fn load_record(&mut self) {
+        let records = self.store.as_ref().and_then(StoreWorker::records);
+        let Some(records) = records.filter(|_| !self.machine.settings().dry_run) else { return };
+        let login = self.signer.as_ref().map(login_key).unwrap_or_default();
+        let name = self.visit.as_ref().and_then(|visit| visit.record_name.clone());
+        self.keeper = RecordKeeper::load(records, &login, name, &mut self.machine).await;
+    }
+
+    async fn keep_record(&mut self) {
+        let records = self.store.as_ref().and_then(StoreWorker::records);
+        if let (Some(keeper), Some(records)) = (&mut self.keeper, records) {
+            keeper.keep(records, &mut self.machine).await;
+        }
+    }
+
+    fn handle(&mut self, side: Side, input: Input) {
+        if let (Side::From, Input::Disconnected { .. }, Some(up_policy)) =
+            (side, &input, &mut self.up_policy)
+        {
+            up_policy.forget_events();
+        }
+        let is_disconnected = matches!((side, &input), (Side::From, Input::Disconnected { .. }));
+        self.machine.handle(self.start.elapsed(), side, input);
+        if is_disconnected && self.is_hopeless() {
+            self.machine.give_up();
+        }
+    }
+
+    /// Whether a visit should leave further attempts to connect to its collector.
+    fn is_hopeless(&mut self) -> bool {
+        let Some(visit) = &self.visit else { return false };
+        let Some(failure) = self.upstream.connector.last_failure() else { return false };
+        self.failed_dials += 1;
+        let is_known = !visit.is_listed || self.machine.has_answered();
+        match failure {
+            DialFailure::Busy(pause) => pause.as_secs() > self.machine.settings().timeout_s,
+            DialFailure::Unreachable | DialFailure::NoRelay if is_known => {
+                self.failed_dials >= KNOWN_DIALS_MAX
+            }
+            _ => true,
+        }
+    }
+
+    /// Gives the machine the collector's latest selection.
+    fn select(&mut self) {
+        if let Some(Visit { selection: Some(selection), .. }) = &mut self.visit {
+            let (version, selection) = selection.borrow_and_update().clone();
+            self.version = version;
+            self.machine.select(&selection);
+        }
+    }
+
+    fn tell_caught_up(&mut self) {
+        let Some(visit) = &self.visit else { return };
+        let caught_up = (self.machine.progress().phase == Phase::Live).then(|| CaughtUp {
+            version: self.version,
+            has_answered: self.machine.has_answered(),
+            is_live_refused: self.machine.is_live_refused(),
+        });
+        if std::mem::replace(&mut self.told, caught_up) != caught_up
+            && let Some(caught_up) = caught_up
+        {
+            self.publish_progress(true);
+            (visit.on_caught_up)(caught_up);
+        }
+    }
+
+    fn obey(&mut self, verdict: Verdict) {
+        match verdict {
+            Verdict::Pass(message) => self.upstream.send(message),
+            Verdict::Refuse(input) => self.handle(Side::From, input),
+        }
+    }
+
+    /// Returns the effect, unless it sends an event that the policy program must see first.
+    fn apply_up_policy(&mut self, side: Side, effect: Effect) -> Option<Effect> {
+        let (Side::From, Some(up_policy)) = (side, &mut self.up_policy) else {
+            return Some(effect);
+        };
+        match effect {
+            Effect::Send(message) => up_policy.intercept(message).map(Effect::Send),
+            Effect::Reconnect { .. } => {
+                up_policy.forget_events();
+                Some(effect)
+            }
+            effect => Some(effect),
+        }
+    }
+
+    fn carry_out_all(&mut self) {
+        while let Some((side, effect)) = self.machine.poll() {
+            if let Some(effect) = self.apply_up_policy(side, effect) {
+                self.carry_out(side, effect);
+            }
+        }
+        self.publish_progress(false);
+        self.tell_caught_up();
+    }
+
+    fn carry_out(&mut self, side: Side, effect: Effect) {
+        let connection = match (side, &mut self.relay) {
+            (Side::Into, Some(relay)) => relay,
+            _ => &mut self.upstream,
+        };
+        match effect {
+            Effect::Send(text) => connection.send(text),
+            Effect::SignLogin { challenge } => {
+                if let Some(signer) = &self.signer {
+                    let (id, event) = signer(connection.connector.address.url(), &challenge);
+                    self.handle(side, Input::LoginSigned { id, event });
+                }
+            }
+            Effect::Reconnect { after } => connection.reconnect(after),
+            Effect::Finished(summary) => self.summary = Some(*summary),
+            effect => {
+                if let Some(store) = &mut self.store {
+                    store.carry_out(effect);
+                }
+            }
+        }
+    }
+
+    /// Publishes each new phase, and everything else from time to time.
+    fn publish_progress(&self, is_due: bool) {
+        let progress = self.machine.progress();
+        self.progress.send_if_modified(|published| {
+            let is_new = published.phase != progress.phase || (is_due && published != progress);
+            if is_new {
+                published.clone_from(progress);
+            }
+            is_new
+        });
+    }
+
+    async fn close(mut self) {
+        let relay = async {
+            if let Some(relay) = &mut self.relay {
+                relay.close().await;
+            }
+        };
+        let record = async {
+            if let Some(keeper) = self.keeper {
+                keeper.close(&self.machine).await;
+            }
+        };
+        tokio::join!(self.upstream.close(), relay, record);
+    }
+}
