@@ -120,6 +120,18 @@ pub(crate) enum Protocol {
 }
 
 impl ProxyServer {
+    /// Equal for the same proxy with the same login, which it holds in plain text.
+    pub(crate) fn key(&self) -> String {
+        match &self.protocol {
+            Protocol::Socks5 { user_and_password } => {
+                format!("socks5 {} {user_and_password:?}", self.uri)
+            }
+            Protocol::HttpConnect { authorization } => {
+                format!("http {} {:?}", self.uri, authorization.as_ref().map(HeaderValue::as_bytes))
+            }
+        }
+    }
+
     /// Reads a URL. Without a scheme it is that of an HTTP proxy.
     fn parse(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));

@@ -1,21 +1,27 @@
 //! From an address to an open WebSocket, or to the answer of one HTTP request.
 //!
 //! ```text
-//! dial: TCP, a proxy --> tls --+--> information: the limits (NIP-11), once an hour
-//!                              +--> upgrade: the WebSocket, or a refusal
+//! route: guard, DNS, turn --> dial: TCP, a proxy --> tls --+--> information: the limits (NIP-11)
+//!                                                          +--> upgrade: a WebSocket, or a refusal
 //! ```
 //!
 //! - An attempt has one connection open at a time, since relays limit connections for each client.
 //! - Clones of a connector share what it has learnt: the limits, the `line`, and `Retry-After`.
+//! - Siblings, which call other relays, share the certificate authorities, the hosts and the `traffic`.
 //! - Errors name host and port only. The path of a URL may hold a secret.
 
 mod connection_header;
 mod dial;
+mod failure;
 mod http;
 mod information;
 mod line;
 mod refusal;
+mod route;
+#[cfg(test)]
+mod tests;
 mod tls;
+mod traffic;
 mod upgrade;
 
 use std::path::Path;
@@ -27,31 +33,35 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout_at};
-use tokio_rustls::TlsConnector;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use zeolite_websocket::ClientCompression;
 
+pub use self::failure::ConnectionError;
+pub(crate) use self::failure::DialFailure;
 pub(super) use self::line::BandwidthMeter;
+pub(crate) use self::traffic::Traffic;
 
+use self::failure::DialError;
 use self::information::{Information, Reply};
 use self::line::Line;
 use self::refusal::Backoff;
+use self::route::Dialed;
+use self::tls::Trust;
+use self::traffic::{CountedStream, TrafficCounter};
 use self::upgrade::UpgradeError;
-use super::hosts::Hosts;
+use super::hosts::{Held, Hosts, wait_out};
 use crate::address::RelayAddress;
 use crate::machine::RelayLimits;
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, ProxyServer, UnusableVariable};
 
 /// The longest answer to an order that is read: a list of 100,000 keys with short reasons.
 const ORDER_BYTES_MAX: usize = 16 << 20;
 
-/// Why there is no connection, or no connection any more, for people.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct ConnectionError(String);
+/// How long a listed relay may take to connect, or make a dial pause. Nearly half of them are dead,
+/// and each holds a socket of the budget meanwhile.
+const LISTED_CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// Who has chosen a relay, and so how far it is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,32 +70,6 @@ pub(crate) enum Reach {
     Named,
     /// It stands in a list that anybody may have written.
     Listed { allows_private: bool },
-}
-
-/// What kind of failure has ended an attempt to connect.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DialFailure {
-    /// The guard forbids the address. No packet was sent to it.
-    Forbidden,
-    /// Nothing answers at this host and port: DNS, TCP or TLS has failed.
-    Unreachable,
-    /// A server answers, and there is no relay at this path.
-    NoRelay,
-    /// The server does not admit this client: 401, 402, 403 or 451.
-    Denied,
-    /// The server asks for patience: 429, or 503 with `Retry-After`. The pause that is left may be zero.
-    Busy(Duration),
-    /// The server redirects to this address.
-    Moved(Box<RelayAddress>),
-    /// The fault is on this machine, such as a proxy that is down or too many open files.
-    Local,
-}
-
-/// Bytes on the sockets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Traffic {
-    pub received: u64,
-    pub sent: u64,
 }
 
 pub(super) struct Socket {
@@ -99,14 +83,17 @@ pub(super) struct Socket {
     pub meter: Option<BandwidthMeter>,
 }
 
-type Stream = Either<TcpStream, TlsStream<TcpStream>>;
+type Stream = Either<CountedStream, TlsStream<CountedStream>>;
 
 #[derive(Clone)]
 pub struct Connector {
     pub address: RelayAddress,
-    tls: Option<TlsConnector>,
+    reach: Reach,
+    trust: Arc<Trust>,
     proxy: Proxy,
     connect_max: Duration,
+    hosts: Option<Arc<Hosts>>,
+    traffic: Arc<TrafficCounter>,
     learnt: Arc<Learnt>,
 }
 
@@ -116,6 +103,8 @@ struct Learnt {
     information: tokio::sync::Mutex<Information>,
     line: Mutex<Line>,
     backoff: Mutex<Backoff>,
+    /// Why the latest attempt has failed, and when.
+    failure: Mutex<Option<(DialFailure, Instant)>>,
 }
 
 impl Connector {
@@ -127,9 +116,20 @@ impl Connector {
         ca: Option<&Path>,
         connect_max: Duration,
     ) -> Result<Self, ConnectionError> {
-        let config = address.is_tls().then(|| tls::config(ca)).transpose()?;
-        let tls = config.map(TlsConnector::from);
-        Ok(Self { address, tls, proxy: Proxy::default(), connect_max, learnt: Arc::default() })
+        let trust = Trust::new(ca);
+        if address.is_tls() {
+            trust.connector()?;
+        }
+        Ok(Self {
+            address,
+            reach: Reach::Named,
+            trust: Arc::new(trust),
+            proxy: Proxy::default(),
+            connect_max,
+            hosts: None,
+            traffic: Arc::default(),
+            learnt: Arc::default(),
+        })
     }
 
     /// Sets how the relay is reached.
@@ -140,24 +140,40 @@ impl Connector {
 
     /// Shares pace and back-off with all connectors of these hosts.
     #[must_use]
-    pub(crate) fn with_hosts(self, _hosts: &Arc<Hosts>) -> Self {
-        self
+    pub(crate) fn with_hosts(self, hosts: &Arc<Hosts>) -> Self {
+        Self { hosts: Some(Arc::clone(hosts)), ..self }
     }
 
     /// A connector for another relay, with this one's certificate authorities, proxy, hosts and
     /// [`Traffic`]. It is cheap.
-    pub(crate) fn sibling(&self, address: RelayAddress, _reach: Reach) -> Self {
-        Self { address, learnt: Arc::default(), ..self.clone() }
+    pub(crate) fn sibling(&self, address: RelayAddress, reach: Reach) -> Self {
+        Self { address, reach, learnt: Arc::default(), ..self.clone() }
+    }
+
+    /// Whether a list has named the relay, and not the operator.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.reach != Reach::Named
+    }
+
+    /// Equal for connectors that reach one URL by the same proxy and trust the same authorities. It
+    /// may hold secrets, and must not be logged.
+    pub(crate) fn route_key(&self) -> String {
+        let proxy = self.proxy_server().map(|server| server.as_ref().map(ProxyServer::key));
+        let ca = if self.address.is_tls() { self.trust.ca() } else { None };
+        format!("{:?}", (self.address.url(), proxy, ca))
     }
 
     /// Why the latest attempt to connect has failed; `None` if it has not.
     pub(crate) fn last_failure(&self) -> Option<DialFailure> {
-        Some(DialFailure::Unreachable)
+        Some(match self.learnt.failure.lock().clone()? {
+            (DialFailure::Busy(pause), at) => DialFailure::Busy(pause.saturating_sub(at.elapsed())),
+            (failure, _) => failure,
+        })
     }
 
     /// The bytes of this connector's connections, and of those of its siblings.
     pub(crate) fn traffic(&self) -> Traffic {
-        Traffic::default()
+        self.traffic.total()
     }
 
     /// Sends an order (NIP-86). Returns the status and the body of the answer.
@@ -169,10 +185,10 @@ impl Connector {
         let rpc = HeaderValue::from_static("application/nostr+json+rpc");
         let headers = [(CONTENT_TYPE, rpc), (AUTHORIZATION, token)];
         let request = http::request(&self.address, Method::POST, headers, body);
-        let deadline = self.deadline();
-        let mut stream = self.dial(deadline).await?;
+        let dialed = self.dial(self.time_max()).await;
+        let Dialed { mut stream, deadline, .. } = dialed.map_err(|failed| failed.error)?;
         let exchange = http::exchange(&mut stream, request, ORDER_BYTES_MAX);
-        let response = timeout_at(deadline, exchange).await.map_err(|_| self.silent())?;
+        let response = timeout_at(deadline, exchange).await.map_err(|_| self.silent().error)?;
         let response = response.map_err(|error| http::explain(&self.address, &error))?;
         Ok((response.status(), response.into_body()))
     }
@@ -183,9 +199,20 @@ impl Connector {
         &self,
         asks_limits: bool,
     ) -> Result<(Socket, RelayLimits), ConnectionError> {
-        let limits = if asks_limits { self.limits().await? } else { RelayLimits::default() };
-        self.obey_backoff().await;
-        let socket = self.upgrade().await?;
+        let opened = self.attempt(asks_limits).await;
+        let failure = opened.as_ref().err().map(|failed| (failed.kind.clone(), Instant::now()));
+        *self.learnt.failure.lock() = failure;
+        opened.map_err(|failed| failed.error)
+    }
+
+    async fn attempt(&self, asks_limits: bool) -> Result<(Socket, RelayLimits), DialError> {
+        let (limits, time_left) = if asks_limits {
+            self.limits().await?
+        } else {
+            (RelayLimits::default(), self.time_max())
+        };
+        self.obey_backoff().await?;
+        let socket = self.upgrade(time_left).await?;
         self.learnt.backoff.lock().note_success();
         if asks_limits {
             self.learnt.information.lock().await.note_upgrade(Instant::now());
@@ -198,29 +225,32 @@ impl Connector {
         self.line().note_low_bandwidth();
     }
 
-    /// The limits that the relay states. An error means that an upgrade should not be tried now.
-    async fn limits(&self) -> Result<RelayLimits, ConnectionError> {
+    /// The limits that the relay states, and the time that is left for the upgrade. An error means
+    /// that an upgrade should not be tried now.
+    async fn limits(&self) -> Result<(RelayLimits, Duration), DialError> {
+        let mut time_left = self.time_max();
         let mut information = self.learnt.information.lock().await;
         if !information.should_ask(Instant::now()) {
-            return Ok(information.limits());
+            return Ok((information.limits(), time_left));
         }
-        self.obey_backoff().await;
-        let start = Instant::now();
-        let stream = self.dial(self.deadline()).await?;
-        let reply =
-            information::ask(stream, &self.address, start.elapsed(), self.connect_max).await;
+        self.obey_backoff().await?;
+        let Dialed { stream, start, .. } = self.dial(time_left).await?;
+        // A listed host that accepts connections and says nothing costs one wait, not two.
+        let answer_max = if self.is_listed() { time_left / 3 } else { time_left };
+        let asked_at = Instant::now();
+        let reply = information::ask(stream, &self.address, start.elapsed(), answer_max).await;
         information.note_reply(&reply, Instant::now());
         match reply {
             Reply::Document { round_trip, .. } => self.line().begin_with(round_trip),
             Reply::ComeBackLater(status, headers) => return Err(self.refused(status, &headers)),
+            Reply::Nothing if self.is_listed() => time_left -= asked_at.elapsed().min(answer_max),
             Reply::ServerError | Reply::Nothing => {}
         }
-        Ok(information.limits())
+        Ok((information.limits(), time_left))
     }
 
-    async fn upgrade(&self) -> Result<Socket, ConnectionError> {
-        let deadline = self.deadline();
-        let stream = self.dial(deadline).await?;
+    async fn upgrade(&self, time_max: Duration) -> Result<Socket, DialError> {
+        let Dialed { stream, deadline, .. } = self.dial(time_max).await?;
         let offers_compression = self.line().is_worth_compressing();
         let start = Instant::now();
         let upgrading = upgrade::upgrade(stream, &self.address, offers_compression);
@@ -229,7 +259,7 @@ impl Connector {
             Err(UpgradeError::Refused(status, headers)) => {
                 return Err(self.refused(status, &headers));
             }
-            Err(UpgradeError::Failed(error)) => return Err(error),
+            Err(UpgradeError::Failed(error)) => return Err(DialFailure::NoRelay.because(error)),
         };
         let mut line = self.line();
         line.note_round_trip(start.elapsed());
@@ -243,53 +273,55 @@ impl Connector {
         })
     }
 
-    /// A new connection to the relay, with TLS if its URL says so.
-    async fn dial(&self, deadline: Instant) -> Result<Stream, ConnectionError> {
-        let proxy = self.proxy.server_for(&self.address, |name| std::env::var(name).ok());
-        let proxy = proxy.map_err(|error| {
-            ConnectionError(format!("cannot connect to {}: {error}", self.address))
-        })?;
-        let dialing = dial::dial(&self.address, proxy.as_ref(), self.connect_max);
-        let stream = timeout_at(deadline, dialing).await.map_err(|_| match &proxy {
-            Some(proxy) => self.late(&format!("check the address, and {proxy}")),
-            None => self.late("check the address, and whether a firewall is in the way"),
-        })??;
-        let Some(connector) = &self.tls else { return Ok(Either::Left(stream)) };
-        let securing = timeout_at(deadline, tls::connect(connector, &self.address, stream)).await;
-        let stream = securing.map_err(|_| self.late("if it has no TLS, try ws://"))??;
-        Ok(Either::Right(stream))
-    }
-
-    async fn obey_backoff(&self) {
-        let not_before = self.learnt.backoff.lock().not_before();
-        if let Some(not_before) = not_before.filter(|time| *time > Instant::now()) {
-            sleep_until(not_before).await;
-        }
+    async fn obey_backoff(&self) -> Result<(), DialError> {
+        let Some(not_before) = self.learnt.backoff.lock().not_before() else { return Ok(()) };
+        wait_out(not_before, self.pause_max()).await.map_err(|held| self.held(&held))
     }
 
     /// Explains an HTTP answer, and remembers the pause that it asks for.
-    fn refused(&self, status: StatusCode, headers: &HeaderMap) -> ConnectionError {
+    fn refused(&self, status: StatusCode, headers: &HeaderMap) -> DialError {
         let asked = refusal::retry_after(headers, SystemTime::now());
         let pause = self.learnt.backoff.lock().note_refusal(status, asked, Instant::now());
-        ConnectionError(refusal::explain(&self.address, status, headers, pause))
+        let kind = refusal::classify(&self.address, status, headers, pause);
+        if let (DialFailure::Busy(pause), Some(hosts)) = (&kind, &self.hosts) {
+            hosts.hold(&self.address, *pause);
+        }
+        kind.because(refusal::explain(&self.address, status, headers, pause))
     }
 
     fn line(&self) -> MutexGuard<'_, Line> {
         self.learnt.line.lock()
     }
 
-    fn deadline(&self) -> Instant {
-        // `Duration::MAX` would overflow the clock.
-        const YEAR: Duration = Duration::from_secs(365 * 86_400);
-        Instant::now() + self.connect_max.min(YEAR)
+    fn proxy_server(&self) -> Result<Option<ProxyServer>, UnusableVariable> {
+        self.proxy.server_for(&self.address, |name| std::env::var(name).ok())
     }
 
-    fn silent(&self) -> ConnectionError {
+    /// The time in which a connection must be made and upgraded.
+    fn time_max(&self) -> Duration {
+        // `Duration::MAX` would overflow the clock.
+        const YEAR: Duration = Duration::from_secs(365 * 86_400);
+        self.connect_max.min(if self.is_listed() { LISTED_CONNECT_MAX } else { YEAR })
+    }
+
+    /// The longest pause that an attempt waits out. It fails at once if a longer one is left.
+    fn pause_max(&self) -> Duration {
+        if self.is_listed() { LISTED_CONNECT_MAX } else { Duration::MAX }
+    }
+
+    fn held(&self, Held(left): &Held) -> DialError {
+        let seconds = left.as_secs_f64().ceil();
+        let text = format!("{} has asked for a pause; try again in {seconds} s", self.address);
+        DialFailure::Busy(*left).because(text)
+    }
+
+    fn silent(&self) -> DialError {
         self.late("check that it is a relay, or try again later")
     }
 
-    fn late(&self, next_step: &str) -> ConnectionError {
-        let seconds = self.connect_max.as_secs();
-        ConnectionError(format!("{} did not answer within {seconds} s; {next_step}", self.address))
+    fn late(&self, next_step: &str) -> DialError {
+        let seconds = self.time_max().as_secs();
+        let text = format!("{} did not answer within {seconds} s; {next_step}", self.address);
+        DialFailure::Unreachable.because(text)
     }
 }

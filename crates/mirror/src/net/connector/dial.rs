@@ -4,18 +4,20 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::future::{Ready, ready};
 use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-use super::ConnectionError;
-use crate::address::RelayAddress;
+use super::failure::{DialError, DialFailure};
+use crate::net::hosts::is_local_fault;
 use crate::proxy::{Protocol, ProxyServer};
 
 /// The head start of IPv6 over IPv4, or the reverse (RFC 8305, 5).
@@ -25,38 +27,33 @@ const OTHER_FAMILY_DELAY: Duration = Duration::from_millis(250);
 /// much, so that a dead address delays the next for a moment; a second one is for slow lines.
 const FIRST_PASS: Duration = Duration::from_secs(2);
 
-pub(super) async fn dial(
-    relay: &RelayAddress,
-    proxy: Option<&ProxyServer>,
+/// Connects to one of `ips`, or without them to what the name of `target` resolves to. The error is a
+/// cause and a next step.
+pub(super) async fn connect(
+    target: &Uri,
+    ips: Option<Vec<IpAddr>>,
     time_max: Duration,
-) -> Result<TcpStream, ConnectionError> {
-    let target = relay.socket_uri();
-    let name = target.authority().map(ToString::to_string).unwrap_or_default();
-    let Some(proxy) = proxy else {
-        let connected = connect(&target, time_max).await;
-        return connected
-            .map_err(|why| ConnectionError(format!("cannot connect to {name}: {why}")));
+) -> Result<TcpStream, DialError> {
+    let Some(ips) = ips else {
+        refuse_onion(target.host().unwrap_or_default())?;
+        return connect_by(HttpConnector::new(), target, time_max).await;
     };
-    let stream = connect(&proxy.uri, time_max).await;
-    let stream =
-        stream.map_err(|why| ConnectionError(format!("cannot connect to {proxy}: {why}")))?;
-    let tunnel = tunnel(stream, proxy, target).await;
-    tunnel
-        .map_err(|why| ConnectionError(format!("cannot connect to {name} through {proxy}: {why}")))
+    // The connector fills in the port of `target`.
+    let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect();
+    connect_by(HttpConnector::new_with_resolver(FixedResolver(addresses)), target, time_max).await
 }
 
-/// The only place where a name is resolved. The error is a cause and a next step.
-async fn connect(target: &Uri, time_max: Duration) -> Result<TcpStream, String> {
-    // Asking a name server would tell it which hidden service is wanted (RFC 7686, 2).
-    if is_onion(target.host().unwrap_or_default()) {
+/// Asking a name server would tell it which hidden service is wanted (RFC 7686, 2).
+pub(super) fn refuse_onion(host: &str) -> Result<(), DialError> {
+    if is_onion(host) {
         let why =
             "a .onion name needs Tor; set proxy (--proxy) or ALL_PROXY to socks5://127.0.0.1:9050";
-        return Err(why.to_owned());
+        return Err(DialFailure::Forbidden.because(why));
     }
-    connect_by(HttpConnector::new(), target, time_max).await
+    Ok(())
 }
 
-fn is_onion(host: &str) -> bool {
+pub(super) fn is_onion(host: &str) -> bool {
     let last_label = host.trim_end_matches('.').rsplit('.').next();
     last_label.is_some_and(|label| label.eq_ignore_ascii_case("onion"))
 }
@@ -65,7 +62,7 @@ async fn connect_by<R>(
     mut connector: HttpConnector<R>,
     target: &Uri,
     time_max: Duration,
-) -> Result<TcpStream, String>
+) -> Result<TcpStream, DialError>
 where
     HttpConnector<R>: Service<Uri, Response = TokioIo<TcpStream>, Error: Error + 'static>,
 {
@@ -87,12 +84,23 @@ fn io_cause(error: &dyn Error) -> Option<&io::Error> {
     error.source()?.downcast_ref()
 }
 
-fn explain_connect(error: &dyn Error) -> String {
+fn explain_connect(error: &dyn Error) -> DialError {
     // hyper-util tells its errors apart only by their text.
-    if error.to_string().starts_with("dns") {
-        return "no such host was found; check the name, and this machine's DNS".to_owned();
+    let is_dns = error.to_string().starts_with("dns");
+    match io_cause(error) {
+        Some(cause) if !is_dns || is_local_fault(cause) => explain_io(cause),
+        _ if is_dns => unknown_host(),
+        _ => DialFailure::Unreachable.because(format!("{error}; check the address")),
     }
-    let Some(cause) = io_cause(error) else { return format!("{error}; check the address") };
+}
+
+pub(super) fn unknown_host() -> DialError {
+    let why = "no such host was found; check the name, and this machine's DNS";
+    DialFailure::Unreachable.because(why)
+}
+
+pub(super) fn explain_io(cause: &io::Error) -> DialError {
+    let kind = if is_local_fault(cause) { DialFailure::Local } else { DialFailure::Unreachable };
     let why = match cause.kind() {
         ErrorKind::ConnectionRefused => "Connection refused; check the port, and that it runs",
         ErrorKind::TimedOut => "no answer; check the address, and whether a firewall is in the way",
@@ -101,17 +109,17 @@ fn explain_connect(error: &dyn Error) -> String {
         | ErrorKind::AddrNotAvailable => {
             "no route leads there; check the address, and this machine's network"
         }
-        _ => return format!("{cause}; check this machine's network and limits"),
+        _ => &format!("{cause}; check this machine's network and limits"),
     };
-    why.to_owned()
+    kind.because(why)
 }
 
 /// Asks the proxy at the other end of `stream` for a connection to `target`.
-async fn tunnel(
+pub(super) async fn tunnel(
     stream: TcpStream,
     proxy: &ProxyServer,
     target: Uri,
-) -> Result<TcpStream, &'static str> {
+) -> Result<TcpStream, DialError> {
     let connected = Connected(Some(stream));
     let tunnel = match proxy.protocol.clone() {
         Protocol::Socks5 { user_and_password } => {
@@ -133,18 +141,44 @@ async fn tunnel(
 }
 
 /// hyper-util does not export the types of these errors, so their text is read.
-fn explain_tunnel(error: &str) -> &'static str {
+fn explain_tunnel(error: &str) -> DialError {
     let says = |words: &[&str]| words.iter().any(|word| error.contains(word));
     if says(&["authorization", "authentication", "credentials"]) {
-        "it refuses the login; check user:password@ in the proxy's URL"
+        let why = "it refuses the login; check user:password@ in the proxy's URL";
+        DialFailure::Local.because(why)
     } else if says(&["not allowed"]) {
-        "its rules forbid this relay; change them, or use another proxy or none"
+        let why = "its rules forbid this relay; change them, or use another proxy or none";
+        DialFailure::Unreachable.because(why)
     } else if says(&["unreachable", "refused", "ttl expired", "general server failure"]) {
-        "it cannot reach the relay; check the relay's address, or try again later"
+        let why = "it cannot reach the relay; check the relay's address, or try again later";
+        DialFailure::Unreachable.because(why)
     } else if says(&["unsuccessful"]) {
-        "it refuses the tunnel; check the relay's address, and that it allows CONNECT to this port"
+        let why = "it refuses the tunnel; check the relay's address, and that it allows CONNECT to this port";
+        DialFailure::Unreachable.because(why)
     } else {
-        "its answer is missing or not understood; check its port, and socks5:// or http:// in its URL"
+        let why = "its answer is missing or not understood; check its port, and socks5:// or http:// in its URL";
+        DialFailure::Local.because(why)
+    }
+}
+
+/// Answers every name with these addresses; without any, as for an unknown name.
+#[derive(Clone)]
+struct FixedResolver(Vec<SocketAddr>);
+
+impl Service<Name> for FixedResolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Name) -> Self::Future {
+        if self.0.is_empty() {
+            return ready(Err(io::Error::other("unknown")));
+        }
+        ready(Ok(self.0.clone().into_iter()))
     }
 }
 
@@ -167,38 +201,14 @@ impl Service<Uri> for Connected {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
-    use hyper_util::client::legacy::connect::dns::Name;
     use tokio::net::{TcpListener, TcpSocket};
     use tokio::time::timeout;
     use zeolite_testkit::PATIENCE;
 
     use super::*;
 
-    /// Answers every name with these addresses; without any, as for an unknown name.
-    #[derive(Clone)]
-    struct Resolver(Vec<SocketAddr>);
-
-    impl Service<Name> for Resolver {
-        type Response = std::vec::IntoIter<SocketAddr>;
-        type Error = io::Error;
-        type Future = Ready<io::Result<Self::Response>>;
-
-        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-            Poll::Ready(Ok(()))
-        }
-
-        fn call(&mut self, _: Name) -> Self::Future {
-            if self.0.is_empty() {
-                return ready(Err(io::Error::other("unknown")));
-            }
-            ready(Ok(self.0.clone().into_iter()))
-        }
-    }
-
-    async fn connect_to(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
-        let connector = HttpConnector::new_with_resolver(Resolver(addresses.to_vec()));
+    async fn connect_to(addresses: &[SocketAddr]) -> Result<TcpStream, DialError> {
+        let connector = HttpConnector::new_with_resolver(FixedResolver(addresses.to_vec()));
         // Without a port in the URI, those of the addresses count.
         let target = Uri::from_static("http://relay.test");
         timeout(PATIENCE, connect_by(connector, &target, 10 * PATIENCE)).await.unwrap()
@@ -223,7 +233,7 @@ mod tests {
 
     #[tokio::test]
     async fn unknown_name_is_explained() {
-        let why = connect_to(&[]).await.unwrap_err();
+        let why = connect_to(&[]).await.unwrap_err().error.to_string();
         assert!(why.starts_with("no such host"), "{why}");
     }
 

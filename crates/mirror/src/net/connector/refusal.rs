@@ -6,6 +6,7 @@ use hyper::header::{DATE, LOCATION, RETRY_AFTER};
 use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
+use super::DialFailure;
 use crate::address::RelayAddress;
 
 /// The longest `Retry-After` that is obeyed. One wrong header must not stop a mirror for days.
@@ -70,6 +71,25 @@ pub(super) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Durati
     Some(pause.min(RETRY_AFTER_MAX))
 }
 
+/// What an answer means for further attempts. `pause` is the one that it has begun.
+pub(super) fn classify(
+    address: &RelayAddress,
+    status: StatusCode,
+    headers: &HeaderMap,
+    pause: Option<Duration>,
+) -> DialFailure {
+    match status.as_u16() {
+        301..=303 | 307 | 308 => match redirect_target(address, headers) {
+            Some(target) => DialFailure::Moved(target.into()),
+            None => DialFailure::NoRelay,
+        },
+        401..=403 | 451 => DialFailure::Denied,
+        429 => DialFailure::Busy(pause.unwrap_or_default()),
+        503 if headers.contains_key(RETRY_AFTER) => DialFailure::Busy(pause.unwrap_or_default()),
+        _ => DialFailure::NoRelay,
+    }
+}
+
 /// The cause and the next step, in one line.
 pub(super) fn explain(
     address: &RelayAddress,
@@ -107,8 +127,7 @@ pub(super) fn explain(
 /// Redirects are not followed: the target would get the events, the login and the trust that were
 /// meant for this relay.
 fn explain_redirect(address: &RelayAddress, headers: &HeaderMap) -> String {
-    let location = headers.get(LOCATION).and_then(|location| location.to_str().ok());
-    let Some(target) = location.and_then(|location| resolve(address, location)) else {
+    let Some(target) = redirect_target(address, headers) else {
         return "it redirects to no usable URL; ask its operator for the address".to_owned();
     };
     let origin = format!("{}://{}", target.scheme(), target.authority());
@@ -118,6 +137,10 @@ fn explain_redirect(address: &RelayAddress, headers: &HeaderMap) -> String {
         path => origin + &without_secrets(&path, &address.path()),
     };
     format!("it has moved to {shown}; redirects are not followed, so use that URL")
+}
+
+fn redirect_target(address: &RelayAddress, headers: &HeaderMap) -> Option<RelayAddress> {
+    resolve(address, headers.get(LOCATION)?.to_str().ok()?)
 }
 
 /// The relay that a `Location` header names, which may be relative to `base`.
@@ -205,6 +228,23 @@ mod tests {
         backoff.note_success();
         let pause = backoff.note_refusal(StatusCode::TOO_MANY_REQUESTS, None, now);
         assert_eq!(pause, Some(Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn answers_are_classified_by_status_and_headers() {
+        let address = RelayAddress::parse("ws://a").unwrap();
+        let pause = Duration::from_secs(7);
+        for (statuses, fields, expected) in [
+            (&[401, 402, 403, 451][..], &[][..], DialFailure::Denied),
+            (&[200, 301, 404, 502, 503], &[], DialFailure::NoRelay),
+            (&[429], &[], DialFailure::Busy(pause)),
+            (&[429, 503], &[(RETRY_AFTER, "7")], DialFailure::Busy(pause)),
+        ] {
+            for status in statuses {
+                let status = StatusCode::from_u16(*status).unwrap();
+                assert_eq!(classify(&address, status, &headers(fields), Some(pause)), expected);
+            }
+        }
     }
 
     fn redirect(url: &str, location: &str) -> String {

@@ -1,9 +1,10 @@
 //! Which certificates are trusted, and what a failed TLS handshake means.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::{self, PemObject};
@@ -13,11 +14,11 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
     SignatureScheme,
 };
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::ConnectionError;
+use super::traffic::CountedStream;
 use crate::address::RelayAddress;
 
 /// Read once: that takes 4 ms, and a relay may have hundreds of mirrors.
@@ -31,8 +32,33 @@ static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
 static SYSTEM_CONFIG: LazyLock<Result<Arc<ClientConfig>, ConnectionError>> =
     LazyLock::new(|| build(SYSTEM_ROOTS.clone(), Vec::new()));
 
+/// One configuration for a connector and its siblings, made when the first of them needs it.
+pub(super) struct Trust {
+    ca: Option<PathBuf>,
+    config: Mutex<Option<Arc<ClientConfig>>>,
+}
+
+impl Trust {
+    pub(super) fn new(ca: Option<&Path>) -> Self {
+        Self { ca: ca.map(Path::to_owned), config: Mutex::default() }
+    }
+
+    pub(super) fn ca(&self) -> Option<&Path> {
+        self.ca.as_deref()
+    }
+
+    pub(super) fn connector(&self) -> Result<TlsConnector, ConnectionError> {
+        let mut kept = self.config.lock();
+        let config = match &*kept {
+            Some(config) => config,
+            None => kept.insert(config(self.ca())?),
+        };
+        Ok(Arc::clone(config).into())
+    }
+}
+
 /// Trusts the system's authorities, and the certificates that the file `ca` holds at this moment.
-pub(super) fn config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectionError> {
+fn config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectionError> {
     let Some(path) = ca else { return SYSTEM_CONFIG.clone() };
     let unreadable = |why: &dyn std::fmt::Display| {
         ConnectionError(format!("cannot read certificates from {}: {why}", path.display()))
@@ -137,8 +163,8 @@ fn is_authority(error: &CertificateError) -> bool {
 pub(super) async fn connect(
     connector: &TlsConnector,
     address: &RelayAddress,
-    stream: TcpStream,
-) -> Result<TlsStream<TcpStream>, ConnectionError> {
+    stream: CountedStream,
+) -> Result<TlsStream<CountedStream>, ConnectionError> {
     let failed = |why: &str| ConnectionError(format!("no TLS connection to {address}: {why}"));
     let name = ServerName::try_from(address.host().to_owned())
         .map_err(|_| failed("no certificate can have this name; check the URL"))?;

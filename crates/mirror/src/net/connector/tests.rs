@@ -1,0 +1,267 @@
+//! Every name here is answered by a stand-in resolver, with the address of the test's own listener.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::task::AbortOnDropHandle;
+use zeolite_testkit::PATIENCE;
+
+use super::*;
+
+const GUARDED: Reach = Reach::Listed { allows_private: false };
+const UNGUARDED: Reach = Reach::Listed { allows_private: true };
+
+struct Fixture {
+    template: Connector,
+    lookups: Arc<AtomicUsize>,
+}
+
+impl Fixture {
+    fn new(proxy: &str) -> Self {
+        let lookups = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&lookups);
+        let hosts = Hosts::with_resolver(Arc::new(move |name| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            match name {
+                "unknown.example" => Err(io::Error::other("unknown")),
+                "no-files.example" => Err(rustix::io::Errno::MFILE.into()),
+                _ => Ok(vec![IpAddr::from(Ipv4Addr::LOCALHOST)]),
+            }
+        }));
+        let template = Connector::new(address("ws://template.example"), None, PATIENCE).unwrap();
+        let template = template.with_proxy(Proxy::parse(proxy).unwrap());
+        Self { template: template.with_hosts(&Arc::new(hosts)), lookups }
+    }
+
+    fn sibling(&self, url: &str, reach: Reach) -> Connector {
+        self.template.sibling(address(url), reach)
+    }
+
+    fn lookups(&self) -> usize {
+        self.lookups.load(Ordering::Relaxed)
+    }
+}
+
+fn address(url: &str) -> RelayAddress {
+    RelayAddress::parse(url).unwrap()
+}
+
+async fn fail(connector: &Connector) -> (DialFailure, String) {
+    let error = connector.clone().open(true).await.err().expect("no connection");
+    (connector.last_failure().unwrap(), error.to_string())
+}
+
+/// Gives one answer to the first bytes of each connection.
+struct Server {
+    port: u16,
+    /// The length of each request.
+    requests: Arc<Mutex<Vec<usize>>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+async fn serve(answer: &str) -> Server {
+    let answer = answer.to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&requests);
+    let task = tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let length = stream.read(&mut [0; 4096]).await.unwrap_or_default();
+            seen.lock().push(length);
+            _ = stream.write_all(answer.as_bytes()).await;
+        }
+    });
+    Server { port, requests, _task: AbortOnDropHandle::new(task) }
+}
+
+fn http(status_and_headers: &str) -> String {
+    format!("HTTP/1.1 {status_and_headers}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+}
+
+#[tokio::test]
+async fn listed_private_address_gets_no_connection() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    for proxy in ["none", &format!("http://127.0.0.1:{port}")] {
+        let fixture = Fixture::new(proxy);
+        for host in ["127.0.0.1", "127.1", "localhost", "rebound.example"] {
+            let (kind, text) =
+                fail(&fixture.sibling(&format!("ws://{host}:{port}"), GUARDED)).await;
+            assert_eq!(kind, DialFailure::Forbidden, "{text}");
+            assert!(text.contains("--allow-private"), "{text}");
+        }
+        assert_eq!(fixture.lookups(), 1);
+    }
+    assert_eq!(listener.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
+async fn dial_uses_the_addresses_of_its_one_lookup() {
+    let server = serve(&http("404 No")).await;
+    let fixture = Fixture::new("none");
+    fail(&fixture.sibling(&format!("ws://a.example:{}", server.port), UNGUARDED)).await;
+    assert_eq!(server.requests.lock().len(), 2);
+    assert_eq!(fixture.lookups(), 2);
+}
+
+#[tokio::test]
+async fn onion_names_and_names_for_socks_are_never_looked_up() {
+    let proxy = serve(&http("502 No")).await;
+    for (proxy, url, expected) in [
+        ("none".to_owned(), "ws://a.onion", DialFailure::Forbidden),
+        (format!("http://127.0.0.1:{}", proxy.port), "ws://a.onion", DialFailure::Unreachable),
+        (format!("socks5://127.0.0.1:{}", proxy.port), "ws://a.example", DialFailure::Local),
+        (format!("socks5://127.0.0.1:{}", proxy.port), "ws://a.local", DialFailure::Forbidden),
+    ] {
+        let fixture = Fixture::new(&proxy);
+        let (kind, text) = fail(&fixture.sibling(url, GUARDED)).await;
+        assert_eq!(kind, expected, "{text}");
+        assert_eq!(fixture.lookups(), 0);
+    }
+}
+
+#[tokio::test]
+async fn unknown_name_is_remembered_and_a_local_fault_is_not() {
+    for (host, expected, lookups) in [
+        ("unknown.example", DialFailure::Unreachable, 1),
+        ("no-files.example", DialFailure::Local, 2),
+    ] {
+        let fixture = Fixture::new("none");
+        for path in ["a", "b"] {
+            let (kind, _) = fail(&fixture.sibling(&format!("ws://{host}/{path}"), GUARDED)).await;
+            assert_eq!(kind, expected);
+        }
+        assert_eq!(fixture.lookups(), lookups);
+    }
+}
+
+#[tokio::test]
+async fn closed_port_is_blamed_on_the_relay_unless_it_is_the_proxys() {
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let closed = closed.local_addr().unwrap();
+    for (proxy, expected) in
+        [("none", DialFailure::Unreachable), (&format!("socks5://{closed}"), DialFailure::Local)]
+    {
+        let connector = Fixture::new(proxy).sibling(&format!("ws://{closed}"), Reach::Named);
+        assert_eq!(connector.last_failure(), None);
+        assert_eq!(fail(&connector).await.0, expected);
+    }
+}
+
+#[tokio::test]
+async fn redirect_is_reported_and_not_followed() {
+    let server = serve(&http("308 Moved\r\nLocation: new")).await;
+    let origin = format!("ws://127.0.0.1:{}", server.port);
+    let connector = Fixture::new("none").sibling(&format!("{origin}/a/old"), UNGUARDED);
+    let target = address(&format!("{origin}/a/new"));
+    assert_eq!(fail(&connector).await.0, DialFailure::Moved(target.into()));
+    assert_eq!(server.requests.lock().len(), 2);
+}
+
+#[tokio::test]
+async fn retry_after_holds_back_the_other_urls_of_the_host() {
+    let server = serve(&http("503 Busy\r\nRetry-After: 3000")).await;
+    let fixture = Fixture::new("none");
+    for path in ["a", "b"] {
+        let connector =
+            fixture.sibling(&format!("ws://a.example:{}/{path}", server.port), UNGUARDED);
+        let (kind, text) = fail(&connector).await;
+        assert!(matches!(kind, DialFailure::Busy(left) if left.as_secs() > 2000), "{text}");
+    }
+    assert_eq!(server.requests.lock().len(), 1);
+    let other = fixture.sibling(&format!("ws://b.example:{}", server.port), UNGUARDED);
+    fail(&other).await;
+    assert_eq!(server.requests.lock().len(), 2);
+}
+
+#[tokio::test]
+async fn time_to_connect_begins_after_the_wait_for_a_turn() {
+    let server = serve("").await;
+    let connector =
+        Fixture::new("none").sibling(&format!("ws://127.0.0.1:{}", server.port), UNGUARDED);
+    let pause = Duration::from_millis(100);
+    let before = Instant::now();
+    connector.hosts.as_ref().unwrap().hold(&connector.address, pause);
+    assert!(connector.dial(PATIENCE).await.unwrap().deadline >= before + pause + PATIENCE);
+}
+
+#[tokio::test]
+async fn ignored_request_for_limits_shortens_the_upgrade_of_a_listed_relay() {
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("ws://{}", silent.local_addr().unwrap());
+    let mut connector = Fixture::new("none").sibling(&url, UNGUARDED);
+    connector.connect_max = Duration::MAX;
+    assert_eq!(connector.time_max(), LISTED_CONNECT_MAX);
+    connector.connect_max = Duration::from_secs(3);
+    let (_, time_left) = connector.limits().await.unwrap();
+    assert_eq!(time_left, Duration::from_secs(2));
+}
+
+#[tokio::test]
+async fn success_clears_the_failure() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("ws://{}", listener.local_addr().unwrap());
+    let connector = Fixture::new("none").sibling(&url, UNGUARDED);
+    let server = async {
+        drop(listener.accept().await.unwrap());
+        let (stream, _) = listener.accept().await.unwrap();
+        let service = hyper::service::service_fn(|mut request| async move {
+            fastwebsockets::upgrade::upgrade(&mut request).map(|(response, _)| response)
+        });
+        let stream = hyper_util::rt::TokioIo::new(stream);
+        let http = hyper::server::conn::http1::Builder::new();
+        _ = http.serve_connection(stream, service).with_upgrades().await;
+    };
+    let client = async {
+        assert!(connector.open(false).await.is_err());
+        assert_eq!(connector.last_failure(), Some(DialFailure::NoRelay));
+        assert!(connector.open(false).await.is_ok());
+        assert_eq!(connector.last_failure(), None);
+    };
+    tokio::join!(server, client);
+}
+
+#[tokio::test]
+async fn traffic_of_siblings_is_summed() {
+    let answer = http("404 No");
+    let server = serve(&answer).await;
+    let fixture = Fixture::new("none");
+    for host in ["a.example", "b.example"] {
+        fail(&fixture.sibling(&format!("ws://{host}:{}", server.port), UNGUARDED)).await;
+    }
+    let sent = server.requests.lock().iter().sum::<usize>() as u64;
+    assert_eq!(fixture.template.traffic(), Traffic { received: 4 * answer.len() as u64, sent });
+}
+
+#[tokio::test]
+async fn sibling_with_tls_reads_the_authorities_of_a_template_without() {
+    let server = serve("").await;
+    let dir = tempfile::tempdir().unwrap();
+    let ca = dir.path().join("missing.pem");
+    let template = Connector::new(address("ws://a.example"), Some(&ca), PATIENCE).unwrap();
+    let url = address(&format!("wss://127.0.0.1:{}", server.port));
+    let (kind, text) = fail(&template.with_proxy(Proxy::NONE).sibling(url, Reach::Named)).await;
+    assert_eq!(kind, DialFailure::Local);
+    assert!(text.contains("missing.pem"), "{text}");
+}
+
+#[test]
+fn route_key_differs_by_url_proxy_and_login() {
+    let key = |proxy, url| Fixture::new(proxy).sibling(url, Reach::Named).route_key();
+    let keys = [
+        key("none", "ws://a.example"),
+        key("none", "ws://a.example/path"),
+        key("socks5://p", "ws://a.example"),
+        key("socks5://me:1@p", "ws://a.example"),
+        key("http://me:1@p:1080", "ws://a.example"),
+        key("http://me:2@p:1080", "ws://a.example"),
+    ];
+    assert_eq!(keys.iter().collect::<std::collections::HashSet<_>>().len(), keys.len());
+    assert_eq!(key("none", "ws://127.0.0.1"), key("environment", "ws://127.0.0.1/"));
+}
