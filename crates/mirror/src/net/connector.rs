@@ -171,6 +171,11 @@ impl Connector {
         })
     }
 
+    /// Takes over the outcome of an attempt that another connector has made in this one's place.
+    pub(super) fn set_last_failure(&self, failure: Option<DialFailure>) {
+        *self.learnt.failure.lock() = failure.map(|failure| (failure, Instant::now()));
+    }
+
     /// The bytes of this connector's connections, and of those of its siblings.
     pub(crate) fn traffic(&self) -> Traffic {
         self.traffic.total()
