@@ -66,6 +66,7 @@ use into_relay::IntoRelay;
 use limits::{FRUITLESS_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX};
 use memory::Memory;
 use peer::Peer;
+pub(crate) use peer::{LIVE_LETTER, SUBSCRIPTIONS_UNSTATED, denies_negentropy, reports_crowd};
 use schedule::Schedule;
 use scope::Scope;
 use transfers::{Origin, Transfers};

@@ -19,7 +19,7 @@ const MESSAGE_BYTES_UNSTATED: usize = 64 << 10;
 const MESSAGE_BYTES_MIN: usize = 4096;
 
 /// Open subscriptions at a relay that states no limit. Most allow 20 or more.
-const SUBSCRIPTIONS_UNSTATED: usize = 20;
+pub(crate) const SUBSCRIPTIONS_UNSTATED: usize = 20;
 
 /// Whether a relay counts the seconds `since` and `until` themselves, as NIP-01 says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

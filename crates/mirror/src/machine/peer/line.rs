@@ -34,6 +34,9 @@ const CLOSES_KEPT: usize = 4;
 /// A request of this size is never taken for the reason of a lost connection.
 const SMALL_REQUEST_BYTES: usize = 8 << 10;
 
+/// Begins the id of a live subscription, by which a shared connection knows that it stays open.
+pub(crate) const LIVE_LETTER: char = 't';
+
 /// The part that has sent a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asker {
@@ -267,7 +270,7 @@ impl Line {
 
     pub(super) fn ask(&mut self, asker: Asker, filters: &[Filter]) -> RequestId {
         let (id, sub) = self.new_sub(match asker {
-            Asker::Tail => 't',
+            Asker::Tail => LIVE_LETTER,
             Asker::Paging => 'p',
             Asker::Knock | Asker::Probe => 'c',
             _ => 'f',

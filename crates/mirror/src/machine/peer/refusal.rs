@@ -136,10 +136,15 @@ impl Refusal {
 }
 
 /// Whether a `NOTICE` says that a message of NIP-77 was not understood.
-pub(super) fn denies_negentropy(text: &str) -> bool {
+pub(crate) fn denies_negentropy(text: &str) -> bool {
     let is_permanent = matches!(Refusal::of_request(text, None), Refusal::Final | Refusal::Unclear);
     let text = &text.to_ascii_lowercase();
     is_permanent && (has(text, "neg-, negentropy, nip-77, nip77") || has(text, UNSUPPORTED_WORDS))
+}
+
+/// Whether a refusal says that too many subscriptions are open.
+pub(crate) fn reports_crowd(text: &str) -> bool {
+    Refusal::of_request(text, None) == Refusal::Crowded
 }
 
 #[cfg(test)]
