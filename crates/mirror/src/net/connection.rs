@@ -1,6 +1,11 @@
 //! The connection to a relay, with one task for reading and one for writing.
+//!
+//! A lone mirror has a socket of its own. The mirrors of a pool are members of a `shared` one.
 
+mod allowance;
+mod link;
 mod reader;
+mod router;
 mod shared;
 
 use std::io::{self, ErrorKind};
@@ -13,7 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 use zeolite_proto::Timestamp;
 use zeolite_websocket::{ClientCompression, FrameError, Inflater, Opcode, push_masked};
 
+use self::allowance::Allowance;
 use self::reader::Reader;
+use self::shared::Member;
 pub(crate) use self::shared::SharedConnections;
 use super::connector::{Connector, Socket};
 use crate::machine::Input;
@@ -33,9 +40,6 @@ const TEXT_CHARS_MAX: usize = 300;
 
 /// Bytes of frames that are written at once.
 const WRITE_BYTES: usize = 256 << 10;
-
-/// A larger buffer is given back once it is written.
-const WRITE_BYTES_KEPT: usize = 1 << 20;
 
 /// The close code of an end that nothing is wrong with (RFC 6455, 7.4.1).
 const NORMAL_CLOSURE: u16 = 1000;
@@ -63,6 +67,8 @@ enum Ending {
     Silent,
     #[error("it takes nothing")]
     Stalled,
+    #[error("it sends a long message too slowly")]
+    Dripping,
     #[error(transparent)]
     Protocol(FrameError),
     #[error("the line has little bandwidth; connecting again with compression")]
@@ -84,6 +90,55 @@ impl From<io::Error> for Ending {
 /// At most one connection, or the attempt to make one.
 pub struct Connection {
     pub(super) connector: Connector,
+    way: Way,
+}
+
+enum Way {
+    Own(OwnSocket),
+    Shared(Member),
+}
+
+impl Connection {
+    /// Without `asks_limits`, [`Input::Connected`] will have none.
+    pub fn new(connector: Connector, asks_limits: bool) -> Self {
+        Self { connector, way: Way::Own(OwnSocket { asks_limits, ..OwnSocket::default() }) }
+    }
+
+    /// Closes the connection and makes another one after a while: no sooner than `after`, nor than a
+    /// `Retry-After` of the relay allows.
+    pub fn reconnect(&mut self, after: Duration) {
+        match &mut self.way {
+            Way::Own(socket) => socket.reconnect(self.connector.clone(), after),
+            Way::Shared(member) => member.reconnect(after),
+        }
+    }
+
+    /// The next inputs. Pending while messages are not wanted and the connection is up.
+    pub async fn next(&mut self, wants_messages: bool) -> Vec<Input> {
+        match &mut self.way {
+            Way::Own(socket) => socket.next(wants_messages).await,
+            Way::Shared(member) => member.next(&self.connector, wants_messages).await,
+        }
+    }
+
+    pub fn send(&self, text: String) {
+        match &self.way {
+            Way::Own(socket) => socket.send(text),
+            Way::Shared(member) => member.send(text),
+        }
+    }
+
+    /// Closes the connection in order, if the relay allows it in time.
+    pub async fn close(&mut self) {
+        match &mut self.way {
+            Way::Own(socket) => socket.close().await,
+            Way::Shared(member) => member.close().await,
+        }
+    }
+}
+
+#[derive(Default)]
+struct OwnSocket {
     /// Whether the relay is asked for its limits (NIP-11).
     asks_limits: bool,
     /// Inputs from the connection. Dropped with it, so that none of an earlier connection is handled.
@@ -93,31 +148,23 @@ pub struct Connection {
     is_up: bool,
 }
 
-impl Connection {
-    /// Without `asks_limits`, [`Input::Connected`] will have none.
-    pub fn new(connector: Connector, asks_limits: bool) -> Self {
-        let is_up = false;
-        Self { connector, asks_limits, events: None, outgoing: None, task: None, is_up }
-    }
-
-    /// Closes the connection and makes another one after a while: no sooner than `after`, nor than a
-    /// `Retry-After` of the relay allows.
-    pub fn reconnect(&mut self, after: Duration) {
+impl OwnSocket {
+    fn reconnect(&mut self, connector: Connector, after: Duration) {
         self.is_up = false;
         let (events, happening) = mpsc::channel(BATCHES_MAX);
         let (outgoing, to_write) = mpsc::unbounded_channel();
-        let (connector, asks_limits) = (self.connector.clone(), self.asks_limits);
+        let asks_limits = self.asks_limits;
         let pings = outgoing.clone();
         let task = async move {
             sleep(after).await;
             let reason = match connector.open(asks_limits).await {
                 Ok((socket, limits)) => {
-                    let wall = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-                    let connected = vec![Input::Connected { wall, limits }];
+                    let connected = vec![Input::Connected { wall: wall(), limits }];
                     if events.send(connected).await.is_err() {
                         return;
                     }
-                    let ending = serve(socket, events.clone(), to_write, pings).await;
+                    let ending =
+                        serve(socket, Allowance::Lone, events.clone(), to_write, pings).await;
                     if matches!(ending, Ending::LowBandwidth) {
                         connector.note_low_bandwidth();
                     }
@@ -132,8 +179,7 @@ impl Connection {
         self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
     }
 
-    /// The next inputs. Pending while messages are not wanted and the connection is up.
-    pub async fn next(&mut self, wants_messages: bool) -> Vec<Input> {
+    async fn next(&mut self, wants_messages: bool) -> Vec<Input> {
         let Some(events) = &mut self.events else { return std::future::pending().await };
         if self.is_up && !wants_messages {
             return std::future::pending().await;
@@ -148,13 +194,12 @@ impl Connection {
         inputs
     }
 
-    pub fn send(&self, text: String) {
+    fn send(&self, text: String) {
         // If the connection has just ended, the next input says so.
         _ = self.outgoing.as_ref().map(|outgoing| outgoing.send(Outgoing::Text(text)));
     }
 
-    /// Closes the connection in order, if the relay allows it in time.
-    pub async fn close(&mut self) {
+    async fn close(&mut self) {
         // A reader that waits for room continues.
         self.events = None;
         if self.is_up
@@ -166,19 +211,37 @@ impl Connection {
     }
 }
 
+/// The time of day.
+fn wall() -> Timestamp {
+    Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
+}
+
 /// Reads and writes until either ends.
 async fn serve(
     socket: Socket,
+    allowance: Allowance,
     events: mpsc::Sender<Vec<Input>>,
     to_write: mpsc::UnboundedReceiver<Outgoing>,
     pings: mpsc::UnboundedSender<Outgoing>,
 ) -> Ending {
     // Two tasks, so that parsing and masking can use two cores.
     let (pinged, to_answer) = watch::channel(Vec::new());
-    let writer = Writer { stream: socket.write, compressor: socket.compressor, buffer: Vec::new() };
+    let writer = Writer {
+        stream: socket.write,
+        compressor: socket.compressor,
+        buffer: Vec::new(),
+        bytes_kept: allowance.write_bytes_kept(),
+    };
     let inflater = socket.has_compression.then(Inflater::default);
-    let reader =
-        Reader { stream: socket.read, inflater, meter: socket.meter, events, pings, pinged };
+    let reader = Reader {
+        stream: socket.read,
+        inflater,
+        meter: socket.meter,
+        allowance,
+        events,
+        pings,
+        pinged,
+    };
     let mut writing = AbortOnDropHandle::new(tokio::spawn(write(writer, to_write, to_answer)));
     let mut reading = AbortOnDropHandle::new(tokio::spawn(reader.run()));
     let ending = tokio::select! {
@@ -212,6 +275,8 @@ struct Writer {
     stream: Box<dyn AsyncWrite + Send + Unpin>,
     compressor: Option<ClientCompression>,
     buffer: Vec<u8>,
+    /// A larger buffer is given back once it is written.
+    bytes_kept: usize,
 }
 
 impl Writer {
@@ -238,7 +303,7 @@ impl Writer {
         };
         timeout(WRITE_STALL_MAX, writing).await.map_err(|_| Ending::Stalled)??;
         self.buffer.clear();
-        self.buffer.shrink_to(WRITE_BYTES_KEPT);
+        self.buffer.shrink_to(self.bytes_kept);
         Ok(())
     }
 }
@@ -290,7 +355,7 @@ mod tests {
         for (verb, is_compressed) in [("EVENT", true), ("NEG-MSG", true), ("REQ", false)] {
             let compressor = ClientCompression::from_answer("permessage-deflate");
             let stream = Box::new(tokio::io::sink());
-            let mut writer = Writer { stream, compressor, buffer: Vec::new() };
+            let mut writer = Writer { stream, compressor, buffer: Vec::new(), bytes_kept: 0 };
             writer.push_text(&format!(r#"["{verb}","{}"]"#, "ab".repeat(500)));
             assert_eq!(writer.buffer.len() < 1000, is_compressed, "{verb}");
         }

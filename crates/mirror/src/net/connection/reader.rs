@@ -1,5 +1,8 @@
 //! The task that reads: from the bytes of a socket to batches of inputs.
 
+#[cfg(test)]
+mod tests;
+
 use std::mem;
 use std::time::Duration;
 
@@ -9,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use zeolite_proto::{EventParser, FromRelay};
 use zeolite_websocket::{Decoder, Inflater, Message, Role};
 
+use super::allowance::{Allowance, Turn};
 use super::{Ending, Outgoing, plain};
 use crate::machine::Input;
 use crate::net::connector::BandwidthMeter;
@@ -16,22 +20,15 @@ use crate::net::connector::BandwidthMeter;
 /// A relay that is silent for so long is pinged, and given up after the same time again.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes read at once at most: 300 events of 800 bytes, in one system call and one batch. A batch of
-/// inflated messages ends at this size too.
-const READ_BYTES: usize = 256 << 10;
-
-/// The same, until a read finds more.
-const FIRST_READ_BYTES: usize = 8 << 10;
-
-/// The longest message taken from a relay, before and after inflating. Reconciliation messages of known
-/// relays take 1 MB; an event above our own limit is refused by itself and must not end the connection.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
+/// A connection of a pool gives its buffers back after so long without a byte.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct Reader {
     pub stream: Box<dyn AsyncRead + Send + Unpin>,
     /// Holds the relay's sliding window. Present if the relay may compress.
     pub inflater: Option<Inflater>,
     pub meter: Option<BandwidthMeter>,
+    pub allowance: Allowance,
     pub events: mpsc::Sender<Vec<Input>>,
     pub pings: mpsc::UnboundedSender<Outgoing>,
     /// The payload of the relay's latest ping.
@@ -47,13 +44,21 @@ enum Packed {
 
 impl Reader {
     pub(super) async fn run(mut self) -> Ending {
-        let decoder = Decoder::new(Role::Client, MESSAGE_BYTES_MAX);
+        let decoder = Decoder::new(Role::Client, self.allowance.message_bytes_max());
         let mut decoder = decoder.with_compression(self.inflater.is_some());
-        let mut buffer = vec![0; FIRST_READ_BYTES];
+        let mut buffer = vec![0; self.allowance.first_read_bytes()];
         let mut parser = EventParser::new();
+        let mut turn = None;
         loop {
+            if let Err(ending) = self.wait_for_room(decoder.buffered_bytes(), &mut turn).await {
+                return ending;
+            }
             let start = Instant::now();
-            let read = match self.read(&mut buffer).await {
+            let read = match &mut turn {
+                Some(turn) => turn.watch(self.read(&mut buffer)).await,
+                None => self.read_or_rest(&mut buffer, &mut parser).await,
+            };
+            let read = match read {
                 Ok(read) => read,
                 Err(ending) => return ending,
             };
@@ -76,6 +81,10 @@ impl Reader {
                 }
                 Message::Binary(_) | Message::Pong => {}
             });
+            // Delivering may wait for a member, and other connections must not wait with it.
+            if !Turn::is_needed(decoder.buffered_bytes()) {
+                turn = None;
+            }
             if let Err(ending) = self.deliver(batch, packed, &mut parser).await {
                 return ending;
             }
@@ -86,9 +95,41 @@ impl Reader {
                 return Ending::LowBandwidth;
             }
             if read == buffer.len() {
-                buffer.resize(READ_BYTES, 0);
+                buffer.resize(self.allowance.read_bytes(), 0);
             }
         }
+    }
+
+    /// In a pool, waits until the next batch has a place, and then for the turn that a long message needs.
+    /// In this order, so that a connection that has a turn waits for nothing but its relay.
+    async fn wait_for_room(
+        &mut self,
+        buffered_bytes: usize,
+        turn: &mut Option<Turn>,
+    ) -> Result<(), Ending> {
+        let Allowance::Pooled { turns, .. } = &self.allowance else { return Ok(()) };
+        drop(self.events.reserve().await.map_err(|_| Ending::Closed)?);
+        if turn.is_none() && Turn::is_needed(buffered_bytes) {
+            *turn = Some(turns.take().await);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::read`]. In a pool, it gives the buffers back if the relay has nothing to say.
+    async fn read_or_rest(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        parser: &mut EventParser,
+    ) -> Result<usize, Ending> {
+        let first_read_bytes = self.allowance.first_read_bytes();
+        if matches!(self.allowance, Allowance::Pooled { .. }) && buffer.len() > first_read_bytes {
+            if let Ok(read) = timeout(IDLE_AFTER, self.read(buffer)).await {
+                return read;
+            }
+            *buffer = vec![0; first_read_bytes];
+            *parser = EventParser::new();
+        }
+        self.read(buffer).await
     }
 
     /// Reads at least one byte.
@@ -120,7 +161,8 @@ impl Reader {
                 Packed::Compressed { is_text, payload } => {
                     let inflater =
                         self.inflater.as_mut().expect("the decoder refuses it otherwise");
-                    let text = match inflater.inflate(&payload, MESSAGE_BYTES_MAX) {
+                    let text = match inflater.inflate(&payload, self.allowance.message_bytes_max())
+                    {
                         Ok(text) => text,
                         Err(error) => {
                             self.send(batch).await?;
@@ -134,7 +176,7 @@ impl Reader {
                     }
                 }
             }
-            if inflated_bytes >= READ_BYTES {
+            if inflated_bytes >= self.allowance.read_bytes() {
                 inflated_bytes = 0;
                 self.send(mem::take(&mut batch)).await?;
                 // Inflating a whole read can take a second, and other tasks share the thread.

@@ -1,0 +1,76 @@
+//! Reads and rewrites the messages of members. They are our own: without spaces, and with subscription
+//! ids that have neither escapes nor a colon.
+
+use serde_json::Value;
+use zeolite_proto::EventId;
+
+use super::MemberId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Req,
+    NegOpen,
+    NegMsg,
+    /// `CLOSE` or `NEG-CLOSE`.
+    Close,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Outbound<'a> {
+    Subscription { verb: Verb, sub: &'a str },
+    Event(EventId),
+    Login { id: EventId, challenge: String },
+    Other,
+}
+
+impl<'a> Outbound<'a> {
+    pub(super) fn read(text: &'a str) -> Self {
+        Self::try_read(text).unwrap_or(Self::Other)
+    }
+
+    fn try_read(text: &'a str) -> Option<Self> {
+        let (verb, rest) = text.strip_prefix("[\"")?.split_once("\",")?;
+        let verb = match verb {
+            "REQ" => Verb::Req,
+            "NEG-OPEN" => Verb::NegOpen,
+            "NEG-MSG" => Verb::NegMsg,
+            "CLOSE" | "NEG-CLOSE" => Verb::Close,
+            // Within a string the quotes would be escaped.
+            "EVENT" => {
+                return event_id(rest.split_once(r#""id":""#)?.1.get(..64)?).map(Self::Event);
+            }
+            "AUTH" => return Self::read_login(rest.strip_suffix(']')?),
+            _ => return None,
+        };
+        let (sub, _) = rest.strip_prefix('"')?.split_once('"')?;
+        Some(Self::Subscription { verb, sub })
+    }
+
+    fn read_login(json: &str) -> Option<Self> {
+        let event: Value = serde_json::from_str(json).ok()?;
+        let tag = event["tags"].as_array()?.iter().find(|tag| tag[0] == "challenge")?;
+        let challenge = tag[1].as_str()?.to_owned();
+        Some(Self::Login { id: event_id(event["id"].as_str()?)?, challenge })
+    }
+}
+
+fn event_id(hex: &str) -> Option<EventId> {
+    hex.parse().ok()
+}
+
+/// Puts the member's number before the subscription id of a message. The first member has none, so that
+/// a socket with one member costs no copies.
+pub(super) fn with_prefix(member: MemberId, mut text: String) -> String {
+    if member > 0
+        && let Some(comma) = text.find(",\"")
+    {
+        text.insert_str(comma + 2, &format!("{member}:"));
+    }
+    text
+}
+
+/// The member's number and its own id, if a subscription id has a prefix.
+pub(super) fn split_sub(sub: &str) -> Option<(MemberId, &str)> {
+    let (member, own) = sub.split_once(':')?;
+    Some((member.parse().ok()?, own))
+}
