@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, Settings, stored_set};
+use zeolite_mirror::{
+    LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
+};
 use zeolite_policy::Policy;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
 use zeolite_session::Publisher;
@@ -168,6 +170,10 @@ impl LocalStore for MirroredStore {
         let link = self.link.borrow();
         let rules = format!("{} {}", link.rules.digest, self.is_trusted);
         Some(Records::new(self.store.clone(), &rules, link.rules.evicts))
+    }
+
+    fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {
+        Some(Self { upstream: Arc::new(Upstream::relay(url.url())), is_trusted, ..self.clone() })
     }
 }
 
