@@ -164,6 +164,7 @@ impl Resolved {
         if cluster.is_on() && !self.config.negentropy.enabled {
             faults.push(format!("{source}: a cluster needs negentropy.enabled = true"));
         }
+        faults.extend(self.empty_mirror_lists());
         let Config { mirror, kind, retention, fee, .. } = &mut self.config;
         let mirrors = (0..mirror.len()).map(|at| {
             let (earlier, later) = mirror.split_at_mut(at);
@@ -180,6 +181,28 @@ impl Resolved {
             if let Err(why) = checked {
                 let table = format!("{array}.{at}");
                 faults.push(format!("{}: {table}: {why}", self.sources[&table]));
+            }
+        }
+        faults
+    }
+
+    /// An empty list would count as none. The mirror would then call the default of `url`, or copy
+    /// everybody's events.
+    fn empty_mirror_lists(&self) -> Vec<String> {
+        let mut faults = Vec::new();
+        for (at, mirror) in self.config.mirror.iter().enumerate() {
+            for (name, is_empty, next_step) in [
+                ("urls", mirror.urls.is_empty(), "name at least one upstream"),
+                (
+                    "people",
+                    mirror.people.is_empty(),
+                    "name somebody, or remove it to copy everybody",
+                ),
+            ] {
+                let key = format!("mirror.{at}.{name}");
+                if is_empty && let Some(source) = self.sources.get(&key) {
+                    faults.push(format!("{source}: {key} is empty; {next_step}"));
+                }
             }
         }
         faults

@@ -1,6 +1,6 @@
 //! Reads the settings from flags, environment and file, and reports all errors at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -120,6 +120,8 @@ pub(super) fn resolve(
     let mut settings = config.settings("");
     let default = |setting: &Setting<'_>| Some((setting.key.clone(), setting.default.clone()?));
     let mut values: BTreeMap<_, _> = settings.iter().filter_map(default).collect();
+    // The keys that were given a value, even a wrong one.
+    let mut written = BTreeSet::new();
     for mut given in given {
         if let Some((old, successor)) = RETIRED.iter().find(|(old, _)| given.is_for(old)) {
             let source = &given.source;
@@ -136,6 +138,7 @@ pub(super) fn resolve(
             }
         }
         let setting = settings.iter_mut().find(|setting| given.is_for(&setting.key));
+        written.extend(setting.as_ref().map(|setting| setting.key.clone()));
         let Given { name, value, source } = given;
         match setting {
             Some(setting) => match apply(setting, &value) {
@@ -157,8 +160,8 @@ pub(super) fn resolve(
         }
     }
     for Setting { table, key, is_required, .. } in settings {
-        if is_required && !sources.contains_key(&key) {
-            faults.push(format!("{}: {key} is missing", sources[&table]));
+        if is_required && let Err(why) = check_required(&table, &key, &written) {
+            faults.push(format!("{}: {why}", sources[&table]));
         }
     }
     let mut resolved = Resolved { config, warnings, values, sources };
@@ -167,6 +170,28 @@ pub(super) fn resolve(
     }
     resolved.warnings.extend(idle::warnings(&resolved));
     if faults.is_empty() { Ok(resolved) } else { Err(faults) }
+}
+
+/// Fails if a table lacks a setting that it cannot do without. In a `[[mirror]]`, `urls` may take the
+/// place of `url`.
+fn check_required(table: &str, key: &str, written: &BTreeSet<String>) -> Result<(), String> {
+    if !table.starts_with("mirror.") {
+        return if written.contains(key) { Ok(()) } else { Err(format!("{key} is missing")) };
+    }
+    let has = |name: &str| written.contains(&format!("{table}.{name}"));
+    match (has("url"), has("urls")) {
+        (true, false) | (false, true) => Ok(()),
+        (true, true) => Err(format!(
+            "{table} has both url and urls; put all upstreams into urls, and remove url"
+        )),
+        (false, false) if has("people") => Err(format!(
+            "{key} is missing: the people's relay lists must come from somewhere, and no address is \
+             built in; name a relay that has them in url, or several in urls"
+        )),
+        (false, false) => {
+            Err(format!("{key} is missing; name the upstream in url, or several in urls"))
+        }
+    }
 }
 
 /// Changes a setting. Settings are printed and published, so only the command of a program may hold

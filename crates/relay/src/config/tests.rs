@@ -108,6 +108,43 @@ fn errors_are_explained() {
 }
 
 #[test]
+fn mirror_has_either_url_or_urls() {
+    let people = format!("people = ['{NPUB}']");
+    for (table, fault) in [
+        ("dir = 'up'", "1: mirror.0.url is missing; name the upstream in url, or several in urls"),
+        ("url = 'ws://a'\nurls = ['ws://b']", "1: mirror.0 has both url and urls"),
+        ("urls = []", "2: mirror.0.urls is empty"),
+        ("urls = ''", "2: mirror.0.urls is empty"),
+        ("urls = ['ws://a', 'ftp://b']", "2: mirror.0.urls must be a list, each a ws or wss URL"),
+        (&people, "1: mirror.0.url is missing: the people's relay lists must come from somewhere"),
+        ("url = 'ws://a'\npeople = []", "3: mirror.0.people is empty"),
+        ("url = 'ws://a'\nfollows = true", "1: mirror.0: follows needs people"),
+    ] {
+        check_refused(&format!("[[mirror]]\n{table}"), &[], &[&format!("a.toml:{fault}")]);
+    }
+}
+
+#[test]
+fn collectors_and_their_budget_are_read_and_printed() {
+    let first = read(&format!(
+        "[upstreams]\nsockets_max = 8\n\
+         [[mirror]]\nurls = ['ws://a', 'ws://b', 'ws://A/']\n\
+         [[mirror]]\nurls = 'ws://c'\n\
+         [[mirror]]\nurl = 'ws://d'\npeople = ['{NPUB}']\nfollows = true"
+    ));
+    let mut mirrors = Vec::new();
+    for mirror in &first.config.mirror {
+        let hosts: Vec<_> = mirror.upstreams().iter().map(|url| url.authority()).collect();
+        mirrors.push((mirror.name.as_str(), hosts.join(" "), mirror.is_collector()));
+    }
+    let expected =
+        [("a", "a b".into(), true), ("c", "c".into(), false), ("people", "d".into(), true)];
+    assert_eq!(mirrors, expected);
+    assert_eq!(first.config.upstreams.sockets_max, 8);
+    assert_eq!(read(&first.to_toml()).config, first.config);
+}
+
+#[test]
 fn old_and_unknown_names_are_accepted_with_a_warning() {
     let file = format!("[auth]\nkeepers = [\"{KEY}\"]\n[store]\nmapped_bytes_max = \"1 GiB\"");
     let variables =

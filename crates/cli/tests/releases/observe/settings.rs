@@ -54,9 +54,12 @@ pub(super) fn known_part(dir: &TestDir, samples: &str) -> String {
     }
 }
 
-/// Counted from 0.
+/// Counted from 0. To a program without `urls`, the whole table that has them is unknown.
 fn line_of_unknown_key(error: &str) -> Option<usize> {
-    let (number, _) = error.trim().strip_prefix("probe.toml:")?.split_once(": unknown key")?;
+    let (number, fault) = error.trim().strip_prefix("probe.toml:")?.split_once(": ")?;
+    if !fault.starts_with("unknown key") && !fault.ends_with(".url is missing") {
+        return None;
+    }
     number.parse::<usize>().ok()?.checked_sub(1)
 }
 
