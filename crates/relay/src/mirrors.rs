@@ -10,7 +10,7 @@ mod store;
 use std::path::Path;
 
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::{Mirror, Settings, Target};
+use zeolite_mirror::{Mirror, Pool, Settings, Target};
 
 pub(crate) use set::MirrorSet;
 pub(crate) use setup::MirrorSetup;
@@ -20,16 +20,18 @@ pub use store::MirroredStore;
 use self::setup::{Dialer, try_up_plugin};
 use crate::server::Core;
 
-/// Prepares a configured mirror. It runs while the core serves.
+/// Prepares a configured mirror. It runs while the core serves, in one [`Pool`] with the core's other
+/// mirrors and within its `[upstreams]` budget.
 pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
     let target = Target::Store(MirroredStore::new(core, settings));
     let (mirror, status) = mirror(settings.clone(), target, None)?;
     core.spawn(status.clone().watch(&core.app().metrics));
     let stopping = core.stopping().clone();
     let serving = core.serving.clone();
+    let pool = core.pool().clone();
     core.spawn_mirror(async move {
         if stopping.run_until_cancelled(serving.cancelled()).await.is_some() {
-            run(mirror, stopping).await;
+            run(mirror, pool, stopping).await;
         }
     });
     Ok(status)
@@ -56,9 +58,9 @@ pub fn mirror_into<S>(
 }
 
 /// Runs a mirror of a relay, which should not end by itself.
-async fn run(mirror: Mirror<MirroredStore>, stop: CancellationToken) {
+async fn run(mirror: Mirror<MirroredStore>, pool: Pool, stop: CancellationToken) {
     let name = mirror.settings.name.clone();
-    let summary = mirror.run(stop.clone()).await;
+    let summary = mirror.run_in(pool, stop.clone()).await;
     if !stop.is_cancelled() {
         tracing::error!(mirror = %name, end = %summary.end, "a mirror has ended");
     }

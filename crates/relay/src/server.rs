@@ -10,7 +10,7 @@ pub(crate) mod suspend;
 mod threads;
 pub(crate) mod timers;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,6 +20,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use zeolite_mirror::Pool;
 use zeolite_proto::{Event, Seq};
 use zeolite_store::{Admitter, Committer, Store};
 
@@ -103,6 +104,8 @@ pub struct Core {
     inherited: Inherited,
     /// The tasks of [`Core::spawn_mirror`].
     mirrors: TaskTracker,
+    /// What those mirrors share. The first of them makes it.
+    pool: OnceLock<Pool>,
     /// Cancelled by [`Core::start_jobs`].
     pub(crate) serving: CancellationToken,
     /// Cancelled when it stops, and with it the tasks that [`Core::spawn`] runs.
@@ -160,6 +163,7 @@ impl Core {
             // The threads have their own copy.
             inherited: Inherited { kept_ephemerals: None, ..inherited },
             mirrors: TaskTracker::new(),
+            pool: OnceLock::new(),
             serving: CancellationToken::new(),
             stopping,
             failed,
@@ -225,6 +229,11 @@ impl Core {
         runtime.spawn(async move { token.run_until_cancelled(task).await });
     }
 
+    /// The pool of the mirrors that end with this core.
+    pub(crate) fn pool(&self) -> &Pool {
+        self.pool.get_or_init(|| Pool::new(&self.config.upstreams))
+    }
+
     /// Runs a task that ends by itself once the core is stopping. [`Core::stop`] waits for it.
     pub(crate) fn spawn_mirror(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.mirrors.spawn_on(task, self.runtime().handle());
@@ -272,6 +281,7 @@ impl Core {
     /// threads, which still run.
     fn end_tasks(&mut self) -> Option<Threads> {
         let (runtime, threads) = self.running.take()?;
+        self.pool.take();
         runtime.shutdown_timeout(Duration::from_millis(200));
         Some(threads)
     }

@@ -10,7 +10,8 @@
 //! changed or added:                           prepared .................. starts
 //! ```
 //!
-//! Mirrors keep the store open. They must all be stopped before it can be opened again.
+//! Mirrors keep the store open. They must all be stopped before it can be opened again. Their pool lasts
+//! as long, since what it knows of events holds only for the open store.
 
 use std::mem;
 
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::Target;
+use zeolite_mirror::{Pool, Target};
 
 use super::link::{CoreLink, Leases};
 use super::setup::{MirrorIdentity, MirrorSetup};
@@ -33,6 +34,7 @@ use crate::server::{Core, supervisor};
 pub(crate) struct MirrorSet {
     /// The first mirror starts it.
     runtime: Option<Runtime>,
+    pool: Option<Pool>,
     running: Vec<RunningMirror>,
     leases: Leases,
     /// Tasks that [`Self::update`] has replaced, and that end before their successors begin.
@@ -83,6 +85,9 @@ impl MirrorSet {
             return Ok(Vec::new());
         };
         let _context = runtime.enter();
+        let budget = &core.config().upstreams;
+        let pool = self.pool.get_or_insert_with(|| Pool::new(budget)).clone();
+        pool.set_budget(budget);
         self.may_begin = CancellationToken::new();
         let mut former = mem::take(&mut self.running);
         for setup in setups {
@@ -92,7 +97,7 @@ impl MirrorSet {
             });
             let mirror = match unchanged {
                 Some(at) => self.keep(former.swap_remove(at), setup, core),
-                None => self.prepare(setup, core),
+                None => self.prepare(setup, core, pool.clone()),
             };
             self.running.push(mirror);
         }
@@ -120,13 +125,13 @@ impl MirrorSet {
         mirror
     }
 
-    fn prepare(&self, setup: &MirrorSetup, core: &Core) -> RunningMirror {
+    fn prepare(&self, setup: &MirrorSetup, core: &Core, pool: Pool) -> RunningMirror {
         let (link, linked) = watch::channel(CoreLink::paused(core));
         let target = Target::Store(MirroredStore::linked(core, &setup.settings, linked));
         let (mirror, status) = setup.dialer.clone().into_mirror(setup.settings.clone(), target);
         let watcher = self.spawn_watcher(&status, &core.app().metrics);
         let stop = CancellationToken::new();
-        let run = self.spawn(stop.clone(), super::run(mirror, stop));
+        let run = self.spawn(stop.clone(), super::run(mirror, pool, stop));
         RunningMirror { identity: setup.identity.clone(), status, link, run, watcher }
     }
 
@@ -182,6 +187,7 @@ impl MirrorSet {
             link.send_modify(|link| link.lease = None);
         }
         self.pause();
+        self.pool = None;
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(MIRROR_THREADS_END_MAX);
         }
