@@ -7,6 +7,7 @@ use anyhow::Context;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use zeolite_mirror::Settings;
 
 use crate::admin::Enforcer;
 use crate::cluster::{Identity, Node};
@@ -15,12 +16,12 @@ use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{self, HttpState, Monitor};
 use crate::ingest::plugin::try_program;
-use crate::limits::TLS_DESCRIPTORS;
+use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
 use crate::mirrors::{self, MirrorStatus};
 use crate::server::suspend::SuspendedConn;
 use crate::server::timers::watch_clients;
 use crate::server::{Core, Inherited, OpenStore, Role};
-use crate::system::raise_descriptor_limit;
+use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
 
 /// A relay with one configuration. A reload replaces it.
 pub(crate) struct Relay {
@@ -65,8 +66,7 @@ impl Relay {
         inherited: Inherited,
         prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<Self> {
-        let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
-        let connections_max = raise_descriptor_limit(config.server.connections_max, files_each);
+        let connections_max = reserve_descriptors(&mut config);
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let role = Role::Relay { connections_max };
         let mut core = Core::open(&config, role, store.take(), inherited)?;
@@ -137,4 +137,19 @@ impl Relay {
         }
         self.core
     }
+}
+
+/// Returns how many clients there is room for, and lowers the budget of collectors to their room.
+fn reserve_descriptors(config: &mut Config) -> usize {
+    let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
+    let has_collector = config.mirror.iter().any(Settings::is_collector);
+    let wanted = SocketCounts {
+        clients: config.server.connections_max,
+        upstreams: if has_collector { config.upstreams.sockets_max } else { 0 },
+    };
+    let room = raise_descriptor_limit(wanted, files_each);
+    if has_collector {
+        config.upstreams.sockets_max = room.upstreams.max(UPSTREAM_SOCKETS_MIN);
+    }
+    room.clients
 }

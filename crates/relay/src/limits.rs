@@ -10,6 +10,13 @@ pub(crate) const DESCRIPTORS_RESERVED: u64 = 64;
 /// File descriptors of a client with TLS: its socket and a socket pair.
 pub(crate) const TLS_DESCRIPTORS: u64 = 3;
 
+/// File descriptors of an upstream of a collector: its socket, and beside it a lookup of its name, a
+/// request for its information document or the file of its record.
+pub(crate) const UPSTREAM_DESCRIPTORS: u64 = 2;
+
+/// What collectors keep however low the limit on open files is: the least `upstreams.sockets_max`.
+pub(crate) const UPSTREAM_SOCKETS_MIN: usize = 2;
+
 /// The fraction of all sockets that is kept for addresses that hold few: 1,024 by default. A proxy
 /// that does not name its clients loses no more.
 pub(crate) const RESERVED_SOCKETS_SHARE: usize = 16;

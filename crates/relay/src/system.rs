@@ -2,13 +2,10 @@
 
 pub mod clock;
 pub mod crash;
+pub(crate) mod descriptors;
 pub mod escape;
 pub mod log;
 pub(crate) mod systemd;
-
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::limits::DESCRIPTORS_RESERVED;
 
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
@@ -29,27 +26,4 @@ pub(crate) fn major_faults() -> Option<u64> {
     // It is field 12. Field 2, the program's name, may hold spaces.
     let (_, from_field_3) = stat.rsplit_once(") ")?;
     from_field_3.split(' ').nth(12 - 3)?.parse().ok()
-}
-
-/// Raises the soft limit on open files for this many sockets with `files_each`, as far as the hard
-/// limit allows. Returns for how many there is room: a relay with fewer sockets is better than none.
-pub(crate) fn raise_descriptor_limit(sockets: usize, files_each: u64) -> usize {
-    let wanted = sockets as u64 * files_each + DESCRIPTORS_RESERVED;
-    // `None`: no limit.
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current.is_none_or(|current| current >= wanted) {
-        return sockets;
-    }
-    let allowed = maximum.map_or(wanted, |maximum| maximum.min(wanted));
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: Some(allowed), maximum }) {
-        tracing::warn!(%error, "the limit on open files could not be raised");
-        return sockets;
-    }
-    let room = usize::try_from(allowed.saturating_sub(DESCRIPTORS_RESERVED) / files_each)
-        .unwrap_or(sockets);
-    if room < sockets {
-        let what = "the hard limit on open files allows fewer connections than configured";
-        tracing::warn!(wanted = sockets, room, "{what}");
-    }
-    room.min(sockets)
 }
