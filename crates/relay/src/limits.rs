@@ -482,6 +482,10 @@ pub(crate) const MIRRORS_END_MAX: Duration = Duration::from_secs(2);
 /// How long their threads may take after that, which read the store or look up a host.
 pub(crate) const MIRROR_THREADS_END_MAX: Duration = Duration::from_millis(500);
 
+/// How often a collector logs a failure of one cause. Among thousands of relays, each cause comes and
+/// goes all the time.
+pub(crate) const COLLECTOR_WARNING_EVERY: Duration = Duration::from_secs(3600);
+
 // Cluster.
 
 /// How often a node saves its position in the stream. After a restart it reads that much again.

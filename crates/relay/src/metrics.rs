@@ -183,6 +183,14 @@ series! {
     /// (`accepted`, `refused`), `ephemeral_dropped` (not sent, as the upstream was unreachable or
     /// too slow)
     mirror_events: Configured = "zeolite_mirror_events_total",
+    /// the upstreams of a collector. By `state`: `complete`, `live`, `behind`, `refused`, `dead`
+    mirror_upstreams: Configured = "zeolite_mirror_upstreams",
+    /// the people whom a collector collects, with their follows
+    mirror_people: Configured = "zeolite_mirror_people",
+    /// upstreams of a collector that are connected or being dialled
+    mirror_sockets: Configured = "zeolite_mirror_sockets",
+    /// bytes on the sockets of a collector. By `direction`: `down` from its upstreams, `up` to them
+    mirror_bytes: Configured = "zeolite_mirror_bytes_total",
     /// 1 while this node of a cluster catches up or NATS is unreachable; `/health` says which
     cluster_not_ready: Gauge = "zeolite_cluster_not_ready",
     /// other nodes that do not answer

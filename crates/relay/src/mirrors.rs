@@ -1,5 +1,6 @@
 //! The mirrors that a relay runs beside serving clients.
 
+mod collector_series;
 mod follow;
 mod link;
 mod set;

@@ -1,11 +1,16 @@
 //! What a mirror shows of itself: its metrics and its lines in the log.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use metrics::Gauge;
 use tokio::sync::watch;
-use zeolite_mirror::{Cause, Counts, Direction, Finding, Phase, Progress, Settings};
+use zeolite_mirror::{
+    Cause, Counts, Direction, Finding, Phase, Progress, Settings, UpstreamReport, UpstreamState,
+};
 
+use super::collector_series::CollectorSeries;
+use crate::limits::COLLECTOR_WARNING_EVERY;
 use crate::metrics::{GaugeMaker, Metrics};
 
 #[derive(Clone)]
@@ -30,8 +35,10 @@ struct FindingsWatch {
     maker: GaugeMaker,
     /// By cause and severity.
     gauges: HashMap<(&'static str, bool), Gauge>,
-    /// A failure is logged again if it comes back. A note is logged once.
-    logged: HashSet<(&'static str, bool)>,
+    /// When each was logged. A failure is logged again if it comes back. A note is logged once.
+    logged: HashMap<(&'static str, bool), Instant>,
+    /// How long after its line in the log a failure may come back without another.
+    quiet: Duration,
 }
 
 impl FindingsWatch {
@@ -41,7 +48,9 @@ impl FindingsWatch {
         for (_, gauge) in self.gauges.iter().filter(|(key, _)| !is_present(key)) {
             gauge.set(0.0);
         }
-        self.logged.retain(|key @ (_, is_failure)| !is_failure || is_present(key));
+        self.logged.retain(|key @ (_, is_failure), at| {
+            !is_failure || is_present(key) || at.elapsed() < self.quiet
+        });
         for finding in findings {
             let Finding { is_failure, count, what, advice, .. } = finding;
             let (mirror, cause) = (&*self.name, finding.cause.name());
@@ -52,9 +61,10 @@ impl FindingsWatch {
                 .or_insert_with(|| self.maker.make(&labels))
                 .set(*count as f64);
             // A mirror that ends has a summary.
-            if is_final || !self.logged.insert(key(finding)) {
+            if is_final || self.logged.contains_key(&key(finding)) {
                 continue;
             }
+            self.logged.insert(key(finding), Instant::now());
             if *is_failure {
                 tracing::warn!(mirror, cause, advice, "a mirror is incomplete: {what}");
             } else if finding.cause == Cause::TooLarge {
@@ -90,9 +100,23 @@ impl MirrorStatus {
     /// Its direction, upstream and phase.
     pub(crate) fn state(&self) -> String {
         let progress = self.progress.borrow();
-        let is_incomplete = progress.phase == Phase::Live && progress.is_incomplete();
+        let is_incomplete = progress.phase == Phase::Live && !is_live(&progress);
         let phase = if is_incomplete { "live, incomplete" } else { progress.phase.name() };
-        format!("{} {}: {phase}", self.direction(), self.settings.url)
+        let upstream = match self.relays(&progress) {
+            Some(relays) => relays,
+            None => self.settings.url.to_string(),
+        };
+        format!("{} {upstream}: {phase}", self.direction())
+    }
+
+    /// How many relays a collector has, as in "12 relays". `None` for another mirror.
+    pub(crate) fn relays(&self, progress: &Progress) -> Option<String> {
+        let count = match &progress.collection {
+            Some(collection) => collection.upstreams.len(),
+            None if self.settings.is_collector() => self.settings.upstreams().len(),
+            None => return None,
+        };
+        Some(format!("{count} {}", if count == 1 { "relay" } else { "relays" }))
     }
 
     /// Keeps the metrics up to date, and logs each new phase, until it is dropped. The series of
@@ -109,11 +133,17 @@ impl MirrorStatus {
             metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
         });
         let gauges = MirrorGauges([connected, live, waiting_down, waiting_up]);
+        let is_collector = self.settings.is_collector();
+        let mut collector = is_collector.then(|| {
+            let progress = self.progress.borrow();
+            CollectorSeries::new(metrics, &self.settings.name, progress.collection.as_deref())
+        });
         let mut findings = FindingsWatch {
             name: self.settings.name.clone(),
             maker: metrics.gauges(&metrics.mirror_findings),
             gauges: HashMap::new(),
-            logged: HashSet::new(),
+            logged: HashMap::new(),
+            quiet: if is_collector { COLLECTOR_WARNING_EVERY } else { Duration::ZERO },
         };
         // A mirror that a reload renames has counted under its former name.
         let mut counted = self.progress.borrow().counts.clone();
@@ -122,15 +152,18 @@ impl MirrorStatus {
             let [connected, live, waiting_down, waiting_up] = &gauges.0;
             loop {
                 let progress = self.progress.borrow_and_update().clone();
-                let is_connected = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
-                connected.set(f64::from(is_connected));
-                live.set(f64::from(progress.phase == Phase::Live && !progress.is_incomplete()));
+                connected.set(f64::from(is_connected(&progress)));
+                live.set(f64::from(is_live(&progress)));
+                if let (Some(series), Some(collection)) = (&mut collector, &progress.collection) {
+                    series.show(collection);
+                }
                 findings.show(&progress.findings, progress.phase == Phase::Finished);
                 waiting_down.set(progress.need_waiting as f64);
                 waiting_up.set(progress.have_waiting as f64);
                 // Differences, since the counters outlive the mirror at a reload.
-                connections.increment(progress.counts.connections - counted.connections);
-                rounds.increment(progress.counts.rounds - counted.rounds);
+                connections
+                    .increment(progress.counts.connections.saturating_sub(counted.connections));
+                rounds.increment(progress.counts.rounds.saturating_sub(counted.rounds));
                 let outcomes = progress.counts.outcomes().into_iter().zip(counted.outcomes());
                 for (counter, ((_, count), (_, before))) in events.iter().zip(outcomes) {
                     counter.increment(count.saturating_sub(before));
@@ -157,6 +190,66 @@ impl MirrorStatus {
                     return std::future::pending().await;
                 }
             }
+        }
+    }
+}
+
+/// A collector is connected unless all of its upstreams fail. In a cluster it may have none.
+fn is_connected(progress: &Progress) -> bool {
+    let is_running = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
+    let Some(collection) = &progress.collection else { return is_running };
+    let failing = collection.count(UpstreamState::Dead) + collection.count(UpstreamState::Refused);
+    is_running && (collection.upstreams.is_empty() || failing < collection.upstreams.len())
+}
+
+/// Whether there is nothing for the operator to do. Some relay in a stranger's list is always in
+/// trouble, so a collector is judged by the upstreams that its settings name.
+pub(crate) fn is_live(progress: &Progress) -> bool {
+    if progress.phase != Phase::Live {
+        return false;
+    }
+    let Some(collection) = &progress.collection else { return !progress.is_incomplete() };
+    let is_read = |upstream: &UpstreamReport| {
+        matches!(upstream.state, UpstreamState::Complete | UpstreamState::Live)
+    };
+    let mut named = collection.upstreams.iter().filter(|upstream| upstream.is_named);
+    is_connected(progress) && named.all(is_read)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use zeolite_mirror::Collection;
+
+    use super::*;
+
+    fn collector(named: &[UpstreamState], listed: &[UpstreamState]) -> Progress {
+        let mut collection = Collection::default();
+        for (at, state) in named.iter().chain(listed).enumerate() {
+            let mut upstream = UpstreamReport::default();
+            upstream.is_named = at < named.len();
+            upstream.state = *state;
+            collection.upstreams.push(upstream);
+        }
+        Progress {
+            phase: Phase::Live,
+            collection: Some(Arc::new(collection)),
+            ..Progress::default()
+        }
+    }
+
+    #[test]
+    fn collector_is_judged_by_its_named_upstreams() {
+        use UpstreamState::{Behind, Complete, Dead, Live, Refused};
+        for (progress, expected) in [
+            (collector(&[Live, Complete], &[Dead, Refused, Behind]), [true, true]),
+            (collector(&[Live, Dead], &[Live]), [true, false]),
+            (collector(&[Refused], &[Dead]), [false, false]),
+            (collector(&[], &[Dead]), [false, false]),
+            (collector(&[], &[]), [true, true]),
+        ] {
+            assert_eq!([is_connected(&progress), is_live(&progress)], expected, "{progress:?}");
         }
     }
 }
