@@ -486,6 +486,10 @@ pub(crate) const MIRROR_THREADS_END_MAX: Duration = Duration::from_millis(500);
 /// goes all the time.
 pub(crate) const COLLECTOR_WARNING_EVERY: Duration = Duration::from_secs(3600);
 
+/// Characters of the reason for an upstream's state, which may quote the upstream. The reasons of 5,000
+/// upstreams take 2 MB of a status at most, if they are ASCII.
+pub(crate) const UPSTREAM_REASON_CHARS_MAX: usize = 400;
+
 // Cluster.
 
 /// How often a node saves its position in the stream. After a restart it reads that much again.

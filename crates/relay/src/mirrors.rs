@@ -7,6 +7,7 @@ mod set;
 mod setup;
 mod status;
 mod store;
+pub(crate) mod summary;
 
 use std::path::Path;
 
@@ -16,6 +17,7 @@ use zeolite_mirror::{Mirror, Pool, Settings, Target};
 pub(crate) use set::MirrorSet;
 pub(crate) use setup::MirrorSetup;
 pub use status::MirrorStatus;
+pub(crate) use status::is_live;
 pub use store::MirroredStore;
 
 use self::setup::{Dialer, try_up_plugin};

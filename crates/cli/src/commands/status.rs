@@ -5,10 +5,15 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
 use zeolite_relay::config::Config;
-use zeolite_relay::service::control::{MirrorSummary, RelayStatus, RunningRelay};
+use zeolite_relay::service::control::{
+    CollectorSummary, MirrorSummary, RelayStatus, RunningRelay, UpstreamSummary,
+};
 
 use super::store::open_to_read;
 use super::{Exit, terminal};
+
+/// The upstreams of one mirror that get a line. A collector may have thousands.
+const UPSTREAM_LINES_MAX: usize = 20;
 
 pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let stats = open_to_read(config)?.stats()?;
@@ -66,8 +71,78 @@ fn relay_lines(status: &RelayStatus) -> [Line; 3] {
 
 fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
     let MirrorSummary { name, state, stored, sent, .. } = mirror;
+    let mut details = Vec::new();
+    details.extend(mirror.last_trouble.iter().map(|why| format!("last trouble: {why}")));
+    details.extend(mirror.missing.iter().map(|what| format!("missing: {what}")));
+    if let Some(collector) = &mirror.collector {
+        details.extend(collector_totals(mirror, collector));
+    }
+    details.extend(upstream_outcomes(&mirror.upstreams));
     let mut lines = vec![("mirror", format!("{name}, {state}; {stored} stored, {sent} sent"))];
-    lines.extend(mirror.last_trouble.iter().map(|why| ("", format!("last trouble: {why}"))));
-    lines.extend(mirror.missing.iter().map(|what| ("", format!("missing: {what}"))));
+    // They quote strangers, who must not forge a line. The terminal escapes the other controls.
+    lines.extend(details.iter().map(|text| ("", text.replace(['\n', '\t'], " "))));
     lines
+}
+
+fn collector_totals(mirror: &MirrorSummary, collector: &CollectorSummary) -> Vec<String> {
+    let CollectorSummary { people, people_without_list, people_not_live, sockets, .. } = collector;
+    let mut lines = Vec::new();
+    if *people > 0 {
+        lines.push(format!(
+            "people: {people}; {people_without_list} without a relay list, {people_not_live} not \
+             followed live"
+        ));
+    }
+    let counts: Vec<_> =
+        mirror.counts_by_state().map(|(state, count)| format!("{count} {state}")).collect();
+    let mut relays = format!("relays: {}", counts.join(", "));
+    if collector.upstreams_elsewhere > 0 {
+        relays += &format!("; other nodes call {}", collector.upstreams_elsewhere);
+    }
+    if collector.urls_left_out > 0 {
+        relays += &format!("; {} left out of lists", collector.urls_left_out);
+    }
+    lines.push(relays);
+    let received = HumanBytes(collector.bytes_received);
+    let sent = HumanBytes(collector.bytes_sent);
+    lines.push(format!("sockets: {sockets}; {received} received, {sent} sent"));
+    lines
+}
+
+/// Those in trouble come first. Otherwise the relay's order stays, which is by importance.
+fn upstream_outcomes(upstreams: &[UpstreamSummary]) -> Vec<String> {
+    let mut ordered: Vec<_> = upstreams.iter().collect();
+    ordered.sort_by_key(|upstream| upstream.reason.is_none());
+    let mut lines = Vec::new();
+    for UpstreamSummary { url, state, reason, .. } in ordered.into_iter().take(UPSTREAM_LINES_MAX) {
+        lines.push(match reason {
+            Some(reason) => format!("{state:<8} {url}: {reason}"),
+            None => format!("{state:<8} {url}"),
+        });
+    }
+    if upstreams.len() > UPSTREAM_LINES_MAX {
+        let more = upstreams.len() - UPSTREAM_LINES_MAX;
+        lines.push(format!("and {more} more; `status --json` and `admin listupstreams` have all"));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upstreams_in_trouble_come_first_and_cannot_forge_a_line() {
+        let mut upstreams = vec![json!({"url": "wss://good.example", "state": "live"}); 30];
+        upstreams.push(json!({"url": "wss://bad.example", "state": "dead", "reason": "a\nhealth"}));
+        let mirror = json!({
+            "name": "people", "state": "", "stored": 0, "sent": 0, "missing": [],
+            "collector": {"people": 2}, "upstreams": upstreams,
+        });
+        let lines = mirror_lines(&serde_json::from_value(mirror).expect("a summary"));
+        assert_eq!(lines[2].1, "relays: 0 complete, 30 live, 0 behind, 0 refused, 1 dead");
+        assert_eq!(lines[4].1, "dead     wss://bad.example: a health");
+        assert_eq!(lines.len(), 4 + UPSTREAM_LINES_MAX + 1);
+        assert!(lines[lines.len() - 1].1.starts_with("and 11 more"));
+    }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::HttpState;
-use crate::mirrors::MirrorStatus;
+use crate::mirrors::summary::MirrorSummary;
 use crate::server::AppState;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -21,19 +21,6 @@ pub struct RelayStatus {
     pub mirrors: Vec<MirrorSummary>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct MirrorSummary {
-    pub name: String,
-    /// Its direction, upstream and phase.
-    pub state: String,
-    pub stored: u64,
-    pub sent: u64,
-    pub last_trouble: Option<String>,
-    /// What its latest catch-up has left incomplete, with the next step.
-    pub missing: Vec<String>,
-}
-
 impl HttpState {
     pub(crate) fn status(&self, app: &AppState, addr: std::net::SocketAddr) -> RelayStatus {
         RelayStatus {
@@ -44,21 +31,7 @@ impl HttpState {
             fault: self.monitor.fault(),
             clients: app.registry.len(),
             clients_max: app.registry.connections_max(),
-            mirrors: self.mirrors.iter().map(summary).collect(),
+            mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
         }
-    }
-}
-
-fn summary(mirror: &MirrorStatus) -> MirrorSummary {
-    let state = mirror.state();
-    let progress = mirror.progress.borrow();
-    let failures = progress.findings.iter().filter(|finding| finding.is_failure);
-    MirrorSummary {
-        name: mirror.settings.name.clone(),
-        state,
-        stored: progress.counts.stored,
-        sent: progress.counts.sent,
-        last_trouble: progress.trouble.clone(),
-        missing: failures.map(|it| format!("{}; next: {}", it.what, it.advice)).collect(),
     }
 }

@@ -21,8 +21,9 @@ use serde_json::value::RawValue;
 use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
-pub use crate::http::status::{MirrorSummary, RelayStatus};
+pub use crate::http::status::RelayStatus;
 use crate::ingest::Upstream;
+pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
 
 const FILE: &str = "control.sock";

@@ -1,0 +1,178 @@
+//! What operators and administrators are told of a mirror and of each of its upstreams.
+//!
+//! Programs of other releases read and write these over the control socket: give new fields a default.
+
+use serde::{Deserialize, Serialize};
+use zeolite_mirror::{Collection, Progress, Settings, UpstreamReport, UpstreamState};
+
+use super::MirrorStatus;
+use crate::limits::UPSTREAM_REASON_CHARS_MAX;
+
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MirrorSummary {
+    pub name: String,
+    /// Its direction, upstream and phase.
+    pub state: String,
+    pub stored: u64,
+    pub sent: u64,
+    pub last_trouble: Option<String>,
+    /// What its latest catch-up has left incomplete, with the next step.
+    pub missing: Vec<String>,
+    /// `None` unless the mirror is a collector.
+    #[serde(default)]
+    pub collector: Option<CollectorSummary>,
+    /// The named upstreams first, and then the others by the number of their people.
+    #[serde(default)]
+    pub upstreams: Vec<UpstreamSummary>,
+}
+
+/// The totals of a collector. [`Collection`] explains them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CollectorSummary {
+    pub people: u64,
+    pub people_without_list: u64,
+    pub people_not_live: u64,
+    pub urls_left_out: u64,
+    pub upstreams_elsewhere: u64,
+    pub sockets: u64,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+}
+
+/// The outcome of one URL. Strangers may have written `url` and `reason`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct UpstreamSummary {
+    /// If the settings name it, a short hash stands for its path, which may be a secret.
+    pub url: String,
+    /// Whether the settings name it. Otherwise a list does.
+    pub named: bool,
+    /// The [name](UpstreamState::name) of its state.
+    pub state: String,
+    /// Why it is behind, refused or dead.
+    pub reason: Option<String>,
+    /// How differences are found, "negentropy" or "req", once that is known.
+    pub method: Option<String>,
+    /// The people whom it is asked for.
+    pub people: u64,
+    pub stored: u64,
+    pub sent: u64,
+    /// When it is called again, in seconds since 1970, if it is waiting for that.
+    pub next_visit: Option<u64>,
+}
+
+impl MirrorSummary {
+    pub(crate) fn new(mirror: &MirrorStatus) -> Self {
+        // A copy, since the mirror cannot report while its progress is borrowed.
+        let progress = mirror.progress.borrow().clone();
+        let failures = progress.findings.iter().filter(|finding| finding.is_failure);
+        let mut summary = Self {
+            name: mirror.settings.name.clone(),
+            state: mirror.state(),
+            stored: progress.counts.stored,
+            sent: progress.counts.sent,
+            last_trouble: progress.trouble.clone(),
+            missing: failures.map(|it| format!("{}; next: {}", it.what, it.advice)).collect(),
+            collector: None,
+            upstreams: Vec::new(),
+        };
+        if let Some(collection) = &progress.collection {
+            summary.collector = Some(CollectorSummary::new(collection));
+            summary.upstreams = collection.upstreams.iter().map(UpstreamSummary::new).collect();
+        } else {
+            summary.collector = mirror.settings.is_collector().then(CollectorSummary::default);
+            summary.upstreams = named_upstreams(&mirror.settings, &progress);
+        }
+        summary
+    }
+
+    /// How many upstreams have each state, the best state first.
+    pub fn counts_by_state(&self) -> impl Iterator<Item = (&'static str, usize)> {
+        UpstreamState::ALL.iter().map(|state| {
+            let upstreams = self.upstreams.iter().filter(|upstream| upstream.state == state.name());
+            (state.name(), upstreams.count())
+        })
+    }
+}
+
+impl CollectorSummary {
+    fn new(collection: &Collection) -> Self {
+        Self {
+            people: collection.people,
+            people_without_list: collection.people_without_list,
+            people_not_live: collection.people_not_live,
+            urls_left_out: collection.urls_left_out,
+            upstreams_elsewhere: collection.upstreams_elsewhere,
+            sockets: collection.sockets,
+            bytes_received: collection.bytes_received,
+            bytes_sent: collection.bytes_sent,
+        }
+    }
+}
+
+impl UpstreamSummary {
+    fn new(report: &UpstreamReport) -> Self {
+        Self {
+            url: report.url.clone(),
+            named: report.is_named,
+            state: report.state.name().to_owned(),
+            reason: report.reason.as_deref().map(shortened),
+            method: report.method.map(str::to_owned),
+            people: report.people,
+            stored: report.stored,
+            sent: report.sent,
+            next_visit: report.next_visit.map(|time| time.0),
+        }
+    }
+}
+
+/// The one upstream of a plain mirror, or those of a collector that has not reported yet.
+fn named_upstreams(settings: &Settings, progress: &Progress) -> Vec<UpstreamSummary> {
+    let (state, reason) = progress.state();
+    let upstreams = settings.upstreams().iter().map(|address| UpstreamSummary {
+        url: address.shown(),
+        named: true,
+        state: state.name().to_owned(),
+        reason: reason.map(shortened),
+        method: progress.method.map(str::to_owned),
+        stored: progress.counts.stored,
+        sent: progress.counts.sent,
+        ..UpstreamSummary::default()
+    });
+    upstreams.collect()
+}
+
+fn shortened(reason: &str) -> String {
+    match reason.char_indices().nth(UPSTREAM_REASON_CHARS_MAX) {
+        Some((end, _)) => format!("{}...", &reason[..end]),
+        None => reason.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn summary_of_a_release_without_upstreams_is_read() {
+        let old = json!({
+            "name": "a", "state": "from a: live", "stored": 1, "sent": 0, "last_trouble": null,
+            "missing": [],
+        });
+        let summary: MirrorSummary = serde_json::from_value(old).expect("it is a summary");
+        assert!(summary.upstreams.is_empty() && summary.collector.is_none());
+    }
+
+    #[test]
+    fn long_reason_is_cut_between_characters() {
+        let longest = "é".repeat(UPSTREAM_REASON_CHARS_MAX);
+        assert_eq!(shortened(&longest), longest);
+        assert_eq!(shortened(&format!("{longest}é")), format!("{longest}..."));
+    }
+}
