@@ -1,7 +1,9 @@
 // The relay's page in headless Chromium. Start it with run.sh.
 
 import assert from 'node:assert/strict'
+import { once } from 'node:events'
 import { after, test } from 'node:test'
+import { WebSocketServer } from 'ws'
 import { browser, checkAccessible, newUser, startRelay, visit } from './support.mjs'
 
 const [admin, alice, spammer] = [newUser(), newUser(), newUser()]
@@ -167,6 +169,54 @@ test('members are shown with the reason, also if reading needs a login', async t
     await page.getByLabel('Public key').fill(spammer.npub)
     await click('Look up')
     await see('This key is not a member.')
+  })
+})
+
+test('an administrator sees and filters the outcome of each upstream; a visitor sees only their number', async t => {
+  const refusing = new WebSocketServer({ host: '127.0.0.1', port: 0 })
+  t.after(() => refusing.close())
+  refusing.on('connection', socket => socket.on('error', () => {}).on('message', message => {
+    const [type, id] = JSON.parse(message)
+    const answer = { REQ: 'CLOSED', 'NEG-OPEN': 'NEG-ERR' }[type]
+    if (answer) socket.send(JSON.stringify([answer, id, 'restricted: <img class=evil src=x>']))
+  }))
+  await once(refusing, 'listening')
+  const refusingUrl = `ws://127.0.0.1:${refusing.address().port}`
+  const upstream = await startRelay(t)
+  await upstream.publish(note)
+  // More than one page of the list.
+  const paths = Array.from({ length: 60 }, (_, at) => `${upstream.url}/secret${at}`)
+  const tables = `[[mirror]]\nname = "plain"\nurl = "${refusingUrl}"\n[[mirror]]\nurls = ${JSON.stringify([upstream.url, ...paths])}`
+  const relay = await startRelay(t, ADMIN + tables)
+  await visit(relay, { signer: admin, bypassCSP: true }, async ({ page, click, see }) => {
+    await see('Mirror from 61 relays: ')
+    for (const query of ['', '?activity']) {
+      const shown = await (await fetch(`${relay.http}/${query}`)).text()
+      for (const url of [upstream.url, refusingUrl]) assert.ok(!shown.includes(url.slice('ws://'.length)), url)
+    }
+    await click('Log in')
+    await see('No event waits')
+    const entries = page.locator('#view li.entry')
+    // The view shows the outcomes at the time of its request.
+    for (let tries = 0; !(await entries.filter({ hasText: '<img class=evil' }).count()); tries++) {
+      assert.ok(tries < 200, 'the refusal is not shown')
+      await click('Upstreams')
+      await page.locator('#admin-status:empty').waitFor({ state: 'attached' })
+      await page.waitForTimeout(100)
+    }
+    assert.equal(await entries.count(), 50)
+    await click('Show more')
+    assert.equal(await entries.count(), 62)
+    assert.equal(await page.locator('.evil').count(), 0)
+    assert.doesNotMatch(await page.locator('#view').textContent(), /secret/)
+    await page.getByLabel('URL, mirror or reason').fill('PLAIN')
+    assert.equal(await entries.count(), 1)
+    await page.getByLabel('Outcome').selectOption('refused')
+    await see(refusingUrl, '#view li')
+    await page.setViewportSize({ width: 320, height: 800 })
+    await checkAccessible(page)
+    await page.getByLabel('Outcome').selectOption('live')
+    await see('No upstream matches.')
   })
 })
 

@@ -16,6 +16,7 @@ mod auth;
 mod dry_run;
 mod enforcer;
 mod reports;
+mod upstreams;
 mod usage;
 
 use std::fmt::Display;
@@ -33,6 +34,7 @@ pub(crate) use self::enforcer::Enforcer;
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::{ADMIN_LOGGED_BYTES_MAX, BANNED_EVENTS_MAX};
+use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};
 use crate::system::clock;
 
@@ -44,6 +46,7 @@ pub(crate) struct Admin {
     app: Arc<AppState>,
     store: Store,
     auth: AdminAuth,
+    mirrors: Vec<MirrorStatus>,
     pub(crate) enforcer: Enforcer,
     pub(crate) node: Option<Arc<Node>>,
 }
@@ -53,6 +56,7 @@ impl Admin {
         config: &Config,
         own_urls: Vec<String>,
         core: &Core,
+        mirrors: Vec<MirrorStatus>,
         enforcer: Enforcer,
         node: Option<Arc<Node>>,
     ) -> Self {
@@ -60,6 +64,7 @@ impl Admin {
             app: Arc::clone(core.app()),
             store: core.store().clone(),
             auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),
+            mirrors,
             enforcer,
             node,
         }
@@ -127,6 +132,7 @@ impl Admin {
     fn carry_out(&self, admin: impl Display, body: &[u8]) -> Result<Value, String> {
         let result = match dry_run::asked_about(body) {
             Some(request) => dry_run::effects(&self.app, &request)?,
+            None if upstreams::are_asked_for(body) => upstreams::list(&self.mirrors),
             None => {
                 let follow_up = self.decide(&[body])?.pop().expect("one for each request");
                 self.result_of(follow_up)?

@@ -69,7 +69,8 @@ impl HttpState {
         }
         warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);
         let own_urls = own_urls(&config, addr);
-        let admin = Admin::new(&config, own_urls.clone(), core, enforcer, node.clone());
+        let admin =
+            Admin::new(&config, own_urls.clone(), core, mirrors.clone(), enforcer, node.clone());
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
         let terms = LoginTerms { own_urls, node: login, ..config.auth.clone() };
         Self {

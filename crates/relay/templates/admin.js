@@ -5,7 +5,7 @@ const ROWS_AT_ONCE = 50
 const REPORTS_READ_MAX = 500
 
 /** Each function returns the elements of its view. */
-const VIEWS = { Reports: reportsView, Usage: usageView, Members: membersView, Lists: listsView, Names: namesView }
+const VIEWS = { Reports: reportsView, Usage: usageView, Upstreams: upstreamsView, Members: membersView, Lists: listsView, Names: namesView }
 
 /** The methods of each list, and what its entries are. */
 const LISTS = {
@@ -16,6 +16,8 @@ const LISTS = {
   'Allowed kinds': { list: 'listallowedkinds', add: 'allowkind', remove: ['Disallow', 'disallowkind'], entry: 'Kind' },
   'Disallowed kinds': { list: 'listdisallowedkinds', add: 'disallowkind', remove: ['Allow', 'allowkind'], entry: 'Kind' },
 }
+
+const UPSTREAM_STATES = ['complete', 'live', 'behind', 'refused', 'dead']
 
 /** The methods that need a confirmation. */
 const WARNINGS = {
@@ -190,6 +192,31 @@ async function usageView() {
     element('p.muted', 'By the traffic of their open connections.'),
     rows(clients, 'Nobody is connected.', clientRow),
   ]
+}
+
+/** URLs and reasons come from strangers. They stay text, without controls that would reorder it. */
+async function upstreamsView() {
+  const upstreams = await manage('listupstreams')
+  const quoted = text => element('bdi', text.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_C}]/gu, ' '))
+  const row = ({ mirror, url, state, reason, people, stored }) => {
+    const facts = [mirror, people && plural(people, 'person', 'people'), `${plural(stored, 'event')} stored`]
+    const detail = [facts.filter(Boolean).join(' · '), reason && element('div', quoted(reason))]
+    return entryRow(element('code', quoted(url)), detail, element('strong', state))
+  }
+  const option = (value, count) => Object.assign(element('option', `${value || 'all'} (${count.toLocaleString('en')})`), { value })
+  const countOf = wanted => upstreams.filter(({ state }) => state === wanted).length
+  const select = element('select', option('', upstreams.length), UPSTREAM_STATES.map(state => option(state, countOf(state))))
+  const input = Object.assign(element('input'), { spellcheck: false })
+  const found = element('div')
+  const showMatches = () => {
+    const words = input.value.trim().toLowerCase()
+    const matches = ({ mirror, url, state, reason }) =>
+      (!select.value || state === select.value) && `${mirror} ${url} ${reason ?? ''}`.toLowerCase().includes(words)
+    found.replaceChildren(rows(upstreams.filter(matches), upstreams.length ? 'No upstream matches.' : 'This relay calls no upstream.', row))
+  }
+  select.onchange = input.oninput = showMatches
+  showMatches()
+  return [element('div.row', element('label.field', 'Outcome', select), element('label.field', 'URL, mirror or reason', input)), found]
 }
 
 async function membersView() {

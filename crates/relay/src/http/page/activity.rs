@@ -8,7 +8,7 @@ use super::{duration, with_commas};
 use crate::http::HttpState;
 use crate::limits::ACTIVITY_SAMPLES;
 use crate::metrics::activity::Sample;
-use crate::mirrors::MirrorStatus;
+use crate::mirrors::{MirrorStatus, is_live};
 use crate::server::AppState;
 
 #[derive(Serialize)]
@@ -88,7 +88,7 @@ fn rounded(value: f64) -> String {
 }
 
 /// Name and state only. The URL may hold a secret, an upstream may repeat it in an error, and the
-/// counts include private events.
+/// counts include private events. A collector shows only how many relays it has: its name may be a host.
 #[derive(Serialize)]
 pub(super) struct MirrorView {
     pub(super) state: &'static str,
@@ -101,11 +101,12 @@ impl MirrorView {
         let state = match progress.phase {
             Phase::Connecting => "connecting",
             Phase::Tail | Phase::Deletions | Phase::CatchUp => "catching up",
-            Phase::Live if progress.is_incomplete() => "incomplete",
+            Phase::Live if !is_live(&progress) => "incomplete",
             Phase::Live => "live",
             Phase::Finished => "stopped",
         };
-        let text = format!("Mirror {} {}: {state}", mirror.direction(), mirror.settings.name);
+        let upstream = mirror.relays(&progress).unwrap_or_else(|| mirror.settings.name.clone());
+        let text = format!("Mirror {} {upstream}: {state}", mirror.direction());
         Self { state, text }
     }
 }
