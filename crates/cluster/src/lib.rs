@@ -2,7 +2,8 @@
 //!
 //! `machine` decides, without any IO: what to publish, when to compare stores, and whether a node
 //! is healthy. `net` carries that out with NATS JetStream; [`StreamWorker`] puts both together.
-//! The relay adds the mirrors between nodes, which work without NATS.
+//! The relay adds the mirrors between nodes, which work without NATS. [`Roster`] says which
+//! node calls a host for the collectors.
 
 #![forbid(unsafe_code)]
 
@@ -10,9 +11,11 @@ pub mod limits;
 mod machine;
 mod message;
 mod net;
+mod roster;
 mod settings;
 
 pub use machine::{ComparisonStart, NodeState, NodeStatus, PullPlan, StreamPosition};
 pub use message::{ClusterKey, EventBatch};
 pub use net::{LocalNode, NatsError, PublishQueue, Servers, StreamWorker, Ticket};
+pub use roster::Roster;
 pub use settings::{Acknowledge, Settings};

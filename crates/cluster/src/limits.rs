@@ -40,6 +40,10 @@ pub(crate) const AWAY_AFTER: Duration = Duration::from_secs(3);
 /// A node is behind if it has not reached the stream's end for this long: more than an election.
 pub(crate) const BEHIND_AFTER: Duration = Duration::from_secs(15);
 
+/// How long a node is missed before others call its hosts. That is longer than its reload or upgrade,
+/// and than two lost answers.
+pub(crate) const TAKEOVER_AFTER: Duration = Duration::from_secs(5);
+
 /// How long a server or another node may take to answer.
 pub const ANSWER_MAX: Duration = Duration::from_secs(2);
 

@@ -5,6 +5,7 @@ mod peer;
 mod replica;
 mod requests;
 mod setup;
+mod share;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use tokio::task::{block_in_place, yield_now};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamWorker};
+use zeolite_mirror::HostShare;
 use zeolite_policy::{Decision, Moderation};
 use zeolite_proto::{Outcome, PubKey, Timestamp};
 use zeolite_store::{Store, Tombstone};
@@ -26,6 +28,7 @@ use self::peer::PeerNode;
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
+use self::share::Share;
 use crate::config::Config;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
@@ -48,6 +51,7 @@ pub(crate) struct Node {
     key: ClusterKey,
     peers: Vec<PeerNode>,
     state: watch::Sender<NodeState>,
+    share: Share,
     stream: Option<Arc<StreamWorker<AnswerTicket>>>,
     /// Takes the events of the stream.
     follower: MirroredStore,
@@ -98,6 +102,7 @@ impl Node {
                 Arc::new(StreamWorker::new(servers, address.authority(), queue, state.clone()))
             }),
             state,
+            share: Share::new(&config.mirror, Arc::clone(&core.inherited().roster)),
             follower: MirroredStore::with_upstream(core, Upstream::node(url), settings.trust),
             digest: Mutex::default(),
             tombstones,
@@ -151,6 +156,14 @@ impl Node {
     /// Why new clients should go to another node.
     pub(crate) fn fault(&self) -> Option<&'static str> {
         self.state.borrow().fault()
+    }
+
+    /// The hosts that the collectors of this node call. `None`, which is all of them, if the
+    /// configuration has no collector that other nodes could have too.
+    pub(crate) fn host_share(&self) -> Option<HostShare> {
+        self.share.collectors.as_ref()?;
+        let others = self.peers.iter().map(|peer| peer.url.clone()).collect();
+        Some(self.share.hosts_of(self.url.clone(), others))
     }
 
     pub(crate) fn unreachable_nodes(&self) -> usize {

@@ -7,7 +7,7 @@ use anyhow::Context;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::Settings;
+use zeolite_mirror::{HostShare, Settings};
 
 use crate::admin::Enforcer;
 use crate::cluster::{Identity, Node};
@@ -42,7 +42,10 @@ impl Relay {
         let certificate = Certificate::load(&config.tls)?;
         let identity = Identity::load(&config)?;
         try_program(&config.policy)?;
-        let start_mirrors = |core: &Core| {
+        let start_mirrors = |core: &Core, share: Option<HostShare>| {
+            if share.is_some() {
+                core.pool().set_share(share);
+            }
             core.config().mirror.iter().map(|settings| mirrors::start(core, settings)).collect()
         };
         let inherited = Inherited::default();
@@ -54,7 +57,7 @@ impl Relay {
     }
 
     /// Does everything that can fail, and nothing that clients notice. `prepare_mirrors` is the last
-    /// step that can fail.
+    /// step that can fail; in a cluster it gets the hosts that this node calls.
     ///
     /// It takes `store`, and opens the store if there is none. After an error `store` holds the store
     /// if that is still open.
@@ -64,7 +67,7 @@ impl Relay {
         listener: &std::net::TcpListener,
         store: &mut Option<OpenStore>,
         inherited: Inherited,
-        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
+        prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<Self> {
         let connections_max = reserve_descriptors(&mut config);
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
@@ -86,7 +89,7 @@ impl Relay {
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
         core: &Core,
-        prepare_mirrors: impl FnOnce(&Core) -> anyhow::Result<Vec<MirrorStatus>>,
+        prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
         let listener =
             core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
@@ -104,7 +107,7 @@ impl Relay {
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
             core.spawn(Monitor::of_relay(core, node.clone()).serve(listener));
         }
-        let mirrors = prepare_mirrors(core)?;
+        let mirrors = prepare_mirrors(core, node.as_deref().and_then(Node::host_share))?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
         Ok((Arc::new(HttpState::new(config, addr, core, mirrors, enforcer, node)), listener))
     }

@@ -15,11 +15,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use zeolite_cluster::Roster;
 use zeolite_mirror::Pool;
 use zeolite_proto::{Event, Seq};
 use zeolite_store::{Admitter, Committer, Store};
@@ -78,6 +80,8 @@ pub(crate) struct Inherited {
     pub(crate) policy: Option<Arc<PolicyState>>,
     /// The events that the core before kept for late subscribers.
     pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
+    /// The nodes of the cluster whose hosts the others call.
+    pub(crate) roster: Arc<Mutex<Roster>>,
 }
 
 impl Default for Inherited {
@@ -88,6 +92,7 @@ impl Default for Inherited {
             ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
             policy: None,
             kept_ephemerals: None,
+            roster: Arc::default(),
         }
     }
 }

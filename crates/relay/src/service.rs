@@ -195,7 +195,7 @@ impl<'a> Service<'a> {
             self.mirrors.stop();
         }
         let config = setup.config().clone();
-        let prepare_mirrors = |core: &Core| self.mirrors.update(core, &setup.mirrors);
+        let prepare_mirrors = |core: &Core, share| self.mirrors.update(core, &setup.mirrors, share);
         Relay::open(
             config,
             setup.identity.clone(),

@@ -126,8 +126,10 @@ impl PeerNode {
         is_first: bool,
         pulled: &mut Pulled,
     ) -> anyhow::Result<NodeStatus> {
-        let StatusAnswer { status, digest, tombstones } =
-            node.ask(self, NodeRequest::Status { is_first }).await?;
+        let answer = node.ask::<StatusAnswer>(self, NodeRequest::Status { is_first }).await;
+        let takes_part = answer.as_ref().is_ok_and(|it| it.collectors == node.share.collectors);
+        node.share.note(&self.url, takes_part);
+        let StatusAnswer { status, digest, tombstones, .. } = answer?;
         if digest != pulled.digest && digest != blocking(|| node.digest()).await {
             let mut decisions: Vec<Decision> = Vec::new();
             loop {

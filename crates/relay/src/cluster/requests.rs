@@ -60,6 +60,9 @@ pub(super) struct StatusAnswer {
     /// The end of its log of tombstones. `None` from a release without one.
     #[serde(default)]
     pub(super) tombstones: Option<LogPosition>,
+    /// Stands for what it collects. `None` if it has no collector.
+    #[serde(default)]
+    pub(super) collectors: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -132,7 +135,9 @@ impl Node {
                 let digest = self.digest();
                 // A node that is complete has pulled the tombstones before, so the status is read first.
                 let status = self.state.borrow().status();
-                json!(StatusAnswer { status, digest, tombstones: Some(self.tombstones.end()) })
+                let tombstones = Some(self.tombstones.end());
+                let collectors = self.share.collectors.clone();
+                json!(StatusAnswer { status, digest, tombstones, collectors })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.page(from)?),
             NodeRequest::Decisions { skip } => {

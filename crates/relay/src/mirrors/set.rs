@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::{Pool, Target};
+use zeolite_mirror::{HostShare, Pool, Target};
 
 use super::link::{CoreLink, Leases};
 use super::setup::{MirrorIdentity, MirrorSetup};
@@ -76,6 +76,7 @@ impl MirrorSet {
         &mut self,
         core: &Core,
         setups: &[MirrorSetup],
+        share: Option<HostShare>,
     ) -> anyhow::Result<Vec<MirrorStatus>> {
         if self.runtime.is_none() && !setups.is_empty() {
             let runtime = supervisor::runtime("mirror", None);
@@ -88,6 +89,7 @@ impl MirrorSet {
         let budget = &core.config().upstreams;
         let pool = self.pool.get_or_insert_with(|| Pool::new(budget)).clone();
         pool.set_budget(budget);
+        pool.set_share(share);
         self.may_begin = CancellationToken::new();
         let mut former = mem::take(&mut self.running);
         for setup in setups {
