@@ -4,6 +4,7 @@
 //! for long runs set variables that begin with `CLUSTER_`.
 
 mod admin;
+mod collector;
 mod deletions;
 mod load;
 mod mirrors;

@@ -3,6 +3,7 @@
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
+mod collector_relay;
 mod compression;
 mod directions;
 mod ephemeral;

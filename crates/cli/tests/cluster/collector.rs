@@ -1,0 +1,112 @@
+//! Nodes divide the hosts of their collectors.
+
+use serde_json::Value;
+use zeolite_testkit::{BASE, Factory, RelayProcess, TestDir, eventually, now};
+
+use super::{Cluster, test_dir};
+
+const PEOPLE: usize = 5;
+
+/// People with a relay each. The first relay also has all their lists.
+struct Network {
+    homes: Vec<RelayProcess>,
+    factory: Factory,
+    events: Vec<Value>,
+    _dir: TestDir,
+}
+
+impl Network {
+    fn start() -> Self {
+        let dir = test_dir();
+        let homes: Vec<_> = (0..PEOPLE).map(|person| dir.serve(&format!("home{person}"))).collect();
+        let mut factory = Factory::new(1);
+        let mut events = Vec::new();
+        for (person, home) in homes.iter().enumerate() {
+            events.push(factory.draft(person).kind(10_002).at(BASE).tag(&["r", &home.url]).build());
+        }
+        homes[0].client().publish_all(&events);
+        let mut network = Self { homes, factory, events, _dir: dir };
+        network.publish_notes("stored");
+        network
+    }
+
+    fn table(&mut self) -> String {
+        let people: Vec<_> = (0..PEOPLE).map(|person| self.factory.pubkey(person)).collect();
+        format!(
+            "[[mirror]]\nurl = '{}'\npeople = {people:?}\nallow_private = true",
+            self.homes[0].url
+        )
+    }
+
+    fn publish_notes(&mut self, content: &str) {
+        for (person, home) in self.homes.iter().enumerate() {
+            let note = self.factory.note(person, now(), content);
+            home.client().publish(&note);
+            self.events.push(note);
+        }
+    }
+
+    /// Waits until each relay is live on exactly one of these nodes, and has no other client. Returns
+    /// the URLs of each node.
+    #[track_caller]
+    fn await_one_caller_each(&self, cluster: &Cluster, nodes: &[usize]) -> Vec<Vec<String>> {
+        let mut all: Vec<_> = self.homes.iter().map(|home| home.url.clone()).collect();
+        all.sort();
+        let mut shares = Vec::new();
+        eventually("one node calls each relay", || {
+            shares = nodes.iter().map(|node| live_urls(cluster, *node)).collect();
+            let mut called = shares.concat();
+            called.sort();
+            called == all && self.homes.iter().all(|home| home.metric("zeolite_connections") == 1)
+        });
+        shares
+    }
+}
+
+fn live_urls(cluster: &Cluster, node: usize) -> Vec<String> {
+    let upstreams = cluster.dir.ok(&format!("admin --db {node} listupstreams")).json_lines();
+    let live = upstreams.iter().filter(|upstream| upstream["state"] == "live");
+    let mut urls: Vec<_> = live.filter_map(|it| it["url"].as_str()).map(str::to_owned).collect();
+    urls.sort();
+    urls
+}
+
+#[test]
+fn one_node_calls_each_host_and_the_others_take_over_while_it_is_down() {
+    let mut network = Network::start();
+    let mut cluster = Cluster::new(None, &network.table()).started();
+    let shares = network.await_one_caller_each(&cluster, &[0, 1, 2]);
+    network.publish_notes("live");
+    (0..3).for_each(|node| cluster.await_events(node, &network.events));
+
+    let busiest = (0..3).max_by_key(|node| shares[*node].len()).expect("there are nodes");
+    let survivors: Vec<_> = (0..3).filter(|node| *node != busiest).collect();
+    cluster.kill(busiest);
+    network.publish_notes("during the outage");
+    let taken_over = network.await_one_caller_each(&cluster, &survivors);
+    for node in &survivors {
+        cluster.await_events(*node, &network.events);
+    }
+    // A reload must not make a node wait for the missing one again.
+    for (node, share) in survivors.iter().zip(&taken_over) {
+        cluster.run(*node, "reload");
+        assert_eq!(&live_urls(&cluster, *node), share);
+    }
+
+    cluster.start(busiest);
+    eventually("the hosts are back", || live_urls(&cluster, busiest) == shares[busiest]);
+    assert_eq!(network.await_one_caller_each(&cluster, &[0, 1, 2]), shares);
+    network.publish_notes("after the outage");
+    (0..3).for_each(|node| cluster.await_events(node, &network.events));
+}
+
+#[test]
+fn collector_that_only_one_node_has_calls_every_host() {
+    let mut network = Network::start();
+    let cluster = Cluster::new(None, "").started();
+    let shared = std::fs::read_to_string(cluster.dir.path("all.toml")).expect("it was written");
+    cluster.dir.write("all.toml", format!("{shared}\n{}", network.table()));
+    cluster.run(0, "reload");
+    network.await_one_caller_each(&cluster, &[0]);
+    (0..3).for_each(|node| cluster.await_events(node, &network.events));
+}

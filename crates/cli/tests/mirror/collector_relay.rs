@@ -1,0 +1,289 @@
+//! A relay whose configuration has a collector.
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, free_port, id_of, ids_of, now};
+
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::support::{BASE, Relay, ids_at, publish};
+
+const LIVE: &str = "zeolite_mirror_live{mirror=\"people\"}";
+const CONNECTIONS: &str = "zeolite_mirror_connections_total{mirror=\"people\"}";
+
+/// A policy program that writes down its requests, and refuses spam.
+const POLICY: &str = r#"while read -r line; do
+    printf '%s\n' "$line" >> asked.ndjson
+    id=${line#*'"id":"'}
+    case $line in *spam*) action=reject ;; *) action=accept ;; esac
+    printf '{"id":"%s","action":"%s"}\n' "${id%%'"'*}" "$action"
+done"#;
+
+struct Collecting {
+    relay: RelayProcess,
+    dir: TestDir,
+}
+
+impl Collecting {
+    fn start(config: &str) -> Self {
+        let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
+        dir.write("policy.sh", POLICY);
+        dir.write("a.toml", config);
+        Self { relay: dir.serve("db --config a.toml"), dir }
+    }
+
+    fn reload(&self, config: &str) {
+        self.dir.write("a.toml", config);
+        self.dir.ok("reload --db db");
+    }
+
+    /// The upstreams of the first mirror, as `status --json` has them.
+    fn upstreams(&self) -> Vec<Value> {
+        let status = self.dir.ok("status --db db --json").json();
+        status["relay"]["mirrors"][0]["upstreams"].as_array().expect("a list").clone()
+    }
+
+    #[track_caller]
+    fn await_state(&self, url: &str, state: &str) {
+        eventually(&format!("{url} is {state}"), || {
+            self.upstreams().iter().any(|it| it["url"] == url && it["state"] == state)
+        });
+    }
+
+    #[track_caller]
+    fn await_event(&self, event: &Value) {
+        eventually(&format!("{event} is here"), || ids_at(&self.relay.url).contains(&id_of(event)));
+    }
+}
+
+/// The table that collects the first authors of the factory.
+fn table(factory: &mut Factory, people: usize, indexer: &str) -> String {
+    let people: Vec<_> = (0..people).map(|author| factory.pubkey(author)).collect();
+    format!("[[mirror]]\nurls = ['{indexer}']\npeople = {people:?}\nallow_private = true\n")
+}
+
+fn relay_list(factory: &mut Factory, author: usize, created_at: u64, urls: &[&str]) -> Value {
+    let tags: Vec<_> = urls.iter().map(|url| json!(["r", url])).collect();
+    factory.draft(author).kind(10_002).at(created_at).tags(tags.into()).build()
+}
+
+fn fake_relay(events: &[Value]) -> FakeRelay {
+    let relay = FakeRelay::start(Behaviour::default());
+    relay.hold(events);
+    relay
+}
+
+#[test]
+fn events_of_the_people_are_stored_and_reach_live_subscribers() {
+    let mut factory = Factory::new(1);
+    let home = Relay::start("");
+    let old = factory.note(0, BASE, "old");
+    publish(&home.url, &[old.clone(), factory.note(1, BASE, "a stranger's")]);
+    let list = relay_list(&mut factory, 0, BASE, &[&home.url]);
+    let indexer = fake_relay(std::slice::from_ref(&list));
+    let collecting = Collecting::start(&table(&mut factory, 1, &indexer.url));
+    collecting.await_state(&home.url, "live");
+
+    let mut subscriber = collecting.relay.client();
+    assert_eq!(ids_of(&subscriber.query("all", &json!({}))), ids_of([&old, &list]));
+    let new = factory.note(0, now(), "new");
+    publish(&home.url, &[factory.note(1, now(), "a stranger's"), new.clone()]);
+    subscriber.expect(json!(["EVENT", "all", new]));
+}
+
+#[test]
+fn list_that_a_client_publishes_here_changes_the_plan() {
+    let mut factory = Factory::new(2);
+    let notes = [factory.note(0, BASE, "first"), factory.note(0, BASE, "second")];
+    let first = fake_relay(&notes[..1]);
+    let second = fake_relay(&notes[1..]);
+    let indexer = fake_relay(&[relay_list(&mut factory, 0, BASE, &[&first.url])]);
+    let collecting = Collecting::start(&table(&mut factory, 1, &indexer.url));
+    collecting.await_event(&notes[0]);
+
+    publish(&collecting.relay.url, &[relay_list(&mut factory, 0, BASE + 1, &[&second.url])]);
+    collecting.await_event(&notes[1]);
+    eventually("the first relay has left the plan", || {
+        collecting.upstreams().iter().all(|upstream| upstream["url"] != *first.url)
+    });
+}
+
+#[test]
+fn policy_applies_and_a_listed_relay_is_its_own_untrusted_source() {
+    let mut factory = Factory::new(3);
+    let good = factory.note(0, BASE, "good");
+    let spam = factory.note(0, BASE, "spam");
+    let reaction = factory.draft(0).kind(7).at(BASE).build();
+    let mut forged = factory.note(0, BASE, "forged");
+    forged["sig"] = good["sig"].clone();
+    let home = fake_relay(&[good.clone(), spam, reaction, forged]);
+    let list = relay_list(&mut factory, 0, BASE, &[&home.url]);
+    let indexer = fake_relay(std::slice::from_ref(&list));
+    let policy =
+        "[policy]\nkinds_denied = [7]\nplugin = 'sh policy.sh'\nplugin_answer_ms_max = 60000";
+    let table = table(&mut factory, 1, &indexer.url);
+    let collecting = Collecting::start(&format!("{policy}\n{table}trust = true"));
+
+    let counted = |outcome: &str| {
+        let series =
+            format!("zeolite_mirror_events_total{{mirror=\"people\",outcome=\"{outcome}\"}}");
+        collecting.relay.metric(&series)
+    };
+    eventually("all are judged", || {
+        counted("stored") == 2 && counted("blocked") >= 2 && counted("invalid") >= 1
+    });
+    assert_eq!(ids_at(&collecting.relay.url), ids_of([&good, &list]));
+    let asked = std::fs::read_to_string(collecting.dir.path("asked.ndjson")).expect("it was asked");
+    for line in asked.lines() {
+        let request: Value = serde_json::from_str(line).expect("a request is JSON");
+        let source = if request["event"] == list { &indexer.url } else { &home.url };
+        assert_eq!(request["sourceInfo"], **source, "{request}");
+    }
+}
+
+#[test]
+fn unchanged_collector_stays_connected_through_a_reload_and_a_removed_one_ends_in_time() {
+    let mut factory = Factory::new(4);
+    let home = Relay::start("");
+    let indexer = fake_relay(&[relay_list(&mut factory, 0, BASE, &[&home.url])]);
+    let table = table(&mut factory, 1, &indexer.url);
+    let collecting = Collecting::start(&table);
+    collecting.await_state(&home.url, "live");
+    collecting.relay.await_metric(LIVE, 1);
+    let connections = collecting.relay.metric(CONNECTIONS);
+
+    collecting.reload(&format!("relay.name = 'new'\nupstreams.sockets_max = 100\n{table}"));
+    let note = factory.note(0, now(), "after the reload");
+    publish(&home.url, std::slice::from_ref(&note));
+    collecting.await_event(&note);
+    collecting
+        .relay
+        .await_metric("zeolite_mirror_events_total{mirror=\"people\",outcome=\"stored\"}", 2);
+    assert_eq!(collecting.relay.metric(CONNECTIONS), connections);
+
+    collecting.reload("");
+    home.await_metric("zeolite_connections", 0);
+    assert!(!collecting.relay.log().contains("did not end in time"), "{}", collecting.relay.log());
+    let metrics = collecting.relay.get("/metrics", "");
+    assert!(metrics.contains("zeolite_mirror_people{mirror=\"people\"} NaN"), "{metrics}");
+}
+
+#[test]
+fn two_tables_share_the_connection_to_their_upstream() {
+    let upstream = Relay::start("");
+    let table = |kind: u16| {
+        let url = &upstream.url;
+        format!("[[mirror]]\nname = 'k{kind}'\nurl = '{url}'\nfilter = '{{\"kinds\":[{kind}]}}'\n")
+    };
+    let collecting = Collecting::start(&(table(1) + &table(7)));
+    for name in ["k1", "k7"] {
+        collecting.relay.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
+    }
+    upstream.await_metric("zeolite_connections", 1);
+    collecting.await_state(&upstream.url, "live");
+}
+
+/// The series of mirrors, and the lines of the log, when so many people have a relay each.
+fn series_and_log_with(relays: usize) -> (BTreeSet<String>, String) {
+    let mut factory = Factory::new(5);
+    let indexer = fake_relay(&[]);
+    for author in 0..relays {
+        let home = fake_relay(&[factory.note(author, BASE, "note")]);
+        indexer.hold(&[relay_list(&mut factory, author, BASE, &[&home.url])]);
+    }
+    let Collecting { relay, dir: _dir } =
+        Collecting::start(&table(&mut factory, relays, &indexer.url));
+    relay.await_metric(
+        "zeolite_mirror_upstreams{mirror=\"people\",state=\"live\"}",
+        relays as u64 + 1,
+    );
+    assert_eq!(relay.metric("zeolite_mirror_people{mirror=\"people\"}"), relays as u64);
+    assert!(relay.metric("zeolite_mirror_bytes_total{mirror=\"people\",direction=\"down\"}") > 0);
+    let metrics = relay.get("/metrics", "");
+    let series = metrics.lines().filter(|line| line.starts_with("zeolite_mirror_"));
+    let names = series.filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned()));
+    (names.collect(), relay.log())
+}
+
+#[test]
+fn series_and_log_do_not_grow_with_discovered_relays() {
+    let (few, short_log) = series_and_log_with(2);
+    let (many, long_log) = series_and_log_with(12);
+    assert_eq!(few, many);
+    assert!(long_log.lines().count() < short_log.lines().count() + 5, "{long_log}");
+}
+
+#[test]
+fn status_gives_each_url_its_outcome_and_visitors_get_none() {
+    let mut factory = Factory::new(6);
+    let good = fake_relay(&[]);
+    let closed = Some("restricted: members\nonly \u{1b}[2J");
+    let refusing =
+        FakeRelay::start(Behaviour { closed, neg_error: closed, ..Behaviour::default() });
+    let dead = format!("ws://127.0.0.1:{}", free_port());
+    let indexer =
+        fake_relay(&[relay_list(&mut factory, 0, BASE, &[&good.url, &refusing.url, &dead])]);
+    let collecting = Collecting::start(&table(&mut factory, 1, &indexer.url));
+    collecting.await_state(&good.url, "live");
+    collecting.await_state(&refusing.url, "refused");
+    collecting.await_state(&dead, "dead");
+    // Relays of strangers fire no alert.
+    collecting.relay.await_metric(LIVE, 1);
+
+    let shown = collecting.dir.ok("status --db db").stdout;
+    for words in [
+        "mirror   people, from 4 relays: live;",
+        "people: 1; 0 without a relay list",
+        "relays: 0 complete, 2 live, 0 behind, 1 refused, 1 dead",
+        &format!("dead     {dead}: "),
+        &format!("refused  {}: ", refusing.url),
+        "restricted: members",
+    ] {
+        assert!(shown.contains(words), "no {words:?} in {shown}");
+    }
+    assert!(!shown.contains('\u{1b}') && !shown.contains("\nonly"), "{shown}");
+
+    for path in ["/", "/?activity"] {
+        let page = collecting.relay.get(path, "Accept: text/html\r\n");
+        assert!(page.contains("Mirror from 4 relays: live"), "{page}");
+        for private in [&good.url, &refusing.url, &dead, &indexer.url, &factory.pubkey(0)] {
+            assert!(!page.contains(private.trim_start_matches("ws://")), "{private} in {page}");
+        }
+    }
+}
+
+#[test]
+fn status_of_5000_urls_is_short_as_text_and_whole_as_json() {
+    // It never answers.
+    let mute = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let addr = mute.local_addr().expect("it is bound");
+    let urls: Vec<_> = (0..5_000).map(|number| format!("ws://{addr}/secret{number}")).collect();
+    let config = format!("upstreams.sockets_max = 2\n[[mirror]]\nname = 'all'\nurls = {urls:?}");
+    let collecting = Collecting::start(&config);
+    eventually("the collector has reported", || {
+        collecting.relay.metric("zeolite_mirror_sockets{mirror=\"all\"}") > 0
+    });
+    assert_eq!(collecting.upstreams().len(), 5_000);
+    assert_eq!(collecting.dir.ok("admin --db db listupstreams").json_lines().len(), 5_000);
+    let shown = collecting.dir.ok("status --db db").stdout;
+    assert!(shown.lines().count() < 40 && shown.contains("and 4980 more"), "{shown}");
+    assert!(!shown.contains("secret"), "{shown}");
+}
+
+#[test]
+fn clients_leave_open_files_to_a_collector_only() {
+    let mute = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("ws://{}", mute.local_addr().expect("it is bound"));
+    let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
+    for (upstreams, clients) in [(format!("'{url}'"), 960), (format!("'{url}', '{url}/b'"), 760)] {
+        dir.write(
+            "a.toml",
+            format!("upstreams.sockets_max = 100\n[[mirror]]\nurls = [{upstreams}]"),
+        );
+        let mut command = dir.command_of("sh", "-c");
+        command.args(["ulimit -n 1024 && exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_zeolite-relay")]);
+        command.args("--db db --config a.toml --listen 127.0.0.1:0".split(' '));
+        assert_eq!(RelayProcess::start(&mut command).metric("zeolite_connections_max"), clients);
+    }
+}
