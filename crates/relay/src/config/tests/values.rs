@@ -48,7 +48,10 @@ fn ordinary_spellings_equal_plain_ones() {
 fn settings_take_the_unit_that_their_name_has() {
     for Setting { name, key, mut set, .. } in Config::with_arrays(|_| 1).settings("") {
         let words: Vec<_> = name.split('_').collect();
-        let typed = if words.contains(&"bytes") {
+        let typed = if key == "upstreams.memory_bytes_max" {
+            // It takes no less.
+            "8 MiB"
+        } else if words.contains(&"bytes") {
             "2 MiB"
         } else if words.contains(&"ms") {
             "0.5s"
