@@ -7,6 +7,8 @@ pub mod escape;
 pub mod log;
 pub(crate) mod systemd;
 
+pub use self::descriptors::make_room_for_upstreams;
+
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the system has a random generator");

@@ -32,8 +32,8 @@ pub struct Monitor {
     metrics: Arc<Metrics>,
     /// `None` for a mirror between two relays.
     core: Option<(Arc<AppState>, Store)>,
-    /// The one mirror of `zeolite-mirror`. `/health` shows its state.
-    mirror: Option<MirrorStatus>,
+    /// The mirrors of `zeolite-mirror`. `/health` shows their states.
+    mirrors: Vec<MirrorStatus>,
     node: Option<Arc<Node>>,
 }
 
@@ -44,7 +44,13 @@ impl Monitor {
 
     pub fn new(metrics: &Arc<Metrics>, core: Option<&Core>, mirror: Option<MirrorStatus>) -> Self {
         let core = core.map(|core| (Arc::clone(core.app()), core.store().clone()));
-        Self { metrics: Arc::clone(metrics), core, mirror, node: None }
+        Self { metrics: Arc::clone(metrics), core, mirrors: Vec::from_iter(mirror), node: None }
+    }
+
+    /// Has `/health` show these mirrors, one a line.
+    #[must_use]
+    pub fn with_mirrors(self, mirrors: Vec<MirrorStatus>) -> Self {
+        Self { mirrors, ..self }
     }
 
     /// Answers on a separate address for ever. Its sockets do not count as clients, so a relay that
@@ -100,10 +106,13 @@ impl Monitor {
     }
 
     fn health(&self) -> Answer {
-        match (self.fault(), &self.mirror) {
-            (Some(fault), _) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
-            (None, Some(mirror)) => text(StatusCode::OK, mirror.line() + "\n"),
-            (None, None) => text(StatusCode::OK, "ok\n"),
+        match self.fault() {
+            Some(fault) => text(StatusCode::SERVICE_UNAVAILABLE, fault + "\n"),
+            None if self.mirrors.is_empty() => text(StatusCode::OK, "ok\n"),
+            None => {
+                let lines = self.mirrors.iter().map(|mirror| mirror.line() + "\n");
+                text(StatusCode::OK, lines.collect::<String>())
+            }
         }
     }
 

@@ -12,6 +12,12 @@ pub(crate) struct SocketCounts {
     pub(crate) upstreams: usize,
 }
 
+/// Raises the limit on open files in a program that has no clients. Returns for how many sockets to
+/// upstreams there is room.
+pub fn make_room_for_upstreams(sockets: usize) -> usize {
+    raise_descriptor_limit(SocketCounts { clients: 0, upstreams: sockets }, 1).upstreams
+}
+
 /// Raises the soft limit on open files for these sockets, with `files_each` for a client, as far as the
 /// hard limit allows. Returns for how many there is room: a relay with fewer sockets is better than none.
 pub(crate) fn raise_descriptor_limit(wanted: SocketCounts, files_each: u64) -> SocketCounts {
