@@ -1,8 +1,10 @@
-//! The program `zeolite-mirror`: one mirror, into a store or between two relays.
+//! The program `zeolite-mirror`: mirrors into one store or relay.
 
 pub mod args;
+mod outcome;
 mod read_only;
 mod report;
+mod selection;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,111 +13,206 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use zeolite_mirror::{Connector, LocalStore, Proxy, Settings, Summary, Target};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use zeolite_mirror::{
+    Budget, Connector, LocalStore, Mirror, Pool, Proxy, RelayAddress, Settings, Summary, Target,
+};
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::metrics::Metrics;
-use zeolite_relay::mirrors::{MirroredStore, mirror_into};
+use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into};
 use zeolite_relay::server::{Core, Role};
-use zeolite_relay::system::crash;
 use zeolite_relay::system::log::Log;
+use zeolite_relay::system::{crash, raise_descriptor_limit};
 use zeolite_store::DATA_FILE;
 
-use self::args::MirrorCli;
+use self::args::CommandLine;
+use self::outcome::{MirrorOutcome, RunOutcome};
 use self::read_only::ReadOnlyStore;
 use self::report::Reporter;
+use self::selection::{Selection, select};
 use crate::commands::{Exit, FAILED, configure, exit_with, finish, in_use, terminal};
 
 const HELD: &str = "the store is held by another process; if that is a zeolite-relay, add the upstream to its \
                     configuration as [[mirror]], or mirror through it with --into ws://ADDRESS";
 
+/// A connection may have a second socket: for the relay's information, for its next address, or to
+/// the relay of `--into`.
+const FILES_PER_CONNECTION: u64 = 2;
+
 pub fn main() -> ExitCode {
-    let (cli, settings) = match MirrorCli::read(std::env::args_os()) {
-        Ok(read) => read,
+    let cli = match CommandLine::read(std::env::args_os()) {
+        Ok(cli) => cli,
         Err(error) => exit_with(&error),
     };
     let resolved = configure(cli.config.as_deref(), &cli.set, &[("db", cli.db.as_ref())]);
-    finish("zeolite-mirror", resolved.map(|resolved| run(&cli, settings, &resolved.config)))
+    let ran = resolved.and_then(|resolved| {
+        let selection = select(&cli, &resolved)?;
+        Ok(run(&cli, selection, &resolved.config))
+    });
+    finish("zeolite-mirror", ran)
 }
 
-fn run(cli: &MirrorCli, settings: Settings, config: &Config) -> anyhow::Result<Exit> {
+fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Result<Exit> {
     crash::explain(FAILED);
-    let start = Instant::now();
+    let Selection { mirrors, notes } = selection;
+    let run = Run { cli, budget: &config.upstreams, start: Instant::now() };
     // The reports say what matters, so the log is for warnings unless it is configured.
     let is_default = config.log == Config::default().log;
     let log = if is_default { "warn" } else { &config.log }.to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
-    if cli.into.is_none() && !settings.dir.is_down() && !config.db.join(DATA_FILE).exists() {
+    notes.iter().for_each(terminal::say);
+    let only_sends = mirrors.iter().all(|mirror| !mirror.dir.is_down());
+    if cli.into.is_none() && only_sends && !config.db.join(DATA_FILE).exists() {
         let db = config.db.display();
         bail!("there is no store at {db}, so there is nothing to send; name yours with --db");
     }
-    if cli.into.is_none() && !settings.dry_run {
+    if cli.into.is_none() && !cli.dry_run {
         let core = Core::start_as(config, Role::Mirror).map_err(|error| in_use(error, HELD))?;
-        let target = Target::Store(MirroredStore::new(&core, &settings));
-        let ended = drive(cli, settings, target, core.runtime(), Some(&core), start);
+        let target = |mirror: &Settings| Ok(Target::Store(MirroredStore::new(&core, mirror)));
+        let ended = run.drive(mirrors, target, core.runtime(), Some(&core));
         // This commits everything before it is reported.
         drop(core);
         return ended?.report();
     }
     // Nothing is kept here, so none of the threads of a store run.
-    let target = match cli.into.clone() {
-        Some(into) => {
-            let timeout = Duration::from_secs(settings.timeout_s);
-            // The proxy for a distant upstream, such as Tor, cannot reach a relay on this machine.
-            let is_direct = into.is_loopback() && !settings.url.is_loopback();
-            let proxy = if is_direct { Proxy::NONE } else { settings.proxy.clone() };
-            Target::Relay(Connector::new(into, cli.ca.as_deref(), timeout)?.with_proxy(proxy))
-        }
-        None => Target::Store(ReadOnlyStore::open(config)?),
-    };
     let runtime = Runtime::new().context("start the runtime")?;
-    let ended = drive(cli, settings, target, &runtime, None, start);
+    let ended = match &cli.into {
+        Some(into) => {
+            let target = |mirror: &Settings| run.relay_target(into, mirror);
+            run.drive(mirrors, target, &runtime, None)
+        }
+        None => {
+            let store = ReadOnlyStore::open(config)?;
+            run.drive(mirrors, |_| Ok(Target::Store(store.clone())), &runtime, None)
+        }
+    };
     // A look-up of a host name may still be under way.
     runtime.shutdown_background();
     ended?.report()
 }
 
-/// Runs the mirror to its end. `core` is that of the target, if it has one.
-fn drive<S: LocalStore>(
-    cli: &MirrorCli,
-    settings: Settings,
-    target: Target<S>,
-    runtime: &Runtime,
-    core: Option<&Core>,
+/// What the mirrors of a run have in common.
+struct Run<'a> {
+    cli: &'a CommandLine,
+    budget: &'a Budget,
     start: Instant,
-) -> anyhow::Result<Ended> {
-    let metrics: Arc<Metrics> =
-        core.map(|core| Arc::clone(&core.app().metrics)).unwrap_or_default();
-    let (mirror, status) = mirror_into(settings, target, cli.ca.as_deref())?;
-    let stop = terminal::stop_on_signal(runtime)?;
-    runtime.spawn(zeolite_relay::ignore_hangups());
-    let reporter = Reporter::new(cli.json, status.clone(), start);
-    runtime.spawn(status.clone().watch(&metrics));
-    runtime.spawn(reporter.clone().watch());
-    if let Some(address) = cli.listen {
-        let listener = runtime.block_on(TcpListener::bind(address));
-        let listener = listener.with_context(|| format!("listen on {address}"))?;
-        let address = listener.local_addr().context("read the listening address")?;
-        tracing::info!(%address, "serving /metrics and /health");
-        runtime.spawn(Monitor::new(&metrics, core, Some(status)).serve(listener));
+}
+
+impl Run<'_> {
+    fn relay_target(
+        &self,
+        into: &RelayAddress,
+        mirror: &Settings,
+    ) -> anyhow::Result<Target<ReadOnlyStore>> {
+        let timeout = Duration::from_secs(mirror.timeout_s);
+        // The proxy for a distant upstream, such as Tor, cannot reach a relay on this machine.
+        let is_direct =
+            into.is_loopback() && !mirror.upstreams().iter().all(RelayAddress::is_loopback);
+        let proxy = if is_direct { Proxy::NONE } else { mirror.proxy.clone() };
+        let connector = Connector::new(into.clone(), self.cli.ca.as_deref(), timeout)?;
+        Ok(Target::Relay(connector.with_proxy(proxy)))
     }
-    let failed = core.map(|core| core.failed.clone()).unwrap_or_default();
-    let summary = runtime.block_on(failed.run_until_cancelled(mirror.run(stop.clone())));
-    let summary = summary.context("a thread panicked or the store failed; see the log")?;
-    Ok(Ended { reporter, summary, was_interrupted: stop.is_cancelled() })
+
+    /// Runs the mirrors to their ends. `core` is that of the targets, if they have one.
+    fn drive<S: LocalStore>(
+        &self,
+        settings: Vec<Settings>,
+        target: impl Fn(&Settings) -> anyhow::Result<Target<S>>,
+        runtime: &Runtime,
+        core: Option<&Core>,
+    ) -> anyhow::Result<Ended> {
+        let prepare = |settings: Settings| {
+            let target = target(&settings)?;
+            mirror_into(settings, target, self.cli.ca.as_deref())
+        };
+        let (mirrors, statuses): (Vec<_>, Vec<_>) =
+            settings.into_iter().map(prepare).collect::<anyhow::Result<_>>()?;
+        let stop = terminal::stop_on_signal(runtime)?;
+        runtime.spawn(zeolite_relay::ignore_hangups());
+        let reporter = Reporter::new(self.cli.json, statuses.clone(), self.start);
+        for status in &statuses {
+            runtime.spawn(reporter.clone().watch(status.clone()));
+        }
+        self.monitor(&statuses, runtime, core)?;
+        let failed = core.map(|core| core.failed.clone()).unwrap_or_default();
+        let running = self.run_all(mirrors, &reporter, &stop);
+        let summaries = runtime.block_on(failed.run_until_cancelled(running)).flatten();
+        let summaries = summaries.context("a thread panicked or the store failed; see the log")?;
+        let mirrors = statuses.into_iter().zip(summaries);
+        let mirrors = mirrors.map(|(status, summary)| MirrorOutcome::new(status, summary));
+        let outcome = RunOutcome { mirrors: mirrors.collect() };
+        Ok(Ended { reporter, outcome, was_interrupted: stop.is_cancelled() })
+    }
+
+    /// Keeps the metrics and the log up to date, and serves `--listen`.
+    fn monitor(
+        &self,
+        statuses: &[MirrorStatus],
+        runtime: &Runtime,
+        core: Option<&Core>,
+    ) -> anyhow::Result<()> {
+        let metrics: Arc<Metrics> =
+            core.map(|core| Arc::clone(&core.app().metrics)).unwrap_or_default();
+        for status in statuses {
+            runtime.spawn(status.clone().watch(&metrics));
+        }
+        if let Some(address) = self.cli.listen {
+            let listener = runtime.block_on(TcpListener::bind(address));
+            let listener = listener.with_context(|| format!("listen on {address}"))?;
+            let address = listener.local_addr().context("read the listening address")?;
+            tracing::info!(%address, "serving /metrics and /health");
+            let monitor = Monitor::new(&metrics, core, None).with_mirrors(statuses.to_vec());
+            runtime.spawn(monitor.serve(listener));
+        }
+        Ok(())
+    }
+
+    /// Returns the summaries in the order of the mirrors; `None` if one has panicked.
+    async fn run_all<S: LocalStore>(
+        &self,
+        mut mirrors: Vec<Mirror<S>>,
+        reporter: &Reporter,
+        stop: &CancellationToken,
+    ) -> Option<Vec<Summary>> {
+        // One upstream has nothing to share, and is fastest without a pool.
+        let is_alone = matches!(&mirrors[..], [mirror] if !mirror.settings.is_collector());
+        if is_alone && *self.budget == Budget::default() {
+            return Some(vec![mirrors.pop()?.run(stop.clone()).await]);
+        }
+        let room = raise_descriptor_limit(self.budget.sockets_max, FILES_PER_CONNECTION);
+        let pool = Pool::new(&Budget { sockets_max: room.max(2), ..self.budget.clone() });
+        pool.count_copies();
+        let mut summaries = vec![None; mirrors.len()];
+        let mut running = JoinSet::new();
+        for (at, mirror) in mirrors.into_iter().enumerate() {
+            let name = mirror.settings.name.clone();
+            let ending = mirror.run_in(pool.clone(), stop.clone());
+            running.spawn(async move { (at, name, ending.await) });
+        }
+        while let Some(ended) = running.join_next().await {
+            let (at, name, summary) = ended.ok()?;
+            if !running.is_empty() && !summary.end.is_success() {
+                reporter.tell_early_failure(&name, &summary.end);
+            }
+            summaries[at] = Some(summary);
+        }
+        summaries.into_iter().collect()
+    }
 }
 
 struct Ended {
     reporter: Reporter,
-    summary: Summary,
+    outcome: RunOutcome,
     was_interrupted: bool,
 }
 
 impl Ended {
     fn report(self) -> anyhow::Result<Exit> {
-        self.reporter.finish(&self.summary)?;
-        if !self.summary.end.is_success() {
-            bail!("{}", self.summary.end);
+        self.reporter.finish(&self.outcome)?;
+        if !self.outcome.is_success() {
+            bail!("{}", self.outcome.end());
         }
         Ok(if self.was_interrupted { Exit::Interrupted } else { Exit::Done })
     }

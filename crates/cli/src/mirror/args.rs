@@ -5,25 +5,26 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, ArgGroup, CommandFactory, FromArgMatches, Parser};
-use zeolite_mirror::{RelayAddress, Settings};
-use zeolite_settings::{Setting, Table, Value, read};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, CommandFactory, Parser};
+use zeolite_mirror::{Budget, RelayAddress, Settings};
+use zeolite_proto::PubKey;
+use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read};
 
-/// Each setting of `[[mirror]]` is a flag as well.
+/// A command line that describes one mirror. Each setting of `[[mirror]]` is a flag as well.
 #[derive(Debug, Parser)]
 #[command(
     name = "zeolite-mirror",
     version,
-    about = "Keeps a store or a relay equal to another relay.",
-    after_long_help = HELP,
+    about = "Keeps a store or a relay equal to other relays, or collects the events of people.",
+    after_long_help = HELP.trim_end(),
     after_help = "See --help for examples and exit codes.",
     group = ArgGroup::new("local").args(["db", "into"]).required(true)
 )]
 pub struct MirrorCli {
-    /// Relay to mirror, ws:// or wss://
-    #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
+    /// The first relay of `--from`. [`Settings::upstreams`] has all.
+    #[arg(long, value_name = "URL", value_parser = RelayAddress::read, help = FROM_HELP)]
     pub from: RelayAddress,
-    /// Directory of the local store; created if it is missing
+    /// Directory of the local store, unless the configuration names it; created if it is missing
     #[arg(long, value_name = "DIR")]
     pub db: Option<String>,
     /// Relay in place of a local store
@@ -38,7 +39,7 @@ pub struct MirrorCli {
     /// Certificate authorities to trust for wss://, in addition to the system's (PEM)
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Configuration file of the relay (TOML), for the store and its limits
+    /// Configuration file of the relay (TOML): its store, its limits, and its mirrors, which run too
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Any setting of the relay, by its name in the configuration file; may be repeated
@@ -52,97 +53,244 @@ pub struct MirrorCli {
     pub listen: Option<SocketAddr>,
 }
 
-const HELP: &str = "\
-Examples:
-  zeolite-mirror --from wss://relay.example --db ./copy --once
-      copy a relay into a directory, then end
-  zeolite-mirror --from wss://relay.example --db ./copy
-      the same, then stay connected and store new events
-  zeolite-mirror --from wss://relay.example --db ./copy --filter '{\"kinds\":[0,1,5]}' --since 30d
-      only some events, and their deletions (kind 5); --filter may be repeated
-  zeolite-mirror --from wss://relay.example --db ./copy --once --full
-      read everything again, as before the old relay is switched off
-  zeolite-mirror --from ws://NAME.onion --db ./copy --proxy socks5://127.0.0.1:9050
-      through Tor
-  zeolite-mirror --from wss://relay.example --db ./copy --dir both --dry-run
-      count what each side lacks, and move nothing
-  zeolite-mirror --from wss://relay.example --into ws://127.0.0.1:7447 --once
-      copy from one relay into another, of any make
+const HELP: &str = include_str!("help.txt");
 
-A running zeolite-relay holds its store. Mirror into it with --into, or add this to its configuration:
+const FROM_HELP: &str = "Relay to mirror, ws:// or wss://; may be repeated. With --people, a relay that \
+                         has their relay lists";
 
-  [[mirror]]
-  url = \"wss://relay.example\"
-  dir = \"both\"
+/// The settings of `[upstreams]`, and their flags.
+const BUDGET_FLAGS: [(&str, &str); 2] =
+    [("sockets_max", "sockets"), ("memory_bytes_max", "memory")];
 
-Run the command again after an interruption: it goes on where it was.
+/// The settings that `--from` stands for.
+const UPSTREAM_SETTINGS: [&str; 2] = ["url", "urls"];
 
-Exit codes:
-  0  done: both sides are equal, but for what the notes of the summary explain
-  1  failed or incomplete; the summary says what is missing, why, and what to try next
-  2  wrong usage or configuration; nothing was done
-  130  interrupted; what was counted as stored is on disk";
+pub(super) const NO_UPSTREAM: &str = "name a relay with --from URL, or a configuration that has \
+                                      [[mirror]] tables with --config FILE";
+
+pub(super) const NO_LOCAL_SIDE: &str =
+    "name a store with --db DIR, or a relay to copy into with --into URL";
+
+const PEOPLE_WITHOUT_UPSTREAM: &str = "--people needs --from URL, a relay that has their relay lists, \
+     such as an indexer or one of their own relays: no address is built in";
+
+const PEOPLE_WITHOUT_STORE: &str = "--people needs a store, which keeps their lists: give --db DIR \
+     in place of --into. A zeolite-relay collects by itself with `people` in a [[mirror]] table";
 
 /// `audit_s` is `--audit`: seconds need no unit on a command line.
 fn flag(setting: &str) -> String {
-    setting.trim_end_matches("_s").replace('_', "-")
+    match BUDGET_FLAGS.iter().find(|(name, _)| *name == setting) {
+        Some((_, flag)) => (*flag).to_owned(),
+        None => setting.trim_end_matches("_s").replace('_', "-"),
+    }
+}
+
+/// The settings of a table that have flags of their own.
+fn flag_settings(table: &mut impl Table) -> Vec<Setting<'_>> {
+    let mut settings = table.settings("");
+    settings.retain(|setting| !UPSTREAM_SETTINGS.contains(&setting.name));
+    settings
+}
+
+fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg {
+    let is_switch = matches!(default, Some(Value::Boolean(_)));
+    let default = default.map(|value| format!("; default: {value}")).unwrap_or_default();
+    let help = format!("{} [{accepts}{default}]", help.trim_end_matches('.'));
+    // clap keeps names for ever.
+    let long: &'static str = flag(name).leak();
+    let arg = Arg::new(name).long(long).help(help);
+    match name {
+        _ if is_switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        "filter" => arg.action(ArgAction::Append),
+        "people" => arg.action(ArgAction::Append).num_args(1..),
+        _ => arg,
+    }
 }
 
 pub(crate) fn command() -> clap::Command {
-    let mut defaults = Settings::default();
-    let settings = defaults.settings("").into_iter().filter(|setting| !setting.is_required);
-    let args = settings.map(|Setting { name, help, accepts, default, .. }| {
-        let is_switch = matches!(default, Some(Value::Boolean(_)));
-        let default = default.map(|value| format!("; default: {value}")).unwrap_or_default();
-        let help = format!("{} [{accepts}{default}]", help.trim_end_matches('.'));
-        // clap keeps names for ever.
-        let long: &'static str = flag(name).leak();
-        let arg = Arg::new(name).long(long).help(help);
-        if is_switch {
-            arg.num_args(0..=1).require_equals(true).default_missing_value("true")
-        } else if name == "filter" {
-            arg.action(ArgAction::Append)
+    // The configuration may name the upstreams and the store.
+    MirrorCli::command()
+        .mut_args(|arg| {
+            if arg.get_id() == "from" {
+                arg.required(false).action(ArgAction::Append).value_parser(read_upstreams)
+            } else {
+                arg
+            }
+        })
+        .mut_group("local", |group| group.required(false))
+        .args(flag_settings(&mut Settings::default()).into_iter().map(setting_arg))
+        .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg))
+}
+
+/// Reads one value of `--from`: a URL, or a list of them.
+fn read_upstreams(text: &str) -> Result<Vec<RelayAddress>, String> {
+    if !is_list(text) {
+        return RelayAddress::read(text).map(|url| vec![url]).map_err(|why| why.to_string());
+    }
+    let form = list(from_reader("a ws or wss URL", RelayAddress::read));
+    let urls: Vec<RelayAddress> = (form.read)(&text.into())?;
+    if urls.is_empty() { Err("it names no relay".to_owned()) } else { Ok(urls) }
+}
+
+/// A comma in a query belongs to the URL. So does one in a path, unless a scheme follows.
+fn is_list(text: &str) -> bool {
+    let Some((first, rest)) = text.trim().split_once([',', ' ', '\n']) else { return false };
+    let without_scheme = first.split_once("://").map_or(first, |(_, rest)| rest);
+    let has_path = without_scheme.trim_end_matches('/').contains('/');
+    !first.contains('?') && (!has_path || rest.contains("://"))
+}
+
+/// Any command line of the program. It may leave the mirrors and the store to the configuration.
+pub(super) struct CommandLine {
+    /// The mirror of `--from`. It is valid, and [`Settings::complete`] has yet to name it.
+    pub(super) mirror: Option<Settings>,
+    pub(super) db: Option<String>,
+    pub(super) into: Option<RelayAddress>,
+    pub(super) once: bool,
+    pub(super) dry_run: bool,
+    pub(super) full: bool,
+    pub(super) ca: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
+    /// The values of `--set`, and then the settings that `--sockets` and `--memory` stand for.
+    pub(super) set: Vec<String>,
+    pub(super) json: bool,
+    pub(super) listen: Option<SocketAddr>,
+}
+
+impl CommandLine {
+    pub(super) fn read(
+        line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<Self, clap::Error> {
+        let mut command = command();
+        let matches = command.try_get_matches_from_mut(line)?;
+        Self::from_matches(&matches).map_err(|why| command.error(ErrorKind::ValueValidation, why))
+    }
+
+    fn from_matches(matches: &ArgMatches) -> Result<Self, String> {
+        let settings = read_settings(matches)?;
+        let into = matches.get_one::<RelayAddress>("into").cloned();
+        let has_upstream = matches.contains_id("from");
+        if !has_upstream {
+            refuse_flags_of_a_mirror(matches)?;
+        } else if into.is_some() && !settings.people.is_empty() {
+            return Err(PEOPLE_WITHOUT_STORE.to_owned());
         } else {
-            arg
+            settings.clone().complete(&[])?;
         }
-    });
-    MirrorCli::command().args(args)
+        let mut set: Vec<String> = texts(matches, "set").map(str::to_owned).collect();
+        set.extend(read_budget(matches)?);
+        Ok(Self {
+            db: matches.get_one("db").cloned(),
+            into,
+            once: settings.once,
+            dry_run: settings.dry_run,
+            full: settings.full,
+            ca: matches.get_one("ca").cloned(),
+            config: matches.get_one("config").cloned(),
+            set,
+            json: matches.get_flag("json"),
+            listen: matches.get_one("listen").copied(),
+            mirror: has_upstream.then_some(settings),
+        })
+    }
+}
+
+fn texts<'m>(matches: &'m ArgMatches, name: &str) -> impl Iterator<Item = &'m str> + use<'m> {
+    matches.get_many::<String>(name).into_iter().flatten().map(String::as_str)
+}
+
+fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
+    let mut mirror = Settings {
+        once: matches.get_flag("once"),
+        dry_run: matches.get_flag("dry_run"),
+        people: read_people(matches)?,
+        ..Settings::default()
+    };
+    let lists = matches.get_many::<Vec<RelayAddress>>("from").into_iter().flatten();
+    let urls: Vec<RelayAddress> = lists.flatten().cloned().collect();
+    match &urls[..] {
+        [url] => mirror.url = url.clone(),
+        _ => mirror.urls = urls,
+    }
+    let filters: Vec<&str> = texts(matches, "filter").collect();
+    for Setting { name, mut set, .. } in flag_settings(&mut mirror) {
+        let given = texts(matches, name).next().map(Value::from);
+        let value = match name {
+            "people" => None,
+            "filter" if filters.len() > 1 => None,
+            "filters" if filters.len() > 1 && given.is_some() => {
+                return Err("give either --filter or --filters".to_owned());
+            }
+            "filters" if filters.len() > 1 => Some(filters.clone().into()),
+            _ => given,
+        };
+        if let Some(value) = value {
+            set(&value).map_err(|why| format!("--{} {why}", flag(name)))?;
+        }
+    }
+    Ok(mirror)
+}
+
+fn read_people(matches: &ArgMatches) -> Result<Vec<PubKey>, String> {
+    let form = list(pubkey());
+    let mut people = Vec::new();
+    for text in texts(matches, "people") {
+        let keys: Vec<PubKey> =
+            (form.read)(&text.into()).map_err(|why| format!("--people {why}"))?;
+        // An unset shell variable must not turn the run into a copy of the whole relay.
+        if keys.is_empty() {
+            return Err("--people names nobody; give a public key, such as npub1...".to_owned());
+        }
+        people.extend(keys);
+    }
+    Ok(people)
+}
+
+/// Returns `--sockets` and `--memory` as values of `--set`.
+fn read_budget(matches: &ArgMatches) -> Result<Vec<String>, String> {
+    let mut assignments = Vec::new();
+    for Setting { name, mut set, .. } in flag_settings(&mut Budget::default()) {
+        if let Some(text) = texts(matches, name).next() {
+            set(&text.into()).map_err(|why| format!("--{} {why}", flag(name)))?;
+            assignments.push(format!("upstreams.{name}={text}"));
+        }
+    }
+    Ok(assignments)
+}
+
+/// Without `--from` there is no mirror that these flags could describe. `--full` is about the run,
+/// and applies to the tables.
+fn refuse_flags_of_a_mirror(matches: &ArgMatches) -> Result<(), String> {
+    if matches.contains_id("people") {
+        return Err(PEOPLE_WITHOUT_UPSTREAM.to_owned());
+    }
+    let mut defaults = Settings::default();
+    let mut names = flag_settings(&mut defaults).into_iter().map(|setting| setting.name);
+    match names.find(|name| *name != "full" && matches.contains_id(name)) {
+        Some(name) => Err(format!(
+            "--{} describes the mirror of --from, which is missing; add --from URL, or change the \
+             first [[mirror]] table of --config with --set mirror.0.{name}=VALUE",
+            flag(name)
+        )),
+        None => Ok(()),
+    }
 }
 
 impl MirrorCli {
-    /// Reads a command line, and the mirror that it describes.
+    /// Reads a command line that has `--from`, and `--db` or `--into`, and the mirror that it describes.
     pub fn read(
         line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Self, Settings), clap::Error> {
-        let mut command = command();
-        let matches = command.try_get_matches_from_mut(line)?;
-        let cli = Self::from_arg_matches(&matches)?;
-        let mut mirror = Settings {
-            url: cli.from.clone(),
-            once: cli.once,
-            dry_run: cli.dry_run,
-            ..Settings::default()
-        };
-        let mut refuse = |why: String| command.error(ErrorKind::ValueValidation, why);
-        let filters = matches.get_many::<String>("filter").into_iter().flatten();
-        let filters: Vec<&str> = filters.map(String::as_str).collect();
-        for Setting { name, is_required, mut set, .. } in mirror.settings("") {
-            let given = || matches.get_one::<String>(name).map(|value| value.as_str().into());
-            let value: Option<Value> = match name {
-                _ if is_required => None,
-                "filter" if filters.len() > 1 => None,
-                "filters" if filters.len() > 1 && given().is_some() => {
-                    return Err(refuse("give either --filter or --filters".to_owned()));
-                }
-                "filters" if filters.len() > 1 => Some(filters.clone().into()),
-                _ => given(),
-            };
-            if let Some(value) = value {
-                set(&value).map_err(|why| refuse(format!("--{} {why}", flag(name))))?;
-            }
+        let CommandLine { mirror, db, into, once, dry_run, ca, config, set, json, listen, .. } =
+            CommandLine::read(line)?;
+        let missing = |what| command().error(ErrorKind::MissingRequiredArgument, what);
+        let mut mirror = mirror.ok_or_else(|| missing("name a relay with --from URL"))?;
+        if db.is_none() && into.is_none() {
+            return Err(missing(NO_LOCAL_SIDE));
         }
-        mirror.complete(&[]).map_err(refuse)?;
-        Ok((cli, mirror))
+        mirror.complete(&[]).map_err(|why| command().error(ErrorKind::ValueValidation, why))?;
+        let from = mirror.url.clone();
+        Ok((Self { from, db, into, once, dry_run, ca, config, set, json, listen }, mirror))
     }
 }
 
@@ -192,12 +340,45 @@ mod tests {
     }
 
     #[test]
+    fn from_is_repeated_or_a_list_and_a_url_may_hold_a_comma() {
+        for (flags, expected) in [
+            ("--from ws://a --from ws://b", &["ws://a", "ws://b"][..]),
+            ("--from ws://a/,b.example --from ws://a", &["ws://a", "wss://b.example"]),
+            ("--from ws://a/x,ws://b/y", &["ws://a/x", "ws://b/y"]),
+            ("--from ws://a/x,y", &["ws://a/x,y"]),
+            ("--from ws://a/x?to=ws://b,ws://c", &["ws://a/x?to=ws://b,ws://c"]),
+        ] {
+            let mirror = read(&format!("--db x {flags}")).expect(flags);
+            let parse = |url: &&str| RelayAddress::parse(url).expect(url);
+            assert_eq!(mirror.upstreams(), expected.iter().map(parse).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn people_are_repeated_or_a_list() {
+        let npub = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+        let hex = "ab".repeat(32);
+        for between in [",", " ", " --people "] {
+            let line = format!("--from ws://a --db x --people {npub}{between}{hex} --follows");
+            let mirror = read(&line).expect(&line);
+            assert!(mirror.follows && mirror.people[0].to_string().starts_with("7e7e9c42"));
+            assert_eq!(mirror.people[1].to_string(), hex);
+        }
+    }
+
+    #[test]
     fn misspelt_or_contradictory_lines_are_refused() {
         for line in ["--from ws://a", "--db x", "--from relay.example:7447 --db x"] {
             assert!(read(line).is_err(), "{line}");
         }
         for flags in [
             "--into ws://b",
+            "--urls ws://b",
+            "--from ,",
+            "--people ,",
+            "--follows",
+            "--sockets 1",
+            "--memory 1k",
             "--filter {\"kind\":[1]}",
             "--filter {\"limit\":1}",
             "--filter {\"search\":\"a\"}",

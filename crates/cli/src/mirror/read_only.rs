@@ -11,6 +11,7 @@ use zeolite_relay::system::clock;
 use zeolite_store::{OpenError, Store};
 
 /// `None` if there is no store yet.
+#[derive(Clone)]
 pub(super) struct ReadOnlyStore(Option<Store>);
 
 impl ReadOnlyStore {

@@ -1,0 +1,129 @@
+//! How the mirrors of a run have ended, each and together.
+
+use zeolite_mirror::{
+    Cause, Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
+};
+use zeolite_relay::mirrors::MirrorStatus;
+
+pub(super) struct MirrorOutcome {
+    pub(super) settings: Settings,
+    pub(super) summary: Summary,
+    /// The last that the mirror has published.
+    progress: Progress,
+}
+
+impl MirrorOutcome {
+    pub(super) fn new(status: MirrorStatus, summary: Summary) -> Self {
+        let progress = status.progress.borrow().clone();
+        Self { settings: status.settings, summary, progress }
+    }
+
+    pub(super) fn findings(&self) -> &[Finding] {
+        &self.progress.findings
+    }
+
+    pub(super) fn collection(&self) -> Option<&Collection> {
+        self.progress.collection.as_deref()
+    }
+
+    /// Whether no upstream has answered.
+    fn is_dead(&self) -> bool {
+        let has_answered = match self.collection() {
+            Some(collection) => collection.upstreams.iter().any(|upstream| upstream.has_answered),
+            None => self.summary.counts.connections > 0,
+        };
+        matches!(self.summary.end, End::Unreachable(_)) && !has_answered
+    }
+
+    /// Its upstreams, also if it has only one.
+    pub(super) fn upstreams(&self) -> Vec<UpstreamReport> {
+        if let Some(collection) = self.collection() {
+            return collection.upstreams.clone();
+        }
+        let Summary { end, counts } = &self.summary;
+        let is_refusal = |finding: &Finding| {
+            finding.is_failure && matches!(finding.cause, Cause::Login | Cause::Refused)
+        };
+        let mut report = UpstreamReport::default();
+        report.url = self.settings.url.shown();
+        report.is_named = true;
+        report.state = match end {
+            End::Converged | End::DryRun => UpstreamState::Complete,
+            _ if self.is_dead() => UpstreamState::Dead,
+            End::AuthRequired(_) | End::LoginRefused(_) => UpstreamState::Refused,
+            _ if self.findings().iter().any(is_refusal) => UpstreamState::Refused,
+            _ => UpstreamState::Behind,
+        };
+        report.reason = (report.state != UpstreamState::Complete).then(|| end.to_string());
+        report.has_answered = counts.connections > 0;
+        report.method = self.progress.method;
+        report.stored = counts.stored;
+        report.sent = counts.accepted;
+        vec![report]
+    }
+}
+
+pub(super) struct RunOutcome {
+    /// There is at least one.
+    pub(super) mirrors: Vec<MirrorOutcome>,
+}
+
+impl RunOutcome {
+    pub(super) fn is_success(&self) -> bool {
+        self.failures().is_empty()
+    }
+
+    /// A dead upstream is no failure of the run, unless all are dead.
+    fn failures(&self) -> Vec<&MirrorOutcome> {
+        let are_all_dead = self.mirrors.iter().all(MirrorOutcome::is_dead);
+        let unsuccessful = self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success());
+        unsuccessful.filter(|mirror| are_all_dead || !mirror.is_dead()).collect()
+    }
+
+    /// The end of the only mirror, or one for all.
+    pub(super) fn end(&self) -> End {
+        if let [only] = &self.mirrors[..] {
+            return only.summary.end.clone();
+        }
+        let has_end = |end: End| self.mirrors.iter().any(|mirror| mirror.summary.end == end);
+        let failures = self.failures();
+        let Some(first) = failures.first() else {
+            let ends = [End::Stopped, End::DryRun];
+            return ends.into_iter().find(|end| has_end(end.clone())).unwrap_or(End::Converged);
+        };
+        if first.is_dead() {
+            return End::Unreachable("no relay has answered".to_owned());
+        }
+        End::Incomplete(format!(
+            "{} of {} mirrors failed, the first being {}: {}",
+            failures.len(),
+            self.mirrors.len(),
+            first.settings.name,
+            first.summary.end
+        ))
+    }
+
+    /// The upstreams of all mirrors, and the sums of the collectors. `None` for one plain mirror.
+    pub(super) fn collection(&self) -> Option<Collection> {
+        if let [only] = &self.mirrors[..] {
+            return only.collection().cloned();
+        }
+        let mut total = Collection::default();
+        total.upstreams = self.mirrors.iter().flat_map(MirrorOutcome::upstreams).collect();
+        for part in self.mirrors.iter().filter_map(MirrorOutcome::collection) {
+            total.people += part.people;
+            total.people_without_list += part.people_without_list;
+            total.urls_left_out += part.urls_left_out;
+            total.bytes_received += part.bytes_received;
+            total.bytes_sent += part.bytes_sent;
+        }
+        let single_copies = self.mirrors.iter().map(|mirror| mirror.collection()?.single_copies);
+        total.single_copies = single_copies.sum();
+        Some(total)
+    }
+
+    /// Only collectors count their bytes.
+    pub(super) fn knows_bytes(&self) -> bool {
+        self.mirrors.iter().all(|mirror| mirror.collection().is_some())
+    }
+}

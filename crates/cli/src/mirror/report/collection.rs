@@ -1,0 +1,182 @@
+//! What was found where, for people. Lists are bounded, since a collector may know thousands of relays.
+
+use std::cmp::Reverse;
+
+use indicatif::HumanBytes;
+use zeolite_mirror::{Collection, UpstreamReport, UpstreamState};
+
+use super::text::one_line;
+
+/// Relays in one list.
+const ROWS_MAX: usize = 20;
+
+/// The people, the bytes and the relays, in a part of a line.
+pub(super) fn brief(collection: &Collection) -> String {
+    let people = match collection.people {
+        0 => String::new(),
+        count => counted(count, "person", "people") + ", ",
+    };
+    let relays = counted(collection.upstreams.len() as u64, "relay", "relays");
+    format!("{people}{}, {relays}{}", HumanBytes(collection.bytes_received), states(collection))
+}
+
+fn counted(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
+/// The number of relays in each state, after a colon.
+fn states(collection: &Collection) -> String {
+    let counts = UpstreamState::ALL.iter().map(|state| (collection.count(*state), state.name()));
+    let present = counts.filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = present.map(|(count, state)| format!("{count} {state}")).collect();
+    if parts.is_empty() { String::new() } else { format!(": {}", parts.join(", ")) }
+}
+
+/// Totals, the relays that had events, those that failed, and what to do about them.
+pub(super) fn overview(collection: &Collection, knows_bytes: bool) -> String {
+    let mut lines = totals(collection, knows_bytes);
+    lines.extend(sources(collection));
+    for state in [UpstreamState::Behind, UpstreamState::Refused, UpstreamState::Dead] {
+        lines.extend(failures(collection, state));
+    }
+    lines.extend(advice(collection));
+    lines.join("\n")
+}
+
+fn totals(collection: &Collection, knows_bytes: bool) -> Vec<String> {
+    let relays = format!("relays{}", states(collection));
+    let rows = [
+        (collection.people, "people"),
+        (collection.people_without_list, "without a relay list"),
+        (collection.upstreams.len() as u64, relays.as_str()),
+        (collection.urls_left_out, "entries of lists left out: no URLs, or too many"),
+    ];
+    let rows = rows.into_iter().filter(|(count, _)| *count > 0);
+    let mut lines: Vec<String> = rows.map(|(count, what)| format!("{count:>12} {what}")).collect();
+    if let Some(count) = collection.single_copies {
+        lines.push(format!("{count:>12} of the new events were on one relay only"));
+    }
+    if knows_bytes {
+        let received = HumanBytes(collection.bytes_received).to_string();
+        lines.push(format!("{received:>12} down, {} up", HumanBytes(collection.bytes_sent)));
+    }
+    lines
+}
+
+/// The relays that gave or took events, those with the most first.
+fn sources(collection: &Collection) -> Vec<String> {
+    let upstreams = collection.upstreams.iter();
+    let mut sources: Vec<_> = upstreams.filter(|it| it.stored + it.sent > 0).collect();
+    sources.sort_by_key(|upstream| Reverse((upstream.stored, upstream.sent)));
+    let has_sent = sources.iter().any(|upstream| upstream.sent > 0);
+    let columns: [(&str, bool, fn(&UpstreamReport) -> u64); 4] = [
+        ("new events", true, |upstream| upstream.stored),
+        ("only there", collection.single_copies.is_some(), |upstream| upstream.single_copies),
+        ("sent there", has_sent, |upstream| upstream.sent),
+        ("people", collection.people > 0, |upstream| upstream.people),
+    ];
+    let columns = || columns.iter().filter(|(_, is_shown, _)| *is_shown);
+    let titles: String = columns().map(|(title, ..)| format!("{title:>12}")).collect();
+    bounded_list(format!("found where:\n{titles}  relay"), &sources, |upstream| {
+        let cells: String = columns().map(|(.., cell)| format!("{:>12}", cell(upstream))).collect();
+        format!("{cells}  {}", one_line(&upstream.url))
+    })
+}
+
+/// The relays in this state with their reasons: named ones first, then those with the most people.
+fn failures(collection: &Collection, state: UpstreamState) -> Vec<String> {
+    let mut failed: Vec<_> = collection.upstreams.iter().filter(|it| it.state == state).collect();
+    // Those that have answered decide the exit code.
+    failed.sort_by_key(|it| Reverse((it.is_named, it.has_answered, it.people)));
+    bounded_list(format!("{}:", state.name()), &failed, |upstream| {
+        let reason = upstream.reason.as_deref().map(|reason| format!(": {}", one_line(reason)));
+        format!("  {}{}", one_line(&upstream.url), reason.unwrap_or_default())
+    })
+}
+
+fn bounded_list(
+    heading: String,
+    upstreams: &[&UpstreamReport],
+    row: impl Fn(&UpstreamReport) -> String,
+) -> Vec<String> {
+    if upstreams.is_empty() {
+        return Vec::new();
+    }
+    let mut lines = vec![heading];
+    lines.extend(upstreams.iter().take(ROWS_MAX).map(|upstream| row(upstream)));
+    if upstreams.len() > ROWS_MAX {
+        lines.push(format!("  and {} more; --json lists all", upstreams.len() - ROWS_MAX));
+    }
+    lines
+}
+
+fn advice(collection: &Collection) -> Vec<String> {
+    let upstreams = &collection.upstreams;
+    let mut lines = Vec::new();
+    let private = upstreams.iter().filter(|upstream| is_skipped_as_private(upstream)).count();
+    if private > 0 {
+        lines.push(format!(
+            "note: lists name {} at private addresses, where nothing is called\n  \
+             next: add --allow-private if you trust these lists with your network",
+            counted(private as u64, "relay", "relays")
+        ));
+    }
+    if collection.people_without_list > 0 {
+        lines.push(format!(
+            "note: no usable relay list (kind 10002) was found for {}, so only the named relays were \
+             asked for their events\n  next: add a relay that has their lists or events, with --from",
+            counted(collection.people_without_list, "person", "people")
+        ));
+    }
+    if upstreams.iter().any(|it| it.state == UpstreamState::Dead && !it.is_named) {
+        lines.push(
+            "note: a dead relay of a list is left alone for a while, longer after each failure\n  \
+             next: --full calls it at once"
+                .to_owned(),
+        );
+    }
+    lines
+}
+
+fn is_skipped_as_private(upstream: &UpstreamReport) -> bool {
+    let is_skipped = upstream.state == UpstreamState::Refused && !upstream.has_answered;
+    is_skipped && upstream.reason.as_deref().is_some_and(|reason| reason.contains("private"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn upstream(number: u64, state: UpstreamState, reason: &str) -> UpstreamReport {
+        let mut upstream = UpstreamReport::default();
+        upstream.url = format!("wss://{number}.example");
+        upstream.state = state;
+        upstream.reason = Some(reason.to_owned());
+        upstream.stored = if state == UpstreamState::Complete { number } else { 0 };
+        upstream
+    }
+
+    #[test]
+    fn long_lists_show_the_best_and_count_the_rest() {
+        let mut collection = Collection::default();
+        for number in 1..=1000 {
+            collection.upstreams.push(upstream(number, UpstreamState::Complete, ""));
+            collection.upstreams.push(upstream(1000 + number, UpstreamState::Dead, "no answer"));
+        }
+        let text = overview(&collection, true);
+        assert!(text.contains("2000 relays: 1000 complete, 1000 dead\n"), "{text}");
+        assert!(text.contains("relay\n        1000  wss://1000.example\n"), "{text}");
+        assert_eq!(text.matches("and 980 more").count(), 2, "{text}");
+        assert!(text.lines().count() < 3 * ROWS_MAX, "{text}");
+    }
+
+    #[test]
+    fn reason_of_a_stranger_stays_in_one_bounded_row() {
+        let mut collection = Collection::default();
+        let reason = format!("no\n  wss://forged.example: {}", "é".repeat(5000));
+        collection.upstreams.push(upstream(1, UpstreamState::Refused, &reason));
+        let text = overview(&collection, false);
+        assert_eq!(text.lines().count(), 3, "{text}");
+        assert!(text.len() < 1000 && text.ends_with("é..."), "{text}");
+    }
+}

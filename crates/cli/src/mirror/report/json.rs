@@ -1,0 +1,159 @@
+//! The reports of `--json`.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use zeolite_mirror::{Collection, Counts, Finding, Progress, UpstreamReport, UpstreamState};
+
+use super::moved;
+use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
+
+/// `name` is that of the mirror, if the run has several.
+pub(super) fn progress(name: Option<&str>, progress: &Progress, seconds: f64) -> Value {
+    let mut report = json!({
+        "type": "progress",
+        "phase": progress.phase.name(),
+        "method": progress.method.unwrap_or("unknown"),
+        "seconds": seconds,
+        "to_fetch": progress.need_waiting,
+        "to_send": progress.have_waiting,
+        "trouble": progress.trouble,
+        "findings": progress.findings.iter().map(finding).collect::<Value>(),
+    });
+    add_counts(&mut report, &progress.counts);
+    if let Some(collection) = &progress.collection {
+        add_collection(&mut report, collection);
+        report["sockets"] = collection.sockets.into();
+        report["people_not_live"] = collection.people_not_live.into();
+    }
+    with_name(report, name)
+}
+
+/// The sums of all mirrors. If there are several, `mirrors` has the part of each.
+pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> Value {
+    let mirrors = &outcome.mirrors;
+    let counts = || mirrors.iter().map(|mirror| &mirror.summary.counts);
+    let has_several = mirrors.len() > 1;
+    let mut findings = Vec::new();
+    let mut upstreams = Vec::new();
+    for mirror in mirrors {
+        let name = has_several.then_some(mirror.settings.name.as_str());
+        findings.extend(mirror.findings().iter().map(|it| with_name(finding(it), name)));
+        upstreams.extend(mirror.upstreams().iter().map(|it| with_name(upstream(it), name)));
+    }
+    let mut report = json!({
+        "type": "summary",
+        "end": outcome.end().to_string(),
+        "success": outcome.is_success(),
+        "seconds": seconds,
+        "events_per_s": counts().map(moved).sum::<u64>() as f64 / seconds,
+        "rss_bytes_max": rss_bytes_max(),
+        "refused_here": sum_by_reason(counts().map(|counts| &counts.refused_here)),
+        "refused_there": sum_by_reason(counts().map(|counts| &counts.refused_there)),
+        "findings": findings,
+    });
+    counts().for_each(|counts| add_counts(&mut report, counts));
+    if let Some(collection) = outcome.collection() {
+        add_collection(&mut report, &collection);
+        report["single_copies"] = collection.single_copies.into();
+        report["upstreams"] = upstreams.into();
+        if !outcome.knows_bytes() {
+            report["bytes_received"] = Value::Null;
+            report["bytes_sent"] = Value::Null;
+        }
+    }
+    if has_several {
+        report["mirrors"] = mirrors.iter().map(part_of_summary).collect();
+    }
+    report
+}
+
+fn part_of_summary(mirror: &MirrorOutcome) -> Value {
+    let end = &mirror.summary.end;
+    let mut report = json!({
+        "name": mirror.settings.name,
+        "end": end.to_string(),
+        "success": end.is_success(),
+    });
+    add_counts(&mut report, &mirror.summary.counts);
+    if let Some(collection) = mirror.collection() {
+        add_collection(&mut report, collection);
+        report["single_copies"] = collection.single_copies.into();
+    }
+    report
+}
+
+fn with_name(mut report: Value, name: Option<&str>) -> Value {
+    if let Some(name) = name {
+        report["mirror"] = name.into();
+    }
+    report
+}
+
+/// Adds the counts to those that the report has.
+fn add_counts(report: &mut Value, counts: &Counts) {
+    let more = [
+        ("offered_down", counts.need),
+        ("offered_up", counts.have),
+        ("rounds", counts.rounds),
+        ("pages", counts.pages),
+        ("splits", counts.splits),
+        ("connections", counts.connections),
+        ("dense_seconds", counts.dense_seconds),
+    ];
+    for (name, count) in counts.outcomes().into_iter().chain(more) {
+        report[name] = (report[name].as_u64().unwrap_or(0) + count).into();
+    }
+}
+
+fn add_collection(report: &mut Value, collection: &Collection) {
+    report["people"] = collection.people.into();
+    report["people_without_list"] = collection.people_without_list.into();
+    report["bytes_received"] = collection.bytes_received.into();
+    report["bytes_sent"] = collection.bytes_sent.into();
+    report["urls_left_out"] = collection.urls_left_out.into();
+    let states = UpstreamState::ALL.iter();
+    report["relays"] = states.map(|state| (state.name(), collection.count(*state))).collect();
+}
+
+fn sum_by_reason<'c>(
+    parts: impl Iterator<Item = &'c BTreeMap<&'static str, u64>>,
+) -> BTreeMap<&'static str, u64> {
+    let mut sums = BTreeMap::new();
+    for (reason, count) in parts.flatten() {
+        *sums.entry(*reason).or_default() += count;
+    }
+    sums
+}
+
+fn upstream(upstream: &UpstreamReport) -> Value {
+    json!({
+        "url": upstream.url,
+        "named": upstream.is_named,
+        "state": upstream.state.name(),
+        "reason": upstream.reason,
+        "method": upstream.method,
+        "people": upstream.people,
+        "stored": upstream.stored,
+        "sent": upstream.sent,
+        "single_copies": upstream.single_copies,
+    })
+}
+
+fn finding(finding: &Finding) -> Value {
+    json!({
+        "cause": finding.cause.name(),
+        "failure": finding.is_failure,
+        "count": finding.count,
+        "what": finding.what,
+        "advice": finding.advice,
+    })
+}
+
+/// The most memory that this process held, where the system tells.
+fn rss_bytes_max() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let text = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    let kib: u64 = text.trim().strip_suffix(" kB")?.trim().parse().ok()?;
+    Some(kib << 10)
+}

@@ -1,0 +1,103 @@
+//! Which mirrors a run has: that of the command line, and the tables of the configuration.
+
+use anyhow::{anyhow, bail};
+use zeolite_mirror::Settings;
+use zeolite_relay::config::Resolved;
+
+use super::args::{CommandLine, NO_LOCAL_SIDE, NO_UPSTREAM};
+
+/// Upstreams that the note about a table names.
+const NAMED_UPSTREAMS_MAX: usize = 3;
+
+pub(super) struct Selection {
+    /// There is at least one, and their names differ.
+    pub(super) mirrors: Vec<Settings>,
+    /// A line for each table: that it runs, or why it does not.
+    pub(super) notes: Vec<String>,
+}
+
+/// Fails if the command line and the configuration do not fit together.
+pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<Selection> {
+    let tables = &resolved.config.mirror;
+    if cli.mirror.is_none() && tables.is_empty() {
+        bail!("{NO_UPSTREAM}; --help has examples");
+    }
+    // Tables are written for the store of their configuration, also if that is the default.
+    if cli.into.is_none() && !resolved.is_given("db") && tables.is_empty() {
+        bail!(NO_LOCAL_SIDE);
+    }
+    let mut mirrors = Vec::new();
+    let mut notes = Vec::new();
+    for table in tables {
+        let name = &table.name;
+        if let Some(why) = reason_to_skip(cli, table) {
+            notes.push(format!("[[mirror]] {name} does not run: {why}"));
+            continue;
+        }
+        if cli.into.is_some() && !table.people.is_empty() {
+            bail!(
+                "[[mirror]] {name} has people, who need a store; leave out --into or the configuration"
+            );
+        }
+        notes.push(format!("[[mirror]] {name} runs: {}", describe(table)));
+        mirrors.push(Settings {
+            once: cli.once,
+            dry_run: cli.dry_run,
+            full: table.full || (cli.full && !table.live_only),
+            ..table.clone()
+        });
+    }
+    if let Some(written) = &cli.mirror {
+        add_unless_present(written, &mut mirrors)?;
+    }
+    if mirrors.is_empty() {
+        bail!("there is nothing to run\n  {}", notes.join("\n  "));
+    }
+    Ok(Selection { mirrors, notes })
+}
+
+fn reason_to_skip(cli: &CommandLine, table: &Settings) -> Option<&'static str> {
+    if table.live_only && (cli.once || cli.dry_run) {
+        Some("it is live_only, and so has nothing to do with --once or --dry-run")
+    } else if cli.dry_run && !table.people.is_empty() {
+        Some("its people are found by lists that must be stored first, which --dry-run forbids")
+    } else {
+        None
+    }
+}
+
+/// Puts the mirror of the command line first, unless a table does the same work.
+fn add_unless_present(written: &Settings, mirrors: &mut Vec<Settings>) -> anyhow::Result<()> {
+    let completed = |others: &[Settings]| {
+        let mut mirror = written.clone();
+        mirror.complete(others).map_err(|why| anyhow!("the mirror of --from: {why}"))?;
+        anyhow::Ok(mirror)
+    };
+    let work = work_of(&completed(&[])?);
+    if !mirrors.iter().any(|table| work_of(table) == work) {
+        mirrors.insert(0, completed(mirrors)?);
+    }
+    Ok(())
+}
+
+/// The settings without what makes no difference to the work.
+fn work_of(mirror: &Settings) -> Settings {
+    Settings { name: String::new(), urls: mirror.upstreams().to_vec(), ..mirror.clone() }
+}
+
+fn describe(table: &Settings) -> String {
+    let upstreams = table.upstreams();
+    let named: Vec<String> =
+        upstreams.iter().take(NAMED_UPSTREAMS_MAX).map(ToString::to_string).collect();
+    let mut text = named.join(", ");
+    if upstreams.len() > named.len() {
+        text += &format!(" and {} more", upstreams.len() - named.len());
+    }
+    let way = match (table.dir.is_down(), table.dir.is_up()) {
+        _ if !table.people.is_empty() => "its people, with lists from",
+        (true, true) => "from and to",
+        (true, false) => "from",
+        (false, _) => "to",
+    };
+    format!("{way} {text}")
+}
