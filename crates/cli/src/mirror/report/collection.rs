@@ -140,7 +140,8 @@ fn advice(collection: &Collection) -> Vec<String> {
 
 fn is_skipped_as_private(upstream: &UpstreamReport) -> bool {
     let is_skipped = upstream.state == UpstreamState::Refused && !upstream.has_answered;
-    is_skipped && upstream.reason.as_deref().is_some_and(|reason| reason.contains("private"))
+    is_skipped
+        && upstream.reason.as_deref().is_some_and(|reason| reason.contains("--allow-private"))
 }
 
 #[cfg(test)]
