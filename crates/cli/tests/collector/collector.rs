@@ -1,0 +1,85 @@
+//! Runs of `zeolite-mirror` into one store.
+
+use std::ops::Deref;
+
+use serde_json::Value;
+use zeolite_testkit::{CommandOutput, RelayProcess, eventually, ids_of};
+
+use crate::support::Mirror;
+
+pub(crate) struct Collector(Mirror);
+
+impl Collector {
+    pub(crate) fn new() -> Self {
+        Self(Mirror::new())
+    }
+
+    /// Runs to the end, with reports in JSON.
+    pub(crate) fn once(&self, flags: &str) -> CommandOutput {
+        self.line(&format!("--db db --once --json {flags}"))
+    }
+
+    /// The same, which must succeed. Returns the summary.
+    #[track_caller]
+    pub(crate) fn collect(&self, flags: &str) -> Value {
+        let ran = self.once(flags);
+        assert_eq!(ran.code, 0, "{flags}: {}\n{}", ran.stderr, ran.json());
+        ran.json()
+    }
+
+    /// Runs with these arguments and no others.
+    pub(crate) fn line(&self, line: &str) -> CommandOutput {
+        self.0.0.run(line)
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        self.0.0.write_private(name, text);
+    }
+
+    /// Starts a run that has no end, and serves metrics.
+    #[track_caller]
+    pub(crate) fn start(&self, flags: &str) -> RelayProcess {
+        let line = format!("--db db --listen 127.0.0.1:0 --set log=warn,zeolite_cli=info {flags}");
+        RelayProcess::start(&mut self.0.0.command(&line))
+    }
+
+    /// The same, and waits until every upstream has had its turn.
+    #[track_caller]
+    pub(crate) fn start_live(&self, flags: &str) -> RelayProcess {
+        let process = self.start(flags);
+        eventually("the collector has caught up", || process.log().contains(": caught up\n"));
+        process
+    }
+
+    #[track_caller]
+    pub(crate) fn await_events(&self, events: &[Value]) {
+        eventually("the events are stored", || self.ids().is_superset(&ids_of(events)));
+    }
+
+    /// For each event, whether it is stored.
+    pub(crate) fn has<const N: usize>(&self, events: [&Value; N]) -> [bool; N] {
+        let ids = self.ids();
+        events.map(|event| ids.is_superset(&ids_of([event])))
+    }
+}
+
+impl Deref for Collector {
+    type Target = Mirror;
+
+    fn deref(&self) -> &Mirror {
+        &self.0
+    }
+}
+
+/// `--from` for each of the URLs.
+pub(crate) fn from(urls: &[impl AsRef<str>]) -> String {
+    urls.iter().map(|url| format!("--from {} ", url.as_ref())).collect()
+}
+
+/// The entry of a summary for this URL.
+#[track_caller]
+pub(crate) fn entry<'s>(summary: &'s Value, url: &str) -> &'s Value {
+    let upstreams = summary["upstreams"].as_array().expect("the summary lists upstreams");
+    let found = upstreams.iter().find(|upstream| upstream["url"] == url);
+    found.unwrap_or_else(|| panic!("no {url} in {summary}"))
+}

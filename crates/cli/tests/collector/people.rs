@@ -1,0 +1,69 @@
+//! People, by their numbers, and the events that they sign.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{BASE, Factory};
+
+/// The person whom the tests collect, one whom she follows, and one whom she does not.
+pub(crate) const ALICE: usize = 0;
+pub(crate) const BOB: usize = 1;
+pub(crate) const STRANGER: usize = 2;
+
+pub(crate) struct People {
+    factory: Factory,
+    /// Each event is a second newer than the one before.
+    clock: u64,
+}
+
+impl People {
+    pub(crate) fn new() -> Self {
+        Self { factory: Factory::new(77), clock: BASE }
+    }
+
+    /// Further events are created after this time.
+    pub(crate) fn skip_to(&mut self, time: u64) {
+        self.clock = time;
+    }
+
+    pub(crate) fn key(&mut self, person: usize) -> String {
+        self.factory.pubkey(person)
+    }
+
+    pub(crate) fn event(&mut self, author: usize, kind: u16, tags: Value) -> Value {
+        self.clock += 1;
+        self.factory.draft(author).at(self.clock).kind(kind).tags(tags).build()
+    }
+
+    pub(crate) fn note(&mut self, author: usize) -> Value {
+        self.event(author, 1, json!([]))
+    }
+
+    pub(crate) fn note_at(&mut self, author: usize, created_at: u64) -> Value {
+        self.clock += 1;
+        self.factory.note(author, created_at, &self.clock.to_string())
+    }
+
+    pub(crate) fn notes(&mut self, author: usize, count: usize) -> Vec<Value> {
+        (0..count).map(|_| self.note(author)).collect()
+    }
+
+    /// An event of the stranger that names this person.
+    pub(crate) fn addressed_to(&mut self, person: usize, kind: u16) -> Value {
+        let tags = json!([["p", self.key(person)]]);
+        self.event(STRANGER, kind, tags)
+    }
+
+    /// A list (NIP-65) of relays for both reading and writing.
+    pub(crate) fn relay_list(&mut self, author: usize, urls: &[impl AsRef<str>]) -> Value {
+        self.event(author, 10_002, urls.iter().map(|url| json!(["r", url.as_ref()])).collect())
+    }
+
+    pub(crate) fn contact_list(&mut self, author: usize, follows: &[usize]) -> Value {
+        let tags = follows.iter().map(|person| json!(["p", self.key(*person)])).collect();
+        self.event(author, 3, tags)
+    }
+
+    /// The flags that collect Alice, with the lists of this relay.
+    pub(crate) fn alice_from(&mut self, index: &str) -> String {
+        format!("--people {} --from {index} --allow-private", self.key(ALICE))
+    }
+}

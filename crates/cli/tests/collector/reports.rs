@@ -1,0 +1,104 @@
+//! Reports, exit codes and mistakes of usage.
+
+use serde_json::json;
+
+use crate::collector::{Collector, entry, from};
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::people::{ALICE, People};
+use crate::upstream::{Upstream, dead_server};
+
+#[test]
+fn run_ends_with_what_was_found_where_and_lists_the_dead() {
+    let mut people = People::new();
+    let notes = people.notes(ALICE, 30);
+    let [large, small] = [&notes[..], &notes[..10]].map(Upstream::holding);
+    let dead = dead_server();
+    let list = people.relay_list(ALICE, &[&*large.url, &small.url, &dead.url(), "wss://"]);
+    let index = Upstream::holding(&[list]);
+    let flags = people.alice_from(&index.url);
+
+    let ran = Collector::new().once(&flags);
+    let summary = ran.json();
+    assert_eq!((ran.code, &summary["success"]), (0, &true.into()), "{summary}");
+    for (member, count) in
+        [("stored", 31), ("people", 1), ("single_copies", 21), ("urls_left_out", 1)]
+    {
+        assert_eq!(summary[member], count, "{member} in {summary}");
+    }
+    let relays = json!({"complete": 3, "live": 0, "behind": 0, "refused": 0, "dead": 1});
+    assert_eq!(summary["relays"], relays);
+    assert!(summary["bytes_received"].as_u64() > Some(31 * 300), "{summary}");
+    assert!(summary["bytes_sent"].as_u64() > Some(0), "{summary}");
+    assert_eq!(entry(&summary, &large.url)["single_copies"], 20, "{summary}");
+    assert_eq!(entry(&summary, &large.url)["people"], 1, "{summary}");
+    let progress = ran.json_lines().into_iter().find(|report| report["type"] == "progress");
+    let progress = progress.expect("the run reports its progress");
+    assert!(progress["sockets"].is_u64() && progress["relays"]["behind"].is_u64(), "{progress}");
+    assert!(progress.get("upstreams").is_none(), "{progress}");
+
+    let ran = Collector::new().line(&format!("--db db --once {flags}"));
+    assert_eq!(ran.count("of the new events were on one relay only"), 21);
+    let (_, found) = ran.stderr.split_once("found where:\n").expect("it has the table");
+    assert!(found.lines().nth(1).is_some_and(|row| row.ends_with(&large.url)), "{found}");
+    assert!(found.contains(&format!("dead:\n  {}: ", dead.url())), "{found}");
+}
+
+#[test]
+fn run_fails_if_no_relay_answers() {
+    let dead = [dead_server(), dead_server()];
+    let ran = Collector::new().once(&from(&dead.each_ref().map(|server| server.url())));
+    let summary = ran.json();
+    assert_eq!((ran.code, &summary["relays"]["dead"]), (1, &2.into()), "{summary}");
+}
+
+#[test]
+fn relay_that_answers_and_refuses_fails_the_run_and_cannot_command_the_terminal() {
+    let mut people = People::new();
+    let why = Some("blocked: members only \u{1b}[2J");
+    let closed =
+        FakeRelay::start(Behaviour { closed: why, neg_error: why, ..Behaviour::default() });
+    let open = Upstream::holding(&people.notes(ALICE, 3));
+    let collector = Collector::new();
+    let ran = collector.line(&format!("--db db --once {}", from(&[&closed.url, &open.url])));
+    assert_eq!((ran.code, collector.ids().len()), (1, 3), "{}", ran.stderr);
+    let (_, refused) = ran.stderr.split_once("refused:\n").expect(&ran.stderr);
+    let row = refused.lines().next().expect("the list has a row");
+    assert!(row.contains(&closed.url) && row.contains("members only"), "{}", ran.stderr);
+    assert!(refused.contains("  next: ") && !ran.stderr.contains('\u{1b}'), "{}", ran.stderr);
+}
+
+#[test]
+fn lone_upstream_has_no_members_of_a_collector() {
+    let upstream = Upstream::holding(&People::new().notes(ALICE, 3));
+    let ran = Collector::new().once(&from(&[&upstream]));
+    assert_eq!(ran.json()["stored"], 3);
+    for report in ran.json_lines() {
+        let members = ["people", "relays", "upstreams", "mirror", "mirrors"];
+        assert!(members.iter().all(|member| report.get(member).is_none()), "{report}");
+    }
+}
+
+#[test]
+fn wrong_usage_says_what_to_do_and_does_nothing() {
+    let nsec = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
+    let key = People::new().key(ALICE);
+    let server = dead_server();
+    let url = server.url();
+    let collector = Collector::new();
+    for (line, advice) in [
+        (format!("--db db --people {key}"), "no address is built in"),
+        (format!("--into {url} --from {url} --people {key}"), "needs a store"),
+        (format!("--db db --from {url} --people {key},{nsec}"), "it is a secret key"),
+        (format!("--db db --from {url} --people="), "names nobody"),
+        (format!("--db db --from {url} --follows"), "needs people"),
+        (format!("--db db --from {url} --people {key} --dry-run"), "leave out --dry-run"),
+        (format!("--db db --from {url} --sockets 1"), "--sockets must be"),
+        (format!("--from {url}"), "--db DIR"),
+        ("--db db".to_owned(), "--from URL"),
+    ] {
+        let ran = collector.line(&line);
+        assert!(ran.code == 2 && ran.stderr.contains(advice), "{line}: {ran:?}");
+        assert!(!ran.stderr.contains(&nsec[5..20]), "{ran:?}");
+    }
+    assert!(server.log().is_empty() && !collector.0.path("db").exists());
+}

@@ -1,0 +1,106 @@
+//! What a run remembers for the next.
+
+use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
+
+use rand::RngExt;
+use zeolite_testkit::{BASE, eventually, ids_of, run_seeds};
+
+use crate::collector::{Collector, entry};
+use crate::people::{ALICE, BOB, People};
+use crate::upstream::{Upstream, dead_server};
+
+#[test]
+fn dead_listed_relay_is_left_alone_by_the_next_run_unless_it_is_full() {
+    let mut people = People::new();
+    let dead = dead_server();
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[dead.url()])]);
+    let collector = Collector::new();
+    let flags = people.alice_from(&index.url);
+    for (more, is_called) in [("", true), ("", false), ("--full", true)] {
+        let before = dead.log().len();
+        let summary = collector.collect(&format!("{flags} {more}"));
+        assert_eq!(dead.log().len() > before, is_called, "{more}: {summary}");
+        let entry = entry(&summary, &dead.url());
+        assert!(entry["state"] == "dead" && entry["reason"].is_string(), "{entry}");
+    }
+}
+
+#[test]
+fn restart_moves_next_to_nothing_and_finds_a_back_dated_event() {
+    let mut people = People::new();
+    let notes = people.notes(ALICE, 3000);
+    let homes = [Upstream::start(), Upstream::without_negentropy()];
+    homes[0].hold(&notes[..2000]);
+    homes[1].hold(&notes[1000..]);
+    let index = Upstream::holding(&[people.relay_list(ALICE, &homes)]);
+    let collector = Collector::new();
+    let flags = people.alice_from(&index.url);
+    let first = collector.collect(&flags);
+    assert_eq!(first["stored"], 3001);
+    let second = collector.collect(&flags);
+    let [before, after] = [&first, &second].map(|it| it["bytes_received"].as_u64().expect("bytes"));
+    assert!(second["stored"] == 0 && after * 20 < before, "{before} bytes, and then {second}");
+    let back_dated = people.note_at(ALICE, BASE - 1_000_000);
+    homes[0].hold([&back_dated]);
+    assert_eq!(collector.collect(&flags)["stored"], 1);
+    assert_eq!(collector.has([&back_dated]), [true]);
+}
+
+#[test]
+fn one_more_follow_between_runs_reads_only_that_person() {
+    let mut people = People::new();
+    let hers = people.notes(ALICE, 1000);
+    let his = people.notes(BOB, 20);
+    let homes = [Upstream::start(), Upstream::without_negentropy()];
+    homes.iter().for_each(|home| home.hold(hers.iter().chain(&his)));
+    let index = Upstream::holding(&[ALICE, BOB].map(|person| people.relay_list(person, &homes)));
+    let collector = Collector::new();
+    let flags = format!("{} --follows", people.alice_from(&index.url));
+    collector.collect(&flags);
+    homes.iter().for_each(|home| drop(home.take_served()));
+    index.hold([&people.contact_list(ALICE, &[BOB])]);
+    let summary = collector.collect(&flags);
+    assert_eq!(summary["stored"], 22, "his notes and list, and her contacts: {summary}");
+    let hers = ids_of(&hers);
+    for home in &homes {
+        let again = home.take_served().iter().filter(|id| hers.contains(*id)).count();
+        assert!(again < 100, "{again}");
+    }
+}
+
+#[test]
+fn kills_at_any_moment_leave_the_same_final_set() {
+    let mut people = People::new();
+    let mut events = [people.notes(ALICE, 1200), people.notes(BOB, 1200)].concat();
+    let homes = [Upstream::start(), Upstream::start(), Upstream::without_negentropy()];
+    for (at, home) in homes.iter().enumerate() {
+        home.hold(events.iter().skip(at).step_by(3).chain(events.iter().step_by(7)));
+    }
+    let lists = [
+        people.relay_list(ALICE, &homes),
+        people.relay_list(BOB, &homes),
+        people.contact_list(ALICE, &[BOB]),
+    ];
+    let index = Upstream::holding(&lists);
+    events.extend(lists);
+    let flags = format!("{} --follows", people.alice_from(&index.url));
+    let served = || homes.iter().map(|home| home.seen().served.len()).sum::<usize>();
+    run_seeds("kills_at_any_moment_leave_the_same_final_set", 1, |rng| {
+        let collector = Collector::new();
+        for _ in 0..8 {
+            let enough = served() + rng.random_range(0..400);
+            let mut command = collector.0.command(&format!("--db db --once {flags}"));
+            let mut child = command.stderr(Stdio::null()).spawn().expect("the program runs");
+            eventually("the run gets somewhere", || {
+                served() >= enough || child.try_wait().expect("it is a child").is_some()
+            });
+            thread::sleep(Duration::from_millis(rng.random_range(0..30)));
+            child.kill().expect("it is a child");
+            child.wait().expect("it is a child");
+        }
+        collector.collect(&flags);
+        assert_eq!(collector.ids(), ids_of(&events));
+    });
+}

@@ -1,0 +1,159 @@
+//! Which relay is asked for what, by the lists of people.
+
+use serde_json::json;
+use zeolite_testkit::{id_of, ids_of};
+
+use crate::collector::{Collector, entry};
+use crate::people::{ALICE, BOB, People, STRANGER};
+use crate::upstream::Upstream;
+
+/// Each relay holds an event of each sort, and is asked only for the sorts that the lists give it.
+#[test]
+fn markers_decide_what_a_relay_is_asked_for() {
+    let mut people = People::new();
+    let [write, read, both, inbox] = [(); 4].map(|()| Upstream::start());
+    let list = json!([["r", write.url, "write"], ["r", read.url, "read"], ["r", both.url]]);
+    let index = Upstream::holding(&[
+        people.event(ALICE, 10_002, list),
+        people.event(ALICE, 10_050, json!([["relay", inbox.url]])),
+    ]);
+    let held = [&write, &read, &both, &inbox].map(|relay| {
+        let events = [
+            people.note(ALICE),
+            people.addressed_to(ALICE, 1),
+            people.addressed_to(ALICE, 1059),
+            people.note(STRANGER),
+        ];
+        relay.hold(&events);
+        events
+    });
+    let collector = Collector::new();
+    collector.collect(&people.alice_from(&index.url));
+    let [at_write, at_read, at_both, at_inbox] =
+        held.map(|events| collector.has(events.each_ref()));
+    assert_eq!(at_write, [true, false, false, false]);
+    assert_eq!(at_inbox, [false, false, true, false]);
+    // A gift wrap names its recipient as a mention does, so it may come along.
+    assert!(matches!(at_read, [false, true, _, false]), "{at_read:?}");
+    assert!(matches!(at_both, [true, true, _, false]), "{at_both:?}");
+}
+
+#[test]
+fn blocked_relay_is_never_called() {
+    let mut people = People::new();
+    let notes = people.notes(BOB, 2);
+    let blocked = Upstream::holding(&notes[..1]);
+    let other = Upstream::holding(&notes[1..]);
+    let index = Upstream::holding(&[
+        people.relay_list(ALICE, &[&blocked, &other]),
+        people.relay_list(BOB, &[&blocked, &other]),
+        people.contact_list(ALICE, &[BOB]),
+        people.event(ALICE, 10_006, json!([["relay", blocked.url]])),
+    ]);
+    let collector = Collector::new();
+    collector.collect(&format!("{} --follows", people.alice_from(&index.url)));
+    assert!(!blocked.was_called());
+    assert_eq!(collector.has([&notes[0], &notes[1]]), [false, true]);
+}
+
+#[test]
+fn follows_adds_the_contacts_and_not_theirs() {
+    let mut people = People::new();
+    let notes = [ALICE, BOB, STRANGER].map(|person| people.note(person));
+    let homes = notes.each_ref().map(|note| Upstream::holding(std::slice::from_ref(note)));
+    let index = Upstream::start();
+    for (person, home) in [ALICE, BOB, STRANGER].into_iter().zip(&homes) {
+        index.hold([&people.relay_list(person, &[home])]);
+    }
+    // Only her own relay has her contact list.
+    homes[ALICE].hold([&people.contact_list(ALICE, &[BOB])]);
+    index.hold([&people.contact_list(BOB, &[STRANGER])]);
+    let collector = Collector::new();
+    let flags = people.alice_from(&index.url);
+    assert_eq!(collector.collect(&flags)["people"], 1);
+    assert_eq!(collector.has(notes.each_ref()), [true, false, false]);
+    let collector = Collector::new();
+    assert_eq!(collector.collect(&format!("{flags} --follows"))["people"], 2);
+    assert_eq!(collector.has(notes.each_ref()), [true, true, false]);
+    assert!(!homes[STRANGER].was_called());
+}
+
+#[test]
+fn inboxes_chooses_whose_mentions_are_collected() {
+    let mut people = People::new();
+    let mentions = [ALICE, BOB].map(|person| people.addressed_to(person, 1));
+    let home = Upstream::holding(&mentions);
+    let index = Upstream::holding(&[
+        people.relay_list(ALICE, &[&home]),
+        people.relay_list(BOB, &[&home]),
+        people.contact_list(ALICE, &[BOB]),
+    ]);
+    for (inboxes, expected) in [("all", [true; 2]), ("people", [true, false]), ("none", [false; 2])]
+    {
+        let collector = Collector::new();
+        collector
+            .collect(&format!("{} --follows --inboxes {inboxes}", people.alice_from(&index.url)));
+        assert_eq!(collector.has(mentions.each_ref()), expected, "{inboxes}");
+    }
+}
+
+#[test]
+fn person_without_a_list_is_asked_for_at_the_named_relay() {
+    let mut people = People::new();
+    let notes = [ALICE, BOB, STRANGER].map(|person| people.note(person));
+    let home = Upstream::holding(&notes[..1]);
+    let index = Upstream::holding(&notes[1..]);
+    index.hold([&people.relay_list(ALICE, &[&home])]);
+    let collector = Collector::new();
+    let flags = format!("{} --people {}", people.alice_from(&index.url), people.key(BOB));
+    let summary = collector.collect(&flags);
+    assert_eq!(collector.has(notes.each_ref()), [true, true, false]);
+    assert_eq!((&summary["people"], &summary["people_without_list"]), (&2.into(), &1.into()));
+    assert_eq!(entry(&summary, &index.url)["named"], true);
+    assert_eq!(entry(&summary, &home.url)["named"], false);
+}
+
+#[test]
+fn newer_list_at_a_listed_relay_leads_further() {
+    let mut people = People::new();
+    let note = people.note(ALICE);
+    let [old_home, new_home] = [(); 2].map(|()| Upstream::start());
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[&old_home])]);
+    old_home.hold([&people.relay_list(ALICE, &[&new_home])]);
+    new_home.hold([&note]);
+    let collector = Collector::new();
+    collector.collect(&people.alice_from(&index.url));
+    assert_eq!(collector.has([&note]), [true]);
+}
+
+#[test]
+fn deletions_and_requests_to_vanish_pass_a_filter_of_kinds() {
+    let mut people = People::new();
+    let [kept, deleted, vanished] = [ALICE, ALICE, BOB].map(|person| people.note(person));
+    let reaction = people.event(ALICE, 7, json!([]));
+    let [stale, current] = [(); 2].map(|()| Upstream::start());
+    stale.hold([&kept, &deleted, &vanished, &reaction]);
+    let index =
+        Upstream::holding(&[ALICE, BOB].map(|it| people.relay_list(it, &[&stale, &current])));
+    let deletion = people.event(ALICE, 5, json!([["e", id_of(&deleted)]]));
+    let vanish = people.event(BOB, 62, json!([["relay", "ALL_RELAYS"]]));
+    current.hold([&deletion, &vanish]);
+    let collector = Collector::new();
+    let flags = format!("{} --people {}", people.alice_from(&index.url), people.key(BOB));
+    collector.collect(&format!(r#"{flags} --filter {{"kinds":[1]}}"#));
+    assert!(collector.ids().is_superset(&ids_of([&kept, &deletion, &vanish])));
+    assert_eq!(collector.has([&deleted, &vanished, &reaction]), [false; 3]);
+}
+
+#[test]
+fn collected_events_pass_the_rules_of_the_store() {
+    let mut people = People::new();
+    let events = [people.note(ALICE), people.event(ALICE, 7, json!([]))];
+    let home = Upstream::holding(&events);
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
+    let collector = Collector::new();
+    let summary = collector
+        .collect(&format!("{} --set policy.kinds_denied=7", people.alice_from(&index.url)));
+    assert_eq!(collector.has(events.each_ref()), [true, false]);
+    assert_eq!(summary["blocked"], 1, "{summary}");
+}

@@ -1,0 +1,137 @@
+//! The `[[mirror]]` tables of `--config`.
+
+use serde_json::json;
+use zeolite_testkit::{BASE, eventually, ids_of, notes, now};
+
+use crate::collector::{Collector, entry};
+use crate::people::{ALICE, People};
+use crate::upstream::{Upstream, dead_server};
+
+fn table(name: &str, url: &str, more: &str) -> String {
+    format!("[[mirror]]\nname = '{name}'\nurl = '{url}'\n{more}\n")
+}
+
+#[test]
+fn tables_run_into_the_store_of_their_configuration() {
+    let mut people = People::new();
+    let mut events = people.notes(ALICE, 40);
+    let [plain, first, second, home] =
+        [0, 10, 20, 30].map(|at| Upstream::holding(&events[at..][..10]));
+    events.push(people.relay_list(ALICE, &[&home]));
+    let index = Upstream::holding(&events[40..]);
+    let of_people = format!("people = ['{}']\nallow_private = true", people.key(ALICE));
+    let collector = Collector::new();
+    let config = [
+        "db = 'db'\n".to_owned(),
+        table("plain", &plain.url, ""),
+        format!("[[mirror]]\nname = 'pair'\nurls = ['{}', '{}']\n", first.url, second.url),
+        table("alice", &index.url, &of_people),
+    ];
+    collector.write("a.toml", &config.concat());
+    let ran = collector.line("--config a.toml --once --json");
+    assert_eq!((ran.code, collector.ids()), (0, ids_of(&events)), "{}", ran.stderr);
+    let summary = ran.json();
+    for (at, (name, stored)) in [("plain", 10), ("pair", 20), ("alice", 11)].iter().enumerate() {
+        assert!(ran.stderr.contains(&format!("[[mirror]] {name} runs: ")), "{}", ran.stderr);
+        let part = &summary["mirrors"][at];
+        assert!(part["name"] == *name && part["stored"] == *stored, "{part}");
+    }
+    assert!(summary["stored"] == 41 && summary["relays"]["complete"] == 5, "{summary}");
+    assert_eq!(entry(&summary, &home.url)["mirror"], "alice");
+}
+
+#[test]
+fn from_runs_beside_the_tables_and_an_equal_table_runs_once() {
+    let events = notes(1, BASE, 20);
+    let [named, configured] = [&events[..10], &events[10..]].map(Upstream::holding);
+    let collector = Collector::new();
+    collector.write("a.toml", &table("configured", &configured.url, ""));
+    let summary = collector.collect(&format!("--config a.toml --from {}", named.url));
+    assert!(summary["stored"] == 20 && summary["mirrors"][1].is_object(), "{summary}");
+    let summary = collector.collect(&format!("--config a.toml --from {}", configured.url));
+    assert!(summary["connections"] == 1 && summary.get("mirrors").is_none(), "{summary}");
+}
+
+#[test]
+fn tables_of_one_url_share_one_connection() {
+    let mut people = People::new();
+    let kinds = [1, 7, 16];
+    let stored = kinds.map(|kind| people.event(ALICE, kind, json!([])));
+    let upstream = Upstream::holding(&stored);
+    let tables = kinds.map(|kind| {
+        table(
+            &format!("kind-{kind}"),
+            &upstream.url,
+            &format!(r#"filter = '{{"kinds":[{kind}]}}'"#),
+        )
+    });
+    let collector = Collector::new();
+    collector.write("a.toml", &tables.concat());
+    let running = collector.start("--config a.toml");
+    for kind in kinds {
+        running.await_metric(&format!(r#"zeolite_mirror_live{{mirror="kind-{kind}"}}"#), 1);
+    }
+    people.skip_to(now());
+    let new = kinds.map(|kind| people.event(ALICE, kind, json!([])));
+    upstream.hold(&new);
+    collector.await_events(&[stored, new].concat());
+    assert_eq!(upstream.seen().connections.len(), 1);
+    eventually("/health has each mirror", || {
+        running.get("/health", "").matches("live").count() == 3
+    });
+}
+
+#[test]
+fn table_that_cannot_obey_a_flag_is_named() {
+    let upstream = Upstream::holding(&notes(2, BASE, 5));
+    let unused = dead_server();
+    let live_only = table("tail", &unused.url(), "live_only = true");
+    let of_people =
+        table("alice", &unused.url(), &format!("people = ['{}']", People::new().key(0)));
+    let collector = Collector::new();
+    collector
+        .write("a.toml", &[&*live_only, &of_people, &table("all", &upstream.url, "")].concat());
+    collector.write("live.toml", &live_only);
+
+    let ran = collector.line("--config a.toml --db db --dry-run --json");
+    assert_eq!((ran.code, &ran.json()["offered_down"]), (0, &5.into()), "{ran:?}");
+    for name in ["tail", "alice"] {
+        assert!(ran.stderr.contains(&format!("{name} does not run: ")), "{ran:?}");
+    }
+    for (line, advice) in [
+        ("--config live.toml --db db --once".to_owned(), "it is live_only"),
+        (format!("--config a.toml --into {}", upstream.url), "alice has people, who need a store"),
+        ("--config a.toml --db db --since 1d".to_owned(), "--set mirror.0.since=VALUE"),
+    ] {
+        let ran = collector.line(&line);
+        assert!(ran.code == 2 && ran.stderr.contains(advice), "{line}: {ran:?}");
+    }
+    assert!(unused.log().is_empty() && !collector.0.path("db").exists());
+}
+
+#[test]
+fn set_changes_a_table_and_full_applies_to_it() {
+    let upstream = Upstream::without_negentropy();
+    upstream.hold(&notes(3, BASE, 600));
+    let collector = Collector::new();
+    collector.write("a.toml", &table("all", &upstream.url, ""));
+    let flags = format!("--config a.toml --set mirror.0.since={}", BASE + 100);
+    assert_eq!(collector.collect(&flags)["stored"], 500);
+    upstream.take_served();
+    collector.collect(&format!("{flags} --full"));
+    assert!(upstream.take_served().len() >= 500);
+}
+
+#[test]
+fn dead_table_is_listed_and_fails_the_run_only_if_all_are_dead() {
+    let upstream = Upstream::holding(&notes(4, BASE, 5));
+    let dead = dead_server();
+    let collector = Collector::new();
+    collector.write("a.toml", &table("dead", &dead.url(), ""));
+    let run = |url: &str| collector.line(&format!("--db db --once --config a.toml --from {url}"));
+    let ran = run(&upstream.url);
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
+    assert!(ran.stderr.contains(&format!("dead:\n  {}: ", dead.url())), "{}", ran.stderr);
+    let ran = run(&format!("{}/other", dead.url()));
+    assert!(ran.code == 1 && ran.stderr.contains("no relay has answered"), "{}", ran.stderr);
+}

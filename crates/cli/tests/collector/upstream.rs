@@ -1,0 +1,202 @@
+//! A real relay behind a proxy that records the messages, and can hold them back or spoil them.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use futures_util::{SinkExt, StreamExt};
+use serde_json::Value;
+use tokio::io;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::Role;
+use tokio_tungstenite::tungstenite::{self, Message};
+use zeolite_testkit::{Ids, id_of};
+
+use crate::support::{Relay, ids_at, publish};
+use crate::tcp_server::{Head, TcpServer, forward};
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Fault {
+    None,
+    /// Every event has a wrong signature.
+    Forges,
+    /// A request for ids gets no answer.
+    Stalls,
+}
+
+/// What the proxy has seen. The test's own requests go past it.
+#[derive(Default)]
+pub(crate) struct Seen {
+    /// The path of each WebSocket connection.
+    pub(crate) connections: Vec<String>,
+    pub(crate) open: usize,
+    /// The ids of the events that went to the client, with repetitions.
+    pub(crate) served: Vec<String>,
+    pub(crate) published: Ids,
+    pub(crate) requests_for_ids: usize,
+}
+
+#[derive(Clone)]
+struct Proxy {
+    relay: SocketAddr,
+    fault: Fault,
+    seen: Arc<Mutex<Seen>>,
+    is_paused: watch::Sender<bool>,
+}
+
+pub(crate) struct Upstream {
+    pub(crate) url: String,
+    proxy: Proxy,
+    server: TcpServer,
+    relay: Relay,
+}
+
+impl Upstream {
+    /// It has NIP-77, and serves private kinds to everybody.
+    pub(crate) fn start() -> Self {
+        Self::with(Fault::None, "")
+    }
+
+    pub(crate) fn without_negentropy() -> Self {
+        Self::with(Fault::None, "[negentropy]\nenabled = false")
+    }
+
+    pub(crate) fn with(fault: Fault, config: &str) -> Self {
+        let relay = Relay::start(&format!("[auth]\nprivate_kinds = []\n{config}"));
+        let is_paused = watch::Sender::new(false);
+        let proxy = Proxy { relay: relay.addr, fault, seen: Arc::default(), is_paused };
+        let shared = proxy.clone();
+        let server = TcpServer::start(move |client, log| {
+            log.note("connected");
+            shared.clone().serve(client)
+        });
+        Self { url: server.url(), proxy, server, relay }
+    }
+
+    pub(crate) fn holding(events: &[Value]) -> Self {
+        let upstream = Self::start();
+        upstream.hold(events);
+        upstream
+    }
+
+    #[track_caller]
+    pub(crate) fn hold<'e>(&self, events: impl IntoIterator<Item = &'e Value>) {
+        publish(&self.relay.url, &events.into_iter().cloned().collect::<Vec<_>>());
+    }
+
+    pub(crate) fn ids(&self) -> Ids {
+        ids_at(&self.relay.url)
+    }
+
+    pub(crate) fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.proxy.seen()
+    }
+
+    /// The ids of the events that it has served since the last call.
+    pub(crate) fn take_served(&self) -> Vec<String> {
+        std::mem::take(&mut self.seen().served)
+    }
+
+    /// Whether anything has connected, also for plain HTTP.
+    pub(crate) fn was_called(&self) -> bool {
+        !self.server.log().is_empty()
+    }
+
+    /// It accepts connections, and reads no message until it is resumed.
+    pub(crate) fn pause(&self) {
+        self.proxy.is_paused.send_replace(true);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.proxy.is_paused.send_replace(false);
+    }
+}
+
+/// So that upstreams can stand in lists of URLs.
+impl AsRef<str> for Upstream {
+    fn as_ref(&self) -> &str {
+        &self.url
+    }
+}
+
+impl Proxy {
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().expect("no thread failed")
+    }
+
+    async fn serve(self, mut client: TcpStream) -> io::Result<()> {
+        let head = Head::read(&mut client).await?;
+        if !head.is_upgrade() {
+            return forward(client, self.relay, &head.0).await;
+        }
+        let path = head.0.split(' ').nth(1).expect("a request has a path");
+        self.seen().connections.push(path.to_owned());
+        io::AsyncWriteExt::write_all(&mut client, head.acceptance("").as_bytes()).await?;
+        self.seen().open += 1;
+        let client = WebSocketStream::from_raw_socket(client, Role::Server, None).await;
+        let passed = self.pass_messages(client).await;
+        self.seen().open -= 1;
+        passed.map_err(io::Error::other)
+    }
+
+    async fn pass_messages(&self, client: WebSocketStream<TcpStream>) -> tungstenite::Result<()> {
+        _ = self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
+        let socket = TcpStream::connect(self.relay).await?;
+        socket.set_nodelay(true)?;
+        let (relay, _) =
+            tokio_tungstenite::client_async(format!("ws://{}", self.relay), socket).await?;
+        let (mut to_relay, mut from_relay) = relay.split();
+        let (mut to_client, mut from_client) = client.split();
+        let up = async {
+            while let Some(message) = from_client.next().await {
+                if let Some(message) = parse(message?).filter(|it| self.inspect_request(it)) {
+                    to_relay.send(Message::text(message.to_string())).await?;
+                }
+            }
+            Ok(())
+        };
+        let down = async {
+            while let Some(message) = from_relay.next().await {
+                if let Some(mut message) = parse(message?) {
+                    self.inspect_answer(&mut message);
+                    to_client.send(Message::text(message.to_string())).await?;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! { ended = up => ended, ended = down => ended }
+    }
+
+    /// Returns whether the relay gets the message.
+    fn inspect_request(&self, message: &Value) -> bool {
+        if message[0] == "EVENT" {
+            self.seen().published.insert(id_of(&message[1]));
+        }
+        let asks_for_ids = message[0] == "REQ" && message[2]["ids"].is_array();
+        self.seen().requests_for_ids += usize::from(asks_for_ids);
+        !(asks_for_ids && self.fault == Fault::Stalls)
+    }
+
+    fn inspect_answer(&self, message: &mut Value) {
+        if message[0] == "EVENT" {
+            self.seen().served.push(id_of(&message[2]));
+            if self.fault == Fault::Forges {
+                message[2]["sig"] = "12".repeat(64).into();
+            }
+        }
+    }
+}
+
+fn parse(message: Message) -> Option<Value> {
+    let Message::Text(text) = message else { return None };
+    Some(serde_json::from_str(&text).expect("both sides speak JSON"))
+}
+
+/// A server that closes each connection at once. Its log has an entry for each.
+pub(crate) fn dead_server() -> TcpServer {
+    TcpServer::start(|_, log| async move {
+        log.note("connected");
+        Ok(())
+    })
+}

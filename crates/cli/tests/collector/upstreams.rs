@@ -1,0 +1,103 @@
+//! Several upstreams in one process.
+
+use std::thread;
+use std::time::Duration;
+
+use zeolite_testkit::{eventually, ids_of};
+
+use crate::collector::{Collector, entry, from};
+use crate::support::{BASE, notes};
+use crate::upstream::{Fault, Upstream};
+
+#[test]
+fn event_that_many_upstreams_hold_is_downloaded_once() {
+    let events = notes(1, BASE, 2000);
+    let upstreams = [(); 4].map(|()| Upstream::holding(&events));
+    let collector = Collector::new();
+    let summary = collector.collect(&from(&upstreams));
+    assert_eq!(collector.ids(), ids_of(&events));
+    assert_eq!((&summary["stored"], &summary["single_copies"]), (&2000.into(), &0.into()));
+    // The rest are the samples that check each set.
+    let served: usize = upstreams.iter().map(|upstream| upstream.take_served().len()).sum();
+    assert!((2000..=2400).contains(&served), "{served}");
+}
+
+#[test]
+fn upstreams_with_and_without_negentropy_add_up() {
+    let events = notes(2, BASE, 90);
+    let upstreams = [Upstream::start(), Upstream::without_negentropy()];
+    upstreams[0].hold(&events[..60]);
+    upstreams[1].hold(&events[40..]);
+    let collector = Collector::new();
+    let summary = collector.collect(&format!("--from {},{}", upstreams[0].url, upstreams[1].url));
+    assert_eq!(collector.ids(), ids_of(&events));
+    for (upstream, method, only_there) in [(0, "negentropy", 40), (1, "req", 30)] {
+        let entry = entry(&summary, &upstreams[upstream].url);
+        assert_eq!(entry["method"], method, "{summary}");
+        assert_eq!(entry["single_copies"], only_there, "{summary}");
+    }
+    assert_eq!(summary["single_copies"], 70, "{summary}");
+}
+
+/// The honest upstream answers only when the other has been asked for the ids.
+fn faulty_upstream_does_not_bar_ids(fault: Fault) {
+    let events = notes(3, BASE, 200);
+    let upstreams = [Upstream::with(fault, ""), Upstream::start()];
+    upstreams.iter().for_each(|upstream| upstream.hold(&events));
+    let [faulty, honest] = &upstreams;
+    honest.pause();
+    let collector = Collector::new();
+    let _running = collector.start(&format!("{} --timeout 3", from(&upstreams)));
+    eventually("the faulty upstream is asked", || faulty.seen().requests_for_ids > 0);
+    honest.resume();
+    collector.await_events(&events);
+    let stored = collector.relay("export --db db").json_lines();
+    assert!(stored.iter().all(|event| events.contains(event)), "a signature is forged");
+}
+
+#[test]
+fn bad_signature_at_one_upstream_does_not_bar_the_id() {
+    faulty_upstream_does_not_bar_ids(Fault::Forges);
+}
+
+#[test]
+fn stall_at_one_upstream_does_not_bar_the_id() {
+    faulty_upstream_does_not_bar_ids(Fault::Stalls);
+}
+
+#[test]
+fn upstreams_beyond_the_budget_of_sockets_take_turns() {
+    let events = notes(4, BASE, 60);
+    let upstreams: Vec<Upstream> = events.chunks(10).map(Upstream::holding).collect();
+    upstreams.iter().for_each(Upstream::pause);
+    let open = || upstreams.iter().map(|upstream| upstream.seen().open).sum::<usize>();
+    let collector = Collector::new();
+    let _running = collector.start(&format!("{} --sockets 2 --timeout 600", from(&upstreams)));
+    eventually("an upstream is called", || open() > 0);
+    // Time to call too many. No turn can end meanwhile.
+    thread::sleep(Duration::from_secs(1));
+    assert!(open() <= 2, "{}", open());
+    upstreams.iter().for_each(Upstream::resume);
+    collector.await_events(&events);
+    eventually("the sockets are within the budget", || open() <= 2);
+}
+
+#[test]
+fn several_upstreams_are_copied_into_a_relay() {
+    let events = notes(5, BASE, 60);
+    let upstreams = [Upstream::holding(&events[..40]), Upstream::holding(&events[20..])];
+    let into = Upstream::start();
+    let ran = Collector::new().line(&format!("{} --into {} --once", from(&upstreams), into.url));
+    assert_eq!((ran.code, into.ids()), (0, ids_of(&events)), "{ran:?}");
+}
+
+#[test]
+fn dry_run_of_several_upstreams_counts_and_makes_no_store() {
+    let events = notes(6, BASE, 50);
+    let upstreams = [Upstream::holding(&events[..30]), Upstream::holding(&events[30..])];
+    let collector = Collector::new();
+    let summary = collector.collect(&format!("{} --dry-run", from(&upstreams)));
+    assert_eq!((&summary["offered_down"], &summary["stored"]), (&50.into(), &0.into()));
+    assert_eq!(summary["end"], "compared");
+    assert!(!collector.0.path("db").exists());
+}
