@@ -24,7 +24,7 @@ use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into};
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::system::log::Log;
-use zeolite_relay::system::{crash, raise_descriptor_limit};
+use zeolite_relay::system::{crash, make_room_for_upstreams};
 use zeolite_store::DATA_FILE;
 
 use self::args::CommandLine;
@@ -36,10 +36,6 @@ use crate::commands::{Exit, FAILED, configure, exit_with, finish, in_use, termin
 
 const HELD: &str = "the store is held by another process; if that is a zeolite-relay, add the upstream to its \
                     configuration as [[mirror]], or mirror through it with --into ws://ADDRESS";
-
-/// A connection may have a second socket: for the relay's information, for its next address, or to
-/// the relay of `--into`.
-const FILES_PER_CONNECTION: u64 = 2;
 
 pub fn main() -> ExitCode {
     let cli = match CommandLine::read(std::env::args_os()) {
@@ -181,7 +177,7 @@ impl Run<'_> {
         if is_alone && *self.budget == Budget::default() {
             return Some(vec![mirrors.pop()?.run(stop.clone()).await]);
         }
-        let room = raise_descriptor_limit(self.budget.sockets_max, FILES_PER_CONNECTION);
+        let room = make_room_for_upstreams(self.budget.sockets_max);
         let pool = Pool::new(&Budget { sockets_max: room.max(2), ..self.budget.clone() });
         pool.count_copies();
         let mut summaries = vec![None; mirrors.len()];

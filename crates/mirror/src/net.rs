@@ -17,7 +17,7 @@ pub use records::{Records, RecordsCopy, note_removal};
 pub use store::{LocalSet, LocalStore, stored_set};
 pub use worker::{LoginSigner, Target};
 
-pub(crate) use census::{Census, Tally};
+pub(crate) use census::Census;
 pub(crate) use connector::{DialFailure, Reach};
 pub(crate) use pool::SocketLease;
 pub(crate) use records::digest;

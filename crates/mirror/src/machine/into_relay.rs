@@ -268,6 +268,8 @@ impl IntoRelay {
                 self.observe_refusal(refused);
                 self.read.extend(ids.into_iter().map(|id| (id, None)));
             }
+            // Only the upstream's downloads are claimed.
+            PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
             PeerEvent::Upload(UploadEvent::Done { id, fate, .. }) => self.take_fate(id, fate),
             PeerEvent::Page(event) => self.take_page(event),
             PeerEvent::Session(event) => self.take_session(event),

@@ -23,7 +23,7 @@ use zeolite_policy::{
 use zeolite_proto::{EventId, FromRelay, Timestamp};
 
 use self::program::Program;
-use super::until;
+use super::worker::until;
 use crate::machine::Input;
 use crate::program::{ProgramFile, SkippedLines};
 use crate::settings::Settings;

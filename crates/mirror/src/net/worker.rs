@@ -69,7 +69,7 @@ pub(crate) struct Visit {
     pub record_name: Option<String>,
     pub tally: Option<Tally>,
     /// Is told of the end of each catch-up of a live visit.
-    pub on_caught_up: Box<dyn Fn(CaughtUp) + Send>,
+    pub on_caught_up: Box<dyn Fn(CaughtUp) + Send + Sync>,
 }
 
 /// The end of a catch-up of a live visit.
@@ -249,7 +249,7 @@ async fn next_selection(visit: &mut Option<Visit>) {
     std::future::pending().await
 }
 
-async fn until(deadline: Option<Instant>) {
+pub(super) async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
