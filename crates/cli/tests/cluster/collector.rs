@@ -64,7 +64,9 @@ impl Network {
 }
 
 fn live_urls(cluster: &Cluster, node: usize) -> Vec<String> {
-    let upstreams = cluster.dir.ok(&format!("admin --db {node} listupstreams")).json_lines();
+    // A node that is not ready yet has a status too, but another exit code.
+    let status = cluster.dir.run(&format!("status --json --db {node}")).json();
+    let upstreams = status["relay"]["mirrors"][0]["upstreams"].as_array().expect("a list");
     let live = upstreams.iter().filter(|upstream| upstream["state"] == "live");
     let mut urls: Vec<_> = live.filter_map(|it| it["url"].as_str()).map(str::to_owned).collect();
     urls.sort();
