@@ -215,6 +215,19 @@ fn series_and_log_do_not_grow_with_discovered_relays() {
 }
 
 #[test]
+fn records_that_cannot_be_kept_cause_one_warning_for_all_upstreams() {
+    let urls: Vec<_> = (0..4).map(|_| fake_relay(&[]).url).collect();
+    let collecting = Collecting::start("");
+    // A file is in the place of their directory.
+    collecting.dir.write("db/mirrors", "");
+    collecting.reload(&format!("[[mirror]]\nurls = {urls:?}"));
+    urls.iter().for_each(|url| collecting.await_state(url, "live"));
+    let warnings = || collecting.relay.log().matches("cannot keep a record").count();
+    eventually("it warns", || warnings() > 0);
+    assert_eq!(warnings(), 1, "{}", collecting.relay.log());
+}
+
+#[test]
 fn status_gives_each_url_its_outcome_and_visitors_get_none() {
     let mut factory = Factory::new(6);
     let good = fake_relay(&[]);

@@ -1,11 +1,13 @@
 //! Loads the record of one mirror, keeps its machine informed about the store, and saves the record.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 use zeolite_proto::Filter;
@@ -18,6 +20,13 @@ use crate::settings::Settings;
 
 /// How fast a record is rewritten at most. One of 100 kB is saved every second.
 const SAVED_BYTES_PER_S: u64 = 100_000;
+
+/// How often a mirror repeats a warning. A collector has a record for each of thousands of upstreams,
+/// and what is wrong with one is wrong with all.
+const WARNING_EVERY: Duration = Duration::from_secs(600);
+
+const CANNOT_KEEP: &str = "a mirror cannot keep a record of what it has read";
+const CANNOT_USE: &str = "a mirror cannot use its record, and reads everything again";
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -54,8 +63,10 @@ impl RecordKeeper {
         let (saved, removals) = match reading.await.ok()? {
             Ok(prepared) => prepared,
             Err(error) => {
-                let what = "a mirror cannot keep a record of what it has read";
-                tracing::warn!(mirror = %name, %error, dir = %records.dir().display(), "{what}");
+                if is_warning_due(&name, CANNOT_KEEP) {
+                    let dir = records.dir();
+                    tracing::warn!(mirror = %name, %error, dir = %dir.display(), "{CANNOT_KEEP}");
+                }
                 return None;
             }
         };
@@ -139,9 +150,11 @@ impl RecordKeeper {
             }
             Ok(Err(error)) => {
                 self.saved_changes = 0;
-                if !std::mem::replace(&mut self.has_warned, true) {
-                    let what = "a mirror cannot keep a record of what it has read";
-                    tracing::warn!(mirror = %self.name, %error, file = %self.path.display(), "{what}");
+                if !std::mem::replace(&mut self.has_warned, true)
+                    && is_warning_due(&self.name, CANNOT_KEEP)
+                {
+                    let file = self.path.display();
+                    tracing::warn!(mirror = %self.name, %error, %file, "{CANNOT_KEEP}");
                 }
             }
             // The runtime is ending.
@@ -181,6 +194,19 @@ fn prepare(records: &Records, path: &Path, name: &str) -> Result<(Option<Saved>,
     };
     // The store may grow past it before the next save.
     _ = fs::remove_file(path);
-    tracing::warn!(mirror = %name, why, "a mirror cannot use its record, and reads everything again");
+    if is_warning_due(name, CANNOT_USE) {
+        tracing::warn!(mirror = %name, why, "{CANNOT_USE}");
+    }
     Ok((None, removals))
+}
+
+/// Whether this mirror has not given this warning lately. The table belongs to the process, as the log does.
+fn is_warning_due(mirror: &str, warning: &'static str) -> bool {
+    static GIVEN: Mutex<BTreeMap<(String, &str), Instant>> = Mutex::new(BTreeMap::new());
+    let mut given = GIVEN.lock();
+    given.retain(|_, at| at.elapsed() < WARNING_EVERY);
+    let key = (mirror.to_owned(), warning);
+    let is_due = !given.contains_key(&key);
+    given.entry(key).or_insert_with(Instant::now);
+    is_due
 }
