@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::connection::SharedConnections;
+use super::connection::{Connection, SharedConnections};
+use super::connector::Connector;
 use super::hosts::Hosts;
 use crate::machine::Claims;
 use crate::settings::Budget;
@@ -114,6 +115,13 @@ impl Pool {
     /// Has collectors of people that start from now on count how many relays hold each new event.
     pub fn count_copies(&self) {
         self.0.counts_copies.store(true, Ordering::Relaxed);
+    }
+
+    /// A part of the connection that the pool's mirrors without a login have to this relay, for requests
+    /// of one's own. Their subscription ids consist of letters and digits, and their JSON has no spaces
+    /// between its tokens. It connects at [`Connection::reconnect`].
+    pub fn connection(&self, connector: Connector) -> Connection {
+        self.0.connections.join(connector.with_hosts(&self.0.hosts), "")
     }
 
     pub(crate) fn counts_copies(&self) -> bool {
