@@ -24,8 +24,8 @@ use crate::writer::Writer;
 
 /// A database of events in one directory. Cheap to clone, and usable from any thread.
 ///
-/// It closes when the last clone, [`Consumer`](crate::Consumer) and `SyncHandle` are dropped.
-/// Methods take one filter or a list of them.
+/// It closes when the last clone, [`Consumer`](crate::Consumer), `SyncHandle` and `CollectHandle` are
+/// dropped. Methods take one filter or a list of them.
 #[derive(Clone)]
 pub struct Db {
     pub(crate) shared: Arc<Shared>,
@@ -76,6 +76,8 @@ impl Db {
             evicted_before: AtomicU64::new(0),
             deleted: Mutex::default(),
             runtime: Mutex::default(),
+            #[cfg(feature = "sync")]
+            downloads: crate::sync::Downloads::default(),
             verifier: Verifier::new(VERIFIER_KEYS_MAX),
             inbox: inbox.clone(),
         });

@@ -36,6 +36,9 @@ pub enum Error {
     Io { path: PathBuf, source: io::Error },
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// The options of a collection are unusable, or it has ended without having read everything.
+    #[error("cannot collect: {0}")]
+    Collect(String),
 }
 
 impl Error {

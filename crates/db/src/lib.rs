@@ -7,12 +7,13 @@
 //! | react to each change | [`Db::observe`] |
 //! | process each event, across restarts | [`Db::consumer`] |
 //! | get events from a relay | `Db::sync` |
+//! | get the events of some people from all their relays | `Db::collect` |
 //!
 //! The async methods and the streams work with any executor.
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `sync`, on by default | `Db::sync`. Without it the crate builds no HTTP or TLS |
+//! | `sync`, on by default | `Db::sync` and `Db::collect`. Without it the crate builds no HTTP or TLS |
 //! | `nostr-sdk` | the trait `NostrDatabase` for [`Db`] |
 //!
 //! # A feed
@@ -74,6 +75,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "sync")]
+mod collect;
 mod consumer;
 mod cursor;
 mod db;
@@ -92,6 +95,8 @@ mod subscriptions;
 mod sync;
 mod writer;
 
+#[cfg(feature = "sync")]
+pub use collect::{CollectHandle, CollectOptions};
 pub use consumer::{Consumer, ConsumerStream, Delivery};
 pub use db::Db;
 pub use error::Error;
@@ -104,7 +109,9 @@ pub use options::Options;
 pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
 #[cfg(feature = "sync")]
-pub use zeolite_mirror::{Cause, Counts, Finding, Phase, Progress};
+pub use zeolite_mirror::{
+    Cause, Collection, Counts, Finding, Inboxes, Phase, Progress, UpstreamReport, UpstreamState,
+};
 pub use zeolite_proto::{
     Address, Event, EventError, EventId, EventParser, EventRef, Filter, FilterError, HexError,
     HllOffset, IntoEvent, Kind, KindClass, Outcome, Prefix, PubKey, Reason, RecordError,

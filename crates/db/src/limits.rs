@@ -25,5 +25,9 @@ pub(crate) const DELETED_IDS_MAX: usize = 8192;
 #[cfg(feature = "sync")]
 pub(crate) const SYNC_RETRY_MAX: Duration = Duration::from_secs(30);
 
+/// Batches of all syncs whose signatures are checked at once, each on a thread.
+#[cfg(feature = "sync")]
+pub(crate) const SYNC_VERIFIERS: usize = 2;
+
 /// How long closing waits for the blocking work of syncs, such as the lookup of a host name.
 pub(crate) const SYNC_SHUTDOWN_MAX: Duration = Duration::from_secs(5);

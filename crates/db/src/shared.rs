@@ -32,6 +32,8 @@ pub(crate) struct Shared {
     pub(crate) deleted: Mutex<DeletedIds>,
     /// Started by the first sync, and stopped by the writer.
     pub(crate) runtime: Mutex<Option<Runtime>>,
+    #[cfg(feature = "sync")]
+    pub(crate) downloads: crate::sync::Downloads,
     pub(crate) verifier: Verifier,
     /// Needs no bound, since senders wait for their replies.
     pub(crate) inbox: mpsc::Sender<WriterIn>,

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use zeolite_mirror::{Connection, Connector, Input, split_filter};
+use zeolite_mirror::{Connection, Input, split_filter};
 use zeolite_proto::{Event, Filter, FromRelay};
 
 /// The newest first. A long filter is asked for piece by piece, and each answer may take `patience`.
 pub(super) async fn newest(
-    relay: &Connector,
+    mut connection: Connection,
     filter: &Filter,
     patience: Duration,
 ) -> Result<Vec<Event>, String> {
@@ -17,7 +17,6 @@ pub(super) async fn newest(
     if limit == 0 {
         return Ok(Vec::new());
     }
-    let mut connection = Connection::new(relay.clone(), false);
     connection.reconnect(Duration::ZERO);
     if let Some(Input::Disconnected { reason }) = connection.next(true).await.pop() {
         return Err(reason);

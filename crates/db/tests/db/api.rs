@@ -123,6 +123,7 @@ const _: () = {
 fn code_of_the_manual_is_taken_from_sources_that_compile() {
     let without_indent = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let sources = without_indent(concat!(
+        include_str!("../../examples/collect.rs"),
         include_str!("../../examples/download.rs"),
         include_str!("../../examples/notes.rs"),
         include_str!("nostr_sdk.rs"),

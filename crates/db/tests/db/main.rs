@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod api;
+#[cfg(feature = "sync")]
+mod collect;
 mod consumers;
 mod feeds;
 mod nostr_sdk;

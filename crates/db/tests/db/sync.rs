@@ -1,11 +1,77 @@
 //! Syncs with a relay that shares no code with this project.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
 use tokio::time::timeout;
-use zeolite_db::{Db, Error, Filter, Options, PubKey};
+use zeolite_db::{Db, Error, Filter, Options, PubKey, Timestamp};
 use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually};
 
 use crate::relay::relay;
 use crate::{deletion, insert, notes, open, open_with, options, times};
+
+/// Another URL of a relay, and the number of connections that are open through it.
+fn counting_proxy(runtime: &Runtime, url: &str) -> (String, Arc<AtomicUsize>) {
+    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+    let own_url = format!("ws://{}", listener.local_addr().unwrap());
+    let relay = url.strip_prefix("ws://").unwrap().to_owned();
+    let open = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&open);
+    runtime.spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut relay = TcpStream::connect(&relay).await.unwrap();
+            let counter = Arc::clone(&counter);
+            counter.fetch_add(1, Ordering::SeqCst);
+            tokio::spawn(async move {
+                _ = copy_bidirectional(&mut client, &mut relay).await;
+                counter.fetch_sub(1, Ordering::SeqCst);
+            });
+        }
+    });
+    (own_url, open)
+}
+
+/// The relay states no number of subscriptions, so nine filters fit on a connection.
+#[test]
+fn filters_and_syncs_of_one_url_share_connections() {
+    for (windows, connections) in [(8, 1), (20, 3)] {
+        let (runtime, _relay, url) = relay();
+        let (proxy, open) = counting_proxy(&runtime, &url);
+        let (_dir, db) = open_with(options());
+        let window = |at: u64| Filter {
+            since: Some(Timestamp(100 + 5 * at)),
+            until: Some(Timestamp(104 + 5 * at)),
+            ..Filter::new()
+        };
+        let old = db.sync(&proxy, (0..windows).map(window).collect::<Vec<_>>()).unwrap();
+        eventually("the first sync is live", || old.is_live());
+        assert_eq!(db.count(Filter::new()).unwrap(), 5 * windows);
+        let new = db.sync(&proxy, Filter::new().limit(1)).unwrap();
+        eventually("the second sync is live", || new.is_live());
+        eventually("they share", || open.load(Ordering::SeqCst) == connections);
+        assert!(old.progress().iter().all(|progress| progress.counts.connections == 1));
+
+        drop(old);
+        WsClient::connect(&url).publish_all(&notes(300..301));
+        eventually("the other follows", || times(&db.query(Filter::new()).unwrap())[0] == 300);
+        drop(new);
+        eventually("all are closed", || open.load(Ordering::SeqCst) == 0);
+    }
+}
+
+#[test]
+fn event_that_several_relays_offer_is_downloaded_once() {
+    let relays = [relay(), relay(), relay()];
+    let (_dir, db) = open();
+    let syncs = relays.each_ref().map(|(_, _, url)| db.sync(url, Filter::new()).unwrap());
+    eventually("all are live", || syncs.iter().all(|sync| sync.is_live()));
+    assert_eq!(db.count(Filter::new()).unwrap(), 100);
+    let duplicates: u64 = syncs.iter().map(|sync| sync.progress()[0].counts.duplicate).sum();
+    assert_eq!(duplicates, 0);
+}
 
 #[test]
 fn feed_gets_its_limit_then_new_events_and_deletions() {

@@ -1,0 +1,124 @@
+//! The choices of a collection, and the settings of a mirror that they stand for.
+
+use std::ops::RangeInclusive;
+
+use zeolite_mirror::{Budget, Inboxes, RelayAddress, Settings};
+use zeolite_proto::{Filter, PubKey, Timestamp};
+
+use crate::db::supported;
+use crate::error::Error;
+
+/// The values that `sockets_max` takes in a configuration file too.
+const SOCKETS: RangeInclusive<usize> = 2..=65_536;
+
+/// The choices for [`Db::collect`](crate::Db::collect).
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct CollectOptions {
+    urls: Vec<String>,
+    people: Vec<PubKey>,
+    follows: bool,
+    inboxes: Inboxes,
+    filter: Filter,
+    since: Option<Timestamp>,
+    once: bool,
+    allow_private: bool,
+    sockets_max: Option<usize>,
+}
+
+impl CollectOptions {
+    /// Takes the relays that are asked for the people's lists, and for the people who have none. Without
+    /// [`people`](Self::people), these relays are copied.
+    pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        Self {
+            urls: urls.into_iter().map(|url| url.as_ref().to_owned()).collect(),
+            people: Vec::new(),
+            follows: false,
+            inboxes: Inboxes::default(),
+            filter: Filter::new(),
+            since: None,
+            once: false,
+            allow_private: false,
+            sockets_max: None,
+        }
+    }
+
+    /// Sets whose events are collected from the relays in their lists.
+    pub fn people(self, people: impl IntoIterator<Item = PubKey>) -> Self {
+        Self { people: people.into_iter().collect(), ..self }
+    }
+
+    /// Sets whether everybody in the people's contact lists is collected too.
+    pub fn follows(self, follows: bool) -> Self {
+        Self { follows, ..self }
+    }
+
+    /// Sets whose mentions and gift wraps are collected. By default everybody's are.
+    pub fn inboxes(self, inboxes: Inboxes) -> Self {
+        Self { inboxes, ..self }
+    }
+
+    /// Sets which events are collected. The filter has no `limit`, and with people neither `authors` nor
+    /// `#p`.
+    pub fn filter(self, filter: Filter) -> Self {
+        Self { filter, ..self }
+    }
+
+    /// Sets the earliest `created_at` that is collected. If the filter has one too, the later one holds.
+    pub fn since(self, since: Timestamp) -> Self {
+        Self { since: Some(since), ..self }
+    }
+
+    /// Sets whether the collection ends when every relay has had its turn, instead of following new events.
+    pub fn once(self, once: bool) -> Self {
+        Self { once, ..self }
+    }
+
+    /// Sets whether relays in lists are called although their addresses are private, loopback or
+    /// link-local. Anybody can write such a list, so leave this off outside tests and closed networks.
+    pub fn allow_private(self, allow_private: bool) -> Self {
+        Self { allow_private, ..self }
+    }
+
+    /// Sets the number of connections, by default 256; relays beyond them take turns. It holds for all
+    /// syncs and collections of the database, until another collection sets it.
+    pub fn sockets_max(self, sockets: usize) -> Self {
+        Self { sockets_max: Some(sockets), ..self }
+    }
+
+    /// `None` if the database's budget stays as it is.
+    pub(super) fn budget(&self) -> Result<Option<Budget>, Error> {
+        let Some(sockets_max) = self.sockets_max else { return Ok(None) };
+        if !SOCKETS.contains(&sockets_max) {
+            let (least, most) = SOCKETS.into_inner();
+            return Err(Error::Collect(format!("sockets_max must be from {least} to {most}")));
+        }
+        Ok(Some(Budget { sockets_max, ..Budget::default() }))
+    }
+
+    pub(super) fn into_settings(self) -> Result<Settings, Error> {
+        supported(&self.filter)?;
+        if self.filter.limit.is_some() {
+            return Err(Error::Collect("a limit has no meaning here; use since".to_owned()));
+        }
+        if self.urls.is_empty() {
+            return Err(Error::Collect("name at least one relay; none is built in".to_owned()));
+        }
+        let parse = |url: &String| {
+            RelayAddress::parse(url).map_err(|error| Error::Collect(format!("{url}: {error}")))
+        };
+        let mut settings = Settings {
+            urls: self.urls.iter().map(parse).collect::<Result<_, _>>()?,
+            people: self.people,
+            follows: self.follows,
+            inboxes: self.inboxes,
+            filter: Filter { since: self.filter.since.max(self.since), ..self.filter },
+            once: self.once,
+            allow_private: self.allow_private,
+            vanish: true,
+            ..Settings::default()
+        };
+        settings.complete(&[]).map_err(Error::Collect)?;
+        Ok(settings)
+    }
+}

@@ -1,0 +1,110 @@
+//! The database as the local side of mirrors, and what all of its syncs and collections share.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_blocking;
+use zeolite_mirror::{Budget, LocalSet, LocalStore, Pool, ReconcileError, Records, stored_set};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
+
+use crate::error::Error;
+use crate::inbox::{Checked, WriterIn, send};
+use crate::limits::SYNC_VERIFIERS;
+use crate::shared::Shared;
+
+/// What the syncs and collections of one database share.
+pub(crate) struct Downloads {
+    pool: Pool,
+    /// A permit for each batch whose signatures are being checked.
+    verifiers: Semaphore,
+}
+
+impl Default for Downloads {
+    fn default() -> Self {
+        Self { pool: Pool::new(&Budget::default()), verifiers: Semaphore::new(SYNC_VERIFIERS) }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Local(pub(super) Arc<Shared>);
+
+impl Local {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Self(Arc::clone(shared))
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.0.downloads.pool
+    }
+
+    /// The runtime of all mirrors, which the first call starts.
+    pub(crate) fn runtime(&self) -> Result<Handle, Error> {
+        let mut slot = self.0.runtime.lock();
+        self.0.committed.has_changed().map_err(|_| Error::Closed)?;
+        if let Some(runtime) = &*slot {
+            return Ok(runtime.handle().clone());
+        }
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(2).thread_name("zeolite-sync").enable_all().build();
+        Ok(slot.insert(runtime.map_err(Error::Thread)?).handle().clone())
+    }
+
+    /// Checks signatures on another thread. Batches of many upstreams would keep the runtime from its
+    /// sockets and timers for seconds. `None` if the runtime is shutting down.
+    async fn verify(&self, events: Vec<Event>) -> Option<Vec<Checked>> {
+        let _permit = self.0.downloads.verifiers.acquire().await.ok()?;
+        let events = events.into_iter().map(|event| self.check_age(event)).collect();
+        let shared = Arc::clone(&self.0);
+        spawn_blocking(move || shared.verify(events)).await.ok()
+    }
+
+    /// Refuses what the size bound would evict again: the mirror would fetch it for ever.
+    fn check_age(&self, event: Event) -> Result<Event, Outcome> {
+        let Shared { options, evicted_before, .. } = &*self.0;
+        let is_old = event.created_at().0 < evicted_before.load(Ordering::Relaxed)
+            && !options.keep.iter().any(|filter| filter.matches(event.view()));
+        if is_old {
+            return Err(Outcome::Blocked(Reason::blocked("older than the database keeps")));
+        }
+        Ok(event)
+    }
+}
+
+impl LocalStore for Local {
+    async fn submit(
+        &self,
+        events: Vec<Event>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
+        let count = events.len();
+        let batch = self.verify(events).await;
+        let written =
+            batch.map(|batch| send(&self.0.inbox, |reply| WriterIn::Insert(batch, reply)));
+        async move {
+            let outcomes = match written {
+                Some(written) => written.await.ok(),
+                None => None,
+            };
+            outcomes.unwrap_or_else(|| vec![Outcome::Failed; count])
+        }
+    }
+
+    fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
+        let clock = Arc::clone(&self.0.options.clock);
+        stored_set(&self.0.store, filter, move || clock())
+    }
+
+    /// Only uploads call this and `follow`. No event leaves the database: it may hold decrypted messages.
+    fn fetch(&self, ids: &[EventId], _: usize) -> Result<Vec<Option<Event>>, String> {
+        Ok(vec![None; ids.len()])
+    }
+
+    fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
+
+    fn records(&self) -> Option<Records> {
+        let Shared { store, options, .. } = &*self.0;
+        let rules = options.bytes_max.map(|bytes_max| format!("{bytes_max} {:?}", options.keep));
+        Some(Records::new(store.clone(), rules.as_deref().unwrap_or_default(), rules.is_some()))
+    }
+}
