@@ -1,6 +1,7 @@
 //! An upstream whose behaviour the test chooses, and which counts the messages that it gets.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -104,7 +105,7 @@ fn serve(
     behaviour: &Behaviour,
     mut login: Option<LoginState>,
 ) {
-    let mut session = None;
+    let mut sessions = HashMap::new();
     if let Some(greeting) = login.as_ref().and_then(LoginState::greeting)
         && socket.send(Message::text(greeting.to_string())).is_err()
     {
@@ -117,7 +118,7 @@ fn serve(
             let mut state = state.lock().expect("no thread failed");
             state.asked.push(message.clone());
             let turned_away = login.as_mut().and_then(|login| login.answer(&message));
-            turned_away.unwrap_or_else(|| answer(&message, &mut state, behaviour, &mut session))
+            turned_away.unwrap_or_else(|| answer(&message, &mut state, behaviour, &mut sessions))
         };
         for reply in replies {
             if socket.send(Message::text(reply.to_string())).is_err() {
@@ -131,7 +132,7 @@ fn answer(
     message: &Value,
     state: &mut State,
     behaviour: &Behaviour,
-    session: &mut Option<SortedSet>,
+    sessions: &mut HashMap<String, SortedSet>,
 ) -> Vec<Value> {
     let id = &message[1];
     match message[0].as_str() {
@@ -171,10 +172,10 @@ fn answer(
             let mut items: Vec<SetItem> = items.collect();
             items.sort_unstable_by_key(|item| Reverse(*item));
             items.truncate(behaviour.set_events_max.unwrap_or(usize::MAX));
-            *session = Some(SortedSet::new(items));
-            go_on(id, &message[3], session)
+            sessions.insert(id.to_string(), SortedSet::new(items));
+            go_on(id, &message[3], sessions)
         }
-        Some("NEG-MSG") => go_on(id, &message[2], session),
+        Some("NEG-MSG") => go_on(id, &message[2], sessions),
         _ => Vec::new(),
     }
 }
@@ -195,8 +196,10 @@ fn matches<'e>(filter: &Value, events: &'e [Value]) -> impl Iterator<Item = &'e 
     events.iter().filter(move |event| oracle_matches(event, filter))
 }
 
-fn go_on(id: &Value, hex: &Value, session: &Option<SortedSet>) -> Vec<Value> {
-    let Some(set) = session else { return vec![json!(["NEG-ERR", id, "closed: unknown"])] };
+fn go_on(id: &Value, hex: &Value, sessions: &HashMap<String, SortedSet>) -> Vec<Value> {
+    let Some(set) = sessions.get(&id.to_string()) else {
+        return vec![json!(["NEG-ERR", id, "closed: unknown"])];
+    };
     let mut message = vec![0; hex.as_str().expect("hex").len() / 2];
     faster_hex::hex_decode(hex.as_str().expect("hex").as_bytes(), &mut message).expect("hex");
     let answer = respond(set, &message, FrameLimit::NONE).expect("the mirror reconciles");

@@ -22,7 +22,7 @@ fn with_login(policy: LoginPolicy) -> FakeRelay {
 }
 
 /// A key in the mirror's directory, with these rights.
-fn key_file(mirror: &Mirror, mode: u32) -> String {
+pub(crate) fn key_file(mirror: &Mirror, mode: u32) -> String {
     let path = mirror.0.path("login.key");
     std::fs::write(&path, format!("{NSEC}\n")).expect("a file can be written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("it is ours");

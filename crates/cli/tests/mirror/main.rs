@@ -22,6 +22,7 @@ mod records;
 mod refusals;
 mod reload;
 mod retention;
+mod shared_connections;
 mod sizes;
 mod support;
 mod tcp_server;

@@ -328,6 +328,10 @@ impl Router {
     }
 
     fn route_challenge(&mut self, challenge: &str) {
+        // Some relays repeat it with each refusal, and a machine answers only a few.
+        if self.is_shared() && self.login.is_answering(challenge) {
+            return;
+        }
         self.login.begin(challenge);
         for seat in self.active_mut() {
             seat.receive(FromRelay::Auth { challenge: challenge.into() });

@@ -32,6 +32,11 @@ impl Login {
         self.challenge.as_deref()
     }
 
+    /// Whether the members have this challenge, and the relay has not decided about their login.
+    pub(super) fn is_answering(&self, challenge: &str) -> bool {
+        self.challenge() == Some(challenge) && !matches!(self.state, State::Answered { .. })
+    }
+
     pub(super) fn begin(&mut self, challenge: &str) {
         *self = Self { challenge: Some(challenge.into()), ..Self::default() };
     }

@@ -140,6 +140,15 @@ fn one_login_serves_all_members_and_later_ones() {
 }
 
 #[test]
+fn challenge_that_comes_with_each_refusal_is_passed_on_once() {
+    let mut router = router(2, 20);
+    for _ in 0..10 {
+        hear(&mut router, r#"["AUTH","c"]"#);
+    }
+    assert_eq!(mail(&mut router, 1), ["auth c"]);
+}
+
+#[test]
 fn login_for_an_outdated_challenge_is_not_sent() {
     let mut router = router(2, 20);
     hear(&mut router, r#"["AUTH","old"]"#);
