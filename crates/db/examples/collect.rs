@@ -18,7 +18,7 @@ async fn main() -> anyhow::Result<()> {
     let options = CollectOptions::new([url]).people([person]).follows(true).once(true);
     let collect = db.collect(options)?; // ends when it is dropped
     let result = collect.wait_until_done().await;
-    for relay in collect.progress().collection.unwrap_or_default().upstreams {
+    for relay in &collect.progress().collection.unwrap_or_default().upstreams {
         println!("{}: {}, {} new events", relay.url, relay.state.name(), relay.stored);
     }
     Ok(result?)
