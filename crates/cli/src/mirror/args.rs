@@ -55,6 +55,9 @@ pub struct MirrorCli {
 
 const HELP: &str = include_str!("help.txt");
 
+const USAGE: &str = "zeolite-mirror [OPTIONS] --from <URL> <--db <DIR>|--into <URL>>
+       zeolite-mirror [OPTIONS] --config <FILE>";
+
 const FROM_HELP: &str = "Relay to mirror, ws:// or wss://; may be repeated. With --people, a relay that \
                          has their relay lists";
 
@@ -110,6 +113,7 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
 pub(crate) fn command() -> clap::Command {
     // The configuration may name the upstreams and the store.
     MirrorCli::command()
+        .override_usage(USAGE)
         .mut_args(|arg| {
             if arg.get_id() == "from" {
                 arg.required(false).action(ArgAction::Append).value_parser(read_upstreams)
