@@ -40,7 +40,7 @@ impl Reporter {
     pub(super) fn new(is_json: bool, statuses: Vec<MirrorStatus>, start: Instant) -> Self {
         // The figures of a collector leave little room for a bar.
         let template = if statuses.iter().any(|status| status.settings.is_collector()) {
-            "[{elapsed_precise}] {bar:10} {wide_msg}"
+            "{elapsed:>3} {bar:6} {wide_msg}"
         } else {
             "[{elapsed_precise}] {wide_bar} {pos}/{len} {msg}"
         };

@@ -21,7 +21,11 @@ pub(super) fn brief(collection: &Collection) -> String {
 }
 
 fn counted(count: u64, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
+    format!("{count} {}", noun(count, one, many))
+}
+
+fn noun<'w>(count: u64, one: &'w str, many: &'w str) -> &'w str {
+    if count == 1 { one } else { many }
 }
 
 /// The number of relays in each state, after a colon.
@@ -44,11 +48,12 @@ pub(super) fn overview(collection: &Collection, knows_bytes: bool) -> String {
 }
 
 fn totals(collection: &Collection, knows_bytes: bool) -> Vec<String> {
-    let relays = format!("relays{}", states(collection));
+    let relay_count = collection.upstreams.len() as u64;
+    let relays = format!("{}{}", noun(relay_count, "relay", "relays"), states(collection));
     let rows = [
-        (collection.people, "people"),
-        (collection.people_without_list, "without a relay list"),
-        (collection.upstreams.len() as u64, relays.as_str()),
+        (collection.people, noun(collection.people, "person", "people")),
+        (collection.people_without_list, "without a usable relay list"),
+        (relay_count, relays.as_str()),
         (collection.urls_left_out, "entries of lists left out: no URLs, or too many"),
     ];
     let rows = rows.into_iter().filter(|(count, _)| *count > 0);
@@ -123,8 +128,8 @@ fn advice(collection: &Collection) -> Vec<String> {
     }
     if collection.people_without_list > 0 {
         lines.push(format!(
-            "note: no usable relay list (kind 10002) was found for {}, so only the named relays were \
-             asked for their events\n  next: add a relay that has their lists or events, with --from",
+            "note: for {} no relay list (kind 10002) names a relay that can be read, so the named \
+             relays were asked instead\n  next: add a relay that has their lists or events, with --from",
             counted(collection.people_without_list, "person", "people")
         ));
     }
