@@ -11,7 +11,9 @@ use crate::upstream::{Upstream, dead_server};
 fn run_ends_with_what_was_found_where_and_lists_the_dead() {
     let mut people = People::new();
     let notes = people.notes(ALICE, 30);
-    let [large, small] = [&notes[..], &notes[..10]].map(Upstream::holding);
+    let large = Upstream::holding(&notes);
+    let small = Upstream::without_negentropy();
+    small.hold(&notes[..10]);
     let dead = dead_server();
     let list = people.relay_list(ALICE, &[&*large.url, &small.url, &dead.url(), "wss://"]);
     let index = Upstream::holding(&[list]);

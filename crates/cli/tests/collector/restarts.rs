@@ -76,7 +76,9 @@ fn kills_at_any_moment_leave_the_same_final_set() {
     let mut events = [people.notes(ALICE, 1200), people.notes(BOB, 1200)].concat();
     let homes = [Upstream::start(), Upstream::start(), Upstream::without_negentropy()];
     for (at, home) in homes.iter().enumerate() {
-        home.hold(events.iter().skip(at).step_by(3).chain(events.iter().step_by(7)));
+        // Each has a third, and all have every seventh.
+        let held = events.iter().enumerate().filter(|(nth, _)| nth % 3 == at || nth % 7 == 0);
+        home.hold(held.map(|(_, event)| event));
     }
     let lists = [
         people.relay_list(ALICE, &homes),

@@ -26,7 +26,7 @@ fn only_own_public_events_go_back_to_write_relays() {
     let all = [&public[..], &others].concat();
     let collector = Collector::new();
     collector.0.write_lines("events.ndjson", &all);
-    collector.relay("import --db db events.ndjson");
+    collector.relay("import --protected --db db events.ndjson");
     assert_eq!(collector.ids(), ids_of(&all));
     let index = Upstream::holding(&public[..1]);
     let flags = format!("{} --follows", people.alice_from(&index.url));

@@ -126,12 +126,18 @@ fn set_changes_a_table_and_full_applies_to_it() {
 fn dead_table_is_listed_and_fails_the_run_only_if_all_are_dead() {
     let upstream = Upstream::holding(&notes(4, BASE, 5));
     let dead = dead_server();
-    let collector = Collector::new();
-    collector.write("a.toml", &table("dead", &dead.url(), ""));
-    let run = |url: &str| collector.line(&format!("--db db --once --config a.toml --from {url}"));
-    let ran = run(&upstream.url);
-    assert_eq!(ran.code, 0, "{}", ran.stderr);
-    assert!(ran.stderr.contains(&format!("dead:\n  {}: ", dead.url())), "{}", ran.stderr);
-    let ran = run(&format!("{}/other", dead.url()));
-    assert!(ran.code == 1 && ran.stderr.contains("no relay has answered"), "{}", ran.stderr);
+    let run = |url: &str| {
+        let collector = Collector::new();
+        collector.write("a.toml", &table("dead", &dead.url(), ""));
+        collector.line(&format!("--db db --once --config a.toml --from {url}"))
+    };
+    // A plain mirror takes seconds to give up, so both runs wait together.
+    let (one_dead, all_dead) = std::thread::scope(|scope| {
+        let all_dead = scope.spawn(|| run(&format!("{}/other", dead.url())));
+        (run(&upstream.url), all_dead.join().expect("the run ends"))
+    });
+    assert_eq!(one_dead.code, 0, "{one_dead:?}");
+    assert!(one_dead.stderr.contains(&format!("dead:\n  {}: ", dead.url())), "{one_dead:?}");
+    assert_eq!(all_dead.code, 1, "{all_dead:?}");
+    assert!(all_dead.stderr.contains("no relay has answered"), "{all_dead:?}");
 }

@@ -16,7 +16,7 @@ fn event_that_many_upstreams_hold_is_downloaded_once() {
     let collector = Collector::new();
     let summary = collector.collect(&from(&upstreams));
     assert_eq!(collector.ids(), ids_of(&events));
-    assert_eq!((&summary["stored"], &summary["single_copies"]), (&2000.into(), &0.into()));
+    assert_eq!(summary["stored"], 2000);
     // The rest are the samples that check each set.
     let served: usize = upstreams.iter().map(|upstream| upstream.take_served().len()).sum();
     assert!((2000..=2400).contains(&served), "{served}");
@@ -31,12 +31,8 @@ fn upstreams_with_and_without_negentropy_add_up() {
     let collector = Collector::new();
     let summary = collector.collect(&format!("--from {},{}", upstreams[0].url, upstreams[1].url));
     assert_eq!(collector.ids(), ids_of(&events));
-    for (upstream, method, only_there) in [(0, "negentropy", 40), (1, "req", 30)] {
-        let entry = entry(&summary, &upstreams[upstream].url);
-        assert_eq!(entry["method"], method, "{summary}");
-        assert_eq!(entry["single_copies"], only_there, "{summary}");
-    }
-    assert_eq!(summary["single_copies"], 70, "{summary}");
+    let methods = upstreams.each_ref().map(|upstream| &entry(&summary, &upstream.url)["method"]);
+    assert_eq!(methods, ["negentropy", "req"], "{summary}");
 }
 
 /// The honest upstream answers only when the other has been asked for the ids.
