@@ -70,6 +70,10 @@ bench-sync *ARGS: build-programs
 bench-sync-slow *ARGS: build-programs
     target/release/zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 {{ARGS}}
 
+# Times of OK and delivery for clients, without and while the relay collects from 4 others; about a minute
+bench-collect-clients *ARGS: build-programs
+    target/release/zeolite-bench collect-clients {{ARGS}}
+
 # Everything small, under 10 minutes; or one set in full: `just bench fanout`
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}

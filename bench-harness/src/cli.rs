@@ -66,6 +66,8 @@ pub enum Command {
     Run(RunArgs),
     /// Measure all that the documents quote, and write the page of figures
     Figures(FiguresArgs),
+    /// Measure what collecting from other relays costs the clients of a relay
+    CollectClients(crate::collect_clients::CollectClientsArgs),
     /// List relays and scenarios
     List {
         /// Describes one more relay; may be repeated

@@ -19,6 +19,7 @@ fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Sync(args) => return run::run_sync(&args),
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
+        Command::CollectClients(args) => return zeolite_bench::collect_clients::run(&args),
         Command::List { engine_file } => {
             println!("Relays (`--engine`):");
             for engine in engine::load(&engine_file)? {
