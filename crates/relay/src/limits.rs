@@ -463,6 +463,11 @@ pub(crate) const CLOCK_SETTLED: Duration = Duration::from_secs(60 * 60);
 /// If the newest stored event is not older than this at the start, the clock is believed at once.
 pub(crate) const STORE_GAP_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The time slice that threads of low priority ask for. It must be longer than that of other threads, which
+/// is 3 ms at most.
+#[cfg(target_os = "linux")]
+pub(crate) const BACKGROUND_TIME_SLICE: Duration = Duration::from_millis(10);
+
 /// Seconds between two times that free memory is returned to the system.
 pub(crate) const RETURN_MEMORY_S: u64 = 10;
 

@@ -34,6 +34,8 @@ use crate::server::{Core, supervisor};
 pub(crate) struct MirrorSet {
     /// The first mirror starts it.
     runtime: Option<Runtime>,
+    /// The first collector starts it. Its threads give way to those that serve clients.
+    collector_runtime: Option<Runtime>,
     pool: Option<Pool>,
     running: Vec<RunningMirror>,
     leases: Leases,
@@ -81,6 +83,11 @@ impl MirrorSet {
         if self.runtime.is_none() && !setups.is_empty() {
             let runtime = supervisor::runtime("mirror", None);
             self.runtime = Some(runtime.context("start the runtime of the mirrors")?);
+        }
+        let collects = setups.iter().any(|setup| setup.settings.is_collector());
+        if self.collector_runtime.is_none() && collects {
+            let runtime = supervisor::background_runtime("collector");
+            self.collector_runtime = Some(runtime.context("start the runtime of the collectors")?);
         }
         let Some(runtime) = self.runtime.as_ref().map(|runtime| runtime.handle().clone()) else {
             return Ok(Vec::new());
@@ -133,6 +140,10 @@ impl MirrorSet {
         let (mirror, status) = setup.dialer.clone().into_mirror(setup.settings.clone(), target);
         let watcher = self.spawn_watcher(&status, &core.app().metrics);
         let stop = CancellationToken::new();
+        let _context = match &self.collector_runtime {
+            Some(runtime) if setup.settings.is_collector() => Some(runtime.enter()),
+            _ => None,
+        };
         let run = self.spawn(stop.clone(), super::run(mirror, pool, stop));
         RunningMirror { identity: setup.identity.clone(), status, link, run, watcher }
     }
@@ -190,7 +201,7 @@ impl MirrorSet {
         }
         self.pause();
         self.pool = None;
-        if let Some(runtime) = self.runtime.take() {
+        for runtime in self.collector_runtime.take().into_iter().chain(self.runtime.take()) {
             runtime.shutdown_timeout(MIRROR_THREADS_END_MAX);
         }
     }

@@ -1,12 +1,13 @@
 //! Starts threads, notices when one panics, and waits for their end.
 //!
 //! `threads` starts the threads of a relay through a [`Supervisor`], and they end with their `Core`.
-//! These are all other threads. The first four must outlive a reload, so the process owns them.
+//! These are all other threads. The first five must outlive a reload, so the process owns them.
 //!
 //! | threads | owner | why |
 //! |---|---|---|
 //! | `service` ([`runtime`]) | `service.rs` | signals, commands and TLS continue between two relays |
 //! | `mirror` ([`runtime`]) | `mirrors/set.rs` | unchanged mirrors stay connected |
+//! | `collector` ([`background_runtime`]) | `mirrors/set.rs` | the same, for the mirrors that yield to clients |
 //! | `predecessor` | `service/handover.rs` | it waits for the end of the process before an upgrade |
 //! | the log's writer | `system/log.rs` | a process has one log |
 //! | `plugin-reader`, `plugin-writer`, `plugin-end` | the thread `plugin` | they end with one run of the policy program |
@@ -17,6 +18,8 @@ use std::{io, panic};
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
+
+use crate::system::run_thread_in_background;
 
 /// Dropping it stops its threads and waits for them, also if a relay has started only in part. Most
 /// threads end when their inbox has no sender, so all senders must be dropped first.
@@ -76,6 +79,12 @@ pub(crate) fn runtime(name: &str, workers: Option<usize>) -> io::Result<Runtime>
         runtime.worker_threads(workers);
     }
     runtime.thread_name(name).enable_all().build()
+}
+
+/// Starts a tokio runtime with a worker for each core, whose threads give way to all others.
+pub(crate) fn background_runtime(name: &str) -> io::Result<Runtime> {
+    let mut runtime = Builder::new_multi_thread();
+    runtime.thread_name(name).on_thread_start(run_thread_in_background).enable_all().build()
 }
 
 /// Runs `work` where it may block on a runtime or drop one, and waits for it. Tokio forbids both on

@@ -174,7 +174,7 @@ fn start_indexer(
     let closing = Arc::clone(&index);
     supervisor.on_stop(move || closing.close());
     supervisor.start("indexer", move || {
-        crate::system::lower_thread_priority();
+        crate::system::run_thread_in_background();
         indexer.run(crate::system::clock::now);
     })?;
     Ok(Some(index))
