@@ -251,6 +251,37 @@ pub(crate) const EPHEMERALS_FOLLOWED_MAX: usize = 1024;
 /// one. The worst is a tag that repeats a relay hint of 63 such characters: 454 bytes for 36.
 pub(crate) const JSON_BYTES_PER_RECORD_BYTE_MAX: usize = 13;
 
+// The pace of collectors, in the same units of cost.
+
+/// Seconds after a client's event or query in which collectors yield to clients. A relay with a request
+/// every few seconds stays paced.
+pub(crate) const CLIENTS_ACTIVE_S: u8 = 10;
+
+/// The cost of a collector's slice beside clients, which its last event may exceed: 30 usual events.
+/// A client's event that comes right after it waits about 0.2 ms for the admitter.
+pub(crate) const COLLECT_SLICE_COST: usize = 192;
+
+/// The cost that collectors may queue in a second beside clients. With their contact lists the events of a
+/// public relay cost 18 on average, so that is 2,700 of them. They take 5 % of the admitter's time, and its
+/// long merges less than the 1 % that would show in the 99th percentile.
+pub(crate) const COLLECT_COST_PER_S: u32 = 50_000;
+
+/// The least time from one such slice to the next, as a multiple of the time until it was answered. So
+/// at most a third of the clients' events meet one on a slow disk.
+pub(crate) const COLLECT_PERIOD_FACTOR: u32 = 3;
+
+/// The most time that this asks for, however slow the disk or busy the relay: 50 slices a second are 500
+/// events of a public relay.
+pub(crate) const COLLECT_SLOW_PERIOD_MAX: Duration = Duration::from_millis(20);
+
+/// Signatures that a collector verifies before it offers its core to other threads: 0.5 ms. Each costs a
+/// quarter more than in a batch of 256.
+pub(crate) const COLLECT_VERIFY_EVENTS: usize = 64;
+
+/// The cost of collected events between the ingest queue and their answers: enough to keep every stage
+/// busy. The first client after a quiet time, a reload and a stop wait for no more.
+pub(crate) const COLLECT_IN_FLIGHT_COST_MAX: usize = 2 * IN_FLIGHT_COST_MAX;
+
 // Live events.
 
 /// Messages that wait for the fan-out, at most 100 bytes each beside shared events: 800 kB, and as

@@ -32,8 +32,8 @@ use self::threads::Threads;
 use crate::config::{Config, RulesDigest};
 use crate::data_dir;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::AdmitterIn;
 use crate::ingest::plugin::try_program;
+use crate::ingest::{AdmitterIn, Pacer};
 use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::kept::KeptEphemerals;
 use crate::metrics::Metrics;
@@ -55,7 +55,7 @@ pub enum Role {
 }
 
 impl Role {
-    fn is_relay(self) -> bool {
+    pub(crate) fn is_relay(self) -> bool {
         matches!(self, Self::Relay { .. })
     }
 
@@ -76,6 +76,8 @@ pub(crate) struct Inherited {
     pub(crate) newest: watch::Sender<Seq>,
     /// Every ephemeral event, for mirrors that send them up.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
+    /// The pace of collectors, which knows whether clients are active.
+    pub(crate) pacer: Arc<Pacer>,
     /// The policy in force, if the configuration stays the same. Without it, its files are read.
     pub(crate) policy: Option<Arc<PolicyState>>,
     /// The events that the core before kept for late subscribers.
@@ -90,6 +92,7 @@ impl Default for Inherited {
             metrics: Arc::default(),
             newest: watch::Sender::default(),
             ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
+            pacer: Arc::default(),
             policy: None,
             kept_ephemerals: None,
             roster: Arc::default(),
@@ -104,6 +107,7 @@ impl Default for Inherited {
 pub struct Core {
     /// `None` once it was stopped.
     running: Option<(Runtime, Threads)>,
+    role: Role,
     config: Arc<Config>,
     rules_digest: Arc<RulesDigest>,
     inherited: Inherited,
@@ -163,6 +167,7 @@ impl Core {
         let timer = timers::every_second(&threads);
         let core = Self {
             running: Some((runtime, threads)),
+            role,
             config: Arc::new(config.clone()),
             rules_digest: Arc::new(config.rules_digest()),
             // The threads have their own copy.
@@ -201,6 +206,10 @@ impl Core {
     /// The store, for reading. A clone keeps it open after a stop.
     pub fn store(&self) -> &Store {
         &self.app().store
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.role
     }
 
     pub(crate) fn config(&self) -> &Arc<Config> {

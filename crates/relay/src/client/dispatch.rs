@@ -121,6 +121,7 @@ impl ConnReader<'_> {
             _ => return,
         };
         counter.fetch_add(1, Ordering::Relaxed);
+        self.app.pacer.note_client();
     }
 
     pub(super) async fn apply(&mut self, effect: Effect, input: Input<'_>) -> Result<(), End> {

@@ -63,6 +63,8 @@ pub(super) enum SenderId {
     Client(ConnId),
     /// By the URL of its upstream.
     Mirror(Arc<str>),
+    /// All upstreams of all collectors, so that their number takes nothing from clients.
+    Collectors,
     Import,
 }
 
@@ -75,6 +77,8 @@ pub(crate) struct Upstream {
 enum UpstreamKind {
     /// The relay at this URL, which a mirror copies.
     Relay(Arc<str>),
+    /// The relay at this URL, which is one of the many of a collector.
+    Collected(Arc<str>),
     /// Another node of the cluster at this URL, or the cluster's stream.
     Node(Arc<str>),
     /// The `import` command.
@@ -86,12 +90,24 @@ impl Upstream {
         Self::new(UpstreamKind::Relay(url.into()))
     }
 
+    pub(crate) fn collected(url: &str) -> Self {
+        Self::new(UpstreamKind::Collected(url.into()))
+    }
+
     pub(crate) fn node(url: &str) -> Self {
         Self::new(UpstreamKind::Node(url.into()))
     }
 
     pub(crate) fn import() -> Self {
         Self::new(UpstreamKind::Import)
+    }
+
+    /// Another relay of the same mirror, with its own record of signatures.
+    pub(crate) fn sibling(&self, url: &str) -> Self {
+        match self.kind {
+            UpstreamKind::Collected(_) => Self::collected(url),
+            _ => Self::relay(url),
+        }
     }
 
     fn new(kind: UpstreamKind) -> Self {
@@ -103,13 +119,36 @@ impl Upstream {
     }
 }
 
+/// What is known of the signatures in a batch before it is queued.
+pub(crate) enum Verification {
+    Needed,
+    /// The operator trusts the upstream to have verified them.
+    Trusted,
+    /// This relay has verified them. It holds for each event whether its signature is right.
+    Done(Vec<bool>),
+}
+
+impl Verification {
+    pub(crate) fn unless(is_trusted: bool) -> Self {
+        if is_trusted { Self::Trusted } else { Self::Needed }
+    }
+
+    /// The same for a batch of the events at these places.
+    pub(crate) fn select(&self, places: impl Iterator<Item = usize>) -> Self {
+        match self {
+            Self::Needed => Self::Needed,
+            Self::Trusted => Self::Trusted,
+            Self::Done(are_right) => Self::Done(places.map(|at| are_right[at]).collect()),
+        }
+    }
+}
+
 /// Events that a mirror brought together. When all are answered, or dropped because the relay
 /// stops, the mirror gets their outcomes in the order of the events.
 pub(super) struct MirrorBatch {
     outcomes: Mutex<Vec<Outcome>>,
     done: Option<oneshot::Sender<Vec<Outcome>>>,
-    /// The operator trusts the upstream to have verified the signatures.
-    is_trusted: bool,
+    verification: Verification,
     upstream: Arc<Upstream>,
     /// When another node admitted the events.
     admitted_at: Option<Timestamp>,
@@ -120,7 +159,7 @@ pub(super) struct MirrorBatch {
 impl MirrorBatch {
     pub(super) fn new(
         events: usize,
-        is_trusted: bool,
+        verification: Verification,
         upstream: Arc<Upstream>,
         admitted_at: Option<Timestamp>,
         permit: OwnedSemaphorePermit,
@@ -130,7 +169,7 @@ impl MirrorBatch {
         let outcomes = Mutex::new(vec![Outcome::Failed; events]);
         let done = Some(done);
         (
-            Arc::new(Self { outcomes, done, is_trusted, upstream, admitted_at, _permit: permit }),
+            Arc::new(Self { outcomes, done, verification, upstream, admitted_at, _permit: permit }),
             waiting,
         )
     }
@@ -152,6 +191,7 @@ impl Origin {
                 UpstreamKind::Relay(url) | UpstreamKind::Node(url) => {
                     SenderId::Mirror(Arc::clone(url))
                 }
+                UpstreamKind::Collected(_) => SenderId::Collectors,
                 UpstreamKind::Import => SenderId::Import,
             },
         }
@@ -184,7 +224,9 @@ impl Origin {
         match &self.source {
             Source::Client { conn, .. } => Some(PluginSource::Client(conn.client.address)),
             Source::Mirror(batch, _) => match &batch.upstream.kind {
-                UpstreamKind::Relay(url) => Some(PluginSource::Mirror(url)),
+                UpstreamKind::Relay(url) | UpstreamKind::Collected(url) => {
+                    Some(PluginSource::Mirror(url))
+                }
                 UpstreamKind::Node(_) | UpstreamKind::Import => None,
             },
         }
@@ -210,9 +252,18 @@ impl Origin {
         }
     }
 
-    /// Whether the signature need not be verified.
-    pub(super) fn is_trusted(&self) -> bool {
-        matches!(&self.source, Source::Mirror(batch, _) if batch.is_trusted)
+    /// Whether the signature is right, unless it has still to be verified. The result of an earlier
+    /// verification goes into the sender's record.
+    pub(super) fn settle_signature(&self) -> Option<bool> {
+        let Source::Mirror(batch, at) = &self.source else { return None };
+        match &batch.verification {
+            Verification::Needed => None,
+            Verification::Trusted => Some(true),
+            Verification::Done(are_right) => {
+                batch.upstream.signatures.add(are_right[*at]);
+                Some(are_right[*at])
+            }
+        }
     }
 }
 
@@ -261,5 +312,43 @@ impl Answer {
         let id = faster_hex::hex_encode(&origin.id.0, &mut digits).expect("two digits a byte");
         let message = RelayMsg::Ok(id, ok);
         push_text(frames, |out| message.encode(out));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Semaphore;
+    use zeolite_proto::Kind;
+
+    use super::*;
+    use crate::limits::PROVEN_SIGNATURES;
+
+    fn origin(upstream: Upstream, verification: Verification) -> Origin {
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let (batch, _) = MirrorBatch::new(1, verification, Arc::new(upstream), None, permit);
+        Origin {
+            id: EventId([0; 32]),
+            author: PubKey([0; 32]),
+            receipt: Receipt { kind: Kind::DELETION, at: None },
+            source: Source::Mirror(batch, 0),
+            in_flight: None,
+            held: None,
+        }
+    }
+
+    #[test]
+    fn upstreams_of_a_collector_are_one_sender_with_separate_records() {
+        let first = Upstream::collected("ws://first");
+        let forger = origin(first.sibling("ws://second"), Verification::Done(vec![false]));
+        let honest = origin(first, Verification::Done(vec![true]));
+        for _ in 0..PROVEN_SIGNATURES {
+            assert_eq!(honest.settle_signature(), Some(true));
+            assert_eq!(forger.settle_signature(), Some(false));
+        }
+        assert!(honest.signatures().are_proven());
+        assert!(!forger.signatures().are_proven());
+        assert_eq!(honest.sender(), forger.sender());
+        let plain = origin(Upstream::relay("ws://first"), Verification::Needed);
+        assert_ne!(plain.sender(), honest.sender());
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use zeolite_proto::{Event, EventError, EventRef, Outcome, Timestamp, UnhashedEvent};
 
 use super::fair_queue::FairQueue;
-use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream};
+use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verification};
 use crate::conn::Conn;
 use crate::limits::{
     BULK_COST_FACTOR, BULK_SLICE_EVENTS, EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX,
@@ -67,7 +67,7 @@ impl Ingest {
     pub(crate) async fn submit_mirrored(
         &self,
         events: Vec<Event>,
-        is_trusted: bool,
+        verification: Verification,
         upstream: &Arc<Upstream>,
         admitted_at: Option<Timestamp>,
     ) -> oneshot::Receiver<Vec<Outcome>> {
@@ -77,7 +77,7 @@ impl Ingest {
         self.metrics.events_received.increment(events.len() as u64);
         let upstream = Arc::clone(upstream);
         let (batch, outcomes) =
-            MirrorBatch::new(events.len(), is_trusted, upstream, admitted_at, permit);
+            MirrorBatch::new(events.len(), verification, upstream, admitted_at, permit);
         let submissions = events.into_iter().enumerate().map(|(at, event)| {
             Submission::new(Source::Mirror(Arc::clone(&batch), at), Received::Hashed(event), None)
         });
@@ -102,7 +102,7 @@ impl Ingest {
 /// More than there can be connections.
 const FIRST_PERMITS: u32 = 1 << 24;
 
-async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> OwnedSemaphorePermit {
+pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> OwnedSemaphorePermit {
     let permits = u32::try_from(permits).expect("the bounds are below 4 GiB");
     let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
     permit.expect("the semaphore is never closed")
@@ -141,8 +141,7 @@ pub(crate) struct Submission {
 impl Submission {
     fn new(source: Source, event: Received, received: Option<Instant>) -> Self {
         let view = event.view();
-        let index_keys = EVENT_COST + view.letter_tags().count();
-        let store_cost = index_keys + view.record().len() / RECORD_BYTES_PER_COST;
+        let store_cost = store_cost(view);
         let receipt = Receipt { kind: view.kind(), at: received };
         let origin = Origin {
             id: view.id(),
@@ -164,6 +163,12 @@ impl Submission {
         let is_proven = self.origin.signatures().are_proven();
         self.store_cost + if is_proven { 0 } else { UNPROVEN_COST }
     }
+}
+
+/// The cost of storing an event, in index keys.
+pub(super) fn store_cost(event: EventRef<'_>) -> usize {
+    let index_keys = EVENT_COST + event.letter_tags().count();
+    index_keys + event.record().len() / RECORD_BYTES_PER_COST
 }
 
 /// Events that one connection sent together. Waking a verifier costs more than parsing an event,

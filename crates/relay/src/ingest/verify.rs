@@ -70,11 +70,14 @@ impl Verifiers {
             let checked = match event.check_id(&mut scratch) {
                 Err(error) => Checked::Refused(Outcome::Invalid(error.into())),
                 Ok(_) if found == Found::SameId => Checked::Known { deletions },
-                Ok(event) if origin.is_trusted() => Checked::Valid(Verified::trusted(event)),
-                Ok(event) => {
-                    unknown.push((events.len(), event));
-                    Checked::Refused(Outcome::BAD_SIGNATURE)
-                }
+                Ok(event) => match origin.settle_signature() {
+                    Some(true) => Checked::Valid(Verified::trusted(event)),
+                    Some(false) => Checked::Refused(Outcome::BAD_SIGNATURE),
+                    None => {
+                        unknown.push((events.len(), event));
+                        Checked::Refused(Outcome::BAD_SIGNATURE)
+                    }
+                },
             };
             events.push((origin, checked));
         }

@@ -1,8 +1,12 @@
 //! This relay's store as the local side of a mirror. Mirrored events obey the same rules as those of
 //! clients, and reach live subscribers in the same way.
 
+mod collected;
+
 use std::sync::Arc;
 
+use bip340_batch::Verifier;
+use futures_util::future::Either;
 use tokio::sync::{mpsc, oneshot, watch};
 use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
@@ -15,8 +19,8 @@ use zeolite_store::{ReadError, Store};
 use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
-use crate::ingest::{EventGate, Upstream};
-use crate::limits::JSON_BYTES_PER_RECORD_BYTE_MAX;
+use crate::ingest::{EventGate, Upstream, Verification};
+use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, VERIFIER_KEYS_MAX};
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 
@@ -30,6 +34,8 @@ pub struct MirroredStore {
     upstream: Arc<Upstream>,
     /// Whether their signatures need no check.
     is_trusted: bool,
+    /// Only a collector that yields to clients has one, which its upstreams share.
+    verifier: Option<Arc<Verifier>>,
 }
 
 /// A batch of events that a core has taken.
@@ -42,7 +48,13 @@ struct Submitted {
 
 impl MirroredStore {
     pub fn new(core: &Core, mirror: &Settings) -> Self {
-        Self::with_upstream(core, Upstream::relay(mirror.url.url()), mirror.trust)
+        let url = mirror.url.url();
+        if mirror.is_collector() && core.role().is_relay() {
+            let verifier = Some(Arc::new(Verifier::new(VERIFIER_KEYS_MAX)));
+            Self { verifier, ..Self::with_upstream(core, Upstream::collected(url), mirror.trust) }
+        } else {
+            Self::with_upstream(core, Upstream::relay(url), mirror.trust)
+        }
     }
 
     pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
@@ -53,6 +65,7 @@ impl MirroredStore {
             inherited: core.inherited().clone(),
             upstream: Arc::new(upstream),
             is_trusted,
+            verifier: None,
         }
     }
 
@@ -67,12 +80,22 @@ impl MirroredStore {
         events: Vec<Event>,
         admitted_at: Option<Timestamp>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+        self.submit_with(events, Verification::unless(self.is_trusted), admitted_at).await
+    }
+
+    async fn submit_with(
+        &self,
+        events: Vec<Event>,
+        verification: Verification,
+        admitted_at: Option<Timestamp>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
         let mut submitted = None;
         // A batch that still waits for room when a reload begins goes to the next core.
         while submitted.is_none()
             && let Some((config, lease)) = CoreLink::serving(&self.link).await
         {
-            let submitting = self.submit_to(&lease.app, &config, &events, admitted_at);
+            let submitting =
+                self.submit_to(&lease.app, &config, &events, &verification, admitted_at);
             submitted = lease.recalled.run_until_cancelled(submitting).await;
         }
         let count = events.len();
@@ -93,6 +116,7 @@ impl MirroredStore {
         app: &AppState,
         config: &Config,
         events: &[Event],
+        verification: &Verification,
         admitted_at: Option<Timestamp>,
     ) -> Submitted {
         let policy = app.policy.current();
@@ -113,10 +137,10 @@ impl MirroredStore {
             }
             refusals.push(checked.err());
         }
-        let answers = app
-            .ingest
-            .submit_mirrored(accepted, self.is_trusted, &self.upstream, admitted_at)
-            .await;
+        let verification =
+            verification.select((0..events.len()).filter(|at| refusals[*at].is_none()));
+        let answers =
+            app.ingest.submit_mirrored(accepted, verification, &self.upstream, admitted_at).await;
         Submitted { refusals, answers }
     }
 }
@@ -126,7 +150,10 @@ impl LocalStore for MirroredStore {
         &self,
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
-        self.submit_at(events, None).await
+        match &self.verifier {
+            Some(verifier) => Either::Left(self.submit_collected(events, verifier).await),
+            None => Either::Right(self.submit_at(events, None).await),
+        }
     }
 
     fn fetch(&self, ids: &[EventId], bytes_max: usize) -> Result<Vec<Option<Event>>, String> {
@@ -173,7 +200,11 @@ impl LocalStore for MirroredStore {
     }
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {
-        Some(Self { upstream: Arc::new(Upstream::relay(url.url())), is_trusted, ..self.clone() })
+        Some(Self {
+            upstream: Arc::new(self.upstream.sibling(url.url())),
+            is_trusted,
+            ..self.clone()
+        })
     }
 }
 

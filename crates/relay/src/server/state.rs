@@ -19,7 +19,7 @@ use crate::conn::clients::Clients;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::{AnswerTicket, Ingest, Queue};
+use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::recent::EphemeralCount;
@@ -32,6 +32,7 @@ pub struct AppState {
     pub(crate) session: Arc<SessionLimits>,
     pub(crate) store: Store,
     pub(crate) ingest: Ingest,
+    pub(crate) pacer: Arc<Pacer>,
     pub(crate) scheduler: Arc<QueryScheduler>,
     pub(crate) inline_queries: InlineQueries,
     pub(crate) reconciliations: Arc<Reconciliations>,
@@ -89,6 +90,7 @@ impl AppState {
             session: Arc::new(config.session_limits()),
             store,
             ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics)),
+            pacer: Arc::clone(&inherited.pacer),
             scheduler: Arc::default(),
             inline_queries: InlineQueries::new(queries),
             reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(metrics)),

@@ -30,6 +30,7 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
             let _later = admitter.try_send(AdmitterIn::Expire(clock.now()));
             app.reconciliations.end_idle(Instant::now());
             app.clients.sweep();
+            app.pacer.tick();
             app.metrics.run_upkeep();
             if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {
                 app.metrics.activity.take_sample(app.registry.len());

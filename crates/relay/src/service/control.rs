@@ -22,7 +22,7 @@ use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
 pub use crate::http::status::RelayStatus;
-use crate::ingest::Upstream;
+use crate::ingest::{Upstream, Verification};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
 
@@ -157,8 +157,10 @@ pub(super) fn import(
     let mut parser = EventParser::new();
     let events = events.iter().map(|json| parser.parse(json.get())).collect::<Result<_, _>>()?;
     let source = Arc::new(Upstream::import());
-    let outcomes =
-        async { core.app().ingest.submit_mirrored(events, is_trusted, &source, None).await.await };
+    let verification = Verification::unless(is_trusted);
+    let outcomes = async {
+        core.app().ingest.submit_mirrored(events, verification, &source, None).await.await
+    };
     let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
     outcomes.and_then(Result::ok).context("the store takes no changes")
 }

@@ -8,6 +8,7 @@ mod archive;
 mod basic;
 mod broadcast;
 mod clients;
+mod collecting;
 mod compression;
 mod defaults;
 mod document;

@@ -50,6 +50,10 @@ impl TestRelay {
         client
     }
 
+    pub(crate) fn core(&self) -> &Core {
+        &self.relay
+    }
+
     /// Stops it in order.
     pub(crate) fn stop(mut self) {
         self.relay.stop();
