@@ -274,8 +274,8 @@ pub(crate) const COLLECT_PERIOD_FACTOR: u32 = 3;
 /// events of a public relay.
 pub(crate) const COLLECT_SLOW_PERIOD_MAX: Duration = Duration::from_millis(20);
 
-/// Signatures that a collector verifies before it offers its core to other threads: 0.5 ms. Each costs a
-/// quarter more than in a batch of 256.
+/// Signatures that a collector verifies beside clients before it offers its core to them: 0.5 ms. Each
+/// costs a quarter more than in a batch of 256.
 pub(crate) const COLLECT_VERIFY_EVENTS: usize = 64;
 
 /// The cost of collected events between the ingest queue and their answers: enough to keep every stage

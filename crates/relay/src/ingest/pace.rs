@@ -155,8 +155,12 @@ impl Pacer {
             self.active_s.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down);
     }
 
+    pub(crate) fn has_active_clients(&self) -> bool {
+        self.active_s.load(Ordering::Relaxed) > 0
+    }
+
     fn clients(&self) -> Clients {
-        if self.active_s.load(Ordering::Relaxed) > 0 { Clients::Active } else { Clients::Quiet }
+        if self.has_active_clients() { Clients::Active } else { Clients::Quiet }
     }
 
     /// Waits until the first of these events may be queued.

@@ -28,6 +28,8 @@ impl MirroredStore {
             }
             let verification = if self.is_trusted {
                 Verification::Trusted
+            } else if self.inherited.pacer.has_active_clients() {
+                Verification::Done(verify_with_breaks(chunk, verifier))
             } else {
                 Verification::Done(verify(chunk, verifier))
             };
@@ -71,11 +73,16 @@ impl MirroredStore {
 
 /// Whether each event's signature is right.
 fn verify(events: &[Event], verifier: &Verifier) -> Vec<bool> {
+    let checked = Verified::check_all(events.to_vec(), |signed| verifier.verify_batch(signed));
+    checked.iter().map(Result::is_ok).collect()
+}
+
+/// The same in smaller batches. Whatever its priority, a running thread can keep others from its core for
+/// milliseconds.
+fn verify_with_breaks(events: &[Event], verifier: &Verifier) -> Vec<bool> {
     let mut are_right = Vec::with_capacity(events.len());
     for batch in events.chunks(COLLECT_VERIFY_EVENTS) {
-        let checked = Verified::check_all(batch.to_vec(), |signed| verifier.verify_batch(signed));
-        are_right.extend(checked.iter().map(Result::is_ok));
-        // Whatever its priority, a running thread can keep others from its core for milliseconds.
+        are_right.extend(verify(batch, verifier));
         std::thread::yield_now();
     }
     are_right
