@@ -96,7 +96,7 @@ fn print(line: &[u8]) -> anyhow::Result<()> {
 }
 
 /// As many sockets as the system allows. Too few are an error when one is opened.
-fn raise_descriptor_limit() {
+pub(crate) fn raise_descriptor_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }

@@ -11,5 +11,6 @@ mod null_server;
 pub mod report;
 mod row;
 mod socket;
+pub mod world;
 
 pub use socket::Target;

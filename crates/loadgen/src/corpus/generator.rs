@@ -182,7 +182,7 @@ impl Generator {
         }
     }
 
-    fn author_count(&self) -> usize {
+    pub(crate) fn author_count(&self) -> usize {
         self.authors.len() - WALLETS
     }
 

@@ -1,0 +1,297 @@
+//! A network for a collector: the events of `network-v2`, spread over relays by their authors' lists.
+//!
+//! ```text
+//! corpus, lists --> World --events of each relay--> real relays behind a Meter, or the simulator
+//!                     +--> judge: what a collector must have found
+//! ```
+//!
+//! The corpus's own relay lists name hosts that do not exist. They are left out, and the authors sign
+//! new ones, which name only the URLs that the world is given.
+
+mod client;
+mod meter;
+mod oracle;
+mod port;
+mod simulator;
+
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use rand_distr::Zipf;
+use rustc_hash::{FxHashMap, FxHashSet};
+use zeolite_proto::{Event, EventId, Kind, PubKey, TagStr};
+
+pub use self::client::{publish, served};
+pub use self::meter::{Delivery, Meter, Purpose, Traffic};
+pub use self::oracle::{Judgement, short_id};
+pub use self::port::Port;
+pub use self::simulator::{Behaviour, SimulatedRelay};
+use crate::corpus::{Author, Generator, SEED, Shape, Unsigned, on_all_cores};
+use crate::drivers::now;
+
+/// The number of the relay that holds all lists, and the events of people without one.
+pub const INDEXER: usize = 0;
+
+const CONTACTS: u16 = 3;
+const RELAY_LIST: u16 = 10_002;
+const INBOX_LIST: u16 = 10_050;
+
+/// Kinds that clients also send to the read relays of the people whom they mention.
+const MENTIONING: [u16; 6] = [1, 4, 6, 7, 1_984, 9_735];
+
+/// Clients send an event to the relays of so many of its mentions.
+const MENTIONS_MAX: usize = 4;
+
+/// One author in so many has no list.
+const LISTLESS_ONE_IN: usize = 25;
+
+/// The chance that an event lies on one of the relays that it belongs on.
+const KEPT_SHARE: f64 = 0.7;
+
+/// The exponent of Zipf's law for the popularity of relays.
+const POPULARITY: f64 = 0.8;
+
+/// The seed of the follower's key; no corpus uses it.
+const FOLLOWER_SEED: u64 = 0x666f_6c6c;
+
+/// 2025-06-01 00:00:00 UTC. It is after the corpus, so none of its deletions removes a list.
+const LISTS_TIME: u64 = 1_748_736_000;
+
+/// A key, and the numbers of the relays in its lists.
+struct Person {
+    author: Author,
+    write: Vec<usize>,
+    read: Vec<usize>,
+    inbox: Vec<usize>,
+}
+
+/// A new event, and the relays that the world expects to hold it.
+pub struct Placed {
+    pub event: Event,
+    pub relays: Vec<usize>,
+}
+
+/// People, their lists, and the events on each relay. Equal arguments give equal worlds.
+pub struct World {
+    urls: Vec<String>,
+    /// The authors of the corpus, the busiest first, and then the follower.
+    people: Vec<Person>,
+    numbers: FxHashMap<PubKey, usize>,
+    /// The follower, and then the people in the follower's contact list.
+    collected: Vec<usize>,
+    /// The events of each relay.
+    held: Vec<Vec<Event>>,
+    rng: ChaCha8Rng,
+}
+
+impl World {
+    /// Spreads a corpus of `events` over the relays at `urls`: the indexer, and then the others, the most
+    /// popular first. One person follows `follows` of the authors, whose lists name every relay.
+    pub fn new(events: usize, follows: usize, urls: Vec<String>) -> Self {
+        let corpus = Generator::new(Shape::Network, events, SEED);
+        let author_count = corpus.author_count();
+        let mut authors = Author::many(SEED, author_count);
+        authors.push(Author::new(FOLLOWER_SEED, 0));
+        let numbers = authors.iter().map(|author| author.pubkey).zip(0..).collect();
+        let people = authors.into_iter().map(|author| Person {
+            author,
+            write: Vec::new(),
+            read: Vec::new(),
+            inbox: Vec::new(),
+        });
+        // If possible, every second author is left out, so that busy ones must not be collected either.
+        let step = if 2 * follows <= author_count { 2 } else { 1 };
+        let mut collected = vec![author_count];
+        collected.extend((0..author_count).step_by(step).take(follows));
+        let mut world = Self {
+            held: vec![Vec::new(); urls.len()],
+            urls,
+            people: people.collect(),
+            numbers,
+            collected,
+            rng: ChaCha8Rng::seed_from_u64(SEED),
+        };
+        world.choose_relays();
+        for list in on_all_cores(&world.people, |person| person.lists(&world.urls)).concat() {
+            world.place(list);
+        }
+        world.place(world.contact_list());
+        let now = now();
+        for event in corpus.flatten() {
+            let is_list = matches!(event.kind().0, RELAY_LIST | INBOX_LIST);
+            if !is_list && !event.kind().is_ephemeral() && !event.view().is_expired(now) {
+                world.place(event);
+            }
+        }
+        world
+    }
+
+    pub fn url(&self, relay: usize) -> &str {
+        &self.urls[relay]
+    }
+
+    /// The person whose follows are collected.
+    pub fn follower(&self) -> PubKey {
+        self.people[self.collected[0]].author.pubkey
+    }
+
+    pub fn follows(&self) -> usize {
+        self.collected.len() - 1
+    }
+
+    pub fn events_of(&self, relay: usize) -> &[Event] {
+        &self.held[relay]
+    }
+
+    /// Forgets the events of a relay that it has removed, refused, or does not serve.
+    pub fn keep_only(&mut self, relay: usize, served: &[EventId]) {
+        let served: FxHashSet<&EventId> = served.iter().collect();
+        self.held[relay].retain(|event| served.contains(&event.id()));
+    }
+
+    /// Adds an author of middling activity to the contact list. `None` if all of them are followed.
+    pub fn follow_one_more(&mut self) -> Option<(PubKey, Placed)> {
+        let newcomer = (self.people.len() / 50..self.people.len())
+            .find(|number| !self.collected.contains(number) && has_list(*number))?;
+        self.collected.push(newcomer);
+        Some((self.people[newcomer].author.pubkey, self.place(self.contact_list())))
+    }
+
+    /// Notes of this moment by collected people, each on all write relays of its author.
+    pub fn fresh_notes(&mut self, count: usize) -> Vec<Placed> {
+        let mut notes = Vec::new();
+        for place in 0..count {
+            let number = *self.collected.choose(&mut self.rng).expect("there is the follower");
+            let person = &self.people[number];
+            let event = person.sign(now().0, 1, &[], &format!("fresh note {place}"));
+            let relays = person.outboxes().to_vec();
+            notes.push(self.put(event, relays));
+        }
+        notes
+    }
+
+    fn choose_relays(&mut self) {
+        let relays = self.urls.len() - 1;
+        let popularity = Zipf::new(relays as f64, POPULARITY).expect("there are relays");
+        let follower = self.collected[0];
+        let is_listing = |number: &usize| has_list(*number) || *number == follower;
+        for number in (0..self.people.len()).filter(is_listing) {
+            let person = &mut self.people[number];
+            for place in 0..self.rng.random_range(2..=4) {
+                let relay = self.rng.sample(popularity) as usize;
+                let marker = if place == 0 { 0 } else { self.rng.random_range(0..6) };
+                // Four entries in six have no marker, and the first never has one.
+                if marker != 4 {
+                    push_new(&mut person.write, relay);
+                }
+                if marker != 5 {
+                    push_new(&mut person.read, relay);
+                }
+            }
+            for _ in 0..self.rng.random_range(0..=2) {
+                push_new(&mut person.inbox, self.rng.sample(popularity) as usize);
+            }
+        }
+        let named: FxHashSet<usize> =
+            self.collected.iter().flat_map(|number| &self.people[*number].write).copied().collect();
+        let unnamed = (1..=relays).filter(|relay| !named.contains(relay));
+        let listing = self.collected.iter().copied().filter(is_listing);
+        for (relay, number) in unnamed.zip(listing.cycle()) {
+            self.people[number].write.push(relay);
+        }
+    }
+
+    /// Each version is one follow longer and one second later than the one before.
+    fn contact_list(&self) -> Event {
+        let key = |number: &usize| self.people[*number].author.pubkey.to_string();
+        let tags: Vec<_> =
+            self.collected[1..].iter().map(|number| vec!["p".to_owned(), key(number)]).collect();
+        self.people[self.collected[0]].sign(LISTS_TIME + tags.len() as u64, CONTACTS, &tags, "")
+    }
+
+    /// Puts an event on some of the relays that it belongs on.
+    fn place(&mut self, event: Event) -> Placed {
+        let person = |key: PubKey| self.numbers.get(&key).map(|number| &self.people[*number]);
+        let kind = event.kind();
+        let mut groups: Vec<&[usize]> = Vec::new();
+        groups.extend(person(event.pubkey()).map(Person::outboxes));
+        for mentioned in mentions(&event).take(MENTIONS_MAX).filter_map(person) {
+            if kind == Kind::GIFT_WRAP {
+                groups.push(&mentioned.inbox);
+            } else if MENTIONING.contains(&kind.0) {
+                groups.push(&mentioned.read);
+            }
+        }
+        if matches!(kind.0, RELAY_LIST | INBOX_LIST) || event.pubkey() == self.follower() {
+            groups.push(&[INDEXER]);
+        }
+        let mut relays = Vec::new();
+        for group in groups {
+            let certain = group.choose(&mut self.rng);
+            for relay in group {
+                if certain == Some(relay) || self.rng.random_bool(KEPT_SHARE) {
+                    push_new(&mut relays, *relay);
+                }
+            }
+        }
+        self.put(event, relays)
+    }
+
+    fn put(&mut self, event: Event, relays: Vec<usize>) -> Placed {
+        for relay in &relays {
+            self.held[*relay].push(event.clone());
+        }
+        Placed { event, relays }
+    }
+}
+
+impl Person {
+    /// The relays that get the person's own events.
+    fn outboxes(&self) -> &[usize] {
+        if self.write.is_empty() { &[INDEXER] } else { &self.write }
+    }
+
+    fn sign(&self, created_at: u64, kind: u16, tags: &[Vec<String>], content: &str) -> Event {
+        Unsigned::new(&self.author, created_at, kind, tags, content).sign(&self.author)
+    }
+
+    /// The lists of NIP-65 and NIP-17, unless they would be empty.
+    fn lists(&self, urls: &[String]) -> Vec<Event> {
+        let tag = |name: &str, relay: &usize| vec![name.to_owned(), urls[*relay].clone()];
+        let only_read = self.read.iter().filter(|relay| !self.write.contains(relay));
+        let mut relays = Vec::new();
+        for relay in self.write.iter().chain(only_read) {
+            let mut entry = tag("r", relay);
+            if !self.read.contains(relay) {
+                entry.push("write".to_owned());
+            } else if !self.write.contains(relay) {
+                entry.push("read".to_owned());
+            }
+            relays.push(entry);
+        }
+        let inboxes = self.inbox.iter().map(|relay| tag("relay", relay)).collect();
+        [(RELAY_LIST, relays), (INBOX_LIST, inboxes)]
+            .into_iter()
+            .filter(|(_, tags)| !tags.is_empty())
+            .map(|(kind, tags)| self.sign(LISTS_TIME, kind, &tags, ""))
+            .collect()
+    }
+}
+
+fn has_list(author: usize) -> bool {
+    !(author + 1).is_multiple_of(LISTLESS_ONE_IN)
+}
+
+fn push_new(relays: &mut Vec<usize>, relay: usize) {
+    if !relays.contains(&relay) {
+        relays.push(relay);
+    }
+}
+
+/// The keys in an event's `p` tags.
+fn mentions(event: &Event) -> impl Iterator<Item = PubKey> {
+    event.view().letter_tags().filter_map(|tag| match tag {
+        (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
+        _ => None,
+    })
+}

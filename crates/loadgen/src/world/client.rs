@@ -1,0 +1,59 @@
+//! Fills the relays of a world, and reads them, as an anonymous client.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::time::timeout;
+use zeolite_proto::{Event, EventId, Filter};
+
+use crate::drivers::block_on;
+use crate::message::Message;
+use crate::socket::{Socket, Target};
+
+/// Events that are sent before their answers are read.
+const WINDOW: usize = 100;
+
+/// Ids in one query; no relay of a world cuts so short an answer.
+const IDS_MAX: usize = 500;
+
+const SILENCE: Duration = Duration::from_secs(60);
+
+async fn connect(relay: SocketAddr) -> anyhow::Result<Socket> {
+    Socket::connect(&Target::new(&format!("ws://{relay}"), None, SILENCE)?, 0).await
+}
+
+/// Returns when each event is answered. A refusal is an answer: [`served`] tells what the relay has.
+pub fn publish(relay: SocketAddr, events: &[Event]) -> anyhow::Result<()> {
+    block_on(async {
+        let mut socket = connect(relay).await?;
+        for window in events.chunks(WINDOW) {
+            for event in window {
+                socket.sender().queue(event);
+            }
+            socket.sender().flush().await?;
+            let mut answers = 0;
+            while answers < window.len() {
+                let reading = socket.read(|message, _| {
+                    // Some relays refuse an event with a notice alone.
+                    answers += usize::from(matches!(message, Message::Ok(..) | Message::Notice(_)));
+                });
+                timeout(SILENCE, reading).await.context("the relay does not answer events")??;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Those of the events that a relay returns when it is asked for their ids.
+pub fn served(relay: SocketAddr, events: &[Event]) -> anyhow::Result<Vec<EventId>> {
+    block_on(async {
+        let mut socket = connect(relay).await?;
+        let mut served = Vec::new();
+        for events in events.chunks(IDS_MAX) {
+            let filter = Filter::new().ids(events.iter().map(Event::id)).limit(IDS_MAX as u64);
+            served.extend(socket.ask(&filter.to_string()).await?.ids);
+        }
+        Ok(served)
+    })
+}

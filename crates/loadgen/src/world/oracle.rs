@@ -1,0 +1,107 @@
+//! What a collector must find in a world. It shares no code with the collector's planner.
+
+use std::collections::HashSet;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use zeolite_proto::{Event, EventId, Filter, Kind, PubKey};
+
+use super::{CONTACTS, INBOX_LIST, INDEXER, Person, RELAY_LIST, World, mentions};
+use crate::corpus::{EffectiveBuilder, Fate};
+use crate::drivers::now;
+
+/// Keys in one filter. strfry takes 2,047, and a word of a command line holds 1,950.
+const KEYS_MAX: usize = 1_900;
+
+/// A store, compared with the world.
+#[derive(Debug, Default)]
+pub struct Judgement {
+    /// The events that a relay serves where a list says so, and that none of them deletes or replaces.
+    pub reachable: usize,
+    /// Reachable events that the store lacks.
+    pub missing: Vec<Event>,
+    /// Stored events that concern no collected person, or that are deleted or replaced.
+    pub unwanted: Vec<u128>,
+}
+
+/// The first 128 bits of an id.
+pub fn short_id(id: EventId) -> u128 {
+    u128::from_be_bytes(*id.0.first_chunk().expect("an id has 32 bytes"))
+}
+
+impl World {
+    /// The fewest filters that ask a relay for all that the lists say it has.
+    pub fn filters(&self, relay: usize) -> Vec<Filter> {
+        let keys = |is_here: &dyn Fn(&Person) -> bool| -> Vec<PubKey> {
+            let people = self.collected.iter().map(|number| &self.people[*number]);
+            people.filter(|person| is_here(person)).map(|person| person.author.pubkey).collect()
+        };
+        let mut filters = Vec::new();
+        if relay == INDEXER {
+            filters.push(Filter::new().authors([self.follower()]).kinds([CONTACTS]));
+            for keys in keys(&|_| true).chunks(KEYS_MAX) {
+                filters.push(Filter::new().authors(keys).kinds([RELAY_LIST, INBOX_LIST]));
+            }
+        }
+        for keys in keys(&|person| person.outboxes().contains(&relay)).chunks(KEYS_MAX) {
+            filters.push(Filter::new().authors(keys));
+        }
+        for keys in keys(&|person| person.read.contains(&relay)).chunks(KEYS_MAX) {
+            filters.push(Filter::new().tag('p', keys));
+        }
+        for keys in keys(&|person| person.inbox.contains(&relay)).chunks(KEYS_MAX) {
+            filters.push(Filter::new().tag('p', keys).kinds([Kind::GIFT_WRAP.0]));
+        }
+        filters
+    }
+
+    /// Judges the [short ids](short_id) of a store that was filled from these relays.
+    pub fn judge(&self, stored: &HashSet<u128>, relays: &[usize]) -> Judgement {
+        let mut offered: FxHashMap<EventId, &Event> = FxHashMap::default();
+        for relay in relays {
+            let filters = self.filters(*relay);
+            for event in &self.held[*relay] {
+                if filters.iter().any(|filter| filter.matches(event.view())) {
+                    offered.insert(event.id(), event);
+                }
+            }
+        }
+        let all = self.by_short_id();
+        // A collector may find more than it must, such as a newer version on another person's relay.
+        let mut builder = EffectiveBuilder::new(now());
+        for event in offered.values().chain(stored.iter().filter_map(|id| all.get(id))) {
+            builder.add(event.view());
+        }
+        let effective = builder.finish();
+
+        let mut judgement = Judgement::default();
+        for event in effective.held.iter().filter_map(|(_, id)| offered.get(id)) {
+            judgement.reachable += 1;
+            if !stored.contains(&short_id(event.id())) {
+                judgement.missing.push((*event).clone());
+            }
+        }
+        let collected: FxHashSet<PubKey> =
+            self.collected.iter().map(|number| self.people[*number].author.pubkey).collect();
+        let is_wanted = |event: &&Event| {
+            concerns(event, |key| collected.contains(&key))
+                && effective.fates[&event.id()] != Fate::Gone
+        };
+        judgement.unwanted.extend(stored.iter().filter(|id| !all.get(id).is_some_and(is_wanted)));
+        judgement
+    }
+
+    /// The short ids of the events that are by a person or mention them.
+    pub fn concerning(&self, person: PubKey) -> HashSet<u128> {
+        let events = self.held.iter().flatten();
+        let events = events.filter(|event| concerns(event, |key| key == person));
+        events.map(|event| short_id(event.id())).collect()
+    }
+
+    fn by_short_id(&self) -> FxHashMap<u128, &Event> {
+        self.held.iter().flatten().map(|event| (short_id(event.id()), event)).collect()
+    }
+}
+
+fn concerns(event: &Event, is_meant: impl Fn(PubKey) -> bool) -> bool {
+    is_meant(event.pubkey()) || mentions(event).any(is_meant)
+}

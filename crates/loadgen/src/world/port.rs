@@ -1,0 +1,50 @@
+//! Ports on loopback that no other program can get.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::commands::raise_descriptor_limit;
+
+/// Connections that wait to be accepted.
+const BACKLOG: u32 = 128;
+
+/// A port that is bound without listening, so it refuses connections. The system gives it to nobody who
+/// asks for a free port, but a server that names it and sets `SO_REUSEADDR` can listen there.
+#[derive(Debug)]
+pub struct Port {
+    _socket: TcpSocket,
+    address: SocketAddr,
+}
+
+impl Port {
+    pub fn reserve(count: usize) -> io::Result<Vec<Self>> {
+        raise_descriptor_limit();
+        let reserve_one = |_| {
+            let socket = bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            Ok(Self { address: socket.local_addr()?, _socket: socket })
+        };
+        (0..count).map(reserve_one).collect()
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub fn url(&self) -> String {
+        format!("ws://{}", self.address)
+    }
+
+    /// Must be called within a runtime.
+    pub(super) fn listen(&self) -> io::Result<TcpListener> {
+        bind(self.address)?.listen(BACKLOG)
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
