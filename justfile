@@ -74,6 +74,17 @@ bench-sync-slow *ARGS: build-programs
 bench-collect-clients *ARGS: build-programs
     target/release/zeolite-bench collect-clients {{ARGS}}
 
+# The collector against 20 relays: events found, bytes, time against strfry, a restart, 10 kills; about 4 minutes
+bench-collect *ARGS: build-programs
+    target/release/zeolite-bench collect {{ARGS}}
+
+# The same in a small world, with that many kills of the collector at random moments
+collect-kills KILLS="200": (bench-collect "5000" "--kills" KILLS)
+
+# The collector against 5,000 simulated upstreams, of which 46 % are dead: events found, memory, sockets
+simulate-collect *ARGS: build-programs
+    target/release/zeolite-bench simulate-collect {{ARGS}}
+
 # Everything small, under 10 minutes; or one set in full: `just bench fanout`
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}

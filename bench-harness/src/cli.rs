@@ -34,6 +34,23 @@ Examples:
   zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow line, and with the bytes moved
   STRFRY_BIN=/path/to/strfry zeolite-bench sync";
 
+const COLLECT_EXAMPLES: &str = "\
+Examples:
+  STRFRY_BIN=/path/to/strfry zeolite-bench collect     about 4 minutes on two cores
+  zeolite-bench collect 20000 --engine zeolite         a small world without other makes
+  zeolite-bench collect --kills 200                    about a minute more
+
+zeolite stands in for a make that is not installed. Everything listens on 127.0.0.1.
+The exit code is 1 if the collector's results are wrong. A missed target of time or bytes only says MISSED.";
+
+/// The defaults of `collect` and `simulate-collect`, which the page of figures uses too.
+pub(crate) const COLLECT_EVENTS: u64 = 200_000;
+pub(crate) const COLLECT_ENGINES: [&str; 3] = ["zeolite", "strfry", "nostr-rs-relay"];
+pub(crate) const SIMULATED_UPSTREAMS: u32 = 5_000;
+pub(crate) const SIMULATED_AUTHORS: u32 = 2_000;
+pub(crate) const SIMULATED_SOCKETS: u32 = 256;
+pub(crate) const SIMULATED_TIMEOUT_S: u32 = 10;
+
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 30 GB of
 disk, and takes about 40 minutes on two cores. The tables of README.md are copied from the page. If a measurement fails,
@@ -43,7 +60,8 @@ Examples:
   STRFRY_BIN=/path/to/strfry zeolite-bench figures
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
   zeolite-bench figures --from results/DATE                 write the page again, without measuring
-  zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
+  zeolite-bench figures --from results/DATE --retry         first repeat what has failed
+  zeolite-bench figures --only-collecting                   renew the section about the collector alone";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -62,6 +80,10 @@ pub struct Cli {
 pub enum Command {
     /// Let relays mirror each other, in all pairs: by NIP-77, then by paged REQ
     Sync(SyncArgs),
+    /// Collect one person's follows from 20 relays: events, bytes, time against strfry, restarts, kills
+    Collect(CollectArgs),
+    /// Collect from 5,000 simulated upstreams: events, memory, sockets
+    SimulateCollect(SimulateCollectArgs),
     /// Run scenarios
     Run(RunArgs),
     /// Measure all that the documents quote, and write the page of figures
@@ -148,6 +170,9 @@ pub struct FiguresArgs {
     /// Measure those of its scenarios again that have a failed row
     #[arg(long, requires = "from")]
     pub retry: bool,
+    /// Measure only `collect` and `simulate-collect`, and leave the other sections of the page as they are
+    #[arg(long, conflicts_with = "retry")]
+    pub only_collecting: bool,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     pub docs: Option<PathBuf>,
@@ -160,6 +185,42 @@ pub struct FiguresArgs {
     /// Where generated events are kept
     #[arg(long, value_name = "DIR", default_value = "results/corpora")]
     pub corpora: PathBuf,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = COLLECT_EXAMPLES)]
+pub struct CollectArgs {
+    /// Events of the corpus
+    #[arg(value_name = "N", default_value_t = COLLECT_EVENTS, value_parser = parse_events)]
+    pub events: u64,
+    /// How often the collector is killed, in a small world
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub kills: u32,
+    /// Makes of relays that take part; absent ones are skipped
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = COLLECT_ENGINES, default_values = COLLECT_ENGINES)]
+    pub engine: Vec<String>,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub struct SimulateCollectArgs {
+    /// Upstreams in the authors' lists, of which 46 % are dead; each takes two file descriptors
+    #[arg(long, value_name = "N", default_value_t = SIMULATED_UPSTREAMS, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub upstreams: u32,
+    /// Authors whom one person follows; the corpus has 20 events for each
+    #[arg(long, value_name = "N", default_value_t = SIMULATED_AUTHORS, value_parser = clap::value_parser!(u32).range(5..=5_000))]
+    pub authors: u32,
+    /// The collector's budget of sockets
+    #[arg(long, value_name = "N", default_value_t = SIMULATED_SOCKETS)]
+    pub sockets: u32,
+    /// How long the collector waits for a silent upstream
+    #[arg(long, value_name = "S", default_value_t = SIMULATED_TIMEOUT_S)]
+    pub timeout_s: u32,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -3,9 +3,11 @@
 //! ```text
 //! plan --> run::measure --> results folder --> page (figures.md.in) --> docs/benchmarks
 //! parts: cargo bench ------------^                                  +--> tables of README.md
+//! collecting --------------------^
 //! ```
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
+mod collecting;
 mod page;
 mod parts;
 mod plan;
@@ -21,7 +23,7 @@ use anyhow::{Context, bail, ensure};
 
 use crate::cli::{CommonArgs, FiguresArgs};
 use crate::process::INTERRUPTED;
-use crate::results::Results;
+use crate::results::{Results, date_and_time};
 use crate::scenario::Scenario;
 use crate::{engine, report, run};
 
@@ -37,6 +39,9 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Path::new(DOCS).is_dir() && Path::new(README).is_file(),
         "{DOCS} is not here: run this in the root of zeolite's sources"
     );
+    if args.only_collecting {
+        return renew_collecting(args);
+    }
     let scenarios = plan::scenarios()?;
     let folder = match &args.from {
         Some(folder) => folder.clone(),
@@ -52,13 +57,45 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         eprintln!("The run did not come to its end: the documents stay as they are.");
         return Ok(ExitCode::from(INTERRUPTED));
     }
-    let files = page::render(&results, &scenarios, &outputs).with_context(|| {
+    let mut files = page::render(&results, &scenarios, &outputs).with_context(|| {
         let folder = folder.display();
         format!(
             "the documents stay as they are (to repeat what has failed: --from {folder} --retry)"
         )
     })?;
+    let section = match collecting::render(&folder)? {
+        Some(section) => section,
+        // The section names its own date, so a run without it leaves it as it is.
+        None => collecting::section(&present_page()?)?.to_owned(),
+    };
+    files.page.1 = collecting::replace(&files.page.1, &section)?;
+    write(args, &files)
+}
 
+fn renew_collecting(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
+    let folder = match &args.from {
+        Some(folder) => folder.clone(),
+        None => {
+            both_relays(args)?;
+            let dated = Path::new("results").join(date_and_time());
+            let folder = args.out.clone().unwrap_or(dated);
+            collecting::measure(&folder, args.events)?;
+            folder
+        }
+    };
+    let section = collecting::render(&folder)?.with_context(|| {
+        let folder = folder.display();
+        format!("{folder} lacks a table: run `collect` and `simulate-collect` with --out {folder}")
+    })?;
+    let page = (README.to_owned(), collecting::replace(&present_page()?, &section)?);
+    write(args, &page::Files { page, pictures: Vec::new() })
+}
+
+fn present_page() -> anyhow::Result<String> {
+    fs::read_to_string(Path::new(DOCS).join(README)).context("cannot read the page")
+}
+
+fn write(args: &FiguresArgs, files: &page::Files) -> anyhow::Result<ExitCode> {
     let docs = args.docs.as_deref().unwrap_or(Path::new(DOCS));
     fs::create_dir_all(docs).with_context(|| format!("cannot create {}", docs.display()))?;
     for (name, text) in [&files.page].into_iter().chain(&files.pictures) {
@@ -98,5 +135,10 @@ fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf
     let names: Vec<String> = scenarios.iter().map(|scenario| scenario.name.clone()).collect();
     let folder = run::measure(scenarios, &names, args.events, &plan::sync_options, &common)?;
     parts::write(&folder, &outputs)?;
+    if Results::read(&folder)?.info.complete {
+        collecting::measure(&folder, args.events).with_context(|| {
+            format!("the other sections are measured (to write them: --from {})", folder.display())
+        })?;
+    }
     Ok(folder)
 }

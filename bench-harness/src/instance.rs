@@ -114,6 +114,15 @@ impl<'a> Instance<'a> {
         Ok(())
     }
 
+    /// Sets the port and the template of the configuration, for the processes that it starts from now on.
+    pub(crate) fn configure(&mut self, port: u16, template: &str) -> anyhow::Result<()> {
+        let config = self.installed.engine.config.as_ref().context("the engine has no [config]")?;
+        self.port = port;
+        self.values.retain(|(name, _)| *name != "port");
+        self.values.push(("port", port.to_string()));
+        Ok(fs::write(self.dir().join(&config.name), fill(template, &self.values))?)
+    }
+
     pub fn address(&self) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }

@@ -9,6 +9,7 @@
 pub mod bench;
 pub mod cli;
 pub mod cmp;
+pub mod collect;
 pub mod collect_clients;
 pub mod engine;
 pub mod figures;

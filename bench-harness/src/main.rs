@@ -5,7 +5,9 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use zeolite_bench::cli::{Cli, Command};
-use zeolite_bench::{cmp, engine, figures, generator, process, report, results, run, scenario};
+use zeolite_bench::{
+    cmp, collect, engine, figures, generator, process, report, results, run, scenario,
+};
 
 fn main() -> ExitCode {
     execute(Cli::parse()).unwrap_or_else(|error| {
@@ -17,6 +19,8 @@ fn main() -> ExitCode {
 fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Sync(args) => return run::run_sync(&args),
+        Command::Collect(args) => return collect::run(&args),
+        Command::SimulateCollect(args) => return collect::run_simulated(&args),
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
         Command::CollectClients(args) => return zeolite_bench::collect_clients::run(&args),

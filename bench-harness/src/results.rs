@@ -10,6 +10,7 @@ use indicatif::HumanCount;
 use procfs::{CpuInfo, Current, LoadAverage, Meminfo};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use time::OffsetDateTime;
 use zeolite_loadgen::report::{Report, Status};
 
 const ROWS: &str = "rows.jsonl";
@@ -259,6 +260,12 @@ impl Spread {
             _ => format!("{} ({}..{})", number(self.median), number(self.min), number(self.max)),
         }
     }
+}
+
+/// This moment in UTC, as the name of a results folder.
+pub(crate) fn date_and_time() -> String {
+    let now = OffsetDateTime::now_utc();
+    format!("{}T{:02}-{:02}-{:02}", now.date(), now.hour(), now.minute(), now.second())
 }
 
 /// Whole numbers have their thousands apart.

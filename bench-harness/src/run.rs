@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
-use time::OffsetDateTime;
 
 use crate::bench::{Bench, progress_bar};
 use crate::cli::{CommonArgs, RunArgs, SyncArgs, SyncOptions};
 use crate::engine::{self, Installed};
 use crate::load::{self, Outcome};
 use crate::process::{INTERRUPTED, Launcher, MemoryLimit};
-use crate::results::{Folder, Machine, Record, Results, RunInfo, Skipped, number};
+use crate::results::{Folder, Machine, Record, Results, RunInfo, Skipped, date_and_time, number};
 use crate::scenario::{self, Kind, Run, SHORT, Scenario};
 use crate::{report, sync, transfer};
 
@@ -80,8 +79,7 @@ pub(crate) fn measure(
     eprintln!("{count} measurements of {}: about {minutes} min", relays.join(" and "));
 
     let launcher = Launcher::new()?;
-    let now = OffsetDateTime::now_utc();
-    let date = format!("{}T{:02}-{:02}-{:02}", now.date(), now.hour(), now.minute(), now.second());
+    let date = date_and_time();
     let out = common.out.clone().unwrap_or_else(|| PathBuf::from("results").join(&date));
     let mut folder = Folder::create(&out)?;
     let mut info = RunInfo {

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::json;
 use support::{BENCH, Rig, assert_success};
 
 const README: &str = include_str!("../../README.md");
@@ -102,4 +103,30 @@ fn results_of_another_run_write_no_page() {
     assert!(error.contains("name a folder of `zeolite-bench figures`"), "{error}");
     assert!(!rig.path("docs").exists());
     assert_eq!(rig.page(), report);
+}
+
+#[test]
+fn section_about_collecting_is_renewed_alone_unless_a_result_is_wrong() {
+    for (verdict, is_written) in [("missed", true), ("wrong", false)] {
+        let rig = Rig::new();
+        fs::create_dir(rig.path("out")).unwrap();
+        for name in ["collect", "simulate-collect"] {
+            let row = json!({"measure": name, "result": "7", "target": "8", "verdict": verdict});
+            let table =
+                json!({"command": "just", "about": "Here.", "rows": [row], "upstreams": []});
+            fs::write(rig.path(&format!("out/{name}.json")), table.to_string()).unwrap();
+        }
+        let mut figures = Command::new(BENCH);
+        figures.current_dir(root()).args(["figures", "--only-collecting"]);
+        figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
+        assert_eq!(figures.output().unwrap().status.success(), is_written);
+        assert_eq!(rig.path("docs").exists(), is_written);
+        if is_written {
+            let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+            let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
+            let changed: Vec<_> = pairs.filter(|(new, old)| new != old).collect();
+            assert_eq!(changed.len(), 1);
+            assert!(changed[0].0.contains("| simulate-collect | 7 | 8 | MISSED |"));
+        }
+    }
 }

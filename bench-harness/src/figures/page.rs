@@ -10,7 +10,7 @@ use crate::results::{Results, number};
 use crate::scenario::Scenario;
 use crate::{engine, plot};
 
-const TEMPLATE: &str = include_str!("../../figures.md.in");
+pub(super) const TEMPLATE: &str = include_str!("../../figures.md.in");
 
 const ANSWERS: Measure = Measure::more("answers/s", "figures.answers_per_s");
 const ANSWER_CPU: Measure = Measure::less("relay CPU, us", "figures.relay_cpu_us_per_answer");

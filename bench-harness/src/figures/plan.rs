@@ -1,8 +1,10 @@
 //! What is measured for the page: built-in scenarios, at the sizes that the documents quote.
 
+use std::path::Path;
+
 use anyhow::Context;
 
-use crate::cli::SyncOptions;
+use crate::cli::{self, CollectArgs, SimulateCollectArgs, SyncOptions};
 use crate::scenario::{self, Scenario};
 
 /// The scenario `sync` over the line of `just bench-sync-slow`.
@@ -14,6 +16,11 @@ const MBIT_PER_S: u64 = 20;
 const TIMEOUT_S: u64 = 3600;
 
 const MILLION: u64 = 1_000_000;
+
+const KILLS: u32 = 200;
+
+/// A trial has so many times fewer kills, simulated upstreams and their authors.
+const TRIAL_DIVISOR: u32 = 20;
 
 struct Step {
     scenario: &'static str,
@@ -70,4 +77,28 @@ pub(super) fn sync_options(scenario: &Scenario) -> SyncOptions {
         options.mbit_per_s = Some(MBIT_PER_S);
     }
     options
+}
+
+/// `trial_events` replaces the size of the corpus.
+pub(super) fn collect(out: &Path, trial_events: Option<u64>) -> CollectArgs {
+    CollectArgs {
+        events: trial_events.unwrap_or(cli::COLLECT_EVENTS),
+        kills: KILLS / divisor(trial_events),
+        engine: cli::COLLECT_ENGINES.map(str::to_owned).to_vec(),
+        out: Some(out.to_owned()),
+    }
+}
+
+pub(super) fn simulate_collect(out: &Path, trial_events: Option<u64>) -> SimulateCollectArgs {
+    SimulateCollectArgs {
+        upstreams: cli::SIMULATED_UPSTREAMS / divisor(trial_events),
+        authors: cli::SIMULATED_AUTHORS / divisor(trial_events),
+        sockets: cli::SIMULATED_SOCKETS,
+        timeout_s: cli::SIMULATED_TIMEOUT_S,
+        out: Some(out.to_owned()),
+    }
+}
+
+fn divisor(trial_events: Option<u64>) -> u32 {
+    if trial_events.is_some() { TRIAL_DIVISOR } else { 1 }
 }

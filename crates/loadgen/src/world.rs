@@ -29,7 +29,7 @@ pub use self::simulator::{Behaviour, SimulatedRelay};
 use crate::corpus::{Author, Generator, SEED, Shape, Unsigned, on_all_cores};
 use crate::drivers::now;
 
-/// The number of the relay that holds all lists, and the events of people without one.
+/// The number of the relay that holds all lists, and the events and mentions of people without one.
 pub const INDEXER: usize = 0;
 
 const CONTACTS: u16 = 3;
@@ -219,7 +219,7 @@ impl World {
             if kind == Kind::GIFT_WRAP {
                 groups.push(&mentioned.inbox);
             } else if MENTIONING.contains(&kind.0) {
-                groups.push(&mentioned.read);
+                groups.push(mentioned.mention_relays());
             }
         }
         if matches!(kind.0, RELAY_LIST | INBOX_LIST) || event.pubkey() == self.follower() {
@@ -249,6 +249,10 @@ impl Person {
     /// The relays that get the person's own events.
     fn outboxes(&self) -> &[usize] {
         if self.write.is_empty() { &[INDEXER] } else { &self.write }
+    }
+
+    fn mention_relays(&self) -> &[usize] {
+        if self.read.is_empty() { &[INDEXER] } else { &self.read }
     }
 
     fn sign(&self, created_at: u64, kind: u16, tags: &[Vec<String>], content: &str) -> Event {

@@ -45,7 +45,7 @@ impl World {
         for keys in keys(&|person| person.outboxes().contains(&relay)).chunks(KEYS_MAX) {
             filters.push(Filter::new().authors(keys));
         }
-        for keys in keys(&|person| person.read.contains(&relay)).chunks(KEYS_MAX) {
+        for keys in keys(&|person| person.mention_relays().contains(&relay)).chunks(KEYS_MAX) {
             filters.push(Filter::new().tag('p', keys));
         }
         for keys in keys(&|person| person.inbox.contains(&relay)).chunks(KEYS_MAX) {

@@ -114,7 +114,8 @@ impl Scheduler {
             // Another node does not say when it has asked. A follow's stored list shows that it has.
             let has_list = self.lists.everybody.get(person).is_some_and(|it| !it.write.is_empty());
             let is_asked_elsewhere = has_list && !self.lists.people.contains(person);
-            (open == 0 && (!is_shared || is_asked_elsewhere)) || deadline.is_some_and(|deadline| now >= deadline)
+            (open == 0 && (!is_shared || is_asked_elsewhere))
+                || deadline.is_some_and(|deadline| now >= deadline)
         });
         for (person, _) in ended {
             self.looked_up.insert(person);

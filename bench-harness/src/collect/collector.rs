@@ -1,0 +1,184 @@
+//! `zeolite-mirror --people --follows` on a store of its own, watched from outside.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use procfs::process::FDTarget;
+use serde_json::Value;
+use zeolite_loadgen::world::{INDEXER, World};
+
+use super::rig::Rig;
+use crate::bench::{Ids, export_ids};
+use crate::instance::Instance;
+use crate::process::{Launcher, Process, Samples};
+
+/// For one collection, on a machine that is much slower than usual.
+pub(super) const TIME_MAX: Duration = Duration::from_secs(900);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The file that takes the program's reports, one JSON object a line.
+const REPORTS: &str = "reports.jsonl";
+
+pub(super) struct Collector<'a> {
+    launcher: Launcher,
+    store: Instance<'a>,
+    command: Vec<String>,
+}
+
+/// The most that the process held at one time, sampled ten times a second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Peaks {
+    pub(super) private_bytes: u64,
+    pub(super) sockets: usize,
+}
+
+/// A run with `--once` that has ended.
+pub(super) struct Finished {
+    pub(super) seconds: f64,
+    /// Whether the exit code was 0.
+    pub(super) is_success: bool,
+    pub(super) summary: Value,
+    pub(super) peaks: Peaks,
+}
+
+/// A run without `--once`.
+pub(super) struct Following<'a> {
+    collector: &'a Collector<'a>,
+    process: Process,
+    peaks: Peaks,
+}
+
+impl<'a> Collector<'a> {
+    /// An empty store. All settings but those of the world are the program's defaults.
+    pub(super) fn new(rig: &'a Rig, world: &World) -> anyhow::Result<Self> {
+        let follower = world.follower().to_string();
+        let mut command = vec![rig.mirror.to_string_lossy().into_owned()];
+        command.extend(["--people", &follower, "--follows", "--allow-private"].map(str::to_owned));
+        command
+            .extend(["--from", world.url(INDEXER), "--db", "{dir}", "--json"].map(str::to_owned));
+        Ok(Self { launcher: rig.launcher.clone(), store: rig.instance(&rig.zeolite)?, command })
+    }
+
+    pub(super) fn with_flag(mut self, flag: &str, value: impl ToString) -> Self {
+        self.command.extend([flag.to_owned(), value.to_string()]);
+        self
+    }
+
+    pub(super) fn stored(&self) -> anyhow::Result<Ids> {
+        export_ids(&self.store)
+    }
+
+    pub(super) fn start_once(&self) -> anyhow::Result<Process> {
+        self.spawn(&[self.command.clone(), vec!["--once".to_owned()]].concat())
+    }
+
+    /// An incomplete collection is a result. A run that ends without a summary is an error.
+    pub(super) fn run_once(&self) -> anyhow::Result<Finished> {
+        let start = Instant::now();
+        let mut process = self.start_once()?;
+        let id = process.id();
+        let mut peaks = Peaks::default();
+        let status = process.wait(TIME_MAX, || {
+            peaks.sample(id);
+            Ok(())
+        })?;
+        let seconds = start.elapsed().as_secs_f64();
+        let summary = self.latest_report();
+        let words = process.last_words();
+        ensure!(summary["type"] == "summary", "the collector failed: {status}\n{words}");
+        if !status.success() {
+            eprintln!("The collector ended with {status}: {}", summary["findings"]);
+        }
+        Ok(Finished { seconds, is_success: status.success(), summary, peaks })
+    }
+
+    /// Starts it, and returns when every upstream has had its first turn.
+    pub(super) fn follow(&'a self) -> anyhow::Result<Following<'a>> {
+        let process = self.spawn(&self.command)?;
+        let mut following = Following { collector: self, process, peaks: Peaks::default() };
+        let is_live = following.watch(TIME_MAX, |report| report["phase"] == "live")?;
+        ensure!(is_live, "the collector is not live after {} s", TIME_MAX.as_secs());
+        Ok(following)
+    }
+
+    fn spawn(&self, command: &[String]) -> anyhow::Result<Process> {
+        let reports = File::create(self.store.dir().join(REPORTS))?;
+        self.store.spawn("collector", command, &[], Stdio::null(), reports)
+    }
+
+    /// Null before the first. The last line of a running process may be cut.
+    fn latest_report(&self) -> Value {
+        let text = fs::read_to_string(self.store.dir().join(REPORTS)).unwrap_or_default();
+        text.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default()
+    }
+}
+
+impl Following<'_> {
+    /// The new events of this run so far.
+    pub(super) fn stored(&self) -> anyhow::Result<u64> {
+        self.collector.latest_report()["stored"].as_u64().context("a report has no `stored`")
+    }
+
+    /// Waits for a report that `is_awaited`. False if none comes in time.
+    pub(super) fn watch(
+        &mut self,
+        time_max: Duration,
+        is_awaited: impl Fn(&Value) -> bool,
+    ) -> anyhow::Result<bool> {
+        let start = Instant::now();
+        while start.elapsed() < time_max {
+            ensure!(!self.collector.launcher.is_interrupted(), "interrupted");
+            if let Some(status) = self.process.exit_status() {
+                bail!("the collector ended by itself: {status}\n{}", self.process.last_words());
+            }
+            self.peaks.sample(self.process.id());
+            if is_awaited(&self.collector.latest_report()) {
+                return Ok(true);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(false)
+    }
+
+    pub(super) fn stop(self) -> Peaks {
+        self.process.stop();
+        self.peaks
+    }
+}
+
+impl Peaks {
+    fn sample(&mut self, pid: u32) {
+        let mut samples = Samples::default();
+        samples.add(pid);
+        let private_bytes = samples.0.first().map_or(0, |sample| sample.anonymous_bytes);
+        // A process that has just ended has no descriptors to list.
+        *self = self.max(Self { private_bytes, sockets: network_sockets(pid).unwrap_or(0) });
+    }
+
+    pub(super) fn max(self, other: Self) -> Self {
+        Self {
+            private_bytes: self.private_bytes.max(other.private_bytes),
+            sockets: self.sockets.max(other.sockets),
+        }
+    }
+}
+
+/// The open sockets of a process, without the Unix sockets that it has for signals and commands.
+fn network_sockets(pid: u32) -> anyhow::Result<usize> {
+    let process = procfs::process::Process::new(i32::try_from(pid)?)?;
+    let mut sockets = HashSet::new();
+    for descriptor in process.fd()?.flatten() {
+        if let FDTarget::Socket(inode) = descriptor.target {
+            sockets.insert(inode);
+        }
+    }
+    for socket in process.unix()? {
+        sockets.remove(&socket.inode);
+    }
+    Ok(sockets.len())
+}

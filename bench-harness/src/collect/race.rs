@@ -1,0 +1,89 @@
+//! The time of the collector against that of `strfry sync` from each upstream in turn.
+//!
+//! Only relays with NIP-77 that are neither slow nor rate-limited run, and no meter stands between. strfry
+//! is given the plan, as the fewest filters, and calls no dead relay. The collector starts from the
+//! follower's key, and finds the other ports closed.
+
+use std::process::Stdio;
+use std::time::Instant;
+
+use anyhow::Context;
+use zeolite_loadgen::world::World;
+
+use super::collector::{Collector, TIME_MAX};
+use super::network::found_row;
+use super::relays::{Quirk, Relays};
+use super::rig::{Rig, STRFRY};
+use super::table::{Row, count};
+use crate::bench::export_ids;
+use crate::engine::{Installed, Mechanism};
+
+const SPEEDUP_MIN: f64 = 15.0;
+
+struct PeerRun {
+    seconds: f64,
+    commands: usize,
+    stored: usize,
+}
+
+pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, world: &World) -> anyhow::Result<Vec<Row>> {
+    const MEASURE: &str = "time against `strfry sync` from each upstream in turn";
+    let Some(strfry) = rig.other(STRFRY) else {
+        return Ok(vec![Row::new(MEASURE, "not measured without strfry")]);
+    };
+    let upstreams = relays.start_directly(&[Quirk::None, Quirk::Private])?;
+    eprintln!("Collecting from the {} fast relays with NIP-77", upstreams.len());
+    let collector = Collector::new(rig, world)?;
+    let ours = collector.run_once()?;
+    let stored = collector.stored()?;
+    eprintln!("The same with strfry");
+    let peer = sync_in_turn(rig, strfry, world, &upstreams)?;
+
+    let speedup = peer.seconds / ours.seconds;
+    let result = format!(
+        "1/{speedup:.1}: {:.2} s for {} events; {} commands of strfry take {:.1} s for {}",
+        ours.seconds,
+        count(stored.len()),
+        peer.commands,
+        peer.seconds,
+        count(peer.stored),
+    );
+    let measure = format!("{MEASURE}, on the {} fast ones with NIP-77", upstreams.len());
+    let judgement = world.judge(&stored, &upstreams);
+    let is_met = ours.is_success && judgement.missing.is_empty() && speedup >= SPEEDUP_MIN;
+    Ok(vec![
+        Row::new(measure, result).aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met),
+        found_row("reachable events found in that run", &judgement),
+    ])
+}
+
+/// One command for each filter, since NIP-77 compares one at a time, and all into one store.
+fn sync_in_turn(
+    rig: &Rig,
+    strfry: &Installed,
+    world: &World,
+    upstreams: &[usize],
+) -> anyhow::Result<PeerRun> {
+    let store = rig.instance(strfry)?;
+    let sync = strfry.engine.sync_command(Mechanism::Negentropy).context("strfry cannot sync")?;
+    let mut commands = Vec::new();
+    for upstream in upstreams {
+        let events = world.events_of(*upstream);
+        for filter in world.filters(*upstream) {
+            // This spares strfry the refusal of gift wraps without a login.
+            if events.iter().any(|event| filter.matches(event.view())) {
+                let command = [sync.command.clone(), vec![format!("--filter={filter}")]].concat();
+                commands.push((world.url(*upstream), command));
+            }
+        }
+    }
+    let start = Instant::now();
+    for (url, command) in &commands {
+        let values = [("url", (*url).to_owned()), ("direction", "down".to_owned())];
+        let mut sync =
+            store.spawn("sync command", command, &values, Stdio::null(), Stdio::null())?;
+        sync.finish(start, TIME_MAX, || {})?;
+    }
+    let seconds = start.elapsed().as_secs_f64();
+    Ok(PeerRun { seconds, commands: commands.len(), stored: export_ids(&store)?.len() })
+}

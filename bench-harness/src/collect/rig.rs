@@ -1,0 +1,70 @@
+//! The programs and folders of one run.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use tempfile::TempDir;
+
+use crate::engine::{self, Installed, find_program};
+use crate::instance::Instance;
+use crate::process::Launcher;
+use crate::results::{Machine, Skipped, date_and_time};
+
+pub(super) const ZEOLITE: &str = "zeolite";
+pub(super) const STRFRY: &str = "strfry";
+
+pub(super) struct Rig {
+    pub(super) launcher: Launcher,
+    pub(super) zeolite: Installed,
+    pub(super) mirror: PathBuf,
+    /// The results folder.
+    pub(super) out: PathBuf,
+    others: Vec<Installed>,
+    work: TempDir,
+}
+
+impl Rig {
+    /// zeolite always takes part, and of the `engines` those that are installed.
+    pub(super) fn new(
+        launcher: &Launcher,
+        engines: &[String],
+        out: Option<&Path>,
+    ) -> anyhow::Result<Self> {
+        let names = [engines, &[ZEOLITE.to_owned()]].concat();
+        let (mut others, absent) = engine::select(engine::load(&[])?, &names)?;
+        for Skipped { name, reason } in absent {
+            if name == ZEOLITE {
+                bail!(reason);
+            }
+            eprintln!("Without {name}: {reason}");
+        }
+        let zeolite = others.iter().position(|engine| engine.name() == ZEOLITE);
+        let zeolite = others.remove(zeolite.context("no engine is called zeolite")?);
+        let mirror = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
+        let out = out.map_or_else(|| Path::new("results").join(date_and_time()), Path::to_owned);
+        fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
+        // Relays are started in other directories.
+        let work = tempfile::Builder::new().prefix("work-").tempdir_in(out.canonicalize()?)?;
+        Ok(Self { launcher: launcher.clone(), zeolite, mirror, out, others, work })
+    }
+
+    /// A relay other than zeolite, if it takes part.
+    pub(super) fn other(&self, name: &str) -> Option<&Installed> {
+        self.others.iter().find(|engine| engine.name() == name)
+    }
+
+    pub(super) fn instance<'a>(&self, installed: &'a Installed) -> anyhow::Result<Instance<'a>> {
+        Instance::create(&self.launcher, installed, self.work.path())
+    }
+
+    /// When, where and from which sources the run was made.
+    pub(super) fn circumstances(&self) -> anyhow::Result<String> {
+        let Machine { cores, processor, commit, .. } = Machine::describe(&self.out)?;
+        let now = date_and_time();
+        let date = now.split('T').next().unwrap_or_default();
+        let commit = commit.map_or(String::new(), |commit| format!(" at commit {commit}"));
+        let build = if cfg!(debug_assertions) { ", by a debug build" } else { "" };
+        Ok(format!("Measured on {date}{commit}, on {cores} cores of {processor}{build}."))
+    }
+}

@@ -1,0 +1,73 @@
+//! The collector against thousands of simulated upstreams, for its memory and its sockets.
+
+use std::collections::BTreeMap;
+
+use zeolite_loadgen::world::{Behaviour, Meter, Port, SimulatedRelay, World};
+
+use super::collector::Collector;
+use super::network::{Network, Upstream};
+use super::rig::Rig;
+use super::table::{Row, Table, count, megabytes};
+use crate::cli::SimulateCollectArgs;
+
+const PRIVATE_BYTES_MAX: u64 = 300_000_000;
+
+pub(super) fn run(rig: &Rig, args: &SimulateCollectArgs, events: usize) -> anyhow::Result<Table> {
+    let SimulateCollectArgs { upstreams, authors, sockets, timeout_s, .. } = *args;
+    eprintln!("Spreading {} events over {} upstreams", count(events), count(upstreams as usize));
+    let mut behaviours = vec![Behaviour::GOOD];
+    behaviours.extend(Behaviour::mix(upstreams as usize));
+    let ports = Port::reserve(behaviours.len())?;
+    let world = World::new(events, authors as usize, ports.iter().map(Port::url).collect());
+    let mut network = Network { world, meter: Meter::new()?, upstreams: BTreeMap::new() };
+    for (number, (&behaviour, port)) in behaviours.iter().zip(&ports).enumerate() {
+        let held = network.world.events_of(number);
+        SimulatedRelay::start(&network.meter, number, port, behaviour, held)?;
+        if behaviour.is_alive() {
+            let upstream = Upstream {
+                about: format!("{behaviour:?}"),
+                address: port.address(),
+                has_nip77: behaviour.has_nip77(),
+            };
+            network.upstreams.insert(number, upstream);
+        }
+    }
+
+    let mut table = Table::new(format!(
+        "just simulate-collect --upstreams {upstreams} --authors {authors} --sockets {sockets} \
+         --timeout-s {timeout_s}"
+    ));
+    table.about = format!(
+        "The lists of {} followed authors name {} simulated upstreams, of which {} are dead. They \
+         hold {} events. {}",
+        count(network.world.follows()),
+        count(upstreams as usize),
+        count(behaviours.len() - network.upstreams.len()),
+        count(events),
+        rig.circumstances()?
+    );
+    let collector = Collector::new(rig, &network.world)?
+        .with_flag("--sockets", sockets)
+        .with_flag("--timeout", timeout_s);
+    let first = network.first_run(&collector, &mut table)?;
+    let live = network.live_phase(&collector)?;
+    table.rows.extend(live.rows());
+
+    let peaks = first.peaks.max(live.peaks);
+    let [once, following] = [first.peaks, live.peaks];
+    let memory = format!(
+        "{} with `--once`, {} live",
+        megabytes(once.private_bytes),
+        megabytes(following.private_bytes)
+    );
+    let open = format!("{} with `--once`, {} live", once.sockets, following.sockets);
+    table.rows.extend([
+        Row::new("peak of private memory", memory).aiming_at(
+            format!("under {}", megabytes(PRIVATE_BYTES_MAX)),
+            peaks.private_bytes < PRIVATE_BYTES_MAX,
+        ),
+        Row::new("peak of open sockets", open)
+            .requiring(format!("at most {sockets}"), peaks.sockets <= sockets as usize),
+    ]);
+    Ok(table)
+}

@@ -1,0 +1,72 @@
+//! Small forms of `collect` and `simulate-collect`, with the programs that `cargo test --workspace` builds.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod support;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use support::{BENCH, Rig, assert_no_stores, assert_success};
+use zeolite_bench::collect::table::{Table, Verdict};
+use zeolite_bench::collect::{REAL, SIMULATED};
+
+/// `None` if only this package was built.
+fn mirror() -> Option<PathBuf> {
+    let mirror = Path::new(BENCH).with_file_name("zeolite-mirror");
+    if !mirror.is_file() {
+        zeolite_testkit::skip("zeolite-mirror is not built: run `cargo test --workspace`");
+        return None;
+    }
+    Some(mirror)
+}
+
+fn bench(rig: &Rig, words: &str) -> Command {
+    let mut command = Command::new(BENCH);
+    command.args(words.split(' ')).arg("--out").arg(rig.path("out"));
+    command
+}
+
+fn verdict(rig: &Rig, name: &str, measure: &str) -> Verdict {
+    let table = Table::read(&rig.path("out"), name).unwrap().unwrap();
+    table.rows.iter().find(|row| row.measure.starts_with(measure)).unwrap().verdict
+}
+
+#[test]
+fn collector_finds_all_events_on_real_relays_also_after_kills() {
+    let Some(_) = mirror() else { return };
+    let rig = Rig::new();
+    assert_success(&bench(&rig, "collect 1000 --kills 3 --engine zeolite").output().unwrap());
+    for measure in ["reachable events found", "reachable events found after", "notes", "3 kills"] {
+        assert_eq!(verdict(&rig, REAL, measure), Verdict::Met, "{measure}");
+    }
+    assert_eq!(verdict(&rig, REAL, "time against `strfry sync`"), Verdict::None);
+    assert_no_stores(&rig.path("out"));
+}
+
+#[test]
+fn collector_finds_all_events_on_more_simulated_upstreams_than_sockets() {
+    let Some(_) = mirror() else { return };
+    let rig = Rig::new();
+    let words = "simulate-collect --upstreams 60 --authors 30 --sockets 24 --timeout-s 5";
+    assert_success(&bench(&rig, words).output().unwrap());
+    for measure in ["reachable events found", "peak of open sockets"] {
+        assert_eq!(verdict(&rig, SIMULATED, measure), Verdict::Met, "{measure}");
+    }
+}
+
+#[test]
+fn collector_that_leaves_out_mentions_fails_the_run() {
+    let Some(mirror) = mirror() else { return };
+    let rig = Rig::new();
+    let script = rig.path("mirror");
+    fs::write(&script, format!("#!/bin/sh\nexec {} --inboxes none \"$@\"\n", mirror.display()))
+        .unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = bench(&rig, "simulate-collect --upstreams 2 --authors 10");
+    let output = command.env("ZEOLITE_MIRROR_BIN", script).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(verdict(&rig, SIMULATED, "reachable events found"), Verdict::Wrong);
+}
