@@ -231,6 +231,10 @@ impl Session {
                 }
                 event = news.recv() => self.deliver(&event.map_err(io::Error::other)?),
             }
+            // Events that are there already share one delay.
+            while let Ok(event) = news.try_recv() {
+                self.deliver(&event);
+            }
             let is_slow = matches!(self.relay.behaviour, Behaviour::Relay { is_slow: true, .. });
             if is_slow && !self.output.is_empty() {
                 tokio::time::sleep(SLOW_DELAY).await;
