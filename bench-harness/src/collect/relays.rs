@@ -228,8 +228,6 @@ impl Relay<'_> {
         };
         let mut template = template.context("the engine has no configuration for this")?;
         if engine.is_zeolite() {
-            // Otherwise each request for gift wraps would wait a second for a login, as at no other make.
-            template = template.replace("[auth]\n", "[auth]\nhold_ms_max = 0\n");
             template += NO_SEARCH;
             template += match quirk {
                 Quirk::NoNip77 => NO_NIP77,

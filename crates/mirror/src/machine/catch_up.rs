@@ -26,7 +26,7 @@ use super::lists::{List, ListLimits};
 use super::peer::{DownloadEvent, PageEvent, Probed, Refusal, Refused, SessionEvent};
 use super::progress::Cause;
 use super::scope::Scope;
-use super::set_check::SAMPLE_EVENTS_MIN;
+use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use super::verdict::Observation;
 use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
@@ -214,7 +214,7 @@ impl CatchUp {
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
-        self.stage = Stage::Lists(ListCheck::new(&windows));
+        self.stage = Stage::Lists(ListCheck::new(&windows, self.is_visit));
     }
 
     fn windows(&self, roles: &[Role]) -> Vec<Window> {
@@ -265,9 +265,9 @@ impl CatchUp {
             return self.read(windows, work);
         }
         let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
-        // Samples are duplicates, and a collector takes them at every upstream.
-        let sample = if self.occasion == Occasion::Return || self.is_visit { 0 } else { share };
-        let sample = sample.max(SAMPLE_EVENTS_MIN);
+        let sample = if self.occasion == Occasion::Return { 0 } else { share };
+        let sample =
+            if self.is_visit { SAMPLE_EVENTS_BRIEF } else { sample.max(SAMPLE_EVENTS_MIN) };
         Stage::Comparing(Box::new(Comparing::new(
             windows,
             sample,
@@ -291,17 +291,14 @@ impl CatchUp {
         if !self.settings.dir.is_down() {
             return self.offer(work);
         }
-        if self.scope.is_selection() {
-            work.coverage.inherit(&self.paged, work.peer.wall());
-        }
         let audit_s =
             if let Occasion::Audit(seconds) = self.occasion { Some(seconds) } else { None };
-        Stage::Reading(Box::new(Reading::new(
-            self.paged.clone(),
-            self.settings.dry_run,
-            audit_s,
-            work,
-        )))
+        let is_selection = self.scope.is_selection();
+        if is_selection {
+            work.coverage.inherit(&self.paged, work.peer.wall());
+        }
+        let reading = Reading::new(self.paged.clone(), self.settings.dry_run, audit_s, work);
+        Stage::Reading(Box::new(if is_selection { reading.of_collector() } else { reading }))
     }
 
     fn offer(&self, work: &mut Work<'_>) -> Stage {

@@ -28,6 +28,9 @@ const DAY_S: u64 = 24 * 3600;
 /// Gift wraps are back-dated by up to two days (NIP-59).
 const RECENT_S: u64 = 3 * DAY_S;
 
+/// An event may reach a relay so much later than its time says, by a slow signer or a wrong clock.
+const LATE_S: u64 = 300;
+
 /// The time in which the past is read once.
 pub(super) const ROTATION_S: u64 = 30 * DAY_S;
 
@@ -304,6 +307,13 @@ impl Coverage {
             common.extent = common.extent.into_iter().chain(parent.extent).reduce(Span::hull);
         }
         common
+    }
+
+    /// The end of a span that was read: what lies after its newest event, and at least its last minutes.
+    pub(super) fn after_newest(&self, piece: PieceKey, span: Span) -> Span {
+        let newest = self.pieces.get(&piece).and_then(|covered| covered.extent).map(|it| it.until);
+        let since = newest.map_or(0, |newest| newest + 1).min(span.until.saturating_sub(LATE_S));
+        Span { since: since.max(span.since), ..span }
     }
 
     pub(super) fn outlines(&self) -> BTreeMap<PieceKey, Outline> {

@@ -446,7 +446,7 @@ impl IntoRelay {
         {
             if let Some(window) = list.window.take() {
                 let is_thorough = list.upstream.is_empty();
-                self.peer.read(window, Care { is_first: true, is_thorough });
+                self.peer.read(window, Care { is_first: true, is_thorough, ..Care::default() });
             } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
                 self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));
             }

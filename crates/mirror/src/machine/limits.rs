@@ -49,6 +49,9 @@ pub(super) const FRAME_BYTES_MAX: usize = 60_000;
 /// How long to wait for the `EOSE` of the live subscription before going on without it.
 pub(super) const TAIL_EOSE_MAX: Duration = Duration::from_secs(20);
 
+/// The same for a collector, which waits again at each change of its plan. nostr-rs-relay sends none.
+pub(super) const VISIT_TAIL_EOSE_MAX: Duration = Duration::from_secs(2);
+
 /// The first and the longest wait before a reconnect or a retry.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(500);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);

@@ -402,6 +402,14 @@ impl Peer {
         self.download.share(claimant);
     }
 
+    pub(super) fn become_visit(&mut self) {
+        self.tail.wait_less();
+    }
+
+    pub(super) fn has_key(&self) -> bool {
+        self.has_key
+    }
+
     pub(super) fn set_scope(&mut self, scope: Scope) {
         self.scope = scope;
     }

@@ -102,7 +102,13 @@ impl Machine {
     }
 
     fn take_page(&mut self, event: PageEvent) {
-        self.progress.method = Some("req");
+        // Refused gift wraps are tried by pages too, whatever the method for all else.
+        let is_compared = self.scope.is_selection()
+            && self.evidence.first(Cause::NoNegentropy).is_none()
+            && self.evidence.first(Cause::Contradicted).is_none();
+        if !is_compared || self.progress.method.is_none() {
+            self.progress.method = Some("req");
+        }
         match &event {
             PageEvent::Asked => self.transfers.counts_mut().pages += 1,
             PageEvent::Read(window, _) if !self.peer.is_logged_in() => {

@@ -22,6 +22,12 @@ use super::window::{Item, Window};
 /// The newest events by which a set is checked at least.
 pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
 
+/// The same for a collector. Samples are duplicates, and it takes them for each piece at each relay.
+pub(super) const SAMPLE_EVENTS_BRIEF: u64 = 1;
+
+/// A collector takes a set for uncut if it has fewer ids. No known relay cuts one below 100.
+const UNCUT_IDS_MAX: usize = 32;
+
 /// The oldest ids that are kept of a set, and how many of them are asked for at first and at most.
 const BOTTOM_IDS_MAX: usize = 4096;
 const ANCHORS_FIRST: usize = 2;
@@ -108,6 +114,7 @@ pub(super) struct SetCheck {
     window: Window,
     /// Samples that are still to be asked for, the last first.
     samples: Vec<(Filter, Awaited)>,
+    is_brief: bool,
     stage: Stage,
     awaited: Awaited,
     /// Whether the relay has a session for the window.
@@ -146,6 +153,7 @@ impl SetCheck {
         Self {
             window,
             samples,
+            is_brief: sample_events == SAMPLE_EVENTS_BRIEF,
             stage: Stage::Descend { below: Bound::INFINITY, rounds: 0 },
             awaited: Awaited::Nothing,
             is_open,
@@ -173,6 +181,9 @@ impl SetCheck {
         }
         if range.upper.is_infinity() || !ids.is_empty() {
             self.set_bottom(ids, range.upper);
+        }
+        if self.is_brief && range.upper.is_infinity() && (1..UNCUT_IDS_MAX).contains(&ids.len()) {
+            self.stage = Stage::Members;
         }
     }
 

@@ -20,6 +20,7 @@ impl Machine {
     /// and ends when the upstream stays away, since the collector decides when to try again.
     pub(crate) fn become_visit(&mut self, is_listed: bool) {
         self.is_visit = true;
+        self.peer.become_visit();
         self.catch_up.become_visit(self.into.is_none());
         if is_listed {
             self.transfers.remember_less();

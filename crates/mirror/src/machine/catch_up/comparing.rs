@@ -95,6 +95,8 @@ pub(super) struct Comparing {
     sample_events: u64,
     thrift: Thrift,
     staged: Staged,
+    /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
+    sampled: Option<PieceKey>,
     /// Deletions first, and then the newest.
     waiting: VecDeque<Task>,
     /// Deletions that are pulled first as soon as something differs.
@@ -126,6 +128,8 @@ impl Comparing {
         let is_early = |window: &Window| window.piece.role == Role::EarlyDeletions;
         let (early_deletions, windows): (Vec<_>, Vec<_>) = windows.into_iter().partition(is_early);
         let needs_outline = thrift == Thrift::Outlines;
+        let sampled = windows.get((jitter * windows.len() as f64) as usize).or(windows.first());
+        let sampled = sampled.map(|window| window.piece.key);
         let staged = Staged {
             outlines: HashMap::new(),
             began_at: work.peer.wall().0,
@@ -136,6 +140,7 @@ impl Comparing {
         Self {
             thrift,
             staged,
+            sampled,
             is_dry_run: settings.dry_run,
             windows_max: settings.limits.windows_max,
             jitter,
@@ -208,7 +213,11 @@ impl Comparing {
             .then(|| SetCheck::new(task.window.clone(), self.sample_events, true, work.peer));
         let outlining = task.needs_outline.then(|| {
             let earlier = work.coverage.outline(&task.window, work.peer.wall());
-            Outlining::new(task.window.clone(), earlier)
+            Outlining::new(
+                task.window.clone(),
+                earlier,
+                self.sampled == Some(task.window.piece.key),
+            )
         });
         self.comparison = Some(Comparison {
             id,
@@ -525,6 +534,12 @@ impl Comparing {
         self.left.extend(windows.filter(|window| window.piece.role != Role::EarlyDeletions));
         self.interruptions = 0;
         self.large_seconds = 0;
+        if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key() {
+            // Pages would be refused too, at some relays only after a wait for the login.
+            let left = self.left.extract_if(.., |window| window.piece.role == role);
+            left.for_each(|window| _ = self.staged.outlines.remove(&window.piece.key));
+            return work.evidence.add(Observation::PrivateRefused(refused.text));
+        }
         if role == Role::Main {
             self.early_deletions.clear();
             work.evidence.add(Observation::NoNegentropy(refused));

@@ -17,6 +17,9 @@ const PIECES_MAX: usize = 4;
 /// The limit of the request for the last values. The newest events may be hidden.
 const FIND_EVENTS: u64 = 20;
 
+/// The same for a collector, which checks every relay.
+const FIND_EVENTS_BRIEF: u64 = 2;
+
 /// The limit of the request with the whole list, which is for three seconds.
 const EVENTS_MAX: u64 = 100;
 
@@ -37,10 +40,11 @@ pub(super) struct ListCheck {
     /// The lists of which it is open whether they are read to their end.
     open: Vec<List>,
     is_asking: bool,
+    find_events: u64,
 }
 
 impl ListCheck {
-    pub(super) fn new(windows: &[Window]) -> Self {
+    pub(super) fn new(windows: &[Window], is_brief: bool) -> Self {
         let mut trials = Vec::new();
         for window in windows.iter().take(PIECES_MAX) {
             let filter = &window.piece.filter;
@@ -52,7 +56,9 @@ impl ListCheck {
             }
         }
         trials.reverse();
-        Self { open: trials.iter().map(|trial| trial.list).collect(), trials, is_asking: false }
+        let open = trials.iter().map(|trial| trial.list).collect();
+        let find_events = if is_brief { FIND_EVENTS_BRIEF } else { FIND_EVENTS };
+        Self { open, trials, is_asking: false, find_events }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -66,7 +72,7 @@ impl ListCheck {
             let filter = window.filter();
             peer.probe(match found {
                 Some(span) => window.over(*span).filter().limit(EVENTS_MAX),
-                None => list.slice(&filter, *start..list.len(&filter)).limit(FIND_EVENTS),
+                None => list.slice(&filter, *start..list.len(&filter)).limit(self.find_events),
             });
         }
         false

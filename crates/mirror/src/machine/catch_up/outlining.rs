@@ -8,7 +8,8 @@
 //!                             +------none----------------------------------> nothing
 //! ```
 //!
-//! The sample finds a relay whose sets stay the same while it takes new events.
+//! The sample finds a relay whose sets stay the same while it takes new events. That is a fault of the
+//! whole relay, so one window of a catch-up has it.
 
 use crate::machine::outline::{self, Outline};
 use crate::machine::peer::{Peer, Probed};
@@ -35,14 +36,15 @@ pub(super) enum Rest {
 pub(super) struct Outlining {
     window: Window,
     earlier: Option<Outline>,
+    is_sampled: bool,
     stage: Stage,
     /// The message of the new outline, if the set has changed.
     taken: Option<Vec<u8>>,
 }
 
 impl Outlining {
-    pub(super) fn new(window: Window, earlier: Option<Outline>) -> Self {
-        Self { window, earlier, stage: Stage::Taking, taken: None }
+    pub(super) fn new(window: Window, earlier: Option<Outline>, is_sampled: bool) -> Self {
+        Self { window, earlier, is_sampled, stage: Stage::Taking, taken: None }
     }
 
     /// Takes an answer in the session. `None` if a further question was asked.
@@ -68,7 +70,8 @@ impl Outlining {
             return None;
         }
         self.taken = None;
-        let Some(since) = self.since(earlier.taken_at) else { return Some(Rest::Nothing) };
+        let since = self.since(earlier.taken_at).filter(|_| self.is_sampled);
+        let Some(since) = since else { return Some(Rest::Nothing) };
         peer.probe(self.window.over(since).filter().limit(1));
         self.stage = Stage::Sampling { since };
         None

@@ -15,6 +15,9 @@ use crate::machine::window::{Item, PieceKey, Role, Window};
 /// Pieces of which an empty page is looked into, even if the upstream was never seen to hide events.
 const THOROUGH_PIECES: usize = 4;
 
+/// A gap is recent if the audits of the last three days will come across it.
+const RECENT_GAP_S: u64 = 24 * 3600;
+
 /// Windows in a row that the upstream refuses until the others are not asked for.
 const REFUSALS_MAX: u32 = 20;
 
@@ -32,6 +35,8 @@ pub(super) struct Reading {
     is_dry_run: bool,
     /// Seconds since the latest audit, if this is one.
     audit_s: Option<u64>,
+    /// It is a collector's, between two audits, and so reads no known event if it can help it.
+    is_brief: bool,
     /// The time of day at the beginning. Pages do not cover what is created later.
     began_at: Timestamp,
     /// Pieces that had covered spans at the beginning.
@@ -61,6 +66,7 @@ impl Reading {
             pass: Pass::Start,
             is_dry_run,
             audit_s,
+            is_brief: false,
             began_at: work.peer.wall(),
             skims: HashMap::new(),
             rests: Vec::new(),
@@ -69,6 +75,10 @@ impl Reading {
             health: LocalHealth::new(work),
             setback: None,
         }
+    }
+
+    pub(super) fn of_collector(self) -> Self {
+        Self { is_brief: self.audit_s.is_none(), ..self }
     }
 
     pub(super) fn is_at_deletions(&self) -> bool {
@@ -117,7 +127,9 @@ impl Reading {
             let is_thorough = role == Role::Main && at < THOROUGH_PIECES;
             let spans = if is_first { vec![window.span] } else { work.coverage.unread(window) };
             for span in spans {
-                work.peer.read(window.over(span), Care { is_first, is_thorough });
+                let is_recent_gap =
+                    self.is_brief && !is_first && span.since + RECENT_GAP_S >= self.began_at.0;
+                work.peer.read(window.over(span), Care { is_first, is_thorough, is_recent_gap });
             }
         }
     }
@@ -127,7 +139,12 @@ impl Reading {
         for window in self.windows.clone() {
             let key = window.piece.key;
             let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
-            if let Some((span, budget)) = next.filter(|_| self.known.contains(&key)) {
+            if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
+                // Gift wraps are back-dated on purpose.
+                if self.is_brief && window.piece.role != Role::Private {
+                    span = work.coverage.after_newest(key, span);
+                    work.evidence.add(Observation::Skimmed);
+                }
                 work.coverage.take_news(key);
                 self.begin_skim(&window.over(span), budget, work);
             }

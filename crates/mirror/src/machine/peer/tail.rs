@@ -10,7 +10,9 @@ use super::line::{Asker, Ending, Line, RequestId};
 use super::pace::Backoff;
 use super::probe::is_far_beyond;
 use super::refusal::{Refusal, Refused};
-use crate::machine::limits::{BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX};
+use crate::machine::limits::{
+    BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX, VISIT_TAIL_EOSE_MAX,
+};
 use crate::machine::lists::{List, ListLimits};
 use crate::machine::scope::is_gift_wraps;
 
@@ -63,6 +65,7 @@ pub(super) struct Tail {
     /// Empty if nothing is followed.
     filters: Vec<Filter>,
     jitter: f64,
+    eose_max: Duration,
     subscriptions: Vec<Subscription>,
     /// Subscriptions for former filters. They stay open until their successors are, so that no event
     /// falls between them.
@@ -79,7 +82,11 @@ pub(super) struct Tail {
 
 impl Tail {
     pub(super) fn new(jitter: f64) -> Self {
-        Self { jitter, ..Self::default() }
+        Self { jitter, eose_max: TAIL_EOSE_MAX, ..Self::default() }
+    }
+
+    pub(super) fn wait_less(&mut self) {
+        self.eose_max = VISIT_TAIL_EOSE_MAX;
     }
 
     pub(super) fn follow(&mut self, filters: Vec<Filter>) {
@@ -137,7 +144,7 @@ impl Tail {
     }
 
     pub(super) fn deadlines(&self, line: &Line) -> impl Iterator<Item = Duration> {
-        let eose_max = TAIL_EOSE_MAX.min(line.timeout());
+        let eose_max = self.eose_max.min(line.timeout());
         self.subscriptions.iter().filter_map(move |subscription| match subscription.state {
             State::Closed { retry_at } => Some(retry_at),
             State::Opening { since, .. } => Some(since + eose_max),
@@ -155,7 +162,7 @@ impl Tail {
             self.remake(line);
         }
         let slots = line.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
-        let eose_max = TAIL_EOSE_MAX.min(line.timeout());
+        let eose_max = self.eose_max.min(line.timeout());
         let now = line.now();
         for (at, subscription) in self.subscriptions.iter_mut().enumerate() {
             match subscription.state {

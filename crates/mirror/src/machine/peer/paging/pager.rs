@@ -27,6 +27,9 @@ const FIRST_OVERLAP: usize = 24;
 /// The first page of a piece of which the past is read. Usually little is new.
 const SMALL_LIMIT: usize = 4;
 
+/// The first page of a recent gap. It is large, so that hidden events do not fill it.
+const RECENT_GAP_LIMIT: usize = 100;
+
 /// By how much the limit grows after a full page.
 const LIMIT_GROWTH: usize = 8;
 
@@ -53,6 +56,9 @@ pub(in crate::machine) struct Care {
     pub is_first: bool,
     /// It is worth further requests when a page is empty. With many pieces only the first ones are.
     pub is_thorough: bool,
+    /// It is the short time since a collector's latest visit. An empty page then ends it: to look below
+    /// would bring known events for each piece at each relay, and the next audit reads it again.
+    pub is_recent_gap: bool,
 }
 
 #[derive(Debug)]
@@ -105,6 +111,7 @@ impl Pager {
     pub(super) fn new(window: Window, care: Care) -> Self {
         let Span { since, until } = window.span;
         let is_continuation = !care.is_first && since > 0;
+        let first_limit = if care.is_recent_gap { RECENT_GAP_LIMIT } else { SMALL_LIMIT };
         Self {
             window,
             care,
@@ -114,7 +121,7 @@ impl Pager {
             until,
             known: HashSet::new(),
             items: Vec::new(),
-            limit: is_continuation.then_some(SMALL_LIMIT),
+            limit: is_continuation.then_some(first_limit),
             pages: 0,
             page_seconds: 0,
             was_short: false,
@@ -372,7 +379,9 @@ impl Pager {
         // Hidden events may have filled the rest of the page.
         let is_large = may_be_cut || 2 * edge >= known.largest_answer();
         let is_page = matches!(self.step, Step::Page);
-        if edge == 0 {
+        if edge == 0 && self.care.is_recent_gap && self.pages == 0 && !known.habits().hides_events {
+            self.finish(out);
+        } else if edge == 0 {
             self.step = Step::Below { edge };
         } else if is_page && was_wide && may_be_cut {
             // The next page begins at the cursor, and has more room.
