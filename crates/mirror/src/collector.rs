@@ -185,6 +185,9 @@ impl Collector {
                         let now = self.now();
                         visits.tell(news, &mut self.scheduler, now);
                         has_news = true;
+                        if self.scheduler.is_waiting_for_review() {
+                            self.review_at = began;
+                        }
                         wake_at = wake_at.min(began + rest);
                     }
                 }

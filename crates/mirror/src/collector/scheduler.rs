@@ -135,6 +135,11 @@ impl Scheduler {
         self.has_caught_up
     }
 
+    /// Whether nothing more happens until the next review, since no visit is catching up.
+    pub(super) fn is_waiting_for_review(&self) -> bool {
+        !self.upstreams.values().any(Upstream::is_catching_up)
+    }
+
     fn has_people(&self) -> bool {
         !self.settings.people.is_empty()
     }

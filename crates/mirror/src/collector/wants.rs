@@ -15,8 +15,10 @@ use crate::settings::Settings;
 /// People in one filter, which nearly every relay takes.
 const BATCH_PEOPLE_MAX: usize = 100;
 
-/// Batches beyond the fewest possible, above which the smallest are merged.
-const SPARE_BATCHES_MAX: usize = 4;
+/// Batches beyond the fewest possible above which the smallest are merged, and how many are left then.
+/// A merged batch is compared anew, so that should be rare.
+const SPARE_BATCHES_MAX: usize = 10;
+const SPARE_BATCHES_LEFT: usize = 1;
 
 const DELETIONS: [u16; 2] = [Kind::DELETION.0, Kind::VANISH.0];
 
@@ -53,7 +55,9 @@ impl Batches {
         }
         batches.retain(|batch| !batch.is_empty());
         // Before new people are added, since only a merger of known people inherits what was read.
-        merge_smallest(&mut batches);
+        if !new.is_empty() {
+            merge_smallest(&mut batches);
+        }
         let new: Vec<PubKey> = new.into_values().collect::<BTreeSet<_>>().into_iter().collect();
         batches.extend(new.chunks(BATCH_PEOPLE_MAX).map(<[_]>::to_vec));
         let hashes = |batch: &Vec<PubKey>| batch.iter().map(|it| short_hash(it.0)).collect();
@@ -65,7 +69,10 @@ impl Batches {
 
 fn merge_smallest(batches: &mut Vec<Vec<PubKey>>) {
     let fewest = batches.iter().map(Vec::len).sum::<usize>().div_ceil(BATCH_PEOPLE_MAX);
-    while batches.len() > fewest + SPARE_BATCHES_MAX {
+    if batches.len() <= fewest + SPARE_BATCHES_MAX {
+        return;
+    }
+    while batches.len() > fewest + SPARE_BATCHES_LEFT {
         let mut order: Vec<usize> = (0..batches.len()).collect();
         order.sort_by_key(|at| batches[*at].len());
         let first = order[0].min(order[1]);

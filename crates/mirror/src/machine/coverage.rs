@@ -21,7 +21,7 @@ use super::members::Members;
 use super::outline::Outline;
 use super::span::{Span, Spans};
 use super::transfers::Ticket;
-use super::window::{Item, PieceKey, Window};
+use super::window::{Item, PieceKey, Role, Window};
 
 const DAY_S: u64 = 24 * 3600;
 
@@ -309,10 +309,12 @@ impl Coverage {
         common
     }
 
-    /// The end of a span that was read: what lies after its newest event, and at least its last minutes.
-    pub(super) fn after_newest(&self, piece: PieceKey, span: Span) -> Span {
-        let newest = self.pieces.get(&piece).and_then(|covered| covered.extent).map(|it| it.until);
-        let since = newest.map_or(0, |newest| newest + 1).min(span.until.saturating_sub(LATE_S));
+    /// The end of a span that was read: what lies after its newest event, and at least the time
+    /// by which a new event may be back-dated.
+    pub(super) fn after_newest(&self, window: &Window, span: Span) -> Span {
+        let extent = self.pieces.get(&window.piece.key).and_then(|covered| covered.extent);
+        let late_s = if window.piece.role == Role::Private { RECENT_S } else { LATE_S };
+        let since = extent.map_or(0, |it| it.until + 1).min(span.until.saturating_sub(late_s));
         Span { since: since.max(span.since), ..span }
     }
 

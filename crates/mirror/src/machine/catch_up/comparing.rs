@@ -55,6 +55,8 @@ struct Task {
     needs_outline: bool,
     /// Whether the upstream's set needs no check any more.
     is_checked: bool,
+    /// Whether it is compared again only if the local side has failed on an event.
+    is_settled: bool,
     /// Rounds in a row that found differences although nothing was moved since.
     rounds: u32,
     /// How many events had been moved when the latest round began.
@@ -65,7 +67,7 @@ impl Task {
     fn new(window: Window) -> Self {
         // The check of a main window covers its deletions.
         let is_checked = window.piece.role == Role::EarlyDeletions;
-        Self { window, needs_outline: false, is_checked, rounds: 0, moved: 0 }
+        Self { window, needs_outline: false, is_checked, is_settled: false, rounds: 0, moved: 0 }
     }
 }
 
@@ -255,6 +257,11 @@ impl Comparing {
         }
         match checked {
             Checked::Whole if !differs => {}
+            // A second comparison would list all that other upstreams have brought. Each needed event
+            // is accounted for, and the outline shows what the upstream gets meanwhile.
+            Checked::Whole if self.thrift == Thrift::Outlines && !is_cut => {
+                self.note_dirty(Task { is_checked: true, is_settled: true, ..task }, is_cut, work);
+            }
             // A set that a passing fault has emptied must not be taken for the rest of a cut one.
             Checked::Whole | Checked::Outdated { is_explained: true } => {
                 self.note_dirty(Task { is_checked: !is_cut, ..task }, is_cut, work);
@@ -283,12 +290,15 @@ impl Comparing {
             self.staged.outlines.clear();
         }
         for task in std::mem::take(&mut self.dirty) {
+            if task.is_settled && round == Round::Clean {
+                continue;
+            }
             if task.rounds >= ROUNDS_MAX {
                 self.staged.outlines.remove(&task.window.piece.key);
             }
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == Round::Clean;
-                self.waiting.push_back(Task { is_checked, ..task });
+                self.waiting.push_back(Task { is_checked, is_settled: false, ..task });
             } else if task.moved == work.transfers.moved() || round == Round::Failed {
                 let Task { window, rounds, .. } = task;
                 work.evidence.add(Observation::StillDiffers { span: window.span, rounds });

@@ -140,9 +140,8 @@ impl Reading {
             let key = window.piece.key;
             let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
             if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
-                // Gift wraps are back-dated on purpose.
-                if self.is_brief && window.piece.role != Role::Private {
-                    span = work.coverage.after_newest(key, span);
+                if self.is_brief {
+                    span = work.coverage.after_newest(&window, span);
                     work.evidence.add(Observation::Skimmed);
                 }
                 work.coverage.take_news(key);
