@@ -89,7 +89,7 @@ simulate-collect *ARGS: build-programs
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}
 
-# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about 40 minutes, needs strfry
+# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about 45 minutes, needs strfry
 figures *ARGS: build-programs
     target/release/zeolite-bench figures {{ARGS}}
 
