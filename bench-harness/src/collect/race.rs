@@ -33,15 +33,24 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, world: &World) -> anyhow::
     };
     let upstreams = relays.start_directly(&[Quirk::None, Quirk::Private])?;
     eprintln!("Collecting from the {} fast relays with NIP-77", upstreams.len());
-    let collector = Collector::new(rig, world)?;
-    let ours = collector.run_once()?;
-    let stored = collector.stored()?;
+    let collect = || {
+        let collector = Collector::new(rig, world)?;
+        settle_disk();
+        anyhow::Ok((collector.run_once()?, collector.stored()?))
+    };
+    // A run takes seconds, so that one stall of the disk would decide it.
+    let mut runs = vec![collect()?];
     eprintln!("The same with strfry");
     let peer = sync_in_turn(rig, strfry, world, &upstreams)?;
+    runs.extend([collect()?, collect()?]);
+    runs.sort_by(|(one, _), (other, _)| one.seconds.total_cmp(&other.seconds));
+    let range = format!("{:.2} to {:.2}", runs[0].0.seconds, runs[2].0.seconds);
+    let are_complete = runs.iter().all(|(run, _)| run.is_success);
+    let (ours, stored) = runs.swap_remove(1);
 
     let speedup = peer.seconds / ours.seconds;
     let result = format!(
-        "1/{speedup:.1}: {:.2} s for {} events; {} commands of strfry take {:.1} s for {}",
+        "1/{speedup:.1}: {:.2} s ({range}) for {} events; {} commands of strfry take {:.1} s for {}",
         ours.seconds,
         count(stored.len()),
         peer.commands,
@@ -50,11 +59,16 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, world: &World) -> anyhow::
     );
     let measure = format!("{MEASURE}, on the {} fast ones with NIP-77", upstreams.len());
     let judgement = world.judge(&stored, &upstreams);
-    let is_met = ours.is_success && judgement.missing.is_empty() && speedup >= SPEEDUP_MIN;
+    let is_met = are_complete && judgement.missing.is_empty() && speedup >= SPEEDUP_MIN;
     Ok(vec![
         Row::new(measure, result).aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met),
         found_row("reachable events found in that run", &judgement),
     ])
+}
+
+/// Writes out what earlier steps have left in memory, which would delay the syncs of a timed run.
+fn settle_disk() {
+    rustix::fs::sync();
 }
 
 /// One command for each filter, since NIP-77 compares one at a time, and all into one store.
@@ -77,6 +91,7 @@ fn sync_in_turn(
             }
         }
     }
+    settle_disk();
     let start = Instant::now();
     for (url, command) in &commands {
         let values = [("url", (*url).to_owned()), ("direction", "down".to_owned())];

@@ -209,7 +209,12 @@ impl CatchUp {
             self.checked_people = windows.first().map_or(0, people);
         }
         let habits = work.peer.known().habits();
-        let is_checked = habits.checked_lists == Some(self.planned_for)
+        // A check may prove nothing. A collector repeats such a one only at audits.
+        let can_wait = self.scope.is_selection()
+            && matches!(self.occasion, Occasion::Return | Occasion::Addition)
+            && self.stopped_checks == 0
+            && habits.lists == self.planned_for;
+        let is_checked = (habits.checked_lists == Some(self.planned_for) || can_wait)
             && habits.checked_people >= self.checked_people;
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
@@ -250,6 +255,7 @@ impl CatchUp {
     }
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
+        work.peer.known_mut().note_checked_people(self.checked_people);
         let mut windows =
             self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Main, Role::Private]);
         self.planned = windows.iter().map(|window| window.piece.key).collect();
@@ -379,7 +385,7 @@ impl CatchUp {
                     work.peer.known_mut().note_cut_list(list, &filter);
                     self.plan(work);
                 } else if check.has_passed() {
-                    work.peer.known_mut().note_checked_lists(self.checked_people);
+                    work.peer.known_mut().note_checked_lists();
                 }
             }
             _ => {}

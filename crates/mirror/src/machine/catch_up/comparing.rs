@@ -97,7 +97,7 @@ pub(super) struct Comparing {
     sample_events: u64,
     thrift: Thrift,
     staged: Staged,
-    /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
+    /// The piece that is checked although it has an outline. It differs from visit to visit.
     sampled: Option<PieceKey>,
     /// Deletions first, and then the newest.
     waiting: VecDeque<Task>,
@@ -352,7 +352,12 @@ impl Comparing {
         self.staged.outlines.extend(outline.map(|outline| (window.piece.key, outline)));
         match rest {
             Rest::Whole => return,
-            Rest::Part(span) => self.waiting.push_front(Task::new(window.over(span))),
+            Rest::Changed(span) => {
+                // A relay that begins to cut the set changes its first part.
+                let is_checked = span != window.span && self.sampled != Some(window.piece.key);
+                self.waiting.push_front(Task { is_checked, ..Task::new(window.over(span)) });
+            }
+            Rest::Doubted(span) => self.waiting.push_front(Task::new(window.over(span))),
             Rest::Nothing => {}
         }
         work.peer.note_gain();

@@ -28,7 +28,10 @@ enum Stage {
 pub(super) enum Rest {
     /// The answer is the first of an ordinary comparison.
     Whole,
-    Part(Span),
+    /// The set has changed from some time on.
+    Changed(Span),
+    /// The set is the same, and the relay serves events of this span.
+    Doubted(Span),
     Nothing,
 }
 
@@ -53,7 +56,7 @@ impl Outlining {
             Stage::Taking => self.take_outline(answer, peer),
             Stage::Locating { taken_at } => {
                 let change = outline::first_change(answer).unwrap_or(taken_at);
-                Some(self.since(change.min(taken_at)).map_or(Rest::Nothing, Rest::Part))
+                Some(self.since(change.min(taken_at)).map_or(Rest::Nothing, Rest::Changed))
             }
             Stage::Sampling { .. } => None,
         }
@@ -80,7 +83,7 @@ impl Outlining {
     pub(super) fn take_probed(&self, probed: &Probed) -> Option<Rest> {
         let Stage::Sampling { since } = self.stage else { return None };
         let is_empty = probed.as_ref().is_ok_and(Vec::is_empty);
-        Some(if is_empty { Rest::Nothing } else { Rest::Part(since) })
+        Some(if is_empty { Rest::Nothing } else { Rest::Doubted(since) })
     }
 
     fn since(&self, since: u64) -> Option<Span> {

@@ -130,13 +130,17 @@ impl Knowledge {
         self.lists = lists;
     }
 
-    pub(in crate::machine) fn note_checked_lists(&mut self, people: usize) {
-        self.habits.checked_people = people;
+    pub(in crate::machine) fn note_checked_people(&mut self, people: usize) {
+        self.habits.checked_people = self.habits.checked_people.max(people);
+    }
+
+    pub(in crate::machine) fn note_checked_lists(&mut self) {
         self.habits.checked_lists = Some(self.lists);
     }
 
     /// Notes that the relay has read only the beginning of this list.
     pub(in crate::machine) fn note_cut_list(&mut self, list: List, filter: &Filter) {
+        self.habits.checked_people = 0;
         self.habits.lists.shorten(list, filter);
         self.lists.shorten(list, filter);
     }
