@@ -122,7 +122,7 @@ fn section_about_collecting_is_renewed_alone_unless_a_result_is_wrong() {
         assert_eq!(figures.output().unwrap().status.success(), is_written);
         assert_eq!(rig.path("docs").exists(), is_written);
         if is_written {
-            let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+            let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
             let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
             let changed: Vec<_> = pairs.filter(|(new, old)| new != old).collect();
             assert_eq!(changed.len(), 1);
