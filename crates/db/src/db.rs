@@ -77,7 +77,7 @@ impl Db {
             deleted: Mutex::default(),
             runtime: Mutex::default(),
             #[cfg(feature = "sync")]
-            downloads: crate::sync::Downloads::default(),
+            downloads: crate::downloads::Downloads::default(),
             verifier: Verifier::new(VERIFIER_KEYS_MAX),
             inbox: inbox.clone(),
         });

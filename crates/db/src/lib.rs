@@ -81,6 +81,8 @@ mod consumer;
 mod cursor;
 mod db;
 mod deleted_ids;
+#[cfg(feature = "sync")]
+mod downloads;
 mod error;
 mod feed;
 mod inbox;

@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     /// Started by the first sync, and stopped by the writer.
     pub(crate) runtime: Mutex<Option<Runtime>>,
     #[cfg(feature = "sync")]
-    pub(crate) downloads: crate::sync::Downloads,
+    pub(crate) downloads: crate::downloads::Downloads,
     pub(crate) verifier: Verifier,
     /// Needs no bound, since senders wait for their replies.
     pub(crate) inbox: mpsc::Sender<WriterIn>,

@@ -14,7 +14,7 @@ use zeolite_mirror::{
 };
 use zeolite_proto::{Filter, Timestamp};
 
-pub(crate) use self::local::{Downloads, Local};
+pub(crate) use self::local::Local;
 use self::newest::newest;
 use crate::db::{Db, supported};
 use crate::error::Error;

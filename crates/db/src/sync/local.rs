@@ -1,31 +1,17 @@
-//! The database as the local side of mirrors, and what all of its syncs and collections share.
+//! The database as the local side of mirrors.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use zeolite_mirror::{Budget, LocalSet, LocalStore, Pool, ReconcileError, Records, stored_set};
+use zeolite_mirror::{LocalSet, LocalStore, Pool, ReconcileError, Records, stored_set};
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 
 use crate::error::Error;
 use crate::inbox::{Checked, WriterIn, send};
-use crate::limits::SYNC_VERIFIERS;
 use crate::shared::Shared;
-
-/// What the syncs and collections of one database share.
-pub(crate) struct Downloads {
-    pool: Pool,
-    /// A permit for each batch whose signatures are being checked.
-    verifiers: Semaphore,
-}
-
-impl Default for Downloads {
-    fn default() -> Self {
-        Self { pool: Pool::new(&Budget::default()), verifiers: Semaphore::new(SYNC_VERIFIERS) }
-    }
-}
 
 #[derive(Clone)]
 pub(crate) struct Local(pub(super) Arc<Shared>);
