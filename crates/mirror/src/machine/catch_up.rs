@@ -256,8 +256,10 @@ impl CatchUp {
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
         work.peer.known_mut().note_checked_people(self.checked_people);
+        // A relay may hold a request for gift wraps until a login. Early on, that wait is hidden behind
+        // the downloads from other relays, and a login comes before the rest is compared.
         let mut windows =
-            self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Main, Role::Private]);
+            self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Private, Role::Main]);
         self.planned = windows.iter().map(|window| window.piece.key).collect();
         let contradiction = work.peer.known().habits().contradiction.clone();
         let reason = match self.settings.mode {

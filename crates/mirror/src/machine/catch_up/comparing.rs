@@ -97,7 +97,7 @@ pub(super) struct Comparing {
     sample_events: u64,
     thrift: Thrift,
     staged: Staged,
-    /// The piece that is checked although it has an outline. It differs from visit to visit.
+    /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
     sampled: Option<PieceKey>,
     /// Deletions first, and then the newest.
     waiting: VecDeque<Task>,
@@ -354,7 +354,7 @@ impl Comparing {
             Rest::Whole => return,
             Rest::Changed(span) => {
                 // A relay that begins to cut the set changes its first part.
-                let is_checked = span != window.span && self.sampled != Some(window.piece.key);
+                let is_checked = span != window.span;
                 self.waiting.push_front(Task { is_checked, ..Task::new(window.over(span)) });
             }
             Rest::Doubted(span) => self.waiting.push_front(Task::new(window.over(span))),
