@@ -52,7 +52,7 @@ pub(super) use self::upload::{Errand, Fate, UploadEvent};
 use super::claims::Claimant;
 use super::interface::Effect;
 use super::limits::{RelayLimits, SHARE_EVENTS_MIN};
-use super::scope::Scope;
+use super::scope::{Scope, is_gift_wraps};
 use super::window::{Role, Window};
 use crate::settings::Settings;
 
@@ -439,7 +439,8 @@ impl Peer {
     }
 
     pub(super) fn live_refusal(&self) -> Option<&Refused> {
-        self.tail.refusal()
+        // A collector's refused gift wraps have a note of their own.
+        self.tail.refusal(|filter| !self.scope.is_selection() || !is_gift_wraps(filter))
     }
 
     /// Begins a NIP-77 session. Returns the most bytes that its messages may have.

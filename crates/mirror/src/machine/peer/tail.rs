@@ -139,8 +139,9 @@ impl Tail {
     }
 
     /// Why not every new event arrives.
-    pub(super) fn refusal(&self) -> Option<&Refused> {
-        self.subscriptions.iter().find_map(|subscription| subscription.refusal.as_ref())
+    pub(super) fn refusal(&self, is_meant: impl Fn(&Filter) -> bool) -> Option<&Refused> {
+        let mut meant = self.subscriptions.iter().filter(|it| it.filters.iter().any(&is_meant));
+        meant.find_map(|subscription| subscription.refusal.as_ref())
     }
 
     pub(super) fn deadlines(&self, line: &Line) -> impl Iterator<Item = Duration> {
