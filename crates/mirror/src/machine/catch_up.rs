@@ -119,6 +119,12 @@ impl CatchUp {
         }
     }
 
+    /// Whether samples are small. A collector takes them at every upstream, so its full ones wait for
+    /// the audits.
+    fn is_brief(&self) -> bool {
+        self.is_visit && !matches!(self.occasion, Occasion::Audit(_))
+    }
+
     pub(super) fn set_scope(&mut self, scope: Scope) {
         let roles = [Role::OtherDeletions, Role::Main, Role::Private];
         let windows = roles.into_iter().flat_map(|role| scope.windows(role, self.planned_for));
@@ -219,7 +225,7 @@ impl CatchUp {
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
-        self.stage = Stage::Lists(ListCheck::new(&windows, self.is_visit));
+        self.stage = Stage::Lists(ListCheck::new(&windows, self.is_brief()));
     }
 
     fn windows(&self, roles: &[Role]) -> Vec<Window> {
@@ -275,7 +281,7 @@ impl CatchUp {
         let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
         let sample = if self.occasion == Occasion::Return { 0 } else { share };
         let sample =
-            if self.is_visit { SAMPLE_EVENTS_BRIEF } else { sample.max(SAMPLE_EVENTS_MIN) };
+            if self.is_brief() { SAMPLE_EVENTS_BRIEF } else { sample.max(SAMPLE_EVENTS_MIN) };
         Stage::Comparing(Box::new(Comparing::new(
             windows,
             sample,

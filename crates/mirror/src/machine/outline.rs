@@ -48,6 +48,11 @@ pub(super) fn from_answer(answer: &[u8]) -> Option<Vec<u8>> {
     end.is_infinity().then(|| message.finish())
 }
 
+/// Whether an answer to [`question`] says that the set is empty, as it also does while a relay fails.
+pub(super) fn is_empty(answer: &[u8]) -> bool {
+    Ranges::new(answer).is_ok_and(|mut ranges| ranges.all(|range| range.body == Body::Ids(&[])))
+}
+
 /// The time from which a set differs from its outline, by the relay's answer to the outline's message.
 pub(super) fn first_change(answer: &[u8]) -> Option<u64> {
     let Ok(mut ranges) = Ranges::new(answer) else { return Some(0) };

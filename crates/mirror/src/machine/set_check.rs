@@ -22,10 +22,11 @@ use super::window::{Item, Window};
 /// The newest events by which a set is checked at least.
 pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
 
-/// The same for a collector. Samples are duplicates, and it takes them for each piece at each relay.
+/// The same for a collector between audits. Samples are duplicates, and it takes them for each piece at each relay.
 pub(super) const SAMPLE_EVENTS_BRIEF: u64 = 1;
 
-/// A collector takes a set for uncut if it has fewer ids. No known relay cuts one below 100.
+/// A brief check takes a set for uncut if it has fewer ids, and their number is not round. No known relay
+/// cuts one below 100.
 const UNCUT_IDS_MAX: usize = 32;
 
 /// The oldest ids that are kept of a set, and how many of them are asked for at first and at most.
@@ -182,7 +183,8 @@ impl SetCheck {
         if range.upper.is_infinity() || !ids.is_empty() {
             self.set_bottom(ids, range.upper);
         }
-        if self.is_brief && range.upper.is_infinity() && (1..UNCUT_IDS_MAX).contains(&ids.len()) {
+        let is_round = ids.len().is_multiple_of(10) || ids.len() == 25;
+        if self.is_brief && range.upper.is_infinity() && ids.len() < UNCUT_IDS_MAX && !is_round {
             self.stage = Stage::Members;
         }
     }

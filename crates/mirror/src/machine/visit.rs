@@ -6,9 +6,23 @@ use super::claims::{Claimant, Claims};
 use super::progress::End;
 use super::scope::{Scope, Selection};
 use super::{Link, Machine};
+use crate::settings::Settings;
 
 /// Call these before the first input.
 impl Machine {
+    /// A collector's visit for the filters of the settings, for the simulation of faulty upstreams. Filters
+    /// with authors stand for people.
+    #[doc(hidden)]
+    pub fn visiting(settings: Settings, seed: u32) -> Self {
+        let stored = settings.all_filters().to_vec();
+        let mut machine = Self::new(settings, seed);
+        machine.become_visit(true);
+        if stored.iter().all(|filter| filter.authors.is_some()) {
+            machine.select(&Selection { live: stored.clone(), stored });
+        }
+        machine
+    }
+
     /// Asks for no event that another machine of this table is fetching.
     pub(crate) fn share(&mut self, claims: Arc<Claims>) {
         let claimant = Arc::new(Claimant::new(claims));

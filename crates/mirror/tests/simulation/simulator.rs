@@ -49,6 +49,8 @@ struct Connection {
 
 pub(crate) struct Simulator<'r> {
     pub machine: Machine,
+    /// Makes the machine of a restart.
+    pub make_machine: fn(Settings, u32) -> Machine,
     pub upstream: Upstream,
     /// The relay that takes the place of the local side, if there is one.
     pub into: Option<Upstream>,
@@ -97,6 +99,7 @@ impl<'r> Simulator<'r> {
     ) -> Self {
         Self {
             machine,
+            make_machine: Machine::new,
             upstream: Upstream::new(behaviour),
             into,
             local: LocalSide::new(),
@@ -152,7 +155,7 @@ impl<'r> Simulator<'r> {
     /// Events that the local side has not answered are lost.
     pub(crate) fn restart(&mut self, settings: Settings, pause: Duration) {
         let saved = serde_json::to_string(&self.machine.record()).expect("a record is JSON");
-        self.machine = Machine::new(settings, self.rng.random());
+        self.machine = (self.make_machine)(settings, self.rng.random());
         self.machine.resume(serde_json::from_str(&saved).expect("a record can be read"));
         self.agenda.clear();
         self.happenings.clear();

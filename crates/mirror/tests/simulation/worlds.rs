@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_mirror::{Cause, Direction, Mode, Settings};
+use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings};
 use zeolite_proto::{Event, Filter, Timestamp};
 use zeolite_testkit::{Factory, TestRng, run_seeds};
 
@@ -19,6 +19,16 @@ use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 const REFUSALS_PER_SECOND_MAX: usize = 20;
 
 const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
+
+/// How many of the newest events the checks look at, at least.
+#[derive(Clone, Copy)]
+struct Samples {
+    of_sets: usize,
+    of_lists: usize,
+}
+
+const MIRROR: Samples = Samples { of_sets: 24, of_lists: 20 };
+const COLLECTOR: Samples = Samples { of_sets: 1, of_lists: 2 };
 
 /// The newest first.
 fn draw_events(rng: &mut TestRng) -> Vec<Event> {
@@ -64,6 +74,16 @@ fn draw_negentropy(rng: &mut TestRng) -> Negentropy {
         8 => Negentropy::Drops,
         _ => Behaviour::without_negentropy().negentropy,
     }
+}
+
+fn draw_behaviour(events: &[Event], rng: &mut TestRng) -> Behaviour {
+    let mut behaviour = Behaviour::with(draw_negentropy(rng));
+    behaviour.style =
+        *[Style::Closed, Style::NoticeAndEose, Style::Notice].choose(rng).expect("three");
+    for _ in 0..rng.random_range(1..=5) {
+        add_fault(&mut behaviour, events, rng);
+    }
+    behaviour
 }
 
 /// Adds one of the faults.
@@ -115,11 +135,17 @@ fn add_fault(behaviour: &mut Behaviour, events: &[Event], rng: &mut TestRng) {
 }
 
 /// The list of authors is cut, and the page by which the check looks at its second half shows no event.
-fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Event]) -> bool {
+fn escapes_the_list_check(
+    behaviour: &Behaviour,
+    filter: &Filter,
+    wanted: &[Event],
+    samples: Samples,
+) -> bool {
     let authors: Vec<_> = filter.authors.iter().flat_map(|keys| keys.iter().copied()).collect();
     let second_half = &authors[authors.len() / 2..];
     let asked = &second_half[..second_half.len().min(behaviour.authors_read)];
-    let mut page = wanted.iter().filter(|event| asked.contains(&event.pubkey())).take(20);
+    let mut page =
+        wanted.iter().filter(|event| asked.contains(&event.pubkey())).take(samples.of_lists);
     authors.len() > behaviour.authors_read
         && page.all(|event| behaviour.hidden.contains(&event.id()))
 }
@@ -130,6 +156,7 @@ fn is_undetectable(
     filter: &Filter,
     wanted: &[Event],
     missing_here: usize,
+    samples: Samples,
 ) -> bool {
     let behaviour = &simulator.upstream.behaviour;
     if missing_here == 0 {
@@ -146,12 +173,12 @@ fn is_undetectable(
     let is_set_short = behaviour.set_events_max < wanted.len() || wanted.iter().any(is_unlisted);
     let cuts_both_ways = behaviour.ignores_until && is_set_short;
     let escapes_the_sample =
-        wanted.iter().any(is_unlisted) && !wanted.iter().take(24).any(is_unlisted);
+        wanted.iter().any(is_unlisted) && !wanted.iter().take(samples.of_sets).any(is_unlisted);
     looks_empty
         || loses_the_same
         || cuts_both_ways
         || escapes_the_sample
-        || escapes_the_list_check(behaviour, filter, wanted)
+        || escapes_the_list_check(behaviour, filter, wanted, samples)
 }
 
 /// The events that the upstream would serve and the sink lacks, and the same the other way.
@@ -184,12 +211,7 @@ fn no_run_claims_success_while_events_are_missing() {
     let [runs, successes, excused] = [(); 3].map(|()| Cell::new(0));
     run_seeds("no_run_claims_success_while_events_are_missing", 300, |rng| {
         let events = draw_events(rng);
-        let mut behaviour = Behaviour::with(draw_negentropy(rng));
-        behaviour.style =
-            *[Style::Closed, Style::NoticeAndEose, Style::Notice].choose(rng).expect("three");
-        for _ in 0..rng.random_range(1..=5) {
-            add_fault(&mut behaviour, &events, rng);
-        }
+        let behaviour = draw_behaviour(&events, rng);
         let settings = Settings {
             filter: draw_filter(&events, rng),
             dir: *[Direction::Down, Direction::Down, Direction::Both, Direction::Up]
@@ -233,7 +255,7 @@ fn no_run_claims_success_while_events_are_missing() {
         if down + up > 0 {
             let wanted = upstream.store.query(&settings.filter);
             assert!(
-                is_undetectable(&simulator, &settings.filter, &wanted, down),
+                is_undetectable(&simulator, &settings.filter, &wanted, down, MIRROR),
                 "{down} of {} missing here, {up} there: {}",
                 wanted.len(),
                 trace()
@@ -245,4 +267,64 @@ fn no_run_claims_success_while_events_are_missing() {
     println!("{runs} worlds, {successes} successes, of which {excused} miss undetectable events");
     // A mirror that always fails would be honest too.
     assert!(runs < 100 || (successes > runs / 2 && excused < runs / 20));
+}
+
+/// The store has events of other upstreams too. Between two visits the upstream gets events of any date.
+#[test]
+fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
+    let [visits, successes] = [(); 2].map(|()| Cell::new(0));
+    run_seeds("no_visit_of_a_collector_claims_success_while_events_are_missing", 150, |rng| {
+        let events = draw_events(rng);
+        let behaviour = draw_behaviour(&events, rng);
+        let settings = Settings {
+            filter: draw_filter(&events, rng),
+            auth_key_file: rng.random_ratio(1, 3).then(|| "key".into()),
+            ..once()
+        };
+        let (later, first): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|_| rng.random_ratio(1, 10));
+        let (elsewhere, theirs): (Vec<_>, Vec<_>) =
+            first.into_iter().partition(|_| rng.random_ratio(1, 3));
+        let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        elsewhere.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        simulator.make_machine = Machine::visiting;
+        for new in [Vec::new(), later] {
+            new.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+            simulator.restart(settings.clone(), Duration::from_secs(1));
+            visits.set(visits.get() + 1);
+            if !simulator.end().is_success() {
+                continue;
+            }
+            successes.set(successes.get() + 1);
+            let (down, _) = missing(&simulator, &settings);
+            // Pages only sample the past that an earlier visit has read.
+            let is_sampled = !new.is_empty() && simulator.counts().pages > 0;
+            if down == 0 || is_sampled {
+                continue;
+            }
+            let wanted = simulator.upstream.store.query(&settings.filter);
+            let behaviour = &simulator.upstream.behaviour;
+            // What a set hides is found by the samples of a whole comparison, which the next visit is not.
+            let is_set_faulty = behaviour.set_events_max < wanted.len()
+                || !behaviour.unlisted.is_empty()
+                || behaviour.authors_read < usize::MAX;
+            // Few events are asked for, and a relay may well lose the same one each time. The note says so.
+            let is_named =
+                behaviour.loses_events > 0 && simulator.finding(Cause::Withheld).is_some();
+            assert!(
+                (!new.is_empty() && is_set_faulty)
+                    || is_named
+                    || is_undetectable(&simulator, &settings.filter, &wanted, down, COLLECTOR),
+                "{down} of {} missing after {} more: {}\n{:?}",
+                wanted.len(),
+                new.len(),
+                behaviour.faults(),
+                simulator.machine.progress(),
+            );
+            // The next visit would lack the same events.
+            return;
+        }
+    });
+    let [visits, successes] = [visits, successes].map(Cell::into_inner);
+    assert!(visits < 100 || successes > visits / 2, "{successes} of {visits}");
 }

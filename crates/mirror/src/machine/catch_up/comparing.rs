@@ -1,14 +1,14 @@
 //! Comparing windows by NIP-77, in rounds, until nothing differs that is not explained. Windows that
 //! cannot be compared are left for pages.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::outlining::{Outlining, Rest};
+use super::outlining::{Outlining, Rest, StagedOutlines};
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
-use crate::machine::outline::{self, Outline};
+use crate::machine::outline;
 use crate::machine::peer::{Backoff, Probed, Refusal, Refused, SessionEvent};
 use crate::machine::set_check::{Checked, SetCheck};
 use crate::machine::verdict::Observation;
@@ -24,28 +24,12 @@ const LARGE_SECONDS_MAX: u32 = 16;
 /// Failures of the local side in a row until the catch-up ends.
 const LOCAL_FAILURES_MAX: u32 = 5;
 
-/// How long an outline spares the whole comparison at most, and at least half as long. The second time
-/// is for a set of which the rules here have refused events, since they may be admitted later.
-const OUTLINE_LASTS_S: u64 = 14 * 24 * 3600;
-const OUTLINE_WITH_REFUSALS_LASTS_S: u64 = 12 * 3600;
-
 /// How comparisons save traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Thrift {
     None,
     /// They begin with the outline of the upstream's set, and list no ids of the local side.
     Outlines,
-}
-
-/// The outlines that are kept if their windows end without a doubt.
-#[derive(Debug)]
-struct Staged {
-    outlines: HashMap<PieceKey, Outline>,
-    /// The time of day, the epoch of the outlines, and the counts at the beginning.
-    began_at: u64,
-    epoch: u64,
-    invalid: u64,
-    blocked: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -96,7 +80,7 @@ pub(super) struct Comparing {
     jitter: f64,
     sample_events: u64,
     thrift: Thrift,
-    staged: Staged,
+    staged: StagedOutlines,
     /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
     sampled: Option<PieceKey>,
     /// Deletions first, and then the newest.
@@ -132,16 +116,9 @@ impl Comparing {
         let needs_outline = thrift == Thrift::Outlines;
         let sampled = windows.get((jitter * windows.len() as f64) as usize).or(windows.first());
         let sampled = sampled.map(|window| window.piece.key);
-        let staged = Staged {
-            outlines: HashMap::new(),
-            began_at: work.peer.wall().0,
-            epoch: work.coverage.outline_epoch(),
-            invalid: work.transfers.counts().invalid,
-            blocked: work.transfers.counts().blocked,
-        };
         Self {
             thrift,
-            staged,
+            staged: StagedOutlines::new(jitter, work),
             sampled,
             is_dry_run: settings.dry_run,
             windows_max: settings.limits.windows_max,
@@ -198,7 +175,8 @@ impl Comparing {
             } else if !work.is_idle() {
                 break;
             } else if !self.begin_round(work) {
-                self.keep_outlines(work);
+                self.left.iter().for_each(|window| self.staged.doubt(window));
+                self.staged.keep(work);
                 return Some(std::mem::take(&mut self.left));
             }
         }
@@ -253,7 +231,7 @@ impl Comparing {
         };
         work.peer.note_gain();
         if !matches!(checked, Checked::Whole | Checked::Outdated { is_explained: true }) {
-            self.staged.outlines.remove(&task.window.piece.key);
+            self.staged.doubt(&task.window);
         }
         match checked {
             Checked::Whole if !differs => {}
@@ -287,14 +265,14 @@ impl Comparing {
         let round = self.health.end_round(work);
         if round == Round::Hopeless {
             self.dirty.clear();
-            self.staged.outlines.clear();
+            self.staged.doubt_all();
         }
         for task in std::mem::take(&mut self.dirty) {
             if task.is_settled && round == Round::Clean {
                 continue;
             }
             if task.rounds >= ROUNDS_MAX {
-                self.staged.outlines.remove(&task.window.piece.key);
+                self.staged.doubt(&task.window);
             }
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == Round::Clean;
@@ -346,10 +324,7 @@ impl Comparing {
         let Some(Comparison { task, outlining, .. }) = &mut self.comparison else { return };
         task.needs_outline = false;
         let window = task.window.clone();
-        let lasts_s = (OUTLINE_LASTS_S as f64 * (1.0 + self.jitter) / 2.0) as u64;
-        let outline =
-            outlining.take().and_then(|it| it.into_outline(self.staged.began_at, lasts_s));
-        self.staged.outlines.extend(outline.map(|outline| (window.piece.key, outline)));
+        outlining.take().into_iter().for_each(|outlining| self.staged.add(outlining));
         match rest {
             Rest::Whole => return,
             Rest::Changed(span) => {
@@ -362,23 +337,6 @@ impl Comparing {
         }
         work.peer.note_gain();
         self.end_comparison(work);
-    }
-
-    /// An event that was invalid may come valid next time, so no outline is kept after one.
-    fn keep_outlines(&mut self, work: &mut Work<'_>) {
-        let Staged { outlines, began_at, epoch, invalid, blocked } = &mut self.staged;
-        let counts = work.transfers.counts();
-        if outlines.is_empty() || counts.invalid > *invalid {
-            return;
-        }
-        for window in &self.left {
-            outlines.remove(&window.piece.key);
-        }
-        if counts.blocked > *blocked {
-            let latest = *began_at + OUTLINE_WITH_REFUSALS_LASTS_S;
-            outlines.values_mut().for_each(|it| it.expires_at = it.expires_at.min(latest));
-        }
-        work.coverage.keep_outlines(outlines.drain(), *epoch, work.peer.wall());
     }
 
     /// Takes what the upstream says in the session.
@@ -502,7 +460,7 @@ impl Comparing {
         work.evidence.add(Observation::LocalFailed(text));
         self.waiting.clear();
         self.dirty.clear();
-        self.staged.outlines.clear();
+        self.staged.doubt_all();
     }
 
     fn refuse(&mut self, task: Task, refused: Refused, work: &mut Work<'_>) {
@@ -552,7 +510,7 @@ impl Comparing {
         if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key() {
             // Pages would be refused too, at some relays only after a wait for the login.
             let left = self.left.extract_if(.., |window| window.piece.role == role);
-            left.for_each(|window| _ = self.staged.outlines.remove(&window.piece.key));
+            left.for_each(|window| self.staged.doubt(&window));
             return work.evidence.add(Observation::PrivateRefused(refused.text));
         }
         if role == Role::Main {

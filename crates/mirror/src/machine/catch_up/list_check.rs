@@ -17,7 +17,7 @@ const PIECES_MAX: usize = 4;
 /// The limit of the request for the last values. The newest events may be hidden.
 const FIND_EVENTS: u64 = 20;
 
-/// The same for a collector, which checks every relay.
+/// The same for a collector between audits.
 const FIND_EVENTS_BRIEF: u64 = 2;
 
 /// The limit of the request with the whole list, which is for three seconds.

@@ -11,10 +11,18 @@
 //! The sample finds a relay whose sets stay the same while it takes new events. That is a fault of the
 //! whole relay, so one window of a catch-up has it.
 
+use std::collections::HashMap;
+
+use super::work::Work;
 use crate::machine::outline::{self, Outline};
 use crate::machine::peer::{Peer, Probed};
 use crate::machine::span::Span;
-use crate::machine::window::Window;
+use crate::machine::window::{PieceKey, Window};
+
+/// How long an outline spares the whole comparison at most, and at least half as long. The second time
+/// is for a set of which the rules here have refused events, since they may be admitted later.
+const LASTS_S: u64 = 14 * 24 * 3600;
+const WITH_REFUSALS_LASTS_S: u64 = 12 * 3600;
 
 #[derive(Debug)]
 enum Stage {
@@ -63,7 +71,7 @@ impl Outlining {
     }
 
     fn take_outline(&mut self, answer: &[u8], peer: &mut Peer) -> Option<Rest> {
-        self.taken = outline::from_answer(answer);
+        self.taken = outline::from_answer(answer).filter(|_| !outline::is_empty(answer));
         let (Some(earlier), Some(taken)) = (&self.earlier, &self.taken) else {
             return Some(Rest::Whole);
         };
@@ -92,9 +100,61 @@ impl Outlining {
 
     /// The outline to keep once the rest is compared. It expires with the earlier one, which vouches
     /// for the part that is not compared.
-    pub(super) fn into_outline(self, began_at: u64, lasts_s: u64) -> Option<Outline> {
+    fn into_outline(self, began_at: u64, lasts_s: u64) -> Option<Outline> {
         let expires_at = self.earlier.map_or(began_at + lasts_s, |earlier| earlier.expires_at);
         let span = self.window.span;
         Some(Outline { message: self.taken?, span, taken_at: began_at, expires_at })
+    }
+}
+
+/// The outlines of one catch-up. They are kept if their windows end without a doubt.
+#[derive(Debug)]
+pub(super) struct StagedOutlines {
+    outlines: HashMap<PieceKey, Outline>,
+    lasts_s: u64,
+    /// The time of day, the epoch of the outlines, and the counts at the beginning.
+    began_at: u64,
+    epoch: u64,
+    invalid: u64,
+    blocked: u64,
+}
+
+impl StagedOutlines {
+    pub(super) fn new(jitter: f64, work: &Work<'_>) -> Self {
+        Self {
+            outlines: HashMap::new(),
+            lasts_s: (LASTS_S as f64 * (1.0 + jitter) / 2.0) as u64,
+            began_at: work.peer.wall().0,
+            epoch: work.coverage.outline_epoch(),
+            invalid: work.transfers.counts().invalid,
+            blocked: work.transfers.counts().blocked,
+        }
+    }
+
+    pub(super) fn add(&mut self, outlining: Outlining) {
+        let piece = outlining.window.piece.key;
+        let outline = outlining.into_outline(self.began_at, self.lasts_s);
+        self.outlines.extend(outline.map(|outline| (piece, outline)));
+    }
+
+    pub(super) fn doubt(&mut self, window: &Window) {
+        self.outlines.remove(&window.piece.key);
+    }
+
+    pub(super) fn doubt_all(&mut self) {
+        self.outlines.clear();
+    }
+
+    /// An event that was invalid may come valid next time, so no outline is kept after one.
+    pub(super) fn keep(&mut self, work: &mut Work<'_>) {
+        let counts = work.transfers.counts();
+        if self.outlines.is_empty() || counts.invalid > self.invalid {
+            return;
+        }
+        if counts.blocked > self.blocked {
+            let latest = self.began_at + WITH_REFUSALS_LASTS_S;
+            self.outlines.values_mut().for_each(|it| it.expires_at = it.expires_at.min(latest));
+        }
+        work.coverage.keep_outlines(self.outlines.drain(), self.epoch, work.peer.wall());
     }
 }
