@@ -179,6 +179,11 @@ impl Policy {
         if is_allowed { Ok(permission) } else { Err(Reason::new(Prefix::Restricted, text)) }
     }
 
+    /// Whether a list, an administrator or a follow makes this key a member, and it is not banned.
+    pub fn is_member(&self, key: &PubKey) -> bool {
+        self.members().membership(key).is_some()
+    }
+
     /// The answer to `listmembers`: the nearest members with their reasons, or only this one.
     pub fn list_members(&self, only: Option<PubKey>) -> Value {
         self.members().list(only)

@@ -144,6 +144,7 @@ impl Resolved {
         for (one, is_set) in [
             ("policy.follows_of", !follows_of.is_empty()),
             ("policy.accept_mentions", *accept_mentions),
+            ("auth.members_only", self.config.auth.members_only),
         ] {
             // Otherwise the relay would be open to all, unnoticed.
             if is_set && !authors_only {

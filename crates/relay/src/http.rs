@@ -25,11 +25,12 @@ pub(crate) mod tls;
 pub(crate) mod upgrade;
 
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
-use zeolite_session::LoginTerms;
+use zeolite_session::{LoginTerms, MemberCheck};
 
 pub use self::monitor::Monitor;
 use self::overflow::Overflow;
@@ -55,6 +56,14 @@ pub(crate) struct HttpState {
     event_count: page::EventCountCache,
 }
 
+/// Who reads a private relay. Administrators do, since they could make themselves members.
+fn member_check(config: &Config, core: &Core) -> MemberCheck {
+    let admins = config.admin.pubkeys.clone();
+    // The policy is only read, and is replaced whole.
+    let policy = AssertUnwindSafe(Arc::clone(&core.app().policy));
+    MemberCheck::new(move |key| admins.contains(key) || policy.current().is_member(key))
+}
+
 impl HttpState {
     pub(crate) fn new(
         config: Config,
@@ -72,7 +81,8 @@ impl HttpState {
         let admin =
             Admin::new(&config, own_urls.clone(), core, mirrors.clone(), enforcer, node.clone());
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
-        let terms = LoginTerms { own_urls, node: login, ..config.auth.clone() };
+        let members = Some(member_check(&config, core));
+        let terms = LoginTerms { own_urls, node: login, members, ..config.auth.clone() };
         Self {
             monitor: Monitor::of_relay(core, node),
             mirrors,

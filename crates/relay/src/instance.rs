@@ -19,7 +19,7 @@ use crate::ingest::plugin::try_program;
 use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
 use crate::mirrors::{self, MirrorStatus};
 use crate::server::suspend::SuspendedConn;
-use crate::server::timers::watch_clients;
+use crate::server::timers::{watch_clients, watch_members};
 use crate::server::{Core, Inherited, OpenStore, Role};
 use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
 
@@ -109,6 +109,9 @@ impl Relay {
         }
         let mirrors = prepare_mirrors(core, node.as_deref().and_then(Node::host_share))?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
+        if config.auth.members_only {
+            core.spawn(watch_members(Arc::clone(core.app())));
+        }
         Ok((Arc::new(HttpState::new(config, addr, core, mirrors, enforcer, node)), listener))
     }
 

@@ -479,6 +479,10 @@ pub(crate) const RETENTION_REST_FACTOR: u32 = 20;
 /// The time between two checks of the contact lists that make members.
 pub(crate) const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
 
+/// The time between two looks at whether the members of a private relay have changed. With
+/// [`MEMBERS_PERIOD`], a former member's subscriptions end within 0.35 s and the time to read the lists.
+pub(crate) const FORMER_MEMBERS_PERIOD: Duration = Duration::from_millis(100);
+
 /// The pause after members were computed, in multiples of the time that it took: a member who keeps
 /// changing a list costs a tenth of a core.
 pub(crate) const MEMBERS_REST_FACTOR: u32 = 9;

@@ -3,6 +3,7 @@
 pub(crate) mod fanout;
 mod inbox;
 pub(crate) mod kept;
+pub(crate) mod readers;
 pub(crate) mod recent;
 pub(crate) mod subscription;
 pub(crate) mod withheld;

@@ -14,6 +14,6 @@ mod subscriptions;
 
 pub use event_rules::{Publisher, check_event};
 pub use limits::SessionLimits;
-pub use login::{Challenge, LoginTerms, Logins};
+pub use login::{Challenge, LoginTerms, Logins, MemberCheck};
 pub use session::{Effect, Input, Session};
 pub use subscriptions::{NegKey, SubKey};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use zeolite_proto::{
@@ -17,6 +18,8 @@ const CLOCK_S_MAX: u64 = 600;
 settings! { pub struct LoginTerms {
     /// Whether only clients that have logged in (NIP-42) are answered.
     required: bool = false, switch();
+    /// Whether only members may read, after a login; it needs policy.authors_only.
+    members_only: bool = false, switch();
     /// Whether clients are asked to log in when they connect, not when they first need it.
     prompted: bool = false, switch();
     /// Kinds that only their recipients and authors may read, after a login; empty: none.
@@ -36,8 +39,64 @@ settings! { pub struct LoginTerms {
         own_urls: Vec<String> = Vec::new();
         /// In a cluster: the key of the nodes, and the URL by which they name this one.
         node: Option<(PubKey, String)> = None;
+        /// Who is a member. Without it, only privileged keys read a relay that is for members.
+        members: Option<MemberCheck> = None;
     }
 } }
+
+/// Tells whether a key is a member at this moment. Clones are equal.
+#[derive(Clone)]
+pub struct MemberCheck(Arc<dyn Fn(&PubKey) -> bool + Send + Sync + RefUnwindSafe>);
+
+impl MemberCheck {
+    pub fn new(
+        is_member: impl Fn(&PubKey) -> bool + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Self {
+        Self(Arc::new(is_member))
+    }
+}
+
+impl PartialEq for MemberCheck {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl fmt::Debug for MemberCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MemberCheck")
+    }
+}
+
+impl LoginTerms {
+    /// Whether nothing is answered before a login.
+    pub fn needs_login(&self) -> bool {
+        self.required || self.members_only
+    }
+
+    /// Refuses a client that may read nothing at all. One member among its logins is enough.
+    pub fn check_reader(&self, viewer: &Viewer) -> Result<(), Reason> {
+        self.check_logged_in(viewer)?;
+        let is_member = |key: &PubKey| {
+            self.privileged_pubkeys.contains(key)
+                || self.members.as_ref().is_some_and(|members| (members.0)(key))
+        };
+        if self.members_only && !viewer.logins().iter().any(is_member) {
+            return Err(restricted("this relay is private, and you are not a member"));
+        }
+        Ok(())
+    }
+
+    fn check_logged_in(&self, viewer: &Viewer) -> Result<(), Reason> {
+        if !self.needs_login() || !viewer.is_anonymous() {
+            Ok(())
+        } else if self.members_only {
+            Err(auth_required("this relay is private; log in as a member"))
+        } else {
+            Err(auth_required("this relay answers only who has logged in"))
+        }
+    }
+}
 
 /// The text that a client signs to log in. Valid for one connection, as long as it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,17 +125,23 @@ impl Logins {
         &self.viewer
     }
 
-    pub(crate) fn check_let_in(&self) -> Result<(), Reason> {
-        match self.terms.required && self.viewer.is_anonymous() {
-            true => Err(auth_required("this relay answers only who has logged in")),
-            false => Ok(()),
-        }
+    pub(crate) fn check_reader(&self) -> Result<(), Reason> {
+        self.terms.check_reader(&self.viewer)
+    }
+
+    /// A stranger may offer a private relay only own events and gift wraps. The answer to anybody else's
+    /// event would tell whether that is stored.
+    pub(crate) fn check_publisher(&self, event: EventRef<'_>) -> Result<(), Reason> {
+        let is_for_members = self.terms.members_only
+            && !event.kind().is_gift_wrap()
+            && !self.viewer.is_logged_in_as(&event.pubkey());
+        if is_for_members { self.check_reader() } else { self.terms.check_logged_in(&self.viewer) }
     }
 
     /// Refuses a REQ, COUNT or NEG-OPEN if the client may read none of its matches (NIP-42,
     /// NIP-59).
     pub(crate) fn check_reach(&self, filters: &[Filter]) -> Result<(), Reason> {
-        self.check_let_in()?;
+        self.check_reader()?;
         let is_for_others = |filter: &Filter| self.viewer.reach(filter) == Reach::Nothing;
         match (filters.iter().all(is_for_others), self.viewer.is_anonymous()) {
             (false, _) => Ok(()),

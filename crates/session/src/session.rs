@@ -183,7 +183,7 @@ impl Session {
     }
 
     fn check_published(&self, now: Timestamp, event: EventRef<'_>) -> Result<(), Reason> {
-        self.logins.check_let_in()?;
+        self.logins.check_publisher(event)?;
         check_event(&self.limits, event, now, Publisher::Client(self.logins.viewer()))
     }
 
@@ -274,7 +274,7 @@ impl Session {
             };
             return self.neg_err(sub.as_str(), reason);
         };
-        match decode_hex(hex) {
+        match self.logins.check_reader().and_then(|()| decode_hex(hex)) {
             Ok(message) => self.push(Effect::ReconcileMore { key, message }),
             Err(reason) => {
                 self.end_reconciliation(sub.as_str());

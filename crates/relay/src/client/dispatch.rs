@@ -202,6 +202,9 @@ impl ConnReader<'_> {
             Subscription::new(Arc::clone(self.conn), key, sub, filters, &self.app.search_kinds);
         self.subscriptions.insert(key, Arc::clone(&subscription));
         self.app.metrics.subscriptions.increment(1.0);
+        if self.conn.login.is_for_members() {
+            self.app.private_readers.add(&subscription);
+        }
         subscription
     }
 

@@ -81,7 +81,7 @@ settings! { pub struct RelayConfig {
     payments_url: Option<String>, optional(web_url());
     /// URLs of this relay, for logins (NIP-42) and requests to vanish (NIP-62).
     urls: Vec<String>, list(own_url());
-    /// Whether the page shows metrics, mirrors and notes; never with auth.required.
+    /// Whether the page shows metrics, mirrors and notes; never if reading needs a login.
     show_activity: bool = true, switch();
     /// Whether the page shows the newest notes; never without relay.show_activity.
     show_notes: bool = true, switch();

@@ -13,7 +13,7 @@ use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{
-    Event, EventRef, Filter, PrivateKinds, PubKey, Recipients, RelayMsg, Seq, Viewer,
+    Event, EventRef, Filter, PrivateKinds, PubKey, Reason, Recipients, RelayMsg, Seq, Viewer,
 };
 use zeolite_session::{Challenge, LoginTerms, Logins};
 
@@ -127,6 +127,15 @@ impl Login {
         self.viewer.load_full()
     }
 
+    pub(crate) fn is_for_members(&self) -> bool {
+        self.auth.terms.members_only
+    }
+
+    /// Refuses a client that may read nothing at this moment.
+    pub(crate) fn check_reader(&self) -> Result<(), Reason> {
+        self.auth.terms.check_reader(&self.viewer.load())
+    }
+
     /// Whether the client says that it is another node. That alone gives it no rights.
     pub(crate) fn claims_node(&self) -> bool {
         self.claims_node.load(Ordering::Relaxed)
@@ -215,7 +224,7 @@ impl Conn {
     /// asked for one.
     pub(crate) fn greet(&self) {
         let terms = &self.login.auth.terms;
-        if terms.required || terms.prompted {
+        if terms.needs_login() || terms.prompted {
             self.challenge();
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "max_event_tags": limits.event_tags_max,
         "max_content_length": limits.content_chars_max,
         "min_pow_difficulty": Some(rules.work_bits_min).filter(|bits| *bits > 0),
-        "auth_required": config.auth.required,
+        "auth_required": config.auth.needs_login(),
         "payment_required": config.fee.iter().any(|fee| fee.purpose != FeePurpose::Publication),
         "restricted_writes": rules.restricts_writes(),
         "created_at_lower_limit": limits.created_at_past_s_max,
@@ -55,7 +55,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
     });
     let document = json!({
         "name": relay.name,
-        "description": relay.description,
+        "description": description(config, relay),
         "banner": relay.banner,
         "icon": relay.icon,
         "pubkey": relay.pubkey.map(|key| key.to_string()),
@@ -69,6 +69,33 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "fees": Some(fees(&config.fee)).filter(|fees| !fees.is_empty()),
     });
     without_nulls(document).to_string()
+}
+
+/// NIP-11 has no member for restricted reading, and clients show the description.
+fn description(config: &Config, relay: &RelayConfig) -> Option<String> {
+    if !config.auth.members_only {
+        return relay.description.clone();
+    }
+    let notice = private_notice(config);
+    Some(
+        relay
+            .description
+            .as_ref()
+            .map_or_else(|| notice.clone(), |text| format!("{text}\n\n{notice}")),
+    )
+}
+
+/// Says that the relay is private, and how to get in. It names no member.
+pub(super) fn private_notice(config: &Config) -> String {
+    let RelayConfig { contact, pubkey, payments_url, .. } = &config.relay;
+    let contact = contact.as_deref().map(|uri| uri.trim_start_matches("mailto:").to_owned());
+    let operator = contact.or(pubkey.map(|key| key.to_npub()));
+    let way_in = match (payments_url, operator) {
+        (Some(url), _) => format!("see {url}"),
+        (None, Some(operator)) => format!("send your public key to {operator}"),
+        (None, None) => "give your public key to its operator".to_owned(),
+    };
+    format!("This relay is private: only members may read, after logging in. To join, {way_in}")
 }
 
 fn fees(fees: &[Fee]) -> BTreeMap<FeePurpose, Vec<Value>> {

@@ -76,13 +76,16 @@ enum Notes {
     SwitchedOff,
     /// Nothing can be read without a login.
     LoginRequired,
+    MembersOnly,
     /// Kind 1 is one of `auth.private_kinds`.
     Private,
 }
 
 impl Notes {
     fn new(config: &Config) -> Self {
-        if !config.relay.show_activity || !config.relay.show_notes {
+        if config.auth.members_only {
+            Self::MembersOnly
+        } else if !config.relay.show_activity || !config.relay.show_notes {
             Self::SwitchedOff
         } else if config.auth.required {
             Self::LoginRequired

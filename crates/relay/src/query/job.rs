@@ -220,6 +220,11 @@ impl Count {
         if conn.outbox.is_closing() {
             return JobStatus::Done(None);
         }
+        // A client can keep a count waiting until it is no member any more.
+        if let Err(reason) = conn.login.check_reader() {
+            conn.outbox.reply(&RelayMsg::Closed(sub.as_str(), reason));
+            return JobStatus::Done(None);
+        }
         let new = || StoredCount::new(&context.store, filters, viewer);
         let stored = stored.get_or_insert_with(new);
         match stored.slice(now, SliceBudget { events_max: usize::MAX, ..context.budget }) {

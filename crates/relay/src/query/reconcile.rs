@@ -117,6 +117,16 @@ impl Reconciliations {
         }
     }
 
+    /// Ends the sessions of those who are not members of a private relay any more.
+    pub(crate) fn end_former(&self) {
+        let open: Vec<_> = self.open.lock().values().cloned().collect();
+        for reconciliation in open {
+            if let Err(reason) = reconciliation.conn.login.check_reader() {
+                reconciliation.end_with(reason, None);
+            }
+        }
+    }
+
     /// Of built sets.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bounds.memory_bytes_max - self.memory.available_permits()

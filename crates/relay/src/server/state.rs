@@ -22,6 +22,7 @@ use crate::data_dir::policy::PolicyState;
 use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
+use crate::live::readers::PrivateReaders;
 use crate::live::recent::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
@@ -50,6 +51,8 @@ pub struct AppState {
     pub(crate) newest: tokio::sync::watch::Receiver<Seq>,
     pub(crate) newest_at_start: Seq,
     pub(crate) registry: Registry,
+    /// Empty unless the relay is for members only.
+    pub(crate) private_readers: PrivateReaders,
     /// Collects the connections while they are suspended.
     pub(crate) stopped: Mutex<Vec<StoppedConn>>,
     pub(crate) clients: Clients,
@@ -104,6 +107,7 @@ impl AppState {
             #[cfg(feature = "search")]
             newest: inherited.newest.subscribe(),
             newest_at_start: newest,
+            private_readers: PrivateReaders::default(),
             registry: Registry::new(role.connections_max(), outbox),
             stopped: Mutex::default(),
             clients: Clients::new(config.clients.clone()),

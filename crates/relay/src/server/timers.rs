@@ -1,6 +1,6 @@
 //! The tasks that run by the clock.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval};
@@ -10,8 +10,11 @@ use super::threads::Threads;
 use crate::config::Config;
 use crate::conn;
 use crate::ingest::AdmitterIn;
-use crate::limits::{ACTIVITY_SAMPLE_S, LOG_PERIOD_S, LOOKS_PER_S, RETURN_MEMORY_S};
+use crate::limits::{
+    ACTIVITY_SAMPLE_S, FORMER_MEMBERS_PERIOD, LOG_PERIOD_S, LOOKS_PER_S, RETURN_MEMORY_S,
+};
 use crate::live::fanout::FanoutIn;
+use crate::query::JobOwner;
 
 /// Tells the threads the time, and does the chores that have no thread.
 pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static {
@@ -67,6 +70,27 @@ pub(crate) fn watch_clients(
                 let what = "clients took too much memory; closed those that took most";
                 tracing::warn!(bytes, closed, "{what}");
             }
+        }
+    }
+}
+
+/// Ends the open requests of former members of a private relay, whatever has ended their membership.
+pub(crate) async fn watch_members(app: Arc<AppState>) {
+    let mut look = interval(FORMER_MEMBERS_PERIOD);
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut checked = Weak::new();
+    loop {
+        look.tick().await;
+        let policy = Arc::downgrade(&app.policy.current());
+        if policy.ptr_eq(&checked) {
+            continue;
+        }
+        checked = policy;
+        app.reconciliations.end_former();
+        for subscription in app.private_readers.end_former() {
+            let conn = subscription.conn.id;
+            app.scheduler.cancel(conn, JobOwner::Subscription(subscription.key));
+            app.tell_fanout(FanoutIn::Detach(conn, subscription.key)).await;
         }
     }
 }

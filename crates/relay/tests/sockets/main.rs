@@ -26,6 +26,7 @@ mod independent_client;
 mod late_logins;
 mod long_answers;
 mod members;
+mod members_only;
 mod oracle;
 mod page;
 mod paths;

@@ -25,7 +25,7 @@ impl ActivityView {
         let HttpState { config, mirrors, event_count, .. } = http;
         let uptime = duration(app.metrics.started.elapsed().as_secs());
         // If reading needs a login, no event is public.
-        if config.auth.required || !config.relay.show_activity {
+        if config.auth.needs_login() || !config.relay.show_activity {
             let stored = EventCount::Unknown;
             return Self { uptime, stored, figures: Vec::new(), mirrors: Vec::new() };
         }

@@ -8,6 +8,7 @@ use zeolite_proto::Kind;
 
 use super::{duration, plural, with_commas};
 use crate::config::{Config, Fee, FeePurpose};
+use crate::http::nip11::private_notice;
 
 pub(super) struct Term {
     pub(super) title: &'static str,
@@ -45,13 +46,15 @@ fn writing(config: &Config, Policy { rules, moderation, .. }: &Policy) -> Vec<St
 }
 
 fn reading(config: &Config) -> Vec<String> {
+    let is_private = config.auth.members_only;
     let private = &config.auth.private_kinds;
     let readers = match config.auth.privileged_pubkeys.is_empty() {
         true => "their authors and recipients",
         false => "their authors, their recipients, and keys that the operator has chosen",
     };
     applying([
-        (true, &format!("Everyone{}.", login(config))),
+        (!is_private, &format!("Everyone{}.", login(config))),
+        (is_private, &private_notice(config)),
         (private.is_empty(), "This includes encrypted messages."),
         (!private.is_empty(), &format!("Private events ({}): only {readers}.", kinds(private))),
     ])
@@ -108,7 +111,7 @@ fn applying<const N: usize>(texts: [(bool, &str); N]) -> Vec<String> {
 }
 
 fn login(config: &Config) -> &'static str {
-    if config.auth.required { ", after logging in" } else { "" }
+    if config.auth.needs_login() { ", after logging in" } else { "" }
 }
 
 fn kinds(kinds: impl IntoIterator<Item: Display>) -> String {
