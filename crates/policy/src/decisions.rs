@@ -4,6 +4,8 @@
 //! same orders about a subject by their time have the same lists, and of each method only the
 //! newest order matters.
 
+pub(crate) mod roles;
+
 use crate::management::{FollowUp, MethodCall};
 use crate::moderation::{Decision, Moderation, Reasons};
 
@@ -12,15 +14,23 @@ impl Moderation {
     pub fn record(&mut self, body: &[u8], now_ms: u64) -> Option<Decision> {
         let mut decision = MethodCall::parse(body).ok()?.to_decision()?;
         // It overrides all that this node knows, even if another clock is ahead.
-        let newest = self.about(&decision.subject).pop();
-        decision.at_ms = newest.map_or(0, |it| it.at_ms.saturating_add(1)).max(now_ms);
+        let mut newest_ms = self.about(&decision.subject).pop().map(|it| it.at_ms);
+        if decision.concerns_roles() {
+            self.record_existing_roles();
+            newest_ms = newest_ms.max(self.newest_about_roles(&decision));
+        }
+        decision.at_ms = newest_ms.map_or(0, |at_ms| at_ms.saturating_add(1)).max(now_ms);
         self.keep_newest(&decision);
+        if decision.concerns_roles() {
+            self.compute_roles();
+        }
         Some(decision)
     }
 
     /// Applies decisions of other nodes, which may come in any order and many times. A later
     /// decision may have overridden a follow-up.
     pub fn merge(&mut self, decisions: &[Decision]) -> Vec<FollowUp> {
+        self.record_existing_roles();
         let mut follow_ups = Vec::new();
         for new in decisions {
             if self.keep_newest(new) {
@@ -32,6 +42,7 @@ impl Moderation {
                 }
             }
         }
+        self.compute_roles();
         follow_ups
     }
 
@@ -58,6 +69,8 @@ impl Moderation {
                 self.keep_newest(&Decision { subject, at_ms: 0, method: method.into(), text });
             }
         }
+        self.record_existing_roles();
+        self.compute_roles();
     }
 
     /// Oldest first.
@@ -94,6 +107,7 @@ mod tests {
             Some(Parameter::Kind) => json!(nth),
             Some(Parameter::Range) => json!(["10.0.0.1", "10.0.0.1/32"][nth]),
             Some(Parameter::Text) => json!(["", "https://relay.example/icon.png"][nth]),
+            Some(Parameter::RoleId | Parameter::Holder) => unreachable!("roles have own tests"),
             Some(Parameter::Key | Parameter::Id) | None => json!(format!("{nth:064}")),
         };
         json!({ "method": method.name, "params": [first, reason] }).to_string().into()

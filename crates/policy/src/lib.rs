@@ -4,6 +4,7 @@
 //! configuration -> Rules      --+
 //! contact lists -> Follows    --+--> Policy::judge(event) -> accepted, or the reason for its OK
 //! NIP-86        -> Moderation --+
+//! invitations   -> Guests     --+
 //! ```
 //!
 //! The same [`Policy`] judges events from sockets, from mirrored relays and, if asked, from files.
@@ -12,6 +13,7 @@
 
 mod decisions;
 mod exemptions;
+mod guests;
 mod http_auth;
 mod limits;
 mod management;
@@ -21,12 +23,14 @@ mod network;
 mod plugin;
 mod rate_limits;
 mod retention;
+mod roles;
 mod rules;
 mod settings;
 
+pub use guests::{Guest, Guests};
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
-pub use management::{FollowUp, METHODS, Method, encode_params, manage};
+pub use management::{FollowUp, METHODS, Method, encode_params, manage, methods};
 pub use members::Follows;
 pub use moderation::{Decision, Moderation};
 pub use network::Network;
@@ -38,5 +42,6 @@ pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,
 };
 pub use retention::{Fate, KindRange, Retention, RetentionRule, SizePlan, SizeStep};
+pub use roles::{Role, Roles};
 pub use rules::Policy;
 pub use settings::{FailMode, KindRule, Rules};

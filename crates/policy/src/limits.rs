@@ -65,3 +65,19 @@ pub(crate) const IDENTIFIERS_BYTES_MAX: usize = 32 << 10;
 
 /// Targets of a stranger's deletion that are looked up in the store, before its signature is verified.
 pub(crate) const LOOKED_UP_TARGETS_MAX: usize = 100;
+
+/// Roles, of at most 1.5 kB each.
+pub(crate) const ROLES_MAX: usize = 100;
+
+/// Times that a role is assigned. With the longest ids the holders take 430 kB of the member list, which
+/// fits into the default message of 512 KiB.
+pub(crate) const ASSIGNMENTS_MAX: usize = 2_000;
+
+/// Bytes of a role's id: a key in hex, or any shorter name.
+pub(crate) const ROLE_ID_BYTES_MAX: usize = 64;
+
+/// Bytes of a role's label, a few words.
+pub(crate) const ROLE_LABEL_BYTES_MAX: usize = 256;
+
+/// Bytes of a role's description, a paragraph.
+pub(crate) const ROLE_DESCRIPTION_BYTES_MAX: usize = 1_024;

@@ -1,11 +1,15 @@
 //! Management of a running relay (NIP-86): its methods, and what each does to [`Moderation`].
 
+mod roles;
+
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeolite_proto::{EventId, PubKey};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
+use self::roles::{FIRST_NUMBER, ROLE_METHODS, whole_number};
+use crate::decisions::roles::{holder_subject, role_subject, role_text};
 use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
 use crate::network::Network;
@@ -37,6 +41,9 @@ pub(crate) enum Parameter {
     Range,
     /// The new value of one of the relay's texts.
     Text,
+    RoleId,
+    /// A key, which the id of a role follows.
+    Holder,
 }
 
 impl Scope {
@@ -67,7 +74,7 @@ pub enum FollowUp {
 }
 
 use FollowUp::{Answer, ChangeDocument, Disconnect, Done, ListReports, RemoveAuthor, RemoveEvent};
-use Parameter::{Id, Key, Kind, Range, Text};
+use Parameter::{Holder, Id, Key, Kind, Range, RoleId, Text};
 use Scope::{Local, Replicated};
 
 const fn method(
@@ -79,16 +86,27 @@ const fn method(
     Method { name, params, scope, run }
 }
 
-/// Every method, in the order of the NIP.
+/// Every method that [`manage`] carries out.
+pub fn methods() -> impl Iterator<Item = &'static Method> {
+    METHODS.iter().chain(&ROLE_METHODS)
+}
+
+/// The [`methods`] except those for roles, in the order of the NIP.
 pub static METHODS: [Method; 24] = [
     method("supportedmethods", "", Local(None), |_, params| {
-        let names = METHODS.iter().map(|method| method.name);
+        let names = methods().map(|method| method.name);
         Ok(Answer(names.filter(|name| *name != params.method).collect()))
     }),
     method("banpubkey", "KEY [REASON]", Replicated(Key), |state, params| {
         let key = params.pubkey()?;
         state.allowed_pubkeys.remove(&key);
         state.banned_pubkeys.insert(key, params.reason());
+        if state.roles().holders().contains_key(&key) {
+            state.change_roles(|roles| {
+                roles.remove_all_of(&key);
+                Ok(())
+            })?;
+        }
         Ok(RemoveAuthor(key))
     }),
     method("unbanpubkey", "KEY", Replicated(Key), |state, params| {
@@ -188,17 +206,25 @@ pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, Strin
     }
     let params = Params { method: method.name, values: &values };
     values[0] = match method.scope.parameter() {
-        Some(Key) => json!(params.pubkey()?),
+        Some(Key | Holder) => json!(params.pubkey()?),
         Some(Id) => json!(params.event()?),
         Some(Kind) => json!(params.kind()?),
         Some(Range) => json!(params.network()?.to_string()),
+        Some(RoleId) => {
+            for value in values.iter_mut().skip(FIRST_NUMBER) {
+                if let Some(number) = whole_number(value) {
+                    *value = number.into();
+                }
+            }
+            return Ok(values);
+        }
         Some(Text) | None => return Ok(values),
     };
     Ok(values)
 }
 
 fn find_method(name: &str) -> Option<&'static Method> {
-    METHODS.iter().find(|method| method.name == name)
+    methods().find(|method| method.name == name)
 }
 
 /// A request with a known method.
@@ -231,11 +257,12 @@ impl MethodCall {
         Ok(Self { method, values: params })
     }
 
-    /// The request that led to a decision. `None` if this version replicates no such method.
+    /// The request that led to a decision. `None` if this version replicates no such method, and for
+    /// roles, which are computed from all decisions together.
     pub(crate) fn of_decision(decision: &Decision) -> Option<Self> {
         let method = find_method(&decision.method)?;
         let values = match method.scope {
-            Local(_) => return None,
+            Local(_) | Replicated(RoleId | Holder) => return None,
             Replicated(Text) => vec![json!(decision.text)],
             Replicated(Key | Id | Kind | Range) => {
                 vec![json!(decision.subject), json!(decision.text)]
@@ -258,6 +285,14 @@ impl MethodCall {
             Replicated(Range) => (params.network().ok()?.to_string(), params.reason()),
             Replicated(Kind) => (params.kind().ok()?.to_string(), String::new()),
             Replicated(Text) => (String::new(), params.text().ok()?),
+            Replicated(RoleId) => {
+                // A deletion ignores further parameters, even wrong ones.
+                let role = params.role().unwrap_or_default();
+                (role_subject(&params.role_id(0).ok()?), role_text(&role))
+            }
+            Replicated(Holder) => {
+                (holder_subject(&params.pubkey().ok()?, &params.role_id(1).ok()?), String::new())
+            }
         };
         Some(Decision { subject, at_ms: 0, method: self.method.name.into(), text })
     }
@@ -362,7 +397,7 @@ mod tests {
         let state = &mut Moderation::default();
         let pubkey: PubKey = key().parse().expect("a key");
         let range: Network = "2001:db8::/32".parse().expect("a range");
-        let names: Vec<_> = METHODS[1..].iter().map(|method| method.name).collect();
+        let names: Vec<_> = methods().skip(1).map(|method| method.name).collect();
         for (method, params, expected) in [
             ("banpubkey", json!([key(), "spam"]), RemoveAuthor(pubkey)),
             (

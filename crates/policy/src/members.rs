@@ -1,6 +1,7 @@
-//! Who is a member and why: by a list, or because certain keys follow them (NIP-02).
+//! Who is a member and why: by a list, by an invitation, or because certain keys follow them (NIP-02).
 
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 
 use serde_json::{Value, json};
@@ -58,6 +59,11 @@ impl Follows {
         self.followed.len()
     }
 
+    /// Whether a contact list that counts names this key.
+    pub fn contains(&self, key: &PubKey) -> bool {
+        self.followed.contains_key(key)
+    }
+
     /// Whether further keys were left out.
     pub fn is_full(&self) -> bool {
         self.count() == FOLLOWED_KEYS_MAX
@@ -74,6 +80,7 @@ pub(crate) enum Membership {
     Listed,
     Allowed,
     Root,
+    Invited { joined_ms: Reverse<u64>, by: Option<PubKey> },
     Followed { root: PubKey },
     FollowedIndirectly { by: PubKey, root: PubKey },
 }
@@ -84,6 +91,8 @@ impl fmt::Display for Membership {
             Self::Listed => f.write_str("listed in policy.authors"),
             Self::Allowed => f.write_str("allowed by an administrator"),
             Self::Root => f.write_str("listed in policy.follows_of"),
+            Self::Invited { by: Some(by), .. } => write!(f, "invited by {by}"),
+            Self::Invited { by: None, .. } => f.write_str("invited by the operator"),
             Self::Followed { root } => write!(f, "followed by {root}"),
             Self::FollowedIndirectly { by, root } => {
                 write!(f, "followed by {by}, who is followed by {root}")
@@ -112,6 +121,8 @@ impl Members<'_> {
             Membership::Allowed
         } else if rules.follows_of.contains(key) {
             Membership::Root
+        } else if let Some(guest) = moderation.guests.get(key) {
+            Membership::Invited { joined_ms: Reverse(guest.joined_ms), by: guest.inviter }
         } else {
             match follows.follower(key)? {
                 root if rules.follows_of.contains(&root) => Membership::Followed { root },
@@ -119,6 +130,33 @@ impl Members<'_> {
             }
         };
         (!self.is_denied(key)).then_some(membership)
+    }
+
+    /// Up to `max` members who are named by the configuration or an administrator, or were invited.
+    /// The order is the same on all nodes, and a new guest comes last.
+    pub(crate) fn named(&self, max: usize) -> Vec<PubKey> {
+        let Self { rules, moderation, .. } = self;
+        let denied = rules.authors_denied.len() + moderation.banned_pubkeys.len();
+        let guests = moderation.guests.oldest(max.saturating_add(denied));
+        let listed = rules.authors.iter().chain(&rules.follows_of);
+        let all = listed.chain(moderation.allowed_pubkeys.keys()).chain(&guests);
+        let mut seen = HashSet::new();
+        all.filter(|key| !self.is_denied(key) && seen.insert(*key)).take(max).copied().collect()
+    }
+
+    /// The followed members with the `max` lowest keys.
+    pub(crate) fn followed(&self, max: usize) -> BTreeSet<PubKey> {
+        let mut lowest = BTreeSet::new();
+        for key in self.follows.followed.keys() {
+            let is_low = lowest.len() < max || lowest.last().is_some_and(|last| key < last);
+            if is_low && !self.is_denied(key) {
+                lowest.insert(*key);
+                if lowest.len() > max {
+                    lowest.pop_last();
+                }
+            }
+        }
+        lowest
     }
 
     /// Whether the event tags a member.
@@ -130,7 +168,9 @@ impl Members<'_> {
     pub(crate) fn list(&self, only: Option<PubKey>) -> Value {
         let Self { rules, moderation, follows } = self;
         let listed = rules.authors.iter().chain(moderation.allowed_pubkeys.keys());
-        let all = listed.chain(&rules.follows_of).chain(follows.followed.keys());
+        let denied = rules.authors_denied.len() + moderation.banned_pubkeys.len();
+        let guests = moderation.guests.newest(LISTED_MEMBERS_MAX + denied);
+        let all = listed.chain(&rules.follows_of).chain(&guests).chain(follows.followed.keys());
         let mut nearest = BTreeSet::new();
         for key in all.take_while(|_| only.is_none()).chain(&only) {
             nearest.extend(self.membership(key).map(|membership| (membership, key)));
@@ -138,10 +178,22 @@ impl Members<'_> {
                 nearest.pop_last();
             }
         }
-        nearest
-            .iter()
-            .map(|(why, key)| json!({ "pubkey": key, "reason": why.to_string() }))
-            .collect()
+        nearest.iter().map(|(why, key)| self.entry(key, why)).collect()
+    }
+
+    fn entry(&self, key: &PubKey, why: &Membership) -> Value {
+        let mut entry = json!({ "pubkey": key, "reason": why.to_string() });
+        if let Some(guest) = self.moderation.guests.get(key) {
+            entry["joined_at"] = json!(guest.joined_ms / 1_000);
+            entry["claim"] = json!(*guest.code);
+            if let Some(inviter) = guest.inviter {
+                entry["invited_by"] = json!(inviter);
+            }
+        }
+        if let Some(roles) = self.moderation.roles().holders().get(key) {
+            entry["roles"] = json!(roles);
+        }
+        entry
     }
 }
 

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use zeolite_proto::{EventId, PubKey};
 
+use crate::guests::Guests;
 use crate::network::Network;
+use crate::roles::{ROLE_MEMBERS, Roles};
 
 /// Entries of a list, each with the reason that was given, or an empty text.
 pub(crate) type Reasons<K> = BTreeMap<K, String>;
@@ -63,7 +65,15 @@ pub struct Moderation {
     /// In a cluster: the orders that led to all of the above.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub decisions: BTreeSet<Decision>,
-    /// Members that have no meaning here, such as `roles` and `members` (NIP-43).
+    /// Read from `other_members`, and written there with each change.
+    #[serde(skip)]
+    roles: Roles,
+    #[serde(skip)]
+    has_unreadable_roles: bool,
+    /// They have a file of their own.
+    #[serde(skip)]
+    pub(crate) guests: Guests,
+    /// The roles, and members that have no meaning here.
     #[serde(flatten)]
     other_members: Map<String, Value>,
     /// The same for entries of lists, by the list's name and the entry's `what`.
@@ -77,6 +87,11 @@ impl Moderation {
         self.banned_events.contains_key(id) || self.allowed_events.contains_key(id)
     }
 
+    /// Whether `allowpubkey` has made this key a member.
+    pub fn is_allowed(&self, key: &PubKey) -> bool {
+        self.allowed_pubkeys.contains_key(key)
+    }
+
     pub fn is_address_blocked(&self, address: IpAddr) -> bool {
         self.blocked_networks.keys().any(|range| range.contains(address))
     }
@@ -86,9 +101,38 @@ impl Moderation {
         self.relay_icon.as_deref().filter(|url| is_image_url(url))
     }
 
+    pub fn roles(&self) -> &Roles {
+        &self.roles
+    }
+
+    /// The members who came by an invitation. Clones of `self` share them.
+    pub fn guests(&self) -> &Guests {
+        &self.guests
+    }
+
+    pub(crate) fn change_roles(
+        &mut self,
+        change: impl FnOnce(&mut Roles) -> Result<(), String>,
+    ) -> Result<(), String> {
+        if self.has_unreadable_roles {
+            return Err("\"roles\" or \"members\" in moderation.json cannot be read; repair or \
+                        remove them, and reload the relay"
+                .to_owned());
+        }
+        let before = self.roles.clone();
+        change(&mut self.roles)?;
+        if self.roles != before {
+            self.roles.write(&mut self.other_members);
+        }
+        Ok(())
+    }
+
     /// The names of the file's members that are kept and have no effect.
     pub fn unused_members(&self) -> impl Iterator<Item = &str> {
-        self.other_members.keys().map(String::as_str).filter(|name| *name != "version")
+        let is_used = |name: &str| {
+            name == "version" || (ROLE_MEMBERS.contains(&name) && !self.has_unreadable_roles)
+        };
+        self.other_members.keys().map(String::as_str).filter(move |name| !is_used(name))
     }
 
     pub fn to_json(&self) -> String {
@@ -111,7 +155,13 @@ impl Moderation {
         let members: Map<String, Value> = serde_json::from_str(json)?;
         check_members(&members).map_err(serde_json::Error::custom)?;
         let other_members_of_entries = entries::other_members(&members);
-        Ok(Self { other_members_of_entries, ..serde_json::from_value(members.into())? })
+        let roles = Roles::read(&members);
+        Ok(Self {
+            other_members_of_entries,
+            has_unreadable_roles: roles.is_none(),
+            roles: roles.unwrap_or_default(),
+            ..serde_json::from_value(members.into())?
+        })
     }
 }
 
@@ -257,7 +307,7 @@ mod tests {
             "banned_pubkeys": [{"what": key, "reason": "spam", "until": 7}],
         });
         let mut state = Moderation::from_json(&file.to_string()).expect("a file");
-        assert!(state.unused_members().eq(["banned_words", "members", "roles"]));
+        assert!(state.unused_members().eq(["banned_words"]));
         state.allowed_kinds.insert(7);
         let written: Value = serde_json::from_str(&state.to_json()).expect("JSON");
         for (name, value) in file.as_object().expect("an object") {

@@ -179,7 +179,35 @@ impl Policy {
         if is_allowed { Ok(permission) } else { Err(Reason::new(Prefix::Restricted, text)) }
     }
 
-    /// Whether a list, an administrator or a follow makes this key a member, and it is not banned.
+    /// As [`Self::judge`] for a message of a remote signer or its app (NIP-46), whose keys need not be
+    /// members. The result tells whether it is by or to a member.
+    pub fn judge_signer_message(&self, event: EventRef<'_>) -> Result<bool, Reason> {
+        let members = self.members();
+        self.judge_kind(event.kind())?;
+        if members.is_denied(&event.pubkey()) {
+            return Err(Reason::blocked("this author may not write here"));
+        }
+        Ok(self.is_member(&event.pubkey()) || members.is_tagged_in(event))
+    }
+
+    /// Whether this key is banned, or in `policy.authors_denied`.
+    pub fn is_denied(&self, key: &PubKey) -> bool {
+        self.members().is_denied(key)
+    }
+
+    /// Up to `max` members, without those who are only followed: first those of the configuration,
+    /// then those of administrators, then the invited ones, oldest first.
+    pub fn named_members(&self, max: usize) -> Vec<PubKey> {
+        self.members().named(max)
+    }
+
+    /// The followed members with the `max` lowest keys.
+    pub fn followed_members(&self, max: usize) -> impl Iterator<Item = PubKey> + use<> {
+        self.members().followed(max).into_iter()
+    }
+
+    /// Whether a list, an administrator, an invitation or a follow makes this key a member, and it is
+    /// not banned.
     pub fn is_member(&self, key: &PubKey) -> bool {
         self.members().membership(key).is_some()
     }

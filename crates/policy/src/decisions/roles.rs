@@ -1,0 +1,210 @@
+//! Roles in a cluster. An assignment depends on three subjects: itself, its role and its key. So the
+//! roles are computed from all decisions, and are equal on nodes that have the same decisions.
+//!
+//! A role exists if its newest decision is no deletion. A key holds it if the assignment is newer than
+//! any `unassignrole`, any deletion of the role and any ban of the key.
+
+use zeolite_proto::PubKey;
+
+use crate::moderation::{Decision, Moderation};
+use crate::roles::{Role, Roles};
+
+/// The beginnings of subjects: `role ID` and `holder KEY ID`.
+const ROLE: &str = "role ";
+const HOLDER: &str = "holder ";
+
+pub(crate) fn role_subject(id: &str) -> String {
+    format!("{ROLE}{id}")
+}
+
+pub(crate) fn holder_subject(key: &PubKey, id: &str) -> String {
+    format!("{HOLDER}{key} {id}")
+}
+
+pub(crate) fn role_text(role: &Role) -> String {
+    serde_json::to_string(role).expect("texts and numbers become JSON")
+}
+
+fn read_holder(subject: &str) -> Option<(PubKey, &str)> {
+    let (key, id) = subject.strip_prefix(HOLDER)?.split_once(' ')?;
+    Some((key.parse().ok()?, id))
+}
+
+impl Decision {
+    pub(super) fn concerns_roles(&self) -> bool {
+        self.subject.starts_with(ROLE)
+            || self.subject.starts_with(HOLDER)
+            || self.method == "banpubkey"
+    }
+}
+
+impl Moderation {
+    /// The time of the newest decision that a new one about roles may have to override.
+    pub(super) fn newest_about_roles(&self, new: &Decision) -> Option<u64> {
+        let ban = read_holder(&new.subject).and_then(|(key, _)| self.banned_at(&key));
+        let decisions = self.beginning_with(ROLE).chain(self.beginning_with(HOLDER));
+        decisions.map(|decision| decision.at_ms).chain(ban).max()
+    }
+
+    /// Makes decisions of the roles that have none, which [`Self::compute_roles`] would drop.
+    pub(super) fn record_existing_roles(&mut self) {
+        let decision = |subject, method: &str, text| Decision {
+            subject,
+            at_ms: 0,
+            method: method.into(),
+            text,
+        };
+        let mut existing = Vec::new();
+        for (id, role) in self.roles().by_id() {
+            existing.push(decision(role_subject(id), "createrole", role_text(role)));
+        }
+        for (key, ids) in self.roles().holders() {
+            for id in ids {
+                existing.push(decision(holder_subject(key, id), "assignrole", String::new()));
+            }
+        }
+        existing.retain(|decision| self.about(&decision.subject).is_empty());
+        self.decisions.extend(existing);
+    }
+
+    pub(super) fn compute_roles(&mut self) {
+        let mut computed = Roles::default();
+        for decision in self.beginning_with(ROLE) {
+            let id = &decision.subject[ROLE.len()..];
+            match decision.method.as_str() {
+                "createrole" | "editrole" => {
+                    let role = serde_json::from_str(&decision.text).unwrap_or_default();
+                    computed.by_id.insert(id.to_owned(), role);
+                }
+                "deleterole" => _ = computed.by_id.remove(id),
+                _ => {}
+            }
+        }
+        for decision in self.beginning_with(HOLDER) {
+            let Some((key, id)) = read_holder(&decision.subject) else { continue };
+            let ended_at = self.time_of(&role_subject(id), "deleterole").max(self.banned_at(&key));
+            match decision.method.as_str() {
+                "assignrole" if Some(decision.at_ms) > ended_at => {
+                    computed.add_holder(key, id.to_owned());
+                }
+                "unassignrole" => computed.remove_holder(&key, id),
+                _ => {}
+            }
+        }
+        let _unreadable_roles_stay = self.change_roles(|roles| {
+            *roles = computed;
+            Ok(())
+        });
+    }
+
+    fn banned_at(&self, key: &PubKey) -> Option<u64> {
+        self.time_of(&key.to_string(), "banpubkey")
+    }
+
+    fn time_of(&self, subject: &str, method: &str) -> Option<u64> {
+        self.about(subject).iter().find(|it| it.method == method).map(|it| it.at_ms)
+    }
+
+    /// By subject, and then oldest first.
+    fn beginning_with(&self, prefix: &'static str) -> impl Iterator<Item = &Decision> {
+        let first = Decision { subject: prefix.into(), ..Decision::default() };
+        self.decisions.range(first..).take_while(move |it| it.subject.starts_with(prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use rand::seq::SliceRandom;
+    use serde_json::{Value, json};
+    use zeolite_testkit::{TestRng, run_seeds};
+
+    use super::*;
+    use crate::management::manage;
+
+    fn body(method: &str, params: Value) -> Vec<u8> {
+        json!({ "method": method, "params": params }).to_string().into()
+    }
+
+    fn random_request(rng: &mut TestRng) -> Vec<u8> {
+        let id = ["mod", "mod 2"][rng.random_range(0..2)];
+        let key = PubKey([rng.random_range(0..2); 32]);
+        match rng.random_range(0..10) {
+            0 | 1 => body("createrole", json!([id, rng.random::<u8>().to_string()])),
+            2 => body("editrole", json!([id, rng.random::<u8>().to_string()])),
+            3 => body("deleterole", json!([id])),
+            4..=6 => body("assignrole", json!([key, id])),
+            7 => body("unassignrole", json!([key, id])),
+            8 => body("banpubkey", json!([key])),
+            _ => body("unbanpubkey", json!([key])),
+        }
+    }
+
+    fn pull(nodes: &mut [Moderation], to: usize, from: usize, rng: &mut TestRng) {
+        let mut decisions: Vec<_> = nodes[from].decisions.iter().cloned().collect();
+        decisions.shuffle(rng);
+        for some in decisions.chunks(3) {
+            nodes[to].merge(some);
+        }
+    }
+
+    #[test]
+    fn nodes_agree_on_roles_whatever_their_clocks_and_the_order_of_merges() {
+        run_seeds("nodes_agree_on_roles", 200, |rng| {
+            let mut nodes = vec![Moderation::default(); 3];
+            for node in &mut nodes {
+                (0..5).for_each(|_| _ = manage(node, &random_request(rng)));
+                node.record_existing();
+            }
+            for _ in 0..60 {
+                let at = rng.random_range(0..3);
+                let request = random_request(rng);
+                if manage(&mut nodes[at], &request).is_ok() {
+                    nodes[at].record(&request, rng.random_range(1..20));
+                }
+                if rng.random_bool(0.3) {
+                    pull(&mut nodes, at, rng.random_range(0..3), rng);
+                }
+            }
+            for (to, from) in [(0, 1), (0, 2), (1, 0), (2, 0)] {
+                pull(&mut nodes, to, from, rng);
+            }
+            let saved = Moderation::from_json(&nodes[0].to_json()).unwrap();
+            nodes.iter().for_each(|node| assert_eq!(*node, saved));
+        });
+    }
+
+    #[test]
+    fn node_has_the_roles_of_a_lone_relay_even_if_its_clock_goes_back() {
+        run_seeds("node_has_the_roles", 200, |rng| {
+            let mut lone = Moderation::default();
+            (0..5).for_each(|_| _ = manage(&mut lone, &random_request(rng)));
+            let mut node = lone.clone();
+            for _ in 0..60 {
+                let request = random_request(rng);
+                assert_eq!(manage(&mut lone, &request).is_ok(), {
+                    let is_done = manage(&mut node, &request).is_ok();
+                    is_done && node.record(&request, rng.random_range(1..20)).is_some()
+                });
+                assert_eq!(node.roles(), lone.roles());
+            }
+        });
+    }
+
+    #[test]
+    fn roles_made_on_separate_nodes_are_both_kept() {
+        let mut nodes = [Moderation::default(), Moderation::default()];
+        let mut decisions = Vec::new();
+        for (node, id) in nodes.iter_mut().zip(["cook", "mod"]) {
+            let assignment = body("assignrole", json!([PubKey([1; 32]), id]));
+            for request in [body("createrole", json!([id])), assignment] {
+                manage(node, &request).unwrap();
+                decisions.extend(node.record(&request, 1));
+            }
+        }
+        for node in &mut nodes {
+            node.merge(&decisions);
+            assert!(node.roles().holders()[&PubKey([1; 32])].iter().eq(["cook", "mod"]));
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Roles that administrators give to keys (NIP-86). A role is a label for clients, and gives no rights.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use zeolite_proto::PubKey;
+
+use crate::limits::{ASSIGNMENTS_MAX, ROLES_MAX};
+
+/// The members of `moderation.json` that hold the roles and their holders.
+pub(crate) const ROLE_MEMBERS: [&str; 2] = ["roles", "members"];
+
+/// What clients show of a role. An empty text was not given.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Role {
+    pub label: String,
+    pub description: String,
+    /// A hue, 0 to 360.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub color: Option<u16>,
+    /// Its place among the roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<i64>,
+}
+
+/// All roles, and who holds them. Each role that somebody holds exists, and each holder has a role.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roles {
+    pub(crate) by_id: BTreeMap<String, Role>,
+    holders: BTreeMap<PubKey, BTreeSet<String>>,
+}
+
+impl Roles {
+    pub fn by_id(&self) -> &BTreeMap<String, Role> {
+        &self.by_id
+    }
+
+    /// The ids of the roles of each key that has any.
+    pub fn holders(&self) -> &BTreeMap<PubKey, BTreeSet<String>> {
+        &self.holders
+    }
+
+    pub(crate) fn create(&mut self, id: String, role: Role) -> Result<(), String> {
+        if self.by_id.contains_key(&id) {
+            return Err(format!("there is a role {id:?} already; editrole changes it"));
+        }
+        if self.by_id.len() >= ROLES_MAX {
+            return Err(format!("there can be {ROLES_MAX} roles; deleterole makes room"));
+        }
+        self.by_id.insert(id, role);
+        Ok(())
+    }
+
+    pub(crate) fn edit(&mut self, id: String, role: Role) -> Result<(), String> {
+        self.check_exists(&id)?;
+        self.by_id.insert(id, role);
+        Ok(())
+    }
+
+    pub(crate) fn delete(&mut self, id: &str) -> Result<(), String> {
+        self.check_exists(id)?;
+        self.by_id.remove(id);
+        self.holders.retain(|_, ids| {
+            ids.remove(id);
+            !ids.is_empty()
+        });
+        Ok(())
+    }
+
+    pub(crate) fn assign(&mut self, key: PubKey, id: String) -> Result<(), String> {
+        self.check_exists(&id)?;
+        let is_held = self.holders.get(&key).is_some_and(|ids| ids.contains(&id));
+        let assignments: usize = self.holders.values().map(BTreeSet::len).sum();
+        if !is_held && assignments >= ASSIGNMENTS_MAX {
+            return Err(format!(
+                "roles can be assigned {ASSIGNMENTS_MAX} times; unassignrole makes room"
+            ));
+        }
+        self.add_holder(key, id);
+        Ok(())
+    }
+
+    pub(crate) fn unassign(&mut self, key: &PubKey, id: &str) -> Result<(), String> {
+        self.check_exists(id)?;
+        self.remove_holder(key, id);
+        Ok(())
+    }
+
+    /// Assigns a role beyond the limit too. A role that does not exist is ignored.
+    pub(crate) fn add_holder(&mut self, key: PubKey, id: String) {
+        if self.by_id.contains_key(&id) {
+            self.holders.entry(key).or_default().insert(id);
+        }
+    }
+
+    pub(crate) fn remove_holder(&mut self, key: &PubKey, id: &str) {
+        let Some(ids) = self.holders.get_mut(key) else { return };
+        ids.remove(id);
+        if ids.is_empty() {
+            self.holders.remove(key);
+        }
+    }
+
+    pub(crate) fn remove_all_of(&mut self, key: &PubKey) {
+        self.holders.remove(key);
+    }
+
+    fn check_exists(&self, id: &str) -> Result<(), String> {
+        if self.by_id.contains_key(id) {
+            Ok(())
+        } else {
+            Err(format!("there is no role {id:?}; createrole makes one"))
+        }
+    }
+
+    /// `None` if the file has something else under [`ROLE_MEMBERS`].
+    pub(crate) fn read(file: &Map<String, Value>) -> Option<Self> {
+        let [roles, holders] =
+            ROLE_MEMBERS.map(|name| file.get(name).cloned().unwrap_or_else(|| json!({})));
+        let holders: BTreeMap<String, Vec<String>> = serde_json::from_value(holders).ok()?;
+        let mut roles = Self { by_id: serde_json::from_value(roles).ok()?, ..Self::default() };
+        for (key, ids) in holders {
+            for id in ids {
+                roles.add_holder(key.parse().ok()?, id);
+            }
+        }
+        Some(roles)
+    }
+
+    /// Empty members are left out, so that releases without roles do not warn of them.
+    pub(crate) fn write(&self, file: &mut Map<String, Value>) {
+        let roles = self.by_id.iter().map(|(id, role)| (id.clone(), json!(role)));
+        let holders = self.holders.iter().map(|(key, ids)| (key.to_string(), json!(ids)));
+        let values: [Map<String, Value>; 2] = [roles.collect(), holders.collect()];
+        for (name, value) in ROLE_MEMBERS.into_iter().zip(values) {
+            if value.is_empty() {
+                file.remove(name);
+            } else {
+                file.insert(name.to_owned(), value.into());
+            }
+        }
+    }
+}
