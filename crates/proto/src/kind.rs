@@ -36,6 +36,14 @@ impl Kind {
     pub const EPHEMERAL_GIFT_WRAP: Self = Self(21059);
     /// Client authentication (NIP-42); never relayed.
     pub const AUTH: Self = Self(22242);
+    /// A message between an app and a remote signer (NIP-46).
+    pub const SIGNER_MESSAGE: Self = Self(24133);
+    /// A request to join a relay, with an invite code (NIP-43); never relayed.
+    pub const JOIN_REQUEST: Self = Self(28934);
+    /// An invite code that a relay hands out (NIP-43); never relayed.
+    pub const INVITATION: Self = Self(28935);
+    /// A request to leave a relay (NIP-43); never relayed.
+    pub const LEAVE_REQUEST: Self = Self(28936);
 
     pub fn class(self) -> KindClass {
         match self.0 {
@@ -53,6 +61,17 @@ impl Kind {
     /// True for gift wraps, whose authors are one-time keys (NIP-59).
     pub fn is_gift_wrap(self) -> bool {
         matches!(self, Self::GIFT_WRAP | Self::EPHEMERAL_GIFT_WRAP)
+    }
+
+    /// True for requests to join or leave, which a relay answers itself (NIP-43).
+    pub fn is_membership_request(self) -> bool {
+        matches!(self, Self::JOIN_REQUEST | Self::LEAVE_REQUEST)
+    }
+
+    /// True for events between one client and one relay, which nobody else may get: logins, and
+    /// those that hold an invite code or end a membership.
+    pub fn is_never_relayed(self) -> bool {
+        matches!(self, Self::AUTH | Self::JOIN_REQUEST | Self::INVITATION | Self::LEAVE_REQUEST)
     }
 }
 

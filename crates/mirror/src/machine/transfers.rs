@@ -6,7 +6,7 @@ mod ledger;
 use std::sync::Arc;
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, Kind, Outcome};
+use zeolite_proto::{Event, EventId, Outcome};
 
 use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
@@ -297,7 +297,7 @@ impl Transfers {
     /// Passes an event on to the local side. False if it is not what the mirror copies.
     pub(super) fn receive(&mut self, event: Event, origin: Origin) -> bool {
         let id = event.id();
-        if event.kind() == Kind::AUTH || !self.scope.wants(event.view()) {
+        if event.kind().is_never_relayed() || !self.scope.wants(event.view()) {
             if origin == Origin::Fetched {
                 self.ledger.mark(&id, Mark::Skipped);
                 self.release(id);
@@ -405,7 +405,7 @@ impl Transfers {
     /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
     pub(super) fn send_live(&mut self, event: Event, peer: &mut Peer) -> bool {
         let id = event.id();
-        if !self.scope.offers(event.view()) {
+        if event.kind().is_never_relayed() || !self.scope.offers(event.view()) {
             return true;
         }
         if event.kind().is_ephemeral() {
