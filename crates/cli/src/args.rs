@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use zeolite_policy::{METHODS, Method};
+use zeolite_policy::{Method, methods};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -244,11 +244,18 @@ Example:
 
 fn admin_help() -> String {
     let method = |method: &Method| format!("\n  {} {}", method.name, method.params);
-    let methods: String = METHODS.iter().map(method).collect();
-    format!("Methods:{methods}\n\n{ADMIN_HELP}")
+    let methods: String = methods().map(method).collect();
+    format!("Methods:{methods}\n  listupstreams\n\n{ADMIN_HELP}")
 }
 
 const ADMIN_HELP: &str = "\
+Methods for invitations, with invites.enabled:
+  createclaim [CODE] [LIFETIME] [USES]  makes an invite code; '' or no CODE: a random one
+  listclaims                            the codes that can be used
+  listinvitations [CODE]                all codes, with link, maker, state and uses
+  deleteclaim CODE                      nobody else can join by it
+  revokeclaim CODE                      also removes who came by it, and whom they invited
+
 A name, description or icon that is set here overrides the configuration. An empty one ('') gives it
 back.
 
@@ -264,6 +271,7 @@ goes to the address of the setting listen, by default ws://127.0.0.1:7447.
 
 Examples:
   zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam
+  zeolite-relay admin --config /etc/zeolite/relay.toml createclaim '' 2d 1
   zeolite-relay admin --url wss://relay.example --key ./admin.key listbannedpubkeys";
 
 #[derive(Args, Debug)]
@@ -274,7 +282,8 @@ pub struct AdminArgs {
     /// Its parameters
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     pub params: Vec<String>,
-    /// Only say how many events a ban would remove, or how many connections blockip would close
+    /// Only say how many events a ban would remove, connections blockip would close, or members
+    /// revokeclaim would remove
     #[arg(long)]
     pub dry_run: bool,
     /// The ws:// or wss:// URL of a relay elsewhere [default: the relay that runs on the store]

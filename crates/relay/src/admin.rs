@@ -11,26 +11,35 @@
 //! A decision is on disk before anything follows from it, and in force here before other nodes hear of
 //! it. Each start, reload and upgrade acts on all decisions again, since the relay before may not
 //! have finished, and the operator may have edited the file.
+//!
+//! Invitations (NIP-43) change the members too: `claims` has the methods for codes, `membership` the
+//! requests of clients, and `announcer` signs the lists.
 
+mod announcer;
 mod auth;
+mod claims;
 mod dry_run;
 mod enforcer;
+mod membership;
 mod reports;
 mod upstreams;
 mod usage;
 
-use std::fmt::Display;
 use std::sync::Arc;
 
 use anyhow::ensure;
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use zeolite_policy::{FollowUp, manage};
-use zeolite_proto::Seq;
+use zeolite_policy::{FollowUp, manage, methods};
+use zeolite_proto::{PubKey, Seq};
+use zeolite_settings::read;
 use zeolite_store::{ArchivePart, Store};
 
+pub(crate) use self::announcer::{Announcer, is_signed_by_relay};
 use self::auth::AdminAuth;
 pub(crate) use self::enforcer::Enforcer;
+use self::membership::InviteRules;
+pub(crate) use self::membership::OkText;
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::{ADMIN_LOGGED_BYTES_MAX, BANNED_EVENTS_MAX};
@@ -47,6 +56,8 @@ pub(crate) struct Admin {
     store: Store,
     auth: AdminAuth,
     mirrors: Vec<MirrorStatus>,
+    invites: InviteRules,
+    announcer: Arc<Announcer>,
     pub(crate) enforcer: Enforcer,
     pub(crate) node: Option<Arc<Node>>,
 }
@@ -58,16 +69,24 @@ impl Admin {
         core: &Core,
         mirrors: Vec<MirrorStatus>,
         enforcer: Enforcer,
+        announcer: Arc<Announcer>,
         node: Option<Arc<Node>>,
     ) -> Self {
         Self {
             app: Arc::clone(core.app()),
             store: core.store().clone(),
+            invites: InviteRules::new(config, own_urls.first().cloned().unwrap_or_default()),
+            announcer,
             auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),
             mirrors,
             enforcer,
             node,
         }
+    }
+
+    /// `self` in NIP-11. The relay has no key before it needs one.
+    pub(crate) fn own_pubkey(&self) -> Option<PubKey> {
+        self.announcer.key.get().map(|key| key.pubkey())
     }
 
     /// Answers a request that came over HTTP.
@@ -76,7 +95,7 @@ impl Admin {
             Ok(admin) => admin,
             Err((status, why)) => return (status, json!({ "error": why }).to_string()),
         };
-        let answer = match self.carry_out(admin, body) {
+        let answer = match self.carry_out(Some(admin), body) {
             Ok(result) => json!({ "result": result }),
             Err(error) => json!({ "error": error }),
         };
@@ -85,7 +104,7 @@ impl Admin {
 
     /// Answers a request that came over the control socket, which needs no signature.
     pub(crate) fn answer_local(&self, body: &str) -> anyhow::Result<Value> {
-        self.carry_out("local", body.as_bytes()).map_err(anyhow::Error::msg)
+        self.carry_out(None, body.as_bytes()).map_err(anyhow::Error::msg)
     }
 
     /// `None` if the request is not from another node.
@@ -128,19 +147,56 @@ impl Admin {
         Ok(())
     }
 
-    /// Returns the result of a request, and logs it unless it was refused.
-    fn carry_out(&self, admin: impl Display, body: &[u8]) -> Result<Value, String> {
-        let result = match dry_run::asked_about(body) {
-            Some(request) => dry_run::effects(&self.app, &request)?,
-            None if upstreams::are_asked_for(body) => upstreams::list(&self.mirrors),
-            None => {
-                let follow_up = self.decide(&[body])?.pop().expect("one for each request");
-                self.result_of(follow_up)?
-            }
+    /// Returns the result of a request, and logs it unless it was refused. `admin` is `None` for the
+    /// control socket.
+    fn carry_out(&self, admin: Option<PubKey>, body: &[u8]) -> Result<Value, String> {
+        // `manage` says what is wrong with a malformed request.
+        let request: Value = serde_json::from_slice(body).unwrap_or_default();
+        let method = request["method"].as_str().unwrap_or_default();
+        let params = request["params"].as_array().map_or(&[][..], Vec::as_slice);
+        let result = match method {
+            "dryrun" => self.dry_run(params)?,
+            "listupstreams" => upstreams::list(&self.mirrors),
+            "supportedmethods" => self.supported_methods(),
+            _ if claims::METHODS.contains(&method) => self.manage_claims(admin, method, params)?,
+            _ => self.moderate(method, params, body)?,
         };
-        let request = String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)]);
+        let asked_about = if method == "dryrun" { request["params"][0].as_str() } else { None };
+        let request = if claims::METHODS.contains(&asked_about.unwrap_or(method)) {
+            // The parameters hold a code.
+            json!({ "method": method }).to_string().into()
+        } else {
+            String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)])
+        };
+        let admin = admin.map_or_else(|| "local".to_owned(), |key| key.to_string());
         tracing::info!(%admin, %request, "administration");
         Ok(result)
+    }
+
+    fn supported_methods(&self) -> Value {
+        let mut names: Vec<_> = methods().map(|method| method.name).collect();
+        names.retain(|name| *name != "supportedmethods");
+        names.push("listupstreams");
+        if self.has_invitations() {
+            names.extend(claims::METHODS);
+        }
+        json!(names)
+    }
+
+    /// Carries out one of the policy's methods.
+    fn moderate(&self, method: &str, params: &[Value], body: &[u8]) -> Result<Value, String> {
+        if let Some(Ok(key)) = params.first().and_then(Value::as_str).map(read::pubkey) {
+            self.end_invitation_for(method, key)
+                .map_err(|error| format!("the decision was not written: {error}"))?;
+        }
+        let before = Arc::clone(&self.app.policy.current().moderation);
+        let follow_up = self.decide(&[body])?.pop().expect("one for each request");
+        if before.roles() != self.app.policy.current().moderation.roles() {
+            self.announcer.publish_lists().map_err(|error| {
+                format!("the decision is in force, but the roles are not published: {error:#}")
+            })?;
+        }
+        self.result_of(follow_up)
     }
 
     /// Applies requests here and on the other nodes, up to the first that is refused. Returns the

@@ -16,6 +16,7 @@
 //! | `read` | reads the socket, and decodes its frames into messages (`payload`) |
 //! | `dispatch` | gives each message to the session, and carries out the effects |
 //! | `logins` | checks logins, and continues the requests that wait for one (`held`) |
+//! | `membership` | answers requests to join, to leave and for an invitation; lets remote signers through |
 //! | `rate_limiter` | charges for messages, and pauses a client that is above its limits |
 //! | `write` | writes the outbox to the socket |
 //! | `suspend` | stops the reader for a reload or an upgrade, and resumes it |
@@ -26,6 +27,7 @@
 mod dispatch;
 mod held;
 mod logins;
+mod membership;
 mod payload;
 mod rate_limiter;
 mod read;
@@ -44,6 +46,7 @@ use zeolite_websocket::{Close, Decoder, Role};
 
 use self::held::HeldRequests;
 use self::rate_limiter::{LimiterState, RateLimiter};
+use crate::admin::Admin;
 use crate::conn::Conn;
 use crate::conn::sockets::ConnectionGuard;
 use crate::ingest::SubmissionBatch;
@@ -57,6 +60,7 @@ use crate::server::suspend::{PendingInput, StoppedConn};
 /// Serves one socket until it ends or is suspended.
 pub(crate) async fn run(
     app: Arc<AppState>,
+    admin: Arc<Admin>,
     _guard: ConnectionGuard,
     conn: Arc<Conn>,
     socket: TcpStream,
@@ -67,7 +71,7 @@ pub(crate) async fn run(
     let (read_half, write_half) = socket.into_split();
     let write_half = Arc::new(write_half);
     conn.outbox.set_socket(Some(Arc::clone(&write_half)));
-    let reader = read::run(Arc::clone(&app), Arc::clone(&conn), read_half, input);
+    let reader = read::run(Arc::clone(&app), admin, Arc::clone(&conn), read_half, input);
     let mut reader = tokio::spawn(reader);
     let mut frames = Vec::new();
     let written = tokio::select! {
@@ -122,6 +126,7 @@ impl From<Close> for End {
 /// The state of a connection's reader task.
 struct ConnReader<'a> {
     app: &'a AppState,
+    admin: &'a Arc<Admin>,
     conn: &'a Arc<Conn>,
     /// Events that are not in the ingest queue yet.
     batch: &'a SubmissionBatch,
@@ -144,7 +149,12 @@ struct ConnReader<'a> {
 }
 
 impl<'a> ConnReader<'a> {
-    fn new(app: &'a AppState, conn: &'a Arc<Conn>, batch: &'a SubmissionBatch) -> Self {
+    fn new(
+        app: &'a AppState,
+        admin: &'a Arc<Admin>,
+        conn: &'a Arc<Conn>,
+        batch: &'a SubmissionBatch,
+    ) -> Self {
         Self {
             session: Session::new(Arc::clone(&app.session), conn.login.logins()),
             decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
@@ -158,6 +168,7 @@ impl<'a> ConnReader<'a> {
             held: None,
             applied_logins: 0,
             app,
+            admin,
             conn,
             batch,
         }
@@ -190,12 +201,19 @@ mod tests {
     #[test]
     fn idle_connections_are_small() {
         fn of_writer<F>(
-            _: fn(Arc<AppState>, ConnectionGuard, Arc<Conn>, TcpStream, Box<PendingInput>) -> F,
+            _: fn(
+                Arc<AppState>,
+                Arc<Admin>,
+                ConnectionGuard,
+                Arc<Conn>,
+                TcpStream,
+                Box<PendingInput>,
+            ) -> F,
         ) -> usize {
             size_of::<F>()
         }
         fn of_reader<F>(
-            _: fn(Arc<AppState>, Arc<Conn>, OwnedReadHalf, Box<PendingInput>) -> F,
+            _: fn(Arc<AppState>, Arc<Admin>, Arc<Conn>, OwnedReadHalf, Box<PendingInput>) -> F,
         ) -> usize {
             size_of::<F>()
         }

@@ -30,6 +30,8 @@ use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
 use self::share::Share;
 use crate::config::Config;
+use crate::data_dir::invitations::ledger::Change;
+use crate::data_dir::relay_key::RelayKey;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
@@ -49,6 +51,7 @@ pub(crate) struct Node {
     /// The key with which nodes stream in (NIP-42).
     pub(crate) pubkey: PubKey,
     key: ClusterKey,
+    relay_key: Arc<RelayKey>,
     peers: Vec<PeerNode>,
     state: watch::Sender<NodeState>,
     share: Share,
@@ -73,6 +76,7 @@ impl Node {
         Identity { address, secret, servers, peers, tombstones }: Identity,
         core: &Core,
         decisions: impl DecisionSink + 'static,
+        relay_key: Arc<RelayKey>,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
         let tombstones = match tombstones.get() {
@@ -97,6 +101,7 @@ impl Node {
             url: url.to_owned(),
             pubkey: secret.pubkey(),
             key: secret.cluster_key(),
+            relay_key,
             peers,
             stream: stream.map(|(servers, queue)| {
                 Arc::new(StreamWorker::new(servers, address.authority(), queue, state.clone()))
@@ -166,6 +171,13 @@ impl Node {
         Some(self.share.hosts_of(self.url.clone(), others))
     }
 
+    /// Whether this node signs the lists of members and roles: of those that can, it has the lowest URL.
+    /// If all did, nodes with different settings would replace each other's lists for ever.
+    pub(crate) fn signs_for_all(&self) -> bool {
+        let is_before = |peer: &PeerNode| peer.url < self.url && peer.can_sign();
+        self.fault().is_none() && !self.peers.iter().any(is_before)
+    }
+
     pub(crate) fn unreachable_nodes(&self) -> usize {
         self.peers.len() - self.reachable().count()
     }
@@ -206,6 +218,12 @@ impl Node {
             let change = self.until(|state| state.status().is_complete != position.is_some());
             let _elapsed = timeout(CHECKPOINT_EVERY, change).await;
         }
+    }
+
+    /// Applies codes, joins and leaves of another node. Waits for the disk.
+    fn merge_invitations(&self, changes: &[Change]) -> std::io::Result<()> {
+        let policy = &self.app.policy;
+        policy.commit_invitations(policy.invitations().turn(), changes)
     }
 
     /// Applies tombstones of another node, and keeps them for the others. Waits for the disk.

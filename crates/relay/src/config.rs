@@ -145,6 +145,7 @@ impl Resolved {
             ("policy.follows_of", !follows_of.is_empty()),
             ("policy.accept_mentions", *accept_mentions),
             ("auth.members_only", self.config.auth.members_only),
+            ("invites.enabled", self.config.invites.enabled),
         ] {
             // Otherwise the relay would be open to all, unnoticed.
             if is_set && !authors_only {

@@ -3,6 +3,7 @@
 //! `client` reads and writes the socket. Everything else reaches the client through its
 //! [`Conn`], which knows nothing of events, queries and subscriptions.
 
+pub(crate) mod address_limiter;
 pub(crate) mod clients;
 mod duplicates;
 pub(crate) mod log;

@@ -18,7 +18,10 @@ pub use self::copy::FilesCopy;
 use crate::config::Config;
 
 mod copy;
+pub(crate) mod invitations;
+pub(crate) mod line_log;
 pub mod policy;
+pub(crate) mod relay_key;
 pub mod retention_floor;
 pub mod secret_key;
 pub(crate) mod tombstones;
@@ -32,7 +35,8 @@ pub const USED_REQUESTS_FILE: &str = "admin-used.json";
 const FILE_VERSION: u64 = 1;
 
 /// Files that are written only beside events.
-const FILES: [&str; 3] = [policy::FILE, retention_floor::FILE, USED_REQUESTS_FILE];
+const FILES: [&str; 4] =
+    [policy::FILE, invitations::FILE, retention_floor::FILE, USED_REQUESTS_FILE];
 
 /// Opens the store to write, and creates it if there is none. Fails if only the events are missing:
 /// a new store would hide that they are lost.

@@ -37,7 +37,7 @@ use self::overflow::Overflow;
 use self::paths::RelayPaths;
 use self::proxies::ProxyWarnings;
 use self::response::{Answer, content, empty, text, with_close, with_cors};
-use crate::admin::{Admin, Enforcer};
+use crate::admin::{Admin, Announcer, Enforcer};
 use crate::cluster::Node;
 use crate::config::{Config, RelayConfig};
 use crate::conn::login::AuthService;
@@ -48,7 +48,7 @@ pub(crate) struct HttpState {
     config: Config,
     monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
-    pub(crate) admin: Admin,
+    pub(crate) admin: Arc<Admin>,
     auth: Arc<AuthService>,
     paths: RelayPaths,
     proxy_warnings: ProxyWarnings,
@@ -71,6 +71,7 @@ impl HttpState {
         core: &Core,
         mirrors: Vec<MirrorStatus>,
         enforcer: Enforcer,
+        announcer: Arc<Announcer>,
         node: Option<Arc<Node>>,
     ) -> Self {
         if let Some(warning) = exposure::warning(&config, addr) {
@@ -78,11 +79,24 @@ impl HttpState {
         }
         warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);
         let own_urls = own_urls(&config, addr);
-        let admin =
-            Admin::new(&config, own_urls.clone(), core, mirrors.clone(), enforcer, node.clone());
+        let admin = Arc::new(Admin::new(
+            &config,
+            own_urls.clone(),
+            core,
+            mirrors.clone(),
+            enforcer,
+            announcer,
+            node.clone(),
+        ));
         let login = node.as_ref().map(|node| (node.pubkey, node.url.clone()));
         let members = Some(member_check(&config, core));
-        let terms = LoginTerms { own_urls, node: login, members, ..config.auth.clone() };
+        let terms = LoginTerms {
+            own_urls,
+            node: login,
+            members,
+            has_invitations: config.invites.enabled,
+            ..config.auth.clone()
+        };
         Self {
             monitor: Monitor::of_relay(core, node),
             mirrors,

@@ -9,9 +9,10 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::{HostShare, Settings};
 
-use crate::admin::Enforcer;
+use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
 use crate::config::Config;
+use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{self, HttpState, Monitor};
@@ -99,9 +100,13 @@ impl Relay {
             .listen
             .map(|addr| listen_for_metrics(addr, core.runtime()))
             .transpose()?;
+        let cluster_secret = identity.as_ref().map(|identity| Arc::clone(&identity.secret));
+        let key = Arc::new(RelayKey::open(&config, cluster_secret)?);
         // After the sockets, since it removes what `moderation.json` bans.
         let enforcer = Enforcer::start(core);
-        let node = identity.map(|identity| Node::start(&config, identity, core, enforcer.clone()));
+        let node = identity.map(|identity| {
+            Node::start(&config, identity, core, enforcer.clone(), Arc::clone(&key))
+        });
         let node = node.transpose()?;
         if let Some(listener) = metrics_listener {
             tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
@@ -112,7 +117,9 @@ impl Relay {
         if config.auth.members_only {
             core.spawn(watch_members(Arc::clone(core.app())));
         }
-        Ok((Arc::new(HttpState::new(config, addr, core, mirrors, enforcer, node)), listener))
+        let announcer = Announcer::start(&config, core, key, node.clone());
+        let http = HttpState::new(config, addr, core, mirrors, enforcer, announcer, node);
+        Ok((Arc::new(http), listener))
     }
 
     /// Resumes these connections, and accepts new ones.

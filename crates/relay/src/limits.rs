@@ -544,3 +544,33 @@ pub(crate) const DECISIONS_PAGE: usize = 2048;
 /// Banned events up to which `delete` works in a cluster. Each decision writes their file, which has
 /// 30 MB then.
 pub(crate) const BANNED_EVENTS_MAX: usize = 100_000;
+
+/// Seconds by which the `created_at` of a request to join or leave may differ from the clock. NIP-43 says
+/// a few minutes.
+pub(crate) const MEMBERSHIP_REQUEST_AGE_S_MAX: u64 = 300;
+
+/// Characters of an invite code that the relay makes: 130 random bits.
+pub(crate) const CODE_CHARS: usize = 26;
+
+/// Characters of an invite code that an administrator or a client chooses. One address that guesses 12
+/// random digits at the default rate needs 95,000 years.
+pub(crate) const CHOSEN_CODE_CHARS: std::ops::RangeInclusive<usize> = 12..=128;
+
+/// Members who came by an invitation, each with a line of 150 bytes and a few entries in memory. It bounds
+/// what a leaked code can cost.
+pub(crate) const GUESTS_MAX: usize = 1_000_000;
+
+/// Codes in an answer to `listinvitations`, of about 300 bytes each.
+pub(crate) const LISTED_CLAIMS_MAX: usize = 1_000;
+
+/// The time between two looks at whether the signed lists of members and roles are outdated.
+pub(crate) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(250);
+
+/// The pause after such a look, in multiples of the time that it took: it costs a quarter of a core.
+pub(crate) const ANNOUNCE_REST_FACTOR: u32 = 3;
+
+/// The longest such pause, and the one after a failure.
+pub(crate) const ANNOUNCE_REST_MAX: Duration = Duration::from_secs(2);
+
+/// Notices of added and removed members that are signed in one look. A reload waits for them.
+pub(crate) const NOTICES_PER_PASS: usize = 500;

@@ -31,16 +31,23 @@ pub fn check_event(
     now: Timestamp,
     publisher: Publisher<'_>,
 ) -> Result<(), Reason> {
-    check_kind(event)?;
+    check_kind(event, publisher)?;
     check_size(limits, event)?;
-    check_time(limits, event, now)?;
+    // The relay has its own rule for the time of these.
+    if !event.kind().is_membership_request() {
+        check_time(limits, event, now)?;
+    }
     check_protection(event, publisher)
 }
 
-/// Extra rules of single kinds (NIP-42, NIP-62).
-fn check_kind(event: EventRef<'_>) -> Result<(), Reason> {
+/// Extra rules of single kinds (NIP-42, NIP-43, NIP-62).
+fn check_kind(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(), Reason> {
     match event.kind() {
         Kind::AUTH => Err(Reason::invalid("kind 22242 belongs into an AUTH message")),
+        Kind::INVITATION => Err(Reason::blocked("invite codes are not passed on")),
+        Kind::JOIN_REQUEST | Kind::LEAVE_REQUEST if !matches!(publisher, Publisher::Client(_)) => {
+            Err(Reason::blocked("requests to join or leave come from their authors"))
+        }
         Kind::VANISH if event.tags_named(b"relay").next().is_none() => {
             Err(Reason::invalid("a request to vanish needs a relay tag"))
         }

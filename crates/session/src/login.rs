@@ -33,6 +33,9 @@ settings! { pub struct LoginTerms {
     /// Milliseconds that a request which needs a login waits for the first one; 0: none waits.
     // Damus answers the challenge at once, and does not repeat a request that was refused.
     hold_ms_max: u64 = 1_000, milliseconds(0, 60_000);
+    /// Messages a minute from one address between remote signers and apps (NIP-46) that are no members.
+    // Pairing takes 5 messages and a signature 2, which may all come from one phone.
+    unknown_signer_messages_per_min: u64 = 60, integer(0, 1_000_000);
     fields {
         /// URLs of this relay. A login that names another relay is refused: otherwise another
         /// relay could pass our challenge on to its own client, and log in here with the answer.
@@ -41,6 +44,8 @@ settings! { pub struct LoginTerms {
         node: Option<(PubKey, String)> = None;
         /// Who is a member. Without it, only privileged keys read a relay that is for members.
         members: Option<MemberCheck> = None;
+        /// Whether people can join by an invitation (NIP-43).
+        has_invitations: bool = false;
     }
 } }
 
@@ -72,6 +77,24 @@ impl LoginTerms {
     /// Whether nothing is answered before a login.
     pub fn needs_login(&self) -> bool {
         self.required || self.members_only
+    }
+
+    /// Whether remote signers and their apps (NIP-46) talk through the relay without being members. They
+    /// cannot log in as one: that takes the signature which they are about to ask for.
+    pub fn carries_signers(&self) -> bool {
+        self.members_only || self.has_invitations
+    }
+
+    /// Whether these filters only wait for the messages of remote signers to certain keys, and anybody
+    /// may do that. Such messages are encrypted, and never stored.
+    pub fn is_signer_inbox(&self, filters: &[Filter]) -> bool {
+        let is_inbox = |filter: &Filter| {
+            filter.kinds.as_deref() == Some(&[Kind::SIGNER_MESSAGE])
+                && filter.tags.iter().any(|tag| tag.letter == b'p' && !tag.values.is_empty())
+                && filter.ids.is_none()
+                && filter.search.is_none()
+        };
+        self.carries_signers() && !filters.is_empty() && filters.iter().all(is_inbox)
     }
 
     /// Refuses a client that may read nothing at all. One member among its logins is enough.
@@ -132,10 +155,23 @@ impl Logins {
     /// A stranger may offer a private relay only own events and gift wraps. The answer to anybody else's
     /// event would tell whether that is stored.
     pub(crate) fn check_publisher(&self, event: EventRef<'_>) -> Result<(), Reason> {
+        let needs_no_login = match event.kind() {
+            Kind::JOIN_REQUEST => true,
+            Kind::SIGNER_MESSAGE => self.terms.carries_signers(),
+            _ => false,
+        };
+        if needs_no_login {
+            return Ok(());
+        }
         let is_for_members = self.terms.members_only
             && !event.kind().is_gift_wrap()
             && !self.viewer.is_logged_in_as(&event.pubkey());
         if is_for_members { self.check_reader() } else { self.terms.check_logged_in(&self.viewer) }
+    }
+
+    /// [`Self::check_reach`] for a REQ.
+    pub(crate) fn check_subscriber(&self, filters: &[Filter]) -> Result<(), Reason> {
+        if self.terms.is_signer_inbox(filters) { Ok(()) } else { self.check_reach(filters) }
     }
 
     /// Refuses a REQ, COUNT or NEG-OPEN if the client may read none of its matches (NIP-42,

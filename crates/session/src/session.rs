@@ -53,7 +53,8 @@ pub enum Effect {
     /// Send this JSON text, the refusal of a login that is right except for the relay's URL. That is
     /// usually a mistake in the configuration.
     WrongLoginUrl { reply: Vec<u8>, url: String },
-    /// Check the signature of this event and store it or pass it on; then answer its `OK`.
+    /// Check the signature of this event and store it or pass it on; then answer its `OK`. A request to
+    /// join or leave ([`zeolite_proto::Kind::is_membership_request`]) is only answered.
     Ingest(Event),
     /// Answer with stored events and `EOSE`, then with live ones, until [`Effect::Unsubscribe`].
     Query { key: SubKey, sub: SubId, filters: Arc<[Filter]> },
@@ -147,7 +148,8 @@ impl Session {
             return None;
         }
         let event = PARSER.with_borrow_mut(|parser| UnhashedEvent::from_message(text, parser))?;
-        self.check_published(now, event.view()).is_ok().then_some(event)
+        let is_for_store = !event.view().kind().is_membership_request();
+        (is_for_store && self.check_published(now, event.view()).is_ok()).then_some(event)
     }
 
     pub fn subscriptions(&self) -> usize {
@@ -223,7 +225,7 @@ impl Session {
             .check_room("subscriptions", values, subscriptions_max, filter_values_max)
             .map_err(Reason::blocked)
             .and_then(|()| self.check_filters(filters, true))
-            .and_then(|filters| self.logins.check_reach(&filters).map(|()| filters));
+            .and_then(|filters| self.logins.check_subscriber(&filters).map(|()| filters));
         match admitted {
             Ok(filters) => {
                 let key = SubKey(self.subscriptions.insert(sub.clone(), values));

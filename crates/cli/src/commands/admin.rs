@@ -38,6 +38,10 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     if args.dry_run {
         let effects = relay.ask(&dry_run_of(&request))?;
         let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?;
+        if let Some(members) = effects["members"].as_u64() {
+            terminal::print(format_args!("{members} members would be removed"))?;
+            return Ok(Exit::Done);
+        }
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
         if matches!(follow_up, Some(FollowUp::Disconnect(_))) {
             terminal::print(format_args!(
@@ -50,11 +54,39 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let is_ban = matches!(follow_up, Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_)));
     // Other relays do not know this method, and the ban itself reports any other refusal.
     let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
-    print(relay.ask(&request)?.map_err(anyhow::Error::msg)?)?;
+    let result = relay.ask(&request)?.map_err(anyhow::Error::msg)?;
+    if args.method == "createclaim" {
+        print_invitation(&relay, result.as_str().or(args.params.first().map(String::as_str)))?;
+        return Ok(Exit::Done);
+    }
+    print(result)?;
     if let Some(events) = effects.and_then(|effects| effects["events"].as_u64()) {
         terminal::say(format_args!("{events} events are being removed"));
     }
     Ok(Exit::Done)
+}
+
+/// Prints the code for scripts, and says its link and its end.
+fn print_invitation(relay: &Relay, code: Option<&str>) -> anyhow::Result<()> {
+    let code = code.context("the relay has not said which code it made; see listclaims")?;
+    terminal::print(code)?;
+    // Other relays do not know this method.
+    let listed = relay.ask(&json!({ "method": "listinvitations", "params": [code] }));
+    let Ok(Ok(listed)) = listed else { return Ok(()) };
+    let Some(link) = listed[0]["link"].as_str() else { return Ok(()) };
+    let expires_at = listed[0]["expires_at"].as_i64();
+    let end = match expires_at.and_then(|second| jiff::Timestamp::from_second(second).ok()) {
+        Some(time) => format!("until {time}"),
+        None => "until it is deleted".to_owned(),
+    };
+    let who = match listed[0]["uses_max"].as_u64() {
+        None => "anybody".to_owned(),
+        Some(1) => "one person".to_owned(),
+        Some(uses) => format!("{uses} people"),
+    };
+    terminal::say(format_args!("With this link {who} can join, {end}:"));
+    terminal::say(link);
+    Ok(())
 }
 
 /// The way to the relay that is administered.

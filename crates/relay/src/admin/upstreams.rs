@@ -5,11 +5,6 @@ use serde_json::{Value, json};
 use crate::mirrors::MirrorStatus;
 use crate::mirrors::summary::MirrorSummary;
 
-/// The method is about mirrors, of which the policy and its table of methods know nothing.
-pub(super) fn are_asked_for(body: &[u8]) -> bool {
-    serde_json::from_slice::<Value>(body).is_ok_and(|request| request["method"] == "listupstreams")
-}
-
 /// Each entry has the name of its mirror in the member `mirror`.
 pub(super) fn list(mirrors: &[MirrorStatus]) -> Value {
     let mut entries = Vec::new();

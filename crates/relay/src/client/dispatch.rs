@@ -14,7 +14,9 @@ use zeolite_proto::{
 use zeolite_reconcile::Ranges;
 use zeolite_session::{Effect, Input, NegKey, SubKey};
 
+use super::membership::asks_for_invitation;
 use super::{ConnReader, End};
+use crate::admin::is_signed_by_relay;
 use crate::ingest::{Received, check_policy};
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
@@ -155,6 +157,11 @@ impl ConnReader<'_> {
             }
             Effect::Ingest(event) => {
                 let is_paid = self.state.is_event_paid || self.limiter().pay_event();
+                if is_paid && event.kind().is_membership_request() {
+                    // Boxed, so that other messages do not hold its place.
+                    Box::pin(self.answer_membership_request(event, input)).await;
+                    return Ok(());
+                }
                 let judged = if is_paid { self.judge(event.view()) } else { Err(too_fast()) };
                 if let Err(reason) = judged {
                     self.refuse(&event.view().id().to_string(), reason, input);
@@ -183,10 +190,19 @@ impl ConnReader<'_> {
 
     fn judge(&self, event: EventRef<'_>) -> Result<(), Reason> {
         let policy = self.app.policy.current();
-        check_policy(&policy, &self.app.store, event, clock::steady(), || self.conn.login.viewer())
+        let login = &self.conn.login;
+        match event.kind() {
+            Kind::SIGNER_MESSAGE if login.carries_signers() => {
+                self.judge_signer_message(&policy, event)
+            }
+            kind if is_signed_by_relay(kind) && self.admin.has_invitations() => {
+                Err(Reason::new(Prefix::Restricted, "only the relay signs events of this kind"))
+            }
+            _ => check_policy(&policy, &self.app.store, event, clock::steady(), || login.viewer()),
+        }
     }
 
-    fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
+    pub(super) fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
         self.conn.log_refusal(&reason, || author_and_kind(input));
         self.app.metrics.refused(reason.prefix);
         self.conn.outbox.reply(&RelayMsg::Ok(id, Err(reason)));
@@ -202,7 +218,7 @@ impl ConnReader<'_> {
             Subscription::new(Arc::clone(self.conn), key, sub, filters, &self.app.search_kinds);
         self.subscriptions.insert(key, Arc::clone(&subscription));
         self.app.metrics.subscriptions.increment(1.0);
-        if self.conn.login.is_for_members() {
+        if self.conn.login.is_for_members(&subscription.filters) {
             self.app.private_readers.add(&subscription);
         }
         subscription
@@ -213,6 +229,12 @@ impl ConnReader<'_> {
         let subscription = self.subscribe(key, sub, filters);
         if !is_paid {
             return subscription.end_with(too_fast());
+        }
+        if self.admin.has_invitations()
+            && subscription.filters.iter().any(asks_for_invitation)
+            && let Err(reason) = Box::pin(self.send_invitation(&subscription)).await
+        {
+            return subscription.end_with(reason);
         }
         self.conn.offer_login(&subscription.filters);
         self.app.metrics.jobs.query.increment(1);

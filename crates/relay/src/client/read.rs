@@ -17,6 +17,7 @@ use zeolite_websocket::{Close, Inflater, Message};
 use super::payload::{self, Decoded, Format, Payload};
 use super::rate_limiter::Backlog;
 use super::{ConnReader, End, suspend};
+use crate::admin::Admin;
 use crate::conn::Conn;
 use crate::ingest::SubmissionBatch;
 use crate::limits::{
@@ -29,13 +30,14 @@ use crate::server::suspend::{PendingInput, StoppedReader};
 /// Reads until the connection ends, or is suspended: then it returns what it holds.
 pub(super) async fn run(
     app: Arc<AppState>,
+    admin: Arc<Admin>,
     conn: Arc<Conn>,
     mut socket: OwnedReadHalf,
     input: Box<PendingInput>,
 ) -> Option<(OwnedReadHalf, Box<StoppedReader>)> {
     let closes = CloseOnDrop(&conn);
     let batch = SubmissionBatch::default();
-    let mut reader = ConnReader::new(&app, &conn, &batch);
+    let mut reader = ConnReader::new(&app, &admin, &conn, &batch);
     match reader.read_all(&mut socket, input).await {
         End::Suspended(unhandled) => {
             let stopped = Box::pin(reader.stop(unhandled)).await;

@@ -1,6 +1,7 @@
-//! Another node: polls its status, and pulls its decisions, tombstones and events.
+//! Another node: polls its status, and pulls its decisions, invitations, tombstones and events.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -17,8 +18,9 @@ use zeolite_policy::Decision;
 use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
 use super::{Node, blocking};
+use crate::data_dir::line_log::{LogPage, LogPosition};
 use crate::data_dir::secret_key::SecretKey;
-use crate::data_dir::tombstones::{LogPage, LogPosition, TombstoneLog, from_line};
+use crate::data_dir::tombstones::{TombstoneLog, from_line};
 use crate::ingest::Upstream;
 use crate::limits::COMPARE_RETRY_MAX;
 use crate::mirrors::MirroredStore;
@@ -40,6 +42,7 @@ pub(super) struct PeerNode {
     store: Replica,
     /// The stores may differ although a mirror has caught up.
     is_in_doubt: Notify,
+    can_sign: AtomicBool,
 }
 
 /// What was last pulled from a node.
@@ -47,6 +50,7 @@ pub(super) struct PeerNode {
 struct Pulled {
     digest: String,
     tombstones: LogPosition,
+    invitations: LogPosition,
 }
 
 /// The ways to another node, with the certificate authorities of `cluster.ca_file`.
@@ -100,7 +104,13 @@ impl PeerNode {
             signer: Arc::new(move |_, challenge| secret.sign_login(&name, challenge)),
             store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
             is_in_doubt: Notify::new(),
+            can_sign: AtomicBool::new(false),
         }
+    }
+
+    /// Whether its latest status says that it can sign the lists of members and roles.
+    pub(super) fn can_sign(&self) -> bool {
+        self.can_sign.load(Ordering::Relaxed)
     }
 
     pub(super) async fn poll(&self, node: &Node) {
@@ -119,7 +129,8 @@ impl PeerNode {
         }
     }
 
-    /// Merges its new decisions and tombstones first, so that this node is not healthy without them.
+    /// Merges its key and its new decisions, invitations and tombstones first, so that this node is not
+    /// healthy without them.
     async fn ask_status(
         &self,
         node: &Node,
@@ -129,7 +140,11 @@ impl PeerNode {
         let answer = node.ask::<StatusAnswer>(self, NodeRequest::Status { is_first }).await;
         let takes_part = answer.as_ref().is_ok_and(|it| it.collectors == node.share.collectors);
         node.share.note(&self.url, takes_part);
-        let StatusAnswer { status, digest, tombstones, .. } = answer?;
+        self.can_sign.store(answer.as_ref().is_ok_and(|it| it.can_sign), Ordering::Relaxed);
+        let StatusAnswer { status, digest, tombstones, invitations, relay_key, .. } = answer?;
+        if let Some(key) = relay_key {
+            blocking(|| node.relay_key.adopt(&key)).await?;
+        }
         if digest != pulled.digest && digest != blocking(|| node.digest()).await {
             let mut decisions: Vec<Decision> = Vec::new();
             loop {
@@ -144,29 +159,44 @@ impl PeerNode {
         }
         // If its decisions changed between two pages, so has its digest.
         pulled.digest = digest;
+        if let Some(end) = invitations {
+            let apply = |lines: &[String]| {
+                let changes = lines.iter().filter_map(|line| serde_json::from_str(line).ok());
+                let merged = node.merge_invitations(&changes.collect::<Vec<_>>());
+                merged.context("its invitations cannot be stored here")
+            };
+            self.pull_log(node, NodeRequest::Invitations, &mut pulled.invitations, end, apply)
+                .await?;
+        }
         if let Some(end) = tombstones {
-            self.pull_tombstones(node, &mut pulled.tombstones, end).await?;
+            // Those in the own log are applied too: the store may have lost them in a crash, or by a
+            // restore.
+            let apply = |lines: &[String]| {
+                let tombstones: Vec<_> = lines.iter().filter_map(|line| from_line(line)).collect();
+                node.add_tombstones(&tombstones).context("its tombstones cannot be stored here")
+            };
+            self.pull_log(node, NodeRequest::Tombstones, &mut pulled.tombstones, end, apply)
+                .await?;
         }
         Ok(status)
     }
 
-    /// Applies its log from `position` up to `end` at least. Tombstones that are in the own log are
-    /// applied too: the store may have lost them in a crash, or by a restore.
-    async fn pull_tombstones(
+    /// Applies one of its logs from `position` up to `end` at least. `apply` may block.
+    async fn pull_log(
         &self,
         node: &Node,
+        request: fn(LogPosition) -> NodeRequest,
         position: &mut LogPosition,
         end: LogPosition,
+        apply: impl Fn(&[String]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         if position.epoch != end.epoch {
             *position = LogPosition { offset: 0, ..end };
         }
         while position.offset < end.offset {
-            let page: LogPage = node.ask(self, NodeRequest::Tombstones(*position)).await?;
+            let page: LogPage = node.ask(self, request(*position)).await?;
             ensure!(page.next.epoch == end.epoch, "it has restarted");
-            let tombstones: Vec<_> = page.lines.iter().filter_map(|line| from_line(line)).collect();
-            let added = blocking(|| node.add_tombstones(&tombstones)).await;
-            added.context("its tombstones cannot be stored here")?;
+            blocking(|| apply(&page.lines)).await?;
             *position = page.next;
         }
         Ok(())

@@ -22,7 +22,9 @@ use zeolite_proto::Timestamp;
 
 use super::Node;
 use super::peer::PeerNode;
-use crate::data_dir::tombstones::LogPosition;
+use crate::data_dir::invitations::ledger::Change;
+use crate::data_dir::line_log::LogPosition;
+use crate::data_dir::relay_key::SealedKey;
 use crate::limits::DECISIONS_PAGE;
 use crate::system::{clock, random_bytes};
 
@@ -46,6 +48,9 @@ pub(super) enum NodeRequest {
     Merge(Vec<Decision>),
     /// A page of the log of tombstones, from this position on.
     Tombstones(LogPosition),
+    /// A page of the log of codes, joins and leaves, from this position on.
+    Invitations(LogPosition),
+    MergeInvitations(Vec<Change>),
     /// Marks an administrator's token as used (NIP-98). The answer says whether it was unused.
     Claim {
         signature: String,
@@ -63,6 +68,14 @@ pub(super) struct StatusAnswer {
     /// Stands for what it collects. `None` if it has no collector.
     #[serde(default)]
     pub(super) collectors: Option<String>,
+    /// The end of its log of invitations. `None` from a release without one.
+    #[serde(default)]
+    pub(super) invitations: Option<LogPosition>,
+    #[serde(default)]
+    pub(super) relay_key: Option<SealedKey>,
+    /// It is healthy and has the relay's key.
+    #[serde(default)]
+    pub(super) can_sign: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -135,11 +148,21 @@ impl Node {
                 let digest = self.digest();
                 // A node that is complete has pulled the tombstones before, so the status is read first.
                 let status = self.state.borrow().status();
-                let tombstones = Some(self.tombstones.end());
-                let collectors = self.share.collectors.clone();
-                json!(StatusAnswer { status, digest, tombstones, collectors })
+                json!(StatusAnswer {
+                    status,
+                    digest,
+                    tombstones: Some(self.tombstones.file.end()),
+                    collectors: self.share.collectors.clone(),
+                    invitations: Some(self.app.policy.invitations().log().end()),
+                    relay_key: self.relay_key.sealed(),
+                    can_sign: self.fault().is_none() && self.relay_key.get().is_some(),
+                })
             }
-            NodeRequest::Tombstones(from) => json!(self.tombstones.page(from)?),
+            NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
+            NodeRequest::Invitations(from) => {
+                json!(self.app.policy.invitations().log().page(from)?)
+            }
+            NodeRequest::MergeInvitations(changes) => json!(self.merge_invitations(&changes)?),
             NodeRequest::Decisions { skip } => {
                 let policy = self.app.policy.current();
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
@@ -176,6 +199,14 @@ impl Node {
             };
             let send = self.ask_all::<()>(NodeRequest::Merge(page.to_vec()));
             self.block_on(async { tokio::join!(put, send) });
+        }
+    }
+
+    /// Blocks until the reachable nodes have these changes. The other nodes pull them later. The bucket
+    /// gets none, since they hold codes.
+    pub(crate) fn announce_invitations(&self, changes: &[Change]) {
+        for page in changes.chunks(DECISIONS_PAGE) {
+            self.block_on(self.ask_all::<()>(NodeRequest::MergeInvitations(page.to_vec())));
         }
     }
 

@@ -6,7 +6,7 @@ use super::{Config, Resolved};
 
 /// A setting, or with a dot at the end the rest of its table; and the one without which it has no
 /// effect. Each `_burst` needs its `_per_s` as well.
-const NEEDS: [(&str, &str); 13] = [
+const NEEDS: [(&str, &str); 14] = [
     ("policy.authors", "policy.authors_only"),
     ("policy.kinds_open", "policy.authors_only"),
     ("policy.stranger_bytes_max", "policy.authors_only"),
@@ -18,6 +18,7 @@ const NEEDS: [(&str, &str); 13] = [
     ("clients.address_header", "clients.trusted_proxies"),
     ("cluster.nats_key_file", "cluster.nats"),
     ("cluster.stream_bytes_max", "cluster.nats"),
+    ("invites.", "invites.enabled"),
     ("search.", "search.enabled"),
     ("negentropy.", "negentropy.enabled"),
 ];

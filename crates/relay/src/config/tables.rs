@@ -44,6 +44,7 @@ settings! { pub struct Config {
         metrics: MetricsConfig;
         auth: LoginTerms;
         policy: Rules;
+        invites: InvitesConfig;
         cluster: zeolite_cluster::Settings;
         upstreams: zeolite_mirror::Budget;
         // Their names differ.
@@ -265,6 +266,19 @@ settings! { pub struct ClientsConfig {
 settings! { pub struct AdminConfig {
     /// Keys that may administrate over HTTP (NIP-86); empty: it is not offered.
     pubkeys: BTreeSet<PubKey>, list(pubkey());
+} }
+
+settings! { pub struct InvitesConfig {
+    /// Whether people can join with an invite code (NIP-43); it needs policy.authors_only.
+    enabled: bool = false, switch();
+    /// Whether every member may invite. Administrators always may.
+    by_members: bool = false, switch();
+    /// Further keys that may invite.
+    inviters: BTreeSet<PubKey>, list(pubkey());
+    /// Seconds that a code is valid, unless the administrator who makes it says otherwise.
+    age_s_max: Option<u64> = "7d", or("any", age());
+    /// Wrong codes that one address may try in a minute.
+    wrong_codes_per_min: u64 = 10, integer(1, 1_000_000);
 } }
 
 settings! { pub struct MetricsConfig {

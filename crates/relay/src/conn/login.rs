@@ -127,8 +127,13 @@ impl Login {
         self.viewer.load_full()
     }
 
-    pub(crate) fn is_for_members(&self) -> bool {
-        self.auth.terms.members_only
+    /// Whether a subscription with these filters lasts only while its client is a member.
+    pub(crate) fn is_for_members(&self, filters: &[Filter]) -> bool {
+        self.auth.terms.members_only && !self.auth.terms.is_signer_inbox(filters)
+    }
+
+    pub(crate) fn carries_signers(&self) -> bool {
+        self.auth.terms.carries_signers()
     }
 
     /// Refuses a client that may read nothing at this moment.

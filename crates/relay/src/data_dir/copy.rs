@@ -10,7 +10,7 @@ use anyhow::Context;
 use zeolite_mirror::RecordsCopy;
 use zeolite_store::{DATA_FILE, create_private_dir};
 
-use super::FILES;
+use super::{FILES, relay_key};
 
 /// The positions of consumers (`zeolite-db`).
 const CONSUMERS_DIR: &str = "consumers";
@@ -60,20 +60,25 @@ impl FilesCopy {
             let name = entry?.file_name();
             // What `replace_file` has not finished.
             let unfinished = name.to_str().and_then(|name| name.strip_suffix(".new"));
-            let is_own = |name: &str| FILES.contains(&name) || LEFT_OUT.contains(&name);
+            let is_own = |name: &str| is_needed(name) || LEFT_OUT.contains(&name);
             if LEFT_OUT.iter().any(|left_out| name == *left_out) || unfinished.is_some_and(is_own) {
                 continue;
             }
             let from = self.from.join(&name);
             let copied = copy_entry(&from, &to.join(&name));
             match copied.with_context(|| format!("cannot copy {}", from.display())) {
-                Err(error) if FILES.iter().any(|own| name == *own) => return Err(error),
+                Err(error) if name.to_str().is_some_and(is_needed) => return Err(error),
                 copied => failures.extend(copied.err()),
             }
         }
         File::open(to)?.sync_all()?;
         Ok(failures)
     }
+}
+
+/// Whether a copy without this file would be another relay.
+fn is_needed(name: &str) -> bool {
+    FILES.contains(&name) || name == relay_key::FILE
 }
 
 fn read_cursors(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {

@@ -1,4 +1,4 @@
-//! The policy in force, and the file with the decisions of administrators.
+//! The policy in force, and the files with the decisions of administrators and the invitations.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::Timestamp;
 
+use crate::data_dir::invitations::ledger::Change;
+use crate::data_dir::invitations::{Invitations, LedgerTurn};
 use crate::data_dir::{read_file, replace_file, retention_floor};
 
 pub const FILE: &str = "moderation.json";
@@ -17,6 +19,7 @@ pub const FILE: &str = "moderation.json";
 /// Shared by all threads that judge events; administrators change it.
 pub struct PolicyState {
     current: ArcSwap<Policy>,
+    invitations: Invitations,
     dir: PathBuf,
     changing: Mutex<()>,
 }
@@ -29,15 +32,17 @@ impl PolicyState {
         let moderation = moderation.with_context(|| {
             format!("{} cannot be read; repair it or move it away", shown.display())
         })?;
+        let moderation = moderation.unwrap_or_default();
+        let invitations = Invitations::open(dir, moderation.guests().clone())?;
         let floor = retention_floor::read(dir, rules.retention.bytes_max);
         let policy = Policy {
             rules: Arc::new(rules),
-            moderation: Arc::new(moderation.unwrap_or_default()),
+            moderation: Arc::new(moderation),
             follows: Arc::default(),
             floor,
         };
         let current = ArcSwap::from_pointee(policy);
-        Ok(Self { current, dir: dir.into(), changing: Mutex::new(()) })
+        Ok(Self { current, invitations, dir: dir.into(), changing: Mutex::new(()) })
     }
 
     pub(crate) fn log_unused_members(&self) {
@@ -63,6 +68,24 @@ impl PolicyState {
             self.current.store(Arc::new(Policy { moderation, ..Policy::clone(&policy) }));
         }
         Ok(result)
+    }
+
+    pub(crate) fn invitations(&self) -> &Invitations {
+        &self.invitations
+    }
+
+    /// As [`Self::change`], for codes, joins and leaves.
+    pub(crate) fn commit_invitations(
+        &self,
+        turn: LedgerTurn<'_>,
+        changes: &[Change],
+    ) -> io::Result<()> {
+        if turn.commit(changes)? {
+            // Guests change in place, and the requests of former members end when the policy is new.
+            let _turn = self.changing.lock();
+            self.current.store(Arc::new(Policy::clone(&self.current.load())));
+        }
+        Ok(())
     }
 
     pub(crate) fn set_follows(&self, follows: Follows) {

@@ -27,8 +27,20 @@ pub struct SecretKey(SigningKey);
 impl SecretKey {
     /// Reads 64 hex digits or an `nsec` (NIP-19), also among comments, labels and public keys.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let bytes = text::find_key(text)?;
-        Ok(Self(SigningKey::from_slice(&bytes).ok().context("the key is no secret key")?))
+        Self::from_bytes(&text::find_key(text)?)
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8; 32]) -> anyhow::Result<Self> {
+        Ok(Self(SigningKey::from_slice(bytes).ok().context("the key is no secret key")?))
+    }
+
+    pub(super) fn to_bytes(&self) -> [u8; 32] {
+        self.0.to_bytes().into()
+    }
+
+    /// The content of its file.
+    pub(super) fn to_hex(&self) -> String {
+        format!("{}\n", faster_hex::hex_string(&self.to_bytes()))
     }
 
     /// Reads the key from a file, which must be readable by its owner only.

@@ -11,14 +11,12 @@
 //! ```
 //!
 //! The log only grows, has each line once, and its order does not matter. It is not synced: the
-//! store has the tombstones too, and lost lines come back from the other nodes.
+//! store has the tombstones too, and lost lines come back from the other nodes. A reader skips the
+//! lines that it does not understand, and keeps them.
 
 use std::collections::HashSet;
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Context;
 use base64::Engine;
@@ -28,80 +26,30 @@ use serde::{Deserialize, Serialize};
 use zeolite_proto::{Address, EventId, Kind, PubKey, Timestamp};
 use zeolite_store::Tombstone;
 
-use crate::system::random_bytes;
+use super::line_log::{Flush, LineLog};
 
 const FILE: &str = "cluster-tombstones.jsonl";
-
-/// The first line. A reader skips the lines that it does not understand, and keeps them.
-const HEADER: &str = "{\"version\":1}\n";
 
 /// The longest `d` that is logged, so that the file is no place for a stranger's text.
 const D_BYTES_MAX: usize = 1_024;
 
-/// Bytes of one answer to another node: about 1,300 lines, and many times the longest one.
-const PAGE_BYTES: u64 = 256 << 10;
-
-/// A place in the log of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogPosition {
-    /// Changes whenever the log is opened, since it may be another file by then.
-    pub(crate) epoch: u64,
-    pub(crate) offset: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct LogPage {
-    pub(crate) lines: Vec<String>,
-    pub(crate) next: LogPosition,
-}
-
 pub(crate) struct TombstoneLog {
-    path: PathBuf,
-    epoch: u64,
+    pub(crate) file: LineLog,
     hasher: RandomState,
-    written: Mutex<Written>,
-}
-
-#[derive(Default)]
-struct Written {
-    /// The end of the last whole line. A torn one after it is overwritten.
-    bytes: u64,
     /// A hash of each line.
-    lines: HashSet<u64>,
+    lines: Mutex<HashSet<u64>>,
 }
 
 impl TombstoneLog {
-    /// The file is created with its first tombstone.
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
-        let log = Self {
-            path: dir.join(FILE),
-            epoch: u64::from_ne_bytes(random_bytes()),
-            hasher: RandomState::new(),
-            written: Mutex::default(),
-        };
-        let mut written = Written::default();
-        let end = log.read(0, u64::MAX, |line| _ = written.lines.insert(log.hash(line)));
-        written.bytes = end.with_context(|| {
-            format!("cannot read {}; if it is removed, other nodes restore it", log.path.display())
+        let path = dir.join(FILE);
+        let hasher = RandomState::new();
+        let mut lines = HashSet::new();
+        let file = LineLog::open(&path, |line| _ = lines.insert(hasher.hash_one(line)));
+        let file = file.with_context(|| {
+            format!("cannot read {}; if it is removed, other nodes restore it", path.display())
         })?;
-        Ok(Self { written: Mutex::new(written), ..log })
-    }
-
-    pub(crate) fn end(&self) -> LogPosition {
-        LogPosition { epoch: self.epoch, offset: self.written.lock().bytes }
-    }
-
-    /// The lines from `from` on, or from the beginning if that is of another epoch.
-    pub(crate) fn page(&self, from: LogPosition) -> io::Result<LogPage> {
-        let start = if from.epoch == self.epoch { from.offset } else { 0 };
-        let bytes = self.end().offset.saturating_sub(start).min(PAGE_BYTES);
-        let mut lines = Vec::new();
-        let mut offset = self.read(start, bytes, |line| lines.push(line.to_owned()))?;
-        if lines.is_empty() {
-            // Damage has joined more lines than a page holds.
-            offset = start + bytes;
-        }
-        Ok(LogPage { lines, next: LogPosition { epoch: self.epoch, offset } })
+        Ok(Self { file, hasher, lines: Mutex::new(lines) })
     }
 
     /// Appends the tombstones that are new and [fit](fits). A failure is logged.
@@ -109,56 +57,20 @@ impl TombstoneLog {
         if tombstones.is_empty() {
             return;
         }
-        let mut written = self.written.lock();
-        let mut text = String::new();
+        let mut known = self.lines.lock();
         let mut new = HashSet::new();
-        for line in tombstones.iter().filter(|it| fits(it)).filter_map(to_line) {
-            let hash = self.hash(&line);
-            if !written.lines.contains(&hash) && new.insert(hash) {
-                text += &line;
-                text.push('\n');
-            }
-        }
-        if text.is_empty() {
-            return;
-        }
-        if written.bytes == 0 {
-            text.insert_str(0, HEADER);
-        }
-        let file =
-            File::options().write(true).create(true).truncate(false).mode(0o600).open(&self.path);
-        match file.and_then(|file| file.write_all_at(text.as_bytes(), written.bytes)) {
-            Ok(()) => {
-                written.bytes += text.len() as u64;
-                written.lines.extend(new);
-            }
+        let mut lines: Vec<_> =
+            tombstones.iter().filter(|it| fits(it)).filter_map(to_line).collect();
+        lines.retain(|line| {
+            let hash = self.hasher.hash_one(line);
+            !known.contains(&hash) && new.insert(hash)
+        });
+        match self.file.append(&lines, Flush::ToSystem) {
+            Ok(()) => known.extend(new),
             Err(error) => tracing::error!(
                 %error,
                 "{FILE} cannot be written, so other nodes may keep events that are deleted here"
             ),
-        }
-    }
-
-    fn hash(&self, line: &str) -> u64 {
-        self.hasher.hash_one(line)
-    }
-
-    /// Visits the whole lines in `bytes_max` bytes from `start` on. Returns where they end.
-    fn read(&self, start: u64, bytes_max: u64, mut visit: impl FnMut(&str)) -> io::Result<u64> {
-        let mut file = match File::open(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(start),
-            file => file?,
-        };
-        file.seek(SeekFrom::Start(start))?;
-        let mut reader = BufReader::new(file.take(bytes_max));
-        let mut end = start;
-        let mut line = Vec::new();
-        loop {
-            line.clear();
-            reader.read_until(b'\n', &mut line)?;
-            let Some(whole) = line.strip_suffix(b"\n") else { return Ok(end) };
-            visit(&String::from_utf8_lossy(whole));
-            end += line.len() as u64;
         }
     }
 }
@@ -220,6 +132,7 @@ mod tests {
     use zeolite_testkit::run_seeds;
 
     use super::*;
+    use crate::data_dir::line_log::{LogPosition, PAGE_BYTES};
 
     fn random(rng: &mut impl RngExt) -> Tombstone {
         let id = EventId(rng.random());
@@ -236,10 +149,10 @@ mod tests {
     }
 
     fn read_all(log: &TombstoneLog) -> Vec<Tombstone> {
-        let mut position = LogPosition { epoch: !log.epoch, offset: 7 };
+        let mut position = LogPosition { epoch: !log.file.end().epoch, offset: 7 };
         let mut all = Vec::new();
-        while position != log.end() {
-            let page = log.page(position).unwrap();
+        while position != log.file.end() {
+            let page = log.file.page(position).unwrap();
             all.extend(page.lines.iter().filter_map(|line| from_line(line)));
             position = page.next;
         }
@@ -253,9 +166,9 @@ mod tests {
             let tombstones: Vec<_> = (0..1_000).map(|_| random(rng)).collect();
             let log = TombstoneLog::open(dir.path()).unwrap();
             log.add(&tombstones);
-            assert!(log.end().offset > PAGE_BYTES);
-            let file = File::options().write(true).open(&log.path).unwrap();
-            file.set_len(rng.random_range(0..log.end().offset)).unwrap();
+            assert!(log.file.end().offset > PAGE_BYTES);
+            let file = std::fs::File::options().write(true).open(dir.path().join(FILE)).unwrap();
+            file.set_len(rng.random_range(0..log.file.end().offset)).unwrap();
 
             let log = TombstoneLog::open(dir.path()).unwrap();
             assert!(tombstones.starts_with(&read_all(&log)));
@@ -275,6 +188,6 @@ mod tests {
         let tombstones = [Tombstone::Vanish { author: PubKey([1; 32]), until: Timestamp(2) }];
         log.add(&tombstones);
         assert_eq!(read_all(&log), tombstones);
-        assert!(std::fs::read(&log.path).unwrap().starts_with(&unknown));
+        assert!(std::fs::read(dir.path().join(FILE)).unwrap().starts_with(&unknown));
     }
 }

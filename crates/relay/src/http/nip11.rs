@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use zeolite_policy::Rules;
-use zeolite_proto::Kind;
 use zeolite_proto::limits::SUB_ID_CHARS_MAX;
+use zeolite_proto::{Kind, PubKey};
 
 use crate::config::{Config, Fee, FeePurpose, RelayConfig};
 
@@ -22,6 +22,7 @@ pub(super) fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
         (4, is_private(Kind::DIRECT_MESSAGE)),
         (13, rules.asks_for_work()),
         (17, is_private(Kind::GIFT_WRAP)),
+        (43, config.invites.enabled),
         (50, config.search.enabled),
         (59, is_private(Kind::GIFT_WRAP) && is_private(Kind::EPHEMERAL_GIFT_WRAP)),
         (67, config.query.eose_hint),
@@ -36,7 +37,12 @@ pub(super) fn supported_nips(config: &Config, rules: &Rules) -> Vec<u16> {
 
 pub(super) const MEDIA_TYPE: &str = "application/nostr+json";
 
-pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> String {
+pub(super) fn document(
+    config: &Config,
+    relay: &RelayConfig,
+    rules: &Rules,
+    own_key: Option<PubKey>,
+) -> String {
     let Config { limits, query, .. } = config;
     let limitation = json!({
         "max_message_length": limits.message_bytes_max,
@@ -59,6 +65,7 @@ pub(super) fn document(config: &Config, relay: &RelayConfig, rules: &Rules) -> S
         "banner": relay.banner,
         "icon": relay.icon,
         "pubkey": relay.pubkey.map(|key| key.to_string()),
+        "self": own_key,
         "contact": relay.contact,
         "supported_nips": supported_nips(config, rules),
         "software": SOFTWARE,
@@ -92,6 +99,10 @@ pub(super) fn private_notice(config: &Config) -> String {
     let operator = contact.or(pubkey.map(|key| key.to_npub()));
     let way_in = match (payments_url, operator) {
         (Some(url), _) => format!("see {url}"),
+        (None, operator) if config.invites.enabled => {
+            let anybody = if config.invites.by_members { "a member" } else { "its operator" };
+            format!("ask {} for an invitation", operator.as_deref().unwrap_or(anybody))
+        }
         (None, Some(operator)) => format!("send your public key to {operator}"),
         (None, None) => "give your public key to its operator".to_owned(),
     };

@@ -121,7 +121,8 @@ fn answer(
         (&Method::GET | &Method::HEAD, _) if wants_document(request.headers()) => {
             let policy = app.policy.current();
             let texts = http.relay_texts(&policy.moderation);
-            let document = nip11::document(&http.config, &texts, &policy.rules);
+            let document =
+                nip11::document(&http.config, &texts, &policy.rules, http.admin.own_pubkey());
             with_close(with_cors(content(nip11::MEDIA_TYPE, document.into())))
         }
         (&Method::GET | &Method::HEAD, _) => {

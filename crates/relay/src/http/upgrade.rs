@@ -51,7 +51,7 @@ impl Upgrade {
             conn.greet_node();
         }
         let input = PendingInput { unread: early.into(), ..PendingInput::default() };
-        tokio::spawn(client::run(app, guard, conn, socket, input.into()));
+        tokio::spawn(client::run(app, Arc::clone(&http.admin), guard, conn, socket, input.into()));
     }
 }
 
@@ -149,5 +149,12 @@ pub(crate) fn resume(app: &Arc<AppState>, http: &HttpState, suspended: Suspended
     let (conn, input) = suspended.state.restore(app, &http.auth);
     http.admin.enforcer.close_if_blocked(&conn);
     let guard = app.registry.sockets.resume(conn.client.address);
-    tokio::spawn(client::run(Arc::clone(app), guard, conn, socket, input.into()));
+    tokio::spawn(client::run(
+        Arc::clone(app),
+        Arc::clone(&http.admin),
+        guard,
+        conn,
+        socket,
+        input.into(),
+    ));
 }

@@ -15,6 +15,7 @@ use zeolite_store::Store;
 use super::suspend::StoppedConn;
 use super::{Inherited, Role};
 use crate::config::Config;
+use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::clients::Clients;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
@@ -56,6 +57,8 @@ pub struct AppState {
     /// Collects the connections while they are suspended.
     pub(crate) stopped: Mutex<Vec<StoppedConn>>,
     pub(crate) clients: Clients,
+    pub(crate) wrong_codes: AddressLimiter,
+    pub(crate) unknown_signer_messages: AddressLimiter,
     pub(crate) policy: Arc<PolicyState>,
     /// Whether events are refused because the policy program fails.
     pub(crate) plugin_refuses_all: Arc<AtomicBool>,
@@ -111,6 +114,10 @@ impl AppState {
             registry: Registry::new(role.connections_max(), outbox),
             stopped: Mutex::default(),
             clients: Clients::new(config.clients.clone()),
+            wrong_codes: AddressLimiter::new(config.invites.wrong_codes_per_min),
+            unknown_signer_messages: AddressLimiter::new(
+                config.auth.unknown_signer_messages_per_min,
+            ),
             policy,
             plugin_refuses_all: Arc::default(),
             metrics: Arc::clone(metrics),

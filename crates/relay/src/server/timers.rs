@@ -33,6 +33,8 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
             let _later = admitter.try_send(AdmitterIn::Expire(clock.now()));
             app.reconciliations.end_idle(Instant::now());
             app.clients.sweep();
+            app.wrong_codes.sweep();
+            app.unknown_signer_messages.sweep();
             app.pacer.tick();
             app.metrics.run_upkeep();
             if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {

@@ -11,6 +11,7 @@ use zeolite_store::{DATA_FILE, FORMAT_VERSION, format_of};
 use crate::cluster::{Identity, check_servers};
 use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
+use crate::data_dir::relay_key;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::try_program;
@@ -53,6 +54,9 @@ impl Setup {
 /// may change the files until it is suspended.
 pub(super) fn check_files_beside_store(config: &Config) -> anyhow::Result<()> {
     PolicyState::open(config.rules(), &config.db)?;
+    if config.invites.enabled {
+        relay_key::read(&config.db)?;
+    }
     if config.cluster.is_on() {
         TombstoneLog::open(&config.db)?;
     }

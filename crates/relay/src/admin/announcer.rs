@@ -1,0 +1,241 @@
+//! Publishes the members and roles as events that the relay signs itself (NIP-43).
+//!
+//! ```text
+//! policy (what holds) ----+
+//!                         +--> what differs --> signed --> ingest queue, past the rules
+//! store (what was said) --+
+//! ```
+//!
+//! It only ever compares, so it heals what a crash left unsaid, and any node can take over. In a cluster
+//! one node does it in the background, and the events reach the others like any. No join waits for it.
+
+mod lists;
+mod notices;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use zeolite_policy::Policy;
+use zeolite_proto::{EventId, EventParser, Kind, Outcome, PubKey, Timestamp};
+
+use self::lists::{ListRules, StoredLists};
+use self::notices::Notices;
+use crate::cluster::Node;
+use crate::config::Config;
+use crate::data_dir::relay_key::RelayKey;
+use crate::data_dir::secret_key::SecretKey;
+use crate::ingest::{Upstream, Verification};
+use crate::limits::{ANNOUNCE_PERIOD, ANNOUNCE_REST_FACTOR, ANNOUNCE_REST_MAX};
+use crate::server::{AppState, Core};
+use crate::system::clock;
+
+/// Whether only the relay's own events of this kind mean anything. Some clients take the newest from any
+/// author.
+pub(crate) fn is_signed_by_relay(kind: Kind) -> bool {
+    lists::KINDS.contains(&kind) || notices::KINDS.contains(&kind)
+}
+
+/// An event without content that is still to be signed.
+struct Draft {
+    kind: Kind,
+    tags: Value,
+    at: Timestamp,
+}
+
+pub(crate) struct Announcer {
+    pub(crate) key: Arc<RelayKey>,
+    app: Arc<AppState>,
+    node: Option<Arc<Node>>,
+    rules: ListRules,
+    sender: Arc<Upstream>,
+    /// Taken before the policy is read, so that the later state is published later.
+    lists_turn: Mutex<()>,
+    runtime: Handle,
+    stopping: CancellationToken,
+}
+
+/// What the background task knows of its last pass. Without it, all is compared.
+struct Compared {
+    author: PubKey,
+    policy: Arc<Policy>,
+    list_ids: Vec<EventId>,
+    are_lists_due: bool,
+    /// The member list has no room for a new guest.
+    is_list_full: bool,
+    lists_compared_at: Option<Instant>,
+    notices: Option<Notices>,
+}
+
+impl Announcer {
+    pub(crate) fn start(
+        config: &Config,
+        core: &Core,
+        key: Arc<RelayKey>,
+        node: Option<Arc<Node>>,
+    ) -> Arc<Self> {
+        let announcer = Arc::new(Self {
+            key,
+            app: Arc::clone(core.app()),
+            node,
+            rules: ListRules::new(config),
+            sender: Arc::new(Upstream::import()),
+            lists_turn: Mutex::new(()),
+            runtime: core.runtime().handle().clone(),
+            stopping: core.stopping().clone(),
+        });
+        core.spawn(Arc::clone(&announcer).run(core.serving.clone()));
+        announcer
+    }
+
+    async fn run(self: Arc<Self>, serving: CancellationToken) {
+        serving.cancelled().await;
+        let mut compared = None;
+        let mut last_error = None;
+        loop {
+            let mut rest = ANNOUNCE_PERIOD;
+            let changed = self.app.policy.invitations().take_changed();
+            let earlier = compared.take();
+            if self.is_on_duty() {
+                let start = Instant::now();
+                let this = Arc::clone(&self);
+                let Ok(passed) = spawn_blocking(move || this.pass(earlier, changed)).await else {
+                    return;
+                };
+                rest = (start.elapsed() * ANNOUNCE_REST_FACTOR).clamp(rest, ANNOUNCE_REST_MAX);
+                let error = passed.as_ref().err().map(|error| format!("{error:#}"));
+                if let Some(why) = &error {
+                    rest = ANNOUNCE_REST_MAX;
+                    if error != last_error && !self.stopping.is_cancelled() {
+                        tracing::error!("the members and roles are not published: {why}");
+                    }
+                }
+                last_error = error;
+                compared = passed.ok();
+            }
+            sleep(rest).await;
+        }
+    }
+
+    fn is_on_duty(&self) -> bool {
+        let has_roles = !self.app.policy.current().moderation.roles().by_id().is_empty();
+        (has_roles || self.key.get().is_some())
+            && self.node.as_ref().is_none_or(|node| node.signs_for_all())
+    }
+
+    /// `changed` has the keys that have joined or left since the pass before.
+    fn pass(
+        &self,
+        earlier: Option<Compared>,
+        changed: HashSet<PubKey>,
+    ) -> anyhow::Result<Compared> {
+        let key = self.key.get_or_make()?;
+        let author = key.pubkey();
+        let policy = Arc::clone(&self.app.policy.current());
+        let earlier = earlier.filter(|earlier| earlier.author == author);
+        let is_policy_new = earlier.as_ref().is_none_or(|earlier| {
+            !Arc::ptr_eq(&earlier.policy.moderation, &policy.moderation)
+                || !Arc::ptr_eq(&earlier.policy.follows, &policy.follows)
+        });
+        let mut compared = earlier.unwrap_or_else(|| Compared {
+            author,
+            policy: Arc::clone(&policy),
+            list_ids: Vec::new(),
+            are_lists_due: true,
+            is_list_full: false,
+            lists_compared_at: None,
+            notices: None,
+        });
+        compared.policy = Arc::clone(&policy);
+
+        let list_ids = StoredLists::ids(&self.app.store, author)?;
+        let affects_list = |key: &PubKey| !compared.is_list_full || !policy.is_member(key);
+        let has_news = is_policy_new || changed.iter().any(affects_list);
+        compared.are_lists_due |= has_news || list_ids != compared.list_ids;
+        compared.list_ids = list_ids;
+        // A version replaces only those of earlier seconds, so more would run ahead of the clock.
+        let is_rested = |at: Instant| at.elapsed() >= Duration::from_secs(1);
+        if compared.are_lists_due && compared.lists_compared_at.is_none_or(is_rested) {
+            let Published { is_list_full, has_signed } = self.publish_lists_with(&key)?;
+            compared.is_list_full = is_list_full;
+            compared.are_lists_due = false;
+            compared.lists_compared_at = has_signed.then(Instant::now);
+        }
+
+        if self.rules.lists_all_members {
+            let mut notices = match compared.notices.take() {
+                Some(notices) => notices,
+                None => Notices::load(&self.app.store, author)?,
+            };
+            notices.follow(&self.app.store)?;
+            notices.check_guests(changed);
+            if is_policy_new {
+                notices.check_all(&policy);
+            }
+            self.submit(&key, notices.take_due(&policy, clock::now()))?;
+            compared.notices = Some(notices);
+        }
+        Ok(compared)
+    }
+
+    /// Publishes the roles and the member list if they differ from the stored ones. Blocks for a commit.
+    pub(super) fn publish_lists(&self) -> anyhow::Result<()> {
+        // A node that is catching up may not have the cluster's key yet. It or another does this later.
+        if self.node.as_ref().is_some_and(|node| node.fault().is_some()) {
+            return Ok(());
+        }
+        self.publish_lists_with(&*self.key.get_or_make()?).map(drop)
+    }
+
+    fn publish_lists_with(&self, key: &SecretKey) -> anyhow::Result<Published> {
+        let _turn = self.lists_turn.lock();
+        let policy = Arc::clone(&self.app.policy.current());
+        let has_left = |key: &PubKey| self.app.policy.invitations().turn().ledger.knows(key);
+        let members = self.rules.member_list(&policy, has_left);
+        let is_list_full = members.is_full;
+        let stored = StoredLists::read(&self.app.store, key.pubkey())?;
+        let drafts = stored.due(policy.moderation.roles(), members, clock::now());
+        let has_signed = !drafts.is_empty();
+        self.submit(key, drafts)?;
+        Ok(Published { is_list_full, has_signed })
+    }
+
+    fn submit(&self, key: &SecretKey, drafts: Vec<Draft>) -> anyhow::Result<()> {
+        if drafts.is_empty() {
+            return Ok(());
+        }
+        let mut parser = EventParser::new();
+        let mut events = Vec::with_capacity(drafts.len());
+        for Draft { kind, tags, at } in drafts {
+            events.push(parser.parse(&key.sign(kind, &tags, at).1.to_string())?);
+        }
+        let stored = async {
+            let ingest = &self.app.ingest;
+            ingest.submit_mirrored(events, Verification::Trusted, &self.sender, None).await.await
+        };
+        let outcomes = self.runtime.block_on(self.stopping.run_until_cancelled(stored));
+        for outcome in outcomes.and_then(Result::ok).context("the relay is stopping")? {
+            // Another node may have been faster. The next pass compares with what it has signed.
+            let is_overtaken = self.node.is_some() && !matches!(outcome, Outcome::Blocked(_));
+            let is_lost = matches!(outcome, Outcome::Full | Outcome::Failed);
+            if let Err(reason) = outcome.to_ok()
+                && (is_lost || !is_overtaken)
+            {
+                bail!("the store answers {reason}");
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Published {
+    is_list_full: bool,
+    has_signed: bool,
+}

@@ -1,0 +1,190 @@
+//! The methods with which administrators manage invite codes (NIP-86, NIP-43). Their parameters are
+//! secrets, so no error repeats one.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use zeolite_proto::PubKey;
+use zeolite_settings::read;
+use zeolite_settings::secrets::{SECRET_KEY, has_secret};
+
+use super::Admin;
+use crate::data_dir::invitations::LedgerTurn;
+use crate::data_dir::invitations::ledger::{
+    AsText, Change, Claim, ClaimId, ClaimState, ClaimTerms, Ledger,
+};
+use crate::limits::{CHOSEN_CODE_CHARS, LISTED_CLAIMS_MAX};
+use crate::system::clock;
+
+pub(super) const METHODS: [&str; 5] =
+    ["createclaim", "listclaims", "deleteclaim", "revokeclaim", "listinvitations"];
+
+const UNKNOWN_CODE: &str = "there is no such invite code; listinvitations shows those there are";
+
+/// What a link escapes of a code (RFC 3986).
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+impl Admin {
+    /// `method` is one of [`METHODS`]. `admin` is `None` for the control socket.
+    pub(super) fn manage_claims(
+        &self,
+        admin: Option<PubKey>,
+        method: &str,
+        params: &[Value],
+    ) -> Result<Value, String> {
+        let turn = self.app.policy.invitations().turn();
+        match method {
+            "createclaim" => self.create_claim(turn, admin, params),
+            "deleteclaim" => {
+                let id = ClaimId::of(&known_code(&turn.ledger, params)?);
+                self.save(turn, &[Change::Delete(AsText(id))])?;
+                Ok(true.into())
+            }
+            "revokeclaim" => {
+                let (changes, members) = self.revocation(&turn.ledger, params)?;
+                self.save(turn, &changes)?;
+                Ok(json!({ "claims": changes.len(), "members": members }))
+            }
+            "listclaims" => {
+                let open = self.newest_claims(&turn.ledger).filter(|it| it.2 == ClaimState::Open);
+                Ok(open.map(|(terms, ..)| json!(terms.code)).collect())
+            }
+            _ => {
+                let only = text(params, 0);
+                let claims = self.newest_claims(&turn.ledger);
+                let claims =
+                    claims.filter(|it| only.as_ref().is_none_or(|code| *code == it.0.code));
+                let entry = |(terms, claim, state)| self.claim_entry(terms, claim, state);
+                Ok(claims.take(LISTED_CLAIMS_MAX).map(entry).collect())
+            }
+        }
+    }
+
+    /// The changes that `revokeclaim` makes, and the number of members that it removes.
+    pub(super) fn revocation(
+        &self,
+        ledger: &Ledger,
+        params: &[Value],
+    ) -> Result<(Vec<Change>, usize), String> {
+        let policy = Arc::clone(&self.app.policy.current());
+        let is_trusted = |key: &PubKey| self.invites.is_trusted(&policy, key);
+        let (changes, guests) = ledger.revocation(&known_code(ledger, params)?, is_trusted);
+        let is_removed = |key: &&PubKey| policy.is_member(key) && !policy.follows.contains(key);
+        Ok((changes, guests.iter().filter(is_removed).count()))
+    }
+
+    /// A client that chooses the code expects `true`. Without one, the result is the new code.
+    fn create_claim(
+        &self,
+        turn: LedgerTurn<'_>,
+        admin: Option<PubKey>,
+        params: &[Value],
+    ) -> Result<Value, String> {
+        if !self.has_invitations() {
+            return Err("invitations are off; set invites.enabled = true and reload".to_owned());
+        }
+        let mut terms = self.invites.new_claim(admin, clock::now_ms());
+        let mut result = json!(terms.code);
+        if let Some(code) = text(params, 0) {
+            check_chosen(&code)?;
+            if turn.ledger.claim(&code).is_some() {
+                return Err("this code exists or has existed; choose another".to_owned());
+            }
+            terms.code = code;
+            result = true.into();
+        }
+        if let Some(lifetime) = text(params, 1) {
+            terms.expires_ms = read_lifetime_s(&lifetime)?.map(|age_s| terms.at_ms + age_s * 1_000);
+        }
+        if let Some(uses) = text(params, 2) {
+            let expected = "createclaim: parameter 3 must be the number of uses, 1 or more";
+            terms.uses_max = Some(uses.parse().ok().filter(|uses| *uses > 0).ok_or(expected)?);
+        }
+        self.save(turn, &[Change::Claim(terms)])?;
+        Ok(result)
+    }
+
+    fn save(&self, turn: LedgerTurn<'_>, changes: &[Change]) -> Result<(), String> {
+        self.commit(turn, changes).map_err(|error| format!("the decision was not written: {error}"))
+    }
+
+    fn newest_claims<'a>(
+        &self,
+        ledger: &'a Ledger,
+    ) -> impl Iterator<Item = (&'a ClaimTerms, &'a Claim, ClaimState)> {
+        let policy = Arc::clone(&self.app.policy.current());
+        let now_ms = clock::now_ms();
+        let mut claims: Vec<_> = ledger.claims().collect();
+        claims.sort_unstable_by_key(|(terms, _)| Reverse(*terms));
+        claims.into_iter().map(move |(terms, claim)| {
+            (terms, claim, claim.state(now_ms, |key| self.invites.may_invite(&policy, key)))
+        })
+    }
+
+    fn claim_entry(&self, terms: &ClaimTerms, claim: &Claim, state: ClaimState) -> Value {
+        // Browsers send no fragment, so the code reaches no log of a proxy.
+        let page = self.invites.url.replacen("ws", "http", 1);
+        let code = utf8_percent_encode(&terms.code, RESERVED);
+        let mut entry = json!({
+            "claim": terms.code,
+            "link": format!("{}/#invite={code}", page.trim_end_matches('/')),
+            "state": state,
+            "created_at": terms.at_ms / 1_000,
+            "uses": claim.uses(),
+        });
+        for (name, value) in [
+            ("expires_at", json!(terms.expires_ms.map(|ms| ms / 1_000))),
+            ("uses_max", json!(terms.uses_max)),
+            ("by", json!(terms.by)),
+        ] {
+            if !value.is_null() {
+                entry[name] = value;
+            }
+        }
+        entry
+    }
+}
+
+/// A parameter as a text. `None` if it is missing, null or empty.
+fn text(params: &[Value], at: usize) -> Option<String> {
+    let text = match params.get(at)? {
+        Value::Null => return None,
+        Value::String(text) => text.trim().to_owned(),
+        other => other.to_string(),
+    };
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn known_code(ledger: &Ledger, params: &[Value]) -> Result<String, String> {
+    let code = text(params, 0).ok_or("parameter 1 must be an invite code")?;
+    ledger.claim(&code).ok_or(UNKNOWN_CODE)?;
+    Ok(code)
+}
+
+fn check_chosen(code: &str) -> Result<(), String> {
+    if has_secret(code) {
+        return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
+    }
+    if CHOSEN_CODE_CHARS.contains(&code.chars().count()) && !code.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(format!(
+        "createclaim: a code needs {} to {} characters, so that it cannot be guessed; leave it out \
+         or empty, and the relay makes one",
+        CHOSEN_CODE_CHARS.start(),
+        CHOSEN_CODE_CHARS.end()
+    ))
+}
+
+/// `None` for a code that never expires.
+fn read_lifetime_s(text: &str) -> Result<Option<u64>, String> {
+    if text == "any" {
+        return Ok(None);
+    }
+    let age_s = read::age(text).ok().filter(|age_s| (1..=u32::MAX.into()).contains(age_s));
+    let expected =
+        "createclaim: parameter 2 must be the code's lifetime, such as 30min, 12h, 7d or any";
+    age_s.map(Some).ok_or_else(|| expected.to_owned())
+}

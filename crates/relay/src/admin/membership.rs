@@ -1,0 +1,220 @@
+//! Joining, leaving and inviting (NIP-43): what clients can ask for, and who may invite.
+//!
+//! A change is on disk here and on every reachable node before it is answered. No function here logs
+//! a code, or puts one into an error.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use zeolite_policy::Policy;
+use zeolite_proto::{Kind, Prefix, PubKey, Reason};
+
+use super::Admin;
+use crate::config::{Config, InvitesConfig};
+use crate::data_dir::invitations::LedgerTurn;
+use crate::data_dir::invitations::ledger::{AsText, Change, ClaimState, ClaimTerms};
+use crate::limits::{CODE_CHARS, GUESTS_MAX};
+use crate::system::{clock, random_bytes};
+
+/// The settings that say who may invite.
+pub(super) struct InviteRules {
+    pub(super) settings: InvitesConfig,
+    admins: BTreeSet<PubKey>,
+    /// The URL that welcomes and links name.
+    pub(super) url: String,
+}
+
+impl InviteRules {
+    pub(super) fn new(config: &Config, url: String) -> Self {
+        Self { settings: config.invites.clone(), admins: config.admin.pubkeys.clone(), url }
+    }
+
+    pub(super) fn may_invite(&self, policy: &Policy, key: &PubKey) -> bool {
+        self.admins.contains(key)
+            || (self.settings.inviters.contains(key) && !policy.is_denied(key))
+            || (self.settings.by_members && policy.is_member(key))
+    }
+
+    /// Whether the key has its place without an invitation.
+    pub(super) fn is_trusted(&self, policy: &Policy, key: &PubKey) -> bool {
+        self.admins.contains(key) || is_configured(policy, key) || policy.moderation.is_allowed(key)
+    }
+
+    /// A code with the default lifetime and any number of uses.
+    pub(super) fn new_claim(&self, by: Option<PubKey>, now_ms: u64) -> ClaimTerms {
+        // 32 signs that cannot be confused.
+        const SIGNS: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
+        let sign = |byte: u8| char::from(SIGNS[usize::from(byte) % SIGNS.len()]);
+        ClaimTerms {
+            at_ms: now_ms,
+            code: random_bytes::<CODE_CHARS>().into_iter().map(sign).collect(),
+            by: by.map(AsText),
+            expires_ms: self.settings.age_s_max.map(|age_s| now_ms + age_s * 1_000),
+            uses_max: None,
+            is_requested: false,
+        }
+    }
+}
+
+/// The text of an `OK true`, or the reason of an `OK false`.
+pub(crate) type OkText = Result<String, Reason>;
+
+impl Admin {
+    pub(crate) fn has_invitations(&self) -> bool {
+        self.invites.settings.enabled
+    }
+
+    /// The answer to a join that needs no look at the codes. Clients send an empty code to learn
+    /// whether they are members, and Flotilla knows the refusal by the words "invite code".
+    pub(crate) fn answer_join_at_once(&self, key: &PubKey, code: &str) -> Option<OkText> {
+        let policy = self.app.policy.current();
+        Some(if policy.is_denied(key) {
+            Err(restricted("this key is banned here"))
+        } else if policy.is_member(key) {
+            Ok("duplicate: you are already a member of this relay".to_owned())
+        } else if !policy.rules.authors_only && code.is_empty() {
+            Ok("info: this relay is open to all".to_owned())
+        } else if !self.has_invitations() {
+            Err(restricted("this relay takes no invite code"))
+        } else if code.is_empty() {
+            Err(restricted("you need an invite code to join"))
+        } else {
+            return None;
+        })
+    }
+
+    pub(crate) fn join(&self, key: PubKey, code: &str, address: IpAddr) -> OkText {
+        let turn = self.app.policy.invitations().turn();
+        // The same key may have joined while this request waited.
+        if let Some(answer) = self.answer_join_at_once(&key, code) {
+            return answer;
+        }
+        // A right code is refused too. Otherwise the limit would not slow down guessing.
+        if !self.app.wrong_codes.has_room(address) {
+            let text = "too many wrong codes from your address; try again in a minute";
+            return Err(Reason::new(Prefix::RateLimited, text));
+        }
+        let policy = Arc::clone(&self.app.policy.current());
+        let now_ms = clock::now_ms();
+        let may_invite = |key: &PubKey| self.invites.may_invite(&policy, key);
+        let claim = turn.ledger.claim(code);
+        let inviter = claim.and_then(|(terms, _)| terms.inviter());
+        let refusal = match claim.map(|(_, claim)| claim.state(now_ms, may_invite)) {
+            Some(ClaimState::Open) => None,
+            Some(ClaimState::Expired) => Some("that invite code is expired"),
+            Some(ClaimState::Used) => Some("that invite code is used up"),
+            _ => Some("that is an invalid invite code"),
+        };
+        if let Some(text) = refusal {
+            self.app.wrong_codes.pay(address);
+            return Err(restricted(text));
+        }
+        if policy.moderation.guests().count() >= GUESTS_MAX {
+            return Err(restricted("this relay has no room for more members"));
+        }
+        let change = turn.ledger.join(key, code, now_ms);
+        self.commit(turn, &[change]).map_err(not_saved)?;
+        tracing::info!(%key, inviter = inviter.map(display), "a member has joined");
+        Ok(format!("info: welcome to {}", self.invites.url))
+    }
+
+    pub(crate) fn leave(&self, key: PubKey) -> OkText {
+        let policy = Arc::clone(&self.app.policy.current());
+        if !policy.is_member(&key) {
+            return Ok("duplicate: you are not a member of this relay".to_owned());
+        }
+        if !self.has_invitations() || is_configured(&policy, &key) || policy.follows.contains(&key)
+        {
+            return Err(restricted("only the operator of this relay can end your membership"));
+        }
+        self.remove_guest(key).map_err(not_saved)?;
+        if policy.moderation.is_allowed(&key) {
+            let request = json!({ "method": "unallowpubkey", "params": [key] });
+            self.decide(&[request.to_string()]).map_err(not_saved)?;
+        }
+        tracing::info!(%key, "a member has left");
+        Ok("info: you have left this relay".to_owned())
+    }
+
+    /// The first of these keys that may invite.
+    pub(crate) fn inviter_among(&self, keys: &[PubKey]) -> Option<PubKey> {
+        let policy = self.app.policy.current();
+        keys.iter().copied().find(|key| self.invites.may_invite(&policy, key))
+    }
+
+    /// A signed event with a code of this inviter. Clients ask whenever they show a dialog, so a code is
+    /// handed out again during the first half of its life.
+    pub(crate) fn invitation(&self, inviter: PubKey) -> Result<Value, Reason> {
+        let key = self.announcer.key.get_or_make().map_err(not_saved)?;
+        let now_ms = clock::now_ms();
+        let is_young = |terms: &ClaimTerms| match terms.expires_ms {
+            Some(expires_ms) => now_ms < terms.at_ms.midpoint(expires_ms),
+            None => self.invites.settings.age_s_max.is_none(),
+        };
+        let turn = self.app.policy.invitations().turn();
+        let known = turn.ledger.claims_of(&inviter).find(|(terms, claim)| {
+            terms.is_requested
+                && is_young(terms)
+                && claim.state(now_ms, |_| true) == ClaimState::Open
+        });
+        let terms = match known.map(|(terms, _)| terms.clone()) {
+            Some(terms) => terms,
+            None => {
+                let terms = self.invites.new_claim(Some(inviter), now_ms);
+                let terms = ClaimTerms { is_requested: true, ..terms };
+                self.commit(turn, &[Change::Claim(terms.clone())]).map_err(not_saved)?;
+                tracing::info!(%inviter, "made an invitation");
+                terms
+            }
+        };
+        let mut tags = vec![json!(["-"]), json!(["claim", terms.code])];
+        tags.extend(terms.expires_ms.map(|ms| json!(["expiration", (ms / 1_000).to_string()])));
+        Ok(key.sign(Kind::INVITATION, &tags.into(), clock::now()).1)
+    }
+
+    /// To be called before an administrator's request. `unallowpubkey` removes an invited member too. A
+    /// ban hides one, and lifting it must not bring back a membership.
+    pub(super) fn end_invitation_for(&self, method: &str, key: PubKey) -> io::Result<()> {
+        let policy = Arc::clone(&self.app.policy.current());
+        let moderation = &policy.moderation;
+        let is_guest = moderation.guests().get(&key).is_some();
+        // The member list has the holders of roles unless they have left.
+        let is_listed = self.has_invitations() && moderation.roles().holders().contains_key(&key);
+        let is_ended = match method {
+            "unallowpubkey" => is_guest || is_listed,
+            "unbanpubkey" => is_guest && moderation.banned_pubkeys.contains_key(&key),
+            _ => false,
+        };
+        if is_ended { self.remove_guest(key) } else { Ok(()) }
+    }
+
+    fn remove_guest(&self, key: PubKey) -> io::Result<()> {
+        let turn = self.app.policy.invitations().turn();
+        let change = turn.ledger.leave(key, clock::now_ms());
+        self.commit(turn, &[change])
+    }
+
+    pub(super) fn commit(&self, turn: LedgerTurn<'_>, changes: &[Change]) -> io::Result<()> {
+        self.app.policy.commit_invitations(turn, changes)?;
+        if let Some(node) = &self.node {
+            node.announce_invitations(changes);
+        }
+        Ok(())
+    }
+}
+
+fn is_configured(policy: &Policy, key: &PubKey) -> bool {
+    policy.rules.authors.contains(key) || policy.rules.follows_of.contains(key)
+}
+
+fn restricted(text: &'static str) -> Reason {
+    Reason::new(Prefix::Restricted, text)
+}
+
+fn not_saved(error: impl std::fmt::Display) -> Reason {
+    tracing::error!("a change of the members was not saved: {error:#}");
+    Reason::error("the relay could not save that; try again later")
+}

@@ -1,0 +1,77 @@
+//! Limits something rare for each address, by the minute.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use zeolite_policy::{TokenBucket, client_group};
+
+use crate::limits::CLIENTS_MAX;
+
+/// Buckets count by the second, so one use costs the seconds of a minute.
+const COST: u64 = 60;
+
+pub(crate) struct AddressLimiter {
+    per_min: u64,
+    start: Instant,
+    buckets: Mutex<HashMap<IpAddr, TokenBucket>>,
+}
+
+impl AddressLimiter {
+    /// The uses of a minute may come at once.
+    pub(crate) fn new(per_min: u64) -> Self {
+        Self { per_min, start: Instant::now(), buckets: Mutex::default() }
+    }
+
+    pub(crate) fn allows_any(&self) -> bool {
+        self.per_min > 0
+    }
+
+    pub(crate) fn has_room(&self, address: IpAddr) -> bool {
+        let buckets = self.buckets.lock();
+        self.take(&mut buckets.get(&group(&buckets, address)).copied().unwrap_or_default())
+    }
+
+    /// Counts one use. False if the address has none left.
+    pub(crate) fn pay(&self, address: IpAddr) -> bool {
+        let mut buckets = self.buckets.lock();
+        let group = group(&buckets, address);
+        self.take(buckets.entry(group).or_default())
+    }
+
+    /// Forgets the addresses that have all their uses again. To be called from time to time.
+    pub(crate) fn sweep(&self) {
+        let now = self.start.elapsed();
+        self.buckets.lock().retain(|_, bucket| !bucket.is_full(now));
+    }
+
+    fn take(&self, bucket: &mut TokenBucket) -> bool {
+        self.allows_any()
+            && bucket.take(self.start.elapsed(), COST, self.per_min, COST * self.per_min).is_ok()
+    }
+}
+
+/// Addresses beyond [`CLIENTS_MAX`] share one bucket.
+fn group(buckets: &HashMap<IpAddr, TokenBucket>, address: IpAddr) -> IpAddr {
+    let group = client_group(address);
+    let is_full = buckets.len() >= CLIENTS_MAX && !buckets.contains_key(&group);
+    if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_of_one_network_share_their_uses_and_others_keep_theirs() {
+        let limiter = AddressLimiter::new(1);
+        let [first, same, other] =
+            ["2001:db8::1", "2001:db8::2", "2001:db8:1::1"].map(|text| text.parse().unwrap());
+        assert!(limiter.has_room(first) && limiter.pay(first));
+        limiter.sweep();
+        assert!(!limiter.has_room(same) && !limiter.pay(same));
+        assert!(limiter.pay(other));
+        assert!(!AddressLimiter::new(0).pay(other));
+    }
+}

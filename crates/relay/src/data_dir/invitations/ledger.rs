@@ -1,0 +1,291 @@
+//! Invite codes, and who has joined and left (NIP-43). It does no IO.
+//!
+//! Each change only adds a fact or raises a time. So nodes that apply the same changes have the same
+//! members, in whatever order and however often they do.
+//!
+//! A key is a guest if its newest join is newer than its newest leave, and the code of that join is not
+//! revoked. So a revocation also removes those who joined on another node meanwhile.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use zeolite_policy::Guest;
+use zeolite_proto::PubKey;
+
+/// A hash of a code. The time of a look-up by it tells nothing of the codes that exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ClaimId(u128);
+
+impl ClaimId {
+    pub(crate) fn of(code: &str) -> Self {
+        Self(u128::from_be_bytes(*Sha256::digest(code).first_chunk().expect("a hash is longer")))
+    }
+}
+
+impl fmt::Display for ClaimId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for ClaimId {
+    type Err = ParseIntError;
+
+    fn from_str(hex: &str) -> Result<Self, Self::Err> {
+        u128::from_str_radix(hex, 16).map(Self)
+    }
+}
+
+/// A value that JSON has as its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct AsText<T>(pub(crate) T);
+
+impl<T: fmt::Display> Serialize for AsText<T> {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(&self.0)
+    }
+}
+
+impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for AsText<T> {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        String::deserialize(from)?.parse().map(Self).map_err(serde::de::Error::custom)
+    }
+}
+
+/// A code as it was made. Times are milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ClaimTerms {
+    pub(crate) at_ms: u64,
+    pub(crate) code: String,
+    /// `None` for the operator's shell.
+    pub(crate) by: Option<AsText<PubKey>>,
+    pub(crate) expires_ms: Option<u64>,
+    pub(crate) uses_max: Option<usize>,
+    /// It was made for a `REQ`, and later ones of its maker get it too.
+    pub(crate) is_requested: bool,
+}
+
+impl ClaimTerms {
+    pub(crate) fn inviter(&self) -> Option<PubKey> {
+        self.by.map(|key| key.0)
+    }
+}
+
+/// A line of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Change {
+    Claim(ClaimTerms),
+    Delete(AsText<ClaimId>),
+    Revoke(AsText<ClaimId>),
+    Join { key: AsText<PubKey>, claim: AsText<ClaimId>, at_ms: u64 },
+    Leave { key: AsText<PubKey>, at_ms: u64 },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ClaimState {
+    Open,
+    Expired,
+    /// As many keys have joined by it as may.
+    Used,
+    Deleted,
+    Revoked,
+    /// Its maker may not invite any more.
+    Orphaned,
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Claim {
+    /// `None` while only other changes about it have come from other nodes.
+    terms: Option<ClaimTerms>,
+    is_deleted: bool,
+    is_revoked: bool,
+    /// All who ever joined by it.
+    users: BTreeSet<PubKey>,
+}
+
+impl Claim {
+    pub(crate) fn uses(&self) -> usize {
+        self.users.len()
+    }
+
+    pub(crate) fn state(&self, now_ms: u64, may_invite: impl Fn(&PubKey) -> bool) -> ClaimState {
+        match &self.terms {
+            _ if self.is_revoked => ClaimState::Revoked,
+            Some(terms) if !self.is_deleted => {
+                if terms.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms) {
+                    ClaimState::Expired
+                } else if terms.uses_max.is_some_and(|max| self.uses() >= max) {
+                    ClaimState::Used
+                } else if terms.inviter().is_some_and(|key| !may_invite(&key)) {
+                    ClaimState::Orphaned
+                } else {
+                    ClaimState::Open
+                }
+            }
+            _ => ClaimState::Deleted,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Person {
+    joined: Option<(u64, ClaimId)>,
+    left_ms: Option<u64>,
+}
+
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Ledger {
+    claims: HashMap<ClaimId, Claim>,
+    people: HashMap<PubKey, Person>,
+    /// The codes that each key has made.
+    made_by: HashMap<PubKey, BTreeSet<ClaimId>>,
+}
+
+impl Ledger {
+    /// False if applying it would change nothing.
+    pub(super) fn is_new(&self, change: &Change) -> bool {
+        let claim = |id: &ClaimId| self.claims.get(id);
+        match change {
+            Change::Claim(terms) => {
+                claim(&ClaimId::of(&terms.code)).and_then(|it| it.terms.as_ref()) < Some(terms)
+            }
+            Change::Delete(id) => claim(&id.0).is_none_or(|it| !it.is_deleted),
+            Change::Revoke(id) => claim(&id.0).is_none_or(|it| !it.is_revoked),
+            Change::Join { key, claim: id, at_ms } => {
+                self.person(&key.0).joined < Some((*at_ms, id.0))
+                    || claim(&id.0).is_none_or(|it| !it.users.contains(&key.0))
+            }
+            Change::Leave { key, at_ms } => self.person(&key.0).left_ms < Some(*at_ms),
+        }
+    }
+
+    /// Returns the keys for which [`Self::guest`] may have changed.
+    pub(super) fn apply(&mut self, change: &Change) -> Vec<PubKey> {
+        match change {
+            Change::Claim(terms) => self.add_claim(terms),
+            Change::Delete(id) => {
+                self.claims.entry(id.0).or_default().is_deleted = true;
+                Vec::new()
+            }
+            Change::Revoke(id) => {
+                let claim = self.claims.entry(id.0).or_default();
+                claim.is_revoked = true;
+                claim.users.iter().copied().collect()
+            }
+            Change::Join { key, claim, at_ms } => {
+                self.claims.entry(claim.0).or_default().users.insert(key.0);
+                let person = self.people.entry(key.0).or_default();
+                person.joined = person.joined.max(Some((*at_ms, claim.0)));
+                vec![key.0]
+            }
+            Change::Leave { key, at_ms } => {
+                let person = self.people.entry(key.0).or_default();
+                person.left_ms = person.left_ms.max(Some(*at_ms));
+                vec![key.0]
+            }
+        }
+    }
+
+    /// If two nodes have made the same code, the later one counts.
+    fn add_claim(&mut self, terms: &ClaimTerms) -> Vec<PubKey> {
+        let id = ClaimId::of(&terms.code);
+        let claim = self.claims.entry(id).or_default();
+        if claim.terms.as_ref() >= Some(terms) {
+            return Vec::new();
+        }
+        if let Some(key) = claim.terms.replace(terms.clone()).and_then(|old| old.inviter())
+            && let Some(ids) = self.made_by.get_mut(&key)
+            && ids.remove(&id)
+            && ids.is_empty()
+        {
+            self.made_by.remove(&key);
+        }
+        if let Some(key) = terms.inviter() {
+            self.made_by.entry(key).or_default().insert(id);
+        }
+        claim.users.iter().copied().collect()
+    }
+
+    pub(super) fn guest(&self, key: &PubKey) -> Option<Guest> {
+        let (joined_ms, id) = self.current_join(key)?;
+        let terms = self.claims[&id].terms.as_ref();
+        let code = terms.map_or_else(Arc::default, |terms| terms.code.as_str().into());
+        Some(Guest::new(joined_ms, code, terms.and_then(ClaimTerms::inviter)))
+    }
+
+    fn current_join(&self, key: &PubKey) -> Option<(u64, ClaimId)> {
+        let Person { joined, left_ms } = self.person(key);
+        joined.filter(|(at_ms, id)| Some(*at_ms) > left_ms && !self.claims[id].is_revoked)
+    }
+
+    /// Whether this key has ever joined or left.
+    pub(crate) fn knows(&self, key: &PubKey) -> bool {
+        self.people.contains_key(key)
+    }
+
+    pub(crate) fn claim(&self, code: &str) -> Option<(&ClaimTerms, &Claim)> {
+        self.claims.get(&ClaimId::of(code)).and_then(with_terms)
+    }
+
+    pub(crate) fn claims(&self) -> impl Iterator<Item = (&ClaimTerms, &Claim)> {
+        self.claims.values().filter_map(with_terms)
+    }
+
+    pub(crate) fn claims_of(&self, key: &PubKey) -> impl Iterator<Item = (&ClaimTerms, &Claim)> {
+        self.made_by.get(key).into_iter().flatten().filter_map(|id| with_terms(&self.claims[id]))
+    }
+
+    pub(crate) fn join(&self, key: PubKey, code: &str, now_ms: u64) -> Change {
+        let at_ms = self.next_ms(&key, now_ms);
+        Change::Join { key: AsText(key), claim: AsText(ClaimId::of(code)), at_ms }
+    }
+
+    pub(crate) fn leave(&self, key: PubKey, now_ms: u64) -> Change {
+        Change::Leave { key: AsText(key), at_ms: self.next_ms(&key, now_ms) }
+    }
+
+    /// Revokes a code, the codes of all who came by it, and so on. The codes of trusted keys stay.
+    /// Also returns the guests who lose their place.
+    pub(crate) fn revocation(
+        &self,
+        code: &str,
+        is_trusted: impl Fn(&PubKey) -> bool,
+    ) -> (Vec<Change>, Vec<PubKey>) {
+        let mut open = vec![ClaimId::of(code)];
+        let mut revoked = BTreeSet::new();
+        let mut removed = Vec::new();
+        while let Some(id) = open.pop() {
+            let Some(claim) = self.claims.get(&id).filter(|_| revoked.insert(id)) else { continue };
+            for key in claim.users.iter().filter(|key| !is_trusted(key)) {
+                open.extend(self.made_by.get(key).into_iter().flatten());
+                if self.current_join(key).is_some_and(|(_, joined_by)| joined_by == id) {
+                    removed.push(*key);
+                }
+            }
+        }
+        let changes = revoked.into_iter().map(|id| Change::Revoke(AsText(id)));
+        (changes.filter(|change| self.is_new(change)).collect(), removed)
+    }
+
+    /// A time that overrides all that this node knows of the key, even if another clock is ahead.
+    fn next_ms(&self, key: &PubKey, now_ms: u64) -> u64 {
+        let Person { joined, left_ms } = self.person(key);
+        let newest_ms = joined.map(|(at_ms, _)| at_ms).max(left_ms);
+        newest_ms.map_or(0, |at_ms| at_ms.saturating_add(1)).max(now_ms)
+    }
+
+    fn person(&self, key: &PubKey) -> Person {
+        self.people.get(key).copied().unwrap_or_default()
+    }
+}
+
+fn with_terms(claim: &Claim) -> Option<(&ClaimTerms, &Claim)> {
+    Some((claim.terms.as_ref()?, claim))
+}

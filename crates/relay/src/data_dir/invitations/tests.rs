@@ -1,0 +1,168 @@
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use zeolite_testkit::{TestRng, run_seeds};
+
+use super::ledger::{AsText, ClaimId, ClaimState, ClaimTerms};
+use super::*;
+
+fn key(number: u8) -> PubKey {
+    PubKey([number; 32])
+}
+
+fn terms(code: &str, by: Option<u8>) -> ClaimTerms {
+    ClaimTerms {
+        at_ms: 1,
+        code: code.into(),
+        by: by.map(|number| AsText(key(number))),
+        expires_ms: None,
+        uses_max: None,
+        is_requested: false,
+    }
+}
+
+fn join(ledger: &mut Ledger, number: u8, code: &str) {
+    ledger.apply(&ledger.join(key(number), code, 1));
+}
+
+fn guests(ledger: &Ledger) -> Vec<u8> {
+    (0..10).filter(|number| ledger.guest(&key(*number)).is_some()).collect()
+}
+
+fn random_changes(rng: &mut TestRng) -> Vec<Change> {
+    let change = |_| {
+        let code = ["a", "b", "c\n\"é"][rng.random_range(0..3)];
+        let claim = AsText(ClaimId::of(code));
+        let key = AsText(key(rng.random_range(0..5)));
+        let at_ms = rng.random_range(0..8);
+        match rng.random_range(0..30) {
+            0 => Change::Revoke(claim),
+            1 => Change::Delete(claim),
+            2..8 => Change::Claim(ClaimTerms { at_ms, by: Some(key), ..terms(code, None) }),
+            8..14 => Change::Leave { key, at_ms },
+            _ => Change::Join { key, claim, at_ms },
+        }
+    };
+    (0..30).map(change).collect()
+}
+
+fn open(dir: &Path) -> anyhow::Result<Invitations> {
+    Invitations::open(dir, Guests::default())
+}
+
+#[test]
+fn nodes_agree_whatever_the_order_of_changes_and_after_a_restart() {
+    run_seeds("nodes_agree_whatever_the_order_of_changes", 30, |rng| {
+        let mut changes = random_changes(rng);
+        let mut expected = Ledger::default();
+        changes.iter().for_each(|change| _ = expected.apply(change));
+        changes.extend(changes.clone());
+        changes.shuffle(rng);
+        let dir = tempfile::tempdir().unwrap();
+        let node = open(dir.path()).unwrap();
+        for some in changes.chunks(12) {
+            node.turn().commit(some).unwrap();
+        }
+        let end = node.log().end();
+        node.turn().commit(&changes).unwrap();
+        assert_eq!(node.log().end(), end, "known changes are not written again");
+        for node in [node, open(dir.path()).unwrap()] {
+            assert_eq!(*node.turn().ledger, expected);
+            for key in (0..5).map(key) {
+                assert_eq!(node.guests.get(&key), expected.guest(&key));
+            }
+        }
+    });
+}
+
+#[test]
+fn file_that_is_cut_anywhere_opens_with_its_whole_lines_and_takes_more() {
+    run_seeds("file_that_is_cut_anywhere", 30, |rng| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        let changes = random_changes(rng);
+        let before = open(dir.path()).unwrap();
+        before.turn().commit(&changes).unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let bytes = fs::read(&path).unwrap();
+        fs::write(&path, &bytes[..rng.random_range(0..bytes.len())]).unwrap();
+        open(dir.path()).unwrap().turn().commit(&changes).unwrap();
+        assert_eq!(*open(dir.path()).unwrap().turn().ledger, *before.turn().ledger);
+    });
+}
+
+#[test]
+fn damaged_line_or_later_version_stops_the_start_and_shows_no_code() {
+    let dir = tempfile::tempdir().unwrap();
+    for (text, line) in [
+        ("{\"version\":2}\n", "line 1 "),
+        ("{\"version\":1}\n{\"claim\":{\"code\":\"secret\"}}\n", "line 2 "),
+        ("{\"version\":1}\n\n{\"leave\":{\"key\":\"ab\",\"at_ms\":1}}\n", "line 3 "),
+    ] {
+        fs::write(dir.path().join(FILE), text).unwrap();
+        let error = format!("{:#}", open(dir.path()).err().expect("an error"));
+        assert!(error.starts_with(line) && !error.contains("secret"), "{error}");
+        assert_eq!(fs::read_to_string(dir.path().join(FILE)).unwrap(), text);
+    }
+}
+
+#[test]
+fn join_that_cannot_be_written_is_not_in_force() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = open(&dir.path().join("gone")).unwrap();
+    let turn = node.turn();
+    let change = turn.ledger.join(key(1), "a", 1);
+    assert!(turn.commit(&[change]).is_err());
+    assert_eq!(node.guests.count(), 0);
+}
+
+#[test]
+fn join_and_leave_override_each_other_although_the_clock_goes_back() {
+    let mut ledger = Ledger::default();
+    for now_ms in [900, 500, 100] {
+        ledger.apply(&ledger.join(key(1), "a", now_ms));
+        assert_eq!(guests(&ledger), [1]);
+        ledger.apply(&ledger.leave(key(1), now_ms));
+        assert!(guests(&ledger).is_empty());
+    }
+}
+
+#[test]
+fn revocation_reaches_all_who_came_by_the_code_but_not_through_trusted_keys() {
+    let mut ledger = Ledger::default();
+    let makers = [("leaked", None), ("of 1", Some(1)), ("of 2", Some(2)), ("of 3", Some(3))];
+    for (code, by) in makers.into_iter().chain([("other", None)]) {
+        ledger.apply(&Change::Claim(terms(code, by)));
+    }
+    // Key 1 hides its origin: it comes back by the code of its own guest.
+    for (number, code) in [(1, "leaked"), (2, "of 1"), (1, "of 2"), (3, "leaked"), (4, "of 3")] {
+        join(&mut ledger, number, code);
+    }
+    join(&mut ledger, 5, "leaked");
+    join(&mut ledger, 5, "other");
+    let (changes, mut removed) = ledger.revocation("leaked", |it| *it == key(3));
+    removed.sort_unstable();
+    assert_eq!(removed, [key(1), key(2)]);
+    changes.iter().for_each(|change| _ = ledger.apply(change));
+    // As from a node that had not heard of the revocation.
+    join(&mut ledger, 6, "leaked");
+    assert_eq!(guests(&ledger), [4, 5]);
+}
+
+#[test]
+fn code_is_open_until_it_expires_is_used_up_or_loses_its_maker() {
+    let mut ledger = Ledger::default();
+    let limited = ClaimTerms { expires_ms: Some(10), uses_max: Some(1), ..terms("a", Some(7)) };
+    ledger.apply(&Change::Claim(limited));
+    let state = |ledger: &Ledger, now_ms, may_invite| {
+        ledger.claim("a").unwrap().1.state(now_ms, |_| may_invite)
+    };
+    assert_eq!(state(&ledger, 9, true), ClaimState::Open);
+    assert_eq!(state(&ledger, 10, true), ClaimState::Expired);
+    assert_eq!(state(&ledger, 9, false), ClaimState::Orphaned);
+    join(&mut ledger, 1, "a");
+    ledger.apply(&ledger.leave(key(1), 1));
+    assert_eq!(state(&ledger, 9, true), ClaimState::Used);
+}

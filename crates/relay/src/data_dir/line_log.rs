@@ -1,0 +1,128 @@
+//! A file of lines that only grows, and that other nodes read in pages.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use serde::{Deserialize, Serialize};
+
+use crate::system::random_bytes;
+
+/// The first line.
+pub(super) const HEADER: &str = r#"{"version":1}"#;
+
+/// Bytes of one answer to another node: about 1,300 lines, and many times the longest one.
+pub(super) const PAGE_BYTES: u64 = 256 << 10;
+
+/// A place in the log of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogPosition {
+    /// Changes whenever the log is opened, since it may be another file by then.
+    pub(crate) epoch: u64,
+    pub(crate) offset: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LogPage {
+    pub(crate) lines: Vec<String>,
+    pub(crate) next: LogPosition,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flush {
+    ToDisk,
+    /// A power cut may lose the lines.
+    ToSystem,
+}
+
+pub(crate) struct LineLog {
+    path: PathBuf,
+    epoch: u64,
+    /// The end of the last whole line. A torn one after it is overwritten.
+    end: AtomicU64,
+}
+
+impl LineLog {
+    /// Visits all whole lines, the header too. The file is created with its first line.
+    pub(super) fn open(path: &Path, visit: impl FnMut(&str)) -> io::Result<Self> {
+        let end = read(path, 0, u64::MAX, visit)?;
+        Ok(Self { path: path.into(), epoch: u64::from_ne_bytes(random_bytes()), end: end.into() })
+    }
+
+    pub(crate) fn end(&self) -> LogPosition {
+        LogPosition { epoch: self.epoch, offset: self.end.load(Ordering::Acquire) }
+    }
+
+    /// The lines from `from` on, or from the beginning if that is of another epoch.
+    pub(crate) fn page(&self, from: LogPosition) -> io::Result<LogPage> {
+        let start = if from.epoch == self.epoch { from.offset } else { 0 };
+        let bytes = self.end().offset.saturating_sub(start).min(PAGE_BYTES);
+        let mut lines = Vec::new();
+        let mut offset = read(&self.path, start, bytes, |line| lines.push(line.to_owned()))?;
+        if lines.is_empty() {
+            // Damage has joined more lines than a page holds.
+            offset = start + bytes;
+        }
+        Ok(LogPage { lines, next: LogPosition { epoch: self.epoch, offset } })
+    }
+
+    /// Callers take turns.
+    pub(super) fn append(&self, lines: &[String], flush: Flush) -> io::Result<()> {
+        if lines.is_empty() {
+            return Ok(());
+        }
+        let end = self.end().offset;
+        let mut text = if end == 0 { format!("{HEADER}\n") } else { String::new() };
+        for line in lines {
+            text += line;
+            text.push('\n');
+        }
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&self.path)?;
+        // Lines after a gap could not be read again, so they would not be saved.
+        if flush == Flush::ToDisk && file.metadata()?.len() < end {
+            return Err(io::Error::other("it was removed or cut while the relay ran"));
+        }
+        // Whole lines of a write that failed would come into force at the next start.
+        let written = self.write(&file, &text, end, flush);
+        written.inspect_err(|_| _ = file.set_len(end))?;
+        self.end.store(end + text.len() as u64, Ordering::Release);
+        Ok(())
+    }
+
+    fn write(&self, file: &File, text: &str, at: u64, flush: Flush) -> io::Result<()> {
+        file.write_all_at(text.as_bytes(), at)?;
+        if flush == Flush::ToDisk {
+            file.sync_data()?;
+            if let Some(dir) = self.path.parent().filter(|_| at == 0) {
+                File::open(dir)?.sync_all()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Visits the whole lines in `bytes_max` bytes from `start` on. Returns where they end.
+fn read(path: &Path, start: u64, bytes_max: u64, mut visit: impl FnMut(&str)) -> io::Result<u64> {
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(start),
+        file => file?,
+    };
+    file.seek(SeekFrom::Start(start))?;
+    let mut reader = BufReader::new(file.take(bytes_max));
+    let mut end = start;
+    let mut line = Vec::new();
+    loop {
+        line.clear();
+        reader.read_until(b'\n', &mut line)?;
+        let Some(whole) = line.strip_suffix(b"\n") else { return Ok(end) };
+        visit(&String::from_utf8_lossy(whole));
+        end += line.len() as u64;
+    }
+}
