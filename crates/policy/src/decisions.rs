@@ -4,7 +4,7 @@
 //! same orders about a subject by their time have the same lists, and of each method only the
 //! newest order matters.
 
-pub(crate) mod roles;
+mod roles;
 
 use crate::management::{FollowUp, MethodCall};
 use crate::moderation::{Decision, Moderation, Reasons};

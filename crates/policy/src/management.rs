@@ -9,10 +9,10 @@ use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
 use self::roles::{FIRST_NUMBER, ROLE_METHODS, whole_number};
-use crate::decisions::roles::{holder_subject, role_subject, role_text};
 use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
 use crate::network::Network;
+use crate::roles::{holder_subject, role_subject, role_text};
 
 /// One method of NIP-86.
 pub struct Method {

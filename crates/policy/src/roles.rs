@@ -11,6 +11,22 @@ use crate::limits::{ASSIGNMENTS_MAX, ROLES_MAX};
 /// The members of `moderation.json` that hold the roles and their holders.
 pub(crate) const ROLE_MEMBERS: [&str; 2] = ["roles", "members"];
 
+/// The beginnings of the subjects of decisions: `role ID` and `holder KEY ID`.
+pub(crate) const ROLE: &str = "role ";
+pub(crate) const HOLDER: &str = "holder ";
+
+pub(crate) fn role_subject(id: &str) -> String {
+    format!("{ROLE}{id}")
+}
+
+pub(crate) fn holder_subject(key: &PubKey, id: &str) -> String {
+    format!("{HOLDER}{key} {id}")
+}
+
+pub(crate) fn role_text(role: &Role) -> String {
+    serde_json::to_string(role).expect("texts and numbers become JSON")
+}
+
 /// What clients show of a role. An empty text was not given.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

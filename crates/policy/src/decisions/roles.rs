@@ -7,23 +7,7 @@
 use zeolite_proto::PubKey;
 
 use crate::moderation::{Decision, Moderation};
-use crate::roles::{Role, Roles};
-
-/// The beginnings of subjects: `role ID` and `holder KEY ID`.
-const ROLE: &str = "role ";
-const HOLDER: &str = "holder ";
-
-pub(crate) fn role_subject(id: &str) -> String {
-    format!("{ROLE}{id}")
-}
-
-pub(crate) fn holder_subject(key: &PubKey, id: &str) -> String {
-    format!("{HOLDER}{key} {id}")
-}
-
-pub(crate) fn role_text(role: &Role) -> String {
-    serde_json::to_string(role).expect("texts and numbers become JSON")
-}
+use crate::roles::{HOLDER, ROLE, Roles, holder_subject, role_subject, role_text};
 
 fn read_holder(subject: &str) -> Option<(PubKey, &str)> {
     let (key, id) = subject.strip_prefix(HOLDER)?.split_once(' ')?;

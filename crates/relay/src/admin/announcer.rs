@@ -70,8 +70,14 @@ struct Compared {
     are_lists_due: bool,
     /// The member list has no room for a new guest.
     is_list_full: bool,
-    lists_compared_at: Option<Instant>,
+    lists_signed_at: Option<Instant>,
     notices: Option<Notices>,
+}
+
+/// What a comparison of the lists has led to.
+struct Published {
+    is_list_full: bool,
+    has_signed: bool,
 }
 
 impl Announcer {
@@ -150,7 +156,7 @@ impl Announcer {
             list_ids: Vec::new(),
             are_lists_due: true,
             is_list_full: false,
-            lists_compared_at: None,
+            lists_signed_at: None,
             notices: None,
         });
         compared.policy = Arc::clone(&policy);
@@ -162,11 +168,11 @@ impl Announcer {
         compared.list_ids = list_ids;
         // A version replaces only those of earlier seconds, so more would run ahead of the clock.
         let is_rested = |at: Instant| at.elapsed() >= Duration::from_secs(1);
-        if compared.are_lists_due && compared.lists_compared_at.is_none_or(is_rested) {
+        if compared.are_lists_due && compared.lists_signed_at.is_none_or(is_rested) {
             let Published { is_list_full, has_signed } = self.publish_lists_with(&key)?;
             compared.is_list_full = is_list_full;
             compared.are_lists_due = false;
-            compared.lists_compared_at = has_signed.then(Instant::now);
+            compared.lists_signed_at = has_signed.then(Instant::now);
         }
 
         if self.rules.lists_all_members {
@@ -223,19 +229,12 @@ impl Announcer {
         let outcomes = self.runtime.block_on(self.stopping.run_until_cancelled(stored));
         for outcome in outcomes.and_then(Result::ok).context("the relay is stopping")? {
             // Another node may have been faster. The next pass compares with what it has signed.
-            let is_overtaken = self.node.is_some() && !matches!(outcome, Outcome::Blocked(_));
-            let is_lost = matches!(outcome, Outcome::Full | Outcome::Failed);
-            if let Err(reason) = outcome.to_ok()
-                && (is_lost || !is_overtaken)
-            {
+            let is_overtaken =
+                self.node.is_some() && matches!(outcome, Outcome::Superseded | Outcome::Deleted);
+            if !is_overtaken && let Err(reason) = outcome.to_ok() {
                 bail!("the store answers {reason}");
             }
         }
         Ok(())
     }
-}
-
-struct Published {
-    is_list_full: bool,
-    has_signed: bool,
 }

@@ -3,6 +3,8 @@
 //! The nodes of a cluster derive it from their shared secret. A node that has another key, from the
 //! time before the cluster, gives it to the others: clients know the relay by it.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -129,16 +131,19 @@ impl RelayKey {
     }
 }
 
-/// `None` if there is no file.
+/// `None` if there is no file. One that others may read is made private: archives and copies of a store
+/// often lose the modes of its files.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<SecretKey>> {
     let path = dir.join(FILE);
+    let is_open = path.metadata().is_ok_and(|file| file.permissions().mode() & 0o077 != 0);
+    if is_open && fs::set_permissions(&path, Permissions::from_mode(0o600)).is_ok() {
+        tracing::warn!("others could read {}; its mode is set to 600", path.display());
+    }
     path.symlink_metadata().is_ok().then(|| SecretKey::read_private(&path)).transpose()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn open(dir: &Path, is_inviting: bool) -> anyhow::Result<RelayKey> {
@@ -164,8 +169,9 @@ mod tests {
         for dir in &dirs {
             assert_eq!(read(dir.path()).unwrap().map(|key| key.pubkey()), winner);
         }
-        let files: usize = dirs.iter().map(|dir| fs::read_dir(dir).unwrap().count()).sum();
-        assert_eq!(files, 4);
+        let (dir, loser) = dirs.iter().zip(&older).max_by_key(|(_, key)| key.pubkey()).unwrap();
+        let kept = dir.path().join(format!("{FILE}.{}", loser.pubkey()));
+        assert_eq!(fs::read_to_string(kept).unwrap(), loser.to_hex());
     }
 
     #[test]
