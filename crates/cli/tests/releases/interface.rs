@@ -24,15 +24,6 @@ const fn gone(ending: &'static str, name: &'static str, replacement: &'static st
 }
 
 const GONE: &[Gone] = &[
-    gone("method createrole", "`createrole`", "`allowpubkey`"),
-    gone("admin createrole: 0", "`createrole`", "`allowpubkey`"),
-    gone("method editrole", "`editrole`", "`allowpubkey`"),
-    gone("admin editrole: 0", "`editrole`", "`allowpubkey`"),
-    gone("method deleterole", "`deleterole`", "`unallowpubkey`"),
-    gone("admin deleterole: 0", "`deleterole`", "`unallowpubkey`"),
-    gone("method assignrole", "`assignrole`", "`allowpubkey`"),
-    gone("method unassignrole", "`unassignrole`", "`unallowpubkey`"),
-    gone("NIP-11: .self", "`self`", "`pubkey`"),
     gone(" quantile", "`quantile`", "`histogram_quantile("),
     gone(" summary", "type `summary`", "`histogram`"),
 ];

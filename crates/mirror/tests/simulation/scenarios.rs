@@ -446,6 +446,27 @@ fn ephemeral_events_are_sent_up_once() {
     assert_eq!((counts.sent, counts.accepted, counts.ephemeral_dropped), (1, 1, 0));
 }
 
+/// Other relays may deliver them like any ephemeral event (NIP-43).
+#[test]
+fn invite_codes_and_requests_to_join_or_leave_pass_in_no_direction() {
+    let mut factory = Factory::unsigned(7);
+    let mut rng = TestRng::seed_from_u64(9);
+    let both = settings(Direction::Both, Mode::Auto);
+    let mut simulator = Simulator::new(both, Behaviour::default(), &mut rng);
+    let mut events = Vec::new();
+    for (kind, passes) in [(28_933, true), (28_934, false), (28_935, false), (28_936, false)] {
+        let [ours, theirs] = [0, 1].map(|author| parse(&factory.draft(author).kind(kind).build()));
+        simulator.publish_here_at(MINUTE, ours.clone());
+        simulator.publish_there_at(MINUTE, theirs.clone());
+        events.push((ours, theirs, passes));
+    }
+    simulator.run(MINUTE * 2);
+    for (ours, theirs, passes) in events {
+        assert_eq!(simulator.upstream.store.has_passed_on(&ours), passes, "{}", ours.kind());
+        assert_eq!(simulator.local.store.has_passed_on(&theirs), passes, "{}", theirs.kind());
+    }
+}
+
 /// They are counted, and the connection stays.
 #[test]
 fn ephemeral_events_are_dropped_if_the_upstream_does_not_answer() {

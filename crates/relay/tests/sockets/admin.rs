@@ -11,7 +11,7 @@ use zeolite_testkit::{Factory, WsClient, eventually, now};
 
 use crate::support::{TIME, TestRelay, pubkey, relay, relay_in};
 
-const ADMIN: usize = 100;
+pub(crate) const ADMIN: usize = 100;
 const STRANGER: usize = 101;
 
 /// Names the administrator of these tests.
@@ -49,6 +49,27 @@ pub(crate) fn command(relay: &TestRelay, method: &str, params: Value) -> Value {
     let (status, answer) = post(relay, &token(relay, ADMIN, &body), &body);
     assert_eq!((status, &answer["error"]), (200, &Value::Null), "{answer}");
     answer["result"].clone()
+}
+
+/// Sends a request of the administrator, and returns why it was refused.
+#[track_caller]
+pub(crate) fn refusal(relay: &TestRelay, method: &str, params: Value) -> String {
+    let body = json!({"method": method, "params": params}).to_string();
+    let (_, answer) = post(relay, &token(relay, ADMIN, &body), &body);
+    answer["error"].as_str().unwrap_or_else(|| panic!("{answer}")).to_owned()
+}
+
+/// Flotilla takes everybody for an administrator who gets a list.
+#[test]
+fn members_and_inviters_get_no_list_of_methods() {
+    let relay = relay(|config| {
+        crate::invitations::configure(config);
+        config.policy.authors = [pubkey(STRANGER)].into();
+        config.invites.inviters = [pubkey(STRANGER)].into();
+    });
+    let body = r#"{"method":"supportedmethods","params":[]}"#;
+    let (status, answer) = post(&relay, &token(&relay, STRANGER, body), body);
+    assert_eq!((status, &answer["result"]), (403, &Value::Null));
 }
 
 #[test]

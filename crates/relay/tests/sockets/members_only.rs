@@ -5,22 +5,23 @@ use zeolite_relay::config::Config;
 use zeolite_testkit::{Factory, WsClient, eventually, id_of};
 
 use crate::admin::{self, command};
+use crate::invitations::join_request;
 use crate::support::{TIME, TestRelay, check_refused, count, pubkey, relay};
 
 /// Alice and Bob are listed, and Alice follows Carol.
 const ALICE: usize = 11;
-const BOB: usize = 12;
+pub(crate) const BOB: usize = 12;
 const CAROL: usize = 13;
 const GUEST: usize = 14;
 const STRANGER: usize = 15;
 
-const LOG_IN: &str = "auth-required: this relay is private; log in as a member";
-const NO_MEMBER: &str = "restricted: this relay is private, and you are not a member";
+pub(crate) const LOG_IN: &str = "auth-required: this relay is private; log in as a member";
+pub(crate) const NO_MEMBER: &str = "restricted: this relay is private, and you are not a member";
 
 /// A message of NIP-77 with an empty list of all ids.
 const NO_IDS: &str = "6100000200";
 
-fn configure(config: &mut Config) {
+pub(crate) fn configure(config: &mut Config) {
     admin::configure(config);
     config.auth.members_only = true;
     config.auth.hold_ms_max = 0;
@@ -30,7 +31,7 @@ fn configure(config: &mut Config) {
 }
 
 /// A private relay greets with its challenge.
-fn client_as(relay: &TestRelay, authors: &[usize]) -> WsClient {
+pub(crate) fn client_as(relay: &TestRelay, authors: &[usize]) -> WsClient {
     let mut client = relay.client();
     let greeting = client.recv();
     assert_eq!(greeting[0], "AUTH");
@@ -58,6 +59,8 @@ fn questions(event: &Value) -> Vec<Value> {
         json!({"ids": [id_of(event)]}),
         json!({"authors": [pubkey(ALICE)], "kinds": [1]}),
         json!({"kinds": [1059], "#p": [pubkey(STRANGER)]}),
+        json!({"kinds": [8_000, 8_001, 13_534, 33_534]}),
+        json!({"kinds": [28_935]}),
     ];
     for filter in &filters {
         questions.push(json!(["COUNT", "q", filter]));
@@ -73,8 +76,15 @@ fn questions(event: &Value) -> Vec<Value> {
 #[test]
 fn stranger_gets_the_same_refusals_whatever_the_store_holds() {
     let secret = note(ALICE, "a secret");
-    let empty = relay(configure);
-    let full = relay(configure);
+    let [empty, full] = [(); 2].map(|()| {
+        relay(|config| {
+            configure(config);
+            config.invites.enabled = true;
+        })
+    });
+    let code = command(&full, "createclaim", json!([]));
+    let join = join_request(GUEST, code.as_str().unwrap());
+    assert!(client_as(&full, &[]).try_publish(&join).unwrap().0);
     client_as(&full, &[ALICE]).publish_all(&[secret.clone(), note(BOB, "another secret")]);
     for (logins, expected) in [(&[][..], LOG_IN), (&[STRANGER], NO_MEMBER)] {
         let mut clients = [&empty, &full].map(|relay| client_as(relay, logins));
@@ -85,6 +95,17 @@ fn stranger_gets_the_same_refusals_whatever_the_store_holds() {
             });
             assert_eq!(answers[0], answers[1], "{question}");
             assert!(answers[0].ends_with(&format!("{expected}\"]")), "{question}: {}", answers[0]);
+        }
+        for question in [
+            json!(["EVENT", join_request(STRANGER, "")]),
+            json!(["EVENT", join_request(STRANGER, "a guess")]),
+            json!(["REQ", "q", {"kinds": [24_133], "#p": [pubkey(ALICE)]}]),
+        ] {
+            let answers = clients.each_mut().map(|client| {
+                client.send(&question);
+                client.recv_text()
+            });
+            assert_eq!(answers[0], answers[1], "{question}");
         }
     }
 }

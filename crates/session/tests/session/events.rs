@@ -265,6 +265,18 @@ fn some_events_are_not_taken() {
     }
 }
 
+#[test]
+fn invite_codes_and_requests_to_join_or_leave_are_refused_from_files_and_mirrors() {
+    for kind in [28_934, 28_935, 28_936] {
+        let event = EventParser::new().parse(&with(json!({"kind": kind})).to_string()).unwrap();
+        for publisher in [Publisher::Carrier, Publisher::Trusted] {
+            let checked =
+                check_event(&SessionLimits::default(), event.view(), Timestamp(NOW), publisher);
+            assert!(checked.unwrap_err().to_string().starts_with("blocked:"), "{kind}");
+        }
+    }
+}
+
 /// Import uses the same rules without a session.
 #[test]
 fn the_rules_work_without_a_session() {

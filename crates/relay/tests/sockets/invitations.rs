@@ -1,0 +1,442 @@
+//! Invitations (NIP-43): codes, joining and leaving, and the lists that the relay signs.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use zeolite_relay::config::Config;
+use zeolite_testkit::{Factory, WsClient, canonical_id, eventually, now};
+
+use crate::admin::{self, ADMIN, command, refusal};
+use crate::members_only::{NO_MEMBER, client_as};
+use crate::support::{TIME, TestRelay, check_refused, pubkey, relay, relay_in};
+
+/// Alice is listed in the configuration.
+const ALICE: usize = 11;
+const BOB: usize = 12;
+const CAROL: usize = 13;
+const DAVE: usize = 14;
+
+const INVALID: &str = "restricted: that is an invalid invite code";
+const MEMBER: &str = "duplicate: you are already a member of this relay";
+
+pub(crate) fn configure(config: &mut Config) {
+    admin::configure(config);
+    config.auth.members_only = true;
+    config.auth.hold_ms_max = 0;
+    config.policy.authors_only = true;
+    config.policy.authors = [pubkey(ALICE)].into();
+    config.invites.enabled = true;
+    config.invites.wrong_codes_per_min = 1_000;
+}
+
+fn request(author: usize, kind: u16, tags: Value) -> Value {
+    Factory::new(1).draft(author).kind(kind).at(now()).tags(tags).build()
+}
+
+pub(crate) fn join_request(author: usize, code: &str) -> Value {
+    request(author, 28_934, json!([["claim", code]]))
+}
+
+/// The text of the answer to a join without a login.
+fn join(relay: &TestRelay, author: usize, code: &str) -> String {
+    let (is_accepted, text) =
+        client_as(relay, &[]).try_publish(&join_request(author, code)).unwrap();
+    assert_eq!(is_accepted, text.starts_with("info:") || text.starts_with("duplicate:"), "{text}");
+    text
+}
+
+#[track_caller]
+fn welcome(relay: &TestRelay, author: usize, code: &str) {
+    assert_eq!(join(relay, author, code), format!("info: welcome to ws://{}", relay.addr));
+}
+
+fn leave(client: &mut WsClient, author: usize) -> (bool, String) {
+    client.try_publish(&request(author, 28_936, json!([["-"]]))).unwrap()
+}
+
+fn new_code(relay: &TestRelay) -> String {
+    command(relay, "createclaim", json!([])).as_str().unwrap().to_owned()
+}
+
+fn requested_code(relay: &TestRelay, author: usize) -> String {
+    let events = client_as(relay, &[author]).query("invite", &json!({"kinds": [28_935]}));
+    let [event] = &events[..] else { panic!("{events:?}") };
+    check_signed_by(relay, event);
+    assert_eq!(event["tags"][1][0], "claim");
+    event["tags"][1][1].as_str().unwrap().to_owned()
+}
+
+fn is_member(relay: &TestRelay, author: usize) -> bool {
+    command(relay, "listmembers", json!([pubkey(author)])) != json!([])
+}
+
+/// The event is protected, and validly signed with the key in the information document.
+#[track_caller]
+pub(crate) fn check_signed_by(relay: &TestRelay, event: &Value) {
+    assert_eq!((&event["pubkey"], &event["tags"][0]), (&relay.document()["self"], &json!(["-"])));
+    assert_eq!(event["id"], canonical_id(event));
+    let bytes = |name: &str| {
+        let hex = event[name].as_str().unwrap();
+        let mut bytes = vec![0; hex.len() / 2];
+        faster_hex::hex_decode(hex.as_bytes(), &mut bytes).unwrap();
+        bytes
+    };
+    let key = k256::schnorr::VerifyingKey::from_slice(&bytes("pubkey")).unwrap();
+    key.verify_raw(&bytes("id"), &bytes("sig")[..].try_into().unwrap()).unwrap();
+}
+
+fn stored(relay: &TestRelay, filter: &Value) -> Vec<Value> {
+    client_as(relay, &[ALICE]).query("stored", filter)
+}
+
+/// Waits until the signed list names just these authors, and returns it.
+fn await_list(relay: &TestRelay, authors: impl IntoIterator<Item = usize>) -> Value {
+    let expected: BTreeSet<_> = authors.into_iter().map(|it| pubkey(it).to_string()).collect();
+    let mut list = Value::Null;
+    eventually("the signed list has the members", || {
+        list = stored(relay, &json!({"kinds": [13_534]})).pop().unwrap_or_default();
+        let tags = list["tags"].as_array().into_iter().flatten();
+        let members = tags.filter(|tag| tag[0] == "member").map(|tag| tag[1].as_str().unwrap());
+        members.map(str::to_owned).collect::<BTreeSet<_>>() == expected
+    });
+    check_signed_by(relay, &list);
+    list
+}
+
+/// Waits until the notices about an author have these kinds, oldest first, in different seconds.
+fn await_notices(relay: &TestRelay, author: usize, kinds: &[u16]) {
+    let mut notices = Vec::new();
+    eventually("the notices are signed", || {
+        notices = stored(relay, &json!({"kinds": [8_000, 8_001], "#p": [pubkey(author)]}));
+        notices.len() >= kinds.len()
+    });
+    notices.dedup_by_key(|notice| notice["created_at"].clone());
+    assert_eq!(json!(notices.iter().rev().map(|it| &it["kind"]).collect::<Vec<_>>()), json!(kinds));
+    notices.iter().for_each(|notice| check_signed_by(relay, notice));
+}
+
+#[test]
+fn invited_person_joins_writes_reads_and_leaves() {
+    let relay = relay(configure);
+    let mut bob = client_as(&relay, &[BOB]);
+    let note = Factory::new(1).note(BOB, TIME, "hello");
+    check_refused(&mut bob, &note, "restricted: only members may write here");
+    check_refused(&mut bob, &join_request(BOB, ""), "restricted: you need an invite code to join");
+
+    let code = new_code(&relay);
+    let protected = request(BOB, 28_934, json!([["-"], ["claim", format!(" {code}\n")]]));
+    assert!(bob.try_publish(&protected).unwrap().1.starts_with("info: welcome"));
+    bob.publish(&note);
+    assert_eq!(bob.query("notes", &json!({"kinds": [1]})), [note]);
+    for code in [code.as_str(), "", "wrong"] {
+        assert_eq!(join(&relay, BOB, code), MEMBER);
+    }
+    let entry = &command(&relay, "listmembers", json!([pubkey(BOB)]))[0];
+    assert_eq!((&entry["invited_by"], &entry["claim"]), (&json!(pubkey(ADMIN)), &json!(code)));
+    await_list(&relay, [ALICE, BOB]);
+
+    let mut other_device = client_as(&relay, &[BOB]);
+    assert_eq!(leave(&mut other_device, BOB), (true, "info: you have left this relay".into()));
+    bob.expect(json!(["CLOSED", "notes", NO_MEMBER]));
+    assert!(leave(&mut bob, BOB).1.starts_with("duplicate:"));
+    await_list(&relay, [ALICE]);
+    await_notices(&relay, BOB, &[8_000, 8_001]);
+    welcome(&relay, BOB, &code);
+    await_notices(&relay, BOB, &[8_000, 8_001, 8_000]);
+}
+
+#[test]
+fn faulty_joins_are_refused_and_make_no_member() {
+    let relay = relay(configure);
+    let code = new_code(&relay);
+    let at = |time| Factory::new(1).draft(BOB).kind(28_934).at(time).tag(&["claim", &code]).build();
+    let mut forged = join_request(BOB, &code);
+    forged["sig"] = join_request(CAROL, &code)["sig"].take();
+    for (event, words) in [
+        (join_request(BOB, &code[1..]), INVALID),
+        (join_request(BOB, &"ab".repeat(32)), INVALID),
+        (request(BOB, 28_934, json!([])), "restricted: you need an invite code"),
+        (request(BOB, 28_934, json!([["claim"]])), "restricted: you need an invite code"),
+        (at(now() - 600), "restricted: created_at"),
+        (at(now() + 3_600), "restricted: created_at"),
+        (at(TIME), "restricted: created_at"),
+        (forged, "invalid: the signature"),
+        (request(BOB, 28_934, json!([["-"], ["claim", code]])), "auth-required:"),
+    ] {
+        let (is_accepted, text) = client_as(&relay, &[]).try_publish(&event).unwrap();
+        assert!(!is_accepted && text.starts_with(words), "{event}: {text}");
+    }
+    assert!(!is_member(&relay, BOB));
+}
+
+#[test]
+fn leave_needs_its_authors_login_and_cannot_undo_the_configuration() {
+    let relay = relay(configure);
+    welcome(&relay, BOB, &new_code(&relay));
+    let plain = request(BOB, 28_936, json!([]));
+    for logins in [&[][..], &[CAROL], &[ALICE]] {
+        assert!(!client_as(&relay, logins).try_publish(&plain).unwrap().0);
+    }
+    assert!(is_member(&relay, BOB));
+    assert!(client_as(&relay, &[BOB]).try_publish(&plain).unwrap().0);
+
+    command(&relay, "allowpubkey", json!([pubkey(CAROL)]));
+    assert!(leave(&mut client_as(&relay, &[CAROL]), CAROL).0);
+    assert!(leave(&mut client_as(&relay, &[ALICE]), ALICE).1.starts_with("restricted:"));
+    assert_eq!([ALICE, BOB, CAROL].map(|it| is_member(&relay, it)), [true, false, false]);
+}
+
+#[test]
+fn codes_end_by_deletion_use_and_age() {
+    let relay = relay(configure);
+    assert_eq!(command(&relay, "createclaim", json!(["chosen by a client"])), true);
+    command(&relay, "createclaim", json!(["for one person", "any", 1]));
+    command(&relay, "createclaim", json!(["for one second", 1]));
+    welcome(&relay, BOB, "chosen by a client");
+    welcome(&relay, CAROL, "for one person");
+    eventually("a code expires", || {
+        command(&relay, "listclaims", json!([])) == json!(["chosen by a client"])
+    });
+    assert_eq!(command(&relay, "deleteclaim", json!(["chosen by a client"])), true);
+    for (code, text, state) in [
+        ("chosen by a client", INVALID, "deleted"),
+        ("for one person", "restricted: that invite code is used up", "used"),
+        ("for one second", "restricted: that invite code is expired", "expired"),
+    ] {
+        assert_eq!(join(&relay, DAVE, code), text);
+        let entry = &command(&relay, "listinvitations", json!([code]))[0];
+        let link = format!("http://{}/#invite={}", relay.addr, code.replace(' ', "%20"));
+        assert_eq!((&entry["state"], &entry["link"]), (&json!(state), &json!(link)));
+    }
+    assert!(is_member(&relay, BOB));
+}
+
+#[test]
+fn wrong_parameters_are_refused_without_repeating_the_code() {
+    let relay = relay(configure);
+    command(&relay, "createclaim", json!(["secret that exists"]));
+    for (method, params, words) in [
+        ("createclaim", json!(["secret"]), "cannot be guessed"),
+        ("createclaim", json!(["secret that exists"]), "choose another"),
+        ("createclaim", json!(["", "secret"]), "lifetime"),
+        ("createclaim", json!(["", 0]), "lifetime"),
+        ("createclaim", json!(["", null, 0]), "number of uses"),
+        ("deleteclaim", json!(["secret unknown"]), "no such invite code"),
+        ("revokeclaim", json!([]), "must be an invite code"),
+    ] {
+        let error = refusal(&relay, method, params);
+        assert!(error.contains(words) && !error.contains("secret"), "{error}");
+    }
+    assert_eq!(command(&relay, "listclaims", json!([])), json!(["secret that exists"]));
+}
+
+#[test]
+fn guessing_is_limited_for_the_address_and_probes_are_not() {
+    let relay = relay(|config| {
+        configure(config);
+        config.invites.wrong_codes_per_min = 1;
+    });
+    let code = new_code(&relay);
+    for _ in 0..3 {
+        assert!(join(&relay, BOB, "").starts_with("restricted:"));
+    }
+    welcome(&relay, BOB, &code);
+    assert_eq!(join(&relay, CAROL, "a guess"), INVALID);
+    for code in ["another guess", &code] {
+        assert!(join(&relay, DAVE, code).starts_with("rate-limited:"));
+    }
+    assert_eq!(join(&relay, BOB, ""), MEMBER);
+}
+
+#[test]
+fn only_those_who_may_invite_get_a_code_by_req() {
+    let relay = relay(|config| {
+        configure(config);
+        config.invites.inviters = [pubkey(BOB)].into();
+    });
+    let filter = json!({"kinds": [28_935]});
+    for (logins, prefix) in
+        [(&[][..], "auth-required:"), (&[DAVE], "restricted:"), (&[ALICE], "restricted:")]
+    {
+        let mut client = client_as(&relay, logins);
+        client.send(&json!(["REQ", "invite", filter]));
+        let closed = client.recv();
+        assert!(
+            closed[0] == "CLOSED" && closed[2].as_str().unwrap().starts_with(prefix),
+            "{closed}"
+        );
+    }
+    assert!(client_as(&relay, &[ALICE]).query("mixed", &json!({"kinds": [1, 28_935]})).is_empty());
+    for filter in [json!({"since": now() + 900}), json!({"kinds": [28_935], "limit": 0})] {
+        assert!(client_as(&relay, &[ADMIN]).query("none", &filter).is_empty());
+    }
+    assert_eq!(command(&relay, "listclaims", json!([])), json!([]));
+
+    let code = requested_code(&relay, ADMIN);
+    assert_eq!(requested_code(&relay, ADMIN), code);
+    welcome(&relay, BOB, &code);
+    assert_ne!(requested_code(&relay, BOB), code);
+    command(&relay, "deleteclaim", json!([code]));
+    assert_ne!(requested_code(&relay, ADMIN), code);
+}
+
+#[test]
+fn revoked_code_takes_its_guests_and_theirs_along() {
+    let relay = relay(|config| {
+        configure(config);
+        config.invites.by_members = true;
+    });
+    let leaked = new_code(&relay);
+    welcome(&relay, BOB, &leaked);
+    let of_bob = requested_code(&relay, BOB);
+    welcome(&relay, CAROL, &of_bob);
+    welcome(&relay, DAVE, &requested_code(&relay, ALICE));
+    let mut carol = client_as(&relay, &[CAROL]);
+    carol.query("notes", &json!({"kinds": [1]}));
+
+    assert_eq!(command(&relay, "dryrun", json!(["revokeclaim", leaked]))["members"], 2);
+    assert!(is_member(&relay, CAROL));
+    assert_eq!(command(&relay, "revokeclaim", json!([leaked])), json!({"claims": 2, "members": 2}));
+    carol.expect(json!(["CLOSED", "notes", NO_MEMBER]));
+    await_list(&relay, [ALICE, DAVE]);
+    for code in [&leaked, &of_bob] {
+        assert_eq!(join(&relay, CAROL, code), INVALID);
+    }
+}
+
+#[test]
+fn banned_member_cannot_return_and_its_codes_stop_working() {
+    let relay = relay(|config| {
+        configure(config);
+        config.invites.by_members = true;
+    });
+    let code = new_code(&relay);
+    welcome(&relay, BOB, &code);
+    let of_bob = requested_code(&relay, BOB);
+    await_notices(&relay, BOB, &[8_000]);
+    command(&relay, "banpubkey", json!([pubkey(BOB)]));
+    assert_eq!(join(&relay, BOB, &code), "restricted: this key is banned here");
+    assert_eq!(join(&relay, CAROL, &of_bob), INVALID);
+    await_notices(&relay, BOB, &[8_000, 8_001]);
+    command(&relay, "unbanpubkey", json!([pubkey(BOB)]));
+    assert!(!is_member(&relay, BOB));
+    welcome(&relay, BOB, &code);
+    command(&relay, "unallowpubkey", json!([pubkey(BOB)]));
+    assert!(!is_member(&relay, BOB));
+}
+
+#[test]
+fn requests_and_codes_reach_no_subscriber_with_or_without_invitations() {
+    for is_enabled in [true, false] {
+        let relay = relay(|config| {
+            configure(config);
+            config.invites.enabled = is_enabled;
+            config.live.ephemeral_keep_s = 60;
+        });
+        let code = if is_enabled { new_code(&relay) } else { "none".to_owned() };
+        let filter = json!({"authors": [pubkey(ALICE), pubkey(BOB)]});
+        let mut listener = client_as(&relay, &[ALICE]);
+        listener.query("all", &filter);
+        let mut sender = client_as(&relay, &[ALICE, BOB]);
+        // Many duplicates make the relay read this client's events on another path.
+        let note = Factory::new(1).note(ALICE, TIME, "first");
+        (0..200).for_each(|_| assert!(sender.try_publish(&note).unwrap().0));
+        listener.expect(json!(["EVENT", "all", note]));
+        for (author, kind) in [(BOB, 28_934), (ALICE, 28_934), (ALICE, 28_935), (BOB, 28_936)] {
+            sender.try_publish(&request(author, kind, json!([["claim", code]]))).unwrap();
+        }
+        let last = request(ALICE, 20_001, json!([]));
+        sender.publish(&last);
+        listener.expect(json!(["EVENT", "all", last]));
+        assert_eq!(stored(&relay, &filter), [last, note]);
+    }
+}
+
+#[test]
+fn members_cannot_sign_lists_in_the_relays_place() {
+    let relay = relay(configure);
+    let mut alice = client_as(&relay, &[ALICE]);
+    for kind in [8_000, 8_001, 13_534, 33_534] {
+        let reason = "restricted: only the relay signs events of this kind";
+        check_refused(&mut alice, &request(ALICE, kind, json!([])), reason);
+    }
+}
+
+#[test]
+fn invitations_are_advertised_and_offered_only_when_they_are_on() {
+    let is_offered = |relay: &TestRelay| {
+        let document = relay.document();
+        let methods = command(relay, "supportedmethods", json!([]));
+        [
+            document["supported_nips"].as_array().unwrap().contains(&json!(43)),
+            document["self"].is_string(),
+            methods.as_array().unwrap().contains(&json!("createclaim")),
+        ]
+    };
+    let inviting = relay(configure);
+    assert_eq!(is_offered(&inviting), [true; 3]);
+    assert!(inviting.document()["description"].as_str().unwrap().ends_with("for an invitation"));
+
+    let open = relay(admin::configure);
+    assert_eq!(is_offered(&open), [false; 3]);
+    assert!(refusal(&open, "createclaim", json!([])).contains("invites.enabled"));
+    let mut client = open.client();
+    check_refused(
+        &mut client,
+        &join_request(BOB, "a"),
+        "restricted: this relay takes no invite code",
+    );
+    assert!(client.try_publish(&join_request(BOB, "")).unwrap().0, "Flotilla probes every relay");
+}
+
+#[test]
+fn signed_list_keeps_within_the_relays_limits_and_has_the_oldest_guests() {
+    for (bytes_max, tags_max, listed) in [(1_024, 100, 4), (1 << 19, 3, 2)] {
+        let relay = relay(|config| {
+            configure(config);
+            config.limits.message_bytes_max = bytes_max;
+            config.limits.event_tags_max = tags_max;
+        });
+        let code = new_code(&relay);
+        for author in 20..30 {
+            welcome(&relay, author, &code);
+            // Guests of one millisecond are ordered by their keys.
+            std::thread::sleep(std::time::Duration::from_millis(2));
+        }
+        assert!(leave(&mut client_as(&relay, &[20]), 20).0);
+        let list = await_list(&relay, [ALICE].into_iter().chain(21..20 + listed));
+        assert!(json!(["EVENT", "x".repeat(64), list]).to_string().len() <= bytes_max);
+        await_notices(&relay, 29, &[8_000]);
+    }
+}
+
+#[test]
+fn members_codes_and_key_outlive_a_restart_and_lists_follow_the_configuration() {
+    let dir = tempfile::tempdir().unwrap();
+    let relay = relay_in(dir.path(), configure);
+    let code = new_code(&relay);
+    let key = relay.document()["self"].take();
+    welcome(&relay, BOB, &code);
+    await_notices(&relay, BOB, &[8_000]);
+    relay.stop();
+
+    let relay = relay_in(dir.path(), |config| {
+        configure(config);
+        config.policy.authors.insert(pubkey(DAVE));
+    });
+    assert_eq!(relay.document()["self"], key);
+    welcome(&relay, CAROL, &code);
+    await_list(&relay, [ALICE, BOB, CAROL, DAVE]);
+    [DAVE, CAROL, BOB].into_iter().for_each(|author| await_notices(&relay, author, &[8_000]));
+}
+
+#[test]
+fn list_names_roles_and_drops_a_holder_who_has_left() {
+    let relay = relay(configure);
+    welcome(&relay, BOB, &new_code(&relay));
+    command(&relay, "createrole", json!(["mod"]));
+    command(&relay, "assignrole", json!([pubkey(BOB), "mod"]));
+    assert_eq!(await_list(&relay, [ALICE, BOB])["tags"][1], json!(["member", pubkey(BOB), "mod"]));
+    assert!(leave(&mut client_as(&relay, &[BOB]), BOB).0);
+    await_list(&relay, [ALICE]);
+}
