@@ -10,7 +10,7 @@ use zeolite_testkit::CommandOutput;
 use crate::ROOT;
 
 /// SPDX names of licences that ask no more of a program's distributor than to pass on a notice.
-const ALLOWED: [&str; 10] = [
+const ALLOWED: [&str; 11] = [
     "Apache-2.0",
     "BSD-2-Clause",
     "BSD-3-Clause",
@@ -19,6 +19,7 @@ const ALLOWED: [&str; 10] = [
     "ISC",
     "MIT",
     "Unicode-3.0",
+    "Unlicense",
     "Zlib",
     "bzip2-1.0.6",
 ];
