@@ -217,6 +217,10 @@ check-strfry:
 page-picture:
     cargo build && scripts/page/run.sh screenshot.mjs
 
+# Bundle the third-party code that the page loads for remote signers and QR codes; needs Node and npm
+page-library:
+    scripts/page/library/build.sh
+
 # Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; needs Node and npm. Browsers: `just check-clients chromium firefox`
 check-clients *CLIENTS:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay {{CLIENTS}}

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks the format of Rust, and lints every JavaScript, Python and shell file that Git does not
-# ignore, except those in lint/exempt.txt. Files other than tests also get their types checked.
+# ignore, except those in lint/exempt.txt and the page's generated library, which is built again and compared.
+# Files other than tests also get their types checked.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/common.sh
@@ -8,6 +9,7 @@ list_skips_at_exit
 
 SHELLCHECK_VERSION=0.11.0
 EXEMPT=.ci/lint/exempt.txt
+GENERATED=crates/relay/templates/vendor/library.min.js
 
 failed=()
 
@@ -50,6 +52,7 @@ find_files() {
   git ls-files -z --cached --others --exclude-standard >"$tools/files"
   while IFS= read -r -d '' file; do
     [ -f "$file" ] || continue
+    [ "$file" != "$GENERATED" ] || continue
     case $file in
       *.d.ts | package.json | */package.json) types+=("$file") ;;
     esac
@@ -161,14 +164,17 @@ copy_javascript() {
     esac
   done
   ln -s "$PWD/target/page/node_modules" "$1/scripts/page/node_modules"
+  ln -s "$PWD/target/page-library/node_modules" "$1/scripts/page/library/node_modules"
 }
 
 lint_javascript() {
   local home=$tools/javascript
-  if ! { has_node && install_npm .ci/lint "$home" && install_npm scripts/page target/page; }; then
+  if ! { has_node && install_npm .ci/lint "$home" && install_npm scripts/page target/page &&
+    install_npm scripts/page/library target/page-library; }; then
     skip "ESLint and tsc" "they need a network, npm and Node 20.19 or newer: apt install nodejs npm"
     return
   fi
+  run "the page's library" scripts/page/library/build.sh --check
   copy_javascript "$home/tree"
   local bin=$home/node_modules/.bin
   local tsc=("$bin/tsc" --allowJs --checkJs --strict --noEmit --skipLibCheck --target es2023 --module nodenext)
