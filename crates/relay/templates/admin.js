@@ -1,11 +1,14 @@
-// Administration (NIP-86). There is no session: the extension signs each request, and may ask each
+// Administration (NIP-86). The relay keeps no session: the signer signs each request, and may ask each
 // time. So a view requests only what it shows.
 
 const ROWS_AT_ONCE = 50
 const REPORTS_READ_MAX = 500
 
-/** Each function returns the elements of its view. */
-const VIEWS = { Reports: reportsView, Usage: usageView, Upstreams: upstreamsView, Members: membersView, Lists: listsView, Names: namesView }
+/** Each function returns the elements of its view. A login opens the first. */
+const VIEWS = {
+  ...($('invitation-form') && { Invitations: invitationsView, Members: membersView }),
+  Reports: reportsView, Usage: usageView, Upstreams: upstreamsView, Members: membersView, Lists: listsView, Names: namesView,
+}
 
 /** The methods of each list, and what its entries are. */
 const LISTS = {
@@ -26,13 +29,15 @@ const WARNINGS = {
   blockip: ['Block this address?', 'Its connections are closed. If it is your address or that of your proxy, this page is blocked too.'],
 }
 
+const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can join again with an open invitation; a ban prevents that.']
+
 let openList = Object.keys(LISTS)[0]
 let viewCount = 0
 
 /** Runs a task, and shows its error or the text that it returns. */
 async function attempt(task) {
   const line = $('admin-status')
-  showStatus(line, 'Waiting for the extension and the relay…')
+  showStatus(line, 'Waiting for your signer and the relay…')
   try {
     showStatus(line, (await task()) ?? '')
   } catch (error) {
@@ -54,13 +59,12 @@ async function showView(name) {
 }
 
 /** Resolves to the reason that was entered, or to null if the dialog was cancelled. */
-function askConfirmation(method, target) {
-  const [title, text] = WARNINGS[method]
-  const key = fromBech32(target) ?? target
+function askConfirmation([title, text], target, takesReason = false) {
   const dialog = $('confirm')
   $('confirm-title').textContent = title
   $('confirm-text').textContent = text
-  $('confirm-target').replaceChildren(method === 'banpubkey' && isHex32(key) ? person(key) : element('code', target))
+  $('confirm-target').replaceChildren(target)
+  $('confirm-reason').parentElement.hidden = !takesReason
   $('confirm-reason').value = dialog.returnValue = ''
   dialog.showModal()
   return new Promise(resolve => {
@@ -69,17 +73,18 @@ function askConfirmation(method, target) {
 }
 
 /** Calls a method that changes a list. Returns false if the administrator cancelled. */
-async function decide(method, target) {
-  const reason = WARNINGS[method] ? await askConfirmation(method, target) : ''
+async function decide(method, target, warning = WARNINGS[method]) {
+  const key = warning && method.endsWith('pubkey') && (fromBech32(target) ?? target)
+  const reason = warning ? await askConfirmation(warning, isHex32(key) ? person(key) : element('code', target), method in WARNINGS) : ''
   return reason !== null && manage(method, target, reason)
 }
 
 // Parts of views
 
 /** A button in a row of a list. After the decision, a note takes the place of the row's content. */
-function decisionButton(text, method, target) {
+function decisionButton(text, method, target, warning) {
   const onclick = () => attempt(async () => {
-    if (!(await decide(method, target))) return
+    if (!(await decide(method, target, warning))) return
     const note = Object.assign(element('p.muted', `${text}: done.`), { tabIndex: -1 })
     node.closest('li').replaceChildren(note)
     note.focus()
@@ -97,6 +102,9 @@ function authorButtons(pubkey) {
   }
   return [button('Show events', showEvents), decisionButton('Ban author', 'banpubkey', pubkey)]
 }
+
+/** Enough to tell the codes of invitations apart, and too little for an onlooker to use one. */
+const shortCode = code => element('code', shorten(code, 6))
 
 const entryRow = (subject, detail, buttons) => element('li.entry', element('div', subject, element('div', element('small', detail))), buttons)
 
@@ -221,7 +229,15 @@ async function upstreamsView() {
 
 async function membersView() {
   const withPeople = reason => reason.split(/([0-9a-f]{64})/).map(part => (isHex32(part) ? person(part) : part))
-  const row = ({ pubkey, reason }) => entryRow(person(pubkey), withPeople(reason), authorButtons(pubkey))
+  const row = ({ pubkey, reason, joined_at, claim, invited_by, roles }) => {
+    const origin = joined_at
+      ? ['Invited by ', invited_by ? person(invited_by) : 'the operator', element('div', `Joined ${shortTime(joined_at)}`, codeOf(claim))]
+      : withPeople(reason)
+    const [showEvents, ban] = authorButtons(pubkey)
+    const remove = (joined_at || reason.startsWith('allowed')) && decisionButton('Remove', 'unallowpubkey', pubkey, REMOVAL_WARNING)
+    return entryRow(person(pubkey), [...origin, roles?.length && element('div', `Roles: ${roles.join(', ')}`)], [showEvents, remove, ban])
+  }
+  const codeOf = claim => claim && [' with ', shortCode(claim)]
   const found = element('div')
   const lookUp = async key => {
     const members = key ? await manage('listmembers', key) : await manage('listmembers')
@@ -231,8 +247,22 @@ async function membersView() {
   return [
     fieldForm('Public key', 'Look up', lookUp),
     element('p.muted', 'Up to 1,000 members are listed. To add one, allow the author under Lists.'),
+    namesOffer(),
     found,
   ]
+}
+
+/** Where profiles need a login, which is one more signature, the administrator chooses. */
+function namesOffer() {
+  const probe = { kinds: [0], limit: 0 }
+  const offer = element('div.row')
+  const showNames = () => attempt(async () => {
+    await readWithLogin(probe)
+    offer.replaceChildren()
+    await loadNames()
+  })
+  storedEvents(probe).catch(error => error.message.startsWith('auth-required:') && offer.append(button('Show names', showNames)))
+  return offer
 }
 
 async function listsView() {
@@ -276,15 +306,27 @@ async function namesView() {
   return [form('Name', 'name', 'input'), form('Description', 'description', 'textarea'), form('URL of the icon', 'icon', 'input')]
 }
 
+/** The request of the first view also shows whether the key is an administrator's. */
 async function logIn() {
-  await manage('supportedmethods')
   $('views').replaceChildren(...Object.keys(VIEWS).map(name => button(name, () => attempt(() => showView(name)))))
-  $('views').hidden = false
-  $('login').textContent = 'Log out'
-  $('login').onclick = () => location.reload()
-  resultButtons = banButtons
-  if (stopQuery) runQuery()
-  await showView('Reports')
+  try {
+    await showView(Object.keys(VIEWS)[0])
+  } finally {
+    if (isAdministrator) showLogin()
+  }
 }
 
-if ($('login')) $('login').onclick = () => attempt(logIn)
+function showLogin() {
+  $('views').hidden = false
+  $('admin').scrollIntoView()
+  $('login').textContent = 'Log out'
+  $('login').onclick = logOut
+  $('login-remote')?.remove()
+  resultButtons = banButtons
+  if (stopQuery) runQuery()
+}
+
+if ($('login')) {
+  $('login').onclick = () => attempt(logIn)
+  $('login-remote').onclick = () => attempt(() => currentRemoteSigner('admin').then(logIn))
+}

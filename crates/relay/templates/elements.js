@@ -26,6 +26,7 @@ function element(name, ...children) {
 
 const button = (text, onclick, className = '') => Object.assign(element('button', text), { type: 'button', onclick, className })
 const shorten = (text, max) => (text.length > max ? `${text.slice(0, max)}…` : text)
+const shortTime = seconds => new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' })
 const plural = (count, one, many = `${one}s`) => `${count.toLocaleString('en')} ${count === 1 ? one : many}`
 
 /** Writes a status line. `message` is a text or an Error. */
@@ -129,7 +130,7 @@ function folded(title, content) {
 
 function eventArticle(event) {
   const kind = KIND_NAMES[event.kind] ?? `Kind ${event.kind}`
-  const time = new Date(event.created_at * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' })
+  const time = shortTime(event.created_at)
   const content = () => richText(readableText(event))
   return element('article',
     element('div.entry', person(event.pubkey), element('small', `${kind} · ${time}`)),

@@ -1,6 +1,6 @@
 // The protocol: subscriptions, signed requests, and the spelling of keys.
 //
-// The relay joins nostr.js, elements.js, visitor.js, admin.js and notes.js, in this order, into one module.
+// The relay joins this script and the others into one module, in the order of `src/http/page/scripts.rs`.
 
 const HTTP_URL = location.origin + location.pathname
 const SOCKET_URL = HTTP_URL.replace(/^http/, 'ws')
@@ -8,6 +8,7 @@ const RELAY_URL = SOCKET_URL.replace(/\/$/, '')
 
 const toHex = bytes => Array.from(bytes, byte => byte.toString(16).padStart(2, '0')).join('')
 const isHex32 = text => /^[0-9a-f]{64}$/.test(text)
+const nowInSeconds = () => Math.floor(Date.now() / 1000)
 const findTag = (event, name) => event.tags.find(tag => tag[0] === name)
 
 // Keys and ids (NIP-19)
@@ -43,6 +44,8 @@ function refuseSecret(text) {
 
 // Subscriptions (NIP-01). The socket is opened when it is first needed.
 
+const PUBLISH_MS_MAX = 20_000
+
 let socket
 let challenge
 let subscriptionCount = 0
@@ -58,12 +61,16 @@ function connect() {
     if (verb === 'CLOSED' || verb === 'OK') handlers.delete(id)
     handler?.(...rest)
   }
-  socket.onclose = () => {
-    const open = [...handlers.values()]
-    handlers.clear()
-    socket = challenge = undefined
-    open.forEach(handler => handler.CLOSED('The connection to the relay was lost. Try again.'))
-  }
+  socket.onclose = disconnect
+}
+
+function disconnect() {
+  const open = [...handlers.values()]
+  handlers.clear()
+  socket.onclose = socket.onmessage = null
+  socket.close()
+  socket = challenge = undefined
+  open.forEach(handler => handler.CLOSED('The connection to the relay was lost. Try again.'))
 }
 
 function send(...message) {
@@ -95,23 +102,35 @@ function storedEvents(filter) {
   })
 }
 
-// Signed requests. The page signs only these two kinds, and only for its own URL.
-
-function sign(kind, tags) {
-  if (!window.nostr) throw new Error('No signing extension (NIP-07) was found. Install one, and reload this page.')
-  return window.nostr.signEvent({ kind, tags, content: '', created_at: Math.floor(Date.now() / 1000) })
+/** Resolves to the relay's OK. A socket that a phone has frozen gives none, and is given up. */
+function publish(event) {
+  const timer = setTimeout(disconnect, PUBLISH_MS_MAX)
+  return new Promise((resolve, reject) => {
+    handlers.set(event.id, {
+      OK: (isAccepted, reason) => resolve({ isAccepted, reason }),
+      CLOSED: () => reject(new Error('The relay cannot be reached. Check your connection, and try again.')),
+    })
+    send('EVENT', event)
+  }).finally(() => clearTimeout(timer))
 }
+
+// Signed requests. They name only the page's own URL.
 
 /** Logs in on the socket, after the relay has asked for it (NIP-42). */
 async function authenticate() {
   if (!challenge) return
+  const asked = challenge
   const event = await sign(22242, [['relay', RELAY_URL], ['challenge', challenge]])
+  if (challenge !== asked) throw new Error('The connection to the relay was lost while you signed. Try again.')
   const refusal = await new Promise(resolve => {
     handlers.set(event.id, { OK: (isAccepted, reason) => resolve(isAccepted ? null : reason), CLOSED: resolve })
     send('AUTH', event)
   })
   if (refusal) throw new Error(refusal)
 }
+
+/** Whether the relay has taken a request of this user as an administrator's. */
+let isAdministrator = false
 
 /** Calls a method for administrators (NIP-86, NIP-98), and returns its result. */
 async function manage(method, ...params) {
@@ -122,7 +141,10 @@ async function manage(method, ...params) {
   const nonce = crypto.randomUUID()
   const event = await sign(27235, [['u', HTTP_URL], ['method', 'POST'], ['payload', payload], ['nonce', nonce]])
   const headers = { 'Content-Type': 'application/nostr+json+rpc', Authorization: `Nostr ${btoa(JSON.stringify(event))}` }
-  const response = await fetch(HTTP_URL, { method: 'POST', headers, body })
+  const response = await fetch(HTTP_URL, { method: 'POST', headers, body }).catch(() => {
+    throw new Error('The relay cannot be reached. Check your connection, and try again.')
+  })
+  isAdministrator ||= response.ok
   const { result, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
   if (error) throw new Error(`The relay refused: ${error}`)
   return result

@@ -3,7 +3,7 @@
 // A new event only triggers the next query, and the subscription is closed until then. So a busy relay
 // sends a visitor one short answer every few seconds, and the relay alone decides what is newest.
 
-/// <reference path="./notes.d.ts" />
+/// <reference path="./page.d.ts" />
 /* global element, findTag, folded, names, person, richText, subscribe */
 
 const NOTES_SHOWN = 6

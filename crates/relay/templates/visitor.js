@@ -24,6 +24,18 @@ $('copy').onclick = async () => {
   }
 }
 
+// A relay without invitations has no page for their links.
+
+function explainInvitationLink() {
+  const text = 'You have opened an invitation, but this relay takes none at the moment. Tell the person who invited you.'
+  $('no-invitations').textContent = location.hash.startsWith('#invite=') ? text : ''
+}
+
+if ($('no-invitations')) {
+  addEventListener('hashchange', explainInvitationLink)
+  explainInvitationLink()
+}
+
 // The live figures. The relay formats them, as it does for browsers without JavaScript.
 
 const figureTemplate = document.querySelector('figure')

@@ -3,6 +3,8 @@
 mod activity;
 mod console;
 mod event_count;
+mod invitation_form;
+mod scripts;
 mod terms;
 
 use std::sync::LazyLock;
@@ -12,43 +14,21 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Uri};
-use sha2::{Digest, Sha256};
 use zeolite_proto::Kind;
 
 use self::activity::ActivityView;
 pub(super) use self::event_count::EventCountCache;
+use self::invitation_form::InvitationForm;
+use self::scripts::{LIBRARY, Library, STYLE, Script};
 use self::terms::Term;
 use super::{Answer, HttpState, content, nip11, paths};
 use crate::config::{Config, RelayConfig};
 use crate::server::AppState;
 
-const STYLE: &str = include_str!("../../templates/style.css");
-
-const SCRIPT: &str = concat!(
-    include_str!("../../templates/nostr.js"),
-    include_str!("../../templates/elements.js"),
-    include_str!("../../templates/visitor.js"),
-    include_str!("../../templates/admin.js"),
-    include_str!("../../templates/notes.js"),
-);
-
 static DEFAULT_ICON: LazyLock<String> = LazyLock::new(|| {
     format!(
         "data:image/svg+xml;base64,{}",
         STANDARD.encode(include_str!("../../templates/icon.svg"))
-    )
-});
-
-/// The page shows the events of strangers where administrators sign requests. So browsers run only
-/// this script, let it turn no text into markup, and let no other site embed the page.
-static SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
-    // Browsers hash the text with Unix line ends, whatever the checkout has.
-    let hash = |text: &str| STANDARD.encode(Sha256::digest(text.replace("\r\n", "\n")));
-    let [script, style] = [SCRIPT, STYLE].map(hash);
-    format!(
-        "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
-         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
-         require-trusted-types-for 'script'"
     )
 });
 
@@ -67,6 +47,11 @@ struct Page<'a> {
     nips: Vec<(String, String)>,
     activity: ActivityView,
     notes: Notes,
+    invitation_form: InvitationForm,
+    /// Whether remote signers (NIP-46) and the page, whose keys are no members, can talk through this relay.
+    carries_signers: bool,
+    script: &'a str,
+    library: &'a Library,
 }
 
 /// What the page has in the place of the newest notes.
@@ -98,8 +83,11 @@ impl Notes {
 }
 
 /// The page, or for `/?activity` its live metrics as JSON, or for `/?filter=` what the console's
-/// filter means.
+/// filter means, or for `/?library=` its third-party code.
 pub(super) fn answer<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer {
+    if let Some(library) = request.uri().query().and_then(|query| LIBRARY.answer(query)) {
+        return library;
+    }
     let mut answer = if request.uri().query() == Some("activity") {
         let activity = ActivityView::new(app, http);
         content("application/json", serde_json::json!(activity).to_string().into())
@@ -125,20 +113,28 @@ fn document<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> Answer
     let icon = texts.icon.as_deref().and_then(|icon| Some((icon, origin(icon)?)));
     let (icon, icon_origin) = icon.unwrap_or_else(|| (&DEFAULT_ICON, "data:".to_owned()));
     let nips = nip11::supported_nips(config, &policy.rules);
+    let url = relay_url(config, request);
+    let script = Script::of(config);
+    let security_policy = format!("{}; img-src {icon_origin}", script.security_policy(&url));
     let page = Page {
         config,
         name: texts.name.as_deref().unwrap_or("zeolite"),
         description: texts.description.as_deref().unwrap_or_default(),
         icon,
-        url: relay_url(config, request),
+        url,
         terms: terms::describe(config, &policy),
         links: links(&texts),
         nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
         activity: ActivityView::new(app, http),
         notes: Notes::new(config),
+        invitation_form: InvitationForm::new(config),
+        carries_signers: !policy.rules.authors_only
+            || config.auth.members_only
+            || config.invites.enabled,
+        script: &script.text,
+        library: &LIBRARY,
     };
     let mut answer = content("text/html; charset=utf-8", page.to_string().into());
-    let security_policy = format!("{}; img-src {icon_origin}", *SECURITY_POLICY);
     let security_policy = security_policy.try_into().expect("an origin is printable ASCII");
     answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, security_policy);
     answer

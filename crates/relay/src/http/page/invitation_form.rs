@@ -1,0 +1,41 @@
+//! The choices in the form with which administrators make an invitation.
+
+use std::collections::BTreeSet;
+
+use super::duration;
+use crate::config::Config;
+
+/// An hour, a day, a week and a month.
+const LIFETIMES_S: [u64; 4] = [3_600, 86_400, 7 * 86_400, 30 * 86_400];
+
+pub(super) struct InvitationForm {
+    /// The link of a new code is this URL and a fragment, as in `listinvitations`, which would cost another
+    /// signature. It is empty if the browser's URL must do.
+    pub(super) page_url: String,
+    pub(super) lifetimes: Vec<Lifetime>,
+}
+
+pub(super) struct Lifetime {
+    /// Empty for a code that never expires.
+    pub(super) seconds: String,
+    pub(super) text: String,
+    pub(super) is_default: bool,
+}
+
+impl InvitationForm {
+    pub(super) fn new(config: &Config) -> Self {
+        let default_s = config.invites.age_s_max;
+        let limited: BTreeSet<u64> = LIFETIMES_S.into_iter().chain(default_s).collect();
+        let lifetimes = limited.into_iter().map(Some).chain([None]).map(|seconds| Lifetime {
+            seconds: seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
+            text: seconds.map_or_else(|| "Any time".to_owned(), duration),
+            is_default: seconds == default_s,
+        });
+        let page_url = config
+            .relay
+            .urls
+            .first()
+            .map(|url| format!("{}/", url.trim_end_matches('/').replacen("ws", "http", 1)));
+        Self { page_url: page_url.unwrap_or_default(), lifetimes: lifetimes.collect() }
+    }
+}

@@ -1,0 +1,116 @@
+//! The code of the page, and the security policy that lets browsers run nothing else.
+
+use std::sync::LazyLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use hyper::header::{self, HeaderValue};
+use sha2::{Digest, Sha256};
+
+use crate::config::Config;
+use crate::http::{Answer, content, text};
+
+pub(super) const STYLE: &str = include_str!("../../../templates/style.css");
+
+/// The scripts of every page. They share one scope, and run in this order.
+const COMMON: &str = concat!(
+    include_str!("../../../templates/nostr.js"),
+    include_str!("../../../templates/elements.js"),
+    include_str!("../../../templates/visitor.js"),
+    include_str!("../../../templates/sharing.js"),
+    include_str!("../../../templates/signer-socket.js"),
+    include_str!("../../../templates/remote-signer.js"),
+    include_str!("../../../templates/signer.js"),
+    include_str!("../../../templates/admin.js"),
+    include_str!("../../../templates/notes.js"),
+);
+
+const INVITATIONS: &str = concat!(
+    include_str!("../../../templates/join.js"),
+    include_str!("../../../templates/invitations.js"),
+);
+
+/// Cryptography and QR codes. `just page-library` writes the file.
+const LIBRARY_CODE: &[u8] = include_bytes!("../../../templates/vendor/library.min.js");
+
+const LIBRARY_PARAMETER: &str = "library=";
+
+pub(super) static LIBRARY: LazyLock<Library> = LazyLock::new(|| {
+    let hash = Sha256::digest(LIBRARY_CODE);
+    Library {
+        query: format!("{LIBRARY_PARAMETER}{}", faster_hex::hex_string(&hash[..8])),
+        integrity: format!("sha256-{}", STANDARD.encode(hash)),
+    }
+});
+
+/// The third-party code, which the page loads from its own URL when it needs it.
+pub(super) struct Library {
+    /// The query changes with the code, so browsers may keep the answer for ever.
+    pub(super) query: String,
+    pub(super) integrity: String,
+}
+
+impl Library {
+    /// `None` if the query asks for no library.
+    pub(super) fn answer(&self, query: &str) -> Option<Answer> {
+        if !query.starts_with(LIBRARY_PARAMETER) {
+            return None;
+        }
+        let (mut answer, caching) = if query == self.query {
+            let code = content("text/javascript; charset=utf-8", Bytes::from_static(LIBRARY_CODE));
+            (code, "public, max-age=31536000, immutable")
+        } else {
+            let refusal = "this library is of another version of the relay; reload the page\n";
+            (text(StatusCode::NOT_FOUND, refusal), "no-store")
+        };
+        let headers = answer.headers_mut();
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        Some(answer)
+    }
+}
+
+/// The module that stands in the page.
+pub(super) struct Script {
+    pub(super) text: String,
+    /// The part of the security policy that is the same for all requests.
+    directives: String,
+}
+
+impl Script {
+    pub(super) fn of(config: &Config) -> &'static Self {
+        static PLAIN: LazyLock<Script> = LazyLock::new(|| Script::new(COMMON.to_owned()));
+        static WITH_INVITATIONS: LazyLock<Script> =
+            LazyLock::new(|| Script::new([COMMON, INVITATIONS].concat()));
+        if config.invites.enabled { &WITH_INVITATIONS } else { &PLAIN }
+    }
+
+    fn new(text: String) -> Self {
+        let directives = format!(
+            "default-src 'none'; script-src '{}' '{}'; style-src '{}'; base-uri 'none'; \
+             form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
+            inline_hash(&text),
+            LIBRARY.integrity,
+            inline_hash(STYLE),
+        );
+        Self { text, directives }
+    }
+
+    /// The page shows the events of strangers where administrators sign requests. So browsers run only
+    /// this script and the library, let them turn no text into markup, and let no other site embed the page.
+    ///
+    /// A remote signer chooses its own relays, so any encrypted WebSocket is allowed. A relay without TLS,
+    /// as on a developer's machine, also allows plain ones on the browser's machine.
+    pub(super) fn security_policy(&self, relay_url: &str) -> String {
+        let is_plain = relay_url.starts_with("ws://");
+        let local = if is_plain { " ws://localhost:* ws://127.0.0.1:*" } else { "" };
+        format!("{}; connect-src 'self' wss:{local}", self.directives)
+    }
+}
+
+/// Browsers hash the text with Unix line ends, whatever the checkout has.
+fn inline_hash(text: &str) -> String {
+    format!("sha256-{}", STANDARD.encode(Sha256::digest(text.replace("\r\n", "\n"))))
+}
