@@ -1,4 +1,4 @@
-// Relays, users and browser tabs for page.test.mjs.
+// Relays, users and browser tabs for the tests.
 
 import assert from 'node:assert/strict'
 import { execFile, spawn } from 'node:child_process'
@@ -9,12 +9,17 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { promisify } from 'node:util'
 import axe from 'axe-core'
+import jsQR from 'jsqr'
 import { npubEncode } from 'nostr-tools/nip19'
 import { finalizeEvent, generateSecretKey, getPublicKey } from 'nostr-tools/pure'
 import { chromium } from 'playwright-core'
+import { PNG } from 'pngjs'
 import WebSocket from 'ws'
 
 export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ['--disable-gpu'] })
+
+/** The options of `visit` for a small phone. */
+export const PHONE = { viewport: { width: 360, height: 740 }, deviceScaleFactor: 2, hasTouch: true, isMobile: true }
 
 export function newUser() {
   const secret = generateSecretKey()
@@ -36,8 +41,8 @@ export async function startRelay(t, config = '') {
     return ended
   }
   t.after(() => stop().then(() => rmSync(dir, { recursive: true })))
+  let log = ''
   const url = await new Promise((resolve, reject) => {
-    let log = ''
     ended.then(() => reject(new Error(`the relay ended:\n${log}`)), reject)
     createInterface({ input: child.stderr }).on('line', line => {
       log += `${line}\n`
@@ -51,6 +56,12 @@ export async function startRelay(t, config = '') {
     url,
     http: url.replace('ws', 'http'),
     stop,
+    log: () => log,
+    /** Runs `zeolite-relay admin`, and returns what it prints. */
+    async admin(...words) {
+      const { stdout } = await promisify(execFile)(process.env.RELAY, ['admin', '--db', join(dir, 'db'), ...words])
+      return stdout.trim()
+    },
     reload(config) {
       writeFileSync(file, config)
       return promisify(execFile)(process.env.RELAY, ['reload', '--db', join(dir, 'db')])
@@ -68,9 +79,9 @@ export async function startRelay(t, config = '') {
 
 /**
  * Opens the page, with a signing extension if there is a `signer`, and runs `steps`. Fails if the page throws,
- * violates its security policy, or sends a request to another host.
+ * violates its security policy, or sends a request to another host. `prepare` gets the tab before it opens `url`.
  */
-export async function visit(relay, { signer, ...options }, steps) {
+export async function visit(relay, { signer, url = relay.http, prepare, ...options }, steps) {
   const page = await browser.newPage(options)
   const faults = []
   page.on('pageerror', error => faults.push(error.stack))
@@ -81,7 +92,8 @@ export async function visit(relay, { signer, ...options }, steps) {
     await page.addInitScript('window.nostr = { signEvent }')
   }
   try {
-    await page.goto(relay.http)
+    await prepare?.(page)
+    await page.goto(url)
     await steps({
       page,
       faults,
@@ -101,3 +113,35 @@ export async function checkAccessible(page) {
   assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`), [])
   assert.ok(await page.evaluate('document.documentElement.scrollWidth <= innerWidth'), 'the page scrolls sideways')
 }
+
+/** Checks what the tab shows for a phone, in light and dark. With SCREENSHOTS set, it saves both under `name`. */
+export async function checkPhone(page, name) {
+  for (const colorScheme of ['dark', 'light']) {
+    await page.emulateMedia({ colorScheme })
+    await checkAccessible(page)
+    if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}-${colorScheme}.png`, caret: 'initial' })
+  }
+  // A phone widens its window to fit the page.
+  assert.equal(await page.evaluate('innerWidth'), PHONE.viewport.width)
+  const small = await page.locator(':is(button, select, summary, a.button, input:not([type="checkbox"])):visible').evaluateAll(controls =>
+    controls
+      .filter(control => Math.min(control.offsetWidth, control.offsetHeight) < 44 || (control.matches('button') && control.scrollWidth > control.clientWidth))
+      .map(control => control.outerHTML))
+  assert.deepEqual(small, [], 'too small for a finger or for its text')
+}
+
+/** Reads a QR code from the pixels of the screen, with a decoder that shares no code with the page's encoder. */
+export async function scan(picture) {
+  const { data, width, height } = PNG.sync.read(await picture.screenshot({ caret: 'initial' }))
+  return jsQR(new Uint8ClampedArray(data), width, height, { inversionAttempts: 'dontInvert' })?.data
+}
+
+/** The configuration of a private relay with invitations. */
+export const privateRelay = admin => `
+relay.name = "The Allotment"
+relay.description = "For those who grow their own food."
+admin.pubkeys = ["${admin.npub}"]
+policy = { authors_only = true, authors = ["${admin.npub}"] }
+auth.members_only = true
+invites.enabled = true
+`

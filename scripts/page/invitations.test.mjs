@@ -1,0 +1,250 @@
+// Invitations (NIP-43) on the relay's page, in headless Chromium at a phone's width. Start it with run.sh.
+
+import assert from 'node:assert/strict'
+import { after, test } from 'node:test'
+import { PHONE, browser, checkPhone, newUser, privateRelay, scan, startRelay, visit } from './support.mjs'
+
+const admin = newUser()
+const CLIPBOARD = { permissions: ['clipboard-read', 'clipboard-write'] }
+
+after(() => browser.close())
+
+/** An extension that remembers what it was asked to sign. */
+function extensionOf(user) {
+  const drafts = []
+  const sign = draft => {
+    drafts.push(structuredClone(draft))
+    return user.sign(draft)
+  }
+  return { sign, drafts }
+}
+
+const linkOf = (relay, code) => `${relay.http}/#invite=${encodeURIComponent(code)}`
+const isMember = async (relay, user) => (await relay.admin('listmembers', user.pubkey)).includes(user.pubkey)
+const rowOf = user => `#view li:has(> div > [title="${user.npub}"])`
+
+/** Opens a link, chooses Join, and waits for this result. */
+function join(relay, url, signer, result) {
+  return visit(relay, { ...PHONE, url, signer }, async ({ click, see }) => {
+    await click('Join')
+    await see(result, '#join')
+  })
+}
+
+async function copied({ page, click }, name) {
+  await page.evaluate('navigator.clipboard.writeText("")')
+  await click(name)
+  for (let tries = 0; tries < 1000; tries++) {
+    const text = await page.evaluate('navigator.clipboard.readText()')
+    if (text) return text
+  }
+  assert.fail('nothing was copied')
+}
+
+test('an administrator invites, the guest scans and joins with one signature, and the members show who invited', async t => {
+  const relay = await startRelay(t)
+  const guest = newUser()
+  await relay.publish(admin.event(0, '{"name": "Ada"}'), guest.event(0, '{"name": "Grace"}'))
+  await relay.reload(privateRelay(admin))
+  const adminExtension = extensionOf(admin)
+  const guestExtension = extensionOf(guest)
+  const prepare = page => page.addInitScript('navigator.share = async data => (window.shared = data)')
+  await visit(relay, { ...PHONE, ...CLIPBOARD, signer: adminExtension, prepare }, async tab => {
+    const { page, click, see } = tab
+    await click('Log in')
+    await click('Make an invitation')
+    const url = await scan(page.getByRole('img', { name: 'QR code of the invitation' }))
+    assert.equal(adminExtension.drafts.length, 2)
+    await checkPhone(page, 'invitation')
+    const made = JSON.parse(await relay.admin('listinvitations'))
+    assert.deepEqual([url, made.uses_max, made.expires_at - made.created_at], [linkOf(relay, made.claim), 1, 7 * 86_400])
+    assert.equal(await copied(tab, 'Copy the link'), url)
+    await click('Share the link')
+    assert.equal(await page.evaluate('shared.url'), url)
+
+    const requests = []
+    const watch = page => page.on('request', request => requests.push(request.url().split('#')[0], JSON.stringify(request.headers())))
+    await visit(relay, { ...PHONE, ...CLIPBOARD, url, signer: guestExtension, prepare: watch }, async guestTab => {
+      await guestTab.see('The Allotment is a relay')
+      await checkPhone(guestTab.page, 'join')
+      await guestTab.page.getByText('I have no signer').click()
+      await guestTab.page.getByText('Join in a Nostr app').click()
+      const forApps = new URL(await copied(guestTab, 'Copy the invitation for apps'))
+      assert.deepEqual([forApps.host, ...forApps.searchParams], ['', ['r', relay.url], ['c', made.claim]])
+      await checkPhone(guestTab.page, 'join-help')
+      await guestTab.click('Join')
+      await guestTab.see('Welcome!')
+      await checkPhone(guestTab.page, 'welcome')
+      assert.equal(await copied(guestTab, "Copy the relay's address"), relay.url)
+      assert.equal(guestTab.page.url(), `${relay.http}/`)
+    })
+    assert.deepEqual(guestExtension.drafts.map(({ kind, tags }) => [kind, tags]), [[28934, [['claim', made.claim]]]])
+    assert.ok(!`${requests}${relay.log()}`.includes(made.claim), 'the code is in a request or in the log')
+
+    await click('Invitations')
+    await see('1 of 1 used', '#view li:has-text("Used up")')
+    await click('Members')
+    await see(admin.npub.slice(0, 12), `${rowOf(guest)} small`)
+    assert.equal(adminExtension.drafts.length, 4)
+    await click('Show names')
+    await see('Invited by Ada', `${rowOf(guest)}:has-text("Grace")`)
+    await checkPhone(page, 'members')
+  })
+})
+
+test('a deleted invitation keeps its members, and a revoked one takes them along after a confirmation', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const guests = [newUser(), newUser()]
+  await visit(relay, { ...PHONE, signer: admin }, async ({ page, click, see }) => {
+    await click('Log in')
+    await page.getByLabel('Valid for').selectOption('Any time')
+    await page.getByLabel('Lets in').selectOption('Any number')
+    await click('Make an invitation')
+    await see('Any number of people can join with it at any time.')
+    const made = JSON.parse(await relay.admin('listinvitations'))
+    assert.deepEqual([made.uses_max, made.expires_at], [undefined, undefined])
+    for (const guest of guests) await join(relay, made.link, guest, 'Welcome!')
+    await click('Invitations')
+    await see('2 uses, no limit · never ends')
+    await click('Show link')
+    assert.equal(await scan(page.getByRole('img', { name: 'QR code' })), made.link)
+
+    await click('Delete')
+    await click('Confirm')
+    await see('The link no longer works.', '#view li:has-text("Deleted")')
+    assert.equal(await page.getByRole('img', { name: 'QR code' }).count(), 0)
+    await checkPhone(page, 'invitations')
+    await join(relay, made.link, newUser(), 'invalid invite code')
+    await click('Revoke')
+    await see('removes 2 members', '#confirm')
+    await checkPhone(page, 'revoke')
+    await click('Cancel')
+    await page.locator('#admin-status:empty').waitFor({ state: 'attached' })
+    assert.ok(await isMember(relay, guests[0]))
+    await click('Revoke')
+    await click('Confirm')
+    await see('Removed 2 members', '#view li:has-text("Revoked")')
+    for (const guest of guests) assert.ok(!(await isMember(relay, guest)))
+  })
+})
+
+test('a removed member can join again, and a banned one cannot', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const link = linkOf(relay, await relay.admin('createclaim'))
+  const guest = newUser()
+  await join(relay, link, guest, 'Welcome!')
+  await join(relay, link, guest, 'You are already a member')
+  await visit(relay, { ...PHONE, signer: admin }, async ({ page, click, see }) => {
+    await click('Log in')
+    for (const [action, result] of [['Remove', 'Welcome!'], ['Ban author', 'this key is banned']]) {
+      await click('Members')
+      await see('Invited by the operator', rowOf(guest))
+      assert.equal(await page.locator(rowOf(admin)).getByText('Remove').count(), 0, 'the configuration lists this key')
+      await page.locator(rowOf(guest)).getByText(action).click()
+      await click('Confirm')
+      await see(`${action}: done.`)
+      assert.ok(!(await isMember(relay, guest)))
+      await join(relay, link, guest, result)
+    }
+  })
+})
+
+test('an expired code, a wrong one and too many attempts are each explained', async t => {
+  const relay = await startRelay(t, `${privateRelay(admin)}invites.wrong_codes_per_min = 2`)
+  const code = await relay.admin('createclaim', '', '1')
+  while ((await relay.admin('listclaims')).includes(code));
+  const extension = extensionOf(newUser())
+  await visit(relay, { ...PHONE, url: linkOf(relay, code), signer: extension }, async ({ page, click, see }) => {
+    const attempt = async () => {
+      await click('Join')
+      return page.locator('#join-status.error').textContent()
+    }
+    assert.match(await attempt(), /is expired\. Ask the person who invited you/)
+    await checkPhone(page, 'join-refused')
+    await page.goto(linkOf(relay, 'a-code-that-nobody-made'))
+    await page.locator('#join-status:empty').waitFor({ state: 'attached' })
+    for (let attempts = 0; /did not let you in/.test(await attempt()); attempts++) assert.ok(attempts < 20)
+    await see('too many attempts')
+    assert.deepEqual(extension.drafts.at(-1).tags, [['claim', 'a-code-that-nobody-made']])
+  })
+})
+
+test('a refusing or wrong extension is explained, and an unreachable relay is tried again without a new signature', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const extension = extensionOf(newUser())
+  let network = 'down'
+  let onIgnored
+  const ignored = new Promise(resolve => (onIgnored = resolve))
+  const prepare = async page => {
+    await page.clock.install()
+    await page.routeWebSocket(/./, socket => {
+      if (network === 'down') socket.close()
+      if (network === 'silent') socket.onMessage(onIgnored)
+      if (network === 'up') socket.connectToServer()
+    })
+  }
+  const url = linkOf(relay, await relay.admin('createclaim'))
+  await visit(relay, { ...PHONE, url, signer: extension, prepare }, async ({ page, click, see }) => {
+    for (const [signEvent, problem] of [
+      ['() => Promise.reject("denied")', 'Your signer refused: denied'],
+      ['draft => Object.assign(draft, { kind: 1 })', 'another event'],
+      ['signEvent', 'The relay cannot be reached'],
+    ]) {
+      await page.evaluate(`void (nostr.signEvent = ${signEvent})`)
+      await click('Join')
+      await see(problem)
+    }
+    network = 'silent'
+    await click('Join')
+    await ignored
+    await page.clock.fastForward(21_000)
+    await see('The relay cannot be reached')
+    network = 'up'
+    await click('Join')
+    await see('Welcome!')
+    assert.equal(extension.drafts.length, 1)
+  })
+})
+
+test("a new link is the relay's first URL, with the configured lifetime, also on a page at a path", async t => {
+  const relay = await startRelay(t)
+  await relay.reload(`${privateRelay(admin)}invites.age_s_max = "3d"\nrelay.urls = ["wss://relay.example/club", "${relay.url}/club"]`)
+  await visit(relay, { ...PHONE, url: `${relay.http}/club`, signer: admin }, async ({ page, click }) => {
+    await click('Log in')
+    await click('Make an invitation')
+    const link = await scan(page.getByRole('img', { name: 'QR code' }))
+    const made = JSON.parse(await relay.admin('listinvitations'))
+    assert.deepEqual([link, made.expires_at - made.created_at], [made.link, 3 * 86_400])
+    await join(relay, link.replace('https://relay.example', relay.http), newUser(), 'Welcome!')
+  })
+})
+
+test('the page follows its fragment, and a bogus one stays text', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const odd = `"'><img/class=evil>&c=%41+#ü`
+  await relay.admin('createclaim', odd)
+  await visit(relay, { ...PHONE, signer: newUser(), bypassCSP: true }, async ({ page, click, see }) => {
+    for (const bogus of ['', '%', '%E0%A4', 'a%0Ab', 'W'.repeat(129)]) {
+      await page.goto(`${relay.http}/#elsewhere`)
+      await see('Console')
+      await page.goto(`${relay.http}/#invite=${bogus}`)
+      await see('This invitation is damaged')
+    }
+    await page.goto(linkOf(relay, odd))
+    await page.getByText('Join in a Nostr app').click()
+    await see(odd)
+    assert.equal(await page.locator('.evil').count(), 0)
+    await click('Join')
+    await see('Welcome!')
+  })
+})
+
+test('a relay without invitations has no view for them, and says so at a link', async t => {
+  const relay = await startRelay(t, `admin.pubkeys = ["${admin.npub}"]`)
+  await visit(relay, { ...PHONE, url: linkOf(relay, 'an-old-invitation'), signer: admin }, async ({ page, click, see }) => {
+    await see('this relay takes none')
+    await click('Log in')
+    await see('Members', '#views')
+    assert.equal(await page.getByRole('button', { name: /Invitations|Join/ }).count(), 0)
+  })
+})
