@@ -25,7 +25,7 @@ impl Cluster {
         self.kill(2);
     }
 
-    fn replace(&mut self, node: usize) {
+    pub(super) fn replace(&mut self, node: usize) {
         self.kill(node);
         fs::remove_dir_all(self.dir.path(&node.to_string())).expect("it has a store");
         self.start(node);

@@ -6,6 +6,7 @@
 mod admin;
 mod collector;
 mod deletions;
+mod invitations;
 mod load;
 mod mirrors;
 mod nats;

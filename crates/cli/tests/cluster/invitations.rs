@@ -1,0 +1,151 @@
+//! Private nodes with invitations (NIP-43) end with the same members, key and signed lists.
+
+mod race;
+mod view;
+
+use std::fs;
+
+use nostr_sdk::prelude::Keys;
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, WsClient, eventually, now};
+
+use super::{Cluster, PUBLIC_URL};
+
+const PRIVATE: &str =
+    "[policy]\nauthors_only = true\n[auth]\nmembers_only = true\n[invites]\nenabled = true";
+
+/// Any error means that the node has gone away.
+type Reached<T> = tokio_tungstenite::tungstenite::Result<T>;
+
+/// The author with this index is the same person in all tests.
+fn people() -> Factory {
+    Factory::new(43)
+}
+
+fn log_in(url: &str, person: usize) -> Reached<WsClient> {
+    let mut client = WsClient::try_connect(url)?;
+    let greeting: Value = serde_json::from_str(client.socket.read()?.to_text()?).expect("JSON");
+    let challenge = greeting[1].as_str().expect("a private relay greets with a challenge");
+    let login = people().login(person, PUBLIC_URL, challenge);
+    client.socket.send(json!(["AUTH", login]).to_string().into())?;
+    assert_eq!(client.socket.read()?.to_text()?, json!(["OK", login["id"], true, ""]).to_string());
+    Ok(client)
+}
+
+/// Gives the text of the `OK`.
+fn join(url: &str, person: usize, code: &str) -> Reached<String> {
+    let request = people().draft(person).kind(28_934).at(now()).tag(&["claim", code]).build();
+    Ok(WsClient::try_connect(url)?.try_publish(&request)?.1)
+}
+
+/// Gives the text of the `OK`.
+fn leave(url: &str, person: usize) -> Reached<String> {
+    let request = people().draft(person).kind(28_936).at(now()).tag(&["-"]).build();
+    Ok(log_in(url, person)?.try_publish(&request)?.1)
+}
+
+impl Cluster {
+    fn create_code(&self, node: usize) -> String {
+        self.run(node, "admin createclaim").trim().to_owned()
+    }
+
+    #[track_caller]
+    fn welcome(&self, node: usize, person: usize, code: &str) {
+        let answer = join(&self[node].url, person, code).expect("the node runs");
+        assert!(answer.starts_with("info: "), "node {node}: {answer}");
+    }
+}
+
+#[test]
+fn code_and_join_are_in_force_on_other_nodes_at_once() {
+    let cluster = Cluster::new(None, PRIVATE).started();
+    for node in 0..3 {
+        let person = node;
+        let code = cluster.create_code(node);
+        cluster.welcome((node + 1) % 3, person, &code);
+        let mut member = log_in(&cluster[(node + 2) % 3].url, person).unwrap();
+        member.publish(&people().note(person, now(), "hello"));
+
+        cluster.run(node, &format!("admin deleteclaim {code}"));
+        let answer = join(&cluster[(node + 1) % 3].url, 9, &code).unwrap();
+        assert!(answer.starts_with("restricted: "), "{answer}");
+    }
+}
+
+#[test]
+fn leave_ends_a_subscription_on_another_node() {
+    let cluster = Cluster::new(None, PRIVATE).started();
+    let code = cluster.create_code(0);
+    let [mut leaver, mut stayer] = [0, 1].map(|person| {
+        cluster.welcome(0, person, &code);
+        let mut client = log_in(&cluster[1].url, person).unwrap();
+        client.query("notes", &json!({"kinds": [1]}));
+        client
+    });
+
+    assert!(leave(&cluster[2].url, 0).unwrap().starts_with("info: "));
+    let end = leaver.answer();
+    assert_eq!([&end[0], &end[1]], ["CLOSED", "notes"]);
+    assert!(end[2].as_str().unwrap().starts_with("restricted: "), "{end}");
+
+    let note = people().note(1, now(), "still here");
+    log_in(&cluster[0].url, 1).unwrap().publish(&note);
+    stayer.expect(json!(["EVENT", "notes", note]));
+}
+
+#[test]
+fn key_of_an_older_store_becomes_that_of_all_nodes() {
+    let secret = "17".repeat(32);
+    let old_key = Keys::parse(&secret).unwrap().public_key().to_hex();
+    let mut cluster = Cluster::new(None, PRIVATE);
+    fs::create_dir(cluster.dir.path("2")).unwrap();
+    cluster.dir.write_private("2/relay.key", format!("{secret}\n"));
+    // The manual has an existing relay start last, when the others may have made keys of their own.
+    cluster = cluster.started();
+    let code = cluster.create_code(0);
+    cluster.welcome(0, 0, &code);
+    assert_eq!(cluster.await_agreement().own_key, old_key);
+
+    cluster.kill(2);
+    cluster.replace(0);
+    eventually("the empty node has the key", || cluster[0].document()["self"] == old_key);
+    cluster.replace(1);
+    cluster.welcome(1, 1, &code);
+    cluster.start(2);
+    let view = cluster.await_agreement();
+    assert_eq!(view.own_key, old_key);
+    assert_eq!(view.members.len(), 2);
+}
+
+#[test]
+fn roles_changed_on_nodes_that_were_apart_are_all_kept() {
+    let mut cluster = Cluster::new(None, PRIVATE).started();
+    let code = cluster.create_code(0);
+    let [first, second] = [0, 1].map(|person| {
+        cluster.welcome(0, person, &code);
+        people().pubkey(person)
+    });
+    cluster.run(0, "admin createrole old");
+    cluster.run(0, &format!("admin assignrole {second} old"));
+    cluster.await_agreement();
+
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.run(0, "admin createrole red");
+    cluster.run(0, &format!("admin assignrole {first} red"));
+    cluster.run(0, &format!("admin unassignrole {second} old"));
+    cluster.kill(0);
+    cluster.start(1);
+    cluster.run(1, "admin createrole blue");
+    cluster.run(1, &format!("admin assignrole {first} blue"));
+    cluster.run(1, &format!("admin assignrole {second} blue"));
+    cluster.run(1, "admin editrole old Veterans");
+    cluster.start(0);
+    cluster.start(2);
+
+    let view = cluster.await_agreement();
+    assert_eq!(Vec::from_iter(&view.members[&first]), ["blue", "red"]);
+    assert_eq!(Vec::from_iter(&view.members[&second]), ["blue"]);
+    assert_eq!(Vec::from_iter(view.labels().into_keys()), ["blue", "old", "red"]);
+    assert_eq!(view.labels()["old"], Some("Veterans"));
+}

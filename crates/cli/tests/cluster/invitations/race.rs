@@ -1,0 +1,243 @@
+//! Requests race on all nodes while nodes are killed.
+//!
+//! The requests of a round run at once, and all have ended before the next round begins. So a request
+//! races only with those of its own round.
+
+use std::thread;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_testkit::{TestDir, TestRng, eventually, run_seeds};
+
+use super::view::View;
+use super::{PRIVATE, join, leave, people};
+use crate::{Cluster, test_dir};
+
+const ROUNDS: usize = 60;
+const REQUESTS_PER_ROUND: usize = 8;
+
+/// A round is about so many people, one of whom is new. So no later round covers up a loss.
+const PEOPLE_PER_ROUND: usize = 6;
+
+const CODE: &str = "code-that-stays-valid";
+const LEAKED_CODE: &str = "code-that-is-revoked";
+const ROLE: &str = "helper";
+
+/// The nodes sign what has changed within two seconds.
+const REST: Duration = Duration::from_secs(3);
+
+/// The numbers are people.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Request {
+    Join(usize),
+    Leave(usize),
+    Ban(usize),
+    Assign(usize),
+    Unassign(usize),
+    CreateRole(usize),
+    EditRole(usize),
+    Revoke,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outcome {
+    Acknowledged,
+    /// The node has refused the request, or called it a duplicate.
+    NoEffect,
+    /// The node may have been killed before or after it has carried the request out.
+    Unknown,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    round: usize,
+    request: Request,
+    outcome: Outcome,
+}
+
+/// How a node is reached, whether it runs or not.
+struct Address {
+    url: String,
+    store: String,
+}
+
+fn has_leaked_code(person: usize) -> bool {
+    person.is_multiple_of(5)
+}
+
+impl Request {
+    fn draw(rng: &mut TestRng, round: usize) -> Self {
+        let person = round + rng.random_range(0..PEOPLE_PER_ROUND);
+        match rng.random_range(0..40) {
+            0..20 => Self::Join(person),
+            20..30 => Self::Leave(person),
+            30 => Self::Ban(person),
+            31..36 => Self::Assign(person),
+            36..38 => Self::Unassign(person),
+            38 => Self::CreateRole(person),
+            _ => Self::EditRole(person),
+        }
+    }
+
+    fn send(self, node: &Address, shell: &TestDir) -> Outcome {
+        let key = |person| people().pubkey(person);
+        let administer = |words: String| {
+            let output = shell.run(&format!("admin {words} --db {}", node.store));
+            if output.code == 0 { Outcome::Acknowledged } else { Outcome::Unknown }
+        };
+        let answer = match self {
+            Self::Join(person) if has_leaked_code(person) => join(&node.url, person, LEAKED_CODE),
+            Self::Join(person) => join(&node.url, person, CODE),
+            Self::Leave(person) => leave(&node.url, person),
+            Self::Ban(person) => return administer(format!("banpubkey {}", key(person))),
+            Self::Assign(person) => {
+                return administer(format!("assignrole {} {ROLE}", key(person)));
+            }
+            Self::Unassign(person) => {
+                return administer(format!("unassignrole {} {ROLE}", key(person)));
+            }
+            Self::CreateRole(person) => return administer(format!("createrole of-{person}")),
+            Self::EditRole(person) => return administer(format!("editrole {ROLE} by-{person}")),
+            Self::Revoke => return administer(format!("revokeclaim {LEAKED_CODE}")),
+        };
+        let Ok(answer) = answer else { return Outcome::Unknown };
+        match answer.split_once(':') {
+            Some(("info", _)) => Outcome::Acknowledged,
+            Some(("duplicate" | "restricted", _)) => Outcome::NoEffect,
+            _ => panic!("{self:?}: {answer}"),
+        }
+    }
+}
+
+struct History(Vec<Attempt>);
+
+impl History {
+    /// The last round in which the request was acknowledged.
+    fn acknowledged(&self, request: Request) -> Option<usize> {
+        let is_it = |it: &&Attempt| it.request == request && it.outcome == Outcome::Acknowledged;
+        self.0.iter().rfind(is_it).map(|attempt| attempt.round)
+    }
+
+    /// The last round in which the request may have had an effect.
+    fn possible(&self, request: Request) -> Option<usize> {
+        let is_it = |it: &&Attempt| it.request == request && it.outcome != Outcome::NoEffect;
+        self.0.iter().rfind(is_it).map(|attempt| attempt.round)
+    }
+
+    /// Whether the person must end as a member; `None` if a race decides that.
+    fn membership(&self, person: usize) -> Option<bool> {
+        let join = Request::Join(person);
+        let leave = Request::Leave(person);
+        let ban = Request::Ban(person);
+        let is_out = has_leaked_code(person)
+            || self.acknowledged(ban).is_some()
+            || self.possible(join).is_none()
+            || self.acknowledged(leave) > self.possible(join);
+        if is_out {
+            return Some(false);
+        }
+        let is_in = self.possible(ban).is_none() && self.acknowledged(join) > self.possible(leave);
+        is_in.then_some(true)
+    }
+
+    fn assert_in_force(&self, view: &View) {
+        let mut people = people();
+        let mut judged = 0;
+        for person in 0..ROUNDS + PEOPLE_PER_ROUND {
+            let about = [Request::Join, Request::Leave, Request::Ban, Request::Assign];
+            let about = about.map(|request| request(person));
+            let attempts = Vec::from_iter(self.0.iter().filter(|it| about.contains(&it.request)));
+            let roles = view.members.get(&people.pubkey(person));
+            if let Some(is_member) = self.membership(person) {
+                assert_eq!(roles.is_some(), is_member, "person {person} after {attempts:#?}");
+                judged += usize::from(is_member);
+            }
+            let ends = [Request::Unassign(person), Request::Leave(person)];
+            let assigned = self.acknowledged(Request::Assign(person));
+            if let Some(roles) = roles
+                && ends.into_iter().all(|end| assigned > self.possible(end))
+            {
+                assert!(roles.contains(ROLE), "person {person} after {attempts:#?}");
+            }
+            if self.acknowledged(Request::CreateRole(person)).is_some() {
+                assert!(view.labels().contains_key(format!("of-{person}").as_str()));
+            }
+        }
+        assert!(judged > 0, "no join was acknowledged without a race");
+    }
+}
+
+fn running(cluster: &Cluster) -> Vec<usize> {
+    (0..3).filter(|node| cluster.nodes[*node].is_some()).collect()
+}
+
+/// Kills or starts a node, or does neither. One node always runs.
+fn disturb(cluster: &mut Cluster, rng: &mut TestRng) {
+    let node = rng.random_range(0..3);
+    let running = running(cluster);
+    // Most requests take a few milliseconds.
+    thread::sleep(Duration::from_micros(rng.random_range(0..15_000)));
+    if !running.contains(&node) {
+        cluster.start(node);
+    } else if running.len() > 1 && rng.random_bool(0.3) {
+        cluster.kill(node);
+    }
+}
+
+fn race(cluster: &mut Cluster, rng: &mut TestRng) -> History {
+    let shell = &test_dir();
+    let addresses = [0, 1, 2].map(|node| Address {
+        url: cluster[node].url.clone(),
+        store: cluster.dir.path(&node.to_string()).display().to_string(),
+    });
+    let revocation_round = rng.random_range(ROUNDS / 4..ROUNDS / 2);
+    let mut history = History(Vec::new());
+    for round in 0..ROUNDS {
+        let mut requests: Vec<_> =
+            (0..REQUESTS_PER_ROUND).map(|_| Request::draw(rng, round)).collect();
+        if round >= revocation_round && history.acknowledged(Request::Revoke).is_none() {
+            requests[0] = Request::Revoke;
+        }
+        let running = running(cluster);
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for request in requests {
+                let node = &addresses[*running.choose(rng).expect("one node runs")];
+                let attempt =
+                    move || Attempt { round, request, outcome: request.send(node, shell) };
+                threads.push(scope.spawn(attempt));
+            }
+            disturb(cluster, rng);
+            history.0.extend(threads.into_iter().map(|it| it.join().expect("a known answer")));
+        });
+        // The nodes compare and sign once a second, which should happen in the midst of the race.
+        thread::sleep(Duration::from_millis(rng.random_range(0..100)));
+    }
+    assert!(history.acknowledged(Request::Revoke).is_some());
+    history
+}
+
+#[test]
+fn racing_requests_and_kills_end_with_equal_members_and_signed_lists() {
+    run_seeds("racing_requests_and_kills_end_with_equal_members_and_signed_lists", 1, |rng| {
+        // All people share one address, and many of them bring the revoked code.
+        let config = format!("{PRIVATE}\nwrong_codes_per_min = 1000");
+        let mut cluster = Cluster::new(None, &config).started();
+        cluster.run(0, &format!("admin createclaim {CODE}"));
+        cluster.run(1, &format!("admin createclaim {LEAKED_CODE}"));
+        cluster.run(2, &format!("admin createrole {ROLE}"));
+
+        let history = race(&mut cluster, rng);
+        let running = running(&cluster);
+        (0..3).filter(|node| !running.contains(node)).for_each(|node| cluster.start(node));
+
+        let mut view = cluster.await_agreement();
+        eventually("the nodes stop signing", || {
+            thread::sleep(REST);
+            let earlier = std::mem::replace(&mut view, cluster.await_agreement());
+            earlier == view
+        });
+        history.assert_in_force(&view);
+    });
+}
