@@ -85,6 +85,10 @@ collect-kills KILLS="200": (bench-collect "5000" "--kills" KILLS)
 simulate-collect *ARGS: build-programs
     target/release/zeolite-bench simulate-collect {{ARGS}}
 
+# A login and a join on private relays with 100 and 100,000 members, and the size of the signed list; about 2 minutes
+bench-members *ARGS: build-programs
+    target/release/zeolite-bench members {{ARGS}}
+
 # Everything small, under 10 minutes; or one set in full: `just bench fanout`
 bench *ARGS: build-programs
     target/release/zeolite-bench run {{ARGS}}

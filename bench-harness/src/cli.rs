@@ -51,6 +51,17 @@ pub(crate) const SIMULATED_AUTHORS: u32 = 2_000;
 pub(crate) const SIMULATED_SOCKETS: u32 = 256;
 pub(crate) const SIMULATED_TIMEOUT_S: u32 = 10;
 
+const MEMBERS_EXAMPLES: &str = "\
+Examples:
+  zeolite-bench members                     about 2 minutes on two cores
+  zeolite-bench members 5000 --rounds 4     a short trial
+
+The exit code is 1 if an answer is wrong or a signed list is too large. A missed target of time only says MISSED.";
+
+/// The defaults of `members`, which the page of figures uses too.
+pub(crate) const MEMBERS: u32 = 100_000;
+pub(crate) const MEMBERS_ROUNDS: u32 = 20;
+
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 30 GB of
 disk, and takes about 45 minutes on two cores. The tables of README.md are copied from the page. If a measurement fails,
@@ -61,7 +72,8 @@ Examples:
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
   zeolite-bench figures --from results/DATE                 write the page again, without measuring
   zeolite-bench figures --from results/DATE --retry         first repeat what has failed
-  zeolite-bench figures --only-collecting                   renew the section about the collector alone";
+  zeolite-bench figures --only-collecting                   renew the section about the collector alone
+  zeolite-bench figures --only-members                      the same for the section about private relays";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -90,6 +102,8 @@ pub enum Command {
     Figures(FiguresArgs),
     /// Measure what collecting from other relays costs the clients of a relay
     CollectClients(crate::collect_clients::CollectClientsArgs),
+    /// Compare the cost of a login and of a join on private relays with 100 and 100,000 members
+    Members(MembersArgs),
     /// List relays and scenarios
     List {
         /// Describes one more relay; may be repeated
@@ -173,6 +187,9 @@ pub struct FiguresArgs {
     /// Measure only `collect` and `simulate-collect`, and leave the other sections of the page as they are
     #[arg(long, conflicts_with = "retry")]
     pub only_collecting: bool,
+    /// Measure only `members`, and leave the other sections of the page as they are
+    #[arg(long, conflicts_with_all = ["retry", "only_collecting"])]
+    pub only_members: bool,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     pub docs: Option<PathBuf>,
@@ -218,6 +235,20 @@ pub struct SimulateCollectArgs {
     /// How long the collector waits for a silent upstream
     #[arg(long, value_name = "S", default_value_t = SIMULATED_TIMEOUT_S)]
     pub timeout_s: u32,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = MEMBERS_EXAMPLES)]
+pub struct MembersArgs {
+    /// Members of the large relay; the small one has 100
+    #[arg(value_name = "N", default_value_t = MEMBERS, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    pub members: u32,
+    /// Turns of each relay, with 200 logins and 50 joins in each
+    #[arg(long, value_name = "N", default_value_t = MEMBERS_ROUNDS, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub rounds: u32,
     /// Folder to write [default: results/DATE]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,

@@ -13,20 +13,19 @@ mod kills;
 mod network;
 mod race;
 mod relays;
-mod rig;
 mod simulation;
-pub mod table;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use self::collector::Collector;
 use self::relays::{Relays, SITES};
-use self::rig::Rig;
-use self::table::Table;
 use crate::cli::{CollectArgs, SimulateCollectArgs};
-use crate::process::{INTERRUPTED, Launcher};
+use crate::process::Launcher;
 use crate::results::number;
+use crate::rig::{Rig, finish};
+pub use crate::table;
+use crate::table::Table;
 
 /// The names of the commands, of their files in a results folder, and of their places on the page.
 pub const REAL: &str = "collect";
@@ -46,19 +45,6 @@ pub fn run(args: &CollectArgs) -> anyhow::Result<ExitCode> {
 pub fn run_simulated(args: &SimulateCollectArgs) -> anyhow::Result<ExitCode> {
     let launcher = Launcher::new()?;
     finish(&launcher, measure_simulated(&launcher, args))
-}
-
-fn finish(
-    launcher: &Launcher,
-    measured: anyhow::Result<(Table, PathBuf)>,
-) -> anyhow::Result<ExitCode> {
-    if launcher.is_interrupted() {
-        return Ok(ExitCode::from(INTERRUPTED));
-    }
-    let (table, report) = measured?;
-    println!("{}\n\nReport: {}", table.markdown(), report.display());
-    table.check()?;
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Gives the table, and the path of its report.

@@ -3,8 +3,7 @@
 #![allow(clippy::print_stdout, reason = "the program's own output")]
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -43,7 +42,7 @@ const LEAD_S: u64 = 2;
 /// The time between two reads of the relay's metrics while notes are published.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time that a run may take beyond its notes, and a request for metrics.
+/// The time that a run may take beyond its notes.
 const SLACK: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
@@ -173,7 +172,7 @@ fn measure<'a>(
         if sampled.is_some_and(|at| at.elapsed() < SAMPLE_PERIOD) {
             return Ok(());
         }
-        let metrics = read_metrics(&instance).with_context(|| relay.last_words())?;
+        let metrics = instance.get("/metrics", "text/plain").with_context(|| relay.last_words())?;
         if sampled.is_none() {
             if metric(&metrics, "zeolite_subscriptions")? < f64::from(subscribers) {
                 return Ok(());
@@ -217,17 +216,6 @@ fn passed_row(mut rows: Vec<Report>) -> anyhow::Result<Report> {
     let failed: Vec<_> = row.checks.iter().filter(|check| !check.passed).collect();
     ensure!(row.status == Status::Passed, "the clients got wrong answers: {failed:?}");
     Ok(row)
-}
-
-fn read_metrics(instance: &Instance<'_>) -> anyhow::Result<String> {
-    let address = instance.address();
-    let mut socket = TcpStream::connect(address).context("the relay does not answer")?;
-    socket.set_read_timeout(Some(SLACK))?;
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    socket.read_to_string(&mut response)?;
-    Ok(response)
 }
 
 fn metric(metrics: &str, series: &str) -> anyhow::Result<f64> {

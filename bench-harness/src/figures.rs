@@ -3,16 +3,16 @@
 //! ```text
 //! plan --> run::measure --> results folder --> page (figures.md.in) --> docs/benchmarks
 //! parts: cargo bench ------------^                                  +--> tables of README.md
-//! collecting --------------------^
+//! sections ----------------------^
 //! ```
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
-mod collecting;
 mod page;
 mod parts;
 mod plan;
 mod readme;
 mod retry;
+mod sections;
 mod tables;
 
 use std::fs;
@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 
+use self::sections::Section;
 use crate::cli::{CommonArgs, FiguresArgs};
 use crate::process::INTERRUPTED;
 use crate::results::{Results, date_and_time};
@@ -40,7 +41,10 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         "{DOCS} is not here: run this in the root of zeolite's sources"
     );
     if args.only_collecting {
-        return renew_collecting(args);
+        return renew(args, Section::Collecting);
+    }
+    if args.only_members {
+        return renew(args, Section::Members);
     }
     let scenarios = plan::scenarios()?;
     let folder = match &args.from {
@@ -63,31 +67,36 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
             "the documents stay as they are (to repeat what has failed: --from {folder} --retry)"
         )
     })?;
-    let section = match collecting::render(&folder)? {
-        Some(section) => section,
-        // The section names its own date, so a run without it leaves it as it is.
-        None => collecting::section(&present_page()?)?.to_owned(),
-    };
-    files.page.1 = collecting::replace(&files.page.1, &section)?;
+    for section in Section::ALL {
+        let text = match section.render(&folder)? {
+            Some(text) => text,
+            // The section names its own date, so a run without it leaves it as it is.
+            None => section.find(&present_page()?)?.to_owned(),
+        };
+        files.page.1 = section.replace(&files.page.1, &text)?;
+    }
     write(args, &files)
 }
 
-fn renew_collecting(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
+fn renew(args: &FiguresArgs, section: Section) -> anyhow::Result<ExitCode> {
     let folder = match &args.from {
         Some(folder) => folder.clone(),
         None => {
-            both_relays(args)?;
+            if section == Section::Collecting {
+                both_relays(args)?;
+            }
             let dated = Path::new("results").join(date_and_time());
             let folder = args.out.clone().unwrap_or(dated);
-            collecting::measure(&folder, args.events)?;
+            section.measure(&folder, args.events)?;
             folder
         }
     };
-    let section = collecting::render(&folder)?.with_context(|| {
+    let text = section.render(&folder)?.with_context(|| {
         let folder = folder.display();
-        format!("{folder} lacks a table: run `collect` and `simulate-collect` with --out {folder}")
+        let commands = section.tables().join("` and `");
+        format!("{folder} lacks a table: run `{commands}` with --out {folder}")
     })?;
-    let page = (README.to_owned(), collecting::replace(&present_page()?, &section)?);
+    let page = (README.to_owned(), section.replace(&present_page()?, &text)?);
     write(args, &page::Files { page, pictures: Vec::new() })
 }
 
@@ -136,9 +145,12 @@ fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf
     let folder = run::measure(scenarios, &names, args.events, &plan::sync_options, &common)?;
     parts::write(&folder, &outputs)?;
     if Results::read(&folder)?.info.complete {
-        collecting::measure(&folder, args.events).with_context(|| {
-            format!("the other sections are measured (to write them: --from {})", folder.display())
-        })?;
+        for section in Section::ALL {
+            section.measure(&folder, args.events).with_context(|| {
+                let folder = folder.display();
+                format!("the other sections are measured (to write them: --from {folder})")
+            })?;
+        }
     }
     Ok(folder)
 }

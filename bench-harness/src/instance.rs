@@ -23,6 +23,9 @@ const COPY_MAX: Duration = Duration::from_secs(1200);
 /// For one attempt. A relay that accepts and says nothing is asked again.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
 
+/// For the answer of a relay under load.
+const GET_MAX: Duration = Duration::from_secs(60);
+
 /// A relay is idle when it uses at most that much CPU time in `IDLE_TIME`, which is longer than the
 /// pause between two commits of zeolite's indexer.
 const IDLE_CPU_S: f64 = 0.05;
@@ -179,6 +182,20 @@ impl<'a> Instance<'a> {
         }
         relay.stop();
         Ok(())
+    }
+
+    /// The body of the running relay's answer to a `GET`.
+    pub(crate) fn get(&self, path: &str, accept: &str) -> anyhow::Result<String> {
+        let address = self.address();
+        let mut socket = TcpStream::connect(address).context("the relay does not answer")?;
+        socket.set_read_timeout(Some(GET_MAX))?;
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: {address}\r\nAccept: {accept}\r\nConnection: close\r\n\r\n"
+        );
+        socket.write_all(request.as_bytes())?;
+        let response = std::io::read_to_string(socket)?;
+        let (_, body) = response.split_once("\r\n\r\n").context("the answer is not HTTP")?;
+        Ok(body.to_owned())
     }
 
     fn shake_hands(&self) -> anyhow::Result<TcpStream> {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use zeolite_bench::cli::{Cli, Command};
 use zeolite_bench::{
-    cmp, collect, engine, figures, generator, process, report, results, run, scenario,
+    cmp, collect, engine, figures, generator, members, process, report, results, run, scenario,
 };
 
 fn main() -> ExitCode {
@@ -24,6 +24,7 @@ fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
         Command::CollectClients(args) => return zeolite_bench::collect_clients::run(&args),
+        Command::Members(args) => return members::run(&args),
         Command::List { engine_file } => {
             println!("Relays (`--engine`):");
             for engine in engine::load(&engine_file)? {

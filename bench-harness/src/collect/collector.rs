@@ -11,10 +11,10 @@ use procfs::process::FDTarget;
 use serde_json::Value;
 use zeolite_loadgen::world::{INDEXER, World};
 
-use super::rig::Rig;
 use crate::bench::{Ids, export_ids};
 use crate::instance::Instance;
 use crate::process::{Launcher, Process, Samples};
+use crate::rig::Rig;
 
 /// For one collection, on a machine that is much slower than usual.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(900);

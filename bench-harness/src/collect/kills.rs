@@ -12,8 +12,8 @@ use super::EVENTS_PER_AUTHOR;
 use super::collector::Collector;
 use super::network::is_exact;
 use super::relays::{Quirk, Relays, SITES};
-use super::rig::Rig;
-use super::table::{Row, count};
+use crate::rig::Rig;
+use crate::table::{Row, count};
 
 /// A small world makes many kills quick. Its relays are the first ones, of which none is slow.
 const EVENTS_MAX: usize = 5_000;

@@ -10,8 +10,8 @@ use zeolite_loadgen::world::{
 };
 
 use super::collector::{Collector, Peaks};
-use super::table::{Row, Table, count, megabytes};
 use crate::bench::Ids;
+use crate::table::{Row, Table, count, megabytes};
 
 const COPIES_MAX: f64 = 1.2;
 const RESTART_PERCENT_MAX: f64 = 1.0;

@@ -13,10 +13,10 @@ use zeolite_loadgen::world::World;
 use super::collector::{Collector, TIME_MAX};
 use super::network::found_row;
 use super::relays::{Quirk, Relays};
-use super::rig::{Rig, STRFRY};
-use super::table::{Row, count};
 use crate::bench::export_ids;
 use crate::engine::{Installed, Mechanism};
+use crate::rig::{Rig, STRFRY};
+use crate::table::{Row, count};
 
 const SPEEDUP_MIN: f64 = 15.0;
 

@@ -12,12 +12,12 @@ use anyhow::{Context, ensure};
 use zeolite_loadgen::world::{self, Meter, Port, World};
 
 use super::network::{Network, Upstream};
-use super::rig::{Rig, STRFRY, ZEOLITE};
-use super::table::count;
 use crate::engine::Mechanism;
 use crate::instance::Instance;
 use crate::line::{Line, LineSpeed};
 use crate::process::Process;
+use crate::rig::{Rig, STRFRY, ZEOLITE};
+use crate::table::count;
 
 const NOSTR_RS_RELAY: &str = "nostr-rs-relay";
 

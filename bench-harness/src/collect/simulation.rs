@@ -6,9 +6,9 @@ use zeolite_loadgen::world::{Behaviour, Meter, Port, SimulatedRelay, World};
 
 use super::collector::Collector;
 use super::network::{Network, Upstream};
-use super::rig::Rig;
-use super::table::{Row, Table, count, megabytes};
 use crate::cli::SimulateCollectArgs;
+use crate::rig::Rig;
+use crate::table::{Row, Table, count, megabytes};
 
 const PRIVATE_BYTES_MAX: u64 = 300_000_000;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::cli::{self, CollectArgs, SimulateCollectArgs, SyncOptions};
+use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncOptions};
 use crate::scenario::{self, Scenario};
 
 /// The scenario `sync` over the line of `just bench-sync-slow`.
@@ -19,7 +19,7 @@ const MILLION: u64 = 1_000_000;
 
 const KILLS: u32 = 200;
 
-/// A trial has so many times fewer kills, simulated upstreams and their authors.
+/// A trial has so many times fewer kills, simulated upstreams, authors and members.
 const TRIAL_DIVISOR: u32 = 20;
 
 struct Step {
@@ -95,6 +95,14 @@ pub(super) fn simulate_collect(out: &Path, trial_events: Option<u64>) -> Simulat
         authors: cli::SIMULATED_AUTHORS / divisor(trial_events),
         sockets: cli::SIMULATED_SOCKETS,
         timeout_s: cli::SIMULATED_TIMEOUT_S,
+        out: Some(out.to_owned()),
+    }
+}
+
+pub(super) fn members(out: &Path, trial_events: Option<u64>) -> MembersArgs {
+    MembersArgs {
+        members: cli::MEMBERS / divisor(trial_events),
+        rounds: cli::MEMBERS_ROUNDS,
         out: Some(out.to_owned()),
     }
 }

@@ -6,6 +6,7 @@ pub mod cli;
 pub mod commands;
 pub mod corpus;
 mod drivers;
+pub mod members;
 mod message;
 mod null_server;
 pub mod report;

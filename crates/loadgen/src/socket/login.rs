@@ -1,6 +1,7 @@
 //! Logs in (NIP-42).
 
 use anyhow::{Context, bail};
+use tokio::time::timeout;
 
 use super::Socket;
 use crate::corpus::{Author, Unsigned};
@@ -33,6 +34,22 @@ impl Socket {
         if let Some(reason) = refusal {
             bail!("the relay refused a login: {reason}; is {url} one of its own URLs?");
         }
+        Ok(())
+    }
+
+    /// Waits for the challenge of a relay that greets each client with one.
+    pub(crate) async fn await_challenge(&mut self) -> anyhow::Result<()> {
+        let silence = self.silence;
+        let mut challenge = self.challenge.take();
+        while challenge.is_none() {
+            let reading = self.read(|message, _| {
+                if let Message::Auth(text) = message {
+                    challenge = Some(text);
+                }
+            });
+            timeout(silence, reading).await.context("the relay sends no challenge")??;
+        }
+        self.challenge = challenge;
         Ok(())
     }
 

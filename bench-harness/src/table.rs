@@ -17,7 +17,7 @@ pub enum Verdict {
     Met,
     /// A target of speed or size is missed.
     Missed,
-    /// The collector's result is wrong, so the run fails.
+    /// A result is wrong, so the run fails.
     Wrong,
 }
 
@@ -30,7 +30,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub(super) fn new(measure: impl Into<String>, result: impl Into<String>) -> Self {
+    pub(crate) fn new(measure: impl Into<String>, result: impl Into<String>) -> Self {
         Self {
             measure: measure.into(),
             result: result.into(),
@@ -39,13 +39,13 @@ impl Row {
         }
     }
 
-    pub(super) fn aiming_at(self, target: impl Into<String>, is_met: bool) -> Self {
+    pub(crate) fn aiming_at(self, target: impl Into<String>, is_met: bool) -> Self {
         let verdict = if is_met { Verdict::Met } else { Verdict::Missed };
         Self { target: target.into(), verdict, ..self }
     }
 
     /// Sets a target that decides whether the run fails.
-    pub(super) fn requiring(self, target: impl Into<String>, is_met: bool) -> Self {
+    pub(crate) fn requiring(self, target: impl Into<String>, is_met: bool) -> Self {
         let verdict = if is_met { Verdict::Met } else { Verdict::Wrong };
         Self { target: target.into(), verdict, ..self }
     }
@@ -63,7 +63,7 @@ pub struct Table {
 }
 
 impl Table {
-    pub(super) fn new(command: String) -> Self {
+    pub(crate) fn new(command: String) -> Self {
         Self { command, ..Self::default() }
     }
 
@@ -77,11 +77,13 @@ impl Table {
     }
 
     /// Writes `NAME.json` and `NAME.md`, and gives the path of the second.
-    pub(super) fn write(&self, folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
+    pub(crate) fn write(&self, folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
         let path = folder.join(name);
         fs::write(path.with_extension("json"), serde_json::to_string_pretty(self)? + "\n")?;
-        let upstreams = markdown(&self.upstreams, 3);
-        let report = format!("{}\n\nThe first run, by upstream:\n\n{upstreams}", self.markdown());
+        let mut report = self.markdown() + "\n";
+        if !self.upstreams.is_empty() {
+            report += &format!("\nThe first run, by upstream:\n\n{}", markdown(&self.upstreams, 3));
+        }
         fs::write(path.with_extension("md"), report)?;
         Ok(path.with_extension("md"))
     }
@@ -90,7 +92,7 @@ impl Table {
     pub(crate) fn check(&self) -> anyhow::Result<()> {
         let wrong = self.rows.iter().filter(|row| row.verdict == Verdict::Wrong);
         let wrong: Vec<&str> = wrong.map(|row| row.measure.as_str()).collect();
-        ensure!(wrong.is_empty(), "the collector's results are wrong: {}", wrong.join("; "));
+        ensure!(wrong.is_empty(), "these results are wrong: {}", wrong.join("; "));
         Ok(())
     }
 
@@ -109,11 +111,11 @@ impl Table {
     }
 }
 
-pub(super) fn count(count: usize) -> String {
+pub(crate) fn count(count: usize) -> String {
     number(count as f64, 0)
 }
 
-pub(super) fn megabytes(bytes: u64) -> String {
+pub(crate) fn megabytes(bytes: u64) -> String {
     let digits = if bytes < 10_000_000 { 2 } else { 0 };
     format!("{} MB", number(bytes as f64 / 1e6, digits))
 }

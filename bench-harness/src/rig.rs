@@ -1,32 +1,35 @@
-//! The programs and folders of one run.
+//! The programs and folders of one run whose result is a [`Table`].
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use tempfile::TempDir;
 
 use crate::engine::{self, Installed, find_program};
 use crate::instance::Instance;
-use crate::process::Launcher;
+use crate::process::{INTERRUPTED, Launcher};
 use crate::results::{Machine, Skipped, date_and_time};
+use crate::table::Table;
 
-pub(super) const ZEOLITE: &str = "zeolite";
-pub(super) const STRFRY: &str = "strfry";
+pub(crate) const ZEOLITE: &str = "zeolite";
+pub(crate) const STRFRY: &str = "strfry";
 
-pub(super) struct Rig {
-    pub(super) launcher: Launcher,
-    pub(super) zeolite: Installed,
-    pub(super) mirror: PathBuf,
+pub(crate) struct Rig {
+    pub(crate) launcher: Launcher,
+    pub(crate) zeolite: Installed,
+    pub(crate) mirror: PathBuf,
     /// The results folder.
-    pub(super) out: PathBuf,
+    pub(crate) out: PathBuf,
     others: Vec<Installed>,
     work: TempDir,
 }
 
 impl Rig {
     /// zeolite always takes part, and of the `engines` those that are installed.
-    pub(super) fn new(
+    pub(crate) fn new(
         launcher: &Launcher,
         engines: &[String],
         out: Option<&Path>,
@@ -50,16 +53,16 @@ impl Rig {
     }
 
     /// A relay other than zeolite, if it takes part.
-    pub(super) fn other(&self, name: &str) -> Option<&Installed> {
+    pub(crate) fn other(&self, name: &str) -> Option<&Installed> {
         self.others.iter().find(|engine| engine.name() == name)
     }
 
-    pub(super) fn instance<'a>(&self, installed: &'a Installed) -> anyhow::Result<Instance<'a>> {
+    pub(crate) fn instance<'a>(&self, installed: &'a Installed) -> anyhow::Result<Instance<'a>> {
         Instance::create(&self.launcher, installed, self.work.path())
     }
 
     /// When, where and from which sources the run was made.
-    pub(super) fn circumstances(&self) -> anyhow::Result<String> {
+    pub(crate) fn circumstances(&self) -> anyhow::Result<String> {
         let Machine { cores, processor, commit, .. } = Machine::describe(&self.out)?;
         let now = date_and_time();
         let date = now.split('T').next().unwrap_or_default();
@@ -67,4 +70,18 @@ impl Rig {
         let build = if cfg!(debug_assertions) { ", by a debug build" } else { "" };
         Ok(format!("Measured on {date}{commit}, on {cores} cores of {processor}{build}."))
     }
+}
+
+/// Prints the table and the path of its report. Fails if a result is wrong.
+pub(crate) fn finish(
+    launcher: &Launcher,
+    measured: anyhow::Result<(Table, PathBuf)>,
+) -> anyhow::Result<ExitCode> {
+    if launcher.is_interrupted() {
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
+    let (table, report) = measured?;
+    println!("{}\n\nReport: {}", table.markdown(), report.display());
+    table.check()?;
+    Ok(ExitCode::SUCCESS)
 }

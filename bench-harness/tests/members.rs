@@ -1,0 +1,73 @@
+//! A small form of `members`, with the programs that `cargo test --workspace` builds.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod support;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use support::{BENCH, Rig, assert_no_stores, assert_success};
+use zeolite_bench::members::NAME;
+use zeolite_bench::table::{Table, Verdict};
+
+/// `None` if only this package was built.
+fn relay() -> Option<PathBuf> {
+    let relay = Path::new(BENCH).with_file_name("zeolite-relay");
+    if !relay.is_file() {
+        zeolite_testkit::skip("zeolite-relay is not built: run `cargo test --workspace`");
+        return None;
+    }
+    Some(relay)
+}
+
+/// Runs the benchmark against relays with these flags.
+fn bench(rig: &Rig, relay: &Path, flags: &str) -> Output {
+    let script = rig.path("relay");
+    let text = format!("#!/bin/sh\nexec {} {flags} \"$@\"\n", relay.display());
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = Command::new(BENCH);
+    command.args([NAME, "300", "--rounds", "1", "--out"]).arg(rig.path("out"));
+    command.env("ZEOLITE_RELAY_BIN", script).output().unwrap()
+}
+
+#[test]
+fn costs_and_sizes_are_measured_and_reach_the_page() {
+    let Some(relay) = relay() else { return };
+    let rig = Rig::new();
+    // A message of this size holds the members of the small relay, and not those of the large one.
+    let flags = "--set limits.message_bytes_max=22000 --set limits.content_chars_max=1000";
+    assert_success(&bench(&rig, &relay, flags));
+    assert_no_stores(&rig.path("out"));
+    let table = Table::read(&rig.path("out"), NAME).unwrap().unwrap();
+    let (costs, lists) = table.rows.split_at(7);
+    for row in costs {
+        let ratio: f64 = row.result.split(':').next().unwrap().parse().unwrap();
+        assert!(ratio.is_finite(), "{row:?}");
+    }
+    assert!(lists[0].result.ends_with("with 100 members"), "{lists:?}");
+    assert_eq!(
+        (lists[1].target.as_str(), lists[1].verdict),
+        ("at most 22,000 bytes", Verdict::Met)
+    );
+
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    figures.args(["figures", "--only-members", "--docs"]).arg(rig.path("docs"));
+    assert_success(&figures.arg("--from").arg(rig.path("out")).output().unwrap());
+    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
+    assert!(page.contains(&format!("| signed list of 300 members | {} |", lists[1].result)));
+}
+
+#[test]
+fn relay_that_lets_former_members_read_fails_the_run() {
+    let Some(relay) = relay() else { return };
+    let rig = Rig::new();
+    let output = bench(&rig, &relay, "--set auth.members_only=false --set auth.prompted=true");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(error.contains("can read after leaving"), "{error}");
+}
