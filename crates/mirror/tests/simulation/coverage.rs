@@ -70,6 +70,20 @@ fn restart_finds_all_that_is_newer_than_the_history_and_says_what_it_skips() {
 }
 
 #[test]
+fn restart_says_what_it_skips_also_if_hidden_events_fill_its_sample() {
+    let events = history(300, 100, &[1]);
+    let hidden = events[..20].iter().map(|event| event.id()).collect();
+    let mut rng = rng();
+    let mut simulator = mirror(once(), Behaviour { hidden, ..paged() }, &events[20..], &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 280));
+    events[..20].iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+    simulator.upstream.store.publish(&note(WALL - 20 * DAY_S + 1, 1));
+    simulator.restart(once(), SECOND);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 280));
+    assert!(simulator.finding(Cause::PastNotRead).is_some());
+}
+
+#[test]
 fn wider_bounds_read_only_what_they_add() {
     let since = |days| {
         let filter = Filter::new().since(zeolite_proto::Timestamp(WALL - days * DAY_S));

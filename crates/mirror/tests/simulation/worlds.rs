@@ -297,8 +297,8 @@ fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
             }
             successes.set(successes.get() + 1);
             let (down, _) = missing(&simulator, &settings);
-            // Pages only sample the past that an earlier visit has read.
-            let is_sampled = !new.is_empty() && simulator.counts().pages > 0;
+            // Pages only sample the past that an earlier visit has read, and the note says so.
+            let is_sampled = !new.is_empty() && simulator.finding(Cause::PastNotRead).is_some();
             if down == 0 || is_sampled {
                 continue;
             }

@@ -142,6 +142,9 @@ impl Reading {
             if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
                 if self.is_brief {
                     span = work.coverage.after_newest(&window, span);
+                }
+                // Also if it seems to reach the oldest event: a page of hidden events looks the same.
+                if self.is_brief || !window.is_deletions() {
                     work.evidence.add(Observation::Skimmed);
                 }
                 work.coverage.take_news(key);
@@ -168,8 +171,6 @@ impl Reading {
         for (rest, budget) in std::mem::take(&mut self.rests) {
             if work.coverage.take_news(rest.piece.key) {
                 self.begin_skim(&rest, 2 * budget, work);
-            } else if !rest.is_deletions() {
-                work.evidence.add(Observation::Skimmed);
             }
         }
         !self.skims.is_empty()
