@@ -73,11 +73,16 @@ impl RunOutcome {
         self.failures().is_empty()
     }
 
-    /// A dead upstream is no failure of the run, unless all are dead.
+    fn are_all_dead(&self) -> bool {
+        self.mirrors.iter().all(MirrorOutcome::is_dead)
+    }
+
+    /// A dead upstream is no failure of the run, unless all are dead or it was to get events.
     fn failures(&self) -> Vec<&MirrorOutcome> {
-        let are_all_dead = self.mirrors.iter().all(MirrorOutcome::is_dead);
+        let are_all_dead = self.are_all_dead();
         let unsuccessful = self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success());
-        unsuccessful.filter(|mirror| are_all_dead || !mirror.is_dead()).collect()
+        let is_excused = |it: &MirrorOutcome| it.is_dead() && !it.settings.dir.is_up();
+        unsuccessful.filter(|mirror| are_all_dead || !is_excused(mirror)).collect()
     }
 
     /// The end of the only mirror, or one for all.
@@ -91,7 +96,7 @@ impl RunOutcome {
             let ends = [End::Stopped, End::DryRun];
             return ends.into_iter().find(|end| has_end(end.clone())).unwrap_or(End::Converged);
         };
-        if first.is_dead() {
+        if self.are_all_dead() {
             return End::Unreachable("no relay has answered".to_owned());
         }
         End::Incomplete(format!(

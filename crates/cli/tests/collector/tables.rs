@@ -141,3 +141,25 @@ fn dead_table_is_listed_and_fails_the_run_only_if_all_are_dead() {
     assert_eq!(all_dead.code, 1, "{all_dead:?}");
     assert!(all_dead.stderr.contains("no relay has answered"), "{all_dead:?}");
 }
+
+#[test]
+fn dead_upstream_that_was_to_get_events_fails_the_run() {
+    let events = notes(4, BASE, 5);
+    let upstream = Upstream::holding(&events);
+    let (url, dead) = (upstream.url.as_str(), dead_server());
+    let run = |config: String| {
+        let collector = Collector::new();
+        collector.write("a.toml", &config);
+        let ran = collector.line(&format!("--db db --once --config a.toml --from {url}"));
+        assert_eq!((ran.code, collector.ids()), (1, ids_of(&events)), "{config}{ran:?}");
+        assert!(ran.stderr.contains(&format!("dead:\n  {}: ", dead.url())), "{ran:?}");
+    };
+    let urls = format!("[[mirror]]\nurls = ['{url}', '{}']\n", dead.url());
+    std::thread::scope(|scope| {
+        for dir in ["dir = 'up'", "dir = 'both'"] {
+            for config in [table("backup", &dead.url(), dir), format!("{urls}{dir}\n")] {
+                scope.spawn(|| run(config));
+            }
+        }
+    });
+}

@@ -124,16 +124,18 @@ impl Scheduler {
     }
 
     /// The result of a run that is done: it is complete if every relay that has answered was read
-    /// completely, and one has.
+    /// completely, and one has. A relay that was to get events must have answered.
     pub(in crate::collector) fn end(&self) -> End {
         if let Some(why) = &self.local_failure {
             return End::LocalFailed(why.clone());
         }
+        let has_any_answered = self.ours().any(|upstream| upstream.has_answered);
+        let needs_all = has_any_answered && self.settings.dir.is_up();
         let is_incomplete = |upstream: &&Upstream| match upstream.state().0 {
             _ if !upstream.is_planned => false,
             UpstreamState::Complete | UpstreamState::Live => false,
             UpstreamState::Behind => true,
-            UpstreamState::Refused | UpstreamState::Dead => upstream.has_answered,
+            UpstreamState::Refused | UpstreamState::Dead => upstream.has_answered || needs_all,
         };
         let incomplete: Vec<&Upstream> = self.ours().filter(is_incomplete).collect();
         if let Some(first) = incomplete.first() {
@@ -143,7 +145,7 @@ impl Scheduler {
                 relays => format!("{relays} relays were not read completely, such as {why}"),
             });
         }
-        if !self.ours().any(|upstream| upstream.has_answered) {
+        if !has_any_answered {
             let why = self.named_failure().unwrap_or_default();
             return End::Unreachable(format!("no relay has answered; {why}"));
         }
