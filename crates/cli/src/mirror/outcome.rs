@@ -1,7 +1,7 @@
 //! How the mirrors of a run have ended, each and together.
 
 use zeolite_mirror::{
-    Cause, Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
+    Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
 };
 use zeolite_relay::mirrors::MirrorStatus;
 
@@ -41,19 +41,11 @@ impl MirrorOutcome {
             return collection.upstreams.clone();
         }
         let Summary { end, counts } = &self.summary;
-        let is_refusal = |finding: &Finding| {
-            finding.is_failure && matches!(finding.cause, Cause::Login | Cause::Refused)
-        };
         let mut report = UpstreamReport::default();
         report.url = self.settings.url.shown();
         report.is_named = true;
-        report.state = match end {
-            End::Converged | End::DryRun => UpstreamState::Complete,
-            _ if self.is_dead() => UpstreamState::Dead,
-            End::AuthRequired(_) | End::LoginRefused(_) => UpstreamState::Refused,
-            _ if self.findings().iter().any(is_refusal) => UpstreamState::Refused,
-            _ => UpstreamState::Behind,
-        };
+        report.state =
+            if self.is_dead() { UpstreamState::Dead } else { end.state(self.findings()) };
         report.reason = (report.state != UpstreamState::Complete).then(|| end.to_string());
         report.has_answered = counts.connections > 0;
         report.method = self.progress.method;

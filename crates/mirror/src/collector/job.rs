@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::notes::listed_wait_s;
 use super::wants::Wants;
-use crate::machine::{Cause, End, Finding, Progress, UpstreamState};
+use crate::machine::{End, Finding, Progress, UpstreamState};
 
 /// The jobs of one relay have a machine each, and share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,15 +25,7 @@ pub(super) struct JobResult {
 
 impl JobResult {
     pub(super) fn of_end(end: &End, findings: Vec<Finding>) -> Self {
-        let is_refused = findings.iter().any(|it| it.is_failure && it.cause == Cause::Refused);
-        let state = match end {
-            End::Converged | End::DryRun => UpstreamState::Complete,
-            End::AuthRequired(_) | End::LoginRefused(_) | End::NegentropyRefused(_) => {
-                UpstreamState::Refused
-            }
-            End::Incomplete(_) if is_refused => UpstreamState::Refused,
-            _ => UpstreamState::Behind,
-        };
+        let state = end.state(&findings);
         let reason = match end {
             End::Converged | End::DryRun => None,
             End::Incomplete(why) | End::Unreachable(why) => Some(why.clone()),
@@ -47,10 +39,7 @@ impl JobResult {
         let findings = progress.findings.clone();
         let (state, reason) = match findings.iter().find(|finding| finding.is_failure) {
             None => (UpstreamState::Complete, None),
-            Some(it) if matches!(it.cause, Cause::Login | Cause::Refused) => {
-                (UpstreamState::Refused, Some(it.what.clone()))
-            }
-            Some(it) => (UpstreamState::Behind, Some(it.what.clone())),
+            Some(it) => (it.state(), Some(it.what.clone())),
         };
         Self { state, reason, findings }
     }

@@ -66,10 +66,7 @@ impl Progress {
             (Phase::Connecting, _) if self.trouble.is_some() => {
                 (UpstreamState::Dead, self.trouble.as_deref())
             }
-            (_, Some(failure)) if matches!(failure.cause, Cause::Login | Cause::Refused) => {
-                (UpstreamState::Refused, Some(&failure.what))
-            }
-            (_, Some(failure)) => (UpstreamState::Behind, Some(&failure.what)),
+            (_, Some(failure)) => (failure.state(), Some(&failure.what)),
             (Phase::Live, None) => (UpstreamState::Live, None),
             (Phase::Connecting, None) => (UpstreamState::Behind, Some("connecting")),
             (Phase::Finished, None) => (UpstreamState::Behind, Some("the mirror has ended")),
@@ -91,6 +88,16 @@ pub struct Finding {
     pub what: String,
     /// What to try next.
     pub advice: &'static str,
+}
+
+impl Finding {
+    /// The state of an upstream with this failure.
+    pub(crate) fn state(&self) -> UpstreamState {
+        match self.cause {
+            Cause::Login | Cause::Refused => UpstreamState::Refused,
+            _ => UpstreamState::Behind,
+        }
+    }
 }
 
 impl Finding {
@@ -268,6 +275,19 @@ pub enum End {
 impl End {
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Converged | Self::DryRun | Self::Stopped)
+    }
+
+    /// How an upstream that has answered stands after this end and these findings.
+    pub fn state(&self, findings: &[Finding]) -> UpstreamState {
+        let is_refusal = |it: &Finding| it.is_failure && it.state() == UpstreamState::Refused;
+        match self {
+            Self::Converged | Self::DryRun => UpstreamState::Complete,
+            Self::AuthRequired(_) | Self::LoginRefused(_) | Self::NegentropyRefused(_) => {
+                UpstreamState::Refused
+            }
+            Self::Incomplete(_) if findings.iter().any(is_refusal) => UpstreamState::Refused,
+            _ => UpstreamState::Behind,
+        }
     }
 }
 
