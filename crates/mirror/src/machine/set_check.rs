@@ -25,6 +25,9 @@ pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
 /// The same for a collector between audits. Samples are duplicates, and it takes them for each piece at each relay.
 pub(super) const SAMPLE_EVENTS_BRIEF: u64 = 1;
 
+/// The same if the set is empty, or that sample was. The newest events may be hidden.
+const SAMPLE_EVENTS_WIDE: u64 = 24;
+
 /// A brief check takes a set for uncut if it has fewer ids, and their number is not round. No known relay
 /// cuts one below 100.
 const UNCUT_IDS_MAX: usize = 32;
@@ -116,6 +119,8 @@ pub(super) struct SetCheck {
     /// Samples that are still to be asked for, the last first.
     samples: Vec<(Filter, Awaited)>,
     is_brief: bool,
+    /// Whether a brief check takes wide samples.
+    is_wide: bool,
     stage: Stage,
     awaited: Awaited,
     /// Whether the relay has a session for the window.
@@ -155,6 +160,7 @@ impl SetCheck {
             window,
             samples,
             is_brief: sample_events == SAMPLE_EVENTS_BRIEF,
+            is_wide: false,
             stage: Stage::Descend { below: Bound::INFINITY, rounds: 0 },
             awaited: Awaited::Nothing,
             is_open,
@@ -196,6 +202,7 @@ impl SetCheck {
         } else {
             Stage::Anchor { ids: ANCHORS_FIRST }
         };
+        self.is_wide |= self.is_brief && ids.is_empty();
         self.bottom = Some(Bottom { ids, upper });
     }
 
@@ -204,7 +211,7 @@ impl SetCheck {
         if self.awaited == Awaited::Nothing
             && let Some((filter, awaited)) = self.samples.pop()
         {
-            peer.probe(filter);
+            peer.probe(if self.is_wide { filter.limit(SAMPLE_EVENTS_WIDE) } else { filter });
             self.awaited = awaited;
         }
     }
@@ -360,6 +367,11 @@ impl SetCheck {
     pub(super) fn take_probed(&mut self, probed: Probed, peer: &Peer) {
         let awaited = std::mem::replace(&mut self.awaited, Awaited::Nothing);
         match (awaited, probed, self.stage) {
+            (Awaited::Sample | Awaited::PrivateSample, Ok(events), _)
+                if events.is_empty() && self.is_brief && !self.is_wide =>
+            {
+                self.widen(awaited);
+            }
             (Awaited::Sample | Awaited::PrivateSample, Ok(events), _) => {
                 self.add_witnesses(&events)
             }
@@ -396,6 +408,14 @@ impl SetCheck {
             (_, Err(refused), _) => self.verdict = Some(Checked::Unproven(refused)),
             (_, Ok(_), _) => {}
         }
+    }
+
+    /// Has an empty sample taken again, since a hidden event may have filled it.
+    fn widen(&mut self, sample: Awaited) {
+        self.is_wide = true;
+        let whole = self.window.filter();
+        let filter = if sample == Awaited::Sample { Some(whole) } else { private_part(&whole) };
+        self.samples.extend(filter.map(|filter| (filter, sample)));
     }
 
     fn add_witnesses(&mut self, events: &[Event]) {

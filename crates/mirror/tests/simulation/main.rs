@@ -13,6 +13,7 @@ mod local_side;
 mod network;
 mod pairs;
 mod refusals;
+mod samples;
 mod scenarios;
 mod simulator;
 mod store;

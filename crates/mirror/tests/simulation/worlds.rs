@@ -21,14 +21,9 @@ const REFUSALS_PER_SECOND_MAX: usize = 20;
 const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
 
 /// How many of the newest events the checks look at, at least.
-#[derive(Clone, Copy)]
-struct Samples {
-    of_sets: usize,
-    of_lists: usize,
-}
-
-const MIRROR: Samples = Samples { of_sets: 24, of_lists: 20 };
-const COLLECTOR: Samples = Samples { of_sets: 1, of_lists: 2 };
+const MIRROR_SET_SAMPLE: usize = 24;
+const COLLECTOR_SET_SAMPLE: usize = 1;
+const LIST_SAMPLE: usize = 20;
 
 /// The newest first.
 fn draw_events(rng: &mut TestRng) -> Vec<Event> {
@@ -135,17 +130,11 @@ fn add_fault(behaviour: &mut Behaviour, events: &[Event], rng: &mut TestRng) {
 }
 
 /// The list of authors is cut, and the page by which the check looks at its second half shows no event.
-fn escapes_the_list_check(
-    behaviour: &Behaviour,
-    filter: &Filter,
-    wanted: &[Event],
-    samples: Samples,
-) -> bool {
+fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Event]) -> bool {
     let authors: Vec<_> = filter.authors.iter().flat_map(|keys| keys.iter().copied()).collect();
     let second_half = &authors[authors.len() / 2..];
     let asked = &second_half[..second_half.len().min(behaviour.authors_read)];
-    let mut page =
-        wanted.iter().filter(|event| asked.contains(&event.pubkey())).take(samples.of_lists);
+    let mut page = wanted.iter().filter(|event| asked.contains(&event.pubkey())).take(LIST_SAMPLE);
     authors.len() > behaviour.authors_read
         && page.all(|event| behaviour.hidden.contains(&event.id()))
 }
@@ -156,7 +145,7 @@ fn is_undetectable(
     filter: &Filter,
     wanted: &[Event],
     missing_here: usize,
-    samples: Samples,
+    set_sample: usize,
 ) -> bool {
     let behaviour = &simulator.upstream.behaviour;
     if missing_here == 0 {
@@ -173,12 +162,12 @@ fn is_undetectable(
     let is_set_short = behaviour.set_events_max < wanted.len() || wanted.iter().any(is_unlisted);
     let cuts_both_ways = behaviour.ignores_until && is_set_short;
     let escapes_the_sample =
-        wanted.iter().any(is_unlisted) && !wanted.iter().take(samples.of_sets).any(is_unlisted);
+        wanted.iter().any(is_unlisted) && !wanted.iter().take(set_sample).any(is_unlisted);
     looks_empty
         || loses_the_same
         || cuts_both_ways
         || escapes_the_sample
-        || escapes_the_list_check(behaviour, filter, wanted, samples)
+        || escapes_the_list_check(behaviour, filter, wanted)
 }
 
 /// The events that the upstream would serve and the sink lacks, and the same the other way.
@@ -255,7 +244,7 @@ fn no_run_claims_success_while_events_are_missing() {
         if down + up > 0 {
             let wanted = upstream.store.query(&settings.filter);
             assert!(
-                is_undetectable(&simulator, &settings.filter, &wanted, down, MIRROR),
+                is_undetectable(&simulator, &settings.filter, &wanted, down, MIRROR_SET_SAMPLE),
                 "{down} of {} missing here, {up} there: {}",
                 wanted.len(),
                 trace()
@@ -314,7 +303,13 @@ fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
             assert!(
                 (!new.is_empty() && is_set_faulty)
                     || is_named
-                    || is_undetectable(&simulator, &settings.filter, &wanted, down, COLLECTOR),
+                    || is_undetectable(
+                        &simulator,
+                        &settings.filter,
+                        &wanted,
+                        down,
+                        COLLECTOR_SET_SAMPLE
+                    ),
                 "{down} of {} missing after {} more: {}\n{:?}",
                 wanted.len(),
                 new.len(),

@@ -17,7 +17,7 @@ const PIECES_MAX: usize = 4;
 /// The limit of the request for the last values. The newest events may be hidden.
 const FIND_EVENTS: u64 = 20;
 
-/// The same for a collector between audits.
+/// The same for a collector between audits. After an empty answer it asks with the full limit.
 const FIND_EVENTS_BRIEF: u64 = 2;
 
 /// The limit of the request with the whole list, which is for three seconds.
@@ -29,6 +29,8 @@ struct Trial {
     list: List,
     /// The first of the values of which an event is looked for.
     start: usize,
+    /// The limit of the request for that event.
+    find_events: u64,
     /// The span around the event that was found, in which the whole list is asked for it.
     found: Option<Span>,
 }
@@ -40,25 +42,25 @@ pub(super) struct ListCheck {
     /// The lists of which it is open whether they are read to their end.
     open: Vec<List>,
     is_asking: bool,
-    find_events: u64,
 }
 
 impl ListCheck {
     pub(super) fn new(windows: &[Window], is_brief: bool) -> Self {
+        let find_events = if is_brief { FIND_EVENTS_BRIEF } else { FIND_EVENTS };
         let mut trials = Vec::new();
         for window in windows.iter().take(PIECES_MAX) {
             let filter = &window.piece.filter;
             for list in List::all(filter).filter(|list| list.len(filter) > SHORT_LIST) {
                 let len = list.len(filter);
                 let starts = [(len - SHORT_LIST).max(SHORT_LIST), (len / 2).max(SHORT_LIST)];
-                let trial = |start| Trial { window: window.clone(), list, start, found: None };
+                let trial =
+                    |start| Trial { window: window.clone(), list, start, find_events, found: None };
                 trials.extend(starts.map(trial));
             }
         }
         trials.reverse();
         let open = trials.iter().map(|trial| trial.list).collect();
-        let find_events = if is_brief { FIND_EVENTS_BRIEF } else { FIND_EVENTS };
-        Self { open, trials, is_asking: false, find_events }
+        Self { open, trials, is_asking: false }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -67,12 +69,14 @@ impl ListCheck {
 
     /// True at the end.
     pub(super) fn pump(&mut self, peer: &mut Peer) -> bool {
-        let Some(Trial { window, list, start, found }) = self.trials.last() else { return true };
+        let Some(Trial { window, list, start, find_events, found }) = self.trials.last() else {
+            return true;
+        };
         if !std::mem::replace(&mut self.is_asking, true) {
             let filter = window.filter();
             peer.probe(match found {
                 Some(span) => window.over(*span).filter().limit(EVENTS_MAX),
-                None => list.slice(&filter, *start..list.len(&filter)).limit(self.find_events),
+                None => list.slice(&filter, *start..list.len(&filter)).limit(*find_events),
             });
         }
         false
@@ -91,6 +95,10 @@ impl ListCheck {
         let beginning = trial.list.slice(filter, 0..trial.start);
         let of_last_values = events.iter().find(|event| !beginning.matches(event.view()));
         if trial.found.is_none() {
+            if events.is_empty() && trial.find_events < FIND_EVENTS {
+                self.trials.push(Trial { find_events: FIND_EVENTS, ..trial });
+                return None;
+            }
             let time = of_last_values?.created_at().0;
             let span = Span { since: time.saturating_sub(1), until: time + 1 };
             self.trials.push(Trial { found: Some(span), ..trial });

@@ -1,0 +1,88 @@
+//! A collector checks a relay with small samples. Hidden events that fill one must not end the check.
+
+use std::time::Duration;
+
+use rand::SeedableRng;
+use zeolite_mirror::{End, Machine, Settings};
+use zeolite_proto::{Event, Filter};
+use zeolite_testkit::TestRng;
+
+use crate::simulator::Simulator;
+use crate::support::{crowd, history, ids, mirror, once};
+use crate::upstream_behaviour::Behaviour;
+
+fn rng() -> TestRng {
+    TestRng::seed_from_u64(1)
+}
+
+/// The first visit of a collector to an upstream with these events, before its start.
+fn visit<'r>(
+    settings: Settings,
+    behaviour: Behaviour,
+    events: &[Event],
+    rng: &'r mut TestRng,
+) -> Simulator<'r> {
+    let mut simulator = mirror(settings.clone(), behaviour, events, rng);
+    simulator.make_machine = Machine::visiting;
+    simulator.restart(settings, Duration::ZERO);
+    simulator
+}
+
+#[test]
+fn honest_relay_sends_few_events_twice() {
+    let mut rng = rng();
+    let mut simulator = visit(once(), Behaviour::default(), &history(300, 10, &[1]), &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300));
+    let served = simulator.upstream.served;
+    assert!(served <= 305, "{served} events were sent");
+}
+
+#[test]
+fn empty_set_is_noticed_although_the_newest_events_are_hidden() {
+    let events = history(100, 10, &[1]);
+    let hidden = ids(&events[..10]);
+    let behaviour = Behaviour { set_events_max: 0, hidden, ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = visit(once(), behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 90));
+}
+
+#[test]
+fn unlisted_events_are_noticed_although_the_newest_events_are_hidden() {
+    let events = history(100, 10, &[1]);
+    let hidden = ids(&events[..10]);
+    let unlisted = ids(&events[10..50]);
+    let behaviour = Behaviour { hidden, unlisted, ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = visit(once(), behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 90));
+}
+
+#[test]
+fn unlisted_private_messages_are_noticed_although_the_newest_is_hidden() {
+    // The newest and the oldest event are notes, which the set lists.
+    let events = history(101, 10, &[1, 1059]);
+    let hidden = ids([&events[1]]);
+    let behaviour = Behaviour { guards_private_kinds: true, hidden, ..Behaviour::default() };
+    let filter = Filter::new().kinds([1, 1059]);
+    let settings = Settings { filter, auth_key_file: Some("key".into()), ..once() };
+    let mut rng = rng();
+    let mut simulator = visit(settings, behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 100));
+}
+
+#[test]
+fn cut_list_is_noticed_although_the_newest_events_of_its_last_values_are_hidden() {
+    let (events, filter) = crowd(60);
+    let authors = filter.authors.as_deref().expect("a crowd has authors");
+    let newest_from = |start: usize| {
+        events.iter().filter(move |event| authors[start..].contains(&event.pubkey())).take(2)
+    };
+    // The check looks at the last ten authors, and at the second half.
+    let hidden = ids(newest_from(50).chain(newest_from(30)));
+    let expected = events.len() - hidden.len();
+    let behaviour = Behaviour { authors_read: 40, hidden, ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = visit(Settings { filter, ..once() }, behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected));
+}
