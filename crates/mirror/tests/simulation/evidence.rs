@@ -280,6 +280,45 @@ fn events_below_whole_pages_of_hidden_ones_are_found() {
     }
 }
 
+/// Pages shrink after a lost connection, or when a relay is under load.
+#[test]
+fn events_below_hidden_ones_are_found_although_pages_shrink_during_the_search() {
+    let events = history(400, 30, &[1]);
+    for requests in 1..40 {
+        let hidden = ids(&events[50..200]);
+        let behaviour = Behaviour { hidden, results_max: 100, ..Behaviour::without_negentropy() };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+        let mut time = Duration::ZERO;
+        while simulator.counts().pages < requests && simulator.summary.is_none() {
+            time += Duration::from_millis(1);
+            simulator.run(time);
+        }
+        simulator.upstream.behaviour.results_max = 40;
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 250), "{requests}");
+    }
+}
+
+#[test]
+fn event_that_the_search_below_hidden_ones_sees_only_once_is_no_success() {
+    let events = history(400, 30, &[1]);
+    let hidden = ids(&events[50..200]);
+    let behaviour = Behaviour { hidden, results_max: 100, ..Behaviour::without_negentropy() };
+    let mut rng = rng();
+    let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+    // The first request of the search has a page that begins so early, and reaches visible events.
+    let is_deep = |filter: &Filter| filter.until.is_some_and(|it| it < events[100].created_at());
+    let mut time = Duration::ZERO;
+    while !simulator.upstream.asked.iter().any(is_deep) {
+        assert!(simulator.summary.is_none(), "the mirror has not searched");
+        time += Duration::from_micros(100);
+        simulator.run(time);
+    }
+    simulator.upstream.behaviour.hidden = ids(&events[50..]);
+    assert!(!simulator.end().is_success());
+    assert!(simulator.finding(Cause::EmptyAnswers).is_some());
+}
+
 #[test]
 fn answers_that_differ_are_named_or_made_up_for() {
     let events = history(300, 10, &[1]);

@@ -4,6 +4,9 @@
 //! run of those makes a page empty although older events exist. So further pages begin ever earlier.
 //! They are asked for several at once. If one has events, bisection finds the latest second from which a page has any. What lies above that
 //! second is then searched in steps that are shorter than a page of hidden events.
+//!
+//! Pages may shrink during the search, as they do after a lost connection. A page that had events can
+//! then be empty, so the search never ends as if there were none once it has seen one.
 
 use crate::machine::span::Span;
 
@@ -28,13 +31,15 @@ pub(super) enum Climb {
 
 #[derive(Debug)]
 pub(super) struct Ladder {
-    top: u64,
+    span: Span,
     /// The seconds at which pages are still to begin, the last first.
     rungs: Vec<u64>,
     /// The earliest second from which a page was empty.
     empty_at: u64,
     /// The latest second from which a page had events, and the time of the newest of them.
     hit: Option<(u64, u64)>,
+    /// The time of the newest event of the span that any page has had.
+    seen: Option<u64>,
     is_fine: bool,
     /// The rungs are asked for one by one.
     is_single: bool,
@@ -50,12 +55,12 @@ impl Ladder {
         // A page from there shows what lies below the span, and bisection what lies just above that.
         rungs.extend(Some(span.since).filter(|since| (1..span.until).contains(since)));
         rungs.reverse();
-        let top = span.until;
         (!rungs.is_empty()).then_some(Self {
-            top,
+            span,
             rungs,
-            empty_at: top,
+            empty_at: span.until,
             hit: None,
+            seen: None,
             is_fine: false,
             is_single: false,
         })
@@ -65,7 +70,7 @@ impl Ladder {
     pub(super) fn until(&self) -> u64 {
         match self.hit {
             Some((hit, _)) => hit.midpoint(self.empty_at),
-            None => self.rungs.last().copied().unwrap_or(self.top),
+            None => self.rungs.last().copied().unwrap_or(self.span.until),
         }
     }
 
@@ -82,6 +87,7 @@ impl Ladder {
 
     /// Takes the time of the newest event in the answer for so many pages, if it had one.
     pub(super) fn take(&mut self, pages: usize, newest: Option<u64>) -> Climb {
+        self.seen = self.seen.max(newest.filter(|newest| self.span.contains(*newest)));
         if newest.is_some() {
             self.go_single();
             if pages > 1 {
@@ -96,23 +102,34 @@ impl Ladder {
         }
         let Some((hit, newest)) = self.hit else {
             self.rungs.pop();
-            return if self.rungs.is_empty() { Climb::Bottom } else { Climb::Next };
+            return if self.rungs.is_empty() { self.end_without_hit() } else { Climb::Next };
         };
         if self.empty_at > hit + 1 {
             return Climb::Next;
         }
+        let found = self.seen.unwrap_or(newest);
         if self.is_fine {
-            return Climb::Found { newest, unsearched: None };
+            return Climb::Found { newest: found, unsearched: None };
         }
+        let top = self.span.until;
         // A page of hidden events spans the time from the hit down to its newest event.
         let step = ((hit - newest) / 2).max(1);
-        if (self.top - hit) / step > FINE_STEPS_MAX {
-            return Climb::Found { newest, unsearched: Span::new(hit + 1, self.top) };
+        if (top - hit) / step > FINE_STEPS_MAX {
+            return Climb::Found { newest: found, unsearched: Span::new(hit + 1, top) };
         }
-        self.rungs = (hit..self.top).step_by(step as usize).chain([self.top]).collect();
-        self.empty_at = self.top + 1;
+        // The rungs below the hit are reached only if pages have shrunk.
+        let below = (newest..hit).step_by(step as usize);
+        let above = (hit..top).step_by(step as usize);
+        self.rungs = below.chain(above).chain([top]).collect();
+        self.empty_at = top + 1;
         self.hit = None;
         self.is_fine = true;
         Climb::Next
+    }
+
+    /// Ends a search whose last rungs were all empty. They prove nothing if an earlier page had events.
+    fn end_without_hit(&self) -> Climb {
+        let Some(newest) = self.seen else { return Climb::Bottom };
+        Climb::Found { newest, unsearched: Span::new(newest + 1, self.span.until) }
     }
 }
