@@ -268,6 +268,23 @@ fn pages_are_whole_however_a_relay_reads_bounds_and_limits() {
 }
 
 #[test]
+fn only_event_is_found_at_a_bound_that_the_relay_leaves_out() {
+    let events = history(1, 1, &[1]);
+    let time = events[0].created_at();
+    let base = Behaviour { has_exclusive_bounds: true, ..Behaviour::without_negentropy() };
+    for filter in [
+        Filter::new().until(time),
+        Filter::new().since(time),
+        Filter::new().since(time).until(time),
+    ] {
+        let mut rng = rng();
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = mirror(settings, base.clone(), &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 1), "{filter}");
+    }
+}
+
+#[test]
 fn events_below_whole_pages_of_hidden_ones_are_found() {
     let events = history(1000, 1, &[1]);
     for runs in [&[(100, 250)][..], &[(100, 700)], &[(50, 200), (205, 400)]] {
@@ -329,6 +346,21 @@ fn answers_that_differ_are_named_or_made_up_for() {
     let mut simulator = mirror(once(), without, &events, &mut rng);
     assert!(!simulator.end().is_success());
     assert!(simulator.finding(Cause::Unsteady).is_some());
+}
+
+/// One time in three, the second page lacks the event at its `until`.
+#[test]
+fn relay_that_loses_events_is_not_taken_for_one_that_leaves_out_bounds() {
+    let events = history(100, 1, &[1]);
+    let filter = Filter::new().since(events[79].created_at());
+    let behaviour = Behaviour { loses_events: 3, ..Behaviour::without_negentropy() };
+    for seed in 0..30 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = mirror(settings, behaviour.clone(), &events, &mut rng);
+        assert!(!simulator.end().is_success(), "{seed}: {} of 80 events", simulator.stored());
+        assert!(simulator.finding(Cause::Unsteady).is_some());
+    }
 }
 
 #[test]

@@ -158,7 +158,11 @@ impl Pager {
             }
             Step::Reach => page(filter, open, self.cursor, sizes.most.min(self.known.len() + 2)),
             Step::Below { .. } => {
-                page(filter, open, self.until, if since == 0 { sizes.usual } else { 2 })
+                // Only an event shows how the relay reads bounds, and all events may lie on them.
+                let may_be_exclusive = habits.bounds == Bounds::Unknown && self.is_blank();
+                let bounds = if may_be_exclusive { Bounds::Exclusive } else { habits.bounds };
+                let limit = if since == 0 { sizes.usual } else { 2 };
+                Page::new(filter, Span { since: open, until: self.until }, limit, bounds)
             }
             Step::Ladder(ladder) => page(filter, open, ladder.until(), sizes.usual)
                 .with_further(ladder.further(), known.request_bytes_max()),
@@ -287,19 +291,18 @@ impl Pager {
         }
         let bounds = &mut known.habits_mut().bounds;
         if *bounds == Bounds::Unknown {
-            let is_inclusive = page.has_second(self.until);
-            *bounds = if is_inclusive { Bounds::Inclusive } else { Bounds::Exclusive };
+            if page.has_second(self.until) {
+                *bounds = Bounds::Inclusive;
+            } else if !self.differs_before(self.until, page) {
+                // A relay that loses events at random would lack others too.
+                *bounds = Bounds::Exclusive;
+            }
         }
         if *bounds == Bounds::Exclusive && std::mem::take(&mut self.trusts_bounds) {
             self.resume_at(self.reported);
             return false;
         }
-        let oldest = page.extent(Span::ALL).map_or(0, |extent| extent.since);
-        let overlap = Span::new(self.cursor + 1, self.until);
-        let has_more =
-            overlap.is_some_and(|it| page.within(it).any(|it| !self.known.contains(&it)));
-        let has_less = self.known.iter().any(|item| item.0.0 > oldest && !page.contains(item));
-        if !has_more && !has_less {
+        if !self.differs_before(self.until + 1, page) {
             self.agreements += 1;
             if self.agreements.is_multiple_of(AGREEMENTS_PER_DOUBT) {
                 self.doubts = self.doubts.saturating_sub(1);
@@ -314,6 +317,16 @@ impl Pager {
         }
         self.resume_at(self.reported);
         false
+    }
+
+    /// Whether a page and the one before have different events in their overlap, before the second `end`.
+    fn differs_before(&self, end: u64, page: &Page) -> bool {
+        let is_new = |item: Item| item.0.0 > self.cursor && !self.known.contains(&item);
+        let has_more = page.within(Span::ALL).filter(|(time, _)| time.0 < end).any(is_new);
+        let oldest = page.extent(Span::ALL).map_or(0, |extent| extent.since);
+        let is_lost = |item: &Item| item.0.0 > oldest && !page.contains(item);
+        let has_less = self.known.iter().filter(|(time, _)| time.0 < end).any(is_lost);
+        has_more || has_less
     }
 
     /// Has the events from the newest of this page on read by another reader.
