@@ -14,7 +14,7 @@ mod work;
 use std::collections::HashSet;
 use std::time::Duration;
 
-use self::comparing::{Comparing, Thrift};
+use self::comparing::{Comparing, SampleSizes, Thrift};
 use self::list_check::ListCheck;
 use self::offering::Offering;
 use self::reading::Reading;
@@ -278,16 +278,21 @@ impl CatchUp {
             windows.retain(|window| window.piece.role != Role::EarlyDeletions);
             return self.read(windows, work);
         }
-        let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
-        let sample = if self.occasion == Occasion::Return { 0 } else { share };
-        let sample =
-            if self.is_brief() { SAMPLE_EVENTS_BRIEF } else { sample.max(SAMPLE_EVENTS_MIN) };
         Stage::Comparing(Box::new(Comparing::new(
             windows,
-            sample,
+            self.sample_sizes(),
             (&self.settings, self.jitter, self.thrift),
             work,
         )))
+    }
+
+    fn sample_sizes(&self) -> SampleSizes {
+        let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
+        let share = if self.occasion == Occasion::Return { 0 } else { share };
+        let full = share.max(SAMPLE_EVENTS_MIN);
+        let usual = if self.is_brief() { SAMPLE_EVENTS_BRIEF } else { full };
+        let unlimited = if self.occasion == Occasion::First { full } else { usual };
+        SampleSizes { usual, unlimited }
     }
 
     fn read(&mut self, mut windows: Vec<Window>, work: &mut Work<'_>) -> Stage {

@@ -86,3 +86,18 @@ fn cut_list_is_noticed_although_the_newest_events_of_its_last_values_are_hidden(
     let mut simulator = visit(Settings { filter, ..once() }, behaviour, &events, &mut rng);
     assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected));
 }
+
+#[test]
+fn unlisted_events_are_noticed_at_a_relay_that_ignores_limits() {
+    let kinds: Vec<u16> = (100..112).collect();
+    let events = history(240, 10, &kinds);
+    let unlisted = ids(&events[..200]);
+    let behaviour = Behaviour { ignores_limit: true, unlisted, ..Behaviour::default() };
+    // The habit shows in the check of a long list, or in a comparison that gives way to the deletions.
+    for filter in [Filter::new().kinds(kinds), Filter::new()] {
+        let mut rng = rng();
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = visit(settings, behaviour.clone(), &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 240), "{filter}");
+    }
+}

@@ -32,6 +32,15 @@ pub(super) enum Thrift {
     Outlines,
 }
 
+/// The newest events by which each set is checked.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SampleSizes {
+    pub usual: u64,
+    /// The size at a relay that ignores limits. A check leaves small samples out there, and the habit
+    /// may show at any time of a catch-up.
+    pub unlimited: u64,
+}
+
 #[derive(Clone, Debug)]
 struct Task {
     window: Window,
@@ -78,7 +87,7 @@ pub(super) struct Comparing {
     is_dry_run: bool,
     windows_max: usize,
     jitter: f64,
-    sample_events: u64,
+    sample_sizes: SampleSizes,
     thrift: Thrift,
     staged: StagedOutlines,
     /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
@@ -104,10 +113,10 @@ pub(super) struct Comparing {
 }
 
 impl Comparing {
-    /// `windows` have their deletions first. `sample_events` is the size of each check's sample.
+    /// `windows` have their deletions first.
     pub(super) fn new(
         windows: Vec<Window>,
-        sample_events: u64,
+        sample_sizes: SampleSizes,
         (settings, jitter, thrift): (&Settings, f64, Thrift),
         work: &Work<'_>,
     ) -> Self {
@@ -123,7 +132,7 @@ impl Comparing {
             is_dry_run: settings.dry_run,
             windows_max: settings.limits.windows_max,
             jitter,
-            sample_events,
+            sample_sizes,
             is_at_deletions: windows.first().is_some_and(Window::is_deletions),
             waiting: windows
                 .into_iter()
@@ -189,8 +198,11 @@ impl Comparing {
         let id = work.compare(ReconcileStep::Start { filter, frame_bytes_max });
         work.transfers.counts_mut().reconciliations += 1;
         work.transfers.begin_comparison();
+        let SampleSizes { usual, unlimited } = self.sample_sizes;
+        let sample_events =
+            if work.peer.known().habits().ignores_limit { unlimited } else { usual };
         let check = (!task.is_checked)
-            .then(|| SetCheck::new(task.window.clone(), self.sample_events, true, work.peer));
+            .then(|| SetCheck::new(task.window.clone(), sample_events, true, work.peer));
         let outlining = task.needs_outline.then(|| {
             let earlier = work.coverage.outline(&task.window, work.peer.wall());
             Outlining::new(
