@@ -402,6 +402,10 @@ impl SetCheck {
                     self.verdict = Some(Checked::Contradicted(how));
                 }
                 None if !self.serves_ids => self.fail("it serves events that it does not list"),
+                // A relay may well lose the one event of a brief sample, so the check is repeated.
+                None if self.is_brief && self.doubt.is_none() => {
+                    self.verdict = Some(Checked::Outdated { is_explained: false });
+                }
                 // They were replaced or deleted meanwhile.
                 None => self.pass(peer),
             },

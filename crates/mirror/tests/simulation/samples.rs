@@ -101,3 +101,16 @@ fn unlisted_events_are_noticed_at_a_relay_that_ignores_limits() {
         assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 240), "{filter}");
     }
 }
+
+/// One time in three, the relay loses the only sampled event when it is asked for it again.
+#[test]
+fn unlisted_events_are_noticed_at_a_relay_that_loses_events() {
+    let events = history(150, 10, &[1]);
+    let unlisted = ids(&events[..100]);
+    let behaviour = Behaviour { loses_events: 3, unlisted, ..Behaviour::default() };
+    for seed in 0..30 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let mut simulator = visit(once(), behaviour.clone(), &events, &mut rng);
+        assert!(!simulator.end().is_success(), "{seed}: {} of 150 events", simulator.stored());
+    }
+}
