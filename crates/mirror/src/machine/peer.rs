@@ -297,6 +297,11 @@ impl Peer {
         self.line.login().is_accepted()
     }
 
+    /// How many requests the relay has refused, also those that it has answered later.
+    pub(super) fn refusals(&self) -> u64 {
+        self.line.refusals()
+    }
+
     pub(super) fn send_login(&mut self, id: EventId, event: &str) {
         if self.is_up() {
             self.line.login_mut().note_sent(id);

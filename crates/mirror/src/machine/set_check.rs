@@ -139,6 +139,8 @@ pub(super) struct SetCheck {
     /// The time of the oldest event that the first set lacks, once a second one is asked.
     oldest_suspect: Option<Timestamp>,
     sample_refusal: Option<Refused>,
+    /// How many refusals the relay had given when the check began.
+    earlier_refusals: u64,
     /// The verdict unless a contradiction is found.
     doubt: Option<Refused>,
     verdict: Option<Checked>,
@@ -173,6 +175,7 @@ impl SetCheck {
             suspects: Vec::new(),
             oldest_suspect: None,
             sample_refusal: None,
+            earlier_refusals: peer.refusals(),
             doubt: None,
             verdict: None,
         }
@@ -316,6 +319,9 @@ impl SetCheck {
             self.verdict = Some(Checked::Unproven(refused));
         } else if peer.known().habits().ignores_limit && self.witnesses.is_empty() {
             self.probe(self.window.filter().limit(1), peer);
+        } else if peer.refusals() > self.earlier_refusals && self.witnesses.is_empty() {
+            // Some relays take a failed query for an empty set, so a new one is asked for.
+            self.stage = Stage::Narrow { until, page: None };
         } else {
             self.stage = Stage::Members;
         }
@@ -488,7 +494,9 @@ impl SetCheck {
                 });
                 let ids: Vec<EventId> = lists.flatten().copied().map(EventId).collect();
                 self.stage = Stage::Members;
-                if ids.first().is_some_and(|oldest| !self.bottom_ids().contains(oldest)) {
+                if self.bottom_ids().is_empty() && !ids.is_empty() {
+                    self.verdict = Some(Checked::Outdated { is_explained: false });
+                } else if ids.first().is_some_and(|oldest| !self.bottom_ids().contains(oldest)) {
                     let how = "a set of older events has some that the set of all lacks";
                     self.verdict = Some(Checked::Contradicted(how.to_owned()));
                 } else if page == Some(ids.len()) {

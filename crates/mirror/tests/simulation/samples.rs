@@ -9,7 +9,7 @@ use zeolite_testkit::TestRng;
 
 use crate::simulator::Simulator;
 use crate::support::{crowd, history, ids, mirror, once};
-use crate::upstream_behaviour::Behaviour;
+use crate::upstream_behaviour::{Behaviour, Style};
 
 fn rng() -> TestRng {
     TestRng::seed_from_u64(1)
@@ -112,5 +112,21 @@ fn unlisted_events_are_noticed_at_a_relay_that_loses_events() {
         let mut rng = TestRng::seed_from_u64(seed);
         let mut simulator = visit(once(), behaviour.clone(), &events, &mut rng);
         assert!(!simulator.end().is_success(), "{seed}: {} of 150 events", simulator.stored());
+    }
+}
+
+#[test]
+fn set_that_an_outage_has_emptied_is_noticed_although_the_sample_shows_nothing_of_it() {
+    let events = history(90, 10, &[1]);
+    let outage = Duration::ZERO..Duration::from_secs(1);
+    let base = Behaviour { outage, style: Style::NoticeAndEose, ..Behaviour::default() };
+    let settings = Settings { filter: Filter::new().until(events[30].created_at()), ..once() };
+    for (behaviour, expected) in [
+        (Behaviour { ignores_until: true, ..base.clone() }, 60),
+        (Behaviour { hidden: ids(&events[30..60]), ..base }, 30),
+    ] {
+        let mut rng = rng();
+        let mut simulator = visit(settings.clone(), behaviour, &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected));
     }
 }

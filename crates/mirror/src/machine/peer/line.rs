@@ -118,6 +118,7 @@ pub(super) struct Line {
     harmless_notice: Option<String>,
     /// Since when each asker has got nothing but refusals.
     refused_since: [Option<Duration>; ASKERS],
+    refusals: u64,
     /// The largest request that the relay has answered.
     answered_bytes_max: usize,
     /// When the latest sign of progress came, or a message was sent while no answer was due.
@@ -157,6 +158,10 @@ impl Line {
 
     pub(super) fn login_mut(&mut self) -> &mut Login {
         &mut self.login
+    }
+
+    pub(super) fn refusals(&self) -> u64 {
+        self.refusals
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -452,6 +457,7 @@ impl Line {
     pub(super) fn judge(&mut self, asker: Asker, sent_at: Duration, refused: Refused) -> Ending {
         let now = self.now;
         if asker != Asker::Upload {
+            self.refusals += 1;
             self.pace.note_refusal(now);
         }
         if self.login.may_change(refused.kind, &refused.text, sent_at, now) {
