@@ -170,6 +170,21 @@ fn is_undetectable(
         || escapes_the_list_check(behaviour, filter, wanted)
 }
 
+/// How many of these events the sink lacks because they are private: the upstream serves them after the
+/// login, and leaves them out of its sets.
+fn unlisted_private(simulator: &Simulator<'_>, settings: &Settings, events: &[Event]) -> usize {
+    let behaviour = &simulator.upstream.behaviour;
+    let filter = &settings.filter;
+    if !behaviour.guards_private_kinds || settings.auth_key_file.is_none() || filter.kinds.is_none()
+    {
+        return 0;
+    }
+    let private = events.iter().filter(|event| [4, 1059].contains(&event.kind().0));
+    let served =
+        private.filter(|it| filter.matches(it.view()) && !behaviour.hidden.contains(&it.id()));
+    served.filter(|event| simulator.local.store.get(&event.id()).is_none()).count()
+}
+
 /// The events that the upstream would serve and the sink lacks, and the same the other way.
 fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
     let upstream = &simulator.upstream;
@@ -296,7 +311,8 @@ fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
             // What a set hides is found by the samples of a whole comparison, which the next visit is not.
             let is_set_faulty = behaviour.set_events_max < wanted.len()
                 || !behaviour.unlisted.is_empty()
-                || behaviour.authors_read < usize::MAX;
+                || behaviour.authors_read < usize::MAX
+                || unlisted_private(&simulator, &settings, &new) == down;
             // Few events are asked for, and a relay may well lose the same one each time. The note says so.
             let is_named =
                 behaviour.loses_events > 0 && simulator.finding(Cause::Withheld).is_some();
