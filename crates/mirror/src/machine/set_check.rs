@@ -25,8 +25,11 @@ pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
 /// The same for a collector between audits. Samples are duplicates, and it takes them for each piece at each relay.
 pub(super) const SAMPLE_EVENTS_BRIEF: u64 = 1;
 
-/// The same if the set is empty, or that sample was. The newest events may be hidden.
+/// The same after that sample was empty. The newest events may be hidden.
 const SAMPLE_EVENTS_WIDE: u64 = 24;
+
+/// The same if the set is empty. A relay whose set is right sends none of them.
+const SAMPLE_EVENTS_EMPTY_SET: u64 = 100;
 
 /// A brief check takes a set for uncut if it has fewer ids, and their number is not round. No known relay
 /// cuts one below 100.
@@ -119,8 +122,8 @@ pub(super) struct SetCheck {
     /// Samples that are still to be asked for, the last first.
     samples: Vec<(Filter, Awaited)>,
     is_brief: bool,
-    /// Whether a brief check takes wide samples.
-    is_wide: bool,
+    /// The limit of a brief check's samples, once it has a reason to take wider ones.
+    wide_events: Option<u64>,
     stage: Stage,
     awaited: Awaited,
     /// Whether the relay has a session for the window.
@@ -162,7 +165,7 @@ impl SetCheck {
             window,
             samples,
             is_brief: sample_events == SAMPLE_EVENTS_BRIEF,
-            is_wide: false,
+            wide_events: None,
             stage: Stage::Descend { below: Bound::INFINITY, rounds: 0 },
             awaited: Awaited::Nothing,
             is_open,
@@ -205,7 +208,9 @@ impl SetCheck {
         } else {
             Stage::Anchor { ids: ANCHORS_FIRST }
         };
-        self.is_wide |= self.is_brief && ids.is_empty();
+        if self.is_brief && ids.is_empty() {
+            self.wide_events = Some(SAMPLE_EVENTS_EMPTY_SET);
+        }
         self.bottom = Some(Bottom { ids, upper });
     }
 
@@ -214,7 +219,7 @@ impl SetCheck {
         if self.awaited == Awaited::Nothing
             && let Some((filter, awaited)) = self.samples.pop()
         {
-            peer.probe(if self.is_wide { filter.limit(SAMPLE_EVENTS_WIDE) } else { filter });
+            peer.probe(Filter { limit: self.wide_events.or(filter.limit), ..filter });
             self.awaited = awaited;
         }
     }
@@ -374,7 +379,7 @@ impl SetCheck {
         let awaited = std::mem::replace(&mut self.awaited, Awaited::Nothing);
         match (awaited, probed, self.stage) {
             (Awaited::Sample | Awaited::PrivateSample, Ok(events), _)
-                if events.is_empty() && self.is_brief && !self.is_wide =>
+                if events.is_empty() && self.is_brief && self.wide_events.is_none() =>
             {
                 self.widen(awaited);
             }
@@ -422,7 +427,7 @@ impl SetCheck {
 
     /// Has an empty sample taken again, since a hidden event may have filled it.
     fn widen(&mut self, sample: Awaited) {
-        self.is_wide = true;
+        self.wide_events = Some(SAMPLE_EVENTS_WIDE);
         let whole = self.window.filter();
         let filter = if sample == Awaited::Sample { Some(whole) } else { private_part(&whole) };
         self.samples.extend(filter.map(|filter| (filter, sample)));

@@ -40,11 +40,11 @@ fn honest_relay_sends_few_events_twice() {
 #[test]
 fn empty_set_is_noticed_although_the_newest_events_are_hidden() {
     let events = history(100, 10, &[1]);
-    let hidden = ids(&events[..10]);
+    let hidden = ids(&events[..60]);
     let behaviour = Behaviour { set_events_max: 0, hidden, ..Behaviour::default() };
     let mut rng = rng();
     let mut simulator = visit(once(), behaviour, &events, &mut rng);
-    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 90));
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 40));
 }
 
 #[test]
@@ -117,13 +117,13 @@ fn unlisted_events_are_noticed_at_a_relay_that_loses_events() {
 
 #[test]
 fn set_that_an_outage_has_emptied_is_noticed_although_the_sample_shows_nothing_of_it() {
-    let events = history(90, 10, &[1]);
+    let events = history(290, 10, &[1]);
     let outage = Duration::ZERO..Duration::from_secs(1);
     let base = Behaviour { outage, style: Style::NoticeAndEose, ..Behaviour::default() };
-    let settings = Settings { filter: Filter::new().until(events[30].created_at()), ..once() };
+    let settings = Settings { filter: Filter::new().until(events[130].created_at()), ..once() };
     for (behaviour, expected) in [
-        (Behaviour { ignores_until: true, ..base.clone() }, 60),
-        (Behaviour { hidden: ids(&events[30..60]), ..base }, 30),
+        (Behaviour { ignores_until: true, ..base.clone() }, 160),
+        (Behaviour { hidden: ids(&events[130..260]), ..base }, 30),
     ] {
         let mut rng = rng();
         let mut simulator = visit(settings.clone(), behaviour, &events, &mut rng);
