@@ -130,3 +130,16 @@ fn set_that_an_outage_has_emptied_is_noticed_although_the_sample_shows_nothing_o
         assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected));
     }
 }
+
+#[test]
+fn cut_list_is_noticed_although_the_last_values_of_the_first_piece_show_nothing() {
+    let (events, filter) = crowd(200);
+    let authors = filter.authors.as_deref().expect("a crowd has authors");
+    // The second half of the first piece shows one event, of an author that the relay reads.
+    let is_hidden = |event: &&Event| authors[51..100].contains(&event.pubkey());
+    let hidden = ids(events.iter().filter(is_hidden));
+    let behaviour = Behaviour { authors_read: 90, hidden, ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = visit(Settings { filter, ..once() }, behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 151));
+}

@@ -59,6 +59,8 @@ impl ListCheck {
             }
         }
         trials.reverse();
+        // The first event that is found decides, and one of a later value proves more.
+        trials.sort_by_key(|trial| trial.start);
         let open = trials.iter().map(|trial| trial.list).collect();
         Self { open, trials, is_asking: false }
     }
