@@ -362,6 +362,12 @@ impl Peer {
         let Some((complaint, replies)) = self.line.take_dropped() else { return };
         replies.into_iter().for_each(|reply| self.take_reply(reply));
         self.upload.take_dropped(&complaint, &mut self.line);
+        let is_too_fast = complaint.refused.kind == Refusal::RateLimited;
+        if is_too_fast && self.line.login().is_unanswered(self.now()) {
+            // Without the login the relay would hide events. Another connection has a new challenge.
+            let text = format!("the login was dropped: {}", complaint.refused.text);
+            self.events.push_back(PeerEvent::Fault(text));
+        }
         if self.session.asked_at().is_some_and(|at| at <= complaint.at) {
             self.session.give_up(complaint.refused, &mut self.line);
         }

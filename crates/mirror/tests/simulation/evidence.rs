@@ -106,6 +106,21 @@ fn private_messages_come_with_a_login_although_no_set_lists_them() {
 }
 
 #[test]
+fn login_that_a_rate_limit_drops_is_repeated() {
+    // The login is the fourth message, after two requests and a `CLOSE`.
+    let behaviour =
+        Behaviour { guards_private_kinds: true, messages_per_minute: 3, ..Behaviour::default() };
+    let settings = Settings { auth_key_file: Some("key".into()), ..once() };
+    let mut rng = rng();
+    let mut simulator = mirror(settings, behaviour, &history(100, 10, &[1, 1059]), &mut rng);
+    simulator.run(Duration::from_millis(300));
+    assert_eq!(simulator.upstream.received, 4);
+    simulator.upstream.behaviour.messages_per_minute = usize::MAX;
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 100));
+    assert_eq!(simulator.counts().connections, 2);
+}
+
+#[test]
 fn withheld_events_are_explained_and_not_asked_for_after_a_restart() {
     let events = history(200, 10, &[1, 4]);
     let private = ids(events.iter().filter(|event| event.kind().0 == 4));

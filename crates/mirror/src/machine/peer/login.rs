@@ -84,6 +84,11 @@ impl Login {
         self.sent == Some(*id)
     }
 
+    /// Whether the first login was sent, and requests still wait for the relay's decision.
+    pub(super) fn is_unanswered(&self, now: Duration) -> bool {
+        self.sent.is_some() && !self.is_accepted && self.deadline().is_some_and(|at| now < at)
+    }
+
     /// Takes the relay's decision.
     pub(super) fn finish(&mut self, accepted: bool, now: Duration) {
         self.sent = None;
