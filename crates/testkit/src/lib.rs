@@ -21,7 +21,7 @@ pub use client::{RelayEndpoint, WsClient, exchange};
 pub use factory::{BASE, Draft, Factory, Ids, canonical_id, id_of, ids_of, notes};
 pub use oracle::{OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_may_read};
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
-pub use seeds::{Scheduler, run_seeds};
+pub use seeds::{Scheduler, run_fixed_seeds, run_seeds};
 pub use skip::{skip, skip_for_processor};
 pub use universe::Universe;
 
