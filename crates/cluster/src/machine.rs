@@ -114,12 +114,15 @@ impl NodeState {
     pub fn fault(&self) -> Option<&'static str> {
         match self.status.stream {
             StreamState::Away => Some("the stream is away"),
-            _ if !self.status.is_complete || self.is_starting => {
-                Some("catching up with the other nodes")
-            }
+            _ if self.is_catching_up() => Some("catching up with the other nodes"),
             StreamState::Reading => Some("reading the stream"),
             StreamState::Off | StreamState::Following => None,
         }
+    }
+
+    /// Whether it has still to pull from the other nodes.
+    pub fn is_catching_up(&self) -> bool {
+        !self.status.is_complete || self.is_starting
     }
 
     pub fn is_unreachable(&self, peer: usize) -> bool {

@@ -163,6 +163,11 @@ impl Node {
         self.state.borrow().fault()
     }
 
+    /// Whether other nodes may have decisions and members that this one has not pulled since its start.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.state.borrow().is_catching_up()
+    }
+
     /// The hosts that the collectors of this node call. `None`, which is all of them, if the
     /// configuration has no collector that other nodes could have too.
     pub(crate) fn host_share(&self) -> Option<HostShare> {

@@ -94,6 +94,22 @@ fn leave_ends_a_subscription_on_another_node() {
 }
 
 #[test]
+fn node_that_is_catching_up_loses_no_leave_and_no_removal() {
+    let mut cluster = Cluster::new(None, PRIVATE).started();
+    let code = cluster.create_code(0);
+    (0..2).for_each(|person| cluster.welcome(0, person, &code));
+    (0..3).for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(cluster.dir.path("2")).unwrap();
+    cluster.start(2);
+    for answer in [leave(&cluster[2].url, 0), join(&cluster[2].url, 2, &code)] {
+        assert!(answer.unwrap().starts_with("error: this node is catching up"));
+    }
+    cluster.run(2, &format!("admin unallowpubkey {}", people().pubkey(1)));
+    (0..2).for_each(|node| cluster.start(node));
+    assert_eq!(Vec::from_iter(cluster.await_agreement().members.into_keys()), [people().pubkey(0)]);
+}
+
+#[test]
 fn key_of_an_older_store_becomes_that_of_all_nodes() {
     let secret = "17".repeat(32);
     let old_key = Keys::parse(&secret).unwrap().public_key().to_hex();

@@ -19,6 +19,8 @@ use crate::data_dir::invitations::ledger::{AsText, Change, ClaimState, ClaimTerm
 use crate::limits::{CODE_CHARS, GUESTS_MAX};
 use crate::system::{clock, random_bytes};
 
+const INVALID_CODE: &str = "that is an invalid invite code";
+
 /// The settings that say who may invite.
 pub(super) struct InviteRules {
     pub(super) settings: InvitesConfig,
@@ -106,7 +108,11 @@ impl Admin {
             Some(ClaimState::Open) => None,
             Some(ClaimState::Expired) => Some("that invite code is expired"),
             Some(ClaimState::Used) => Some("that invite code is used up"),
-            _ => Some("that is an invalid invite code"),
+            None => {
+                self.check_up_to_date().inspect_err(|_| _ = self.app.wrong_codes.pay(address))?;
+                Some(INVALID_CODE)
+            }
+            Some(_) => Some(INVALID_CODE),
         };
         if let Some(text) = refusal {
             self.app.wrong_codes.pay(address);
@@ -124,6 +130,7 @@ impl Admin {
     pub(crate) fn leave(&self, key: PubKey) -> OkText {
         let policy = Arc::clone(&self.app.policy.current());
         if !policy.is_member(&key) {
+            self.check_up_to_date()?;
             return Ok("duplicate: you are not a member of this relay".to_owned());
         }
         if !self.has_invitations() || is_configured(&policy, &key) || policy.follows.contains(&key)
@@ -137,6 +144,14 @@ impl Admin {
         }
         tracing::info!(%key, "a member has left");
         Ok("info: you have left this relay".to_owned())
+    }
+
+    /// A node that is catching up cannot say that a code or a member does not exist.
+    fn check_up_to_date(&self) -> Result<(), Reason> {
+        if self.node.as_ref().is_some_and(|node| node.is_catching_up()) {
+            return Err(Reason::error("this node is catching up with the others; try again"));
+        }
+        Ok(())
     }
 
     /// The first of these keys that may invite.
@@ -181,10 +196,9 @@ impl Admin {
         let policy = Arc::clone(&self.app.policy.current());
         let moderation = &policy.moderation;
         let is_guest = moderation.guests().get(&key).is_some();
-        // The member list has the holders of roles unless they have left.
-        let is_listed = self.has_invitations() && moderation.roles().holders().contains_key(&key);
         let is_ended = match method {
-            "unallowpubkey" => is_guest || is_listed,
+            // The key may have joined on a node that this one has not heard from, or hold a role.
+            "unallowpubkey" => is_guest || self.has_invitations(),
             "unbanpubkey" => is_guest && moderation.banned_pubkeys.contains_key(&key),
             _ => false,
         };

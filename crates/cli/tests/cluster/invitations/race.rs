@@ -105,6 +105,7 @@ impl Request {
         match answer.split_once(':') {
             Some(("info", _)) => Outcome::Acknowledged,
             Some(("duplicate" | "restricted", _)) => Outcome::NoEffect,
+            _ if answer.contains("catching up") => Outcome::NoEffect,
             _ => panic!("{self:?}: {answer}"),
         }
     }
