@@ -12,8 +12,7 @@ use rand::seq::IndexedRandom;
 use serde_json::Value;
 use zeolite_loadgen::Target;
 use zeolite_loadgen::corpus::{Author, SEED};
-use zeolite_loadgen::members::{self as clients, MemberList, Notice};
-use zeolite_proto::{EventId, PubKey};
+use zeolite_loadgen::members::{self as clients, EventId, MemberList, Notice, PubKey};
 
 use crate::bench::progress_bar;
 use crate::cli::MembersArgs;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::json;
-use zeolite_proto::{Event, EventId, PubKey};
+use zeolite_proto::Event;
+pub use zeolite_proto::{EventId, PubKey};
 
 use crate::corpus::{Author, Unsigned, is_signed, on_all_cores};
 use crate::drivers::{block_on, now};
