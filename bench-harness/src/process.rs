@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
@@ -92,8 +93,19 @@ impl Launcher {
         command.arg("--").args(words);
         command.stdin(stdin).stdout(stdout).stderr(File::create(&stderr)?);
         let child = command.spawn().with_context(|| format!("cannot start the {name}"))?;
+        while shows_harness(child.id()) {
+            thread::yield_now();
+        }
         Ok(Process { name, child, stderr, launcher: self.clone(), first_client: None })
     }
+}
+
+/// Whether `/proc` shows the memory of the harness for a process. The kernel lets `spawn` return just
+/// before the child gets memory of its own, and a sample of that moment would become the child's peak.
+fn shows_harness(pid: u32) -> bool {
+    // The command line is read from that memory.
+    let own = fs::read("/proc/self/cmdline");
+    own.is_ok_and(|own| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == own))
 }
 
 /// A process and all that it has started. Dropping it kills them.
@@ -321,5 +333,26 @@ impl Drop for MemoryLimit {
     fn drop(&mut self) {
         // Ended processes may take a moment to leave it. An empty group costs nothing.
         let _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+
+    use super::*;
+
+    #[test]
+    fn first_sample_holds_no_memory_of_the_harness() {
+        let ballast = black_box(vec![1_u8; 32 << 20]);
+        let dir = tempfile::tempdir().unwrap();
+        let launcher =
+            Launcher { program: "true".into(), interrupted: Arc::default(), memory: None };
+        assert!(shows_harness(std::process::id()));
+        for _ in 0..500 {
+            let process = launcher.spawn("child", &[], dir.path(), Stdio::null(), Stdio::null());
+            let process = process.unwrap();
+            assert!(sample(process.id()).unwrap().anonymous_bytes < ballast.len() as u64);
+        }
     }
 }
