@@ -12,6 +12,7 @@ use zeolite_testkit::{TestDir, TestRng, eventually, run_seeds};
 
 use super::view::View;
 use super::{PRIVATE, join, leave, people};
+use crate::nats::Nats;
 use crate::{Cluster, test_dir};
 
 const ROUNDS: usize = 60;
@@ -219,26 +220,38 @@ fn race(cluster: &mut Cluster, rng: &mut TestRng) -> History {
     history
 }
 
+fn assert_race_ends_equal(nats: Option<&Nats>, rng: &mut TestRng) {
+    // All people share one address, and many of them bring the revoked code.
+    let config = format!("{PRIVATE}\nwrong_codes_per_min = 1000");
+    let mut cluster = Cluster::new(nats, &config).started();
+    cluster.run(0, &format!("admin createclaim {CODE}"));
+    cluster.run(1, &format!("admin createclaim {LEAKED_CODE}"));
+    cluster.run(2, &format!("admin createrole {ROLE}"));
+
+    let history = race(&mut cluster, rng);
+    let running = running(&cluster);
+    (0..3).filter(|node| !running.contains(node)).for_each(|node| cluster.start(node));
+
+    let mut view = cluster.await_agreement();
+    eventually("the nodes stop signing", || {
+        thread::sleep(REST);
+        let earlier = std::mem::replace(&mut view, cluster.await_agreement());
+        earlier == view
+    });
+    history.assert_in_force(&view);
+}
+
 #[test]
 fn racing_requests_and_kills_end_with_equal_members_and_signed_lists() {
     run_seeds("racing_requests_and_kills_end_with_equal_members_and_signed_lists", 1, |rng| {
-        // All people share one address, and many of them bring the revoked code.
-        let config = format!("{PRIVATE}\nwrong_codes_per_min = 1000");
-        let mut cluster = Cluster::new(None, &config).started();
-        cluster.run(0, &format!("admin createclaim {CODE}"));
-        cluster.run(1, &format!("admin createclaim {LEAKED_CODE}"));
-        cluster.run(2, &format!("admin createrole {ROLE}"));
+        assert_race_ends_equal(None, rng)
+    });
+}
 
-        let history = race(&mut cluster, rng);
-        let running = running(&cluster);
-        (0..3).filter(|node| !running.contains(node)).for_each(|node| cluster.start(node));
-
-        let mut view = cluster.await_agreement();
-        eventually("the nodes stop signing", || {
-            thread::sleep(REST);
-            let earlier = std::mem::replace(&mut view, cluster.await_agreement());
-            earlier == view
-        });
-        history.assert_in_force(&view);
+#[test]
+fn race_ends_equal_with_nats() {
+    run_seeds("race_ends_equal_with_nats", 1, |rng| {
+        let Some(nats) = Nats::started() else { return };
+        assert_race_ends_equal(Some(&nats), rng);
     });
 }
