@@ -100,12 +100,16 @@ impl Launcher {
     }
 }
 
-/// Whether `/proc` shows the memory of the harness for a process. The kernel lets `spawn` return just
-/// before the child gets memory of its own, and a sample of that moment would become the child's peak.
+/// Whether `/proc` may show the harness's memory or sockets for a process. The kernel lets `spawn` return
+/// before the child has shed them, and a sample of that moment would become the child's peak.
 fn shows_harness(pid: u32) -> bool {
-    // The command line is read from that memory.
-    let own = fs::read("/proc/self/cmdline");
-    own.is_ok_and(|own| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == own))
+    let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { return false };
+    // The command line is first that of the harness, then empty until the program is loaded.
+    if line.is_empty() {
+        let process = procfs::process::Process::new(pid.cast_signed());
+        return process.is_ok_and(|process| process.is_alive());
+    }
+    fs::read("/proc/self/cmdline").is_ok_and(|own| own == line)
 }
 
 /// A process and all that it has started. Dropping it kills them.
@@ -339,19 +343,26 @@ impl Drop for MemoryLimit {
 #[cfg(test)]
 mod tests {
     use std::hint::black_box;
+    use std::os::unix::net::UnixDatagram;
 
     use super::*;
 
     #[test]
-    fn first_sample_holds_no_memory_of_the_harness() {
+    fn first_sample_holds_no_memory_and_no_socket_of_the_harness() {
         let ballast = black_box(vec![1_u8; 32 << 20]);
+        let _sockets: Vec<_> = (0..500).map(|_| UnixDatagram::unbound().unwrap()).collect();
         let dir = tempfile::tempdir().unwrap();
+        // An absolute path, as in the harness: for a bare name, `spawn` forks and waits longer.
         let launcher =
-            Launcher { program: "true".into(), interrupted: Arc::default(), memory: None };
+            Launcher { program: "/bin/sh".into(), interrupted: Arc::default(), memory: None };
         assert!(shows_harness(std::process::id()));
         for _ in 0..500 {
             let process = launcher.spawn("child", &[], dir.path(), Stdio::null(), Stdio::null());
             let process = process.unwrap();
+            // The descriptors of a process that has ended may be unreadable.
+            let open =
+                fs::read_dir(format!("/proc/{}/fd", process.id())).map_or(0, Iterator::count);
+            assert!(open < 50, "{open} descriptors");
             assert!(sample(process.id()).unwrap().anonymous_bytes < ballast.len() as u64);
         }
     }
