@@ -64,7 +64,7 @@ fn second_index_rules_out_entries_of_many_groups() {
         let (value, is_reaction) = if n % 10 == 0 { ("7", n % 200 == 0) } else { ("other", true) };
         forged(id, 1, n, if is_reaction { 7 } else { 1 }, &[("t", value)])
     });
-    let mut test = TestStore::new(Options::default());
+    let mut test = TestStore::with_fixed_plans();
     test.admit_events(events.collect(), NOW);
     let mut scan = Scan::of_everything(test.store(), &[Filter::new().kinds([7]).tag('t', values)]);
     scan.slice(Timestamp(NOW), SliceBudget::UNLIMITED, &mut |_, _| true).unwrap();

@@ -8,7 +8,7 @@ use crate::forge::forged;
 use crate::test_store::TestStore;
 use zeolite_proto::{Event, EventRef, Filter, PubKey, Timestamp, Viewer};
 use zeolite_store::{
-    Considered, Dimension, Explanation, Options, Scan, ScanOptions, ScanState, SliceBudget,
+    Considered, Dimension, Explanation, Scan, ScanOptions, ScanState, SliceBudget,
 };
 use zeolite_testkit::oracle_matches;
 
@@ -16,7 +16,7 @@ const NOW: u64 = 1_000_000;
 
 /// The first half of the events is in LMDB's indexes, the others are in the head.
 fn store_of(events: &[Event]) -> TestStore {
-    let mut test = TestStore::new(Options::default());
+    let mut test = TestStore::with_fixed_plans();
     let (older, newer) = events.split_at(events.len() / 2);
     test.admit_events(older.to_vec(), NOW);
     test.commit_all();

@@ -41,6 +41,16 @@ impl TestStore {
         Self { dir, options, open, pending: VecDeque::new() }
     }
 
+    /// A store whose plans are the same in every run. The hash key, which a new store draws at random,
+    /// orders the groups of an index, and so decides which of them the planner samples.
+    pub(crate) fn with_fixed_plans() -> Self {
+        let mut test = Self::new(Options::default());
+        test.close();
+        test.tamper("meta", |meta, txn| meta.put(txn, b"hash_key", &[0; 16]).expect("a key"));
+        test.reopen();
+        test
+    }
+
     pub(crate) fn store(&self) -> &Store {
         &self.open.as_ref().expect("the store is open").0
     }
