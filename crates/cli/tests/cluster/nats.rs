@@ -6,12 +6,15 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use serde_json::Value;
-use zeolite_testkit::{TestDir, eventually, free_port};
+use serde_json::{Value, json};
+use zeolite_testkit::{PATIENCE, TestDir, eventually, free_port};
 
 const PROGRAM: &str = "nats-server";
+
+/// Servers that cannot place a stream after this time are replaced. An election takes up to 9 s.
+const FORMING_MAX: Duration = Duration::from_secs(12);
 
 /// The configuration of `just cluster nats`.
 pub(super) const CONFIG: &str = include_str!("../../../../scripts/cluster/nats.conf");
@@ -39,10 +42,37 @@ impl Nats {
 
     pub(super) fn started() -> Option<Self> {
         let mut nats = Self::new()?;
-        (0..3).for_each(|server| nats.start(server));
-        // A request of a node that comes too early costs seconds.
-        nats.ask("STREAM.NAMES", Duration::from_millis(100));
+        nats.start_all();
         Some(nats)
+    }
+
+    /// Starts new servers, and waits until they can hold a stream. In about 1 of 50 starts, NATS 2.10
+    /// leaves a server out of its first election and does not take it in later. Then all start afresh.
+    pub(super) fn start_all(&mut self) {
+        eventually("NATS places a stream on three servers", || {
+            (0..3).for_each(|server| self.start(server));
+            if self.places_a_stream() {
+                return true;
+            }
+            for server in 0..3 {
+                self.kill(server);
+                std::fs::remove_dir_all(self.dir.path(&server.to_string())).expect("its store");
+            }
+            false
+        });
+    }
+
+    fn places_a_stream(&self) -> bool {
+        let stream = json!({"name": "probe", "num_replicas": 3}).to_string();
+        let start = Instant::now();
+        // A request that comes too early gets no answer.
+        while !self.succeeds("STREAM.CREATE.probe", &stream, Duration::from_millis(300)) {
+            if start.elapsed() > FORMING_MAX {
+                return false;
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        true
     }
 
     pub(super) fn urls(&self) -> Vec<String> {
@@ -66,15 +96,20 @@ impl Nats {
     }
 
     /// Asks JetStream until it succeeds.
-    pub(super) fn ask(&self, subject: &str, wait: Duration) {
+    pub(super) fn ask(&self, subject: &str) {
+        eventually(subject, || self.succeeds(subject, "", PATIENCE));
+    }
+
+    fn succeeds(&self, subject: &str, body: &str, wait: Duration) -> bool {
         let ask = || {
             let mut socket = TcpStream::connect(("127.0.0.1", self.ports[0])).ok()?;
             socket.set_read_timeout(Some(wait)).ok()?;
-            write!(socket, "CONNECT {{}}\r\nSUB r 1\r\nPUB $JS.API.{subject} r 0\r\n\r\n").ok()?;
+            let request = format!("PUB $JS.API.{subject} r {}\r\n{body}", body.len());
+            write!(socket, "CONNECT {{}}\r\nSUB r 1\r\n{request}\r\n").ok()?;
             let mut lines = BufReader::new(socket).lines().map_while(Result::ok);
             lines.find_map(|line| serde_json::from_str(&line).ok())
         };
-        eventually(subject, || ask().is_some_and(|answer: Value| answer["error"].is_null()));
+        ask().is_some_and(|answer: Value| answer["error"].is_null())
     }
 }
 

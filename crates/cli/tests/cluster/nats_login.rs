@@ -46,8 +46,7 @@ fn with_permissions(permissions: &str) -> Option<(Nats, Cluster)> {
     let user = nkeys::KeyPair::new_user();
     let users = format!("{{ user: local }}, {{ nkey: {}, {permissions} }}", user.public_key());
     nats.dir.write("nats.conf", CONFIG.replace("{ user: local }", &users));
-    (0..3).for_each(|server| nats.start(server));
-    nats.ask("STREAM.NAMES", std::time::Duration::from_millis(100));
+    nats.start_all();
     let cluster = Cluster::new(Some(&nats), "nats_key_file = 'seed'");
     cluster.dir.write_private("seed", user.seed().expect("it is a whole key"));
     Some((nats, cluster))

@@ -3,7 +3,7 @@
 use std::fs;
 
 use serde_json::json;
-use zeolite_testkit::{BASE, Factory, PATIENCE, eventually, id_of, ids_of, notes, now};
+use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of, notes, now};
 
 use super::nats::{CONFIG, Nats};
 use super::{Cluster, KEY};
@@ -112,12 +112,23 @@ fn node_has_all_events_before_it_is_healthy_whatever_the_stream_has_lost() {
             _ => {}
         }
         let action = if case == "new stream" { "DELETE" } else { "PURGE" };
-        nats.ask(&format!("STREAM.{action}.events"), PATIENCE);
+        nats.ask(&format!("STREAM.{action}.events"));
         cluster.start(2);
         cluster.await_health(2, "ok");
         assert_eq!(cluster.ids(2), ids_of(&events), "{case}");
     }
     cluster[0].client().publish(&factory.note(0, BASE, "into the new stream"));
+}
+
+#[test]
+fn stream_that_cannot_be_placed_is_logged_with_the_next_step() {
+    let Some(mut nats) = Nats::new() else { return };
+    nats.dir.write("nats.conf", CONFIG.replace("always", "always, max_file_store: 1MB"));
+    nats.start_all();
+    let mut cluster = Cluster::new(Some(&nats), "");
+    cluster.start(0);
+    let is_it = |line: &str| line.contains("no suitable peers") && line.contains("restart one");
+    eventually("the next step is logged", || cluster[0].log().lines().any(is_it));
 }
 
 #[test]

@@ -96,8 +96,14 @@ impl Servers {
         };
         let context = context(client);
         let stream = match context.get_or_create_stream(config).await {
-            Err(error) if is_name_taken(&error) => {
+            Err(error) if has_code(&error, ErrorCode::STREAM_NAME_EXIST) => {
                 context.get_stream(EVENTS).await.map_err(unavailable)?
+            }
+            Err(error) if has_code(&error, ErrorCode::CLUSTER_NO_PEERS) => {
+                return Err(unavailable(format!(
+                    "{error}; the stream needs {REPLICAS} NATS servers with room for \
+                     cluster.stream_bytes_max. If they run and this lasts, restart one after the other"
+                )));
             }
             stream => stream.map_err(unavailable)?,
         };
@@ -173,8 +179,8 @@ impl Servers {
 }
 
 /// Another node has just created the stream.
-fn is_name_taken(error: &CreateStreamError) -> bool {
-    matches!(error.kind(), CreateStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NAME_EXIST)
+fn has_code(error: &CreateStreamError, code: ErrorCode) -> bool {
+    matches!(error.kind(), CreateStreamErrorKind::JetStream(it) if it.error_code() == code)
 }
 
 pub(super) fn context(client: &Client) -> Context {
