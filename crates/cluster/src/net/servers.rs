@@ -96,6 +96,7 @@ impl Servers {
         };
         let context = context(client);
         let stream = match context.get_or_create_stream(config).await {
+            // Another node has just created the stream.
             Err(error) if has_code(&error, ErrorCode::STREAM_NAME_EXIST) => {
                 context.get_stream(EVENTS).await.map_err(unavailable)?
             }
@@ -178,7 +179,6 @@ impl Servers {
     }
 }
 
-/// Another node has just created the stream.
 fn has_code(error: &CreateStreamError, code: ErrorCode) -> bool {
     matches!(error.kind(), CreateStreamErrorKind::JetStream(it) if it.error_code() == code)
 }
