@@ -114,6 +114,11 @@ impl OracleStore {
         outcome
     }
 
+    /// An operator's removal. The event may be published again, and what it did to others stays done.
+    pub fn remove(&mut self, id: &str) {
+        self.kept.retain(|event| event["id"] != id);
+    }
+
     /// The ids of all stored events that match any of the filters and are not expired, each
     /// filter cut as rule 8 says; newest first, at equal times the lowest id first.
     pub fn query(&self, filters: &[Value], now: u64) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Removed and private events are not found, and private ones change no rank.
 
 use serde_json::json;
+use zeolite_proto::Seq;
 use zeolite_testkit::{Factory, id_of};
 
 use crate::{TIME, World, ids, profile};
@@ -33,6 +34,24 @@ fn removed_events_are_hidden_at_once_and_deleted_by_the_next_commit() {
     world.committer.commit(vec![expired.pending]).unwrap();
     world.catch_up();
     assert_eq!(world.index.events(), 2);
+}
+
+#[test]
+fn events_that_were_removed_and_stored_again_are_found_once() {
+    let mut factory = Factory::unsigned(1);
+    let notes: Vec<_> = (0..90).map(|at| factory.note(0, TIME, &format!("word {at}"))).collect();
+    let mut world = World::with(&notes);
+    world.catch_up();
+    let removed = world.admitter.remove(&mut (1..=90).step_by(2).map(Seq).collect()).unwrap();
+    world.committer.commit(vec![removed.pending]).unwrap();
+    world.add(&notes);
+    let mut expected = ids(&notes);
+    expected.sort_unstable();
+    world.before_and_after_indexing(|world| {
+        let mut found = world.find("word");
+        found.sort_unstable();
+        assert_eq!(found, expected);
+    });
 }
 
 #[test]

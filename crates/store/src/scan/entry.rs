@@ -5,7 +5,9 @@ use zeolite_proto::{EventId, Seq, Timestamp};
 use crate::error::ReadError;
 use crate::snapshot::Snapshot;
 use crate::snapshot::timeline::TimelinePosition;
-use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey, PREFIX_BYTES, Prefix};
+use crate::tables::keys::{
+    FIVE_BYTES_MAX, INDEX_KEY_BYTES, IndexKey, PREFIX_BYTES, Prefix, TimelineEntry,
+};
 use crate::tables::log::Stored;
 
 const TIME_BITS: u32 = 40;
@@ -67,11 +69,14 @@ impl Entry {
         Self(self.group() << SEQ_BITS)
     }
 
+    /// For the start of a second or the end of a group, which are the only bounds of a window.
     pub(crate) fn timeline_position(self) -> TimelinePosition {
+        if self == Self::newest_at(self.time()) {
+            return TimelinePosition::start_of_second(self.time());
+        }
         let mut id = [0xff; 32];
         id[..4].copy_from_slice(&(!(self.group() as u32)).to_be_bytes());
-        let is_whole_second = self == Self::newest_at(self.time());
-        TimelinePosition { time: self.time(), id: (!is_whole_second).then_some(EventId(id)) }
+        TimelinePosition::after(TimelineEntry::new(self.time(), &EventId(id), Seq(FIVE_BYTES_MAX)))
     }
 
     pub(crate) fn group(self) -> u128 {

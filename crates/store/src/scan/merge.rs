@@ -138,10 +138,7 @@ impl Cursor {
                 let newest_last = entries.iter().rev();
                 self.buffer.extend(newest_last.map(|e| Entry::new(e.time(), &e.id(), e.seq())));
                 match entries.last() {
-                    Some(last) if has_more => Position::Timeline(TimelinePosition {
-                        time: last.time(),
-                        id: Some(last.id()),
-                    }),
+                    Some(last) if has_more => Position::Timeline(TimelinePosition::after(*last)),
                     _ => Position::Ended,
                 }
             }

@@ -6,12 +6,21 @@ use super::Snapshot;
 use crate::error::ReadError;
 use crate::tables::keys::{FIVE_BYTES_MAX, TimelineEntry};
 
-/// Where a walk backwards in time continues: after the event with this time and id.
+/// Where a walk backwards in time continues: after this entry, which need not exist.
+///
+/// Time and id are not enough. An event that was removed and stored again has an entry for each of its
+/// seqs, and a walk may pause between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TimelinePosition {
-    pub(crate) time: Timestamp,
-    /// `None`: before every event of this second.
-    pub(crate) id: Option<EventId>,
+pub(crate) struct TimelinePosition(TimelineEntry);
+
+impl TimelinePosition {
+    pub(crate) fn after(entry: TimelineEntry) -> Self {
+        Self(entry)
+    }
+
+    pub(crate) fn start_of_second(time: Timestamp) -> Self {
+        Self(TimelineEntry::new(time, &LOWEST_ID, Seq::ZERO))
+    }
 }
 
 // No event has these ids.
@@ -49,38 +58,32 @@ impl Snapshot<'_> {
         out: &mut Vec<TimelineEntry>,
     ) -> Result<bool, ReadError> {
         let end = out.len() + max;
-        if position.time < oldest {
+        let mut time = position.0.time();
+        if time < oldest {
             return Ok(false);
         }
-        let mut time = Timestamp(position.time.0.min(FIVE_BYTES_MAX));
-        let id = position.id.filter(|_| time == position.time);
-        self.rest_of_second(time, id, max, out)?;
+        self.rest_of_second(position, max, out)?;
         while out.len() < end {
             let cut = self.seconds_before(time, oldest, end - out.len(), out)?;
             if out.len() >= end {
                 break;
             }
             let Some(dense) = cut else { return Ok(false) };
-            self.rest_of_second(dense, None, end - out.len(), out)?;
+            self.rest_of_second(TimelinePosition::start_of_second(dense), end - out.len(), out)?;
             time = dense;
         }
         out.truncate(end);
         Ok(true)
     }
 
-    /// Appends up to `max` entries of one second, from the lowest id above `after`.
+    /// Appends up to `max` entries of one second, from a position in it on.
     fn rest_of_second(
         &self,
-        time: Timestamp,
-        after: Option<EventId>,
+        TimelinePosition(after): TimelinePosition,
         max: usize,
         out: &mut Vec<TimelineEntry>,
     ) -> Result<(), ReadError> {
-        let after = match after {
-            Some(id) => TimelineEntry::new(time, &id, Seq(FIVE_BYTES_MAX)),
-            None => TimelineEntry::new(time, &LOWEST_ID, Seq::ZERO),
-        };
-        let last = TimelineEntry::new(time, &HIGHEST_ID, Seq(FIVE_BYTES_MAX));
+        let last = TimelineEntry::new(after.time(), &HIGHEST_ID, Seq(FIVE_BYTES_MAX));
         self.timeline_after(&after, &last, max, out)
     }
 

@@ -1,4 +1,4 @@
-//! Counts for authors with many events, which are mostly not read, against the oracle.
+//! Counts of many events, which are mostly not read, against the oracle.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
@@ -75,6 +75,39 @@ fn count(
             test.commit(1);
         }
     }
+}
+
+/// NIP-45. A count takes its entries in chunks of thousands, and a chunk may end between the entries
+/// that one event has from before and after a removal.
+#[test]
+fn events_that_were_removed_and_stored_again_count_once() {
+    run_seeds("events_that_were_removed_and_stored_again_count_once", 4, |rng| {
+        let mut test =
+            TestStore::new(Options { durability: Durability::Fast, ..Options::default() });
+        let note = |_| forged(rng.random(), 0, rng.random_range(0..900), 1, &[]);
+        let notes: Vec<_> = (0..1_500).map(note).collect();
+        test.admit_events(notes.clone(), ADMITTED_AT);
+        let mut seqs: Vec<_> = (1..=1_500).map(Seq).collect();
+        for _ in 0..4 {
+            let chosen: Vec<_> = (0..notes.len()).filter(|_| rng.random_ratio(2, 3)).collect();
+            test.remove(&chosen.iter().map(|at| seqs[*at]).collect::<Vec<_>>());
+            let mut seq = test.store().last_seq();
+            test.admit_events(chosen.iter().map(|at| notes[*at].clone()).collect(), ADMITTED_AT);
+            for at in chosen {
+                seq = seq.next();
+                seqs[at] = seq;
+            }
+            if rng.random() {
+                test.commit_all();
+                test.flush_all();
+            }
+            for filter in [json!({}), json!({"kinds": [1]}), json!({"authors": [key(0)]})] {
+                let viewer = Viewer::of_everything();
+                let counted = count(&mut test, &filter, viewer, ADMITTED_AT, Duration::ZERO);
+                assert_eq!(counted, notes.len() as u64, "{filter}");
+            }
+        }
+    });
 }
 
 /// NIP-09, NIP-40, NIP-42, NIP-45, NIP-62. Events are in the head, on disk and in both.

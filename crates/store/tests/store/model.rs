@@ -1,7 +1,7 @@
 //! Random workloads against the oracle: a store must show exactly what a list would.
 
 use crate::test_store::{TestStore, in_oracle_terms, sets::assert_sets, sorted_ids};
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeolite_proto::Kind;
 use zeolite_store::{Durability, Options};
 use zeolite_testkit::{Factory, OracleStore, Scheduler, TestRng, Universe, run_seeds};
@@ -32,6 +32,9 @@ struct Model {
     test: TestStore,
     oracle: OracleStore,
     universe: Universe,
+    /// What the operator has removed. Only such an event can be stored twice, and then the indexes
+    /// have two entries with its time and id.
+    removed: Vec<Value>,
     now: u64,
 }
 
@@ -42,13 +45,25 @@ impl Model {
             ("commit", 8),
             ("idle", 4),
             ("query", 6),
+            ("remove", 3),
+            ("admit_removed", 3),
             ("expire", 2),
             ("time", 1),
             ("reopen", 1),
             ("flush_all", 1),
         ]);
         match step {
-            "admit" => self.admit(scheduler),
+            "admit" => {
+                let count = scheduler.rng().random_range(0..6);
+                let events = (0..count).map(|_| self.universe.event(scheduler.rng()));
+                let events: Vec<_> = events.filter(is_kept_kind).collect();
+                self.admit(&events, scheduler);
+            }
+            "remove" => self.remove(scheduler),
+            "admit_removed" => {
+                let events = std::mem::take(&mut self.removed);
+                self.admit(&events, scheduler);
+            }
             "commit" => self.test.commit(scheduler.rng().random_range(0..4)),
             "idle" => self.test.commit(0),
             "query" => self.query(scheduler),
@@ -68,11 +83,8 @@ impl Model {
         self.compare();
     }
 
-    fn admit(&mut self, scheduler: &mut Scheduler<'_>) {
-        let count = scheduler.rng().random_range(0..6);
-        let events: Vec<_> =
-            (0..count).map(|_| self.universe.event(scheduler.rng())).filter(is_kept_kind).collect();
-        let outcomes = self.test.admit(&events, self.now);
+    fn admit(&mut self, events: &[Value], scheduler: &mut Scheduler<'_>) {
+        let outcomes = self.test.admit(events, self.now);
         assert_eq!(outcomes.len(), events.len());
         for (event, outcome) in events.iter().zip(outcomes) {
             scheduler.note(format!("{outcome:?} {event}"));
@@ -81,10 +93,26 @@ impl Model {
         }
     }
 
+    fn remove(&mut self, scheduler: &mut Scheduler<'_>) {
+        let mut seqs = Vec::new();
+        for id in self.oracle.effective_set(self.now) {
+            if scheduler.rng().random_ratio(1, 4) {
+                scheduler.note(format!("removed {id}"));
+                let event = self.oracle.get(&id).expect("it is kept").clone();
+                seqs.push(self.test.seq_of(&event));
+                self.oracle.remove(&id);
+                self.removed.push(event);
+            }
+        }
+        assert_eq!(self.test.remove(&seqs), seqs.len());
+    }
+
     fn query(&mut self, scheduler: &mut Scheduler<'_>) {
         let filters = self.universe.filters(scheduler.rng());
         let found = self.test.query(&filters, self.now);
         assert_eq!(found, self.oracle.query(&filters, self.now), "{filters:?}");
+        let counted = self.test.count(&filters, self.now);
+        assert_eq!(counted, self.oracle.count(&filters, self.now), "{filters:?}");
     }
 
     /// Compares after all commits. Events that a wipe has not reached yet are hidden.
@@ -99,6 +127,10 @@ impl Model {
     fn compare(&mut self) {
         let expected = self.oracle.effective_set(self.now);
         assert_eq!(self.test.all(self.now), expected);
+        // Without a limit, one refill reads all of so small a store, and no walk is resumed.
+        for limit in [expected.len() / 2, expected.len()] {
+            assert_eq!(self.test.query(&[json!({"limit": limit})], self.now), expected[..limit]);
+        }
         let mut replayed = self.test.replay();
         // A replay gives expired events too, as long as they were not removed.
         assert!(replayed.iter().all(|id| self.oracle.get(id).is_some()), "nothing else");
@@ -119,6 +151,7 @@ fn random_workloads_equal_the_oracle() {
             test: TestStore::new(options(rng)),
             oracle: OracleStore::new(&[Universe::OWN_URL]),
             universe: Universe::new(Factory::unsigned(rng.random())),
+            removed: Vec::new(),
             now: Universe::now(rng),
         };
         let mut scheduler = Scheduler::new(rng);

@@ -74,13 +74,15 @@ impl Fixture {
                 self.admit(events);
             }
             2 if !self.stored.is_empty() => {
-                let count = rng.random_range(1..20);
-                let mut seqs: Vec<_> =
-                    (0..count).map(|_| self.stored.choose(rng).unwrap().0).collect();
-                seqs.sort_unstable();
-                seqs.dedup();
+                let count = rng.random_range(1..60);
+                let chosen: Vec<_> = self.stored.sample(rng, count).collect();
+                let mut seqs: Vec<_> = chosen.iter().map(|(seq, ..)| *seq).collect();
+                // An event that comes back has a second entry in each index, beside the dead one.
+                let returning = chosen.iter().filter(|_| rng.random());
+                let returning = returning.map(|(_, event, _)| event.clone()).collect();
                 let removed = self.admitter.remove(&mut seqs).unwrap();
                 self.pending.push(removed.pending);
+                self.admit(returning);
             }
             3..=5 => self.committer.commit(std::mem::take(&mut self.pending)).unwrap(),
             6 => {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use zeolite_proto::{Event, EventParser, Filter, Outcome, Seq, Timestamp, Verified, Viewer};
 use zeolite_store::{
     Admitted, Admitter, ArchiveCause, ArchivePart, ArchiveWalk, Committer, Options, PendingBatch,
-    Scan, ScanOptions, ScanState, SliceBudget, Store, open,
+    Scan, ScanOptions, ScanState, SliceBudget, Store, count, open,
 };
 use zeolite_testkit::{OracleOutcome, Universe};
 
@@ -174,6 +174,13 @@ impl TestStore {
         query(self.store(), filters, now)
     }
 
+    /// The answer to a `COUNT`.
+    pub(crate) fn count(&self, filters: &[Value], now: u64) -> usize {
+        let viewer = Viewer::of_everything().into();
+        let counted = count(self.store(), &parse(filters), &viewer, Timestamp(now), &mut |_| true);
+        counted.expect("a count").expect("it was not given up") as usize
+    }
+
     /// Everything that is shown.
     pub(crate) fn all(&self, now: u64) -> Vec<String> {
         all_of(self.store(), now)
@@ -227,10 +234,13 @@ impl TestStore {
     }
 }
 
+fn parse(filters: &[Value]) -> Vec<Filter> {
+    filters.iter().map(|filter| Filter::from_json(&filter.to_string()).expect("a filter")).collect()
+}
+
 /// The ids that a scan gives, in its order.
 fn query(store: &Store, filters: &[Value], now: u64) -> Vec<String> {
-    let parse = |filter: &Value| Filter::from_json(&filter.to_string()).expect("a filter");
-    let filters: Vec<_> = filters.iter().map(parse).collect();
+    let filters = parse(filters);
     let mut scan =
         Scan::new(store, &filters, ScanOptions::default(), &Viewer::of_everything().into());
     let mut ids = Vec::new();
