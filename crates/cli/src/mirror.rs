@@ -1,6 +1,7 @@
 //! The program `zeolite-mirror`: mirrors into one store or relay.
 
 pub mod args;
+mod dry_restore;
 mod outcome;
 mod read_only;
 mod report;
@@ -21,15 +22,16 @@ use zeolite_mirror::{
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::metrics::Metrics;
-use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into};
+use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into, upload_warning};
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::system::log::Log;
 use zeolite_relay::system::{crash, make_room_for_upstreams};
 use zeolite_store::DATA_FILE;
 
 use self::args::CommandLine;
+use self::dry_restore::TemporaryCopy;
 use self::outcome::{MirrorOutcome, RunOutcome};
-use self::read_only::ReadOnlyStore;
+use self::read_only::DryRunStore;
 use self::report::Reporter;
 use self::selection::{Selection, select};
 use crate::commands::{Exit, FAILED, configure, exit_with, finish, in_use, terminal};
@@ -59,6 +61,9 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     let log = if is_default { "warn" } else { &config.log }.to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
     notes.iter().for_each(terminal::say);
+    for warning in mirrors.iter().filter_map(|mirror| upload_warning(config, mirror)) {
+        tracing::warn!("{warning}");
+    }
     let only_sends = mirrors.iter().all(|mirror| !mirror.dir.is_down());
     if cli.into.is_none() && only_sends && !config.db.join(DATA_FILE).exists() {
         let db = config.db.display();
@@ -79,10 +84,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
             let target = |mirror: &Settings| run.relay_target(into, mirror);
             run.drive(mirrors, target, &runtime, None)
         }
-        None => {
-            let store = ReadOnlyStore::open(config)?;
-            run.drive(mirrors, |_| Ok(Target::Store(store.clone())), &runtime, None)
-        }
+        None => run.dry_run(mirrors, config, &runtime),
     };
     // A look-up of a host name may still be under way.
     runtime.shutdown_background();
@@ -101,7 +103,7 @@ impl Run<'_> {
         &self,
         into: &RelayAddress,
         mirror: &Settings,
-    ) -> anyhow::Result<Target<ReadOnlyStore>> {
+    ) -> anyhow::Result<Target<DryRunStore>> {
         let timeout = Duration::from_secs(mirror.timeout_s);
         // The proxy for a distant upstream, such as Tor, cannot reach a relay on this machine.
         let is_direct =
@@ -109,6 +111,35 @@ impl Run<'_> {
         let proxy = if is_direct { Proxy::NONE } else { mirror.proxy.clone() };
         let connector = Connector::new(into.clone(), self.cli.ca.as_deref(), timeout)?;
         Ok(Target::Relay(connector.with_proxy(proxy)))
+    }
+
+    fn dry_run(
+        &self,
+        mirrors: Vec<Settings>,
+        config: &Config,
+        runtime: &Runtime,
+    ) -> anyhow::Result<Ended> {
+        let store = read_only::open(config)?;
+        let mut copy = None;
+        if mirrors.iter().any(|mirror| mirror.restore) {
+            terminal::say("the dry run collects into a temporary copy; the store stays as it is");
+            let made = TemporaryCopy::new(store.as_ref(), config, &mirrors);
+            copy = Some(made.context("cannot make a temporary copy of the people's events")?);
+        }
+        let target = |mirror: &Settings| {
+            Ok(Target::Store(match &copy {
+                Some(copy) if mirror.restore => DryRunStore::Copy(copy.store_for(mirror)),
+                _ => DryRunStore::ReadOnly(store.clone()),
+            }))
+        };
+        let mirrors = mirrors.into_iter().map(dry_restore::without_others).collect();
+        let ended = self.drive(mirrors, target, runtime, None)?;
+        if let (Some(copy), Some(collection)) = (&copy, ended.outcome.collection())
+            && !self.cli.json
+        {
+            copy.print_plan(&collection)?;
+        }
+        Ok(ended)
     }
 
     /// Runs the mirrors to their ends. `core` is that of the targets, if they have one.

@@ -8,16 +8,20 @@
 //!                                            notes --> file
 //! ```
 //!
-//! Only this file, `visits`, `restore` and the reader in `lists` do IO.
+//! Planner, scheduler and their parts do no IO.
 //!
 //! - Nothing but the store says what was collected. Notes and records only save work.
 //! - A relay in a list passes the guard in the planner, and again in its connector after each look-up.
+//! - A restore sends only what `own_events` lets go, and only when the scheduler has cleared the person.
 
+mod confirm;
 mod job;
 mod lists;
 mod live;
 mod notes;
+mod own_events;
 mod planner;
+mod public_ids;
 mod restore;
 mod scheduler;
 mod upstream;
@@ -38,10 +42,13 @@ use zeolite_proto::{PubKey, Timestamp};
 
 use self::lists::{ListReader, Lists};
 use self::notes::Notes;
+use self::own_events::OwnEvents;
+pub use self::public_ids::FILE as PUBLIC_IDS_FILE;
 use self::scheduler::{Room, Scheduler};
 use self::visits::Visits;
 use crate::machine::{Collection, Counts, End, Phase, Progress, Summary};
 use crate::net::{Census, Connector, LocalStore, Pool, Records, Run, Target, digest, login_key};
+use crate::settings::RestoreAnyway;
 
 /// The longest time between two looks at the lists and the schedule, and the shortest.
 const TICK: Duration = Duration::from_millis(250);
@@ -66,6 +73,9 @@ struct Collector {
     records: Option<Records>,
     /// It is away while it reads.
     lists: Option<ListReader>,
+    /// `None` without people.
+    own: Option<Arc<OwnEvents>>,
+    restore_anyway: RestoreAnyway,
     /// The time of day at the start, which a monotonic clock continues.
     start: (Duration, Instant),
     review_at: Instant,
@@ -88,7 +98,7 @@ pub(crate) async fn run<S: LocalStore>(
     let store = collector.records.as_ref().map(|records| records.store().clone());
     let first_seq = store.as_ref().map(|store| store.last_seq());
     let census = (collector.lists.is_some() && pool.counts_copies()).then(Census::default);
-    let mut visits = Visits::new(run, pool, census.clone());
+    let mut visits = Visits::new(run, pool, census.clone(), collector.own.clone());
     let end = collector.collect(&mut visits, &stop).await;
     visits.stop(&mut collector.scheduler).await;
     collector.save().await;
@@ -108,7 +118,7 @@ impl Collector {
         let settings = run.settings.clone();
         settings.check_people()?;
         let records = match &run.target {
-            Target::Store(store) if !settings.dry_run => store.records(),
+            Target::Store(store) if !settings.dry_run || settings.restore => store.records(),
             _ => None,
         };
         let lists = match &records {
@@ -118,6 +128,15 @@ impl Collector {
             }
             None => return Err("people are collected into a store, which keeps their lists".into()),
         };
+        let own = match &records {
+            Some(records) if lists.is_some() => {
+                let store = records.store().clone();
+                let settings = settings.clone();
+                let opening = spawn_blocking(move || OwnEvents::open(store, &settings));
+                Some(Arc::new(opening.await.map_err(|error| error.to_string())?))
+            }
+            _ => None,
+        };
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = settings.name.clone();
         let notes = load_notes(records.clone(), name.clone(), wall).await;
@@ -125,6 +144,8 @@ impl Collector {
         let now = Instant::now();
         Ok(Self {
             name,
+            own,
+            restore_anyway: settings.restore_anyway,
             scheduler: Scheduler::new(settings, login, notes, RandomState::new().hash_one(())),
             pool: pool.clone(),
             connector: run.upstream.clone(),
@@ -203,10 +224,20 @@ impl Collector {
         let is_ours = |host: &str| share.as_ref().is_none_or(|share| share(host));
         let had_caught_up = self.scheduler.has_caught_up();
         self.scheduler.review(self.now(), lists, Room { sockets, catch_ups }, &is_ours);
+        self.count_held_events().await?;
         if self.scheduler.has_caught_up() != had_caught_up {
             self.report_at = Instant::now();
         }
         self.review_at = Instant::now() + REPORT_EVERY.min(began.elapsed() * REST_FACTOR);
+        Ok(())
+    }
+
+    async fn count_held_events(&mut self) -> Result<(), String> {
+        if let (Some(own), Some(filters)) = (&self.own, self.scheduler.take_due_count()) {
+            let anyway = self.restore_anyway;
+            let held = own.read(move |own| own.held_events(&filters, anyway)).await?;
+            self.scheduler.note_held_events(held);
+        }
         Ok(())
     }
 

@@ -18,6 +18,8 @@ mod proxy;
 mod settings;
 
 pub use address::{AddressError, RelayAddress};
+#[doc(hidden)]
+pub use collector::PUBLIC_IDS_FILE;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits,
     Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits,
@@ -29,4 +31,4 @@ pub use net::{
     Records, RecordsCopy, Target, note_removal, stored_set,
 };
 pub use proxy::Proxy;
-pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, Settings};
+pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Settings};

@@ -69,6 +69,30 @@ pub enum AuthAt {
     All,
 }
 
+/// Which of its precautions a restore drops. It never sends private kinds or protected events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoreAnyway {
+    #[default]
+    None,
+    /// It does not wait for relays that could not be read, which may have deletions or newer versions.
+    Unread,
+    /// It sends events that no relay is known to have served without a login.
+    Unconfirmed,
+    All,
+}
+
+impl RestoreAnyway {
+    /// Whether events may leave that were only ever readable with a login.
+    pub fn sends_unconfirmed(self) -> bool {
+        matches!(self, Self::Unconfirmed | Self::All)
+    }
+
+    pub(crate) fn ignores_unread(self) -> bool {
+        matches!(self, Self::Unread | Self::All)
+    }
+}
+
 settings! { pub struct Settings {
     /// The upstream, unless urls names several.
     url: RelayAddress = "ws://localhost", address().required();
@@ -83,6 +107,10 @@ settings! { pub struct Settings {
         ("all", Inboxes::All), ("people", Inboxes::People), ("none", Inboxes::None)]);
     /// Put the people's own public events back on their write relays where they are missing.
     restore: bool = false, switch();
+    /// Restore although a relay is unread, or also events that are not confirmed as readable without a login, or both.
+    restore_anyway: RestoreAnyway = "none", one_of(&[
+        ("none", RestoreAnyway::None), ("unread", RestoreAnyway::Unread),
+        ("unconfirmed", RestoreAnyway::Unconfirmed), ("all", RestoreAnyway::All)]);
     /// Also call relays in lists whose addresses are private, loopback or link-local.
     allow_private: bool = false, switch();
     /// The name in metrics and logs; unless it is given, the first host or "people", with a suffix if that is taken.
@@ -128,7 +156,8 @@ settings! { pub struct Settings {
     fields {
         /// End after the first complete catch-up instead of staying live.
         once: bool = false;
-        /// Count the differences and move nothing. Implies `once`.
+        /// Count the differences and move nothing. Implies `once`. With `restore`, the people are still
+        /// collected, since that decides what would be sent: use a copy of a store that must not change.
         dry_run: bool = false;
         /// Bounds that tests lower.
         limits: Limits = Limits::default();
@@ -263,6 +292,9 @@ impl Settings {
 
     /// Fails if a setting about people is given without them, or one that cannot work with them.
     pub(crate) fn check_people(&self) -> Result<(), String> {
+        if self.restore_anyway != RestoreAnyway::None && !self.restore {
+            return Err("restore_anyway needs restore".to_owned());
+        }
         if self.people.is_empty() {
             let given = [
                 ("follows", self.follows),
@@ -283,7 +315,7 @@ impl Settings {
             "people are only collected, so leave out dir; restore sends their own events back"
         } else if self.live_only {
             "people are found by their stored lists, so leave out live_only; since bounds the past"
-        } else if self.dry_run {
+        } else if self.dry_run && !self.restore {
             "people are found by lists that must be stored first, so leave out --dry-run"
         } else if self.all_filters().iter().any(names_people) {
             "people take the place of authors and #p; leave those out of the filter"

@@ -21,11 +21,13 @@ pub(crate) use status::is_live;
 pub use store::MirroredStore;
 
 use self::setup::{Dialer, try_up_plugin};
+use crate::config::Config;
 use crate::server::Core;
 
 /// Prepares a configured mirror. It runs while the core serves, in one [`Pool`] with the core's other
 /// mirrors and within its `[upstreams]` budget.
 pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
+    warn_of_upload(core.config(), settings);
     let target = Target::Store(MirroredStore::new(core, settings));
     let (mirror, status) = mirror(settings.clone(), target, None)?;
     core.spawn(status.clone().watch(&core.app().metrics));
@@ -58,6 +60,30 @@ pub fn mirror_into<S>(
 ) -> anyhow::Result<(Mirror<S>, MirrorStatus)> {
     try_up_plugin(&settings)?;
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
+}
+
+/// Says what leaves a members-only relay through this mirror. `None` if nothing does, or if everybody
+/// may read the relay.
+pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
+    if !config.auth.members_only || mirror.dry_run {
+        return None;
+    }
+    let what = if mirror.dir.is_up() {
+        "sends its events to other relays, also what members wrote only here"
+    } else if mirror.restore_anyway.sends_unconfirmed() {
+        "sends its people's events to their write relays, also what members wrote only here"
+    } else if mirror.restore {
+        "sends its people's events to their write relays, if another relay served them without a login"
+    } else {
+        return None;
+    };
+    Some(format!("only members may read this relay, and mirror {} {what}", mirror.name))
+}
+
+fn warn_of_upload(config: &Config, mirror: &Settings) {
+    if let Some(warning) = upload_warning(config, mirror) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Runs a mirror of a relay, which should not end by itself.

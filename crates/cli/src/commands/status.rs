@@ -50,6 +50,8 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
+        let warnings = status.iter().flat_map(|status| &status.warnings);
+        lines.extend(warnings.map(|warning| ("warning", warning.clone())));
         for (name, text) in lines {
             terminal::print(format_args!("{name:<8} {text}"))?;
         }
@@ -74,6 +76,7 @@ fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
     let mut details = Vec::new();
     details.extend(mirror.last_trouble.iter().map(|why| format!("last trouble: {why}")));
     details.extend(mirror.missing.iter().map(|what| format!("missing: {what}")));
+    details.extend(mirror.held_back.iter().cloned());
     if let Some(collector) = &mirror.collector {
         details.extend(collector_totals(mirror, collector));
     }

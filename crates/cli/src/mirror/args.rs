@@ -104,6 +104,7 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
     let arg = Arg::new(name).long(long).help(help);
     match name {
         _ if is_switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
+        "restore_anyway" => arg.num_args(0..=1).default_missing_value("all"),
         "filter" => arg.action(ArgAction::Append),
         "people" => arg.action(ArgAction::Append).num_args(1..),
         _ => arg,
@@ -381,6 +382,7 @@ mod tests {
             "--from ,",
             "--people ,",
             "--follows",
+            "--restore-anyway",
             "--sockets 1",
             "--memory 1k",
             "--filter {\"kind\":[1]}",

@@ -73,7 +73,9 @@ impl RunOutcome {
     fn failures(&self) -> Vec<&MirrorOutcome> {
         let are_all_dead = self.are_all_dead();
         let unsuccessful = self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success());
-        let is_excused = |it: &MirrorOutcome| it.is_dead() && !it.settings.dir.is_up();
+        let is_excused = |mirror: &MirrorOutcome| {
+            mirror.is_dead() && !mirror.settings.dir.is_up() && !mirror.settings.restore
+        };
         unsuccessful.filter(|mirror| are_all_dead || !is_excused(mirror)).collect()
     }
 
@@ -113,6 +115,9 @@ impl RunOutcome {
             total.urls_left_out += part.urls_left_out;
             total.bytes_received += part.bytes_received;
             total.bytes_sent += part.bytes_sent;
+            total.held_back += part.held_back;
+            total.held_back_ids.extend(&part.held_back_ids);
+            total.kept_private += part.kept_private;
         }
         let single_copies = self.mirrors.iter().map(|mirror| mirror.collection()?.single_copies);
         total.single_copies = single_copies.sum();

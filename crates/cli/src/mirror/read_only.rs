@@ -2,36 +2,48 @@
 //! applies no retention, and works beside a running relay.
 
 use tokio::sync::mpsc;
-use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, stored_set};
+use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, RelayAddress, stored_set};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_reconcile::SortedSet;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::open_to_read;
+use zeolite_relay::mirrors::MirroredStore;
 use zeolite_relay::system::clock;
 use zeolite_store::{OpenError, Store};
 
 /// `None` if there is no store yet.
-#[derive(Clone)]
-pub(super) struct ReadOnlyStore(Option<Store>);
-
-impl ReadOnlyStore {
-    pub(super) fn open(config: &Config) -> anyhow::Result<Self> {
-        match open_to_read(config) {
-            Err(error) if matches!(error.downcast_ref(), Some(OpenError::Missing(_))) => {
-                tracing::warn!("there is no store at {} yet", config.db.display());
-                Ok(Self(None))
-            }
-            store => Ok(Self(Some(store?))),
+pub(super) fn open(config: &Config) -> anyhow::Result<Option<Store>> {
+    match open_to_read(config) {
+        Err(error) if matches!(error.downcast_ref(), Some(OpenError::Missing(_))) => {
+            tracing::warn!("there is no store at {} yet", config.db.display());
+            Ok(None)
         }
+        store => store.map(Some),
     }
 }
 
-impl LocalStore for ReadOnlyStore {
+pub(super) enum DryRunStore {
+    ReadOnly(Option<Store>),
+    /// The temporary copy that the dry run of a restore collects into.
+    Copy(MirroredStore),
+}
+
+impl LocalStore for DryRunStore {
     async fn submit(
         &self,
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
-        std::future::ready(vec![Outcome::Failed; events.len()])
+        let count = events.len();
+        let submitted = match self {
+            Self::ReadOnly(_) => None,
+            Self::Copy(copy) => Some(copy.submit(events).await),
+        };
+        async move {
+            match submitted {
+                Some(outcomes) => outcomes.await,
+                None => vec![Outcome::Failed; count],
+            }
+        }
     }
 
     fn fetch(&self, _: &[EventId], _: usize) -> Result<Vec<Option<Event>>, String> {
@@ -39,11 +51,22 @@ impl LocalStore for ReadOnlyStore {
     }
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
-        match &self.0 {
-            Some(store) => stored_set(store, filter, clock::now),
-            None => Ok(Box::new(|step| step.over(&SortedSet::new(Vec::new())))),
+        match self {
+            Self::ReadOnly(Some(store)) => stored_set(store, filter, clock::now),
+            Self::ReadOnly(None) => Ok(Box::new(|step| step.over(&SortedSet::new(Vec::new())))),
+            Self::Copy(copy) => copy.set(filter),
         }
     }
 
     fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
+
+    fn records(&self) -> Option<Records> {
+        let Self::Copy(copy) = self else { return None };
+        copy.records()
+    }
+
+    fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {
+        let Self::Copy(copy) = self else { return None };
+        copy.for_upstream(url, is_trusted).map(Self::Copy)
+    }
 }

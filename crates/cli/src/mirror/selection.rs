@@ -59,7 +59,7 @@ pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<S
 fn reason_to_skip(cli: &CommandLine, table: &Settings) -> Option<&'static str> {
     if table.live_only && (cli.once || cli.dry_run) {
         Some("it is live_only, and so has nothing to do with --once or --dry-run")
-    } else if cli.dry_run && !table.people.is_empty() {
+    } else if cli.dry_run && !table.people.is_empty() && !table.restore {
         Some("its people are found by lists that must be stored first, which --dry-run forbids")
     } else {
         None

@@ -1,7 +1,7 @@
 //! People, by their numbers, and the events that they sign.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{BASE, Factory};
+use zeolite_testkit::{BASE, Factory, WsClient};
 
 /// The person whom the tests collect, one whom she follows, and one whom she does not.
 pub(crate) const ALICE: usize = 0;
@@ -60,6 +60,14 @@ impl People {
     pub(crate) fn contact_list(&mut self, author: usize, follows: &[usize]) -> Value {
         let tags = follows.iter().map(|person| json!(["p", self.key(*person)])).collect();
         self.event(author, 3, tags)
+    }
+
+    /// A client that is logged in as this person at a relay that asks for it.
+    pub(crate) fn log_in(&mut self, person: usize, url: &str) -> WsClient {
+        let mut client = WsClient::connect(url);
+        let challenge = client.challenge();
+        client.login(&mut self.factory, person, &challenge);
+        client
     }
 
     /// The flags that collect Alice, with the lists of this relay.

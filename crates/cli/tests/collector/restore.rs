@@ -1,14 +1,59 @@
 //! `--restore`.
 
-use serde_json::json;
-use zeolite_testkit::{Ids, ids_of};
+mod dry_run;
+mod in_relay;
+mod origin;
+mod unread;
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Ids, id_of, ids_of};
 
 use crate::collector::{Collector, entry};
 use crate::people::{ALICE, BOB, People};
+use crate::support::Relay;
 use crate::upstream::Upstream;
 
+/// NIP-19's example of a secret key, and its public key.
+const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
+const KEY: &str = "7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e";
+
+const LOGIN: &str = "--auth-key-file key --auth-at people";
+
+fn collector_with_key() -> Collector {
+    let collector = Collector::new();
+    collector.write("key", NSEC);
+    collector
+}
+
+/// The configuration of a relay that only Alice and the mirror's key may read.
+fn members_only(people: &mut People) -> String {
+    let alice = people.key(ALICE);
+    format!(
+        "[auth]\nmembers_only = true\nprompted = true\n\
+         [policy]\nauthors_only = true\nauthors = ['{alice}', '{KEY}']\n"
+    )
+}
+
+/// A members-only relay with these events of Alice.
+fn club(people: &mut People, events: &[Value]) -> Relay {
+    let relay = Relay::start(&members_only(people));
+    people.log_in(ALICE, &relay.url).publish_all(events);
+    relay
+}
+
+fn import(collector: &Collector, events: &[Value]) {
+    collector.0.write_lines("events.ndjson", events);
+    collector.relay("import --protected --db db events.ndjson");
+}
+
+/// The relay has seen neither the event nor its id, which NIP-77 writes in hex as well.
+#[track_caller]
+fn assert_not_shown(upstream: &Upstream, event: &Value) {
+    assert!(!upstream.seen().requests.contains(&id_of(event)), "{} saw {event}", upstream.url);
+}
+
 #[test]
-fn only_own_public_events_go_back_to_write_relays() {
+fn only_own_public_events_go_back_to_write_relays_even_with_the_flag() {
     let mut people = People::new();
     let homes = [Upstream::start(), Upstream::without_negentropy()];
     let inbox = Upstream::start();
@@ -25,13 +70,13 @@ fn only_own_public_events_go_back_to_write_relays() {
     others.extend([4, 13, 14, 1059].map(|kind| people.event(ALICE, kind, to_bob.clone())));
     let all = [&public[..], &others].concat();
     let collector = Collector::new();
-    collector.0.write_lines("events.ndjson", &all);
-    collector.relay("import --protected --db db events.ndjson");
+    import(&collector, &all);
     assert_eq!(collector.ids(), ids_of(&all));
     let index = Upstream::holding(&public[..1]);
     let flags = format!("{} --follows", people.alice_from(&index.url));
     assert_eq!(collector.collect(&flags)["sent"], 0);
-    let summary = collector.collect(&format!("{flags} --restore"));
+    let flags = format!("{flags} --restore --restore-anyway");
+    let summary = collector.collect(&flags);
     for home in &homes {
         assert_eq!(home.seen().published, ids_of(&public));
         assert_eq!(home.ids(), ids_of(&public));
@@ -40,7 +85,7 @@ fn only_own_public_events_go_back_to_write_relays() {
     for other in [&inbox, &index] {
         assert_eq!(other.seen().published, Ids::new());
     }
-    assert_eq!(collector.collect(&format!("{flags} --restore"))["sent"], 0);
+    assert_eq!(collector.collect(&flags)["sent"], 0);
 }
 
 /// Whichever relay has its turn first.

@@ -35,11 +35,14 @@ pub(crate) struct Seen {
     pub(crate) served: Vec<String>,
     pub(crate) published: Ids,
     pub(crate) requests_for_ids: usize,
+    /// All messages of clients, one after the other.
+    pub(crate) requests: String,
 }
 
 #[derive(Clone)]
 struct Proxy {
-    relay: SocketAddr,
+    /// `None` during an outage.
+    relay: watch::Sender<Option<SocketAddr>>,
     fault: Fault,
     seen: Arc<Mutex<Seen>>,
     is_paused: watch::Sender<bool>,
@@ -63,15 +66,18 @@ impl Upstream {
     }
 
     pub(crate) fn with(fault: Fault, config: &str) -> Self {
-        let relay = Relay::start(&format!("[auth]\nprivate_kinds = []\n{config}"));
         let is_paused = watch::Sender::new(false);
-        let proxy = Proxy { relay: relay.addr, fault, seen: Arc::default(), is_paused };
+        let proxy =
+            Proxy { relay: watch::Sender::new(None), fault, seen: Arc::default(), is_paused };
         let shared = proxy.clone();
         let server = TcpServer::start(move |client, log| {
             log.note("connected");
             shared.clone().serve(client)
         });
-        Self { url: server.url(), proxy, server, relay }
+        let url = server.url();
+        let relay = start_relay(&url, config);
+        proxy.relay.send_replace(Some(relay.addr));
+        Self { url, proxy, server, relay }
     }
 
     pub(crate) fn holding(events: &[Value]) -> Self {
@@ -103,6 +109,21 @@ impl Upstream {
         !self.server.log().is_empty()
     }
 
+    /// Puts an empty relay behind the same URL.
+    pub(crate) fn wipe(&mut self) {
+        self.relay = start_relay(&self.url, "");
+        self.come_back();
+    }
+
+    /// Closes each new connection at once.
+    pub(crate) fn go_down(&self) {
+        self.proxy.relay.send_replace(None);
+    }
+
+    pub(crate) fn come_back(&self) {
+        self.proxy.relay.send_replace(Some(self.relay.addr));
+    }
+
     /// It accepts connections, and reads no message until it is resumed.
     pub(crate) fn pause(&self) {
         self.proxy.is_paused.send_replace(true);
@@ -126,26 +147,30 @@ impl Proxy {
     }
 
     async fn serve(self, mut client: TcpStream) -> io::Result<()> {
+        let Some(relay) = *self.relay.borrow() else { return Ok(()) };
         let head = Head::read(&mut client).await?;
         if !head.is_upgrade() {
-            return forward(client, self.relay, &head.0).await;
+            return forward(client, relay, &head.0).await;
         }
         let path = head.0.split(' ').nth(1).expect("a request has a path");
         self.seen().connections.push(path.to_owned());
         io::AsyncWriteExt::write_all(&mut client, head.acceptance("").as_bytes()).await?;
         self.seen().open += 1;
         let client = WebSocketStream::from_raw_socket(client, Role::Server, None).await;
-        let passed = self.pass_messages(client).await;
+        let passed = self.pass_messages(client, relay).await;
         self.seen().open -= 1;
         passed.map_err(io::Error::other)
     }
 
-    async fn pass_messages(&self, client: WebSocketStream<TcpStream>) -> tungstenite::Result<()> {
+    async fn pass_messages(
+        &self,
+        client: WebSocketStream<TcpStream>,
+        relay: SocketAddr,
+    ) -> tungstenite::Result<()> {
         _ = self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await;
-        let socket = TcpStream::connect(self.relay).await?;
+        let socket = TcpStream::connect(relay).await?;
         socket.set_nodelay(true)?;
-        let (relay, _) =
-            tokio_tungstenite::client_async(format!("ws://{}", self.relay), socket).await?;
+        let (relay, _) = tokio_tungstenite::client_async(format!("ws://{relay}"), socket).await?;
         let (mut to_relay, mut from_relay) = relay.split();
         let (mut to_client, mut from_client) = client.split();
         let up = async {
@@ -170,6 +195,7 @@ impl Proxy {
 
     /// Returns whether the relay gets the message.
     fn inspect_request(&self, message: &Value) -> bool {
+        self.seen().requests += &message.to_string();
         if message[0] == "EVENT" {
             self.seen().published.insert(id_of(&message[1]));
         }
@@ -186,6 +212,11 @@ impl Proxy {
             }
         }
     }
+}
+
+/// Logins name `url`, which is that of the proxy.
+fn start_relay(url: &str, config: &str) -> Relay {
+    Relay::start(&format!("[relay]\nurls = ['{url}']\n[auth]\nprivate_kinds = []\n{config}"))
 }
 
 fn parse(message: Message) -> Option<Value> {

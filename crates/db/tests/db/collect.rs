@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use zeolite_db::{
     CollectHandle, CollectOptions, Db, Error, Filter, PubKey, Timestamp, UpstreamState,
 };
-use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually};
+use zeolite_testkit::{Factory, Ids, PATIENCE, WsClient, eventually, ids_of};
 
 use crate::relay::{empty_relay, relay};
 use crate::{insert, notes, open, times};
@@ -48,6 +48,22 @@ fn people_and_their_follows_are_collected_from_their_relays_and_nothing_is_uploa
     let collection = progress.collection.unwrap();
     assert_eq!((collection.people, collection.count(UpstreamState::Complete)), (2, 3));
     assert_eq!(progress.counts.sent, 0);
+}
+
+/// `zeolite-mirror --restore` on the same directory sends only these.
+#[test]
+fn own_events_that_a_relay_serves_are_remembered_as_public() {
+    let (runtime, _home, home) = empty_relay();
+    let mut factory = Factory::new(1);
+    let [downloaded, on_both_sides, only_here] = [1, 2, 3].map(|at| factory.note(0, at, ""));
+    let served = [relay_list(0, &home), downloaded, on_both_sides.clone()];
+    WsClient::connect(&home).publish_all(&served);
+    let (dir, db) = open();
+    insert(&db, &[on_both_sides, only_here]);
+    let options = CollectOptions::new([&home]).people([person(0)]).allow_private(true);
+    done(&runtime, &db.collect(options.once(true)).unwrap()).unwrap();
+    let file = std::fs::read_to_string(dir.path().join("public-ids.txt")).unwrap();
+    assert_eq!(file.lines().skip(1).map(str::to_owned).collect::<Ids>(), ids_of(&served));
 }
 
 #[test]

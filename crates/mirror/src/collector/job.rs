@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::notes::listed_wait_s;
 use super::wants::Wants;
-use crate::machine::{End, Finding, Progress, UpstreamState};
+use crate::machine::{Cause, End, Finding, Progress, UpstreamState};
 
 /// The jobs of one relay have a machine each, and share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -12,6 +12,8 @@ pub(super) enum Task {
     /// Asks a named upstream for lists. It must not wait behind a long download.
     Lookup,
     Collect,
+    /// Reads the named people's events without a login, to learn which of them are public.
+    Confirm,
     Restore,
 }
 
@@ -109,6 +111,21 @@ impl Job {
 
     pub(super) fn has_failed(&self) -> bool {
         self.result.as_ref().is_some_and(|result| !result.is_complete())
+    }
+
+    /// Has a whole turn begin now, if the job has any of these wants.
+    pub(super) fn repeat(&mut self, wants: &Wants, now: Duration) {
+        if !wants.is_disjoint(&self.wants) {
+            self.added.extend(wants.intersection(&self.wants));
+            self.due_at = self.due_at.min(now);
+        }
+    }
+
+    /// Why its latest turn may have missed an event or a deletion.
+    pub(super) fn why_unread(&self) -> Option<&str> {
+        let Some(result) = &self.result else { return Some("it has not had its turn") };
+        let refusal = result.findings.iter().find(|finding| finding.cause == Cause::NoDeletions);
+        result.reason.as_deref().or(refusal.map(|finding| finding.what.as_str()))
     }
 
     /// The visit that should begin now, if the relay may be called.

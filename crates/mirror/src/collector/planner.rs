@@ -7,7 +7,8 @@
 //! | mentions | its `read` relays |
 //! | gift wraps | the relays of kind 10050 |
 //!
-//! Where a person has no relay that can be called, the named upstreams take its place.
+//! Where a person has no relay that can be called, the named upstreams take its place. For a restore they
+//! are asked for the people's events in any case, since they may have newer versions.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -50,7 +51,11 @@ pub(super) struct Route {
     pub is_own: bool,
     /// Why it is never called.
     pub forbidden: Option<String>,
+    /// Whether anybody may call it, so that what it serves without a login is public.
+    pub is_open: bool,
     pub wants: Wants,
+    /// The people whose events are confirmed there.
+    pub confirms: Wants,
     /// The people whose events are put back there.
     pub restores: Wants,
 }
@@ -58,6 +63,8 @@ pub(super) struct Route {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub routes: BTreeMap<Url, Route>,
+    /// For a restore, the write relays of each named person, also those that may not be called.
+    pub write_relays: BTreeMap<PubKey, BTreeSet<Url>>,
     pub people: u64,
     pub people_without_list: u64,
     pub urls_left_out: u64,
@@ -65,8 +72,16 @@ pub(super) struct Plan {
 
 impl Route {
     fn new(address: RelayAddress, is_named: bool) -> Self {
-        let wants = Wants::new();
-        Self { address, is_named, is_own: false, forbidden: None, restores: wants.clone(), wants }
+        Self {
+            address,
+            is_named,
+            is_own: false,
+            forbidden: None,
+            is_open: false,
+            wants: Wants::new(),
+            confirms: Wants::new(),
+            restores: Wants::new(),
+        }
     }
 }
 
@@ -96,11 +111,12 @@ pub(super) fn plan(settings: &Settings, lists: &Lists, experience: &dyn Experien
     }
     planner.bound_hosts();
     planner.bound_urls();
+    planner.add_confirmations(&lists.people);
     Plan { people: lists.everybody.len() as u64, ..planner.plan }
 }
 
 /// Reads an entry of a list. People leave out the scheme, and add blanks and queries.
-fn read_url(entry: &str) -> Option<RelayAddress> {
+pub(super) fn read_url(entry: &str) -> Option<RelayAddress> {
     let entry = entry.trim();
     let is_bare = !entry.contains("://") && entry.contains('.');
     let url = if is_bare { format!("wss://{entry}") } else { entry.to_owned() };
@@ -145,6 +161,9 @@ impl<'a> Planner<'a> {
         let mut add = |topic, entries| self.add_list((topic, person), entries, &blocked, is_own);
         let has_list = add(Topic::Events, &lists.write);
         let mut lacking = if has_list { vec![] } else { vec![Topic::Events] };
+        if is_own && self.settings.restore {
+            self.add_to_named(Topic::Events, person);
+        }
         let has_inboxes = match self.settings.inboxes {
             Inboxes::All => true,
             Inboxes::People => is_own,
@@ -180,6 +199,9 @@ impl<'a> Planner<'a> {
         for entry in entries {
             let Some(address) = self.read(entry) else { continue };
             let is_down = self.experience.is_down(address.url());
+            if restores {
+                self.plan.write_relays.entry(want.1).or_default().insert(address.url().into());
+            }
             let route = self.route(&address);
             if route.forbidden.is_some() || (blocked.has(&address) && !route.is_named) {
                 continue;
@@ -224,6 +246,21 @@ impl<'a> Planner<'a> {
             self.plan.routes.insert(address.url().into(), route);
         }
         self.plan.routes.get_mut(address.url()).expect("it was just added")
+    }
+
+    fn add_confirmations(&mut self, people: &BTreeSet<PubKey>) {
+        let own: Wants = people.iter().map(|person| (Topic::Events, *person)).collect();
+        for route in self.plan.routes.values_mut() {
+            // A secret path or a private address may take the place of a login.
+            let is_plain = || {
+                route.address.path() == "/"
+                    && (self.settings.allow_private || check_url(&route.address).is_ok())
+            };
+            route.is_open = !route.is_named || route.is_own || is_plain();
+            if route.is_open {
+                route.confirms = route.wants.intersection(&own).copied().collect();
+            }
+        }
     }
 
     /// The URLs that lists name, those of the people first, and then those of many follows.

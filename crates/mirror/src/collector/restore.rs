@@ -1,48 +1,98 @@
-//! The store as `restore` sees it: only public events are in its sets, and only they can be read. So an
-//! upstream learns not even the id of a private one.
+//! A visit that restores. Only events that may be sent are in its sets, and only they can be read. So the
+//! relay learns not even the id of another one.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use tokio::sync::mpsc;
-use zeolite_proto::{Event, EventId, EventRef, Filter, Outcome, Timestamp};
-use zeolite_reconcile::{SetItem, SortedSet};
-use zeolite_store::{Scan, SliceBudget};
+use tokio_util::sync::CancellationToken;
+use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, Timestamp};
+use zeolite_store::ReadError;
 
-use crate::machine::ReconcileError;
-use crate::net::{LocalSet, LocalStore, Records};
+use super::own_events::OwnEvents;
+use super::planner::read_url;
+use crate::address::RelayAddress;
+use crate::machine::{End, ReconcileError};
+use crate::net::{Ended, LocalSet, LocalStore, Run};
+use crate::settings::Settings;
 
-/// Whether an event was written for everybody, and may be published by anybody.
-fn is_public(event: EventRef<'_>) -> bool {
-    let is_private_kind = matches!(
-        event.kind().0,
-        // Direct messages, seals, their contents and gift wraps (NIP-04, NIP-17, NIP-59).
-        4 | 13 | 14 | 15 | 1059 | 1060
-        // Messages of encrypted groups (NIP-EE).
-        | 444 | 445
-        // Wallets (NIP-60).
-        | 7374
-            ..=7376 | 17_375
-        // Drafts and their relays (NIP-23, NIP-37, NIP-99), and the data of applications (NIP-78).
-        | 1234 | 10_013 | 30_024 | 30_403 | 31_234 | 78 | 30_078
-    );
-    // An `h` tag binds an event to a group on one relay (NIP-29), and `-` protects it (NIP-70).
-    let is_bound = [b"h", b"-"].iter().any(|name| event.tags_named(*name).next().is_some());
-    !is_private_kind && !is_bound && !event.kind().is_ephemeral() && event.has_signature()
+/// Sends the relay what it lacks. A dry run only finds the ids.
+pub(super) async fn visit<S: LocalStore>(
+    run: Run<S>,
+    own: Arc<OwnEvents>,
+    stop: CancellationToken,
+) -> Ended {
+    let settings = run.settings.clone();
+    let Sendable { compared, uncompared } =
+        match own.read(move |own| Sendable::find(own, &settings)).await {
+            Ok(sendable) => sendable,
+            Err(why) => return Ended::without_call(End::LocalFailed(why)),
+        };
+    let mut ended = run.with_store(|store| Restored { store, own, ids: compared }).run(stop).await;
+    if ended.summary.end == End::DryRun {
+        ended.would_send.extend(uncompared);
+    }
+    ended
 }
 
-pub(super) struct PublicEvents<S> {
-    pub store: Arc<S>,
-    pub records: Records,
+/// The events that may go to one relay.
+#[derive(Default)]
+struct Sendable {
+    compared: HashSet<EventId>,
+    /// The unconfirmed ones in a dry run, which must not show the relay their ids.
+    uncompared: Vec<EventId>,
 }
 
-impl<S> PublicEvents<S> {
-    fn may_leave(&self, event: EventRef<'_>) -> bool {
-        is_public(event) && !self.records.store().options().private_kinds.contains(&event.kind())
+impl Sendable {
+    fn find(own: &OwnEvents, settings: &Settings) -> Result<Self, ReadError> {
+        let filters = settings.all_filters();
+        let vanished = vanished_until(own, filters, &settings.url)?;
+        let mut sendable = Self::default();
+        own.scan(filters, |event| {
+            let until = vanished.get(&event.pubkey());
+            let has_vanished = event.kind() != Kind::VANISH
+                && until.is_some_and(|until| event.created_at() <= *until);
+            if has_vanished || own.hold(event, settings.restore_anyway).is_some() {
+                return;
+            }
+            if settings.dry_run && own.needs_confirmation(event) {
+                sendable.uncompared.push(event.id());
+            } else {
+                sendable.compared.insert(event.id());
+            }
+        })?;
+        Ok(sendable)
     }
 }
 
-impl<S: LocalStore> LocalStore for PublicEvents<S> {
+/// The time of each author's latest request to vanish from this relay (NIP-62). The store has obeyed
+/// only the requests that are addressed to itself.
+fn vanished_until(
+    own: &OwnEvents,
+    filters: &[Filter],
+    relay: &RelayAddress,
+) -> Result<HashMap<PubKey, Timestamp>, ReadError> {
+    let authors = filters.iter().flat_map(|filter| filter.authors.iter().flatten());
+    let requests = Filter::new().authors(authors).kinds([Kind::VANISH.0]);
+    let is_relay = |name: &str| read_url(name).is_some_and(|named| named == *relay);
+    let mut vanished = HashMap::new();
+    own.scan(&[requests], |request| {
+        if Event::from_stored(request).tag_values("relay").any(is_relay) {
+            let until = vanished.entry(request.pubkey()).or_insert(request.created_at());
+            *until = request.created_at().max(*until);
+        }
+    })?;
+    Ok(vanished)
+}
+
+/// The store with nothing but the events of `ids`.
+struct Restored<S> {
+    store: Arc<S>,
+    own: Arc<OwnEvents>,
+    ids: HashSet<EventId>,
+}
+
+impl<S: LocalStore> LocalStore for Restored<S> {
     /// A restore only uploads.
     async fn submit(
         &self,
@@ -53,52 +103,13 @@ impl<S: LocalStore> LocalStore for PublicEvents<S> {
 
     fn fetch(&self, ids: &[EventId], bytes_max: usize) -> Result<Vec<Option<Event>>, String> {
         let found = self.store.fetch(ids, bytes_max)?.into_iter();
-        Ok(found.map(|event| event.filter(|event| self.may_leave(event.view()))).collect())
+        Ok(found.map(|event| event.filter(|event| self.ids.contains(&event.id()))).collect())
     }
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
-        let now = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-        let mut items = Vec::new();
-        let mut scan = Scan::of_everything(self.records.store(), std::slice::from_ref(filter));
-        let scanned = scan.slice(now, SliceBudget::UNLIMITED, &mut |_, event| {
-            if self.may_leave(event) {
-                items.push(SetItem { timestamp: event.created_at().0, id: event.id().0 });
-            }
-            true
-        });
-        scanned.map_err(|error| ReconcileError::Failed(error.to_string()))?;
-        let set = SortedSet::new(items);
-        Ok(Box::new(move |step| step.over(&set)))
+        self.own.set(filter, |event| self.ids.contains(&event.id()))
     }
 
     /// A restore ends when it has caught up.
     fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-    use zeolite_proto::EventParser;
-    use zeolite_testkit::Factory;
-
-    use super::*;
-
-    #[test]
-    fn only_events_for_everybody_are_public() {
-        for (kind, tags, expected) in [
-            (1, json!([["t", "h"]]), true),
-            (5, json!([]), true),
-            (10_002, json!([]), true),
-            (4, json!([]), false),
-            (14, json!([]), false),
-            (1059, json!([]), false),
-            (30_024, json!([["d", "draft"]]), false),
-            (9, json!([["h", "group"]]), false),
-            (1, json!([["-"]]), false),
-        ] {
-            let json = Factory::new(1).draft(0).kind(kind).tags(tags).json();
-            let event = EventParser::new().parse(&json).expect("an event");
-            assert_eq!(is_public(event.view()), expected, "{json}");
-        }
-    }
 }

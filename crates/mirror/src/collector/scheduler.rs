@@ -4,6 +4,7 @@
 //! [`Scheduler::actions`] says what to do. The results of visits come back by the methods in `results`.
 
 mod report;
+mod restores;
 mod results;
 mod review;
 #[cfg(test)]
@@ -21,7 +22,7 @@ use super::lists::Lists;
 use super::notes::Notes;
 use super::planner::Url;
 use super::upstream::Upstream;
-use super::wants::{Selector, Wants};
+use super::wants::{Batches, Selector, Wants};
 use crate::address::RelayAddress;
 use crate::machine::{Counts, Selection};
 use crate::settings::{AuthAt, Settings};
@@ -55,6 +56,8 @@ pub(super) struct Start {
     pub address: RelayAddress,
     pub is_named: bool,
     pub logs_in: bool,
+    /// Whether what the relay serves to this visit is public.
+    pub confirms: bool,
     pub is_live: bool,
     /// Whether the job has had no turn in this run.
     pub is_first: bool,
@@ -89,6 +92,7 @@ pub(super) struct Scheduler {
     needs_plan: bool,
     planned_at: Duration,
     totals: report::Totals,
+    restores: restores::Restores,
     /// The counts of the visits that have ended.
     counts: Counts,
     /// When a relay has last answered.
@@ -123,6 +127,7 @@ impl Scheduler {
             needs_plan: true,
             planned_at: Duration::ZERO,
             totals: report::Totals::default(),
+            restores: restores::Restores::default(),
             counts: Counts::default(),
             answered_at: None,
             has_caught_up: false,
@@ -254,6 +259,8 @@ impl Scheduler {
 
     /// The jobs that should begin, the most urgent first.
     fn due_jobs(&self, now: Duration) -> Vec<(JobId, Turn)> {
+        // Most events are confirmed as they are collected.
+        let may_confirm = !self.owes(|task| matches!(task, Task::Lookup | Task::Collect), now);
         // A restore must know the deletions and the newer versions that other relays have.
         let may_restore = self.settings.restore && !self.owes(|task| task != Task::Restore, now);
         let mut due = Vec::new();
@@ -261,6 +268,7 @@ impl Scheduler {
             for (task, job) in &upstream.jobs {
                 let Some(turn) = job.due_turn(now) else { continue };
                 let is_barred = (*task == Task::Restore && !may_restore)
+                    || (*task == Task::Confirm && !may_confirm)
                     || (self.settings.live_only && turn != Turn::Live);
                 if !is_barred {
                     let has_failed = upstream.notes.failure.is_some();
@@ -275,13 +283,23 @@ impl Scheduler {
 
     fn start(&mut self, id: JobId, turn: Turn) -> Start {
         let has_people = self.has_people();
-        let logs_in = self.logs_in(&self.upstreams[&id.0]);
+        // The short visit that confirms takes no socket of the budget beside the one with the login.
+        let logs_in = id.1 != Task::Confirm && self.logs_in(&self.upstreams[&id.0]);
         let upstream = self.upstreams.get_mut(&id.0).expect("a due job has an upstream");
         let job = upstream.jobs.get_mut(&id.1).expect("a due job exists");
         let errand = if !has_people {
             Errand::Filters
         } else if id.1 == Task::Restore {
             Errand::Restore(self.selector.restored(&job.wants))
+        } else if id.1 == Task::Confirm {
+            // The batches in the notes are those of all who are collected there.
+            let mut batches = Batches::default();
+            Errand::People(self.selector.select(
+                &mut batches,
+                &job.wants,
+                &job.wants,
+                &Wants::new(),
+            ))
         } else {
             let nothing = Wants::new();
             let due = if turn == Turn::Added { &job.added } else { &job.wants };
@@ -295,6 +313,7 @@ impl Scheduler {
             address: upstream.address.clone(),
             is_named: upstream.is_named,
             logs_in,
+            confirms: upstream.is_open && !logs_in,
             is_live: turn == Turn::Live,
             is_first: job.result.is_none(),
             errand,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use zeolite_proto::Timestamp;
+use zeolite_proto::{EventId, Timestamp};
 
 use super::job::{Job, Task};
 use super::notes::{Fault, RelayNotes};
@@ -21,7 +21,10 @@ pub(super) struct Upstream {
     pub host: String,
     pub is_named: bool,
     pub is_own: bool,
+    pub is_open: bool,
     pub forbidden: Option<String>,
+    /// The people whose events go back there once they are cleared.
+    pub restores: Wants,
     /// Whether this process calls it, and not another node.
     pub is_ours: bool,
     /// Whether the plan has it. Otherwise it is kept for its visits to end, and for the report.
@@ -36,12 +39,15 @@ pub(super) struct Upstream {
     /// The events of its visits that have ended.
     pub stored: u64,
     pub sent: u64,
+    pub would_send: Vec<EventId>,
 }
 
 impl Upstream {
     pub(super) fn new(number: u32, route: &Route, mut notes: RelayNotes) -> Self {
         // The operator may have started the program because the upstream is back.
-        if let Some(failure) = notes.failure.as_mut().filter(|_| route.is_named) {
+        if let Some(failure) = &mut notes.failure
+            && (route.is_named || !route.restores.is_empty())
+        {
             failure.retry_at = 0;
         }
         Self {
@@ -50,7 +56,9 @@ impl Upstream {
             host: host_key(&route.address),
             is_named: route.is_named,
             is_own: false,
+            is_open: false,
             forbidden: None,
+            restores: Wants::new(),
             is_ours: true,
             is_planned: true,
             jobs: BTreeMap::new(),
@@ -61,6 +69,7 @@ impl Upstream {
             people: 0,
             stored: 0,
             sent: 0,
+            would_send: Vec::new(),
         }
     }
 
@@ -68,35 +77,51 @@ impl Upstream {
     pub(super) fn follow(&mut self, route: Route, has_people: bool) {
         self.is_planned = true;
         self.is_own = route.is_own;
+        self.is_open = route.is_open;
         self.forbidden = route.forbidden;
         self.people = count_people(&route.wants) as u64;
         let (lists, events): (Wants, Wants) =
             route.wants.into_iter().partition(|(topic, _)| *topic == Topic::Lists);
-        for (task, wants) in
-            [(Task::Lookup, lists), (Task::Collect, events), (Task::Restore, route.restores)]
-        {
-            if !wants.is_empty() || (task == Task::Collect && !has_people) {
-                self.jobs.entry(task).or_default().set_wants(wants);
-            } else {
-                self.drop_job(task);
-            }
+        if !has_people {
+            self.jobs.entry(Task::Collect).or_default();
+            return;
         }
+        self.set_job(Task::Lookup, lists);
+        self.set_job(Task::Collect, events);
+        self.set_job(Task::Confirm, route.confirms);
+        // The scheduler adds people to the restore when it has cleared them.
+        let restored = self.jobs.get(&Task::Restore).map(|job| &job.wants & &route.restores);
+        self.set_job(Task::Restore, restored.unwrap_or_default());
+        self.restores = route.restores;
     }
 
     pub(super) fn leave_plan(&mut self) {
         self.is_planned = false;
         self.people = 0;
-        for task in [Task::Lookup, Task::Collect, Task::Restore] {
-            self.drop_job(task);
+        self.restores.clear();
+        for task in [Task::Lookup, Task::Collect, Task::Confirm, Task::Restore] {
+            self.set_job(task, Wants::new());
         }
     }
 
-    /// A job with a visit stays without wants until that has ended.
-    fn drop_job(&mut self, task: Task) {
-        match self.jobs.get_mut(&task) {
-            Some(job) if job.visit.is_some() => job.set_wants(Wants::new()),
-            _ => _ = self.jobs.remove(&task),
+    /// A job without wants is dropped, once its visit has ended.
+    pub(super) fn set_job(&mut self, task: Task, wants: Wants) {
+        if !wants.is_empty() || self.jobs.get(&task).is_some_and(|job| job.visit.is_some()) {
+            self.jobs.entry(task).or_default().set_wants(wants);
+        } else {
+            self.jobs.remove(&task);
         }
+    }
+
+    /// The jobs that decide its state. A relay that refuses to confirm has withheld nothing from the copy.
+    pub(super) fn reported_jobs(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.iter().filter(|(task, _)| **task != Task::Confirm).map(|(_, job)| job)
+    }
+
+    /// Why it may not be called, or why the latest call has failed.
+    pub(super) fn outage(&self) -> Option<&str> {
+        let failure = self.notes.failure.as_ref().map(|failure| failure.reason.as_str());
+        self.forbidden.as_deref().or(failure)
     }
 
     pub(super) fn may_call(&self, now: Duration) -> bool {
@@ -135,7 +160,7 @@ impl Upstream {
             }
             Some(failure) => (UpstreamState::Dead, Some(&failure.reason)),
             None => {
-                let worst = self.jobs.values().map(Job::state).max_by_key(|(state, _)| *state);
+                let worst = self.reported_jobs().map(Job::state).max_by_key(|(state, _)| *state);
                 worst.unwrap_or((UpstreamState::Complete, None))
             }
         }
@@ -161,6 +186,7 @@ impl Upstream {
             stored: self.stored + visits().map(|it| it.progress.counts.stored).sum::<u64>(),
             sent: self.sent + visits().map(|it| it.progress.counts.accepted).sum::<u64>(),
             single_copies: 0,
+            would_send: self.would_send.clone(),
             next_visit: next_visit.map(Timestamp),
         }
     }

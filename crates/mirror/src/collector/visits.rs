@@ -9,9 +9,10 @@ use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::job::Task;
-use super::restore::PublicEvents;
+use super::own_events::OwnEvents;
 use super::scheduler::{Action, Errand, JobId, Scheduler, Start, VisitEnd};
-use crate::machine::{Counts, End, Limits, Progress, Selection, Summary};
+use super::{confirm, restore};
+use crate::machine::{Claims, Counts, End, Limits, Progress, Selection, Summary};
 use crate::net::{
     CaughtUp, Census, Connector, Ended, LocalStore, LoginSigner, Pool, Reach, Run, SocketLease,
     Target, Visit,
@@ -20,6 +21,9 @@ use crate::settings::{Direction, Settings};
 
 /// Ids that wait at one upstream: 64 Ki in a queue and a set, 5 MB while it catches up.
 const WAITING_IDS_MAX: usize = 64 * 1024;
+
+/// Memory for the events under way in all visits that confirm.
+const CONFIRMING_BYTES_MAX: usize = 4 << 20;
 
 struct Running {
     progress: watch::Receiver<Progress>,
@@ -44,6 +48,10 @@ pub(super) struct Visits<S> {
     signer: Option<LoginSigner>,
     pool: Pool,
     census: Option<Census>,
+    /// `None` in a collector without people.
+    own: Option<Arc<OwnEvents>>,
+    /// The ids under way in the visits that confirm. The pool's table also has those that came with a login.
+    confirming: Arc<Claims>,
     running: HashMap<JobId, Running>,
     tasks: JoinSet<Ended>,
     jobs: HashMap<task::Id, JobId>,
@@ -52,7 +60,12 @@ pub(super) struct Visits<S> {
 }
 
 impl<S: LocalStore> Visits<S> {
-    pub(super) fn new(run: Run<S>, pool: Pool, census: Option<Census>) -> Self {
+    pub(super) fn new(
+        run: Run<S>,
+        pool: Pool,
+        census: Option<Census>,
+        own: Option<Arc<OwnEvents>>,
+    ) -> Self {
         let Run { upstream, target, settings, signer, .. } = run;
         let waiting_ids_max = settings.limits.waiting_ids_max.min(WAITING_IDS_MAX);
         let limits = Limits { waiting_ids_max, ..settings.limits.clone() };
@@ -64,6 +77,8 @@ impl<S: LocalStore> Visits<S> {
             signer,
             pool,
             census,
+            own,
+            confirming: Arc::new(Claims::new(CONFIRMING_BYTES_MAX)),
             running: HashMap::new(),
             tasks: JoinSet::new(),
             jobs: HashMap::new(),
@@ -109,7 +124,11 @@ impl<S: LocalStore> Visits<S> {
         };
         match &start.errand {
             Errand::Filters => {}
-            Errand::People(_) => settings.up_plugin = None,
+            Errand::People(_) => {
+                settings.up_plugin = None;
+                settings.restore = false;
+                settings.dry_run = false;
+            }
             Errand::Restore(filters) => {
                 settings.dir = Direction::Up;
                 settings.filters.clone_from(filters);
@@ -118,9 +137,25 @@ impl<S: LocalStore> Visits<S> {
         settings
     }
 
+    fn record_name(&self, task: Task) -> String {
+        let name = format!("{task:?} {}", self.settings.name);
+        match &self.own {
+            Some(own) if task == Task::Confirm => format!("{name} {}", own.public_ids.generation()),
+            _ => name,
+        }
+    }
+
     fn start(&mut self, start: Start, socket: Option<SocketLease>) {
         let settings = self.settings(&start);
-        let Start { job, number, address, is_named, logs_in, errand, .. } = start;
+        let Start { job, number, address, is_named, logs_in, confirms, is_first, errand, .. } =
+            start;
+        let is_confirming = job.1 == Task::Confirm;
+        // In later rounds of a restore, the visit also looks for deletions since the relay's last turn.
+        let may_be_skipped = is_confirming && (is_first || !self.settings.restore);
+        let unless_confirmed = match &errand {
+            Errand::People(selection) if may_be_skipped => Some(selection.stored.clone()),
+            _ => None,
+        };
         let allows_private = self.settings.allow_private;
         let reach = if is_named { Reach::Named } else { Reach::Listed { allows_private } };
         let connector = self.connector.sibling(address.clone(), reach);
@@ -132,8 +167,9 @@ impl<S: LocalStore> Visits<S> {
         let id = job.clone();
         let visit = Visit {
             is_listed: !is_named,
-            record_name: selected.is_some().then(|| format!("{:?} {}", job.1, settings.name)),
+            record_name: selected.is_some().then(|| self.record_name(job.1)),
             tally: self.census.as_ref().filter(|_| selected.is_some()).map(|it| it.tally(number)),
+            claims: is_confirming.then(|| Arc::clone(&self.confirming)),
             selection: selected,
             on_caught_up: Box::new(move |news| _ = caught_up.send((id.clone(), news))),
         };
@@ -155,10 +191,18 @@ impl<S: LocalStore> Visits<S> {
             visit: Some(visit),
         };
         let stop = CancellationToken::new();
-        let task = if job.1 == Task::Restore {
-            self.tasks.spawn(of_public_events(run).run(stop.clone()))
-        } else {
-            self.tasks.spawn(run.run(stop.clone()))
+        let task = match (job.1, self.own.clone()) {
+            (Task::Restore, own) => {
+                let own = own.expect("only people are restored");
+                self.tasks.spawn(restore::visit(run, own, stop.clone()))
+            }
+            (Task::Confirm, Some(own)) if confirms => {
+                self.tasks.spawn(confirm::visit(run, own, unless_confirmed, stop.clone()))
+            }
+            (_, Some(own)) if confirms => {
+                self.tasks.spawn(confirm::collect(run, own, stop.clone()))
+            }
+            _ => self.tasks.spawn(run.run(stop.clone())),
         };
         self.jobs.insert(task.id(), job.clone());
         self.running.insert(job, Running { progress, selection, connector, stop, _socket: socket });
@@ -190,11 +234,12 @@ impl<S: LocalStore> Visits<S> {
                 let Some(job) = self.jobs.remove(&task) else { return };
                 let Some(running) = self.running.remove(&job) else { return };
                 let progress = running.progress.borrow().clone();
-                let Ended { summary, has_answered } =
+                let Ended { summary, has_answered, would_send } =
                     ended.map_or_else(|| panicked(&progress.counts), |it| *it);
                 let findings = progress.findings.clone();
                 let failure = running.connector.last_failure();
                 scheduler.note_progress(&job, progress, now);
+                scheduler.note_would_send(&job, would_send);
                 scheduler.note_end(
                     &job,
                     VisitEnd { summary, findings, has_answered, failure },
@@ -226,13 +271,6 @@ impl<S: LocalStore> Visits<S> {
 
 fn panicked(counts: &Counts) -> Ended {
     let end = End::Incomplete("its task has failed; please report this".to_owned());
-    Ended { summary: Summary { end, counts: counts.clone() }, has_answered: true }
-}
-
-fn of_public_events<S: LocalStore>(run: Run<S>) -> Run<PublicEvents<S>> {
-    let Run { upstream, target, settings, signer, progress, pool, visit } = run;
-    let Target::Store(store) = target else { unreachable!("people are collected into a store") };
-    let records = store.records().expect("people are collected into a store with records");
-    let target = Target::Store(Arc::new(PublicEvents { store, records }));
-    Run { upstream, target, settings, signer, progress, pool, visit }
+    let summary = Summary { end, counts: counts.clone() };
+    Ended { summary, has_answered: true, would_send: Vec::new() }
 }

@@ -1,6 +1,6 @@
 //! The report of a mirror with many upstreams.
 
-use zeolite_proto::Timestamp;
+use zeolite_proto::{EventId, Timestamp};
 
 /// What a mirror with several upstreams, or with people, has found where.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +26,12 @@ pub struct Collection {
     /// How many of the events that this run has stored were on one relay only. It is counted at the end,
     /// by a pool that [counts copies](crate::Pool::count_copies), unless the run stored millions.
     pub single_copies: Option<u64>,
+    /// The people's events that a restore sends only with
+    /// [`restore_anyway`](crate::Settings::restore_anyway), and in a dry run their ids.
+    pub held_back: u64,
+    pub held_back_ids: Vec<EventId>,
+    /// The people's events that a restore never sends: private kinds, and protected events.
+    pub kept_private: u64,
 }
 
 impl Collection {
@@ -57,6 +63,8 @@ pub struct UpstreamReport {
     pub sent: u64,
     /// Its part of [`Collection::single_copies`].
     pub single_copies: u64,
+    /// In a dry run, the events that a restore would send there.
+    pub would_send: Vec<EventId>,
     /// When it is called again, if it is waiting for that.
     pub next_visit: Option<Timestamp>,
 }

@@ -135,6 +135,10 @@ pub enum Cause {
     PrivateKinds,
     NoDeletions,
     PastNotRead,
+    /// Nothing of a person was restored. This is a failure.
+    NotRestored,
+    HeldBack,
+    UncheckedVersions,
 }
 
 impl Cause {
@@ -160,6 +164,9 @@ impl Cause {
             Self::PrivateKinds => "private_kinds",
             Self::NoDeletions => "no_deletions",
             Self::PastNotRead => "past_not_read",
+            Self::NotRestored => "not_restored",
+            Self::HeldBack => "held_back",
+            Self::UncheckedVersions => "unchecked_versions",
         }
     }
 }

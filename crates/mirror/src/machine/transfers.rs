@@ -48,6 +48,8 @@ pub(super) struct Transfers {
     claimant: Option<Arc<Claimant>>,
     /// Events that this machine needed and another one has brought.
     settled: u64,
+    /// The events that a dry run would send, if they are asked for.
+    would_send: Option<Vec<EventId>>,
 }
 
 impl Transfers {
@@ -67,6 +69,7 @@ impl Transfers {
             local_failures: 0,
             claimant: None,
             settled: 0,
+            would_send: None,
         }
     }
 
@@ -131,6 +134,15 @@ impl Transfers {
         self.scope = scope;
     }
 
+    /// Has a dry run keep the ids of the events that it would send.
+    pub(super) fn list_would_send(&mut self) {
+        self.would_send = Some(Vec::new());
+    }
+
+    pub(super) fn take_would_send(&mut self) -> Vec<EventId> {
+        self.would_send.take().unwrap_or_default()
+    }
+
     pub(super) fn remember_less(&mut self) {
         self.ledger = Ledger::small();
     }
@@ -185,6 +197,9 @@ impl Transfers {
         if self.is_dry_run {
             self.counts.need = 0;
             self.counts.have = 0;
+            if let Some(ids) = &mut self.would_send {
+                ids.clear();
+            }
         }
     }
 
@@ -394,6 +409,9 @@ impl Transfers {
             } else if self.is_dry_run {
                 self.ledger.mark(id, Mark::Skipped);
                 self.counts.have += 1;
+                if let Some(ids) = &mut self.would_send {
+                    ids.push(*id);
+                }
             } else {
                 found.is_cut |= !peer.send_stored(*id);
             }

@@ -328,6 +328,8 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         }
         Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
         Cause::PastNotRead => "--full reads everything again",
+        // No observation has these causes. A collector gives its own advice.
+        Cause::NotRestored | Cause::HeldBack | Cause::UncheckedVersions => "",
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use zeolite_proto::EventId;
+
 use super::claims::{Claimant, Claims};
 use super::progress::End;
 use super::scope::{Scope, Selection};
@@ -36,6 +38,9 @@ impl Machine {
         self.is_visit = true;
         self.peer.become_visit();
         self.catch_up.become_visit(self.into.is_none());
+        if self.settings.restore {
+            self.transfers.list_would_send();
+        }
         if is_listed {
             self.transfers.remember_less();
         }
@@ -70,6 +75,11 @@ impl Machine {
             let reason = self.progress.trouble.clone().unwrap_or_default();
             self.finish(End::Unreachable(reason));
         }
+    }
+
+    /// The events that the dry run of a restore has found missing at the upstream.
+    pub(crate) fn take_would_send(&mut self) -> Vec<EventId> {
+        self.transfers.take_would_send()
     }
 
     /// Whether the upstream has sent any message.

@@ -25,7 +25,9 @@ use super::pool::Pool;
 use super::records::RecordKeeper;
 use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
-use crate::machine::{Effect, Input, Machine, Phase, Progress, Selection, Side, Summary};
+use crate::machine::{
+    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, Selection, Side, Summary,
+};
 use crate::settings::Settings;
 
 /// Batches of new local events that wait for the worker. When it is full, the store's side waits.
@@ -68,6 +70,8 @@ pub(crate) struct Visit {
     /// Names the record in place of the filters.
     pub record_name: Option<String>,
     pub tally: Option<Tally>,
+    /// The ids under way in place of the pool's, if it matters that this visit gets an event itself.
+    pub claims: Option<Arc<Claims>>,
     /// Is told of the end of each catch-up of a live visit.
     pub on_caught_up: Box<dyn Fn(CaughtUp) + Send + Sync>,
 }
@@ -86,6 +90,16 @@ pub(crate) struct Ended {
     pub summary: Summary,
     /// Whether the upstream has sent any message.
     pub has_answered: bool,
+    /// What the dry run of a restore would send.
+    pub would_send: Vec<EventId>,
+}
+
+impl Ended {
+    /// The end of a visit that has not called its upstream.
+    pub(crate) fn without_call(end: End) -> Self {
+        let summary = Summary { end, counts: Counts::default() };
+        Self { summary, has_answered: false, would_send: Vec::new() }
+    }
 }
 
 struct Worker<S> {
@@ -108,6 +122,16 @@ struct Worker<S> {
 }
 
 impl<S: LocalStore> Run<S> {
+    /// The same run on a view of its store.
+    pub(crate) fn with_store<V>(self, view: impl FnOnce(Arc<S>) -> V) -> Run<V> {
+        let Self { upstream, target, settings, signer, progress, pool, visit } = self;
+        let target = match target {
+            Target::Store(store) => Target::Store(Arc::new(view(store))),
+            Target::Relay(connector) => Target::Relay(connector),
+        };
+        Run { upstream, target, settings, signer, progress, pool, visit }
+    }
+
     fn into_worker(
         self,
         answers: mpsc::UnboundedSender<Input>,
@@ -140,7 +164,8 @@ impl<S: LocalStore> Run<S> {
             }
         };
         if let Some(pool) = &self.pool {
-            machine.share(pool.claims());
+            let own = self.visit.as_ref().and_then(|visit| visit.claims.clone());
+            machine.share(own.unwrap_or_else(|| pool.claims()));
         }
         if let Some(visit) = &self.visit {
             machine.become_visit(visit.is_listed);
@@ -177,8 +202,9 @@ impl<S: LocalStore> Run<S> {
             worker.carry_out_all();
             if let Some(summary) = worker.summary.take() {
                 let has_answered = worker.machine.has_answered();
+                let would_send = worker.machine.take_would_send();
                 worker.close().await;
-                return Ended { summary, has_answered };
+                return Ended { summary, has_answered, would_send };
             }
             let wants_messages = worker.machine.wants_messages(Side::From);
             tokio::select! {

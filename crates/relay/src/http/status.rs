@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::HttpState;
 use crate::mirrors::summary::MirrorSummary;
+use crate::mirrors::{MirrorStatus, upload_warning};
 use crate::server::AppState;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -19,10 +20,14 @@ pub struct RelayStatus {
     pub clients: usize,
     pub clients_max: usize,
     pub mirrors: Vec<MirrorSummary>,
+    /// What leaves a members-only relay through its mirrors.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl HttpState {
     pub(crate) fn status(&self, app: &AppState, addr: std::net::SocketAddr) -> RelayStatus {
+        let warning = |mirror: &MirrorStatus| upload_warning(&self.config, &mirror.settings);
         RelayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process: std::process::id(),
@@ -32,6 +37,7 @@ impl HttpState {
             clients: app.registry.len(),
             clients_max: app.registry.connections_max(),
             mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
+            warnings: self.mirrors.iter().filter_map(warning).collect(),
         }
     }
 }

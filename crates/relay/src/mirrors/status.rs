@@ -203,7 +203,7 @@ fn is_connected(progress: &Progress) -> bool {
 }
 
 /// Whether there is nothing for the operator to do. Some relay in a stranger's list is always in
-/// trouble, so a collector is judged by the upstreams that its settings name.
+/// trouble, so a collector is judged by the upstreams that its settings name, and by its restore.
 pub(crate) fn is_live(progress: &Progress) -> bool {
     if progress.phase != Phase::Live {
         return false;
@@ -213,7 +213,8 @@ pub(crate) fn is_live(progress: &Progress) -> bool {
         matches!(upstream.state, UpstreamState::Complete | UpstreamState::Live)
     };
     let mut named = collection.upstreams.iter().filter(|upstream| upstream.is_named);
-    is_connected(progress) && named.all(is_read)
+    let is_restored = progress.findings.iter().all(|finding| finding.cause != Cause::NotRestored);
+    is_connected(progress) && named.all(is_read) && is_restored
 }
 
 #[cfg(test)]

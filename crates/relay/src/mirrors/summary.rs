@@ -3,7 +3,9 @@
 //! Programs of other releases read and write these over the control socket: give new fields a default.
 
 use serde::{Deserialize, Serialize};
-use zeolite_mirror::{Collection, Progress, Settings, UpstreamReport, UpstreamState};
+use zeolite_mirror::{
+    Cause, Collection, Finding, Progress, Settings, UpstreamReport, UpstreamState,
+};
 
 use super::MirrorStatus;
 use crate::limits::UPSTREAM_REASON_CHARS_MAX;
@@ -19,6 +21,9 @@ pub struct MirrorSummary {
     pub last_trouble: Option<String>,
     /// What its latest catch-up has left incomplete, with the next step.
     pub missing: Vec<String>,
+    /// What its restore holds back, with the next step.
+    #[serde(default)]
+    pub held_back: Vec<String>,
     /// `None` unless the mirror is a collector.
     #[serde(default)]
     pub collector: Option<CollectorSummary>,
@@ -70,13 +75,19 @@ impl MirrorSummary {
         // A copy, since the mirror cannot report while its progress is borrowed.
         let progress = mirror.progress.borrow().clone();
         let failures = progress.findings.iter().filter(|finding| finding.is_failure);
+        let holds = progress
+            .findings
+            .iter()
+            .filter(|finding| matches!(finding.cause, Cause::HeldBack | Cause::UncheckedVersions));
+        let with_advice = |finding: &Finding| format!("{}; next: {}", finding.what, finding.advice);
         let mut summary = Self {
             name: mirror.settings.name.clone(),
             state: mirror.state(),
             stored: progress.counts.stored,
             sent: progress.counts.sent,
             last_trouble: progress.trouble.clone(),
-            missing: failures.map(|it| format!("{}; next: {}", it.what, it.advice)).collect(),
+            missing: failures.map(with_advice).collect(),
+            held_back: holds.map(with_advice).collect(),
             collector: None,
             upstreams: Vec::new(),
         };

@@ -71,13 +71,16 @@ fn totals(collection: &Collection, knows_bytes: bool) -> Vec<String> {
 /// The relays that gave or took events, those with the most first.
 fn sources(collection: &Collection) -> Vec<String> {
     let upstreams = collection.upstreams.iter();
-    let mut sources: Vec<_> = upstreams.filter(|it| it.stored + it.sent > 0).collect();
+    let mut sources: Vec<_> =
+        upstreams.filter(|it| it.stored + it.sent > 0 || !it.would_send.is_empty()).collect();
     sources.sort_by_key(|upstream| Reverse((upstream.stored, upstream.sent)));
     let has_sent = sources.iter().any(|upstream| upstream.sent > 0);
-    let columns: [(&str, bool, fn(&UpstreamReport) -> u64); 4] = [
+    let would_send = sources.iter().any(|upstream| !upstream.would_send.is_empty());
+    let columns: [(&str, bool, fn(&UpstreamReport) -> u64); 5] = [
         ("new events", true, |upstream| upstream.stored),
         ("only there", collection.single_copies.is_some(), |upstream| upstream.single_copies),
         ("sent there", has_sent, |upstream| upstream.sent),
+        ("would send", would_send, |upstream| upstream.would_send.len() as u64),
         ("people", collection.people > 0, |upstream| upstream.people),
     ];
     let columns = || columns.iter().filter(|(_, is_shown, _)| *is_shown);

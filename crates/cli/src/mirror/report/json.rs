@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use zeolite_mirror::{Collection, Counts, Finding, Progress, UpstreamReport, UpstreamState};
+use zeolite_proto::EventId;
 
 use super::moved;
 use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
@@ -57,6 +58,7 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> Value {
         add_collection(&mut report, &collection);
         report["single_copies"] = collection.single_copies.into();
         report["upstreams"] = upstreams.into();
+        report["held_back_ids"] = in_hex(&collection.held_back_ids);
         if !outcome.knows_bytes() {
             report["bytes_received"] = Value::Null;
             report["bytes_sent"] = Value::Null;
@@ -112,6 +114,8 @@ fn add_collection(report: &mut Value, collection: &Collection) {
     report["bytes_received"] = collection.bytes_received.into();
     report["bytes_sent"] = collection.bytes_sent.into();
     report["urls_left_out"] = collection.urls_left_out.into();
+    report["held_back"] = collection.held_back.into();
+    report["kept_private"] = collection.kept_private.into();
     let states = UpstreamState::ALL.iter();
     report["relays"] = states.map(|state| (state.name(), collection.count(*state))).collect();
 }
@@ -137,7 +141,12 @@ fn upstream(upstream: &UpstreamReport) -> Value {
         "stored": upstream.stored,
         "sent": upstream.sent,
         "single_copies": upstream.single_copies,
+        "would_send": in_hex(&upstream.would_send),
     })
+}
+
+fn in_hex(ids: &[EventId]) -> Value {
+    ids.iter().map(EventId::to_string).collect()
 }
 
 fn finding(finding: &Finding) -> Value {

@@ -98,7 +98,25 @@ fn count_rows(mirror: &MirrorOutcome) -> Vec<String> {
     let mut lines: Vec<String> =
         shown.map(|(_, (count, what))| format!("{count:>12} {what}")).collect();
     if settings.restore {
-        lines.push(format!("{:>12} restored", counts.accepted));
+        lines.extend(restore_rows(mirror));
     }
+    lines
+}
+
+fn restore_rows(mirror: &MirrorOutcome) -> Vec<String> {
+    let Some(collection) = mirror.collection() else { return Vec::new() };
+    let mut lines = Vec::new();
+    if mirror.settings.dry_run {
+        let missing: usize = collection.upstreams.iter().map(|it| it.would_send.len()).sum();
+        lines.push(format!("{missing:>12} would be restored"));
+    } else {
+        lines.push(format!("{:>12} restored", mirror.summary.counts.accepted));
+    }
+    let others = [
+        (collection.held_back, "held back"),
+        (collection.kept_private, "private or protected, never restored"),
+    ];
+    let shown = others.into_iter().filter(|(count, _)| *count > 0);
+    lines.extend(shown.map(|(count, what)| format!("{count:>12} {what}")));
     lines
 }

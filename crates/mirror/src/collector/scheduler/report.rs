@@ -41,7 +41,9 @@ impl Scheduler {
             Phase::CatchUp
         };
         progress.trouble = self.named_failure();
-        progress.findings = self.findings();
+        progress.findings.extend(self.restore_failure());
+        progress.findings.extend(self.findings());
+        progress.findings.extend(self.restore_notes());
         progress
     }
 
@@ -58,7 +60,7 @@ impl Scheduler {
         let mut merged: BTreeMap<(Reverse<bool>, Cause), (Finding, u64)> = BTreeMap::new();
         for upstream in self.ours() {
             let mut counted = Vec::new();
-            for finding in upstream.jobs.values().flat_map(|job| job.findings()) {
+            for finding in upstream.reported_jobs().flat_map(|job| job.findings()) {
                 let is_grave = upstream.is_named
                     || self.settings.is_bounded()
                     || finding.cause == Cause::LocalFailure;
@@ -110,7 +112,12 @@ impl Scheduler {
         let mut upstreams: Vec<_> = self.ours().map(report).collect();
         upstreams.sort_by_key(|report| (!report.is_named, Reverse(report.people)));
         let Totals { people, people_without_list, people_not_live, urls_left_out } = self.totals;
+        let held = &self.restores.held;
+        let held_back = [&held.unconfirmed[..], &held.unchecked_versions];
         Collection {
+            held_back: held_back.iter().map(|ids| ids.len() as u64).sum(),
+            held_back_ids: if self.settings.dry_run { held_back.concat() } else { Vec::new() },
+            kept_private: held.private,
             people,
             people_without_list,
             people_not_live,
@@ -124,12 +131,16 @@ impl Scheduler {
     }
 
     /// The result of a run that is done: it is complete if every relay that has answered was read
-    /// completely, and one has. A relay that was to get events must have answered.
+    /// completely, and one has. A relay that was to get events must have answered, and a restore must
+    /// have been made for each person.
     pub(in crate::collector) fn end(&self) -> End {
         if let Some(why) = &self.local_failure {
             return End::LocalFailed(why.clone());
         }
         let has_any_answered = self.ours().any(|upstream| upstream.has_answered);
+        if has_any_answered && let Some(failure) = self.restore_failure() {
+            return End::Incomplete(failure.what);
+        }
         let needs_all = has_any_answered && self.settings.dir.is_up();
         let is_incomplete = |upstream: &&Upstream| match upstream.state().0 {
             _ if !upstream.is_planned => false,

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use zeolite_proto::EventId;
+
 use super::{JobId, Scheduler};
-use crate::collector::job::{JobResult, Running, Turn};
+use crate::collector::job::{JobResult, Running, Task, Turn};
 use crate::collector::notes::{FailedCall, Fault};
 use crate::collector::upstream::Upstream;
 use crate::machine::{Counts, End, Finding, Progress, Summary, short_hash};
@@ -74,6 +76,15 @@ impl Scheduler {
         }
     }
 
+    /// Notes what the dry run of a restore has found missing at a relay.
+    pub(in crate::collector) fn note_would_send(&mut self, id: &JobId, ids: Vec<EventId>) {
+        if let Some(upstream) = self.upstreams.get_mut(&id.0)
+            && id.1 == Task::Restore
+        {
+            upstream.would_send = ids;
+        }
+    }
+
     /// Notes that a live visit has ended a catch-up. Note its progress first.
     pub(in crate::collector) fn note_caught_up(
         &mut self,
@@ -109,13 +120,19 @@ impl Scheduler {
         }
         let rotation = self.rotation(&id.0);
         let has_people = self.has_people();
+        let is_optional = id.1 == Task::Confirm
+            && self.upstreams.get(&id.0).is_some_and(|upstream| !self.must_confirm(upstream));
         let Some(upstream) = self.upstreams.get_mut(&id.0) else { return };
         upstream.stored += counts.stored;
         upstream.sent += counts.accepted;
         let was_down = upstream.is_down();
+        let has_other_visit =
+            upstream.jobs.iter().any(|(task, job)| *task != id.1 && job.visit.is_some());
         let Some(job) = upstream.jobs.get_mut(&id.1) else { return };
         let Some(Running { turn, has_caught_up, pending, .. }) = job.visit.take() else { return };
         let fault = match &end {
+            // The relay may hang up on clients without a login, or allow only one connection.
+            _ if is_optional && (failure.is_none() || has_other_visit) => None,
             End::Unreachable(_) => fault(failure.as_ref(), has_answered),
             _ => None,
         };
@@ -126,6 +143,10 @@ impl Scheduler {
             job.due_at = if job.has_failed() { job.due_at } else { now + wait };
         } else {
             job.note_result(turn, JobResult::of_end(&end, findings), now, rotation);
+            if matches!(id.1, Task::Confirm | Task::Restore) && (is_optional || !job.has_failed()) {
+                // The next round repeats the job.
+                job.due_at = Duration::MAX;
+            }
         }
         if fault.is_some() && rotation.is_some() {
             // The relay's own wait decides.

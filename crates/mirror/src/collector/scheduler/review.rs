@@ -74,12 +74,15 @@ impl Scheduler {
             self.plan(now);
         }
         for upstream in self.upstreams.values_mut() {
-            let is_ours = is_ours(&upstream.host);
+            // A restore must know that these were read, and another node does not say so.
+            let is_source = upstream.is_named || !upstream.restores.is_empty();
+            let is_ours = is_ours(&upstream.host) || (self.settings.restore && is_source);
             self.needs_plan |= std::mem::replace(&mut upstream.is_ours, is_ours) != is_ours;
         }
         if std::mem::take(&mut self.needs_plan) && !self.settings.is_bounded() {
             self.choose_live(now);
         }
+        self.review_restores(now);
         self.has_caught_up |= self.settings.live_only || !self.owes(|_| true, now);
     }
 
@@ -131,6 +134,7 @@ impl Scheduler {
             planner::named_only(&self.settings)
         };
         self.planned_at = now;
+        self.restores.set_write_relays(plan.write_relays);
         self.totals.people = plan.people;
         self.totals.people_without_list = plan.people_without_list;
         self.totals.urls_left_out = plan.urls_left_out;

@@ -46,6 +46,8 @@ struct World {
     calls: HashMap<Url, u32>,
     /// How often each relay was read for the events of each person.
     readings: HashMap<(Url, PubKey), u32>,
+    /// The visits that have begun, in order.
+    started: Vec<JobId>,
 }
 
 impl World {
@@ -74,6 +76,7 @@ impl World {
             visits: BTreeMap::new(),
             calls: HashMap::new(),
             readings: HashMap::new(),
+            started: Vec::new(),
         }
     }
 
@@ -111,10 +114,15 @@ impl World {
     fn obey(&mut self, action: Action) {
         match action {
             Action::Start(start) => {
-                let Start { job, is_live, errand: Errand::People(selection), .. } = *start else {
-                    panic!("only people are collected");
+                let Start { job, is_live, errand, .. } = *start;
+                let selection = match errand {
+                    Errand::People(selection) => selection,
+                    Errand::Restore(_) => Selection::default(),
+                    Errand::Filters => panic!("only people are collected"),
                 };
-                *self.calls.entry(job.0.clone()).or_default() += 1;
+                self.started.push(job.clone());
+                // A visit that confirms shares the call of the one that collects.
+                *self.calls.entry(job.0.clone()).or_default() += u32::from(job.1 != Task::Confirm);
                 let seconds = if self.dead.contains(&*job.0) { 10 } else { 1 };
                 let ends_at = Some(self.now + seconds * SECOND);
                 let visit = SimulatedVisit { is_live, version: 0, selection, ends_at };
@@ -287,5 +295,28 @@ fn run_fails_if_nobody_answers_or_an_answering_relay_is_lost() {
         world.end(&job, End::Unreachable("gone".into()), Some(DialFailure::Unreachable));
         world.run(HOUR);
         assert!(matches!(world.scheduler.end(), End::Incomplete(_)));
+    });
+}
+
+#[test]
+fn each_round_of_a_restore_follows_a_new_reading_of_all_relays() {
+    run_seeds("each_round_of_a_restore_follows_a_new_reading_of_all_relays", 5, |rng| {
+        let mut world = World::new(1, 4, false, rng);
+        world.scheduler.settings.restore = true;
+        world.dead.clear();
+        for is_one_dead in [false, false, true, false] {
+            world.dead = if is_one_dead { [url(3)].into() } else { BTreeSet::new() };
+            world.started.clear();
+            world.run(HOUR - 120 * SECOND);
+            let count = |visits: &[JobId], task| visits.iter().filter(|job| job.1 == task).count();
+            let restores = count(&world.started, Task::Restore);
+            assert_eq!(restores, if is_one_dead { 0 } else { 4 }, "{:?}", world.started);
+            assert_eq!(world.scheduler.restore_failure().is_some(), is_one_dead);
+            if let Some(first) = world.started.iter().position(|job| job.1 == Task::Restore) {
+                assert_eq!(count(&world.started[..first], Task::Confirm), 5);
+            }
+            // The next round begins, and the wait for a dead relay is over.
+            world.now += 2 * HOUR;
+        }
     });
 }

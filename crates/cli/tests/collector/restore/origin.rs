@@ -1,0 +1,150 @@
+//! Only what a relay has served without a login is restored.
+
+use serde_json::json;
+use zeolite_testkit::{Ids, id_of, ids_of};
+
+use super::{LOGIN, assert_not_shown, club, collector_with_key, import};
+use crate::collector::Collector;
+use crate::people::{ALICE, People};
+use crate::support::finding;
+use crate::upstream::{Fault, Upstream};
+
+#[test]
+fn note_of_a_members_only_relay_is_counted_and_needs_the_flag() {
+    let mut people = People::new();
+    let [secret, open] = [people.note(ALICE), people.note(ALICE)];
+    let club = club(&mut people, &[secret.clone(), open.clone()]);
+    let homes = [Upstream::start(), Upstream::without_negentropy()];
+    let list = people.relay_list(ALICE, &[&club.url, &homes[0].url, &homes[1].url]);
+    homes[0].hold([&list, &open]);
+    let collector = collector_with_key();
+    let flags = format!("{} {LOGIN} --restore", people.alice_from(&homes[0].url));
+
+    let ran = collector.line(&format!("--db db --once {flags}"));
+    for home in &homes {
+        assert_eq!(home.ids(), ids_of([&list, &open]), "{}", ran.stderr);
+        assert_not_shown(home, &secret);
+    }
+    assert_eq!((ran.code, collector.has([&secret])), (0, [true]), "{}", ran.stderr);
+    for words in ["1 held back", "without a login", "--restore-anyway=unconfirmed"] {
+        assert!(ran.stderr.contains(words), "{words}: {}", ran.stderr);
+    }
+
+    let summary = collector.collect(&format!("{flags} --restore-anyway=unread"));
+    assert_eq!((&summary["held_back"], &summary["sent"]), (&json!(1), &json!(0)), "{summary}");
+    let summary = collector.collect(&format!("{flags} --restore-anyway=unconfirmed"));
+    assert!(summary["held_back"] == 0 && finding(&summary, "held_back").is_none(), "{summary}");
+    assert!(homes.iter().all(|home| home.ids().contains(&id_of(&secret))));
+}
+
+#[test]
+fn events_of_a_plain_copy_and_of_an_import_are_held_back() {
+    let mut people = People::new();
+    let [copied, imported] = [people.note(ALICE), people.note(ALICE)];
+    let club = club(&mut people, std::slice::from_ref(&copied));
+    let home = Upstream::start();
+    let list = people.relay_list(ALICE, &[&home]);
+    home.hold([&list]);
+    let collector = collector_with_key();
+    collector.collect(&format!("--from {} --auth-key-file key", club.url));
+    import(&collector, std::slice::from_ref(&imported));
+
+    let summary = collector.collect(&format!("{} --restore", people.alice_from(&home.url)));
+    assert_eq!(home.ids(), ids_of([&list]));
+    assert_not_shown(&home, &copied);
+    assert_not_shown(&home, &imported);
+    assert_eq!(finding(&summary, "held_back").expect("a note")["count"], 2);
+}
+
+#[test]
+fn named_relay_that_is_read_with_a_login_confirms_nothing() {
+    let mut people = People::new();
+    let home = Upstream::start();
+    let profile = people.event(ALICE, 0, json!([]));
+    let list = people.relay_list(ALICE, &[&home]);
+    let club = club(&mut people, &[profile, list]);
+    let collector = collector_with_key();
+    let flags = format!("{} --auth-key-file key --restore", people.alice_from(&club.url));
+    let summary = collector.collect(&flags);
+    assert_eq!(home.seen().published, Ids::new());
+    assert_eq!(summary["held_back"], 2);
+}
+
+/// The path may stand for a password.
+#[test]
+fn named_relay_with_a_secret_path_confirms_nothing() {
+    let mut people = People::new();
+    let home = Upstream::start();
+    let hidden = Upstream::holding(&[people.relay_list(ALICE, &[&home]), people.note(ALICE)]);
+    let flags = people.alice_from(&format!("{}/?token=secret", hidden.url));
+    let summary = Collector::new().collect(&format!("{flags} --restore"));
+    assert_eq!(home.seen().published, Ids::new());
+    assert_eq!(summary["held_back"], 2);
+}
+
+#[test]
+fn table_without_a_key_publishes_nothing_that_another_table_reads_with_one() {
+    let mut people = People::new();
+    let secret = people.note(ALICE);
+    let club = club(&mut people, std::slice::from_ref(&secret));
+    let home = Upstream::start();
+    let list = people.relay_list(ALICE, &[&home.url, &club.url]);
+    home.hold([&list]);
+    let collector = collector_with_key();
+    collector.write("a.toml", &format!("[[mirror]]\nurl = '{}'\nauth_key_file = 'key'", club.url));
+    let flags = people.alice_from(&home.url);
+    let flags = format!("--config a.toml {flags} --restore --restore-anyway=unread");
+    // In the first run, the restore may be faster than the other table.
+    collector.once(&flags);
+    let summary = collector.once(&flags).json();
+    assert_eq!(summary["held_back"], 1, "{summary}");
+    assert_not_shown(&home, &secret);
+}
+
+#[test]
+fn only_relay_gets_everything_back_after_a_wipe() {
+    for (config, login, is_imported) in [
+        ("", "", false),
+        ("", "", true),
+        ("[negentropy]\nenabled = false", "", true),
+        ("prompted = true", LOGIN, false),
+    ] {
+        let case = format!("{config:?} {login:?}, imported: {is_imported}");
+        let mut people = People::new();
+        let mut home = Upstream::with(Fault::None, config);
+        let mut events = people.notes(ALICE, 40);
+        events.push(people.relay_list(ALICE, &[&home]));
+        home.hold(&events);
+        let collector = collector_with_key();
+        if is_imported {
+            import(&collector, &events);
+        }
+        let flags = format!("{} {login}", people.alice_from(&home.url));
+        collector.collect(&flags);
+        collector.relay("backup --db db saved");
+
+        home.wipe();
+        let ran = collector.line(&format!("--db saved --once --restore {flags}"));
+        assert_eq!((ran.code, home.ids()), (0, ids_of(&events)), "{case}: {}", ran.stderr);
+    }
+}
+
+/// A store that has records and no list of ids is also what an older release leaves.
+#[test]
+fn lost_list_of_ids_is_filled_again_although_the_relay_has_not_changed() {
+    for source in [Upstream::start(), Upstream::without_negentropy()] {
+        let mut people = People::new();
+        let mut other = Upstream::start();
+        let mut events = people.notes(ALICE, 40);
+        events.push(people.relay_list(ALICE, &[&source, &other]));
+        source.hold(&events);
+        let collector = Collector::new();
+        let flags = format!("{} --restore", people.alice_from(&source.url));
+        for _ in 0..2 {
+            other.wipe();
+            assert_eq!(collector.collect(&flags)["held_back"], 0);
+            assert_eq!(other.ids(), ids_of(&events));
+            std::fs::remove_file(collector.0.path("db/public-ids.txt")).expect("a list of ids");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! A restore brings back nothing that was deleted or superseded.
+
+use serde_json::json;
+use zeolite_testkit::{Ids, eventually, id_of, ids_of};
+
+use super::{assert_not_shown, club};
+use crate::collector::Collector;
+use crate::people::{ALICE, BOB, People};
+use crate::support::finding;
+use crate::upstream::{Upstream, dead_server};
+
+#[test]
+fn nothing_is_sent_while_the_relay_with_the_deletion_is_down() {
+    let mut people = People::new();
+    let (mut home, other) = (Upstream::start(), Upstream::start());
+    let [kept, deleted] = [people.note(ALICE), people.note(ALICE)];
+    let list = people.relay_list(ALICE, &[&home, &other]);
+    home.hold([&list, &kept, &deleted]);
+    let collector = Collector::new();
+    let flags = people.alice_from(&home.url);
+    collector.collect(&flags);
+    let deletion = people.event(ALICE, 5, json!([["e", id_of(&deleted)]]));
+    other.hold([&deletion]);
+    other.go_down();
+    home.wipe();
+
+    let ran = collector.once(&format!("{flags} --restore"));
+    assert_eq!((ran.code, home.ids()), (1, Ids::new()), "{ran:?}");
+    let failure = finding(&ran.json(), "not_restored").expect("a failure").to_string();
+    assert!(failure.contains(&other.url) && failure.contains("--restore-anyway=unread"));
+
+    // The wait for a dead relay does not apply.
+    other.come_back();
+    collector.collect(&format!("{flags} --restore"));
+    assert_eq!(home.seen().published, ids_of([&list, &kept, &deletion]));
+}
+
+#[test]
+fn unread_relay_holds_back_only_its_own_people_until_the_flag_is_given() {
+    let mut people = People::new();
+    let (home, dead) = (Upstream::start(), dead_server());
+    let of_alice = [people.relay_list(ALICE, &[&home.url, &dead.url()]), people.note(ALICE)];
+    let of_bob = [people.relay_list(BOB, &[&home]), people.note(BOB)];
+    let index = Upstream::holding(&[&of_alice[..], &of_bob].concat());
+    let collector = Collector::new();
+    let flags = format!("{} --people {} --restore", people.alice_from(&index.url), people.key(BOB));
+    for flag in ["", "--restore-anyway=unconfirmed"] {
+        let ran = collector.once(&format!("{flags} {flag}"));
+        assert_eq!((ran.code, home.ids()), (1, ids_of(&of_bob)), "{ran:?}");
+    }
+    collector.collect(&format!("{flags} --restore-anyway unread"));
+    assert_eq!(home.ids(), ids_of(of_alice.iter().chain(&of_bob)));
+}
+
+#[test]
+fn dead_named_relay_and_closed_write_relay_count_as_unread() {
+    let mut people = People::new();
+    let (club, dead) = (club(&mut people, &[]), dead_server());
+    for (unread, is_named) in [(dead.url(), true), (club.url.clone(), false)] {
+        let home = Upstream::start();
+        let urls = if is_named { vec![&home.url] } else { vec![&home.url, &unread] };
+        let index = Upstream::holding(&[people.relay_list(ALICE, &urls)]);
+        let from = if is_named { format!("--from {unread}") } else { String::new() };
+        let flags = format!("{} {from} --restore", people.alice_from(&index.url));
+        let ran = Collector::new().once(&flags);
+        assert_eq!((ran.code, home.ids()), (1, Ids::new()), "{ran:?}");
+        let failure = finding(&ran.json(), "not_restored").expect("a failure").to_string();
+        assert!(failure.contains(&unread), "{failure}");
+    }
+}
+
+#[test]
+fn newer_versions_that_only_a_named_relay_has_are_restored_in_place_of_the_old() {
+    let mut people = People::new();
+    let mut versions =
+        || [people.event(ALICE, 0, json!([])), people.event(ALICE, 30_023, json!([["d", "a"]]))];
+    let (old, new) = (versions(), versions());
+    let homes = [Upstream::holding(&old), Upstream::start()];
+    let list = people.relay_list(ALICE, &homes);
+    let index = Upstream::holding(&new);
+    index.hold([&list]);
+    Collector::new().collect(&format!("{} --restore", people.alice_from(&index.url)));
+    assert_eq!(homes[1].seen().published, ids_of(new.iter().chain([&list])));
+}
+
+/// The filter hides the newer version from the collector.
+#[test]
+fn version_that_a_filter_has_picked_is_not_restored() {
+    let mut people = People::new();
+    let note = people.note(ALICE);
+    let old = people.event(ALICE, 0, json!([]));
+    let homes = [Upstream::holding(&[note.clone(), old.clone()]), Upstream::start()];
+    let new = people.event(ALICE, 0, json!([]));
+    let index = Upstream::holding(&[new, people.relay_list(ALICE, &homes)]);
+    let flags =
+        format!("{} --restore --until {}", people.alice_from(&index.url), old["created_at"]);
+    let summary = Collector::new().collect(&flags);
+    assert_eq!(homes[1].seen().published, ids_of([&note]));
+    assert_eq!(summary["held_back"], 1);
+}
+
+#[test]
+fn request_to_vanish_keeps_older_events_from_the_relays_that_it_names() {
+    for is_from_all in [false, true] {
+        let mut people = People::new();
+        let old = people.note(ALICE);
+        let [source, left] = [Upstream::holding(std::slice::from_ref(&old)), Upstream::start()];
+        let named = if is_from_all { "ALL_RELAYS" } else { &left.url };
+        let request = people.event(ALICE, 62, json!([["relay", named]]));
+        let list = people.relay_list(ALICE, &[&source, &left]);
+        let index = Upstream::holding(&[request, list.clone()]);
+        let collector = Collector::new();
+        collector.write("a.toml", "relay.urls = ['wss://copy.example']");
+        let flags = people.alice_from(&index.url);
+        collector.collect(&format!("--config a.toml {flags} --restore"));
+        assert!(left.ids().contains(&id_of(&list)));
+        assert_not_shown(&left, &old);
+    }
+}
+
+#[test]
+fn restore_that_reaches_no_write_relay_fails_even_with_the_flag() {
+    let mut people = People::new();
+    let dead = dead_server();
+    for events in [vec![people.note(ALICE)], vec![people.relay_list(ALICE, &[dead.url()])]] {
+        let index = Upstream::holding(&events);
+        let flags = format!("{} --restore", people.alice_from(&index.url));
+        for flag in ["", "--restore-anyway"] {
+            let ran = Collector::new().once(&format!("{flags} {flag}"));
+            assert_eq!(ran.code, 1, "{ran:?}");
+            assert!(finding(&ran.json(), "not_restored").is_some(), "{ran:?}");
+        }
+    }
+}
+
+#[test]
+fn mirror_that_stays_restores_when_the_unread_relay_is_back() {
+    let mut people = People::new();
+    let [home, other] = [Upstream::start(), Upstream::start()];
+    let events = [people.relay_list(ALICE, &[&home]), people.note(ALICE)];
+    let index = Upstream::holding(&events);
+    other.go_down();
+    let collector = Collector::new();
+    let flags = format!("{} --from {} --restore", people.alice_from(&index.url), other.url);
+    let running = collector.start_live(&flags);
+    assert_eq!(home.ids(), Ids::new());
+    eventually("the log says why", || running.log().contains("--restore-anyway=unread"));
+    other.come_back();
+    eventually("the events are restored", || home.ids() == ids_of(&events));
+}

@@ -1,0 +1,119 @@
+//! Visits without a login, which confirm the people's events that the relay serves to them.
+//!
+//! Collecting confirms what it downloads. That leaves out what the store had already, and what came
+//! with a login. So a visit of its own asks for those, as if the store lacked them.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
+use zeolite_proto::{Event, EventId, Filter, Outcome};
+
+use super::own_events::OwnEvents;
+use crate::machine::{End, ReconcileError};
+use crate::net::{Ended, LocalSet, LocalStore, Records, Run};
+
+/// Collects, and confirms what is downloaded.
+pub(super) async fn collect<S: LocalStore>(
+    run: Run<S>,
+    own: Arc<OwnEvents>,
+    stop: CancellationToken,
+) -> Ended {
+    run_anonymously(run, own, LocalView::Whole, stop).await
+}
+
+/// Downloads the people's events that are missing or unconfirmed. With `unless_confirmed`, the relay is
+/// not called if all stored events of those filters are confirmed.
+pub(super) async fn visit<S: LocalStore>(
+    run: Run<S>,
+    own: Arc<OwnEvents>,
+    unless_confirmed: Option<Vec<Filter>>,
+    stop: CancellationToken,
+) -> Ended {
+    if let Some(filters) = unless_confirmed {
+        let checking = own.read(move |own| {
+            let mut is_needed = false;
+            own.scan(&filters, |event| is_needed |= own.needs_confirmation(event))?;
+            Ok(is_needed)
+        });
+        match checking.await {
+            Ok(true) => {}
+            Ok(false) => return Ended::without_call(End::Converged),
+            Err(why) => return Ended::without_call(End::LocalFailed(why)),
+        }
+    }
+    run_anonymously(run, own, LocalView::WithoutUnconfirmed, stop).await
+}
+
+async fn run_anonymously<S: LocalStore>(
+    run: Run<S>,
+    own: Arc<OwnEvents>,
+    view: LocalView,
+    stop: CancellationToken,
+) -> Ended {
+    // A pool gives the mirrors without a signer connections of their own.
+    assert!(run.signer.is_none(), "a visit with a login confirms nothing");
+    run.with_store(|store| Confirming { store, own, view }).run(stop).await
+}
+
+/// Which stored events count as present in a comparison.
+#[derive(Clone, Copy)]
+enum LocalView {
+    Whole,
+    WithoutUnconfirmed,
+}
+
+struct Confirming<S> {
+    store: Arc<S>,
+    own: Arc<OwnEvents>,
+    view: LocalView,
+}
+
+impl<S: LocalStore> LocalStore for Confirming<S> {
+    /// Answers after the ids are on disk, so that no record of what was read is ahead of them.
+    async fn submit(
+        &self,
+        events: Vec<Event>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
+        let own = Arc::clone(&self.own);
+        let unconfirmed: Vec<(usize, EventId)> = events
+            .iter()
+            .enumerate()
+            .filter(|(_, event)| own.needs_confirmation(event.view()))
+            .map(|(at, event)| (at, event.id()))
+            .collect();
+        let outcomes = self.store.submit(events).await;
+        async move {
+            let outcomes = outcomes.await;
+            let is_here =
+                |at| matches!(outcomes.get(at), Some(Outcome::Stored | Outcome::Duplicate));
+            let confirmed: Vec<EventId> =
+                unconfirmed.into_iter().filter(|(at, _)| is_here(*at)).map(|(_, id)| id).collect();
+            if !confirmed.is_empty() {
+                let _fails_if_the_runtime_ends =
+                    spawn_blocking(move || own.public_ids.add(confirmed)).await;
+            }
+            outcomes
+        }
+    }
+
+    fn fetch(&self, _: &[EventId], _: usize) -> Result<Vec<Option<Event>>, String> {
+        Err("this visit only downloads".to_owned())
+    }
+
+    fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
+        match self.view {
+            LocalView::Whole => self.store.set(filter),
+            LocalView::WithoutUnconfirmed => {
+                self.own.set(filter, |event| !self.own.needs_confirmation(event))
+            }
+        }
+    }
+
+    fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
+
+    fn records(&self) -> Option<Records> {
+        self.store.records()
+    }
+}

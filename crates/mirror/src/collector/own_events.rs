@@ -1,0 +1,195 @@
+//! The stored events of the named people, and which of them a restore may send.
+//!
+//! An event is *confirmed* when a relay has served it to a connection without a login. Nothing else
+//! counts: not its kind, not its id in a NIP-77 set, and not who may read this store.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use tokio::task::spawn_blocking;
+use zeolite_proto::{EventId, EventRef, Filter, PubKey, Timestamp};
+use zeolite_reconcile::{SetItem, SortedSet};
+use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+
+use super::public_ids::PublicIds;
+use crate::machine::ReconcileError;
+use crate::net::LocalSet;
+use crate::settings::{RestoreAnyway, Settings};
+
+/// Whether an event was written for everybody, and may be published by anybody.
+fn is_public(event: EventRef<'_>) -> bool {
+    let is_private_kind = matches!(
+        event.kind().0,
+        // Direct messages, seals, their contents and gift wraps (NIP-04, NIP-17, NIP-59).
+        4 | 13 | 14 | 15 | 1059 | 1060
+        // Messages of encrypted groups (NIP-EE).
+        | 444 | 445
+        // Wallets (NIP-60).
+        | 7374
+            ..=7376 | 17_375
+        // Drafts and their relays (NIP-23, NIP-37, NIP-99), and the data of applications (NIP-78).
+        | 1234 | 10_013 | 30_024 | 30_403 | 31_234 | 78 | 30_078
+    );
+    // An `h` tag binds an event to a group on one relay (NIP-29), and `-` protects it (NIP-70).
+    let is_bound = [b"h", b"-"].iter().any(|name| event.tags_named(*name).next().is_some());
+    !is_private_kind && !is_bound && !event.kind().is_ephemeral() && event.has_signature()
+}
+
+/// Whether every newer version of an event that the filter matches is matched too.
+fn shows_newer_versions(filter: &Filter) -> bool {
+    filter.until.is_none() && filter.ids.is_none() && filter.tags.is_empty()
+}
+
+/// Why a restore does not send an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hold {
+    /// Its kind or a tag rules it out, whatever the settings say.
+    Private,
+    Unconfirmed,
+    /// It is replaceable, and the filters would hide a newer version.
+    UncheckedVersion,
+}
+
+/// The stored events that a restore does not send, for each [`Hold`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct HeldEvents {
+    pub private: u64,
+    pub unconfirmed: Vec<EventId>,
+    pub unchecked_versions: Vec<EventId>,
+}
+
+pub(super) struct OwnEvents {
+    store: Store,
+    people: BTreeSet<PubKey>,
+    /// The filters of the settings.
+    templates: Vec<Filter>,
+    pub public_ids: PublicIds,
+}
+
+impl OwnEvents {
+    /// Blocks.
+    pub(super) fn open(store: Store, settings: &Settings) -> Self {
+        Self {
+            people: settings.people.iter().copied().collect(),
+            templates: settings.all_filters().to_vec(),
+            public_ids: PublicIds::open(store.dir()),
+            store,
+        }
+    }
+
+    fn is_restorable(&self, event: EventRef<'_>) -> bool {
+        self.people.contains(&event.pubkey())
+            && is_public(event)
+            && !self.store.options().private_kinds.contains(&event.kind())
+    }
+
+    /// Whether a restore would send the event once it is confirmed.
+    pub(super) fn needs_confirmation(&self, event: EventRef<'_>) -> bool {
+        self.is_restorable(event) && !self.public_ids.contains(&event.id())
+    }
+
+    /// `None` if the event may be sent.
+    pub(super) fn hold(&self, event: EventRef<'_>, anyway: RestoreAnyway) -> Option<Hold> {
+        let is_checked = |filter: &Filter| shows_newer_versions(filter) && filter.matches(event);
+        if !self.is_restorable(event) {
+            Some(Hold::Private)
+        } else if !anyway.sends_unconfirmed() && self.needs_confirmation(event) {
+            Some(Hold::Unconfirmed)
+        } else if !anyway.ignores_unread()
+            && event.address().is_some()
+            && !self.templates.iter().any(is_checked)
+        {
+            Some(Hold::UncheckedVersion)
+        } else {
+            None
+        }
+    }
+
+    /// Blocks.
+    pub(super) fn held_events(
+        &self,
+        filters: &[Filter],
+        anyway: RestoreAnyway,
+    ) -> Result<HeldEvents, ReadError> {
+        let mut held = HeldEvents::default();
+        self.scan(filters, |event| match self.hold(event, anyway) {
+            Some(Hold::Private) => held.private += 1,
+            Some(Hold::Unconfirmed) => held.unconfirmed.push(event.id()),
+            Some(Hold::UncheckedVersion) => held.unchecked_versions.push(event.id()),
+            None => {}
+        })?;
+        Ok(held)
+    }
+
+    /// The stored events of a filter that `is_in` accepts, for NIP-77. Blocks.
+    pub(super) fn set(
+        &self,
+        filter: &Filter,
+        is_in: impl Fn(EventRef<'_>) -> bool,
+    ) -> Result<LocalSet, ReconcileError> {
+        let mut items = Vec::new();
+        let scanned = self.scan(std::slice::from_ref(filter), |event| {
+            if is_in(event) {
+                items.push(SetItem { timestamp: event.created_at().0, id: event.id().0 });
+            }
+        });
+        scanned.map_err(|error| ReconcileError::Failed(error.to_string()))?;
+        let set = SortedSet::new(items);
+        Ok(Box::new(move |step| step.over(&set)))
+    }
+
+    /// Blocks.
+    pub(super) fn scan(
+        &self,
+        filters: &[Filter],
+        mut found: impl FnMut(EventRef<'_>),
+    ) -> Result<(), ReadError> {
+        let now = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        let mut scan = Scan::of_everything(&self.store, filters);
+        scan.slice(now, SliceBudget::UNLIMITED, &mut |_, event| {
+            found(event);
+            true
+        })?;
+        Ok(())
+    }
+
+    /// Reads the store on a thread that may block.
+    pub(super) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        reading: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, String> {
+        let own = Arc::clone(self);
+        let failed = |why: String| format!("the people's events cannot be read: {why}");
+        let read = spawn_blocking(move || reading(&own)).await;
+        read.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn only_events_for_everybody_are_public() {
+        for (kind, tags, expected) in [
+            (1, json!([["t", "h"]]), true),
+            (5, json!([]), true),
+            (10_002, json!([]), true),
+            (4, json!([]), false),
+            (14, json!([]), false),
+            (1059, json!([]), false),
+            (30_024, json!([["d", "draft"]]), false),
+            (9, json!([["h", "group"]]), false),
+            (1, json!([["-"]]), false),
+        ] {
+            let json = Factory::new(1).draft(0).kind(kind).tags(tags).json();
+            let event = EventParser::new().parse(&json).expect("an event");
+            assert_eq!(is_public(event.view()), expected, "{json}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The ids of the people's events that a relay has served without a login, in a file beside the store.
+//!
+//! The file is an allow list that only grows. Whatever it lacks, by damage or because another program
+//! has stored the event, is not restored. `docs/store-format.md` has its format.
+
+use std::collections::HashSet;
+use std::fs::{self, File, OpenOptions};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use zeolite_proto::EventId;
+
+/// The name of the file in a store's directory.
+pub const FILE: &str = "public-ids.txt";
+
+/// The first line, with the version. The generation follows.
+const HEADER: &str = "zeolite public ids 1 ";
+
+pub(super) struct PublicIds {
+    /// `None` if the file cannot be used. The ids then last as long as the process.
+    path: Option<PathBuf>,
+    generation: String,
+    ids: RwLock<HashSet<EventId>>,
+    has_warned: AtomicBool,
+}
+
+impl PublicIds {
+    /// Reads the file in a store's directory, or creates it. Blocks.
+    pub(super) fn open(dir: &Path) -> Self {
+        let path = dir.join(FILE);
+        let (path, generation, ids) = match read_or_create(&path) {
+            Ok((generation, ids)) => (Some(path), generation, ids),
+            Err(error) => {
+                warn(&path, &error);
+                (None, new_generation(), HashSet::new())
+            }
+        };
+        Self { path, generation, ids: RwLock::new(ids), has_warned: AtomicBool::new(false) }
+    }
+
+    /// A text that differs from file to file. Records of what was read for one file are void for another.
+    pub(super) fn generation(&self) -> &str {
+        &self.generation
+    }
+
+    pub(super) fn contains(&self, id: &EventId) -> bool {
+        self.ids.read().contains(id)
+    }
+
+    /// Blocks until the ids are on disk.
+    pub(super) fn add(&self, mut ids: Vec<EventId>) {
+        let mut known = self.ids.write();
+        ids.retain(|id| known.insert(*id));
+        drop(known);
+        if let Some(path) = &self.path
+            && !ids.is_empty()
+            && let Err(error) = append(path, &ids)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            warn(path, &error);
+        }
+    }
+}
+
+fn warn(path: &Path, error: &io::Error) {
+    let what =
+        "a collector cannot remember which events are public, so a restore may hold them back";
+    tracing::warn!(%error, file = %path.display(), "{what}");
+}
+
+fn new_generation() -> String {
+    format!("{:016x}", RandomState::new().hash_one(()))
+}
+
+fn read_or_create(path: &Path) -> io::Result<(String, HashSet<EventId>)> {
+    // Several collectors of a process may start together.
+    static OPENING: Mutex<()> = Mutex::new(());
+    let _opening = OPENING.lock();
+    let content = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        content => content?,
+    };
+    if !content.is_empty() {
+        let why = "its first line is damaged, or of another version";
+        return parse(&content).ok_or_else(|| io::Error::new(ErrorKind::InvalidData, why));
+    }
+    let generation = new_generation();
+    let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+    write_synced(file, &format!("{HEADER}{generation}"))?;
+    Ok((generation, HashSet::new()))
+}
+
+/// Skips each line that is no id.
+fn parse(content: &[u8]) -> Option<(String, HashSet<EventId>)> {
+    let text = String::from_utf8_lossy(content);
+    let mut lines = text.lines();
+    let generation = lines.next()?.strip_prefix(HEADER)?.to_owned();
+    Some((generation, lines.filter_map(|line| EventId::from_hex(line).ok()).collect()))
+}
+
+/// Each id begins with its line break, so that a torn line cannot spoil the next.
+fn append(path: &Path, ids: &[EventId]) -> io::Result<()> {
+    let lines: Vec<String> = ids.iter().map(|id| format!("\n{id}")).collect();
+    write_synced(OpenOptions::new().append(true).open(path)?, &lines.concat())
+}
+
+fn write_synced(mut file: File, text: &str) -> io::Result<()> {
+    file.write_all(text.as_bytes())?;
+    file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    #[test]
+    fn torn_file_loses_only_the_ids_behind_the_tear() {
+        run_seeds("torn_file_loses_only_the_ids_behind_the_tear", 10, |rng| {
+            let dir = tempfile::tempdir().expect("a directory");
+            let path = dir.path().join(FILE);
+            let ids: Vec<EventId> = (0..10).map(|_| EventId(rng.random())).collect();
+            let first = PublicIds::open(dir.path());
+            let header_bytes = fs::read(&path).expect("a file").len();
+            first.add(ids[1..].to_vec());
+            let kept_bytes = rng.random_range(0..=9 * 65);
+            let content = fs::read(&path).expect("a file");
+            fs::write(&path, &content[..header_bytes + kept_bytes]).expect("a file");
+
+            PublicIds::open(dir.path()).add(vec![ids[0]]);
+            let last = PublicIds::open(dir.path());
+            assert_eq!(last.generation(), first.generation());
+            assert_eq!(*last.ids.read(), ids[..=kept_bytes / 65].iter().copied().collect());
+        });
+    }
+
+    #[test]
+    fn file_of_another_version_is_neither_used_nor_changed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let listed = EventId([1; 32]);
+        let added = EventId([2; 32]);
+        for (version, is_used) in [(1, true), (2, false)] {
+            let content = format!("zeolite public ids {version} 0123\n{listed}");
+            fs::write(dir.path().join(FILE), &content).expect("a file");
+            let ids = PublicIds::open(dir.path());
+            ids.add(vec![added]);
+            assert_eq!((ids.contains(&listed), ids.contains(&added)), (is_used, true));
+            let now = fs::read_to_string(dir.path().join(FILE)).expect("a file");
+            assert_eq!(now != content, is_used);
+        }
+    }
+}

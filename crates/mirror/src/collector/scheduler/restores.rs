@@ -1,0 +1,232 @@
+//! When the people's events are confirmed and restored, and what is said about those that are not.
+//!
+//! ```text
+//!   collect --> confirm --> clear each person whose relays were all read --> restore
+//! ```
+//!
+//! A collector that stays begins such a round each `audit_s`. A person stays cleared until the next
+//! round, so that a relay which fails on an upload does not stop the uploads to the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use zeolite_proto::{Filter, PubKey};
+
+use super::Scheduler;
+use crate::collector::job::Task;
+use crate::collector::own_events::HeldEvents;
+use crate::collector::planner::Url;
+use crate::collector::upstream::Upstream;
+use crate::collector::wants::{Topic, Wants};
+use crate::machine::{Cause, Finding};
+
+/// Unread relays of one person that a finding names.
+const NAMED_RELAYS_MAX: usize = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Restores {
+    /// The write relays of each named person, also those that may not be called.
+    write_relays: BTreeMap<PubKey, BTreeSet<Url>>,
+    next_round_at: Duration,
+    cleared: BTreeSet<PubKey>,
+    /// The people who are not cleared, as of the latest time at which nothing was left to read.
+    waiting: BTreeMap<PubKey, Obstacle>,
+    pub held: HeldEvents,
+    /// Whether the people were judged in this round.
+    is_judged: bool,
+    is_count_due: bool,
+}
+
+impl Restores {
+    pub(super) fn set_write_relays(&mut self, write_relays: BTreeMap<PubKey, BTreeSet<Url>>) {
+        self.cleared.retain(|person| self.write_relays.get(person) == write_relays.get(person));
+        self.write_relays = write_relays;
+    }
+}
+
+/// Why nothing of a person is restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Obstacle {
+    NoWriteRelay,
+    /// No write relay can be called. Each text has a URL and a reason.
+    Unreachable(Vec<String>),
+    Unread(Vec<String>),
+}
+
+impl Scheduler {
+    pub(super) fn review_restores(&mut self, now: Duration) {
+        if now >= self.restores.next_round_at {
+            self.begin_round(now);
+        }
+        if !self.settings.restore || self.owes(|task| task != Task::Restore, now) {
+            return;
+        }
+        let mut newly_cleared = Wants::new();
+        self.restores.waiting.clear();
+        for person in self.lists.people.difference(&self.restores.cleared) {
+            match self.obstacle(person) {
+                Some(obstacle) => _ = self.restores.waiting.insert(*person, obstacle),
+                None => _ = newly_cleared.insert((Topic::Events, *person)),
+            }
+        }
+        let restores = &mut self.restores;
+        restores.cleared.extend(newly_cleared.iter().map(|(_, person)| *person));
+        restores.is_count_due |= !restores.is_judged || !newly_cleared.is_empty();
+        restores.is_judged = true;
+        for upstream in self.upstreams.values_mut() {
+            let mut wants = upstream.restores.clone();
+            wants.retain(|(_, person)| restores.cleared.contains(person));
+            upstream.set_job(Task::Restore, wants);
+            if let Some(job) = upstream.jobs.get_mut(&Task::Restore) {
+                job.repeat(&newly_cleared, now);
+            }
+        }
+    }
+
+    /// Has the people's events read again, since a deletion may be younger than a relay's latest turn.
+    fn begin_round(&mut self, now: Duration) {
+        self.restores.next_round_at = if self.settings.is_bounded() {
+            Duration::MAX
+        } else {
+            now + Duration::from_secs(self.settings.audit_s)
+        };
+        self.restores.cleared.clear();
+        self.restores.is_judged = false;
+        let own = self.own_wants();
+        for (task, job) in self.upstreams.values_mut().flat_map(|upstream| &mut upstream.jobs) {
+            match task {
+                Task::Confirm => job.repeat(&own, now),
+                Task::Collect if self.settings.restore && job.visit.is_none() => {
+                    job.added.extend(own.intersection(&job.wants));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn own_wants(&self) -> Wants {
+        self.lists.people.iter().map(|person| (Topic::Events, *person)).collect()
+    }
+
+    fn obstacle(&self, person: &PubKey) -> Option<Obstacle> {
+        let Some(write_relays) = self.restores.write_relays.get(person) else {
+            return Some(Obstacle::NoWriteRelay);
+        };
+        let is_callable = |url: &Url| {
+            let upstream = self.upstreams.get(url);
+            upstream.is_some_and(|upstream| upstream.is_planned && upstream.outage().is_none())
+        };
+        if !write_relays.iter().any(is_callable) {
+            return Some(Obstacle::Unreachable(self.unread(write_relays)));
+        }
+        if self.settings.restore_anyway.ignores_unread() {
+            return None;
+        }
+        let mut sources = write_relays.clone();
+        sources.extend(self.settings.upstreams().iter().map(|address| address.url().into()));
+        let unread = self.unread(&sources);
+        (!unread.is_empty()).then_some(Obstacle::Unread(unread))
+    }
+
+    /// Those of the relays that were not read completely, each with the reason.
+    fn unread(&self, urls: &BTreeSet<Url>) -> Vec<String> {
+        let describe = |url: &Url| match self.upstreams.get(url) {
+            Some(upstream) if upstream.is_planned => {
+                Some(format!("{} ({})", upstream.shown(), self.why_unread(upstream)?))
+            }
+            _ => Some(format!("{url} (the lists name too many URLs)")),
+        };
+        urls.iter().filter_map(describe).collect()
+    }
+
+    fn why_unread<'u>(&self, upstream: &'u Upstream) -> Option<&'u str> {
+        let mut jobs = upstream.jobs.iter().filter(|(task, _)| match task {
+            Task::Lookup | Task::Collect => true,
+            Task::Confirm => self.must_confirm(upstream),
+            Task::Restore => false,
+        });
+        upstream.outage().or_else(|| jobs.find_map(|(_, job)| job.why_unread()))
+    }
+
+    /// Whether a restore needs the visit that confirms to succeed. Where the collector logs in, a relay
+    /// may well refuse that visit.
+    pub(super) fn must_confirm(&self, upstream: &Upstream) -> bool {
+        self.settings.restore && !self.logs_in(upstream)
+    }
+
+    /// The filters of all that a restore concerns, if the held events must be counted anew.
+    pub(in crate::collector) fn take_due_count(&mut self) -> Option<Vec<Filter>> {
+        let is_due = std::mem::take(&mut self.restores.is_count_due);
+        is_due.then(|| self.selector.restored(&self.own_wants()))
+    }
+
+    pub(in crate::collector) fn note_held_events(&mut self, held: HeldEvents) {
+        self.restores.held = held;
+    }
+
+    /// Says for whom nothing was restored.
+    pub(super) fn restore_failure(&self) -> Option<Finding> {
+        let waiting = &self.restores.waiting;
+        let (person, obstacle) = waiting.first_key_value()?;
+        let (why, advice) = match obstacle {
+            Obstacle::NoWriteRelay => (
+                "no relay list (kind 10002) names a write relay".to_owned(),
+                "publish a relay list, or add a relay that has it with --from",
+            ),
+            Obstacle::Unreachable(relays) => (
+                format!("no write relay can be called: {}", enumerate(relays)),
+                "run it again when one is back, or publish a list with other relays",
+            ),
+            Obstacle::Unread(relays) => (
+                format!(
+                    "a deletion or a newer version may be on a relay that was not read: {}",
+                    enumerate(relays)
+                ),
+                "run it again when those relays can be read; --restore-anyway=unread restores \
+                 without them, and may bring back what was deleted there",
+            ),
+        };
+        let mut what = format!("nothing of {person} was restored, since {why}");
+        if waiting.len() > 1 {
+            what += &format!(" (and nothing of {} more)", waiting.len() - 1);
+        }
+        let count = waiting.len() as u64;
+        Some(Finding { cause: Cause::NotRestored, is_failure: true, count, what, advice })
+    }
+
+    /// Says which events a restore holds back.
+    pub(super) fn restore_notes(&self) -> Vec<Finding> {
+        let HeldEvents { unconfirmed, unchecked_versions, .. } = &self.restores.held;
+        let notes = [
+            (
+                Cause::HeldBack,
+                unconfirmed.len() as u64,
+                "that no relay is known to have served without a login: such events may be from a \
+                 members-only relay, an import or another copy",
+                "--restore --dry-run lists them; if none is private, --restore-anyway=unconfirmed \
+                 sends them to all write relays",
+            ),
+            (
+                Cause::UncheckedVersions,
+                unchecked_versions.len() as u64,
+                "of replaceable kinds, since the filter would hide newer versions",
+                "leave out until, ids and tags, or send them with --restore-anyway=unread",
+            ),
+        ];
+        let mut findings = Vec::new();
+        for (cause, count, why, advice) in notes.into_iter().filter(|(_, count, ..)| *count > 0) {
+            let events = if count == 1 { "event" } else { "events" };
+            let what = format!("the restore holds back {count} {events} {why}");
+            findings.push(Finding { cause, is_failure: false, count, what, advice });
+        }
+        findings
+    }
+}
+
+fn enumerate(relays: &[String]) -> String {
+    let (named, others) = relays.split_at(relays.len().min(NAMED_RELAYS_MAX));
+    match others.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
