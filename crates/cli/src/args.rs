@@ -200,6 +200,10 @@ The rules are those of the socket: limits, signatures, replacement, deletion, ex
 who may write what. A refused line is counted with its reason and does not stop the import. An input
 that is cut off, or that has content and no readable event, makes the command fail.
 
+The summary names each file of an archive with its count, or with the reason why it was skipped.
+Files that their source did not publish are skipped without --private: private.jsonl, chat.jsonl and
+blossom.jsonl of a backup of haven, in an archive or unpacked.
+
 An event is counted as stored when it is on disk. Importing a file again is harmless: its events are
 duplicates. After an interruption, run the same command again.";
 
@@ -322,6 +326,10 @@ pub struct ImportArgs {
     /// relay
     #[arg(long, conflicts_with = "to")]
     pub protected: bool,
+    /// Also import the files that their source kept private, such as haven's private.jsonl. Whoever
+    /// may read the relay can then read their events
+    #[arg(long)]
+    pub private: bool,
 }
 
 #[derive(Args, Debug)]

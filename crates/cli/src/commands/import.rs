@@ -14,6 +14,7 @@ mod chunk;
 mod input;
 mod local;
 mod lookahead;
+mod members;
 mod refusal;
 mod remote;
 mod running;
@@ -36,6 +37,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::chunk::{Chunk, Chunker};
+use self::input::PrivateFiles;
 use self::scan::Scanner;
 use self::tally::{Finding, Tally};
 use super::{Exit, disk, terminal};
@@ -52,13 +54,15 @@ const SPARE_CHUNKS: usize = 6;
 const SPARE_WORKERS: usize = 2;
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
-    run_until(args, config, terminal::stop_on_signal)
+    run_until(args, config, "run the command again with --private", terminal::stop_on_signal)
 }
 
-/// The same for a caller that handles signals itself. `stop` makes the token that interrupts.
+/// The same for a caller that handles signals itself. `stop` makes the token that interrupts, and
+/// `to_read_private` tells the user how to import a private file.
 pub(super) fn run_until(
     args: &ImportArgs,
     config: &Config,
+    to_read_private: &str,
     stop: impl FnOnce(&Runtime) -> anyhow::Result<CancellationToken>,
 ) -> anyhow::Result<Exit> {
     let start = Instant::now();
@@ -89,7 +93,7 @@ pub(super) fn run_until(
     };
     let mut ended = ended.map_err(explain)?;
     ended.result = ended.result.map_err(explain);
-    report(ended, &import, start)
+    report(ended, &import, to_read_private, start)
 }
 
 fn cores() -> usize {
@@ -127,6 +131,7 @@ impl Import<'_> {
         let (work, runtime, bar) = (Arc::new(work), Handle::current(), self.bar.clone());
         let files = self.args.files.clone();
         let event_bytes_max = self.config.limits.message_bytes_max;
+        let private = if self.args.private { PrivateFiles::Read } else { PrivateFiles::Skip };
         let read_all = move || {
             let mut pass_on = |chunk: Chunk| {
                 let work = Arc::clone(&work);
@@ -136,7 +141,7 @@ impl Import<'_> {
             let mut scanner = Scanner::new(event_bytes_max);
             let mut chunker = Chunker::new(chunk_bytes_max, &mut pass_on);
             for (file, path) in files.iter().enumerate() {
-                if input::read(path, file, &mut scanner, &mut chunker, &bar).is_err() {
+                if input::read(path, file, private, &mut scanner, &mut chunker, &bar).is_err() {
                     return;
                 }
             }
@@ -199,7 +204,12 @@ fn destination(import: &Import<'_>) -> String {
     format!("the store {}", std::path::absolute(db).as_deref().unwrap_or(db).display())
 }
 
-fn report(ended: Ended, import: &Import<'_>, start: Instant) -> anyhow::Result<Exit> {
+fn report(
+    ended: Ended,
+    import: &Import<'_>,
+    to_read_private: &str,
+    start: Instant,
+) -> anyhow::Result<Exit> {
     let args = import.args;
     let Ended { tally, result } = ended;
     let names = input_names(args);
@@ -217,6 +227,13 @@ fn report(ended: Ended, import: &Import<'_>, start: Instant) -> anyhow::Result<E
     for (file, _, text) in &tally.findings {
         terminal::say(format_args!("{}: {text}", names[*file]));
     }
+    let has_skipped_private = tally.findings.iter().any(|(_, found, _)| *found == Finding::Private);
+    if has_skipped_private {
+        terminal::say(format_args!(
+            "whoever may read the relay could read the events of a private file; to import one all \
+             the same, {to_read_private}"
+        ));
+    }
     result?;
     if is_interrupted {
         return Ok(Exit::Interrupted);
@@ -233,5 +250,9 @@ fn report(ended: Ended, import: &Import<'_>, start: Instant) -> anyhow::Result<E
     }
     let failed = inputs_with(Finding::NoEvent);
     anyhow::ensure!(failed == 0, "{failed} of {all} inputs had no readable event");
+    anyhow::ensure!(
+        !has_skipped_private || tally.total() > 0,
+        "nothing was imported, since all events are in private files"
+    );
     Ok(Exit::Done)
 }

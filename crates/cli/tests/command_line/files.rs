@@ -3,7 +3,7 @@
 use std::io::{Cursor, Write};
 
 use serde_json::{Value, json};
-use zeolite_testkit::{CommandOutput, Factory, TestDir};
+use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, id_of};
 use zip::write::SimpleFileOptions;
 
 use crate::support::{TIME, sorted, test_dir};
@@ -322,4 +322,133 @@ fn a_store_at_the_end_of_its_disk_blames_the_disk() {
     let ran = CommandOutput::of(command.env("LD_PRELOAD", dir.path("small.so")));
     assert_fails(&ran, "the disk is full");
     assert!(!ran.stderr.contains("map_bytes"), "{ran:?}");
+}
+
+#[test]
+fn padding_after_an_archive_is_no_damage_and_hides_none() {
+    let dir = test_dir();
+    let events = ndjson(&notes());
+    // bsdtar fills up a block of this size when it writes to a pipe.
+    let padded = |bytes: &[u8]| [bytes, &vec![0; 10_240 - bytes.len() % 10_240]].concat();
+    let archive = tar(&[("events.jsonl", &events)]);
+    for (name, pack) in COMPRESSIONS {
+        let packed = pack(&archive);
+        let twice = [padded(&packed), packed.clone(), vec![0]].concat();
+        for (bytes, read) in [(padded(&packed), 5), (twice, 10)] {
+            let ran = import(&dir, &bytes);
+            assert_eq!((ran.code, ran.count("read")), (0, read), "{name}: {ran:?}");
+        }
+        assert_fails(&import(&dir, &padded(&packed[..packed.len() / 2])), "cut off");
+        assert_fails(&import(&dir, &[padded(&packed), b"more".to_vec()].concat()), "cut off");
+    }
+    let ran = import(&dir, &padded(&zip(&[("events.jsonl", &events)])));
+    assert_eq!((ran.code, ran.count("read")), (0, 5), "{ran:?}");
+}
+
+/// The files of `haven backup`. Three of their five notes are public.
+fn haven_files() -> [(&'static str, Vec<u8>); 5] {
+    let notes = notes();
+    let mut upload = Factory::new(7).draft(0).kind(24_242).tag(&["x", &"ab".repeat(32)]).build();
+    upload["sig"] = json!("");
+    [
+        ("private.jsonl", ndjson(&notes[..1])),
+        ("chat.jsonl", ndjson(&notes[1..2])),
+        ("blossom.jsonl", ndjson(&[upload])),
+        ("inbox.jsonl", ndjson(&notes[2..3])),
+        ("outbox.jsonl", ndjson(&notes[3..])),
+    ]
+}
+
+fn haven_backup() -> Vec<u8> {
+    let files = haven_files();
+    zip(&files.each_ref().map(|(name, content)| (*name, &content[..])))
+}
+
+#[test]
+fn private_files_of_haven_are_skipped_however_they_are_packed() {
+    let dir = test_dir();
+    let files = haven_files();
+    let long = "folder/".repeat(30);
+    let repacked =
+        files.each_ref().map(|(name, content)| (format!("{long}{name}.gz"), gzip(content)));
+    dir.write("backup.zip", haven_backup());
+    dir.write("nested.tgz", gzip(&tar(&[("backups/haven_backup.zip", &haven_backup())])));
+    dir.write(
+        "repacked.tar",
+        tar(&repacked.each_ref().map(|(name, bytes)| (&name[..], &bytes[..]))),
+    );
+    files.iter().for_each(|(name, content)| dir.write(name, content));
+    let unpacked = files.each_ref().map(|(name, _)| *name).join(" ");
+    let public = sorted(notes()[2..].iter().map(id_of).collect());
+    for (db, inputs) in ["backup.zip", "nested.tgz", "repacked.tar", &unpacked].iter().enumerate() {
+        let ran = dir.ok(&format!("import {inputs} --strict --db {db}"));
+        let stored = dir.ok(&format!("export --db {db}")).json_lines();
+        assert_eq!(sorted(stored.iter().map(id_of).collect()), public, "{inputs}");
+        assert!(ran.stderr.contains("only to its owner") && ran.stderr.contains("with --private"));
+        assert_eq!(dir.ok(&format!("import {inputs} --private --db {db}")).count("stored"), 2);
+    }
+    assert_fails(&dir.run("import private.jsonl --db alone"), "nothing was imported");
+
+    // Without the other files of a backup, the name means nothing.
+    std::fs::create_dir(dir.path("mine")).unwrap();
+    dir.write("mine/chat.jsonl", &files[1].1);
+    assert_eq!(dir.ok("import mine/chat.jsonl --db alone").count("stored"), 1);
+}
+
+#[test]
+fn every_way_of_import_accounts_for_each_member_of_an_archive() {
+    let dir = test_dir();
+    let with_log = [b"[INFO] done\n".to_vec(), ndjson(&notes()[4..])].concat();
+    dir.write("haven.zip", haven_backup());
+    let archive = tar(&[
+        ("README", b"text"),
+        ("._README", b"\0\x05"),
+        ("empty", b""),
+        ("haven.zip", &haven_backup()),
+        ("logged", &with_log),
+    ]);
+    dir.write("all.tar", archive);
+    let _running = dir.serve("running");
+    let remote = dir.serve("remote");
+    for flags in ["--db stopped", "--db running", &format!("--to {}", remote.url)] {
+        let ran = dir.ok(&format!("import all.tar {flags}"));
+        assert_eq!((ran.count("read"), ran.count("stored")), (5, 3), "{ran:?}");
+        let listed: Vec<_> = ran.stderr.lines().skip_while(|line| *line != "in all.tar:").collect();
+        let expected = [
+            "in all.tar:",
+            "  README: skipped, since it holds no event",
+            "  ._README: skipped, since it is metadata",
+            "  empty: skipped, since it is empty",
+            "  haven.zip: unpacked",
+            "  haven.zip/private.jsonl: skipped, since haven",
+            "  haven.zip/chat.jsonl: skipped, since haven",
+            "  haven.zip/blossom.jsonl: skipped, since it is haven's",
+            "  haven.zip/inbox.jsonl: 1 read",
+            "  haven.zip/outbox.jsonl: 2 read",
+            "  logged: 2 read",
+        ];
+        assert!(listed.len() > expected.len(), "{ran:?}");
+        for (line, expected) in listed.iter().zip(expected) {
+            assert!(line.starts_with(expected), "{flags}: {line}");
+        }
+    }
+    let mut command = dir.command("--temporary --seed haven.zip");
+    let seeded =
+        RelayProcess::start(command.env("TMPDIR", dir.path("")).args(["--set", "log=info"]));
+    assert_eq!(seeded.client().query("all", &json!({})).len(), 3);
+    let log = seeded.log();
+    assert!(log.contains("outbox.jsonl: 2 read") && log.contains("give that to --seed"), "{log}");
+}
+
+#[test]
+fn members_beyond_the_first_thousand_are_counted_together() {
+    let dir = test_dir();
+    let event = ndjson(&notes()[..1]);
+    let mut entries = vec![("event.json", &event[..]); 1_002];
+    entries.push(("private.jsonl", &event));
+    let said = import(&dir, &tar(&entries)).stderr;
+    assert_eq!(said.matches("event.json: 1 read").count(), 1_000);
+    for words in ["2 more files: read", "together: 2 read", "input: private.jsonl: skipped"] {
+        assert!(said.contains(words), "{words}");
+    }
 }

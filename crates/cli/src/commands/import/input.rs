@@ -4,6 +4,7 @@ mod archive;
 mod decompress;
 mod file;
 mod format;
+mod private;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -11,15 +12,16 @@ use std::fmt;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::mem;
 use std::path::Path;
-use std::sync::Arc;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use indicatif::ProgressBar;
 
+use self::archive::Content;
 use self::file::UncachedFile;
 use self::format::{Format, HEAD_BYTES, NO_EVENT, advice_without_events};
 use super::chunk::Chunker;
 use super::lookahead::Lookahead;
+use super::members::{Fate, Member};
 use super::scan::{Found, Scanner};
 use super::tally::{Finding, Place, Tally, printable};
 
@@ -31,22 +33,33 @@ const LAYERS_MAX: usize = 6;
 /// Causes that are told apart among the entries of an archive. They may quote the input.
 const CAUSES_MAX: usize = 8;
 
+/// What to do with the files that their source kept private.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PrivateFiles {
+    Skip,
+    Read,
+}
+
 /// Reads the input with the index `file` to its end. What goes wrong is in the tally of its last chunk.
 /// Fails only if the chunker does.
 pub(super) fn read(
     path: &Path,
     file: usize,
+    private_files: PrivateFiles,
     scanner: &mut Scanner,
     chunker: &mut Chunker<'_>,
     bar: &ProgressBar,
 ) -> io::Result<()> {
     let mut input = Input {
         file,
+        private_files,
         scanner,
         chunker,
         has_events: false,
         advice: None,
-        skipped: Entries::default(),
+        members: 0,
+        without_events: 0,
+        private: BTreeMap::new(),
         unread: BTreeMap::new(),
     };
     let result = input.read_file(path, bar);
@@ -55,13 +68,18 @@ pub(super) fn read(
 
 struct Input<'a, 'sink> {
     file: usize,
+    private_files: PrivateFiles,
     scanner: &'a mut Scanner,
     chunker: &'a mut Chunker<'sink>,
     has_events: bool,
     /// What to do about the first text that had content and no event.
     advice: Option<&'static str>,
-    /// Entries that hold something other than events, such as a README.
-    skipped: Entries,
+    /// The number of entries so far.
+    members: usize,
+    /// The number of texts that hold something other than events, such as a README.
+    without_events: usize,
+    /// Private entries that were skipped, by the reason.
+    private: BTreeMap<&'static str, Entries>,
     /// Entries that could not be read, by the cause.
     unread: BTreeMap<String, Entries>,
 }
@@ -69,7 +87,7 @@ struct Input<'a, 'sink> {
 /// Where in an input a stream comes from.
 #[derive(Clone, Default)]
 struct Origin {
-    entry: Option<Arc<str>>,
+    entry: Option<Member>,
     layers: usize,
 }
 
@@ -77,14 +95,25 @@ impl Input<'_, '_> {
     fn read_file(&mut self, path: &Path, bar: &ProgressBar) -> io::Result<()> {
         let file = file::open(path)?;
         let mut stream = Lookahead::new(UncachedFile::new(&file, bar));
-        if Format::of(stream.peek(HEAD_BYTES)) == Format::Zip && file.metadata()?.is_file() {
-            return self
-                .read_zip(UncachedFile::new(&file, bar), &Origin { entry: None, layers: 1 });
+        if self.private_files == PrivateFiles::Skip
+            && !stream.peek(1).is_empty()
+            && let Some(reason) = private::of_file(path)
+        {
+            let finding = (self.file, Finding::Private, format!("skipped, {reason}"));
+            self.chunker.tally().findings.push(finding);
+        } else if Format::of(stream.peek(HEAD_BYTES)) == Format::Zip && file.metadata()?.is_file() {
+            self.read_zip(UncachedFile::new(&file, bar), &Origin { entry: None, layers: 1 })?;
+        } else {
+            self.read_stream(stream, &Origin::default())?;
         }
-        self.read_stream(stream, &Origin::default())
+        // haven's list of uploads has no signatures, and is no wrong file for that.
+        if self.advice.is_some() && private::of_file(path).is_some() {
+            self.advice = None;
+        }
+        Ok(())
     }
 
-    fn read_stream(&mut self, mut stream: Lookahead<'_>, origin: &Origin) -> io::Result<()> {
+    fn read_stream(&mut self, mut stream: Lookahead<'_>, origin: &Origin) -> io::Result<Fate> {
         let inner = Origin { layers: origin.layers + 1, ..origin.clone() };
         match Format::of(stream.peek(HEAD_BYTES)) {
             Format::Text => self.read_text(stream, origin),
@@ -105,29 +134,51 @@ impl Input<'_, '_> {
                 let result = archive::walk_tar(stream, &mut |name, content| {
                     self.read_entry("tar", name, content, &inner)
                 });
-                result.map_err(|error| damaged("tar", error))
+                result.map(|()| Fate::Unpacked).map_err(|error| damaged("tar", error))
             }
         }
     }
 
-    fn read_zip(&mut self, file: impl Read + Seek, origin: &Origin) -> io::Result<()> {
-        archive::walk_zip(file, &mut |name, content| self.read_entry("zip", name, content, origin))
+    fn read_zip(&mut self, file: impl Read + Seek, origin: &Origin) -> io::Result<Fate> {
+        archive::walk_zip(file, &mut |name, content| {
+            self.read_entry("zip", name, content, origin)
+        })?;
+        Ok(Fate::Unpacked)
     }
 
     /// An entry that cannot be read costs nothing of the others.
     fn read_entry(
         &mut self,
         format: &str,
-        name: &str,
-        content: io::Result<&mut dyn Read>,
+        path: &str,
+        content: Content<'_>,
         archive: &Origin,
     ) -> io::Result<()> {
         let name = match &archive.entry {
-            Some(outer) => format!("{outer}/{}", printable(name)),
-            None => printable(name),
+            Some(outer) => format!("{}/{}", outer.name, printable(path)),
+            None => printable(path),
         };
-        let origin = Origin { entry: Some(name.as_str().into()), layers: archive.layers };
-        let result = content.and_then(|content| self.read_stream(Lookahead::new(content), &origin));
+        let member = Member { name: name.as_str().into(), number: self.members };
+        self.members += 1;
+        let origin = Origin { entry: Some(member.clone()), layers: archive.layers };
+        let result = match content {
+            Content::File(content) => {
+                let mut stream = Lookahead::new(content);
+                if self.private_files == PrivateFiles::Skip
+                    && !stream.peek(1).is_empty()
+                    && let Some(reason) = private::of_member(path)
+                {
+                    self.private.entry(reason).or_default().add(&name);
+                    Ok(Fate::Skipped(reason))
+                } else {
+                    self.read_stream(stream, &origin)
+                }
+            }
+            Content::Skipped(reason) => Ok(Fate::Skipped(reason)),
+            Content::Unreadable(error) => Err(error),
+        };
+        let fate = result.as_ref().copied().unwrap_or(Fate::Failed);
+        self.chunker.tally().members.add(self.file, &member, fate);
         if let Err(error) = result {
             let mut cause = damaged(format, error).to_string();
             if self.unread.len() >= CAUSES_MAX && !self.unread.contains_key(&cause) {
@@ -138,7 +189,7 @@ impl Input<'_, '_> {
         self.chunker.check_open()
     }
 
-    fn read_text(&mut self, mut text: Lookahead<'_>, origin: &Origin) -> io::Result<()> {
+    fn read_text(&mut self, mut text: Lookahead<'_>, origin: &Origin) -> io::Result<Fate> {
         let advice = advice_without_events(text.peek(HEAD_BYTES));
         // The lines of an entry count only if it turns out to be a file of events.
         let mut is_counted = origin.entry.is_none();
@@ -169,22 +220,22 @@ impl Input<'_, '_> {
         text.take_error()?;
         if !has_events && scanned.has_content {
             self.advice.get_or_insert(advice);
-            if let Some(name) = &origin.entry {
-                self.skipped.add(name);
-            }
+            self.without_events += 1;
         }
         match scanned.cut_off_at {
             Some(line) if has_events => Err(explained(format!(
                 "the array is damaged or cut off at line {line}; the events before that are read"
             ))),
-            _ => Ok(()),
+            _ if is_counted => Ok(Fate::Read),
+            _ if scanned.has_content => Ok(Fate::Skipped("since it holds no event")),
+            _ => Ok(Fate::Skipped("since it is empty")),
         }
     }
 
     fn finish(self, result: io::Result<()>) -> io::Result<()> {
         let mut findings = Vec::new();
-        if self.skipped.count > 0 {
-            findings.push((Finding::Note, format!("no event is in {}", self.skipped)));
+        for (reason, entries) in &self.private {
+            findings.push((Finding::Private, format!("{entries}: skipped, {reason}")));
         }
         let is_whole = result.is_ok() && self.unread.is_empty();
         for (cause, entries) in self.unread {
@@ -195,9 +246,10 @@ impl Input<'_, '_> {
         }
         if is_whole
             && !self.has_events
+            && self.private.is_empty()
             && let Some(advice) = self.advice
         {
-            let advice = if self.skipped.count > 1 { NO_EVENT } else { advice };
+            let advice = if self.without_events > 1 { NO_EVENT } else { advice };
             findings.push((Finding::NoEvent, format!("no event was found; {advice}")));
         }
         let findings = findings.into_iter().map(|(finding, text)| (self.file, finding, text));

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
 
 use zeolite_proto::Outcome;
+
+use super::members::{Member, Members};
 
 /// Characters of a reason that are kept.
 const REASON_CHARS_MAX: usize = 120;
@@ -21,7 +22,7 @@ pub(crate) struct Place {
     /// Index of the input.
     pub(crate) file: usize,
     /// The file within the input, if that is an archive.
-    pub(crate) entry: Option<Arc<str>>,
+    pub(crate) entry: Option<Member>,
     /// From 1.
     pub(crate) line: u64,
 }
@@ -33,8 +34,8 @@ pub(crate) enum Finding {
     Unread,
     /// It has content and no readable event.
     NoEvent,
-    /// This is no failure.
-    Note,
+    /// It is or holds a file that its source kept private, and that was skipped.
+    Private,
 }
 
 /// Lines that were refused for one reason.
@@ -51,6 +52,7 @@ pub(crate) struct Tally {
     /// Lines that were not refused, by the name of their outcome.
     counts: BTreeMap<&'static str, u64>,
     refused: BTreeMap<String, Refused>,
+    pub(crate) members: Members,
     /// A few for each input, with its index and a text.
     pub(crate) findings: Vec<(usize, Finding, String)>,
 }
@@ -59,12 +61,22 @@ impl Tally {
     pub(crate) fn add(&mut self, outcome: Outcome, place: Place) {
         match outcome {
             Outcome::Invalid(reason) | Outcome::Blocked(reason) => self.refuse(&reason, place),
-            outcome => *self.counts.entry(outcome.name()).or_default() += 1,
+            outcome => {
+                self.count_for_member(&place);
+                *self.counts.entry(outcome.name()).or_default() += 1;
+            }
+        }
+    }
+
+    fn count_for_member(&mut self, place: &Place) {
+        if let Some(member) = &place.entry {
+            self.members.count_line(place.file, member);
         }
     }
 
     /// Counts a line that was refused.
     pub(crate) fn refuse(&mut self, reason: &dyn Display, place: Place) {
+        self.count_for_member(&place);
         let reason = printable(&reason.to_string());
         self.merge_refused(reason, Refused { count: 1, first: vec![place] });
     }
@@ -76,6 +88,7 @@ impl Tally {
         for (reason, refused) in other.refused {
             self.merge_refused(reason, refused);
         }
+        self.members.merge(other.members);
         self.findings.extend(other.findings);
     }
 
@@ -103,7 +116,8 @@ impl Tally {
 
     /// `names` are those of the inputs.
     pub(crate) fn summary(&self, names: &[String]) -> String {
-        let mut lines = vec![format!("{:>12} read", self.total())];
+        let mut lines = self.members.summary(names);
+        lines.push(format!("{:>12} read", self.total()));
         for outcome in [
             Outcome::Stored,
             Outcome::Duplicate,
@@ -138,9 +152,9 @@ impl Place {
     pub(super) fn name(&self, names: &[String]) -> String {
         match (names, &self.entry) {
             ([_], None) => format!("line {}", self.line),
-            ([_], Some(entry)) => format!("{entry}:{}", self.line),
+            ([_], Some(entry)) => format!("{}:{}", entry.name, self.line),
             (names, None) => format!("{}:{}", names[self.file], self.line),
-            (names, Some(entry)) => format!("{}/{entry}:{}", names[self.file], self.line),
+            (names, Some(entry)) => format!("{}/{}:{}", names[self.file], entry.name, self.line),
         }
     }
 }

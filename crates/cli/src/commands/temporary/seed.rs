@@ -9,6 +9,8 @@ use zeolite_relay::config::Config;
 use crate::args::ImportArgs;
 use crate::commands::{Exit, import};
 
+const TO_SEED_PRIVATE_FILES: &str = "copy it to another name, and give that to --seed";
+
 /// Fails unless every file is read and no event is refused. Returns early if `stop` is cancelled.
 pub(super) fn fill(
     files: &[PathBuf],
@@ -26,11 +28,12 @@ pub(super) fn fill(
         policy: false,
         no_verify: false,
         protected: true,
+        private: false,
     };
     let mut config = config.clone();
     config.limits.created_at_past_s_max = None;
     config.limits.created_at_future_s_max = None;
-    let exit = import::run_until(&args, &config, |_| Ok(stop.clone()))
+    let exit = import::run_until(&args, &config, TO_SEED_PRIVATE_FILES, |_| Ok(stop.clone()))
         .context("the relay did not start; give --seed a readable file of events")?;
     match exit {
         Exit::Done => {}

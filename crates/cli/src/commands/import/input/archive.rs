@@ -18,8 +18,19 @@ const TAR_HEADER_BYTES_MAX: u64 = 4 << 20;
 
 const TAR_BLOCK_BYTES: u64 = 512;
 
-/// Takes the name of a file, and its content or why there is none. An error ends the walk.
-pub(super) type Visit<'a> = dyn FnMut(&str, io::Result<&mut dyn Read>) -> io::Result<()> + 'a;
+const METADATA: Content<'_> =
+    Content::Skipped("since it is metadata of the program that packed it");
+const NO_FILE: Content<'_> = Content::Skipped("since it is a link or a device");
+
+pub(super) enum Content<'a> {
+    File(&'a mut dyn Read),
+    /// With the reason.
+    Skipped(&'static str),
+    Unreadable(io::Error),
+}
+
+/// Takes the name and the content of each member that is no directory. An error ends the walk.
+pub(super) type Visit<'a> = dyn FnMut(&str, Content<'_>) -> io::Result<()> + 'a;
 
 /// Copies a stream into a file without a name.
 pub(super) fn spool(input: impl Read) -> io::Result<File> {
@@ -56,13 +67,12 @@ pub(super) fn walk_zip(file: impl Read + Seek, visit: &mut Visit<'_>) -> io::Res
     })?;
     for index in 0..archive.len() {
         let name = archive.name_for_index(index).unwrap_or_default().to_owned();
-        if is_metadata(&name) {
-            continue;
-        }
         match archive.by_index(index) {
-            Ok(entry) if entry.is_dir() || entry.is_symlink() => {}
-            Ok(mut entry) => visit(&name, Ok(&mut entry))?,
-            Err(error) => visit(&name, Err(entry_error(error)))?,
+            Ok(entry) if entry.is_dir() => {}
+            _ if is_metadata(&name) => visit(&name, METADATA)?,
+            Ok(entry) if entry.is_symlink() => visit(&name, NO_FILE)?,
+            Ok(mut entry) => visit(&name, Content::File(&mut entry))?,
+            Err(error) => visit(&name, Content::Unreadable(entry_error(error)))?,
         }
     }
     Ok(())
@@ -91,8 +101,12 @@ pub(super) fn walk_tar(input: impl Read, visit: &mut Visit<'_>) -> io::Result<()
         allowed.set(u64::MAX);
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let kind = entry.header().entry_type();
-        if (kind.is_file() || kind.is_gnu_sparse()) && !is_metadata(&name) {
-            visit(&name, Ok(&mut entry))?;
+        if (is_metadata(&name) && !kind.is_dir()) || kind.is_pax_global_extensions() {
+            visit(&name, METADATA)?;
+        } else if kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous() {
+            visit(&name, Content::File(&mut entry))?;
+        } else if !kind.is_dir() {
+            visit(&name, NO_FILE)?;
         }
         io::copy(&mut entry, &mut io::sink())?;
     }

@@ -1,9 +1,12 @@
-//! Decompressors that read all members of a file, in bounded memory, and notice a missing end.
+//! Decompressors that read all streams of a file, in bounded memory, and notice a missing end.
+//!
+//! Zeros after a stream are padding: bsdtar, the `tar` of macOS, fills up its last block with them
+//! when it writes to a pipe.
 
 use std::io::{self, BufRead, Read};
 
-use bzip2::bufread::MultiBzDecoder;
-use flate2::bufread::MultiGzDecoder;
+use bzip2::bufread::BzDecoder;
+use flate2::bufread::GzDecoder;
 use lz4_flex::frame::FrameDecoder;
 use lzma_rust2::XzReader;
 
@@ -26,27 +29,85 @@ impl Compression {
     }
 
     pub(super) fn decompress(self, input: Lookahead<'_>) -> io::Result<Lookahead<'_>> {
+        Ok(Lookahead::new(Streams { compression: self, current: Some(self.decoder(input)?) }))
+    }
+
+    fn decoder(self, input: Lookahead<'_>) -> io::Result<Decoder<'_>> {
         Ok(match self {
-            Self::Gzip => Lookahead::new(MultiGzDecoder::new(input)),
-            Self::Zstd => Lookahead::new(zstd::Decoder::with_buffer(input)?),
-            Self::Xz => Lookahead::new(XzReader::new_mem_limit(input, true, XZ_MEMORY_KIB_MAX)),
-            Self::Bzip2 => Lookahead::new(MultiBzDecoder::new(input)),
-            Self::Lz4 => Lookahead::new(Lz4Frames(FrameDecoder::new(MustGoOn(input)))),
+            Self::Gzip => Decoder::Gzip(GzDecoder::new(input)),
+            Self::Zstd => Decoder::Zstd(zstd::Decoder::with_buffer(input)?.single_frame()),
+            Self::Xz => {
+                Decoder::Xz(Box::new(XzReader::new_mem_limit(input, false, XZ_MEMORY_KIB_MAX)))
+            }
+            Self::Bzip2 => Decoder::Bzip2(BzDecoder::new(input)),
+            Self::Lz4 => Decoder::Lz4(Box::new(FrameDecoder::new(MustGoOn(input)))),
         })
     }
 }
 
-/// The decoder stops after each frame.
-struct Lz4Frames<'a>(FrameDecoder<MustGoOn<'a>>);
+/// Reads one stream, and nothing behind it.
+enum Decoder<'a> {
+    Gzip(GzDecoder<Lookahead<'a>>),
+    Zstd(zstd::Decoder<'static, Lookahead<'a>>),
+    Xz(Box<XzReader<Lookahead<'a>>>),
+    Bzip2(BzDecoder<Lookahead<'a>>),
+    Lz4(Box<FrameDecoder<MustGoOn<'a>>>),
+}
 
-impl Read for Lz4Frames<'_> {
+impl<'a> Decoder<'a> {
+    fn reader(&mut self) -> &mut dyn Read {
+        match self {
+            Self::Gzip(decoder) => decoder,
+            Self::Zstd(decoder) => decoder,
+            Self::Xz(decoder) => decoder,
+            Self::Bzip2(decoder) => decoder,
+            Self::Lz4(decoder) => decoder,
+        }
+    }
+
+    fn into_rest(self) -> Lookahead<'a> {
+        match self {
+            Self::Gzip(decoder) => decoder.into_inner(),
+            Self::Zstd(decoder) => decoder.finish(),
+            Self::Xz(decoder) => decoder.into_inner(),
+            Self::Bzip2(decoder) => decoder.into_inner(),
+            Self::Lz4(decoder) => decoder.into_inner().0,
+        }
+    }
+}
+
+struct Streams<'a> {
+    compression: Compression,
+    /// `None` after the last stream.
+    current: Option<Decoder<'a>>,
+}
+
+impl Read for Streams<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let read = self.0.read(buffer)?;
-            if read > 0 || buffer.is_empty() || self.0.get_mut().0.fill_buf()?.is_empty() {
-                return Ok(read);
+        while let Some(mut decoder) = self.current.take() {
+            let read = decoder.reader().read(buffer);
+            if !matches!(read, Ok(0)) || buffer.is_empty() {
+                self.current = Some(decoder);
+                return read;
+            }
+            let mut rest = decoder.into_rest();
+            if skip_padding(&mut rest)? {
+                self.current = Some(self.compression.decoder(rest)?);
             }
         }
+        Ok(0)
+    }
+}
+
+/// True if more than zeros follows.
+fn skip_padding(input: &mut Lookahead<'_>) -> io::Result<bool> {
+    loop {
+        let bytes = input.fill_buf()?;
+        if bytes.first() != Some(&0) {
+            return Ok(!bytes.is_empty());
+        }
+        let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
+        input.consume(zeros);
     }
 }
 
