@@ -142,13 +142,17 @@ fn get<'t>(
     id: &EventId,
 ) -> Result<Option<(ArchiveCause, Stored<'t>)>, ReadError> {
     let Some(value) = tables.archive.get(txn, &id.0)? else { return Ok(None) };
-    let damaged = || tables.archive.damaged();
-    let (cause, record) = value.split_last().ok_or_else(damaged)?;
-    let stored = Stored::read(record, cause & HAS_CHECKSUM != 0).map_err(|_| damaged())?;
+    read_value(value).map(Some).ok_or_else(|| tables.archive.damaged())
+}
+
+/// Reads a value of the `archive` table. `None` if it is damaged.
+pub(crate) fn read_value(value: &[u8]) -> Option<(ArchiveCause, Stored<'_>)> {
+    let (cause, record) = value.split_last()?;
+    let stored = Stored::read(record, cause & HAS_CHECKSUM != 0).ok()?;
     match cause & !HAS_CHECKSUM {
-        0 => Ok(Some((ArchiveCause::Replaced, stored))),
-        1 => Ok(Some((ArchiveCause::Deleted, stored))),
-        _ => Err(damaged()),
+        0 => Some((ArchiveCause::Replaced, stored)),
+        1 => Some((ArchiveCause::Deleted, stored)),
+        _ => None,
     }
 }
 

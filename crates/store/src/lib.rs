@@ -61,9 +61,11 @@ pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
 pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
+pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
 pub use self::maintenance::journal::note_removal;
+pub use self::maintenance::repair::{RepairCount, RepairError, RepairReport, RepairSource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
 pub use self::options::{Durability, Exempt, Options, SliceBudget};
@@ -94,6 +96,7 @@ use self::head::recovery::rebuild_head;
 use self::tables::Tables;
 use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyMaker;
+use self::tables::map::Map;
 use self::tables::meta::Meta;
 use self::write::failure::Failure;
 use self::write::free_space::FreeSpace;
@@ -103,6 +106,7 @@ struct Inner {
     dir: PathBuf,
     env: Env,
     tables: Tables,
+    map: Map,
     keys: KeyMaker,
     head: HeadCell,
     own_urls: OwnUrls,
@@ -178,6 +182,7 @@ impl Store {
         drop(txn);
         let inner = Inner {
             dir: dir.into(),
+            map: Map::locate(&env, &tables)?,
             env,
             tables,
             keys,

@@ -174,6 +174,12 @@ pub(crate) const PROBLEMS_MAX: usize = 100;
 /// Entries between two reports of a check's progress: about 20 ms.
 pub(crate) const CHECK_PROGRESS_ENTRIES: u64 = 65_536;
 
+/// Pages between two reports of the check of pages: 16 MB.
+pub(crate) const CHECK_PROGRESS_PAGES: u64 = 4_096;
+
+/// Bytes that a repair writes in one commit. LMDB keeps the pages of a commit in memory.
+pub(crate) const REPAIR_BATCH_BYTES: usize = 4 << 20;
+
 /// Events that are looked up together: about as many as a processor can wait for at once.
 pub(crate) const READ_BATCH_EVENTS: usize = 16;
 

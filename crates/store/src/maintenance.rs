@@ -3,5 +3,6 @@
 pub(crate) mod check;
 pub(crate) mod copy;
 pub(crate) mod journal;
+pub(crate) mod repair;
 pub(crate) mod salvage;
 pub(crate) mod stats;

@@ -45,7 +45,7 @@ impl<'s> Snapshot<'s> {
     pub(crate) fn take(inner: &'s Inner) -> Result<Self, ReadError> {
         loop {
             let head = inner.head.load();
-            let txn = TreeTxn::begin(&inner.env, &inner.tables)?;
+            let txn = TreeTxn::begin(&inner.env, &inner.tables, &inner.map)?;
             // A batch is published before it is committed. Opening a transaction takes about a
             // microsecond, so it is rare that another head was published meanwhile.
             if Arc::ptr_eq(&head, &inner.head.load()) {
@@ -99,6 +99,7 @@ impl<'s> Snapshot<'s> {
     fn in_log(&self, seq: Seq) -> Result<Option<Stored<'_>>, ReadError> {
         let tables = &self.inner.tables;
         let Some([value]) = self.txn.log_values(&[seq], self.head.last_seq) else {
+            self.txn.check_searched_pages(&tables.log)?;
             return tables.event(&self.txn, seq);
         };
         let stored = value.map(|value| tables.read_event(seq, value)).transpose();

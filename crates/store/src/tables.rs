@@ -4,10 +4,12 @@
 //! them. Copies hold all tables, `stats` lists all of them, and `check` looks at the form of every
 //! entry.
 
+pub(crate) mod data_file;
 pub(crate) mod env;
 pub(crate) mod id_filter;
 pub(crate) mod keys;
 pub(crate) mod log;
+pub(crate) mod map;
 pub(crate) mod meta;
 pub(crate) mod page;
 pub(crate) mod removed;

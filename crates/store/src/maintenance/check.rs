@@ -8,6 +8,7 @@
 
 mod log;
 mod other_tables;
+pub(crate) mod pages;
 
 use zeolite_proto::{EventId, Kind, Outcome, Seq};
 
@@ -119,7 +120,8 @@ struct Check<'c, 's> {
 impl Store {
     /// Checks the store as of this moment, while another process may write to it.
     ///
-    /// One read transaction is held until the end: pages freed meanwhile are not used again.
+    /// One read transaction is held until the end: pages freed meanwhile are not used again. It
+    /// trusts LMDB's pages; [`check_pages`](crate::check_pages) checks those.
     pub fn check(&self, watch: &mut dyn FnMut(CheckStep<'_>)) -> Result<CheckReport, ReadError> {
         let snapshot = self.snapshot()?;
         let tables = &snapshot.inner.tables;

@@ -55,12 +55,17 @@ impl Snapshot<'_> {
         let uncommitted = || self.head.uncommitted.iter().flat_map(|batch| batch.events.iter());
         let end = uncommitted().next().map_or(through, |(first, _)| through.min(Seq(first.0 - 1)));
         if after < end {
-            let (low, high) = (seq_key(after), seq_key(end));
-            let range = (Bound::Excluded(&low[..]), Bound::Included(&high[..]));
+            // A key of a damaged page must not pass for the end of the range.
+            let low = seq_key(after);
+            let range = (Bound::Excluded(&low[..]), Bound::Unbounded);
             let tables = &self.inner.tables;
             for entry in tables.log.range(&self.txn, &range)? {
                 let (key, value) = entry?;
+                self.txn.check_page_of_log_key(key)?;
                 let seq = tables.log.seq_of(key)?;
+                if seq > end {
+                    break;
+                }
                 match tables.read_event(seq, value).and_then(Stored::verified) {
                     Ok(event) if is_shown(seq, event) && !give(seq, event) => return Ok(false),
                     Ok(_) => {}

@@ -30,6 +30,7 @@ impl Snapshot<'_> {
         let mut read_ahead = ReadAhead::default();
         let events = entries.map(move |entry| {
             let (key, value) = entry?;
+            self.txn.check_page_of_log_key(key)?;
             read_ahead.before_reading(value);
             let seq = tables.log.seq_of(key)?;
             let event = tables.read_event(seq, value).and_then(Stored::verified);

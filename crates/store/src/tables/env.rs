@@ -2,12 +2,14 @@
 
 use std::cmp::Ordering;
 use std::fs::{self, File, TryLockError};
-use std::io::{Read, Seek, Write};
+use std::io::{ErrorKind, Read, Seek, Write};
 use std::path::Path;
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, RoTxn, WithoutTls};
 
+pub use super::data_file::DATA_FILE;
+use super::map::check_catalog;
 use super::meta::{self, FORMAT_WITHOUT_TIMES, Meta};
 use super::rows::{self, RowTables};
 use super::upgrade::upgrade;
@@ -20,8 +22,6 @@ use crate::options::{Durability, Options};
 use crate::system::{private_file, try_lock};
 
 const LOCK_FILE: &str = "zeolite.lock";
-/// The file that holds all tables.
-pub const DATA_FILE: &str = "data.mdb";
 
 pub(crate) type Env = heed::Env<WithoutTls>;
 pub(crate) type ReadTxn<'a> = RoTxn<'a, WithoutTls>;
@@ -44,8 +44,22 @@ impl WriterLock {
     pub(crate) fn take_unnamed(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         let io = |source| OpenError::Io { path: path.clone(), source };
-        let mut file =
+        let file =
             private_file().read(true).create(true).truncate(false).open(&path).map_err(io)?;
+        Self::lock(dir, file)
+    }
+
+    /// Keeps writers out without creating a file. `None` if no writer has ever made one.
+    pub(crate) fn take_existing(dir: &Path) -> Result<Option<Self>, OpenError> {
+        let path = dir.join(LOCK_FILE);
+        match File::open(&path) {
+            Ok(file) => Self::lock(dir, file).map(Some),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(OpenError::Io { path, source }),
+        }
+    }
+
+    fn lock(dir: &Path, mut file: File) -> Result<Self, OpenError> {
         match try_lock(&file) {
             Ok(()) => Ok(Self { file }),
             Err(TryLockError::WouldBlock) => {
@@ -55,7 +69,9 @@ impl WriterLock {
                 let pid = holder.trim().parse().unwrap_or(0);
                 Err(OpenError::InUse { dir: dir.into(), pid })
             }
-            Err(TryLockError::Error(source)) => Err(io(source)),
+            Err(TryLockError::Error(source)) => {
+                Err(OpenError::Io { path: dir.join(LOCK_FILE), source })
+            }
         }
     }
 }
@@ -84,6 +100,7 @@ impl Comparator for ByteOrder {
 /// Opens for writing. Creates tables that are missing.
 pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Tables), OpenError> {
     let env = open_env(dir, options.map_bytes, flags_of(options.durability))?;
+    check_catalog(&env)?;
     // Slots of readers that were killed would keep old pages from being used again.
     env.clear_stale_readers()?;
     let txn = env.write_txn()?;

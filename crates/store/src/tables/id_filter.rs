@@ -154,7 +154,8 @@ mod tests {
         let (address, other) = (Prefix(rng.random()), Prefix(rng.random()));
         add(&tables, &mut txn, &new, [address_hash(address)].into_iter()).unwrap();
         txn.commit().unwrap();
-        let txn = TreeTxn::begin(&env, &tables).unwrap();
+        let map = crate::tables::map::Map::locate(&env, &tables).unwrap();
+        let txn = TreeTxn::begin(&env, &tables, &map).unwrap();
 
         for (run, wrong_max) in [(old, 700), (new, 80)] {
             let mut filter = IdFilter::new(&tables, &txn, &run);

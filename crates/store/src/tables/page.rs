@@ -15,6 +15,8 @@ pub(crate) const LEAF: u16 = 2;
 pub(crate) const LONG: u16 = 4;
 /// A node's flag: its value is on pages of its own.
 const HAS_LONG_VALUE: u16 = 1;
+/// A node's flag: its value describes a table.
+const IS_TABLE: u16 = 2;
 
 pub(crate) struct Node<'p> {
     /// The bytes before the key.
@@ -52,6 +54,21 @@ impl<'p> Node<'p> {
     pub(crate) fn long_page(&self) -> Option<u64> {
         let is_long = u16_at(self.head, 4)? & HAS_LONG_VALUE != 0;
         u64_at(self.rest, 0).filter(|_| is_long)
+    }
+
+    /// The room that the node takes. Nodes begin at even offsets.
+    pub(crate) fn bytes_in_branch(&self) -> usize {
+        (self.head.len() + self.key.len()).next_multiple_of(2)
+    }
+
+    /// The room that the node takes. `None` if it has flags that no node of such a leaf has.
+    pub(crate) fn bytes_in_leaf(&self, is_catalog: bool) -> Option<usize> {
+        let value_bytes = match (u16_at(self.head, 4)?, is_catalog) {
+            (0, false) | (IS_TABLE, true) => self.value_bytes(),
+            (HAS_LONG_VALUE, false) => size_of::<u64>(),
+            _ => return None,
+        };
+        Some((self.head.len() + self.key.len() + value_bytes).next_multiple_of(2))
     }
 }
 

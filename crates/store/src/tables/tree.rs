@@ -5,18 +5,20 @@
 //! leaf of the one before. `just bench-tree` compares the two.
 //!
 //! A search returns `None` wherever a page is not as expected, and on machines with other pages.
-//! Then the caller asks LMDB.
+//! Then the caller asks LMDB, unless the page lacks its own number: LMDB would trust such a page, and
+//! crash or find nothing. The number shares a cache line with the fields that a search reads anyway.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::{black_box, select_unpredictable};
-use std::marker::PhantomData;
 use std::ops::Deref;
 
 use zeolite_proto::Seq;
 
 use super::env::{Env, ReadTxn};
+use super::map::Map;
 use super::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 use super::{Table, Tables};
+use crate::error::ReadError;
 use crate::limits::{PAGE_BYTES, REMEMBERED_LEAVES};
 
 /// LMDB describes a table in so many bytes where words have 64 bits: the depth of its tree is at 6,
@@ -31,6 +33,9 @@ pub(crate) struct TreeTxn<'e> {
     txn: ReadTxn<'e>,
     env: &'e Env,
     pub(super) tables: &'e Tables,
+    map: &'e Map,
+    /// A search has ended at a page without its own number, and its caller has not asked yet.
+    has_met_damage: Cell<bool>,
     log: OnceCell<Option<Root>>,
     index_runs: OnceCell<Option<Root>>,
     id_filters: OnceCell<Option<Root>>,
@@ -47,11 +52,17 @@ impl<'e> Deref for TreeTxn<'e> {
 }
 
 impl<'e> TreeTxn<'e> {
-    pub(crate) fn begin(env: &'e Env, tables: &'e Tables) -> Result<Self, heed::Error> {
+    pub(crate) fn begin(
+        env: &'e Env,
+        tables: &'e Tables,
+        map: &'e Map,
+    ) -> Result<Self, heed::Error> {
         Ok(Self {
             txn: env.read_txn()?,
             env,
             tables,
+            map,
+            has_met_damage: Cell::new(false),
             log: OnceCell::new(),
             index_runs: OnceCell::new(),
             id_filters: OnceCell::new(),
@@ -68,50 +79,63 @@ impl<'e> TreeTxn<'e> {
         self.tree(&self.log, &self.tables.log)?.values(seqs, last)
     }
 
+    /// Comes after a search that returned `None`. Fails if LMDB must not be asked instead.
+    pub(crate) fn check_searched_pages(&self, table: &Table) -> Result<(), ReadError> {
+        if self.has_met_damage.take() { Err(table.damaged()) } else { Ok(()) }
+    }
+
+    /// Fails unless the page in which LMDB has found this key of the log has its own number.
+    pub(crate) fn check_page_of_log_key(&self, key: &[u8]) -> Result<(), ReadError> {
+        let table = &self.tables.log;
+        if let Some(tree) = self.tree(&self.log, table)
+            && let Some(offset) = key.as_ptr().addr().checked_sub(tree.root.map_address)
+            && let Some(page) = tree.page((offset / PAGE_BYTES) as u64)
+            && tree.checked(page).is_none()
+        {
+            return self.check_searched_pages(table);
+        }
+        Ok(())
+    }
+
     /// The last row of `index_runs` whose key is less than `key`.
-    pub(super) fn index_row_below(&self, key: &[u8]) -> Result<Option<Row<'_>>, heed::Error> {
+    pub(super) fn index_row_below(&self, key: &[u8]) -> Result<Option<Row<'_>>, ReadError> {
         let table = &self.tables.index_runs;
         let (run, family) = (usize::from(key[3]), usize::from(key[4]));
         let leaf = &self.leaves[(5 * run + family) % REMEMBERED_LEAVES];
         let tree = self.tree(&self.index_runs, table);
-        match tree.and_then(|tree| tree.row_below(key, leaf)) {
-            Some(row) => Ok(Some(row)),
-            None => table.get_lower_than(&self.txn, key),
+        if let Some(row) = tree.and_then(|tree| tree.row_below(key, leaf)) {
+            return Ok(Some(row));
         }
+        self.check_searched_pages(table)?;
+        Ok(table.get_lower_than(&self.txn, key)?)
     }
 
     /// The value of `id_filters` under `key`. `next` is a greater key, with no other between them.
-    pub(super) fn filter_row(&self, key: &[u8], next: &[u8]) -> Result<Option<&[u8]>, heed::Error> {
+    pub(super) fn filter_row(&self, key: &[u8], next: &[u8]) -> Result<Option<&[u8]>, ReadError> {
         let table = &self.tables.id_filters;
         let tree = self.tree(&self.id_filters, table);
-        match tree.and_then(|tree| tree.row_below(next, &Cell::new(0))) {
-            Some((found, value)) => Ok((found == key).then_some(value)),
-            None => table.get(&self.txn, key),
+        if let Some(value) = tree.and_then(|tree| tree.get(key, next)) {
+            return Ok(value);
         }
+        self.check_searched_pages(table)?;
+        Ok(table.get(&self.txn, key)?)
     }
 
     fn tree(&self, root: &OnceCell<Option<Root>>, table: &Table) -> Option<Tree<'_>> {
         let root = (*root.get_or_init(|| self.find_root(table)))?;
-        Some(Tree { root, txn: PhantomData })
+        Some(Tree { root, map: self.map, has_met_damage: &self.has_met_damage })
     }
 
-    #[allow(unsafe_code, reason = "LMDB does not tell where it has mapped the file")]
     fn find_root(&self, table: &Table) -> Option<Root> {
-        let page_bytes = self.env.unnamed_database_stat().page_size as usize;
+        let map_address = self.map.address?;
         let description = self.tables.catalog?.get(&self.txn, table.name.as_bytes()).ok()??;
-        if page_bytes != PAGE_BYTES || description.len() != DESCRIPTION_BYTES {
+        if description.len() != DESCRIPTION_BYTES {
             return None;
         }
-        let address = description.as_ptr().expose_provenance();
-        let page_address = address - address % PAGE_BYTES;
-        // SAFETY: the description lies in a page of the map, which begins at a multiple of its size
-        // and does not change while the transaction lives.
-        let header = unsafe { std::ptr::with_exposed_provenance::<[u8; 8]>(page_address).read() };
         let info = self.env.info();
         let pages = (info.last_page_number + 1).min(info.map_size / PAGE_BYTES);
-        let number = usize::try_from(u64::from_le_bytes(header)).ok().filter(|it| *it < pages)?;
         Some(Root {
-            map_address: page_address.checked_sub(number * PAGE_BYTES)?,
+            map_address,
             map_bytes: pages * PAGE_BYTES,
             number: u64_at(description, 40)?,
             depth: u16_at(description, 6)?,
@@ -132,7 +156,8 @@ struct Root {
 #[derive(Clone, Copy)]
 struct Tree<'t> {
     root: Root,
-    txn: PhantomData<&'t [u8]>,
+    map: &'t Map,
+    has_met_damage: &'t Cell<bool>,
 }
 
 /// A page of the log's tree, which has the seqs from `first` to before `end`.
@@ -165,6 +190,18 @@ impl<'t> Tree<'t> {
         self.bytes(number, 0, PAGE_BYTES)?.try_into().ok().map(Page)
     }
 
+    /// The page, if it has its own number. This comes before anything else of it is read.
+    #[inline]
+    fn checked(self, page: Page<'t>) -> Option<Page<'t>> {
+        let number = ((page.0.as_ptr().addr() - self.root.map_address) / PAGE_BYTES) as u64;
+        if u64_at(page.0, 0)? == number {
+            return Some(page);
+        }
+        self.map.note_damage(number);
+        self.has_met_damage.set(true);
+        None
+    }
+
     #[inline]
     fn value(self, node: &Node<'t>) -> Option<&'t [u8]> {
         match node.long_page() {
@@ -173,20 +210,42 @@ impl<'t> Tree<'t> {
         }
     }
 
-    /// The last row whose key is less than `key`. `last_leaf` is where the search before ended.
+    /// The value, if its first page has its own number.
+    #[inline]
+    fn checked_value(self, node: &Node<'t>) -> Option<&'t [u8]> {
+        if let Some(number) = node.long_page() {
+            self.checked(self.page(number)?)?;
+        }
+        self.value(node)
+    }
+
+    /// The last row whose key is less than `key`. The page of a long value is not read yet: a block of
+    /// the index repeats its key, and its reader compares the two.
+    #[inline]
     fn row_below(self, key: &[u8], last_leaf: &Cell<u64>) -> Option<Row<'t>> {
+        let node = self.node_below(key, last_leaf)?;
+        Some((node.key, self.value(&node)?))
+    }
+
+    /// The value under `key`, if there is one. `next` is a greater key, with no other between them.
+    fn get(self, key: &[u8], next: &[u8]) -> Option<Option<&'t [u8]>> {
+        let node = self.node_below(next, &Cell::new(0))?;
+        if node.key == key { self.checked_value(&node).map(Some) } else { Some(None) }
+    }
+
+    /// The last node whose key is less than `key`. `last_leaf` is where the search before ended.
+    fn node_below(self, key: &[u8], last_leaf: &Cell<u64>) -> Option<Node<'t>> {
         let mut page = self.page(last_leaf.get())?;
         if last_leaf.get() == 0 || !page.spans(key)? {
             let mut number = self.root.number;
             for _ in 1..self.root.depth {
-                number = self.page(number)?.last_below(BRANCH, key)?.page_below();
+                number = self.checked(self.page(number)?)?.last_below(BRANCH, key)?.page_below();
             }
-            page = self.page(number)?;
+            page = self.checked(self.page(number)?)?;
             last_leaf.set(number);
         }
         // If the first row of the leaf was deleted, the answer may be in the leaf before.
-        let node = page.last_below(LEAF, key).filter(|node| is_less(node.key, key))?;
-        Some((node.key, self.value(&node)?))
+        page.last_below(LEAF, key).filter(|node| is_less(node.key, key))
     }
 
     fn values<const N: usize>(self, seqs: &[Seq], last: Seq) -> Option<[Option<&'t [u8]>; N]> {
@@ -196,7 +255,7 @@ impl<'t> Tree<'t> {
         for level in 1..self.root.depth {
             // The levels above the last branches are small, and stay in the cache.
             if N > 1 && level + 1 == self.root.depth {
-                touch_likely_nodes(subtrees, BRANCH, seqs, last)?;
+                self.touch_likely_nodes(subtrees, BRANCH, seqs, last)?;
             }
             let mut child = Subtree { end: 0, ..root };
             for (subtree, seq) in subtrees.iter_mut().zip(seqs) {
@@ -207,13 +266,13 @@ impl<'t> Tree<'t> {
             }
         }
         if N > 1 {
-            touch_likely_nodes(subtrees, LEAF, seqs, last)?;
+            self.touch_likely_nodes(subtrees, LEAF, seqs, last)?;
         }
         let mut values = [None; N];
         for ((leaf, seq), value) in subtrees.iter().zip(seqs).zip(&mut values) {
-            let node = leaf.page.node(leaf.position(LEAF, *seq, last)?)?;
+            let node = self.checked(leaf.page)?.node(leaf.position(LEAF, *seq, last)?)?;
             if node.seq()? == seq.0 {
-                *value = Some(self.value(&node)?);
+                *value = Some(self.checked_value(&node)?);
             }
         }
         Some(values)
@@ -221,6 +280,7 @@ impl<'t> Tree<'t> {
 
     #[inline]
     fn child(self, branch: Subtree<'t>, seq: Seq, last: Seq) -> Option<Subtree<'t>> {
+        self.checked(branch.page)?;
         let at = branch.position(BRANCH, seq, last)?;
         let node = branch.page.node(at)?;
         // The first node of a branch stands for everything below the second, whatever its key.
@@ -229,19 +289,26 @@ impl<'t> Tree<'t> {
         let end = if is_last { branch.end } else { branch.page.node(at + 1)?.seq()? };
         Some(Subtree { page: self.page(node.page_below())?, first, end })
     }
-}
 
-/// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard to
-/// predict, so the processor waits for all of them at once.
-#[inline]
-fn touch_likely_nodes(subtrees: &[Subtree<'_>], flags: u16, seqs: &[Seq], last: Seq) -> Option<()> {
-    let mut sum = 0;
-    for (subtree, seq) in subtrees.iter().zip(seqs) {
-        let at = subtree.likely_position(subtree.page.nodes(flags)?, *seq, last);
-        sum += subtree.page.node(at)?.key.len();
+    /// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard
+    /// to predict, so the processor waits for all of them at once.
+    #[inline]
+    fn touch_likely_nodes(
+        self,
+        subtrees: &[Subtree<'t>],
+        flags: u16,
+        seqs: &[Seq],
+        last: Seq,
+    ) -> Option<()> {
+        let mut sum = 0;
+        for (subtree, seq) in subtrees.iter().zip(seqs) {
+            let page = self.checked(subtree.page)?;
+            let at = subtree.likely_position(page.nodes(flags)?, *seq, last);
+            sum += page.node(at)?.key.len();
+        }
+        black_box(sum);
+        Some(())
     }
-    black_box(sum);
-    Some(())
 }
 
 impl Subtree<'_> {

@@ -127,6 +127,16 @@ impl Admitter {
         })
     }
 
+    /// Stores the events of another log under their seqs, without a decision. The seqs must ascend, and
+    /// lie above those of this store.
+    pub(crate) fn restore(&mut self, events: Vec<(Seq, Event)>) -> Result<Admitted, WriteError> {
+        self.begin()?;
+        self.run(|draft, _| {
+            events.into_iter().try_for_each(|(seq, event)| draft.restore(seq, event))?;
+            Ok(Vec::new())
+        })
+    }
+
     /// Removes events for an operator. The archive does not keep them. They may come back: there is
     /// no tombstone. Takes as many off the list as one batch may remove.
     pub fn remove(&mut self, seqs: &mut Vec<Seq>) -> Result<Admitted, WriteError> {

@@ -137,6 +137,11 @@ impl Committer {
             assert_eq!(batch.number, self.next_number, "batches are committed in order");
             self.next_number += 1;
         }
+        // A damaged store takes only what was admitted before the damage was found.
+        if batches.is_empty() && self.inner.map.damage().is_some() {
+            self.has_more_to_do = false;
+            return Ok(false);
+        }
         let rollbacks = self.inner.head.load().rollback.count;
         let lost = batches.iter().filter(|batch| batch.rollbacks != rollbacks).count();
         if self.inner.failure.load().is_some() || (lost > 0 && lost == batches.len()) {

@@ -157,6 +157,28 @@ impl<'a> Draft<'a> {
         Ok(Some(outcome))
     }
 
+    /// Takes over an event of another log. A deletion has removed its targets there, so it only leaves
+    /// its tombstones.
+    pub(super) fn restore(&mut self, seq: Seq, event: Event) -> Result<(), ReadError> {
+        let view = event.view();
+        if view.kind() == Kind::DELETION {
+            for target in targets(view) {
+                match target {
+                    Target::Event(id) => {
+                        self.changes.tombstones.insert(tombstone_key(&id, &view.pubkey()));
+                    }
+                    Target::Address(address) => {
+                        let through = Version::newest_at(view.created_at());
+                        self.put_address_tombstone(&address, through)?;
+                    }
+                }
+            }
+        }
+        self.changes.last_seq = seq;
+        self.events.push((seq, Some(event)));
+        Ok(())
+    }
+
     /// Takes over a tombstone of another store, and removes what it covers.
     pub(super) fn add_tombstone(
         &mut self,

@@ -49,6 +49,9 @@ impl Admitter {
     /// Comes before each change. After a failed commit it refuses until writes work again, and
     /// forgets what was taken back.
     pub(super) fn begin(&mut self) -> Result<(), WriteError> {
+        if let Some(damage) = self.inner.map.damage() {
+            return Err(WriteError::Stopped(damage.clone()));
+        }
         self.resume()?;
         let head = self.inner.head.load();
         if head.rollback != self.rollback {
@@ -83,8 +86,12 @@ impl Admitter {
 }
 
 impl Store {
-    /// Why no new events are taken at this moment: the last commit failed, or there is no room.
+    /// Why no new events are taken at this moment: a page is damaged, the last commit failed, or there
+    /// is no room.
     pub fn refuses_because(&self) -> Option<String> {
+        if let Some(damage) = self.0.map.damage() {
+            return Some(damage.clone());
+        }
         match &*self.0.failure.load() {
             Some(failure) => Some(format!("writing fails: {}", failure.reason)),
             None => self.is_full().then(|| "the store is full".to_owned()),

@@ -10,11 +10,12 @@ use crate::options::{Durability, Options};
 use crate::tables::env::open_writable;
 use crate::tables::seq_key;
 
-fn open() -> (tempfile::TempDir, Env, Tables) {
+fn open() -> (tempfile::TempDir, Env, Tables, Map) {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { durability: Durability::Fast, ..Options::default() };
     let (env, tables) = open_writable(dir.path(), &options).unwrap();
-    (dir, env, tables)
+    let map = Map::locate(&env, &tables).unwrap();
+    (dir, env, tables, map)
 }
 
 /// Short values, and some with pages of their own.
@@ -34,11 +35,11 @@ const OTHER_PAGES: &str = "the search in LMDB's pages needs 64 bits and pages of
 /// opened before a change still finds what it had.
 #[test]
 fn values_of_the_log_are_those_that_lmdb_finds() {
-    let (_dir, env, tables) = open();
+    let (_dir, env, tables, map) = open();
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     let mut last = 0;
     for added in [0, 1, 2, 30, 3_000, 500, 0] {
-        let before = TreeTxn::begin(&env, &tables).unwrap();
+        let before = TreeTxn::begin(&env, &tables, &map).unwrap();
         let mut txn = env.write_txn().unwrap();
         for _ in 0..added {
             last += if rng.random_ratio(1, 200) { 1_000 } else { 1 };
@@ -51,7 +52,7 @@ fn values_of_the_log_are_those_that_lmdb_finds() {
             }
         }
         txn.commit().unwrap();
-        for txn in [before, TreeTxn::begin(&env, &tables).unwrap()] {
+        for txn in [before, TreeTxn::begin(&env, &tables, &map).unwrap()] {
             let is_searched = has_usual_pages(&env) && !tables.log.is_empty(&txn).unwrap();
             let mut seqs: Vec<_> = (0..last + 3).map(Seq).collect();
             seqs.extend((0..1_000).map(|_| Seq(rng.random_range(0..last + 3))));
@@ -74,7 +75,7 @@ fn values_of_the_log_are_those_that_lmdb_finds() {
 
 #[test]
 fn rows_below_a_key_are_those_that_lmdb_finds() {
-    let (_dir, env, tables) = open();
+    let (_dir, env, tables, map) = open();
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     // Neighbours often share their first eight bytes.
     let key = |number: u64| [(number / 20).to_be_bytes(), number.to_be_bytes(), [0; 8]].concat();
@@ -87,7 +88,7 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
             }
         }
         txn.commit().unwrap();
-        let txn = TreeTxn::begin(&env, &tables).unwrap();
+        let txn = TreeTxn::begin(&env, &tables, &map).unwrap();
         let tree = txn.tree(&txn.index_runs, &tables.index_runs);
         let (mut found, leaf) = (0, Cell::new(0));
         for number in (0..5_100).chain((0..1_000).map(|_| rng.random_range(0..5_100))) {
@@ -110,7 +111,7 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
 #[allow(clippy::print_stdout, reason = "the benchmark shows the times")]
 fn batches_find_every_event_of_an_appended_log() {
     let events = std::env::var("TREE_EVENTS").map_or(10_000, |text| text.parse().unwrap());
-    let (_dir, env, tables) = open();
+    let (_dir, env, tables, map) = open();
     if !has_usual_pages(&env) {
         return skip(OTHER_PAGES);
     }
@@ -124,7 +125,7 @@ fn batches_find_every_event_of_an_appended_log() {
     }
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     let seqs: Vec<_> = (0..events).map(|_| Seq(rng.random_range(0..events))).collect();
-    let txn = TreeTxn::begin(&env, &tables).unwrap();
+    let txn = TreeTxn::begin(&env, &tables, &map).unwrap();
     for _ in 0..3 {
         let start = Instant::now();
         let values = seqs.iter().map(|seq| tables.log.get(&txn, &seq_key(*seq)).unwrap());

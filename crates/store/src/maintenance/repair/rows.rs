@@ -1,0 +1,189 @@
+//! What a damaged store knows besides its events: tombstones, the archive, and what was removed.
+
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use heed::RwTxn;
+use rustc_hash::FxHashMap;
+use zeolite_proto::Seq;
+
+use super::RepairError;
+use crate::archive;
+use crate::deletion::AddressTombstone;
+use crate::error::{OpenError, ReadError};
+use crate::limits::REPAIR_BATCH_BYTES;
+use crate::maintenance::salvage::{LogSalvage, Source};
+use crate::options::Options;
+use crate::tables::data_file::{TreeRoot, WalkStep};
+use crate::tables::env::Env;
+use crate::tables::meta::{FORMAT, FORMAT_VERSION, HASH_KEY};
+use crate::tables::page::Node;
+use crate::tables::removed::RemovedBlock;
+
+pub(super) struct Copied {
+    pub(super) archived: u64,
+    /// No page of the table `vanished` is lost.
+    pub(super) has_all_vanished: bool,
+}
+
+/// Creates the new store with the rows that no event implies, and closes it.
+pub(super) fn copy_rows(
+    source: &Source,
+    log: &mut LogSalvage<'_>,
+    dir: &Path,
+    options: Options,
+) -> Result<Copied, RepairError> {
+    if let Some(found) = source.meta_entry(FORMAT).map(u32::from_be_bytes)
+        && found > FORMAT_VERSION
+    {
+        return Err(OpenError::Format { found, expected: FORMAT_VERSION }.into());
+    }
+    let (store, ..) = crate::open(dir, options)?;
+    let (env, tables) = (&store.0.env, &store.0.tables);
+    // The keys of `deleted_address` are hashes under this key, and mean nothing without it.
+    if let Some(hash_key) = source.meta_entry::<16>(HASH_KEY) {
+        let mut txn = env.write_txn().map_err(ReadError::from)?;
+        tables.meta.put(&mut txn, HASH_KEY.as_bytes(), &hash_key).map_err(ReadError::from)?;
+        txn.commit().map_err(ReadError::from)?;
+        let table = tables.deleted_address;
+        copy_table(source, table.name, env, |txn, node, value| {
+            if table.is_well_formed(node.key, value)
+                && AddressTombstone::from_bytes(value).is_some()
+            {
+                table.put(txn, node.key, value)?;
+            }
+            Ok(())
+        })?;
+    }
+    let mut has_all_vanished = false;
+    for table in [tables.deleted, tables.vanished, tables.vanishing, tables.archive_wipes] {
+        let is_whole = copy_table(source, table.name, env, |txn, node, value| {
+            if table.is_well_formed(node.key, value) {
+                table.put(txn, node.key, value)?;
+            }
+            Ok(())
+        })?;
+        has_all_vanished |= is_whole && table.name == tables.vanished.name;
+    }
+    let mut archived = 0;
+    copy_table(source, tables.archive.name, env, |txn, node, value| {
+        if let Some((cause, stored)) = archive::read_value(value)
+            && let Ok(event) = stored.verified()
+            && event.id().0 == node.key
+            && event.check().is_ok()
+        {
+            log.note_long_value(node);
+            archive::put(tables, txn, cause, event)?;
+            archived += 1;
+        }
+        Ok(())
+    })?;
+    Ok(Copied { archived, has_all_vanished })
+}
+
+/// Passes each row to `put`, in transactions of a bounded size. True if no page is lost.
+fn copy_table(
+    source: &Source,
+    name: &str,
+    env: &Env,
+    mut put: impl FnMut(&mut RwTxn<'_>, &Node<'_>, &[u8]) -> heed::Result<()>,
+) -> Result<bool, ReadError> {
+    let mut open = None;
+    let mut bytes = 0;
+    let is_whole = source.for_each_row(source.table(name), |node, value| -> heed::Result<()> {
+        let mut txn = open.take().map_or_else(|| env.write_txn(), Ok)?;
+        put(&mut txn, node, value)?;
+        bytes += node.key.len() + value.len();
+        if bytes < REPAIR_BATCH_BYTES {
+            open = Some(txn);
+            return Ok(());
+        }
+        bytes = 0;
+        txn.commit()
+    })?;
+    open.map(RwTxn::commit).transpose()?;
+    Ok(is_whole)
+}
+
+/// Keeps the search from long records on free pages, which are those of removed events. False if not
+/// all free pages are known.
+pub(super) fn note_free_pages(source: &Source, log: &mut LogSalvage<'_>) -> bool {
+    // The last commit may have used pages that were free before it.
+    let Some(catalog) = source.catalog.as_ref().filter(|_| source.is_current) else { return false };
+    let Ok(is_whole) = source.for_each_row(Some(catalog.commit.free_pages), |node, _| {
+        for page in source.file.free_pages_in(node).unwrap_or_default() {
+            log.known_pages.insert(page);
+        }
+        Ok::<_, Infallible>(())
+    });
+    is_whole
+}
+
+/// The table `removed` of the damaged store.
+pub(super) struct RemovedSeqs {
+    rows: FxHashMap<u64, Vec<u8>>,
+    pub(super) is_whole: bool,
+}
+
+impl RemovedSeqs {
+    pub(super) fn read(source: &Source) -> Self {
+        let mut rows = FxHashMap::default();
+        let Ok(is_whole) = source.for_each_row(source.table("removed"), |node, bits| {
+            rows.extend(node.seq().map(|number| (number, bits.to_vec())));
+            Ok::<_, Infallible>(())
+        });
+        Self { rows, is_whole }
+    }
+
+    pub(super) fn contains(&self, seq: Seq) -> bool {
+        let number = RemovedBlock::number_of(seq);
+        self.rows.get(&number).is_some_and(|bits| RemovedBlock { number, bits }.contains(seq))
+    }
+}
+
+impl Source {
+    fn table(&self, name: &str) -> Option<TreeRoot> {
+        self.catalog.as_ref()?.table(name)
+    }
+
+    /// The number of rows that these tables had, if that is known.
+    pub(super) fn rows_of(&self, names: &[&str]) -> Option<u64> {
+        let roots = names.iter().filter_map(|name| self.table(name));
+        self.is_current.then(|| roots.fold(0, |sum: u64, root| sum.saturating_add(root.rows)))
+    }
+
+    fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
+        let mut found = None;
+        let Ok(_is_whole) = self.for_each_row(self.table("meta"), |node, value| {
+            if node.key == name.as_bytes() {
+                found = value.try_into().ok();
+            }
+            Ok::<_, Infallible>(())
+        });
+        found
+    }
+
+    /// Visits the rows that can be read, with their values. True if these are all.
+    fn for_each_row<E>(
+        &self,
+        root: Option<TreeRoot>,
+        mut visit: impl FnMut(&Node<'_>, &[u8]) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let Some(root) = root else { return Ok(false) };
+        let mut rows = 0;
+        let walked = self.file.walk(root, &mut |step| {
+            if let WalkStep::Row(node) = step
+                && let Some(value) = self.file.value(node)
+            {
+                rows += 1;
+                return visit(node, &value).map_or_else(ControlFlow::Break, ControlFlow::Continue);
+            }
+            ControlFlow::Continue(())
+        });
+        match walked {
+            ControlFlow::Break(error) => Err(error),
+            ControlFlow::Continue(()) => Ok(self.is_current && rows == root.rows),
+        }
+    }
+}

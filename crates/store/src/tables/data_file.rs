@@ -1,0 +1,250 @@
+//! Reads LMDB's file without LMDB, which trusts its pages. Nothing here crashes on a damaged page, and
+//! nothing writes.
+//!
+//! ```text
+//! meta pages 0 and 1, written by turns --> catalog --> the tree of each table
+//!                                      --> the tree of free pages
+//! ```
+
+mod walk;
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::ControlFlow;
+use std::path::Path;
+
+pub(crate) use self::walk::{KeyRange, WalkStep};
+use super::page::{HEADER_BYTES, LONG, Node, u16_at, u64_at};
+use crate::limits::SALVAGED_BYTES_MAX;
+
+/// The file that holds all tables.
+pub const DATA_FILE: &str = "data.mdb";
+
+/// The root of an empty tree.
+const NO_PAGE: u64 = u64::MAX;
+
+const MAGIC: [u8; 4] = 0xbeef_c0de_u32.to_le_bytes();
+
+pub(crate) struct DataFile {
+    file: File,
+    page_bytes: usize,
+    /// The length of the file.
+    pub(crate) pages: u64,
+}
+
+/// What a meta page says about the commit that wrote it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Commit {
+    pub(crate) id: u64,
+    pub(crate) last_page: u64,
+    pub(crate) catalog: TreeRoot,
+    pub(crate) free_pages: TreeRoot,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TreeRoot {
+    pub(crate) page: u64,
+    pub(crate) rows: u64,
+    kind: TreeKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TreeKind {
+    Table,
+    /// Its values describe tables.
+    Catalog,
+    /// Its keys are the ids of commits, in little-endian.
+    FreePages,
+}
+
+impl TreeRoot {
+    /// Reads the 48 bytes in which LMDB describes a tree.
+    fn read(description: &[u8], kind: TreeKind) -> Option<Self> {
+        Some(Self { rows: u64_at(description, 32)?, page: u64_at(description, 40)?, kind })
+    }
+}
+
+/// The tables as of one commit.
+pub(crate) struct Catalog {
+    pub(crate) commit: Commit,
+    pub(crate) tables: Vec<(String, TreeRoot)>,
+}
+
+impl Catalog {
+    pub(crate) fn table(&self, name: &str) -> Option<TreeRoot> {
+        self.tables.iter().find(|(found, _)| found == name).map(|(_, root)| *root)
+    }
+}
+
+impl DataFile {
+    /// Finds out the size of pages, even if the meta pages are damaged.
+    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
+        let file = File::open(dir.join(DATA_FILE))?;
+        // Pages know their numbers, so those of the right size are the ones that do.
+        let with_number = |page_bytes: usize| {
+            let is_right = |number: &u64| {
+                let mut found = [0; 8];
+                let is_read = read_at(&file, &mut found, number * page_bytes as u64).is_ok();
+                is_read && u64::from_le_bytes(found) == *number
+            };
+            (1..64).filter(is_right).count()
+        };
+        let sizes = (12..=16).rev().map(|bits| 1 << bits);
+        let page_bytes = sizes.max_by_key(|size| with_number(*size)).expect("there are sizes");
+        Self::with_page_bytes(dir, page_bytes)
+    }
+
+    pub(crate) fn with_page_bytes(dir: &Path, page_bytes: usize) -> io::Result<Self> {
+        let file = File::open(dir.join(DATA_FILE))?;
+        let pages = file.metadata()?.len().div_ceil(page_bytes as u64);
+        Ok(Self { file, page_bytes, pages })
+    }
+
+    /// `None` beyond the end, and where the disk fails.
+    fn read(&self, number: u64, skip: usize, bytes: usize) -> Option<Vec<u8>> {
+        let at = number.checked_mul(self.page_bytes as u64)?.checked_add(skip as u64)?;
+        if bytes > SALVAGED_BYTES_MAX {
+            return None;
+        }
+        let mut read = vec![0; bytes];
+        read_at(&self.file, &mut read, at).ok().map(|()| read)
+    }
+
+    pub(crate) fn page(&self, number: u64) -> Option<Vec<u8>> {
+        self.read(number, 0, self.page_bytes)
+    }
+
+    pub(crate) fn value<'p>(&self, node: &Node<'p>) -> Option<Cow<'p, [u8]>> {
+        match node.long_page() {
+            Some(page) => self.read(page, HEADER_BYTES, node.value_bytes()).map(Cow::Owned),
+            None => node.rest.get(..node.value_bytes()).map(Cow::Borrowed),
+        }
+    }
+
+    /// The number of pages and of bytes that a long value has from this page on. `None` unless one
+    /// begins there.
+    pub(crate) fn long_value_room(&self, number: u64) -> Option<(u64, usize)> {
+        let header = self.read(number, 0, HEADER_BYTES)?;
+        if u64_at(&header, 0)? != number || u16_at(&header, 10)? != LONG {
+            return None;
+        }
+        let pages = u32::from_le_bytes(*header.last_chunk()?);
+        let bytes = (pages as usize).checked_mul(self.page_bytes)?.checked_sub(HEADER_BYTES)?;
+        Some((pages.into(), bytes))
+    }
+
+    /// A long record of which no node tells the length: its checksum does.
+    pub(crate) fn long_record(&self, number: u64) -> Option<Vec<u8>> {
+        let (_, bytes) = self.long_value_room(number)?;
+        let mut value = self.read(number, HEADER_BYTES, bytes)?;
+        // The record ends on the last page.
+        let least = bytes.saturating_sub(self.page_bytes);
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&value[..least]);
+        let end = (least..bytes).find(|end| {
+            let is_end = value[*end..].starts_with(&hasher.clone().finalize().to_le_bytes());
+            hasher.update(&value[*end..=*end]);
+            is_end
+        })?;
+        value.truncate(end + 4);
+        Some(value)
+    }
+
+    fn commit_in(&self, meta_page: u64) -> Option<Commit> {
+        let page = self.page(meta_page)?;
+        if !page[HEADER_BYTES..].starts_with(&MAGIC) {
+            return None;
+        }
+        Some(Commit {
+            free_pages: TreeRoot::read(&page[40..], TreeKind::FreePages)?,
+            catalog: TreeRoot::read(&page[88..], TreeKind::Catalog)?,
+            last_page: u64_at(&page, 136)?,
+            id: u64_at(&page, 144)?,
+        })
+    }
+
+    /// The last two commits, the newer one first, as far as their meta pages can be read.
+    pub(crate) fn commits(&self) -> Vec<Commit> {
+        let read = || [0, 1].into_iter().filter_map(|page| self.commit_in(page)).collect();
+        // A meta page that another process is writing differs between two readings.
+        let mut commits: Vec<_> = read();
+        loop {
+            let again = read();
+            if again == commits {
+                break;
+            }
+            commits = again;
+        }
+        commits.sort_by_key(|commit| std::cmp::Reverse(commit.id));
+        commits
+    }
+
+    /// Fails with the number of a damaged page.
+    pub(crate) fn catalog(&self, commit: Commit) -> Result<Catalog, u64> {
+        let mut tables = Vec::new();
+        let walked = self.walk(commit.catalog, &mut |step| {
+            match step {
+                WalkStep::Page(_) => {}
+                WalkStep::Row(node) => {
+                    let name = String::from_utf8_lossy(node.key).into_owned();
+                    let root = TreeRoot::read(node.rest, TreeKind::Table);
+                    tables.extend(root.map(|root| (name, root)));
+                }
+                WalkStep::Damaged { page, .. } => return ControlFlow::Break(page),
+            }
+            ControlFlow::Continue(())
+        });
+        match walked {
+            ControlFlow::Break(page) => Err(page),
+            ControlFlow::Continue(()) => Ok(Catalog { commit, tables }),
+        }
+    }
+
+    /// The pages that a row of the tree of free pages lists: their number, and then each.
+    pub(crate) fn free_pages_in(&self, node: &Node<'_>) -> Option<Vec<u64>> {
+        let value = self.value(node)?;
+        let (count, pages) = value.as_chunks().0.split_first()?;
+        let pages = pages.get(..usize::try_from(u64::from_le_bytes(*count)).ok()?)?;
+        Some(pages.iter().map(|page| u64::from_le_bytes(*page)).collect())
+    }
+
+    /// The nodes of a page that may be damaged, as far as they can be told: the list of their offsets
+    /// ends where the first node begins.
+    pub(crate) fn likely_nodes(page: &[u8]) -> impl Iterator<Item = Node<'_>> {
+        let offset = |entry| u16_at(page, entry).map(usize::from).filter(|offset| *offset > entry);
+        (HEADER_BYTES..).step_by(2).map_while(offset).filter_map(|offset| Node::at(page, offset))
+    }
+}
+
+/// Whether these are two commits that follow each other, as in a file with sound meta pages.
+pub(crate) fn are_consecutive(commits: &[Commit]) -> bool {
+    matches!(commits, [newer, older] if newer.id - older.id <= 1)
+}
+
+fn read_at(mut file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
+    file.seek(SeekFrom::Start(at))?;
+    file.read_exact(bytes)
+}
+
+/// A set of the pages of a file, with a bit for each.
+pub(crate) struct PageSet(Vec<u64>);
+
+impl PageSet {
+    pub(crate) fn new(pages: u64) -> Self {
+        Self(vec![0; pages.div_ceil(64) as usize])
+    }
+
+    /// False if the page was in the set. Pages beyond the file are not kept.
+    pub(crate) fn insert(&mut self, page: u64) -> bool {
+        let is_new = !self.contains(page);
+        if let Some(word) = self.0.get_mut((page / 64) as usize) {
+            *word |= 1 << (page % 64);
+        }
+        is_new
+    }
+
+    pub(crate) fn contains(&self, page: u64) -> bool {
+        self.0.get((page / 64) as usize).is_some_and(|word| word >> (page % 64) & 1 == 1)
+    }
+}

@@ -1,0 +1,119 @@
+//! Walks a tree as far as it is sound.
+//!
+//! A sound page has its own number, its nodes fill it without a gap, and its keys are in order and
+//! within the range that the page above gives it.
+
+use std::ops::ControlFlow;
+
+use super::{DataFile, NO_PAGE, TreeKind, TreeRoot};
+use crate::tables::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
+
+/// LMDB's own bound.
+const DEPTH_MAX: u32 = 32;
+
+pub(crate) enum WalkStep<'a> {
+    /// A sound page, before its rows.
+    Page(u64),
+    Row(&'a Node<'a>),
+    /// The rows that were below this page have these keys.
+    Damaged {
+        page: u64,
+        keys: KeyRange<'a>,
+    },
+}
+
+/// `None` is no bound.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyRange<'a> {
+    pub(crate) start: Option<&'a [u8]>,
+    pub(crate) end: Option<&'a [u8]>,
+}
+
+type Visit<'v, B> = dyn FnMut(WalkStep<'_>) -> ControlFlow<B> + 'v;
+
+impl DataFile {
+    /// Visits the pages and rows of a tree in the order of their keys.
+    pub(crate) fn walk<B>(&self, root: TreeRoot, visit: &mut Visit<'_, B>) -> ControlFlow<B> {
+        if root.page == NO_PAGE {
+            return ControlFlow::Continue(());
+        }
+        self.walk_below(root.page, root.kind, KeyRange { start: None, end: None }, 0, visit)
+    }
+
+    fn walk_below<B>(
+        &self,
+        number: u64,
+        kind: TreeKind,
+        keys: KeyRange<'_>,
+        depth: u32,
+        visit: &mut Visit<'_, B>,
+    ) -> ControlFlow<B> {
+        let page = self.page(number).unwrap_or_default();
+        let (flags, nodes) = match sound_nodes(&page, number, kind, keys) {
+            Some(sound) if depth < DEPTH_MAX => sound,
+            _ => return visit(WalkStep::Damaged { page: number, keys }),
+        };
+        visit(WalkStep::Page(number))?;
+        for (at, node) in nodes.iter().enumerate() {
+            if flags == LEAF {
+                visit(WalkStep::Row(node))?;
+                continue;
+            }
+            // The first node of a branch stands for everything below the second, whatever its key.
+            let start = if at == 0 { keys.start } else { Some(node.key) };
+            let end = nodes.get(at + 1).map(|next| next.key).or(keys.end);
+            self.walk_below(node.page_below(), kind, KeyRange { start, end }, depth + 1, visit)?;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl TreeKind {
+    fn is_less(self, a: &[u8], b: &[u8]) -> bool {
+        match self {
+            Self::Table | Self::Catalog => a < b,
+            Self::FreePages => u64_at(a, 0) < u64_at(b, 0),
+        }
+    }
+}
+
+/// The flags and the nodes of a page, if it is sound.
+fn sound_nodes<'p>(
+    page: &'p [u8],
+    number: u64,
+    kind: TreeKind,
+    keys: KeyRange<'_>,
+) -> Option<(u16, Vec<Node<'p>>)> {
+    let flags = u16_at(page, 10)?;
+    if u64_at(page, 0)? != number || (flags != BRANCH && flags != LEAF) {
+        return None;
+    }
+    let offsets = page.get(HEADER_BYTES..u16_at(page, 12)?.into())?.as_chunks().0;
+    let lowest = usize::from(u16_at(page, 14)?);
+    let mut nodes = Vec::with_capacity(offsets.len());
+    let mut used_bytes = 0;
+    for offset in offsets {
+        let offset = usize::from(u16::from_le_bytes(*offset));
+        let node = Node::at(page, offset)?;
+        let bytes = match flags {
+            BRANCH => node.bytes_in_branch(),
+            _ => node.bytes_in_leaf(kind == TreeKind::Catalog)?,
+        };
+        if offset < lowest || offset + bytes > page.len() {
+            return None;
+        }
+        used_bytes += bytes;
+        nodes.push(node);
+    }
+    let ordered = nodes.get(usize::from(flags == BRANCH)..)?;
+    let is_in_range = |node: &Node<'_>| {
+        keys.start.is_none_or(|start| !kind.is_less(node.key, start))
+            && keys.end.is_none_or(|end| kind.is_less(node.key, end))
+    };
+    let is_sound = !nodes.is_empty()
+        && lowest + used_bytes == page.len()
+        && ordered.is_sorted_by(|a, b| kind.is_less(a.key, b.key))
+        && ordered.first().is_none_or(is_in_range)
+        && ordered.last().is_none_or(is_in_range);
+    is_sound.then_some((flags, nodes))
+}
