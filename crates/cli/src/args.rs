@@ -45,8 +45,8 @@ Settings: flags win over environment variables (ZEOLITE_DB, ZEOLITE_LIMITS_FILTE
 over the file named by --config or ZEOLITE_CONFIG, and that over the defaults. `zeolite-relay config`
 shows every setting and where its value came from.
 
-While a relay uses the store, every command works except compact and retention. import, delete and
-admin go through that relay.
+While a relay uses the store, every command works except compact, repair and retention. import,
+delete and admin go through that relay.
 
 A mistake in the configuration file is only a warning for admin, backup, check, export, scan, stats,
 status and delete --dry-run, if it is certain which store is meant.
@@ -56,8 +56,8 @@ Exit codes:
   1  failed; standard error says why
   2  wrong usage or configuration; nothing was done
   3  done, with findings: `check` found damage, `export` or `scan` left damaged events out,
-     `import --strict` refused lines, `backup` or `compact` left a file out, or `status` found no
-     healthy relay
+     `import --strict` refused lines, `backup` or `compact` left a file out, `repair` lost something,
+     or `status` found no healthy relay. Also: the relay did not start because its store is damaged
   130  interrupted; what was acknowledged is stored";
 
 #[derive(Args, Debug, Default)]
@@ -149,12 +149,15 @@ pub enum Command {
     },
     /// Print what the store holds
     Stats,
-    /// Verify the store: checksums and every cross reference
+    /// Verify the store: pages, checksums and every cross reference
     Check,
     /// Write a copy of the store without its free pages
     Compact(OutArgs),
     /// Write a consistent copy of the store while a relay runs on it
     Backup(OutArgs),
+    /// Write a sound store with all that can still be read of a damaged one
+    #[command(after_long_help = REPAIR_HELP)]
+    Repair(OutArgs),
     /// Administer a running relay (NIP-86): bans, lists, its name
     #[command(after_long_help = admin_help())]
     Admin(AdminArgs),
@@ -216,11 +219,24 @@ left out.
 by author, the oldest first.
 
 --salvage reads a damaged file without its indexes, and writes every event whose checksum and id are
-right. To start a new store with them:
-  zeolite-relay export --salvage --db DAMAGED --out saved.jsonl.zst
-  zeolite-relay import --protected saved.jsonl.zst --db NEW
-and copy moderation.json and retention.json, if they exist, from DAMAGED to NEW. Where the log itself is
-damaged, events that were removed and not overwritten yet may come back.";
+right. Where the log itself is damaged, events that were removed and not overwritten yet may come
+back. To make a new store, use `zeolite-relay repair`, which also keeps members, bans and the relay's
+key.";
+
+const REPAIR_HELP: &str = "\
+Stop the relay first. The damaged store is only read. OUT gets every event whose checksum and id are
+right, whatever the rules and limits say today, and the archive and the tombstones. It also gets the
+files that backup copies: invited members, bans, roles and the relay's key. Mirrors read their
+upstreams again, and the relay rebuilds its search index.
+
+The summary says what was kept and what was lost. The exit code is 0 if nothing was lost, and 3 if
+something was. OUT is a sound store in both cases.
+
+Run this as the relay's user. OUT needs as much room as the store.
+
+Example:
+  zeolite-relay repair --db zeolite-data repaired
+  mv zeolite-data damaged && mv repaired zeolite-data";
 
 const RETENTION_HELP: &str = "\
 The configuration file says how long events are kept, one table for each rule. The first rule that
@@ -483,6 +499,7 @@ mod tests {
             "zeolite-relay export --zstd --gzip",
             "zeolite-relay export --salvage --archived",
             "zeolite-relay backup",
+            "zeolite-relay repair",
             "zeolite-relay exprot",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");

@@ -10,6 +10,7 @@ mod filters;
 mod import;
 mod manuals;
 mod mistakes;
+mod repair;
 mod retention;
 mod search;
 mod stats;
@@ -26,6 +27,7 @@ use zeolite_settings::secrets::hide_possible_secrets;
 
 use crate::args::{Cli, Command, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
+use zeolite_relay::data_dir;
 use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::service::{self, Loader};
 use zeolite_relay::system::crash;
@@ -103,9 +105,9 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
 }
 
 fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
-    // To be ended by a damaged page is a finding for who looks for damage.
-    let is_check = matches!(command, Some(Command::Check));
-    crash::explain(if is_check { FINDINGS } else { FAILED });
+    // To be ended by a damaged page is a finding for who looks for damage, as a relay that starts does.
+    let looks_for_damage = matches!(command, None | Some(Command::Serve(_) | Command::Check));
+    crash::explain(if looks_for_damage { FINDINGS } else { FAILED });
     let config = &resolved.config;
     match command {
         None | Some(Command::Serve(_)) => serve(resolved, load),
@@ -129,6 +131,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Check) => check::run(config),
         Some(Command::Compact(args)) => backup::compact(args, config),
         Some(Command::Backup(args)) => backup::backup(args, config),
+        Some(Command::Repair(args)) => repair::run(args, config),
         Some(Command::Admin(args)) => admin::run(args, config),
         Some(Command::Config { example }) => {
             let text = if *example { config::example() } else { resolved.to_toml() };
@@ -145,9 +148,16 @@ fn running_relay(config: &Config) -> anyhow::Result<RunningRelay> {
 }
 
 fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
-    let served = service::serve(resolved, load);
     let instead = "only one process can serve a store: stop that one, or use another --db";
-    served.map(|()| Exit::Done).map_err(|error| in_use(error, instead))
+    match service::serve(resolved, load) {
+        Ok(()) => Ok(Exit::Done),
+        // A code of its own, after which systemd does not start the relay again.
+        Err(error) if data_dir::is_damage(&error) => {
+            terminal::complain(format_args!("{error:#}"));
+            Ok(Exit::Findings)
+        }
+        Err(error) => Err(in_use(error, instead)),
+    }
 }
 
 /// Adds what to do if another process has the store.

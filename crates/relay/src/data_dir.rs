@@ -15,9 +15,11 @@ use zeolite_policy::Retention;
 use zeolite_store::{Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store};
 
 pub use self::copy::FilesCopy;
+use self::crash_marker::FoundDamage;
 use crate::config::Config;
 
 mod copy;
+pub(crate) mod crash_marker;
 pub(crate) mod invitations;
 pub(crate) mod line_log;
 pub mod policy;
@@ -34,6 +36,11 @@ pub const USED_REQUESTS_FILE: &str = "admin-used.json";
 /// version 1.
 const FILE_VERSION: u64 = 1;
 
+/// What to do about a damaged store. It follows the store's name.
+pub const REPAIR_ADVICE: &str = "it is damaged; restore a backup, or make a sound store of what can \
+                                 still be read: `zeolite-relay repair OUT`, with the same --config \
+                                 or --db";
+
 /// Files that are written only beside events.
 const FILES: [&str; 4] =
     [policy::FILE, invitations::FILE, retention_floor::FILE, USED_REQUESTS_FILE];
@@ -41,15 +48,28 @@ const FILES: [&str; 4] =
 /// Opens the store to write, and creates it if there is none. Fails if only the events are missing:
 /// a new store would hide that they are lost.
 pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Committer)> {
-    let has_events = fs::metadata(dir.join(DATA_FILE)).is_ok_and(|file| file.len() > 0);
-    if let Some(left) = FILES.iter().find(|name| !has_events && dir.join(name).exists()) {
+    if let Some(left) = sign_of_lost_events(dir) {
         bail!(
             "{DATA_FILE} in {} is missing or empty, and {left} is there: the events are lost. Restore \
-             {DATA_FILE} from a backup, or move {left} away to begin a new store",
+             {DATA_FILE} from a backup. `zeolite-relay repair OUT` makes an empty store with the same \
+             members, bans and key",
             dir.display()
         );
     }
     zeolite_store::open(dir, options).map_err(advise)
+}
+
+/// If the directory has no events, a file that shows that it had some.
+pub fn sign_of_lost_events(dir: &Path) -> Option<&'static str> {
+    if fs::metadata(dir.join(DATA_FILE)).is_ok_and(|file| file.len() > 0) {
+        return None;
+    }
+    FILES.into_iter().find(|name| dir.join(name).exists())
+}
+
+/// Whether a relay did not start because its store is damaged. Another start would fail too.
+pub fn is_damage(error: &anyhow::Error) -> bool {
+    error.is::<FoundDamage>() || error.downcast_ref().is_some_and(OpenError::is_damage)
 }
 
 pub fn store_options(config: &Config) -> Options {
@@ -87,10 +107,7 @@ pub fn advise(error: OpenError) -> anyhow::Error {
         OpenError::Format { found, expected } if found > expected => {
             "a later version has converted it; use that version, or restore a backup of before"
         }
-        error if error.is_damage() => {
-            "it is damaged; restore a backup, or save what can still be read, see \
-             `zeolite-relay export --salvage --help`"
-        }
+        error if error.is_damage() => REPAIR_ADVICE,
         _ => return error.into(),
     };
     anyhow::Error::from(error).context(advice)

@@ -23,7 +23,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use crossbeam_channel::bounded;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -39,6 +39,7 @@ use self::signals::stop_on_signal;
 pub use self::temporary::serve_temporarily;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::Resolved;
+use crate::data_dir::crash_marker::CrashMarker;
 use crate::data_dir::store_options;
 use crate::http::accept::{Tls, listen, listen_for_metrics};
 use crate::http::tls::TlsTasks;
@@ -62,7 +63,8 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 ///
 /// # Errors
 ///
-/// If the store or the address cannot be opened, or if one of the relay's threads panics.
+/// If the store or the address cannot be opened, or if one of the relay's threads panics. After a crash
+/// it checks the store first, and fails if that [is damaged](crate::data_dir::is_damage).
 pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
     if Handle::try_current().is_err() {
         return serve_on_this_thread(resolved, load);
@@ -107,6 +109,7 @@ struct Service<'a> {
     control: Option<UnixListener>,
     commands: Commands,
     inherited: Inherited,
+    crash_marker: CrashMarker,
     lifetime: Lifetime,
     stop: CancellationToken,
     hangups: unix::Signal,
@@ -136,6 +139,11 @@ impl<'a> Service<'a> {
         tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
         let runtime = supervisor::runtime("service", None).context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+        let crash_marker = CrashMarker::watch(&resolved.config.db);
+        // In an upgrade the store is in use, and clients would wait.
+        if predecessor.is_none() {
+            crash_marker.check_store()?;
+        }
         let mut setup = Setup::load(resolved, &runtime)?;
         let (lifetime, stop, bound) = match temporary {
             Some(Temporary { stop, listener }) => (Lifetime::Temporary, stop, Some(listener)),
@@ -155,6 +163,7 @@ impl<'a> Service<'a> {
             successor: None,
             addr: listener.local_addr().context("read the listening address")?,
             inherited: Inherited::default(),
+            crash_marker,
             lifetime,
             stop,
             tls: TlsTasks::new(runtime.handle()),
@@ -167,7 +176,8 @@ impl<'a> Service<'a> {
             runtime,
             log,
         };
-        let relay = service.open_as_before(&mut None)?;
+        let relay = service.open_as_before(&mut None);
+        let relay = relay.map_err(|error| service.crash_marker.explain_failed_start(error))?;
         // Only the process that holds the store may replace the socket.
         service.control = service.control.or_else(|| control::listen(&service.setup.config().db));
         if lifetime == Lifetime::Permanent {
@@ -283,10 +293,10 @@ impl<'a> Service<'a> {
                     return Ok(());
                 }
                 Input::Failure => {
-                    ensure!(
-                        relay.core.store().must_reopen(),
-                        "a thread of the relay panicked; see the log"
-                    );
+                    if !relay.core.store().must_reopen() {
+                        self.crash_marker.set();
+                        bail!("a thread of the relay panicked; see the log");
+                    }
                     tracing::warn!("the disk failed; opening the store again");
                     self.mirrors.stop();
                     self.relay = None;

@@ -2,14 +2,17 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::time::{Duration, Instant};
 
 use rand::{Rng, RngExt};
-use zeolite_testkit::{Factory, TestDir, TestRng, run_seeds};
+use serde_json::json;
+use zeolite_testkit::{Factory, PATIENCE, RelayProcess, TestDir, TestRng, run_seeds};
 
+use crate::pages::{DataFile, PAGE};
+use crate::repair::all_files;
 use crate::support::{TIME, test_dir};
 
 const EVENTS: usize = 1_500;
-const PAGE: usize = 4_096;
 
 /// A store with short and long events, most of them in the indexes.
 fn filled(dir: &TestDir) -> (Vec<u8>, HashSet<String>) {
@@ -56,7 +59,7 @@ fn damage(rng: &mut TestRng, data: &mut Vec<u8>) -> usize {
 }
 
 /// Every command ends by itself: `check` with findings, if there are any. No command returns an
-/// event that is not one of the originals. The events saved from the damaged file make a new store.
+/// event that is not one of the originals. `repair` makes a sound store of all that is saved.
 #[test]
 fn damaged_stores_give_nothing_wrong_and_can_be_saved() {
     let dir = test_dir();
@@ -81,6 +84,18 @@ fn damaged_stores_give_nothing_wrong_and_can_be_saved() {
         assert!(saved.is_subset(&originals));
         let lost = EVENTS - saved.len();
         assert!(lost <= lost_max, "{lost} events are lost");
+
+        let before = all_files(&dir.path(&name));
+        let repaired = dir.run(&format!("repair repaired --db {name}"));
+        assert!(all_files(&dir.path(&name)) == before, "the damaged store was changed");
+        if data.is_empty() {
+            assert_eq!(repaired.code, 1, "{repaired:?}");
+        } else {
+            assert!(repaired.code == 3 || (repaired.code == 0 && lost == 0), "{repaired:?}");
+            assert_eq!(dir.export("repaired").into_iter().collect::<HashSet<_>>(), saved);
+            dir.ok("check --db repaired");
+            fs::remove_dir_all(dir.path("repaired")).expect("the directory is ours");
+        }
         fs::remove_dir_all(dir.path(&name)).expect("the directory is ours");
     });
 }
@@ -106,4 +121,150 @@ fn events_with_a_wrong_bit_are_left_out() {
     let check = dir.run("check --db store");
     assert_eq!(check.code, 3);
     assert!(check.stdout.contains("event 1: its checksum is wrong"), "{}", check.stdout);
+}
+
+/// Whether the relay answers with all events or says that it cannot, and never with a part and `EOSE`.
+fn answers_honestly(relay: &RelayProcess) -> bool {
+    let mut client = relay.client();
+    client.send(&json!(["REQ", "all", {"kinds": [1], "limit": EVENTS}]));
+    let mut events = 0;
+    loop {
+        match client.recv()[0].as_str() {
+            Some("EVENT") => events += 1,
+            Some("EOSE") => return events == EVENTS,
+            other => return other == Some("CLOSED"),
+        }
+    }
+}
+
+#[test]
+fn page_with_a_wrong_number_is_reported_and_stops_writes() {
+    let dir = test_dir();
+    let (data, originals) = filled(&dir);
+    let sound = DataFile(data);
+    let pages = [sound.catalog(), sound.leaf("log"), sound.root("index_runs")];
+    let mut files = Vec::new();
+    for (page, bit) in pages.into_iter().zip([1, 2, 4]) {
+        let mut file = DataFile(sound.0.clone());
+        file.page(page)[0] ^= bit;
+        files.push((page, file));
+    }
+    // A write that the disk has put in the wrong place.
+    let (leaf, mut file) = (sound.leaf("log"), DataFile(sound.0.clone()));
+    let other = sound.leaf("timeline_runs") * PAGE;
+    file.0.copy_within(other..other + PAGE, leaf * PAGE);
+    files.push((leaf, file));
+
+    for (number, (page, file)) in files.into_iter().enumerate() {
+        let db = format!("damaged-{number}");
+        file.write(&dir, &db);
+        let named = format!("page {page} of data.mdb is damaged");
+        let relay = dir.serve(&format!("{db} --set search.enabled=false"));
+        assert!(answers_honestly(&relay), "{db}");
+        let health = relay.get("/health", "");
+        assert!(health.contains(" 503 ") && health.contains(&named), "{db}: {health}");
+        let note = Factory::new(1).note(0, TIME, "new");
+        assert!(!relay.client().try_publish(&note).unwrap().0, "{db}");
+        drop(relay);
+        assert!(DataFile::of(&dir, &db).0.starts_with(&file.0), "{db} was written to");
+        let exported = dir.run(&format!("export --db {db}"));
+        assert!(exported.code != 0 || exported.stdout.lines().count() == EVENTS, "{db}");
+        let check = dir.run(&format!("check --db {db}"));
+        assert!(check.code == 3 && check.stdout.contains(&named), "{db}: {check:?}");
+        assert!(check.stderr.contains("zeolite-relay repair"), "{check:?}");
+        dir.run(&format!("repair {db}-new --db {db}"));
+        let lost = originals.len() - dir.export(&format!("{db}-new")).len();
+        assert!(lost <= if number < pages.len() { 0 } else { 30 }, "{db}: {lost}");
+    }
+}
+
+#[test]
+fn check_finds_a_wrong_number_in_pages_that_no_query_reads() {
+    let dir = test_dir();
+    let sound = DataFile(filled(&dir).0);
+    for page in [sound.free_list(), sound.root("meta"), sound.root("sums")] {
+        let mut file = DataFile(sound.0.clone());
+        file.page(page)[0] ^= 1;
+        file.write(&dir, "store");
+        let check = dir.run("check --db store");
+        assert!(check.code == 3 && check.stdout.contains(&format!("page {page} ")), "{check:?}");
+    }
+}
+
+/// Runs a relay that is expected to end by itself. Returns its exit code, if it has one, and its log.
+fn serve_to_the_end(dir: &TestDir) -> (Option<i32>, String) {
+    let log = fs::File::create(dir.path("log")).unwrap();
+    let mut command = dir.command("serve --listen 127.0.0.1:0 --db store");
+    let mut relay = command.stderr(log).spawn().unwrap();
+    let start = Instant::now();
+    while relay.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    _ = relay.kill();
+    (relay.wait().unwrap().code(), fs::read_to_string(dir.path("log")).unwrap())
+}
+
+#[track_caller]
+fn assert_refuses_for_good(dir: &TestDir) {
+    let (code, log) = serve_to_the_end(dir);
+    assert!(code == Some(3) && log.contains("zeolite-relay repair OUT"), "{code:?}: {log}");
+    assert!(!log.contains("listening") && !log.contains("was ended"), "{log}");
+    let unit = include_str!("../../../../scripts/deploy/systemd/zeolite-relay.service");
+    let codes = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    assert!(codes.unwrap().split(' ').any(|code| code == "3"));
+}
+
+/// The indexer walks the log. LMDB follows a null pointer at a node that claims to have duplicates.
+#[cfg(feature = "search")]
+#[test]
+fn relay_that_crashed_on_damage_refuses_until_the_file_is_restored() {
+    let dir = test_dir();
+    let sound = DataFile(filled(&dir).0);
+    let mut file = DataFile(sound.0.clone());
+    let node = file.nodes(file.leaf("log"))[0];
+    file.0[node + 4] |= 4;
+    file.write(&dir, "store");
+    let (code, log) = serve_to_the_end(&dir);
+    assert!(code.is_none() && log.contains("was ended"), "{code:?}: {log}");
+    assert_refuses_for_good(&dir);
+    assert_refuses_for_good(&dir);
+
+    assert_eq!(dir.ok("repair new --db store").count("events kept"), EVENTS as u64);
+    assert!(!dir.serve("new").log().contains("crashed"));
+    sound.write(&dir, "store");
+    assert!(dir.serve("store").log().contains("the store is sound"));
+    assert!(!dir.serve("store").log().contains("crashed"));
+}
+
+#[test]
+fn relay_refuses_a_store_that_it_cannot_open_for_damage() {
+    let dir = test_dir();
+    let sound = DataFile(filled(&dir).0);
+    DataFile(sound.0[..sound.0.len() / 8].to_vec()).write(&dir, "store");
+    assert_refuses_for_good(&dir);
+    let mut file = DataFile(sound.0.clone());
+    file.page(sound.root("log"))[0] ^= 1;
+    file.write(&dir, "store");
+    assert_refuses_for_good(&dir);
+    fs::remove_file(dir.path("store/crashed")).unwrap();
+    // Without its list of tables the store would pass for a new one.
+    let mut file = DataFile(sound.0.clone());
+    let other = sound.leaf("log") * PAGE;
+    file.0.copy_within(other..other + PAGE, sound.catalog() * PAGE);
+    file.write(&dir, "store");
+    assert_refuses_for_good(&dir);
+}
+
+#[test]
+fn kill_costs_no_check_and_crash_without_damage_blocks_no_start() {
+    let dir = test_dir();
+    filled(&dir);
+    for (signal, is_checked) in [("KILL", false), ("ABRT", true)] {
+        let mut relay = dir.serve("store");
+        relay.signal(signal);
+        assert_eq!(relay.wait().code(), None);
+        let relay = dir.serve("store");
+        assert_eq!(relay.log().contains("the store is checked first"), is_checked, "{signal}");
+        assert!(relay.get("/health", "").contains(" 200 "));
+    }
 }

@@ -8,15 +8,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use zeolite_mirror::RecordsCopy;
+use zeolite_proto::Seq;
 use zeolite_store::{DATA_FILE, create_private_dir};
 
-use super::{FILES, relay_key};
+use super::{FILES, crash_marker, relay_key};
 
 /// The positions of consumers (`zeolite-db`).
 const CONSUMERS_DIR: &str = "consumers";
 
 /// What is not copied as a plain file.
-const LEFT_OUT: [&str; 8] = [
+const LEFT_OUT: [&str; 9] = [
     // These are copied in step with each other.
     DATA_FILE,
     "mirrors",
@@ -24,6 +25,7 @@ const LEFT_OUT: [&str; 8] = [
     // These belong to the running processes.
     "lock.mdb",
     "zeolite.lock",
+    crash_marker::FILE,
     // A copy builds its search index, and catches up with its cluster.
     "search",
     "cluster.json",
@@ -35,7 +37,8 @@ const LEFT_OUT: [&str; 8] = [
 /// of them. Other files are read afterwards: decisions are written before they change events.
 pub struct FilesCopy {
     from: PathBuf,
-    records: RecordsCopy,
+    /// `None` for a repair.
+    records: Option<RecordsCopy>,
     /// The name and content of each file in the directory of consumers.
     cursors: Vec<(PathBuf, Vec<u8>)>,
 }
@@ -46,13 +49,30 @@ impl FilesCopy {
         let records = RecordsCopy::read(from).context("cannot read the records of mirrors")?;
         let cursors = read_cursors(&from.join(CONSUMERS_DIR));
         let cursors = cursors.context("cannot read the cursors of consumers")?;
-        Ok(Self { from: from.into(), records, cursors })
+        Ok(Self { from: from.into(), records: Some(records), cursors })
+    }
+
+    /// For a store whose log equals that of `from` only up to a seq, and has gaps. No cursor lies above
+    /// that seq, and mirrors read their upstreams again.
+    pub fn for_repair(from: &Path, same_through: Seq) -> anyhow::Result<Self> {
+        let cursors = read_cursors(&from.join(CONSUMERS_DIR));
+        let mut cursors = cursors.context("cannot read the cursors of consumers")?;
+        for (name, content) in &mut cursors {
+            if name.extension().is_some_and(|extension| extension == "cursor")
+                && let Some(seq) = content.first_chunk_mut()
+            {
+                *seq = u64::from_be_bytes(*seq).min(same_through.0).to_be_bytes();
+            }
+        }
+        Ok(Self { from: from.into(), records: None, cursors })
     }
 
     /// Call this after the events are copied. Returns an error for each foreign file that could not be
     /// copied; the store works without these.
     pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
-        self.records.write(to).context("cannot copy the records of mirrors")?;
+        if let Some(records) = self.records {
+            records.write(to).context("cannot copy the records of mirrors")?;
+        }
         write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
             .context("cannot copy the cursors of consumers")?;
         let mut failures = Vec::new();

@@ -1,17 +1,24 @@
 //! Explains a crash in LMDB, which trusts the pages that it reads: a damaged one can end the
 //! process.
 
+use std::ffi::CString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::ptr;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use libc::{SA_ONSTACK, SA_RESETHAND, SIGABRT, SIGBUS, SIGSEGV, c_int};
+use libc::{O_CLOEXEC, O_CREAT, O_WRONLY, SA_ONSTACK, SIG_DFL, SIGABRT, SIGBUS, SIGSEGV, c_int};
 
 const TEXT: &[u8] = b"\n\
     The process was ended while it worked on the store, most likely by a damaged page of data.mdb.\n\
-    Restore a backup, or save what can still be read: `zeolite-relay export --salvage --help`.\n";
+    `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` makes a sound store of the rest.\n";
 
 /// 0: the signal ends the process.
 static EXIT_CODE: AtomicI32 = AtomicI32::new(0);
+
+/// The file that a crash creates.
+static MARKER: OnceLock<CString> = OnceLock::new();
 
 /// From here on a crash is explained on standard error, and the process exits with this code.
 #[allow(unsafe_code, reason = "the standard library has no signal handlers")]
@@ -23,7 +30,7 @@ pub fn explain(exit_code: u8) {
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as libc::sighandler_t;
-        action.sa_flags = SA_ONSTACK | SA_RESETHAND;
+        action.sa_flags = SA_ONSTACK;
         for signal in [SIGSEGV, SIGBUS, SIGABRT] {
             libc::sigaction(signal, &action, ptr::null_mut());
         }
@@ -36,14 +43,27 @@ pub fn leave_to_signal() {
     EXIT_CODE.store(0, Ordering::Relaxed);
 }
 
+/// From here on a crash that is [explained](explain) also creates this file. A process has one.
+pub(crate) fn create_on_crash(marker: &Path) {
+    if let Ok(path) = CString::new(marker.as_os_str().as_bytes()) {
+        MARKER.get_or_init(|| path);
+    }
+}
+
 #[allow(unsafe_code, reason = "only system calls are allowed in a signal handler")]
-extern "C" fn say_and_exit(_: c_int) {
-    // SAFETY: both calls are async-signal-safe, and the text is static.
+extern "C" fn say_and_exit(signal: c_int) {
+    // SAFETY: all calls are async-signal-safe, `OnceLock::get` does not block, and both texts are static.
     unsafe {
+        if let Some(marker) = MARKER.get() {
+            libc::open(marker.as_ptr(), O_WRONLY | O_CREAT | O_CLOEXEC, 0o600);
+        }
         libc::write(libc::STDERR_FILENO, TEXT.as_ptr().cast(), TEXT.len());
         match EXIT_CODE.load(Ordering::Relaxed) {
-            // The default action is back: the same fault ends the process now.
-            0 => {}
+            // The signal is blocked until the handler returns, and then ends the process.
+            0 => {
+                libc::signal(signal, SIG_DFL);
+                libc::raise(signal);
+            }
             code => libc::_exit(code),
         }
     }

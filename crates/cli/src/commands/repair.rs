@@ -1,0 +1,173 @@
+//! `repair`: a sound store from what can be read of a damaged one, which is not changed.
+//!
+//! The events are gathered in a directory inside the new one, and move up as the last step. So an
+//! interrupted repair leaves nothing that looks like a store.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf, absolute};
+
+use anyhow::{Context, ensure};
+use zeolite_proto::Seq;
+use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::{self, FilesCopy, advise, store_options};
+use zeolite_relay::system::clock::now;
+use zeolite_store::{
+    DATA_FILE, RepairCount, RepairError, RepairReport, RepairSource, create_private_dir,
+};
+
+use super::store::ensure_exists;
+use super::{Exit, disk, in_use, terminal};
+use crate::args::OutArgs;
+
+const UNFINISHED_DIR: &str = "repair-unfinished";
+
+const STOP_IT_FIRST: &str = "stop it first, since what it stores meanwhile would miss in the copy";
+
+pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
+    let out = &args.out;
+    let source = match data_dir::sign_of_lost_events(&config.db) {
+        Some(_) => None,
+        None => Some(open_source(config)?),
+    };
+    create_out(out, &config.db)?;
+    let (report, failures) = build(source.as_ref(), out, config).map_err(|error| {
+        let error = disk::explain_full(error, out);
+        // The directory was empty, and may be a mount point.
+        let _the_first_error_matters = empty(out);
+        error.context("the repair failed, and nothing was changed")
+    })?;
+    let is_whole = match &report {
+        Some(report) => summarize(report),
+        None => {
+            terminal::say(format_args!("{DATA_FILE} is missing or empty, so all events are lost"));
+            false
+        }
+    };
+    for failure in &failures {
+        terminal::complain(format_args!("{failure:#}; the new store has all else"));
+    }
+    let (out, db) = (out.display(), config.db.display());
+    terminal::say(format_args!(
+        "{out} is a sound store, with the members, bans, roles and key that {db} has. Put it in the \
+         place of {db}, or serve it with --db {out}"
+    ));
+    Ok(if is_whole && failures.is_empty() { Exit::Done } else { Exit::Findings })
+}
+
+fn open_source(config: &Config) -> anyhow::Result<RepairSource> {
+    ensure_exists(config)?;
+    let source = RepairSource::open(&config.db).map_err(explain);
+    source.map_err(|error| in_use(error, STOP_IT_FIRST)).context("cannot read the store")
+}
+
+fn explain(error: RepairError) -> anyhow::Error {
+    match error {
+        RepairError::Open(error) => advise(error),
+        error => error.into(),
+    }
+}
+
+fn create_out(out: &Path, db: &Path) -> anyhow::Result<()> {
+    let name = out.display();
+    ensure!(
+        !resolve(out)?.starts_with(db.canonicalize()?),
+        "{name} is inside the damaged store, which repair does not change; name another directory"
+    );
+    create_private_dir(out).with_context(|| format!("cannot create {name}"))?;
+    ensure!(
+        !out.join(UNFINISHED_DIR).exists(),
+        "{name} holds a repair that has not ended; if that was interrupted, remove {name} and run the \
+         command again"
+    );
+    ensure!(fs::read_dir(out)?.next().is_none(), "{name} is not empty; name a new directory");
+    Ok(())
+}
+
+/// The path without links, as far as it exists.
+fn resolve(path: &Path) -> anyhow::Result<PathBuf> {
+    let path = absolute(path)?;
+    let resolved =
+        |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    Ok(path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone()))
+}
+
+/// Also returns an error for each file of the operator that could not be copied.
+fn build(
+    source: Option<&RepairSource>,
+    out: &Path,
+    config: &Config,
+) -> anyhow::Result<(Option<RepairReport>, Vec<anyhow::Error>)> {
+    let unfinished = out.join(UNFINISHED_DIR);
+    let report = match source {
+        Some(source) => Some(save_events(source, &unfinished, config)?),
+        None => {
+            data_dir::open(&unfinished, store_options(config))?;
+            None
+        }
+    };
+    let same_through = report.as_ref().map_or(Seq::ZERO, |report| report.same_through);
+    let failures = FilesCopy::for_repair(&config.db, same_through)?.finish(out)?;
+    fs::rename(unfinished.join(DATA_FILE), out.join(DATA_FILE))?;
+    fs::remove_dir_all(&unfinished)?;
+    File::open(out)?.sync_all()?;
+    Ok((report, failures))
+}
+
+fn save_events(source: &RepairSource, dir: &Path, config: &Config) -> anyhow::Result<RepairReport> {
+    let template = match source.events() {
+        Some(_) => "{wide_bar} {pos}/{len} events (left: {eta})",
+        None => "{spinner} {pos} events",
+    };
+    let bar = terminal::progress_bar(source.events(), template);
+    let report =
+        source.repair(dir, store_options(config), now(), &mut |done| bar.set_position(done));
+    bar.finish_and_clear();
+    report.map_err(explain)
+}
+
+fn empty(dir: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints what is kept and lost. True if the new store has what the old one had.
+fn summarize(report: &RepairReport) -> bool {
+    let counts = [
+        ("events", report.events),
+        ("archived events", report.archived),
+        ("tombstones", report.tombstones),
+    ];
+    for (name, RepairCount { kept, lost, .. }) in counts {
+        terminal::say(format_args!("{kept:>12} {name} kept"));
+        if let Some(lost) = lost {
+            terminal::say(format_args!("{lost:>12} {name} lost"));
+        }
+    }
+    if report.events.lost.is_none() {
+        terminal::say(
+            "the pages that describe the store are damaged, so it is unknown how much is lost, and \
+             the last removals may be undone",
+        );
+    }
+    if report.maybe_removed > 0 {
+        terminal::say(format_args!(
+            "{} of the kept events were found outside the log; those that `delete` or retention had \
+             removed may be among them",
+            report.maybe_removed
+        ));
+    }
+    if report.events.lost != Some(0) {
+        terminal::say(
+            "a backup can fill the gap: `zeolite-relay export --db BACKUP | zeolite-relay import \
+             --protected --policy --db NEW`",
+        );
+    }
+    report.maybe_removed == 0 && counts.iter().all(|(_, count)| count.lost == Some(0))
+}

@@ -1,0 +1,121 @@
+//! Keeps a relay from crashing on the same damage at each start.
+//!
+//! A crash leaves an empty file beside the store. The next start then checks the store: if it is
+//! damaged the relay refuses to start, and else it removes the file. So a crash for another reason
+//! costs one check, and a restored `data.mdb` needs no further step. SIGKILL and a power cut leave no
+//! file.
+
+use std::fs::{self, File};
+use std::panic::catch_unwind;
+use std::path::{Path, PathBuf};
+use std::{fmt, thread};
+
+use anyhow::Context;
+use zeolite_store::{CheckStep, OpenError, ReadError, Store, check_pages};
+
+use super::{REPAIR_ADVICE, is_damage};
+use crate::system::{crash, systemd};
+
+pub(super) const FILE: &str = "crashed";
+
+/// systemd waits for another ten minutes after each sign of progress.
+const STILL_STARTING: &str = "EXTEND_TIMEOUT_USEC=600000000";
+
+/// Marks the store if the process crashes, or if a panic drops this.
+pub(crate) struct CrashMarker {
+    dir: PathBuf,
+}
+
+/// The damage for which a relay does not start.
+#[derive(Debug)]
+pub(super) struct FoundDamage(String);
+
+impl fmt::Display for FoundDamage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for FoundDamage {}
+
+impl CrashMarker {
+    pub(crate) fn watch(dir: &Path) -> Self {
+        crash::create_on_crash(&dir.join(FILE));
+        Self { dir: dir.into() }
+    }
+
+    /// Makes the next start check the store.
+    pub(crate) fn set(&self) {
+        let _costs_only_the_check = File::create(self.dir.join(FILE));
+    }
+
+    /// Takes the error of a start. If the store could not be read, it is marked: LMDB does not call all
+    /// damage so.
+    pub(crate) fn explain_failed_start(&self, error: anyhow::Error) -> anyhow::Error {
+        let is_of_store = |cause: &(dyn std::error::Error + 'static)| {
+            cause.is::<ReadError>()
+                || matches!(cause.downcast_ref(), Some(OpenError::Lmdb(_) | OpenError::Read(_)))
+        };
+        if is_damage(&error) || !error.chain().any(is_of_store) {
+            return error;
+        }
+        self.set();
+        match error.downcast_ref() {
+            Some(ReadError::Damaged { .. } | ReadError::DamagedEntry(_)) => {
+                self.refusal(format!("{error:#}"))
+            }
+            _ => error.context("the next start checks the store"),
+        }
+    }
+
+    fn refusal(&self, damage: String) -> anyhow::Error {
+        let advice = format!("the store {} is not served: {REPAIR_ADVICE}", self.dir.display());
+        anyhow::Error::from(FoundDamage(damage)).context(advice)
+    }
+
+    /// Fails if the last relay has crashed and the store is damaged. The store must not be open.
+    pub(crate) fn check_store(&self) -> anyhow::Result<()> {
+        let marker = self.dir.join(FILE);
+        if !marker.exists() {
+            return Ok(());
+        }
+        tracing::warn!(
+            "the relay has crashed, so the store is checked first; to skip that, remove {} and start \
+             again",
+            marker.display()
+        );
+        let found = catch_unwind(|| first_damage(&self.dir));
+        let found = found.unwrap_or_else(|_| Ok(Some("the check has panicked".to_owned())));
+        let damage = match found {
+            Ok(damage) => damage,
+            Err(error) if error.is_damage() => Some(error.to_string()),
+            // Opening the store reports these better.
+            Err(_) => return Ok(()),
+        };
+        if let Some(damage) = damage {
+            return Err(self.refusal(damage));
+        }
+        tracing::info!("the store is sound");
+        fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))
+    }
+}
+
+impl Drop for CrashMarker {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.set();
+        }
+    }
+}
+
+fn first_damage(dir: &Path) -> Result<Option<String>, OpenError> {
+    if let Some(page) = check_pages(dir, &mut |_| systemd::notify(STILL_STARTING))?.first() {
+        return Ok(Some(page.to_string()));
+    }
+    let report = Store::open_read_only(dir)?.check(&mut |step| {
+        if let CheckStep::Progress(_) = step {
+            systemd::notify(STILL_STARTING);
+        }
+    })?;
+    Ok(report.problems.first().map(ToString::to_string))
+}
