@@ -92,6 +92,14 @@ impl Moderation {
         self.allowed_pubkeys.contains_key(key)
     }
 
+    pub fn allowed_pubkeys(&self) -> impl Iterator<Item = PubKey> {
+        self.allowed_pubkeys.keys().copied()
+    }
+
+    pub fn blocked_networks(&self) -> impl Iterator<Item = Network> {
+        self.blocked_networks.keys().copied()
+    }
+
     pub fn is_address_blocked(&self, address: IpAddr) -> bool {
         self.blocked_networks.keys().any(|range| range.contains(address))
     }

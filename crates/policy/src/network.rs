@@ -22,6 +22,11 @@ impl Network {
         }
     }
 
+    /// Whether every address of `other` is in this range.
+    pub fn covers(&self, other: Self) -> bool {
+        self.contains(other.0.network()) && self.contains(other.0.broadcast())
+    }
+
     /// Reads what a person types or copies from a log: also `[::1]` and `192.0.2.7:50312`.
     pub fn read(text: &str) -> Result<Self, ValueError> {
         let text = tidy(text);

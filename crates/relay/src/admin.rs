@@ -8,6 +8,8 @@
 //!                        other nodes --+
 //! ```
 //!
+//! `guards` refuses a request that would lock somebody out, and `summary` says what one has changed.
+//!
 //! A decision is on disk before anything follows from it, and in force here before other nodes hear of
 //! it. Each start, reload and upgrade acts on all decisions again, since the relay before may not
 //! have finished, and the operator may have edited the file.
@@ -15,31 +17,38 @@
 //! Invitations (NIP-43) change the members too: `claims` has the methods for codes, `membership` the
 //! requests of clients, and `announcer` signs the lists.
 
+mod action;
 mod announcer;
 mod auth;
 mod claims;
 mod dry_run;
 mod enforcer;
+mod guards;
 mod membership;
 mod reports;
+mod summary;
 mod upstreams;
 mod usage;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::ensure;
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::{Value, json};
 use zeolite_policy::{FollowUp, manage, methods};
 use zeolite_proto::{PubKey, Seq};
-use zeolite_settings::read;
 use zeolite_store::{ArchivePart, Store};
 
+use self::action::Action;
 pub(crate) use self::announcer::{Announcer, is_signed_by_relay};
 use self::auth::AdminAuth;
 pub(crate) use self::enforcer::Enforcer;
+use self::guards::Protected;
 use self::membership::InviteRules;
 pub(crate) use self::membership::OkText;
+use self::summary::{Summary, summarise};
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::{ADMIN_LOGGED_BYTES_MAX, BANNED_EVENTS_MAX};
@@ -50,6 +59,54 @@ use crate::system::clock;
 /// The media type of requests (NIP-86).
 pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
 
+/// Where a request over HTTP comes from.
+#[derive(Clone, Copy)]
+pub(crate) struct HttpOrigin {
+    /// The other end of the socket.
+    pub(crate) peer: IpAddr,
+    /// Differs from `peer` behind a trusted proxy.
+    pub(crate) client: IpAddr,
+}
+
+#[derive(Clone, Copy)]
+enum Caller {
+    /// The operator, over the control socket.
+    Shell,
+    Http {
+        key: PubKey,
+        origin: HttpOrigin,
+    },
+}
+
+impl Caller {
+    fn key(self) -> Option<PubKey> {
+        match self {
+            Self::Shell => None,
+            Self::Http { key, .. } => Some(key),
+        }
+    }
+}
+
+/// The answer to a request that has succeeded.
+#[derive(Serialize)]
+struct Reply {
+    result: Value,
+    /// What has changed, or why nothing did. NIP-86 has no such member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+}
+
+impl Reply {
+    /// For a method that only reads.
+    fn bare(result: Value) -> Self {
+        Self { result, message: None }
+    }
+
+    fn done(message: String) -> Self {
+        Self { result: true.into(), message: Some(message) }
+    }
+}
+
 /// Takes admin requests. Its methods block, for a write to disk, a short scan or other nodes.
 pub(crate) struct Admin {
     app: Arc<AppState>,
@@ -57,6 +114,7 @@ pub(crate) struct Admin {
     auth: AdminAuth,
     mirrors: Vec<MirrorStatus>,
     invites: InviteRules,
+    protected: Protected,
     announcer: Arc<Announcer>,
     pub(crate) enforcer: Enforcer,
     pub(crate) node: Option<Arc<Node>>,
@@ -76,6 +134,7 @@ impl Admin {
             app: Arc::clone(core.app()),
             store: core.store().clone(),
             invites: InviteRules::new(config, own_urls.first().cloned().unwrap_or_default()),
+            protected: Protected::new(config),
             announcer,
             auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),
             mirrors,
@@ -90,21 +149,30 @@ impl Admin {
     }
 
     /// Answers a request that came over HTTP.
-    pub(crate) fn answer(&self, token: Option<&str>, body: &[u8]) -> (StatusCode, String) {
-        let admin = match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
-            Ok(admin) => admin,
+    pub(crate) fn answer(
+        &self,
+        token: Option<&str>,
+        body: &[u8],
+        origin: HttpOrigin,
+    ) -> (StatusCode, String) {
+        let key = match self.auth.check(token, body, clock::now(), self.node.as_deref()) {
+            Ok(key) => key,
             Err((status, why)) => return (status, json!({ "error": why }).to_string()),
         };
-        let answer = match self.carry_out(Some(admin), body) {
-            Ok(result) => json!({ "result": result }),
+        let answer = match self.carry_out(Caller::Http { key, origin }, body) {
+            Ok(reply) => json!(reply),
             Err(error) => json!({ "error": error }),
         };
         (StatusCode::OK, answer.to_string())
     }
 
-    /// Answers a request that came over the control socket, which needs no signature.
+    /// Answers a request that came over the control socket, which needs no signature. A request with
+    /// `"explain": true` gets the object that HTTP would send. Others get the result alone, as the
+    /// commands of other releases expect.
     pub(crate) fn answer_local(&self, body: &str) -> anyhow::Result<Value> {
-        self.carry_out(None, body.as_bytes()).map_err(anyhow::Error::msg)
+        let reply = self.carry_out(Caller::Shell, body.as_bytes()).map_err(anyhow::Error::msg)?;
+        let request: Value = serde_json::from_str(body).unwrap_or_default();
+        Ok(if request["explain"] == true { json!(reply) } else { reply.result })
     }
 
     /// `None` if the request is not from another node.
@@ -147,19 +215,23 @@ impl Admin {
         Ok(())
     }
 
-    /// Returns the result of a request, and logs it unless it was refused. `admin` is `None` for the
-    /// control socket.
-    fn carry_out(&self, admin: Option<PubKey>, body: &[u8]) -> Result<Value, String> {
+    /// Carries out a request, and logs it unless it was refused.
+    fn carry_out(&self, caller: Caller, body: &[u8]) -> Result<Reply, String> {
         // `manage` says what is wrong with a malformed request.
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
         let method = request["method"].as_str().unwrap_or_default();
         let params = request["params"].as_array().map_or(&[][..], Vec::as_slice);
-        let result = match method {
-            "dryrun" => self.dry_run(params)?,
-            "listupstreams" => upstreams::list(&self.mirrors),
-            "supportedmethods" => self.supported_methods(),
-            _ if claims::METHODS.contains(&method) => self.manage_claims(admin, method, params)?,
-            _ => self.moderate(method, params, body)?,
+        let reply = match method {
+            "dryrun" => Ok(Reply::bare(self.dry_run(caller, params)?)),
+            "listupstreams" => Ok(Reply::bare(upstreams::list(&self.mirrors))),
+            "supportedmethods" => Ok(Reply::bare(self.supported_methods())),
+            _ if claims::METHODS.contains(&method) => {
+                Ok(self.manage_claims(caller.key(), method, params)?)
+            }
+            _ => match Action::of(method, params) {
+                Some(action) => self.moderate(action, caller, body)?.map(Reply::done),
+                None => Ok(Reply::bare(self.list(body)?)),
+            },
         };
         let asked_about = if method == "dryrun" { request["params"][0].as_str() } else { None };
         let request = if claims::METHODS.contains(&asked_about.unwrap_or(method)) {
@@ -168,9 +240,9 @@ impl Admin {
         } else {
             String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)])
         };
-        let admin = admin.map_or_else(|| "local".to_owned(), |key| key.to_string());
+        let admin = caller.key().map_or_else(|| "local".to_owned(), |key| key.to_string());
         tracing::info!(%admin, %request, "administration");
-        Ok(result)
+        reply
     }
 
     fn supported_methods(&self) -> Value {
@@ -183,20 +255,22 @@ impl Admin {
         json!(names)
     }
 
-    /// Carries out one of the policy's methods.
-    fn moderate(&self, method: &str, params: &[Value], body: &[u8]) -> Result<Value, String> {
-        if let Some(Ok(key)) = params.first().and_then(Value::as_str).map(read::pubkey) {
-            self.end_invitation_for(method, key)
-                .map_err(|error| format!("the decision was not written: {error}"))?;
+    /// Carries out one of the policy's methods that change a decision. The outer error is a refusal.
+    fn moderate(&self, action: Action<'_>, caller: Caller, body: &[u8]) -> Result<Summary, String> {
+        self.guard(action, caller)?;
+        let before = self.before(action)?;
+        self.end_invitation_for(action)
+            .map_err(|error| format!("the decision was not written: {error}"))?;
+        self.decide(&[body])?;
+        let after = Arc::clone(&self.app.policy.current());
+        if before.moderation.roles() != after.moderation.roles()
+            && let Err(error) = self.announcer.publish_lists()
+        {
+            let why =
+                format!("the decision is in force, but the roles are not published: {error:#}");
+            return Ok(Err(why));
         }
-        let before = Arc::clone(&self.app.policy.current().moderation);
-        let follow_up = self.decide(&[body])?.pop().expect("one for each request");
-        if before.roles() != self.app.policy.current().moderation.roles() {
-            self.announcer.publish_lists().map_err(|error| {
-                format!("the decision is in force, but the roles are not published: {error:#}")
-            })?;
-        }
-        self.result_of(follow_up)
+        Ok(summarise(action, &before, &after))
     }
 
     /// Applies requests here and on the other nodes, up to the first that is refused. Returns the
@@ -233,9 +307,9 @@ impl Admin {
         }
     }
 
-    /// What the administrator is told.
-    fn result_of(&self, follow_up: FollowUp) -> Result<Value, String> {
-        match follow_up {
+    /// Answers one of the policy's methods that only read, or says what is wrong with the request.
+    fn list(&self, body: &[u8]) -> Result<Value, String> {
+        match self.decide(&[body])?.pop().expect("one for each request") {
             FollowUp::Answer(list) => Ok(list),
             FollowUp::ListReports => {
                 let moderation = Arc::clone(&self.app.policy.current().moderation);

@@ -103,7 +103,7 @@ impl Relay {
         let cluster_secret = identity.as_ref().map(|identity| Arc::clone(&identity.secret));
         let key = Arc::new(RelayKey::open(&config, cluster_secret)?);
         // After the sockets, since it removes what `moderation.json` bans.
-        let enforcer = Enforcer::start(core);
+        let enforcer = Enforcer::start(core, Arc::clone(&key))?;
         let node = identity.map(|identity| {
             Node::start(&config, identity, core, enforcer.clone(), Arc::clone(&key))
         });

@@ -37,7 +37,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes()).ok();
     if args.dry_run {
         let effects = relay.ask(&dry_run_of(&request))?;
-        let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?;
+        let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?.result;
         if let Some(members) = effects["members"].as_u64() {
             terminal::print(format_args!("{members} members would be removed"))?;
             return Ok(Exit::Done);
@@ -54,13 +54,16 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let is_ban = matches!(follow_up, Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_)));
     // Other relays do not know this method, and the ban itself reports any other refusal.
     let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
-    let result = relay.ask(&request)?.map_err(anyhow::Error::msg)?;
+    let Success { result, message } = relay.ask(&request)?.map_err(anyhow::Error::msg)?;
     if args.method == "createclaim" {
         print_invitation(&relay, result.as_str().or(args.params.first().map(String::as_str)))?;
         return Ok(Exit::Done);
     }
     print(result)?;
-    if let Some(events) = effects.and_then(|effects| effects["events"].as_u64()) {
+    if let Some(message) = message {
+        terminal::say(message);
+    }
+    if let Some(events) = effects.and_then(|effects| effects.result["events"].as_u64()) {
         terminal::say(format_args!("{events} events are being removed"));
     }
     Ok(Exit::Done)
@@ -72,7 +75,7 @@ fn print_invitation(relay: &Relay, code: Option<&str>) -> anyhow::Result<()> {
     terminal::print(code)?;
     // Other relays do not know this method.
     let listed = relay.ask(&json!({ "method": "listinvitations", "params": [code] }));
-    let Ok(Ok(listed)) = listed else { return Ok(()) };
+    let Ok(Ok(Success { result: listed, .. })) = listed else { return Ok(()) };
     let Some(link) = listed[0]["link"].as_str() else { return Ok(()) };
     let expires_at = listed[0]["expires_at"].as_i64();
     let end = match expires_at.and_then(|second| jiff::Timestamp::from_second(second).ok()) {
@@ -95,8 +98,23 @@ enum Relay {
     Remote { url: String, key: SecretKey, connector: Box<Connector> },
 }
 
-/// The result of a request, or the relay's refusal.
-type Reply = Result<Value, String>;
+/// The error is the relay's refusal.
+type Reply = Result<Success, String>;
+
+#[derive(Debug, PartialEq)]
+struct Success {
+    result: Value,
+    /// What has changed, or why nothing did. Other relays do not say.
+    message: Option<String>,
+}
+
+impl Success {
+    /// `None` unless the answer is an object with a result.
+    fn of(answer: &Value) -> Option<Self> {
+        let message = answer["message"].as_str().map(str::to_owned);
+        Some(Self { result: answer.get("result")?.clone(), message })
+    }
+}
 
 impl Relay {
     fn find(args: &AdminArgs, config: &Config) -> anyhow::Result<Self> {
@@ -130,10 +148,21 @@ impl Relay {
     }
 
     fn ask(&self, request: &Value) -> anyhow::Result<Reply> {
-        let body = request.to_string();
         match self {
-            Self::Local(relay) => Ok(relay.administer(body).map_err(|error| format!("{error:#}"))),
+            Self::Local(relay) => {
+                let (method, params) = (&request["method"], &request["params"]);
+                let request = json!({ "explain": true, "method": method, "params": params });
+                Ok(match relay.administer(request.to_string()) {
+                    // A relay of another release sends the result alone.
+                    Ok(answer) => {
+                        Ok(Success::of(&answer)
+                            .unwrap_or(Success { result: answer, message: None }))
+                    }
+                    Err(error) => Err(format!("{error:#}")),
+                })
+            }
             Self::Remote { url, key, connector } => {
+                let body = request.to_string();
                 let token = token(key, url, body.as_bytes());
                 let token = HeaderValue::from_str(&token).context("the token is base64")?;
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -178,17 +207,18 @@ fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {
 }
 
 fn read_reply(address: &RelayAddress, status: StatusCode, answer: &[u8]) -> Reply {
-    let Ok(Value::Object(mut answer)) = serde_json::from_slice(answer) else {
+    let Ok(answer @ Value::Object(_)) = serde_json::from_slice(answer) else {
         return Err(format!(
             "{address} answered {status} and no JSON: it may offer no administration, which needs its \
              setting admin.pubkeys"
         ));
     };
-    match (answer.remove("error"), answer.remove("result")) {
-        (Some(Value::String(error)), _) if !error.is_empty() => {
-            Err(format!("{address} refused: {error}"))
+    match (answer["error"].as_str(), Success::of(&answer)) {
+        (Some(error), _) if !error.is_empty() => Err(format!("{address} refused: {error}")),
+        (_, Some(Success { result: Value::Bool(false), .. })) => {
+            Err(format!("{address} answered false: it has not carried out the request"))
         }
-        (_, Some(result)) if status.is_success() => Ok(result),
+        (_, Some(success)) if status.is_success() => Ok(success),
         _ => Err(format!("{address} answered {status} and no result")),
     }
 }
@@ -207,6 +237,15 @@ fn print(result: Value) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn result_false_is_no_success() {
+        let address = RelayAddress::parse("wss://relay.example").unwrap();
+        let read = |answer: &str| read_reply(&address, StatusCode::OK, answer.as_bytes());
+        assert!(read(r#"{"result":false}"#).unwrap_err().contains("has not carried out"));
+        let done = Success { result: true.into(), message: None };
+        assert_eq!(read(r#"{"result":true,"error":""}"#), Ok(done));
+    }
 
     #[test]
     fn local_url_is_that_of_listen() {

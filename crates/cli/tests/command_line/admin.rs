@@ -1,5 +1,8 @@
 //! `admin`: an operator's orders to a running relay, with a key from a file or the environment.
 
+mod answers;
+mod club;
+
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
@@ -94,6 +97,8 @@ fn socket_that_was_accepted_before_a_block_is_closed_after_its_handshake() {
     dir.ok("admin --db db blockip 127.0.0.1");
     let mut client = WsClient::upgrade(&relay.url, socket).unwrap();
     assert_eq!(client.close_code(), 1008);
+    let read = std::io::Read::read(&mut relay.raw(), &mut [0]);
+    assert!(!matches!(read, Ok(1..)), "a later socket is not served");
 }
 
 #[test]

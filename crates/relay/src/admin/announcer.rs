@@ -40,7 +40,12 @@ use crate::system::clock;
 /// Whether only the relay's own events of this kind mean anything. Some clients take the newest from any
 /// author.
 pub(crate) fn is_signed_by_relay(kind: Kind) -> bool {
-    lists::KINDS.contains(&kind) || notices::KINDS.contains(&kind)
+    is_list(kind) || notices::KINDS.contains(&kind)
+}
+
+/// Whether the relay signs an event of this kind again when it is gone from the store.
+pub(super) fn is_list(kind: Kind) -> bool {
+    lists::KINDS.contains(&kind)
 }
 
 /// An event without content that is still to be signed.

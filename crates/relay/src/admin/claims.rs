@@ -10,7 +10,7 @@ use zeolite_proto::PubKey;
 use zeolite_settings::read;
 use zeolite_settings::secrets::{SECRET_KEY, has_secret};
 
-use super::Admin;
+use super::{Admin, Reply};
 use crate::data_dir::invitations::LedgerTurn;
 use crate::data_dir::invitations::ledger::{
     AsText, Change, Claim, ClaimId, ClaimState, ClaimTerms, Ledger,
@@ -33,23 +33,26 @@ impl Admin {
         admin: Option<PubKey>,
         method: &str,
         params: &[Value],
-    ) -> Result<Value, String> {
+    ) -> Result<Reply, String> {
         let turn = self.app.policy.invitations().turn();
         match method {
             "createclaim" => self.create_claim(turn, admin, params),
             "deleteclaim" => {
-                let id = ClaimId::of(&known_code(&turn.ledger, params)?);
-                self.save(turn, &[Change::Delete(AsText(id))])?;
-                Ok(true.into())
+                let code = known_code(&turn.ledger, params)?;
+                let state = turn.ledger.claim(&code).map(|(_, claim)| claim.state(0, |_| true));
+                self.save(turn, &[Change::Delete(AsText(ClaimId::of(&code)))])?;
+                let message = match state {
+                    Some(ClaimState::Deleted | ClaimState::Revoked) => {
+                        "nothing changed: the code had ended already"
+                    }
+                    _ => "nobody else can join by the code; those who did stay members",
+                };
+                Ok(Reply::done(message.to_owned()))
             }
-            "revokeclaim" => {
-                let (changes, members) = self.revocation(&turn.ledger, params)?;
-                self.save(turn, &changes)?;
-                Ok(json!({ "claims": changes.len(), "members": members }))
-            }
+            "revokeclaim" => self.revoke_claim(turn, params),
             "listclaims" => {
                 let open = self.newest_claims(&turn.ledger).filter(|it| it.2 == ClaimState::Open);
-                Ok(open.map(|(terms, ..)| json!(terms.code)).collect())
+                Ok(Reply::bare(open.map(|(terms, ..)| json!(terms.code)).collect()))
             }
             _ => {
                 let only = text(params, 0);
@@ -57,9 +60,30 @@ impl Admin {
                 let claims =
                     claims.filter(|it| only.as_ref().is_none_or(|code| *code == it.0.code));
                 let entry = |(terms, claim, state)| self.claim_entry(terms, claim, state);
-                Ok(claims.take(LISTED_CLAIMS_MAX).map(entry).collect())
+                Ok(Reply::bare(claims.take(LISTED_CLAIMS_MAX).map(entry).collect()))
             }
         }
+    }
+
+    fn revoke_claim(&self, turn: LedgerTurn<'_>, params: &[Value]) -> Result<Reply, String> {
+        let (changes, members) = self.revocation(&turn.ledger, params)?;
+        let is_member = |key: &&PubKey| self.app.policy.current().is_member(key);
+        let admins: Vec<_> = self.protected.admins.iter().filter(is_member).collect();
+        self.save(turn, &changes)?;
+        let claims = changes.len();
+        let mut message = match claims {
+            0 => "nothing changed: the code was revoked already".to_owned(),
+            _ => format!("codes revoked: {claims}; members removed: {members}; their events stay"),
+        };
+        for admin in admins.into_iter().filter(|key| !is_member(key)) {
+            message += &format!(
+                "; the administrator {admin} had joined by it, and needs allowpubkey to write again"
+            );
+        }
+        Ok(Reply {
+            result: json!({ "claims": claims, "members": members }),
+            message: Some(message),
+        })
     }
 
     /// The changes that `revokeclaim` makes, and the number of members that it removes.
@@ -81,7 +105,7 @@ impl Admin {
         turn: LedgerTurn<'_>,
         admin: Option<PubKey>,
         params: &[Value],
-    ) -> Result<Value, String> {
+    ) -> Result<Reply, String> {
         if !self.has_invitations() {
             return Err("invitations are off; set invites.enabled = true and reload".to_owned());
         }
@@ -103,7 +127,7 @@ impl Admin {
             terms.uses_max = Some(uses.parse().ok().filter(|uses| *uses > 0).ok_or(expected)?);
         }
         self.save(turn, &[Change::Claim(terms)])?;
-        Ok(result)
+        Ok(Reply { result, message: Some("the code is made; listinvitations has its link".into()) })
     }
 
     fn save(&self, turn: LedgerTurn<'_>, changes: &[Change]) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! `dryrun METHOD PARAM..`: what a request would remove.
+//! `dryrun METHOD PARAM..`: what a request would remove, or why it would be refused.
 //!
 //! It is a method and no flag of the request, since a relay that does not know a flag would carry the
 //! request out.
@@ -10,14 +10,18 @@ use zeolite_policy::{FollowUp, Moderation, manage};
 use zeolite_proto::{Filter, Timestamp, Viewer};
 use zeolite_store::count;
 
+use super::action::Action;
 use super::enforcer::connections_in;
-use super::{Admin, claims};
+use super::{Admin, Caller, claims};
 use crate::server::AppState;
 
 impl Admin {
     /// The parameters are a method and its parameters.
-    pub(super) fn dry_run(&self, params: &[Value]) -> Result<Value, String> {
+    pub(super) fn dry_run(&self, caller: Caller, params: &[Value]) -> Result<Value, String> {
         let (method, params) = params.split_first().unwrap_or((&Value::Null, &[]));
+        if let Some(action) = Action::of(method.as_str().unwrap_or_default(), params) {
+            self.guard(action, caller)?;
+        }
         match method.as_str() {
             Some("revokeclaim") => {
                 let turn = self.app.policy.invitations().turn();

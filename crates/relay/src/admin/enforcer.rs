@@ -3,12 +3,16 @@
 use std::io;
 use std::sync::Arc;
 
-use zeolite_policy::{Decision, FollowUp, Moderation, Network};
+use anyhow::Context;
+use serde_json::json;
+use zeolite_policy::{Decision, FollowUp, Moderation, Network, manage};
 use zeolite_store::ArchivePart;
 
 use crate::cluster::DecisionSink;
 use crate::conn::Conn;
+use crate::data_dir::relay_key::RelayKey;
 use crate::server::{AppState, Core};
+use crate::system::clock;
 use crate::upkeep::removal::Remover;
 
 /// The close code for a violation of a policy (RFC 6455).
@@ -17,19 +21,38 @@ const POLICY_VIOLATION: u16 = 1008;
 #[derive(Clone)]
 pub(crate) struct Enforcer {
     app: Arc<AppState>,
+    key: Arc<RelayKey>,
     pub(super) remover: Remover,
 }
 
 impl Enforcer {
     /// Begins to remove what was banned before: the relay may have crashed between a ban and the
     /// removal.
-    pub(crate) fn start(core: &Core) -> Self {
-        let enforcer = Self { app: Arc::clone(core.app()), remover: core.remover().clone() };
+    pub(crate) fn start(core: &Core, key: Arc<RelayKey>) -> anyhow::Result<Self> {
+        let enforcer = Self { app: Arc::clone(core.app()), key, remover: core.remover().clone() };
+        let lifted = core.app().policy.change(|moderation| enforcer.lift_own_ban(moderation));
+        lifted.context("the relay's own key is banned, and the ban cannot be lifted")?;
         let moderation = Arc::clone(&core.app().policy.current().moderation);
         let events = moderation.banned_events.keys().copied().map(FollowUp::RemoveEvent);
         let authors = moderation.banned_pubkeys.keys().copied().map(FollowUp::RemoveAuthor);
         enforcer.enforce(&events.chain(authors).collect::<Vec<_>>());
-        enforcer
+        Ok(enforcer)
+    }
+
+    /// No request can ban the relay's key, but a file or a node of another release may have such a ban.
+    /// The announcer then signs again what it has removed.
+    fn lift_own_ban(&self, moderation: &mut Moderation) {
+        let Some(own) = self.key.get().map(|key| key.pubkey()) else { return };
+        if !moderation.banned_pubkeys.contains_key(&own) {
+            return;
+        }
+        let request = json!({ "method": "unbanpubkey", "params": [own] }).to_string();
+        manage(moderation, request.as_bytes()).expect("the request is well-formed");
+        // Without a later decision, the ban would come back from the other nodes.
+        if !moderation.decisions.is_empty() {
+            moderation.record(request.as_bytes(), clock::now_ms());
+        }
+        tracing::warn!("the relay's own key was banned; the ban is lifted");
     }
 
     /// Saves a change of the decisions, acts on its follow-ups, and returns them. If the file cannot
@@ -82,7 +105,11 @@ impl Enforcer {
 
 impl DecisionSink for Enforcer {
     fn merge(&self, decisions: &[Decision]) -> io::Result<()> {
-        let follow_ups = self.change(|moderation| moderation.merge(decisions))?;
+        let follow_ups = self.change(|moderation| {
+            let follow_ups = moderation.merge(decisions);
+            self.lift_own_ban(moderation);
+            follow_ups
+        })?;
         if !follow_ups.is_empty() {
             tracing::info!("applied decisions of other nodes");
         }

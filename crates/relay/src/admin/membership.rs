@@ -13,6 +13,7 @@ use zeolite_policy::Policy;
 use zeolite_proto::{Kind, Prefix, PubKey, Reason};
 
 use super::Admin;
+use super::action::Action;
 use crate::config::{Config, InvitesConfig};
 use crate::data_dir::invitations::LedgerTurn;
 use crate::data_dir::invitations::ledger::{AsText, Change, ClaimState, ClaimTerms};
@@ -190,16 +191,19 @@ impl Admin {
         Ok(key.sign(Kind::INVITATION, &tags.into(), clock::now()).1)
     }
 
-    /// To be called before an administrator's request. `unallowpubkey` removes an invited member too. A
-    /// ban hides one, and lifting it must not bring back a membership.
-    pub(super) fn end_invitation_for(&self, method: &str, key: PubKey) -> io::Result<()> {
+    /// To be called before an administrator's request. `unallowpubkey` and a ban remove an invited
+    /// member too, so that the membership does not return with the end or the loss of the ban.
+    pub(super) fn end_invitation_for(&self, action: Action<'_>) -> io::Result<()> {
+        let Some(key) = action.member() else { return Ok(()) };
         let policy = Arc::clone(&self.app.policy.current());
         let moderation = &policy.moderation;
         let is_guest = moderation.guests().get(&key).is_some();
-        let is_ended = match method {
+        let is_ended = match action {
             // The key may have joined on a node that this one has not heard from, or hold a role.
-            "unallowpubkey" => is_guest || self.has_invitations(),
-            "unbanpubkey" => is_guest && moderation.banned_pubkeys.contains_key(&key),
+            Action::UnallowKey(_) => is_guest || self.has_invitations(),
+            Action::BanKey(_) => is_guest,
+            // The ban may be of another release or from an edit, or a join may have raced with it.
+            Action::UnbanKey(_) => is_guest && moderation.banned_pubkeys.contains_key(&key),
             _ => false,
         };
         if is_ended { self.remove_guest(key) } else { Ok(()) }

@@ -56,7 +56,7 @@ pub(super) async fn serve(
         async move {
             Ok::<_, Infallible>(
                 if !http.config.admin.pubkeys.is_empty() && is_admin_request(http, &request) {
-                    answer_admin(http, request).await
+                    answer_admin(http, address, request).await
                 } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
                     answer_node(http, request).await
                 } else {
@@ -142,7 +142,9 @@ fn is_admin_request(http: &HttpState, request: &Request<Incoming>) -> bool {
         && media_type.eq_ignore_ascii_case(admin::MEDIA_TYPE)
 }
 
-async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answer {
+async fn answer_admin(http: &Arc<HttpState>, peer: IpAddr, request: Request<Incoming>) -> Answer {
+    let client = http.config.clients.client_behind(peer, request.headers());
+    let origin = admin::HttpOrigin { peer, client };
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await;
@@ -151,7 +153,8 @@ async fn answer_admin(http: &Arc<HttpState>, request: Request<Incoming>) -> Answ
     };
     let state = Arc::clone(http);
     // It writes to the disk.
-    let done = tokio::task::spawn_blocking(move || state.admin.answer(token.as_deref(), &body));
+    let done =
+        tokio::task::spawn_blocking(move || state.admin.answer(token.as_deref(), &body, origin));
     let Ok((status, body)) = done.await else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
     };

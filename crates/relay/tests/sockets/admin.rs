@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_relay::config::Config;
 use zeolite_testkit::{Factory, WsClient, eventually, now};
 
@@ -175,13 +176,33 @@ fn empty_name_gives_the_name_back_to_the_configuration() {
 
 #[test]
 fn blocked_address_loses_its_connections_and_gets_no_new_ones() {
-    let relay = relay(configure);
-    let mut client = relay.client();
+    let relay = relay(|config| {
+        configure(config);
+        config.clients.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    });
+    let connect = || {
+        let mut request = relay.url.as_str().into_client_request().unwrap();
+        request.headers_mut().insert("x-forwarded-for", "192.0.2.7".parse().unwrap());
+        WsClient::upgrade(request, relay.raw())
+    };
+    let mut client = connect().unwrap();
     client.query("q", &json!({}));
-    command(&relay, "blockip", json!(["127.0.0.0/8"]));
+    command(&relay, "blockip", json!(["192.0.2.0/24"]));
     assert_eq!(client.close_code(), 1008);
-    let read = std::io::Read::read(&mut relay.raw(), &mut [0]);
-    assert!(!matches!(read, Ok(1..)), "nobody serves it");
+    assert!(connect().is_err());
+}
+
+/// NIP-86 clients expect `true`.
+#[test]
+fn words_stand_beside_the_result_of_a_change_only() {
+    let relay = relay(configure);
+    let answer = |method: &str| {
+        let body = json!({"method": method, "params": [7]}).to_string();
+        post(&relay, &token(&relay, ADMIN, &body), &body).1
+    };
+    let message = "new events of kind 7 are refused, and stored ones stay";
+    assert_eq!(answer("disallowkind"), json!({"result": true, "message": message}));
+    assert_eq!(answer("listdisallowedkinds"), json!({"result": [7]}));
 }
 
 /// NIP-56. The work for one report is bounded: ten events, and ten reasons for each.

@@ -1,0 +1,104 @@
+//! The requests that change a decision, with what each is about.
+
+use serde_json::Value;
+use zeolite_policy::Network;
+use zeolite_proto::{EventId, Kind, PubKey};
+use zeolite_settings::read;
+
+#[derive(Clone, Copy)]
+pub(super) enum Action<'a> {
+    BanKey(PubKey),
+    UnbanKey(PubKey),
+    AllowKey(PubKey),
+    UnallowKey(PubKey),
+    BanEvent(EventId),
+    AllowEvent(EventId),
+    AllowKind(Kind),
+    DisallowKind(Kind),
+    Block(Network),
+    Unblock(Network),
+    ChangeName,
+    ChangeDescription,
+    ChangeIcon,
+    CreateRole,
+    EditRole(&'a str),
+    DeleteRole(&'a str),
+    AssignRole(PubKey, &'a str),
+    UnassignRole(PubKey, &'a str),
+}
+
+impl<'a> Action<'a> {
+    /// `None` for a method that only reads, and for parameters that [`zeolite_policy::manage`] refuses.
+    pub(super) fn of(method: &str, params: &'a [Value]) -> Option<Self> {
+        let text = |at: usize| params.get(at)?.as_str();
+        let key = || read::pubkey(text(0)?).ok();
+        let event = || read::event_id(text(0)?).ok();
+        let range = || Network::read(text(0)?).ok();
+        let kind = || match params.first()? {
+            Value::String(text) => read::kind(text).ok(),
+            number => number.as_u64()?.try_into().ok().map(Kind),
+        };
+        Some(match method {
+            "banpubkey" => Self::BanKey(key()?),
+            "unbanpubkey" => Self::UnbanKey(key()?),
+            "allowpubkey" => Self::AllowKey(key()?),
+            "unallowpubkey" => Self::UnallowKey(key()?),
+            "banevent" => Self::BanEvent(event()?),
+            "allowevent" => Self::AllowEvent(event()?),
+            "allowkind" => Self::AllowKind(kind()?),
+            "disallowkind" => Self::DisallowKind(kind()?),
+            "blockip" => Self::Block(range()?),
+            "unblockip" => Self::Unblock(range()?),
+            "changerelayname" => Self::ChangeName,
+            "changerelaydescription" => Self::ChangeDescription,
+            "changerelayicon" => Self::ChangeIcon,
+            "createrole" => Self::CreateRole,
+            "editrole" => Self::EditRole(text(0)?),
+            "deleterole" => Self::DeleteRole(text(0)?),
+            "assignrole" => Self::AssignRole(key()?, text(1)?),
+            "unassignrole" => Self::UnassignRole(key()?, text(1)?),
+            _ => return None,
+        })
+    }
+
+    /// The key whose membership it may change.
+    pub(super) fn member(self) -> Option<PubKey> {
+        match self {
+            Self::BanKey(key)
+            | Self::UnbanKey(key)
+            | Self::AllowKey(key)
+            | Self::UnallowKey(key) => Some(key),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use zeolite_policy::{Moderation, manage, methods};
+
+    use super::*;
+
+    /// A request without an action would pass the guards, and get no words in its answer.
+    #[test]
+    fn every_request_that_changes_a_decision_has_an_action() {
+        let hex = "ab".repeat(32);
+        let firsts =
+            json!([hex, hex.to_uppercase(), 7, "7", "[::1]:80", "https://a.example", "mod"]);
+        for method in methods().filter(|method| !method.name.starts_with("list")) {
+            let mut accepted = 0;
+            for first in firsts.as_array().unwrap() {
+                let mut state = Moderation::from_json(r#"{"roles":{"mod":{}}}"#).unwrap();
+                let params = [first.clone(), json!("mod")];
+                let body = json!({"method": method.name, "params": params}).to_string();
+                if manage(&mut state, body.as_bytes()).is_ok() {
+                    accepted += 1;
+                    let is_decision = state.record(body.as_bytes(), 1).is_some();
+                    assert_eq!(Action::of(method.name, &params).is_some(), is_decision, "{body}");
+                }
+            }
+            assert!(accepted > 0, "{}", method.name);
+        }
+    }
+}

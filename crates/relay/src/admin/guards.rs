@@ -1,0 +1,168 @@
+//! Refuses the requests that would lock out the relay, an administrator, a proxy or a node.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, ToSocketAddrs};
+
+use zeolite_mirror::RelayAddress;
+use zeolite_policy::Network;
+use zeolite_proto::{EventId, Kind, PubKey};
+
+use super::action::Action;
+use super::announcer::{is_list, is_signed_by_relay};
+use super::{Admin, Caller, HttpOrigin};
+use crate::config::Config;
+
+/// What the configuration names, and no request can lock out.
+pub(super) struct Protected {
+    pub(super) admins: BTreeSet<PubKey>,
+    pub(super) privileged: BTreeSet<PubKey>,
+    proxies: Vec<Network>,
+    node_urls: BTreeSet<String>,
+}
+
+impl Protected {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            admins: config.admin.pubkeys.clone(),
+            privileged: config.auth.privileged_pubkeys.clone(),
+            proxies: config.clients.trusted_proxies.clone(),
+            node_urls: config.cluster.nodes.clone(),
+        }
+    }
+
+    /// May wait for the resolver.
+    fn check_block(&self, range: Network, caller: Caller) -> Result<(), String> {
+        if let Some(proxy) = self.proxies.iter().find(|proxy| range.covers(**proxy)) {
+            return Err(format!(
+                "this would block the proxy {proxy} (clients.trusted_proxies), and with it all of its \
+                 clients; block a client's own address, which listtopclients shows"
+            ));
+        }
+        if let Caller::Http { origin: HttpOrigin { peer, client }, .. } = caller
+            && let Some(own) = [client, peer].into_iter().find(|address| range.contains(*address))
+        {
+            return Err(format!(
+                "this request comes from {own}, so it would block you or your proxy, and you could \
+                 not take it back; if you mean that, run `zeolite-relay admin blockip` on the relay's \
+                 machine, without --url"
+            ));
+        }
+        // Nodes on loopback are a trial on one machine, where every client has their address.
+        let is_blocked = |address: &IpAddr| !address.is_loopback() && range.contains(*address);
+        match self.node_urls.iter().find(|url| resolve(url).iter().any(is_blocked)) {
+            Some(url) => Err(format!(
+                "this would cut the node {url} off from the others; block a range without its address"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+fn resolve(url: &str) -> Vec<IpAddr> {
+    let Ok(address) = RelayAddress::parse(url) else { return Vec::new() };
+    let sockets = (address.host(), 0).to_socket_addrs().into_iter().flatten();
+    sockets.map(|socket| socket.ip()).collect()
+}
+
+impl Admin {
+    /// The error says why the action must not be carried out, and what to do instead.
+    pub(super) fn guard(&self, action: Action<'_>, caller: Caller) -> Result<(), String> {
+        let is_admin = |key| self.protected.admins.contains(&key);
+        match action {
+            Action::BanKey(key) if Some(key) == self.own_pubkey() => {
+                Err("this is the relay's own key, which signs the lists of members and roles; it \
+                     cannot be banned"
+                    .to_owned())
+            }
+            Action::BanKey(key) if is_admin(key) => Err(format!(
+                "{}. A ban would delete its events, and it would go on administering; remove it from \
+                 admin.pubkeys and reload first",
+                self.whose(key, caller)
+            )),
+            Action::UnallowKey(key)
+                if is_admin(key) && self.app.policy.current().rules.authors_only =>
+            {
+                Err(format!(
+                    "{}. It would go on reading and administering; remove it from admin.pubkeys and \
+                     reload first",
+                    self.whose(key, caller)
+                ))
+            }
+            Action::BanEvent(id) if self.own_event(&id)? == Some(OwnEvent::Notice) => {
+                Err("the relay has signed this event, and without it clients would see outdated \
+                     members or roles; change the member or the role instead"
+                    .to_owned())
+            }
+            Action::Block(range) => self.protected.check_block(range, caller),
+            _ => Ok(()),
+        }
+    }
+
+    fn whose(&self, admin: PubKey, caller: Caller) -> &'static str {
+        if caller.key() == Some(admin) {
+            "this is your own key"
+        } else if self.protected.admins.len() == 1 {
+            "this is the key of the only administrator"
+        } else {
+            "this is the key of an administrator"
+        }
+    }
+
+    /// `None` unless the event is stored, and the relay has signed it for NIP-43.
+    pub(super) fn own_event(&self, id: &EventId) -> Result<Option<OwnEvent>, String> {
+        let Some(own) = self.own_pubkey() else { return Ok(None) };
+        let snapshot = self.store.snapshot().map_err(|error| error.to_string())?;
+        let stored = snapshot.by_id(id).map_err(|error| error.to_string())?;
+        let kind = stored.filter(|(_, event)| event.pubkey() == own).map(|(_, event)| event.kind());
+        Ok(match kind {
+            Some(kind) if is_list(kind) => Some(OwnEvent::List),
+            Some(kind) if is_signed_by_relay(kind) || kind == Kind::DELETION => {
+                Some(OwnEvent::Notice)
+            }
+            _ => None,
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OwnEvent {
+    /// The members or a role. The relay signs another when it is gone.
+    List,
+    /// That a member was added or removed, or a role deleted. The relay signs it once.
+    Notice,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_is_refused_if_it_reaches_the_caller_a_proxy_or_a_node() {
+        let protected = Protected {
+            admins: BTreeSet::new(),
+            privileged: BTreeSet::new(),
+            proxies: vec!["10.1.0.0/16".parse().unwrap()],
+            node_urls: ["ws://198.51.100.5:7447", "ws://[2001:db8::5]"].map(Into::into).into(),
+        };
+        let origin =
+            HttpOrigin { peer: "10.1.0.1".parse().unwrap(), client: "192.0.2.7".parse().unwrap() };
+        let remote = Caller::Http { key: PubKey([1; 32]), origin };
+        for (range, caller, refusal) in [
+            ("192.0.2.0/24", remote, Some("comes from 192.0.2.7")),
+            ("::ffff:192.0.2.7", remote, Some("comes from 192.0.2.7")),
+            ("10.1.0.1", remote, Some("comes from 10.1.0.1")),
+            ("10.0.0.0/8", Caller::Shell, Some("the proxy 10.1.0.0/16")),
+            ("198.51.100.0/24", Caller::Shell, Some("the node ws://198.51.100.5")),
+            ("2001:db8::/64", Caller::Shell, Some("the node ws://[2001:db8::5]")),
+            ("192.0.2.0/24", Caller::Shell, None),
+            ("192.0.2.8", remote, None),
+            ("10.1.0.2", remote, None),
+        ] {
+            let checked = protected.check_block(range.parse().unwrap(), caller);
+            match refusal {
+                Some(words) => assert!(checked.unwrap_err().contains(words), "{range}"),
+                None => assert_eq!(checked, Ok(()), "{range}"),
+            }
+        }
+    }
+}

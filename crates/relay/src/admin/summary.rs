@@ -1,0 +1,293 @@
+//! Says what a request has changed, or why nothing did.
+//!
+//! A request succeeds if what it asks for holds afterwards, also if that held before. It fails if
+//! something else overrides it, such as the configuration. Its decision is kept then, and counts once the
+//! other cause is gone.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+
+use zeolite_policy::{Moderation, Network, Policy};
+use zeolite_proto::{EventId, Kind, PubKey};
+
+use super::Admin;
+use super::action::Action;
+use super::announcer::is_signed_by_relay;
+use super::guards::OwnEvent;
+
+const NOTHING_CHANGED: &str = "nothing changed";
+const ONLY_REASON_CHANGED: &str = "nothing changed but the reason";
+
+/// The words for an administrator. An error means that what was asked for does not hold.
+pub(super) type Summary = Result<String, String>;
+
+/// The state before a request.
+pub(super) struct Before {
+    pub(super) moderation: Arc<Moderation>,
+    /// Of the key that the request is about. Guests change in place, so `moderation` cannot tell.
+    was_guest: bool,
+    was_member: bool,
+    is_privileged: bool,
+    own_event: Option<OwnEvent>,
+}
+
+impl Admin {
+    pub(super) fn before(&self, action: Action<'_>) -> Result<Before, String> {
+        let policy = Arc::clone(&self.app.policy.current());
+        let key = action.member();
+        Ok(Before {
+            moderation: Arc::clone(&policy.moderation),
+            was_guest: key.is_some_and(|key| policy.moderation.guests().get(&key).is_some()),
+            was_member: key.is_some_and(|key| policy.is_member(&key)),
+            is_privileged: key.is_some_and(|key| self.protected.privileged.contains(&key)),
+            own_event: match action {
+                Action::BanEvent(id) => self.own_event(&id)?,
+                _ => None,
+            },
+        })
+    }
+}
+
+pub(super) fn summarise(action: Action<'_>, before: &Before, after: &Policy) -> Summary {
+    let old = &*before.moderation;
+    let new = &*after.moderation;
+    match action {
+        Action::BanKey(key) => unless_privileged(banned_key(key, before, after), before),
+        Action::UnbanKey(key) => unbanned_key(key, old, after),
+        Action::AllowKey(key) => allowed_key(key, old, after),
+        Action::UnallowKey(key) => unless_privileged(unallowed_key(key, before, after)?, before),
+        Action::BanEvent(id) => Ok(banned_event(id, before)),
+        Action::AllowEvent(id) => Ok(allowed_event(id, old)),
+        Action::AllowKind(kind) => allowed_kind(kind, old, after),
+        Action::DisallowKind(kind) => disallowed_kind(kind, old),
+        Action::Block(range) => Ok(blocked(range, old)),
+        Action::Unblock(range) => unblocked(range, old, new),
+        Action::ChangeName => Ok(changed_text("name", &old.relay_name, &new.relay_name)),
+        Action::ChangeDescription => {
+            Ok(changed_text("description", &old.relay_description, &new.relay_description))
+        }
+        Action::ChangeIcon => Ok(changed_text("icon", &old.relay_icon, &new.relay_icon)),
+        Action::CreateRole => Ok("the role is created; it is a label, and gives no rights".into()),
+        Action::EditRole(id) if old.roles().by_id().get(id) == new.roles().by_id().get(id) => {
+            Ok(format!("{NOTHING_CHANGED}: the role was like this already"))
+        }
+        Action::EditRole(_) => Ok("all texts and numbers of the role are replaced".into()),
+        Action::DeleteRole(id) => {
+            let holders = old.roles().holders().values().filter(|ids| ids.contains(id)).count();
+            Ok(format!("the role is deleted; keys that held it: {holders}"))
+        }
+        Action::AssignRole(key, id) if has_role(old, key, id) => {
+            Ok(format!("{NOTHING_CHANGED}: the key had this role already"))
+        }
+        Action::AssignRole(key, _) if after.rules.authors_only && !after.is_member(&key) => {
+            Ok("the key has the role, which gives no rights: it is no member".into())
+        }
+        Action::AssignRole(..) => Ok("the key has the role".into()),
+        Action::UnassignRole(key, id) if has_role(old, key, id) => {
+            Ok("the key has lost the role".into())
+        }
+        Action::UnassignRole(..) => {
+            Ok(format!("{NOTHING_CHANGED}: the key did not have this role"))
+        }
+    }
+}
+
+/// For a request that is meant to shut a key out.
+fn unless_privileged(done: String, before: &Before) -> Summary {
+    if before.is_privileged {
+        return Err(format!(
+            "{done}; but it goes on reading everything, since it is in auth.privileged_pubkeys; remove \
+             it there and reload"
+        ));
+    }
+    Ok(done)
+}
+
+fn banned_key(key: PubKey, before: &Before, after: &Policy) -> String {
+    if before.moderation.banned_pubkeys.contains_key(&key) {
+        return format!("{ONLY_REASON_CHANGED}: the key was banned already");
+    }
+    let mut text = "the key is banned, and its events are removed for good".to_owned();
+    if before.was_member {
+        text += "; it is no member any more";
+    }
+    if before.moderation.roles().holders().contains_key(&key) {
+        text += "; it has lost its roles";
+    }
+    if after.rules.follows_of.contains(&key) {
+        text += "; those whom only it follows are no members either (policy.follows_of)";
+    }
+    text
+}
+
+fn unbanned_key(key: PubKey, old: &Moderation, after: &Policy) -> Summary {
+    let was_banned = old.banned_pubkeys.contains_key(&key);
+    if after.is_denied(&key) {
+        let done = if was_banned { "the ban is lifted" } else { "the key was not banned" };
+        return Err(still_denied(done));
+    }
+    Ok(if !was_banned {
+        format!("{NOTHING_CHANGED}: the key was not banned")
+    } else if after.rules.authors_only && !after.is_member(&key) {
+        "the ban is lifted; the key is no member until it is allowed or invited".into()
+    } else {
+        "the ban is lifted; the removed events can be published again".into()
+    })
+}
+
+fn allowed_key(key: PubKey, old: &Moderation, after: &Policy) -> Summary {
+    if after.is_denied(&key) {
+        return Err(still_denied("the key is on the list of allowed keys"));
+    }
+    let mut text = if old.banned_pubkeys.contains_key(&key) {
+        "the ban is lifted, and the key is a member".to_owned()
+    } else if old.is_allowed(&key) {
+        format!("{ONLY_REASON_CHANGED}: the key was allowed already")
+    } else {
+        "the key is a member".to_owned()
+    };
+    if !after.rules.authors_only {
+        text += "; without policy.authors_only, others may write too";
+    }
+    Ok(text)
+}
+
+fn still_denied(done: &str) -> String {
+    format!("{done}, but policy.authors_denied keeps it out; remove it there and reload")
+}
+
+fn unallowed_key(key: PubKey, before: &Before, after: &Policy) -> Summary {
+    let done = match (before.moderation.is_allowed(&key), before.was_guest) {
+        (true, _) => Some("the key is off the list of allowed keys"),
+        (false, true) => Some("the key's invitation has ended"),
+        (false, false) => None,
+    };
+    if let Some(reason) = after.list_members(Some(key))[0]["reason"].as_str() {
+        let is_listed = after.rules.authors.contains(&key) || after.rules.follows_of.contains(&key);
+        let step = if is_listed { "remove it there and reload" } else { "have it unfollowed" };
+        let stays = format!("stays a member, since it is {reason}; {step}, or use banpubkey");
+        return Err(match done {
+            Some(done) => format!("{done}, but the key {stays}"),
+            None => format!("{NOTHING_CHANGED}: the key {stays}"),
+        });
+    }
+    let mut text = match done {
+        Some(done) => format!("{done}, so it is no member; its events stay"),
+        None => format!("{NOTHING_CHANGED}: the key was no member"),
+    };
+    if !after.rules.authors_only && !after.is_denied(&key) {
+        text += "; without policy.authors_only it can still write, which banpubkey ends";
+    } else if before.was_guest {
+        text += "; it can join again with an open code, which banpubkey prevents";
+    }
+    Ok(text)
+}
+
+fn banned_event(id: EventId, before: &Before) -> String {
+    if before.moderation.banned_events.contains_key(&id) {
+        format!("{ONLY_REASON_CHANGED}: the event was banned already")
+    } else if before.own_event == Some(OwnEvent::List) {
+        "the event is banned, but it is the relay's own, and the relay signs another that says the \
+         same; change the member or the role instead"
+            .into()
+    } else {
+        "the event is banned, and removed if it is stored".into()
+    }
+}
+
+fn allowed_event(id: EventId, old: &Moderation) -> String {
+    if old.banned_events.contains_key(&id) {
+        "the ban is lifted; the event can be published again".into()
+    } else if old.is_event_settled(&id) {
+        format!("{ONLY_REASON_CHANGED}: the event was allowed already")
+    } else {
+        "the event was not banned; reports about it are not listed any more".into()
+    }
+}
+
+fn allowed_kind(kind: Kind, old: &Moderation, after: &Policy) -> Summary {
+    let rules = &after.rules;
+    if rules.kinds_denied.contains(&kind) {
+        return Err(format!(
+            "kind {kind} is on the list of allowed kinds, but policy.kinds_denied keeps it out; remove \
+             it there and reload"
+        ));
+    }
+    Ok(if old.allowed_kinds.contains(&kind.0) {
+        format!("{NOTHING_CHANGED}: kind {kind} was allowed already")
+    } else if rules.kinds.is_empty() {
+        format!("kind {kind} is allowed; while policy.kinds is empty, other kinds are accepted too")
+    } else {
+        format!("kind {kind} is allowed")
+    })
+}
+
+fn disallowed_kind(kind: Kind, old: &Moderation) -> Summary {
+    let listed = format!("kind {kind} is on the list of disallowed kinds");
+    let exception = match kind {
+        Kind::JOIN_REQUEST | Kind::LEAVE_REQUEST => {
+            return Err(format!(
+                "{listed}, but the relay still answers requests to join and leave; \
+                 invites.enabled = false ends invitations"
+            ));
+        }
+        Kind::VANISH => "; requests to vanish from this relay are still accepted",
+        Kind::SIGNER_MESSAGE => {
+            "; signer apps cannot sign through this relay any more, also not for its page"
+        }
+        _ if is_signed_by_relay(kind) => "; the relay still publishes its own",
+        _ => "",
+    };
+    Ok(if old.disallowed_kinds.contains(&kind.0) {
+        format!("{NOTHING_CHANGED}: kind {kind} was disallowed already")
+    } else {
+        format!("new events of kind {kind} are refused, and stored ones stay{exception}")
+    })
+}
+
+fn blocked(range: Network, old: &Moderation) -> String {
+    if old.blocked_networks().any(|blocked| blocked == range) {
+        return format!("{ONLY_REASON_CHANGED}: {range} was blocked already");
+    }
+    let mut text = format!("{range} is blocked, and its connections are closed");
+    if range.contains(Ipv4Addr::LOCALHOST.into()) || range.contains(Ipv6Addr::LOCALHOST.into()) {
+        text += "; that includes any proxy on the relay's machine, with all of its clients";
+    }
+    text
+}
+
+fn unblocked(range: Network, old: &Moderation, new: &Moderation) -> Summary {
+    let was_listed = old.blocked_networks().any(|blocked| blocked == range);
+    let wider = new.blocked_networks().find(|blocked| blocked.covers(range));
+    let narrower = new.blocked_networks().find(|blocked| range.covers(*blocked));
+    match (was_listed, wider, narrower) {
+        (true, Some(wider), _) => Err(format!(
+            "{range} is off the list, but stays blocked as a part of {wider}; unblock that range"
+        )),
+        (false, Some(wider), _) => Err(format!(
+            "{NOTHING_CHANGED}: {range} is blocked as a part of {wider}; unblock that range"
+        )),
+        (true, None, Some(narrower)) => {
+            Ok(format!("{range} is unblocked, except for entries of their own such as {narrower}"))
+        }
+        (false, None, Some(narrower)) => Err(format!(
+            "{NOTHING_CHANGED}: {range} is not on the list, but {narrower} in it is; unblock each \
+             entry as listblockedips shows it"
+        )),
+        (true, None, None) => Ok(format!("{range} is unblocked")),
+        (false, None, None) => Ok(format!("{NOTHING_CHANGED}: {range} was not blocked")),
+    }
+}
+
+fn changed_text(name: &str, old: &Option<String>, new: &Option<String>) -> String {
+    match (old, new) {
+        (None, None) => format!("{NOTHING_CHANGED}: the {name} is that of the configuration"),
+        _ if old == new => format!("{NOTHING_CHANGED}: the relay had this {name} already"),
+        (_, None) => format!("the {name} is that of the configuration again"),
+        (_, Some(_)) => format!("the {name} is changed, and overrides relay.{name}"),
+    }
+}
+
+fn has_role(moderation: &Moderation, key: PubKey, id: &str) -> bool {
+    moderation.roles().holders().get(&key).is_some_and(|ids| ids.contains(id))
+}
