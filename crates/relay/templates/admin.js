@@ -26,11 +26,16 @@ const UPSTREAM_STATES = ['complete', 'live', 'behind', 'refused', 'dead']
 const WARNINGS = {
   banpubkey: ['Ban this author?', 'All events of this author are deleted. Lifting the ban does not bring them back.'],
   banevent: ['Ban this event?', 'The event is deleted. Lifting the ban does not bring it back.'],
-  blockip: ['Block this address?', 'Its connections are closed. If it is your address or that of your proxy, this page is blocked too.'],
+  blockip: ['Block this address?', 'Its connections are closed, and it gets no new ones.'],
 }
 
 const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can join again with an open invitation; a ban prevents that.']
 
+const SIGNER_KIND = 24133
+const SIGNER_WARNING = ['Disallow the messages of signer apps?', 'If your signer app talks through this relay, you cannot sign here any more, not even to take this back.']
+
+/** `self` in NIP-11. A relay has no key before it needs one. @type {string | undefined} */
+let relayKey
 let openList = Object.keys(LISTS)[0]
 let viewCount = 0
 
@@ -72,11 +77,31 @@ function askConfirmation([title, text], target, takesReason = false) {
   })
 }
 
-/** Calls a method that changes a list. Returns false if the administrator cancelled. */
+/**
+ * Why the page does not ban or remove this key. The relay would refuse too, but only after a signature.
+ * @param {string} pubkey
+ * @returns {string | undefined}
+ */
+function protectionOf(pubkey) {
+  if (pubkey === relayKey) return 'This is the key of the relay, which signs the lists of members and roles. It cannot be banned.'
+  if (pubkey === administratorKey) return 'This is your own key. A ban would delete your events, and you would still be an administrator.'
+  return undefined
+}
+
+/**
+ * @param {string} text
+ * @returns {string}
+ */
+const asSentence = text => `${text[0].toUpperCase()}${text.slice(1)}.`
+
+/** Calls a method that changes a list. Returns what the relay says of it, or undefined if the administrator cancelled. */
 async function decide(method, target, warning = WARNINGS[method]) {
   const key = warning && method.endsWith('pubkey') && (fromBech32(target) ?? target)
-  const reason = warning ? await askConfirmation(warning, isHex32(key) ? person(key) : element('code', target), method in WARNINGS) : ''
-  return reason !== null && manage(method, target, reason)
+  if (key && protectionOf(key)) throw new Error(protectionOf(key))
+  if (method === 'disallowkind' && target === SIGNER_KIND) warning = SIGNER_WARNING
+  const reason = warning ? await askConfirmation(warning, isHex32(key) ? person(key) : element('code', String(target)), method in WARNINGS) : ''
+  if (reason === null) return undefined
+  return asSentence((await sendAdminRequest(method, [target, reason])).message ?? 'done')
 }
 
 // Parts of views
@@ -84,23 +109,31 @@ async function decide(method, target, warning = WARNINGS[method]) {
 /** A button in a row of a list. After the decision, a note takes the place of the row's content. */
 function decisionButton(text, method, target, warning) {
   const onclick = () => attempt(async () => {
-    if (!(await decide(method, target, warning))) return
+    const message = await decide(method, target, warning)
+    if (!message) return undefined
     const note = Object.assign(element('p.muted', `${text}: done.`), { tabIndex: -1 })
     node.closest('li').replaceChildren(note)
     note.focus()
+    return message
   })
   const node = button(text, onclick, WARNINGS[method] && 'danger')
   return node
 }
 
-const banButtons = ({ id, pubkey }) => [decisionButton('Ban event', 'banevent', id), pubkey && decisionButton('Ban author', 'banpubkey', pubkey)]
+/**
+ * @param {string | undefined} pubkey
+ * @returns {HTMLElement | undefined}
+ */
+const banAuthorButton = pubkey => (pubkey && !protectionOf(pubkey) ? decisionButton('Ban author', 'banpubkey', pubkey) : undefined)
+
+const banButtons = ({ id, pubkey }) => (pubkey && pubkey === relayKey ? [] : [decisionButton('Ban event', 'banevent', id), banAuthorButton(pubkey)])
 
 function authorButtons(pubkey) {
   const showEvents = () => {
     runFilter(`{"authors": ["${toBech32('npub', pubkey)}"], "limit": 20}`)
     $('filter').focus()
   }
-  return [button('Show events', showEvents), decisionButton('Ban author', 'banpubkey', pubkey)]
+  return [button('Show events', showEvents), banAuthorButton(pubkey)]
 }
 
 /** Enough to tell the codes of invitations apart, and too little for an onlooker to use one. */
@@ -187,7 +220,7 @@ async function usageView() {
   const authors = await manage('listtopauthors')
   const clients = await manage('listtopclients')
   const authorRow = ({ pubkey, events, bytes }) =>
-    entryRow(person(pubkey), `${plural(events, 'event')} · ${formatBytes(bytes)}`, authorButtons(pubkey))
+    entryRow(person(pubkey), `${pubkey === relayKey ? 'This relay · ' : ''}${plural(events, 'event')} · ${formatBytes(bytes)}`, authorButtons(pubkey))
   const clientRow = ({ ip, connections, events, queries, bytes }) => {
     const detail = [plural(connections, 'connection'), plural(events, 'event'), plural(queries, 'query', 'queries'), formatBytes(bytes)]
     return entryRow(element('code', ip), detail.join(' · '), decisionButton('Block address', 'blockip', ip))
@@ -234,7 +267,7 @@ async function membersView() {
       ? ['Invited by ', invited_by ? person(invited_by) : 'the operator', element('div', `Joined ${shortTime(joined_at)}`, codeOf(claim))]
       : withPeople(reason)
     const [showEvents, ban] = authorButtons(pubkey)
-    const remove = (joined_at || reason.startsWith('allowed')) && decisionButton('Remove', 'unallowpubkey', pubkey, REMOVAL_WARNING)
+    const remove = (joined_at || reason.startsWith('allowed')) && !protectionOf(pubkey) && decisionButton('Remove', 'unallowpubkey', pubkey, REMOVAL_WARNING)
     return entryRow(person(pubkey), [...origin, roles?.length && element('div', `Roles: ${roles.join(', ')}`)], [showEvents, remove, ban])
   }
   const codeOf = claim => claim && [' with ', shortCode(claim)]
@@ -277,10 +310,11 @@ async function listsView() {
   }
   const addEntry = async text => {
     const target = entry === 'Kind' && /^\d+$/.test(text) ? Number(text) : text
-    if (!(await decide(add, target))) return
+    const message = await decide(add, target)
+    if (!message) return undefined
     openList = name
     await showView('Lists')
-    return 'Added.'
+    return message
   }
   const row = item => {
     const target = item.pubkey ?? item.id ?? item.ip ?? item
@@ -294,12 +328,15 @@ async function listsView() {
   ]
 }
 
+/** @returns {Promise<Record<string, any>>} The information document (NIP-11). */
+const readInformation = async () => (await fetch(HTTP_URL, { headers: { Accept: 'application/nostr+json' } })).json()
+
 async function namesView() {
-  const information = await (await fetch(HTTP_URL, { headers: { Accept: 'application/nostr+json' } })).json()
+  const information = await readInformation()
   const form = (label, member, tag) => {
     const save = async text => {
-      await manage(`changerelay${member}`, text)
-      return 'Saved. Reload the page to see it.'
+      const { message } = await sendAdminRequest(`changerelay${member}`, [text])
+      return `Saved. ${asSentence(message)} Reload the page to see it.`
     }
     return fieldForm(label, 'Save', save, Object.assign(element(tag), { value: information[member] ?? '' }))
   }
@@ -310,9 +347,11 @@ async function namesView() {
 async function logIn() {
   $('views').replaceChildren(...Object.keys(VIEWS).map(name => button(name, () => attempt(() => showView(name)))))
   try {
+    // If the relay cannot be reached, the view says so.
+    relayKey = (await readInformation().catch(() => undefined))?.self
     await showView(Object.keys(VIEWS)[0])
   } finally {
-    if (isAdministrator) showLogin()
+    if (administratorKey) showLogin()
   }
 }
 

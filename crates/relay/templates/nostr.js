@@ -129,11 +129,20 @@ async function authenticate() {
   if (refusal) throw new Error(refusal)
 }
 
-/** Whether the relay has taken a request of this user as an administrator's. */
-let isAdministrator = false
+/** The user's key, once the relay has taken a request of it as an administrator's. @type {string | undefined} */
+let administratorKey
 
 /** Calls a method for administrators (NIP-86, NIP-98), and returns its result. */
 async function manage(method, ...params) {
+  return (await sendAdminRequest(method, params)).result
+}
+
+/**
+ * @param {string} method
+ * @param {(string | number)[]} params
+ * @returns {Promise<{ result: any, message?: string }>} `message` says what has changed, or why nothing did.
+ */
+async function sendAdminRequest(method, params) {
   if (!crypto.subtle) throw new Error('Open this page by HTTPS or on localhost: browsers cannot hash requests elsewhere.')
   const body = JSON.stringify({ method, params })
   const payload = toHex(new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(body))))
@@ -144,8 +153,8 @@ async function manage(method, ...params) {
   const response = await fetch(HTTP_URL, { method: 'POST', headers, body }).catch(() => {
     throw new Error('The relay cannot be reached. Check your connection, and try again.')
   })
-  isAdministrator ||= response.ok
-  const { result, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
+  if (response.ok) administratorKey = event.pubkey
+  const { result, message, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
   if (error) throw new Error(`The relay refused: ${error}`)
-  return result
+  return { result, message }
 }
