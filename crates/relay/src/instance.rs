@@ -102,7 +102,8 @@ impl Relay {
             .transpose()?;
         let cluster_secret = identity.as_ref().map(|identity| Arc::clone(&identity.secret));
         let key = Arc::new(RelayKey::open(&config, cluster_secret)?);
-        // After the sockets, since it removes what `moderation.json` bans.
+        // After the sockets, since these two change files, and remove what `moderation.json` bans.
+        core.app().policy.settle_files()?;
         let enforcer = Enforcer::start(core, Arc::clone(&key))?;
         let node = identity.map(|identity| {
             Node::start(&config, identity, core, enforcer.clone(), Arc::clone(&key))

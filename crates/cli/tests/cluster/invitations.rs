@@ -110,6 +110,43 @@ fn node_that_is_catching_up_loses_no_leave_and_no_removal() {
 }
 
 #[test]
+fn ban_of_the_relays_key_that_one_node_brings_is_lifted_on_all() {
+    let mut cluster = Cluster::new(None, PRIVATE).started();
+    let code = cluster.create_code(0);
+    cluster.welcome(0, 0, &code);
+    let own_key = cluster.await_agreement().own_key;
+    cluster.kill(2);
+    // Without the key, the node cannot know at its start whom it has banned.
+    fs::remove_file(cluster.dir.path("2/relay.key")).unwrap();
+    cluster.flags[2] = "--set invites.enabled=false".into();
+    let bans = json!({"banned_pubkeys": [{"what": own_key}, {"what": people().pubkey(1)}]});
+    cluster.dir.write("2/moderation.json", bans.to_string());
+    cluster.start(2);
+    let expected = format!("{}\n", json!({"pubkey": people().pubkey(1)}));
+    for node in 0..3 {
+        eventually("only the other ban is left", || {
+            cluster.run(node, "admin listbannedpubkeys") == expected
+        });
+    }
+}
+
+#[test]
+fn node_that_lost_its_files_keeps_former_members_out_before_it_reaches_the_others() {
+    let mut cluster = Cluster::new(None, PRIVATE).started();
+    let code = cluster.create_code(0);
+    (0..2).for_each(|person| cluster.welcome(0, person, &code));
+    let older = fs::read(cluster.dir.path("2/members.jsonl")).unwrap();
+    cluster.run(0, &format!("admin unallowpubkey {}", people().pubkey(0)));
+    cluster.run(0, &format!("admin banpubkey {}", people().pubkey(1)));
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.dir.write("2/members.jsonl", older);
+    fs::remove_file(cluster.dir.path("2/moderation.json")).unwrap();
+    cluster.start(2);
+    assert_eq!(cluster.run(2, "admin listmembers").trim(), "");
+    assert!(cluster.run(2, "admin listbannedpubkeys").contains(&people().pubkey(1)));
+}
+
+#[test]
 fn key_of_an_older_store_becomes_that_of_all_nodes() {
     let secret = "17".repeat(32);
     let old_key = Keys::parse(&secret).unwrap().public_key().to_hex();

@@ -2,6 +2,7 @@
 
 mod answers;
 mod club;
+mod files;
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -3,6 +3,7 @@
 //! A change appends a line, so its cost does not depend on the number of members. It is on disk before
 //! it is in force.
 
+mod files;
 pub(crate) mod ledger;
 #[cfg(test)]
 mod tests;
@@ -12,18 +13,20 @@ use std::io;
 use std::mem;
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use parking_lot::{Mutex, MutexGuard};
 use zeolite_policy::Guests;
 use zeolite_proto::PubKey;
 
+use self::files::LedgerFiles;
 use self::ledger::{Change, Ledger};
-use super::line_log::{Flush, HEADER, LineLog};
+use super::line_log::LineLog;
 
 pub(crate) const FILE: &str = "members.jsonl";
 
 pub(crate) struct Invitations {
     log: LineLog,
+    files: Mutex<LedgerFiles>,
     ledger: Mutex<Ledger>,
     /// What the policy sees of the ledger. Its readers never wait for the disk.
     guests: Guests,
@@ -38,34 +41,26 @@ pub(crate) struct LedgerTurn<'a> {
 }
 
 impl Invitations {
-    /// Fills `guests`. A line that cannot be read fails it: it may be one that removed somebody.
+    /// Fills `guests`, and writes nothing.
     pub(super) fn open(dir: &Path, guests: Guests) -> anyhow::Result<Self> {
-        let path = dir.join(FILE);
-        let mut ledger = Ledger::default();
-        let mut number = 0;
-        let mut unreadable = None;
-        let log = LineLog::open(&path, |line| {
-            number += 1;
-            match serde_json::from_str(line) {
-                Ok(change) => {
-                    for key in ledger.apply(&change) {
-                        guests.set(key, ledger.guest(&key));
-                    }
-                }
-                Err(_) if [HEADER, ""].contains(&line.trim()) => {}
-                Err(_) => _ = unreadable.get_or_insert(number),
-            }
-        });
-        let log = log.with_context(|| format!("read {}", path.display()))?;
-        if let Some(number) = unreadable {
-            // The line may hold a code, so it is not shown.
-            bail!(
-                "line {number} of {} cannot be read. If a later version wrote it, use that version; \
-                 else restore the file from a backup, or remove the line",
-                path.display()
-            );
+        let (files, log, ledger) = LedgerFiles::open(dir)?;
+        for key in ledger.people() {
+            guests.set(key, ledger.guest(&key));
         }
-        Ok(Self { log, ledger: Mutex::new(ledger), guests, changed: Mutex::default() })
+        Ok(Self {
+            log,
+            files: Mutex::new(files),
+            ledger: Mutex::new(ledger),
+            guests,
+            changed: Mutex::default(),
+        })
+    }
+
+    /// Fails if the file gives a former member access again. Else it repairs the file and its spare copy.
+    pub(super) fn settle(&self) -> anyhow::Result<()> {
+        let mut files = self.files.lock();
+        files.check()?;
+        files.settle(&self.log).with_context(|| format!("{FILE} cannot be repaired"))
     }
 
     pub(crate) fn log(&self) -> &LineLog {
@@ -86,11 +81,11 @@ impl LedgerTurn<'_> {
     /// Writes the changes that are new, and puts them in force. If the file cannot be written, nothing
     /// changes. Returns whether a guest was removed.
     pub(super) fn commit(mut self, changes: &[Change]) -> io::Result<bool> {
-        let Invitations { log, guests, changed, .. } = self.invitations;
+        let Invitations { log, files, guests, changed, .. } = self.invitations;
         let new: Vec<_> = changes.iter().filter(|change| self.ledger.is_new(change)).collect();
         let lines = new.iter().map(serde_json::to_string).collect::<Result<Vec<_>, _>>()?;
-        log.append(&lines, Flush::ToDisk)
-            .map_err(|error| io::Error::new(error.kind(), format!("{FILE}: {error}")))?;
+        let appended = files.lock().append(log, &lines);
+        appended.map_err(|error| io::Error::new(error.kind(), format!("{FILE}: {error}")))?;
         let mut keys = HashSet::new();
         for change in new {
             keys.extend(self.ledger.apply(change));

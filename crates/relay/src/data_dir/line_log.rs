@@ -40,7 +40,8 @@ pub(super) enum Flush {
 pub(crate) struct LineLog {
     path: PathBuf,
     epoch: u64,
-    /// The end of the last whole line. A torn one after it is overwritten.
+    /// The end of the last whole line. A torn one after it is overwritten by [`Flush::ToSystem`], and
+    /// must be gone before [`Flush::ToDisk`].
     end: AtomicU64,
 }
 
@@ -48,7 +49,25 @@ impl LineLog {
     /// Visits all whole lines, the header too. The file is created with its first line.
     pub(super) fn open(path: &Path, visit: impl FnMut(&str)) -> io::Result<Self> {
         let end = read(path, 0, u64::MAX, visit)?;
-        Ok(Self { path: path.into(), epoch: u64::from_ne_bytes(random_bytes()), end: end.into() })
+        Ok(Self::with_end(path, end))
+    }
+
+    /// For a caller that has read the file itself, and knows where its last whole line ends.
+    pub(super) fn with_end(path: &Path, end: u64) -> Self {
+        Self { path: path.into(), epoch: u64::from_ne_bytes(random_bytes()), end: end.into() }
+    }
+
+    /// For a caller that has replaced the file by one with further whole lines.
+    pub(super) fn set_end(&self, end: u64) {
+        self.end.store(end, Ordering::Release);
+    }
+
+    /// Takes back the lines after `end`.
+    pub(super) fn truncate(&self, end: u64) -> io::Result<()> {
+        let file = File::options().write(true).open(&self.path)?;
+        file.set_len(end)?;
+        self.set_end(end);
+        file.sync_data()
     }
 
     pub(crate) fn end(&self) -> LogPosition {
@@ -85,14 +104,15 @@ impl LineLog {
             .truncate(false)
             .mode(0o600)
             .open(&self.path)?;
-        // Lines after a gap could not be read again, so they would not be saved.
-        if flush == Flush::ToDisk && file.metadata()?.len() < end {
-            return Err(io::Error::other("it was removed or cut while the relay ran"));
+        // The lines would follow a gap, and could not be read again, or they would overwrite others.
+        if flush == Flush::ToDisk && file.metadata()?.len() != end {
+            let why = "it was removed or changed while the relay ran; reload the relay";
+            return Err(io::Error::other(why));
         }
         // Whole lines of a write that failed would come into force at the next start.
         let written = self.write(&file, &text, end, flush);
         written.inspect_err(|_| _ = file.set_len(end))?;
-        self.end.store(end + text.len() as u64, Ordering::Release);
+        self.set_end(end + text.len() as u64);
         Ok(())
     }
 

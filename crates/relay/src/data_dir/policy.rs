@@ -1,18 +1,20 @@
 //! The policy in force, and the files with the decisions of administrators and the invitations.
 
+mod file;
+
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::Context;
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::Timestamp;
 
+use self::file::ModerationFile;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::invitations::{Invitations, LedgerTurn};
-use crate::data_dir::{read_file, replace_file, retention_floor};
+use crate::data_dir::retention_floor;
 
 pub const FILE: &str = "moderation.json";
 
@@ -20,19 +22,14 @@ pub const FILE: &str = "moderation.json";
 pub struct PolicyState {
     current: ArcSwap<Policy>,
     invitations: Invitations,
-    dir: PathBuf,
-    changing: Mutex<()>,
+    /// Locked for each change of `current`.
+    changing: Mutex<ModerationFile>,
 }
 
 impl PolicyState {
+    /// Only reads, so a relay may run on the store.
     pub fn open(rules: Rules, dir: &Path) -> anyhow::Result<Self> {
-        let shown = dir.join(FILE);
-        let json = read_file(dir, FILE).with_context(|| format!("read {}", shown.display()))?;
-        let moderation = json.map(|json| Moderation::from_json(&json)).transpose();
-        let moderation = moderation.with_context(|| {
-            format!("{} cannot be read; repair it or move it away", shown.display())
-        })?;
-        let moderation = moderation.unwrap_or_default();
+        let (file, moderation) = ModerationFile::open(dir)?;
         let invitations = Invitations::open(dir, moderation.guests().clone())?;
         let floor = retention_floor::read(dir, rules.retention.bytes_max);
         let policy = Policy {
@@ -42,7 +39,18 @@ impl PolicyState {
             floor,
         };
         let current = ArcSwap::from_pointee(policy);
-        Ok(Self { current, invitations, dir: dir.into(), changing: Mutex::new(()) })
+        Ok(Self { current, invitations, changing: Mutex::new(file) })
+    }
+
+    /// Fails if a file gives access back to a key that has lost it. Else it restores what the files lack,
+    /// and brings their spare copies up to date. To be called by the relay that holds the store, before it
+    /// serves. Once it has succeeded, it touches no file.
+    pub(crate) fn settle_files(&self) -> anyhow::Result<()> {
+        let mut file = self.changing.lock();
+        let policy = self.current.load();
+        file.check(&policy.moderation)?;
+        self.invitations.settle()?;
+        file.settle(&policy.moderation)
     }
 
     pub(crate) fn log_unused_members(&self) {
@@ -58,12 +66,12 @@ impl PolicyState {
     /// Changes the decisions of administrators. They are in force and on disk when this returns. If
     /// the file cannot be written, nothing changes.
     pub fn change<T>(&self, change: impl FnOnce(&mut Moderation) -> T) -> io::Result<T> {
-        let _turn = self.changing.lock();
+        let mut file = self.changing.lock();
         let policy = self.current.load();
         let mut moderation = Moderation::clone(&policy.moderation);
         let result = change(&mut moderation);
         if moderation != *policy.moderation {
-            replace_file(&self.dir, FILE, &moderation.to_json())?;
+            file.write(&policy.moderation, &moderation)?;
             let moderation = Arc::new(moderation);
             self.current.store(Arc::new(Policy { moderation, ..Policy::clone(&policy) }));
         }

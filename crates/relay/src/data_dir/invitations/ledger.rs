@@ -230,6 +230,11 @@ impl Ledger {
         self.people.contains_key(key)
     }
 
+    /// All keys that have ever joined or left.
+    pub(super) fn people(&self) -> impl Iterator<Item = PubKey> {
+        self.people.keys().copied()
+    }
+
     pub(crate) fn claim(&self, code: &str) -> Option<(&ClaimTerms, &Claim)> {
         self.claims.get(&ClaimId::of(code)).and_then(with_terms)
     }

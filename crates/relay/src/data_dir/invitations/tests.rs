@@ -7,6 +7,7 @@ use zeolite_testkit::{TestRng, run_seeds};
 
 use super::ledger::{AsText, ClaimId, ClaimState, ClaimTerms};
 use super::*;
+use crate::data_dir::spare;
 
 fn key(number: u8) -> PubKey {
     PubKey([number; 32])
@@ -88,9 +89,94 @@ fn file_that_is_cut_anywhere_opens_with_its_whole_lines_and_takes_more() {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let bytes = fs::read(&path).unwrap();
         fs::write(&path, &bytes[..rng.random_range(0..bytes.len())]).unwrap();
+        fs::remove_dir_all(dir.path().join(spare::DIR)).unwrap();
         open(dir.path()).unwrap().turn().commit(&changes).unwrap();
         assert_eq!(*open(dir.path()).unwrap().turn().ledger, *before.turn().ledger);
     });
+}
+
+/// What editors, scripts, restores and disks do to a file.
+fn harm(bytes: &[u8], rng: &mut TestRng) -> Option<Vec<u8>> {
+    let mut lines: Vec<_> = bytes.split_inclusive(|byte| *byte == b'\n').collect();
+    let at = rng.random_range(0..bytes.len());
+    Some(match rng.random_range(0..7) {
+        0 => return None,
+        1 => bytes[..at].to_vec(),
+        2 => bytes.trim_ascii_end().to_vec(),
+        3 => ["\u{feff}".as_bytes(), bytes].concat(),
+        4 => {
+            let newline = if rng.random() { "\r\n" } else { "\r" };
+            String::from_utf8_lossy(bytes).replace('\n', newline).into_bytes()
+        }
+        5 => {
+            lines.remove(rng.random_range(0..lines.len()));
+            lines.concat()
+        }
+        _ => {
+            [&bytes[..at], &[bytes[at] ^ (1 << rng.random_range(0..8))], &bytes[at + 1..]].concat()
+        }
+    })
+}
+
+#[test]
+fn harm_to_the_file_gives_no_former_member_access_and_loses_no_change() {
+    run_seeds("harm_to_the_file", 100, |rng| {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        let changes = random_changes(rng);
+        let before = open(dir.path()).unwrap();
+        before.turn().commit(&changes).unwrap();
+        match harm(&fs::read(&path).unwrap(), rng) {
+            Some(bytes) => fs::write(&path, bytes).unwrap(),
+            None => fs::remove_file(&path).unwrap(),
+        }
+        let start = || open(dir.path()).and_then(|node| node.settle().map(|()| node));
+        if let Err(error) = start() {
+            assert!(error.to_string().contains("Rename members.jsonl"), "{error}");
+            fs::rename(&path, dir.path().join("damaged")).unwrap();
+            start().unwrap();
+        }
+        assert_eq!(
+            fs::read(&path).unwrap(),
+            fs::read(dir.path().join("spare").join(FILE)).unwrap()
+        );
+        fs::remove_dir_all(dir.path().join(spare::DIR)).unwrap();
+        let after = start().unwrap();
+        assert!(!changes.iter().any(|change| after.turn().ledger.is_new(change)));
+        let before = before.turn();
+        for former in before.ledger.people().filter(|key| before.ledger.guest(key).is_none()) {
+            assert_eq!(after.guests.get(&former), None);
+        }
+    });
+}
+
+#[test]
+fn change_that_the_file_refuses_is_not_in_force_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE);
+    let node = open(dir.path()).unwrap();
+    let ledger = Ledger::default();
+    node.turn().commit(&[ledger.leave(key(1), 1)]).unwrap();
+    let edited = fs::read_to_string(&path).unwrap().replace('\n', "\r\n");
+    fs::write(&path, &edited).unwrap();
+    let error = node.turn().commit(&[ledger.join(key(2), "a", 1)]).unwrap_err();
+    assert!(error.to_string().contains("reload the relay"), "{error}");
+    assert_eq!(fs::read_to_string(&path).unwrap(), edited);
+    assert_eq!(open(dir.path()).unwrap().guests.count(), 0);
+}
+
+#[test]
+fn damaged_spare_copy_is_replaced_but_cannot_replace_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE);
+    let spare_path = dir.path().join(spare::DIR).join(FILE);
+    open(dir.path()).unwrap().turn().commit(&[Ledger::default().leave(key(1), 1)]).unwrap();
+    fs::write(&spare_path, "damaged\n").unwrap();
+    open(dir.path()).unwrap().settle().unwrap();
+    assert_eq!(fs::read(&spare_path).unwrap(), fs::read(&path).unwrap());
+    fs::write(&spare_path, "damaged\n").unwrap();
+    fs::remove_file(&path).unwrap();
+    assert!(open(dir.path()).is_err());
 }
 
 #[test]
@@ -98,6 +184,8 @@ fn damaged_line_or_later_version_stops_the_start_and_shows_no_code() {
     let dir = tempfile::tempdir().unwrap();
     for (text, line) in [
         ("{\"version\":2}\n", "line 1 "),
+        ("{\"version\":1}\r{\"delete\":\"1\"}\r", "line 1 "),
+        ("{\"version\":1}\n{\"delete\":\"1\"}J", "line 2 "),
         ("{\"version\":1}\n{\"claim\":{\"code\":\"secret\"}}\n", "line 2 "),
         ("{\"version\":1}\n\n{\"leave\":{\"key\":\"ab\",\"at_ms\":1}}\n", "line 3 "),
     ] {

@@ -1,0 +1,175 @@
+//! `moderation.json` and its [spare copy](crate::data_dir::spare).
+//!
+//! The operator may edit the file, but a key that was banned or removed gets its access back only by an
+//! admin request: an edit that does so cannot be told from an older copy or from damage.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, anyhow};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use zeolite_policy::Moderation;
+use zeolite_proto::PubKey;
+
+use super::FILE;
+use crate::data_dir::invitations::ledger::AsText;
+use crate::data_dir::{read_file, read_json, replace_file, spare, write_json};
+
+/// The content of the spare copy.
+#[derive(Serialize, Deserialize)]
+struct SpareCopy {
+    /// The file, as it was last in force.
+    moderation: Value,
+    removed_pubkeys: BTreeSet<AsText<PubKey>>,
+}
+
+pub(super) struct ModerationFile {
+    dir: PathBuf,
+    /// The keys that were allowed once, and are not any more.
+    removed: BTreeSet<AsText<PubKey>>,
+    /// `None` once [`Self::settle`] has dealt with it.
+    found: Option<Found>,
+}
+
+/// What [`ModerationFile::open`] has found.
+enum Found {
+    OnlyFile,
+    OnlySpare,
+    Both { spare: Box<Moderation> },
+}
+
+impl ModerationFile {
+    /// Writes nothing. The spare copy stands in for a file that is missing.
+    pub(super) fn open(dir: &Path) -> anyhow::Result<(Self, Moderation)> {
+        let path = dir.join(FILE);
+        let spare = read_spare(dir);
+        let moderation = read(dir).map_err(|error| {
+            let advice = match spare {
+                Ok(Some(_)) => spare::restore_advice(FILE),
+                _ => "Repair it: it holds the bans, and the store has no other copy".to_owned(),
+            };
+            anyhow!("{} cannot be read: {error:#}. {advice}", path.display())
+        })?;
+        let spare = match spare {
+            Err(error) if moderation.is_some() => {
+                tracing::warn!("{}/{FILE} cannot be read, and is not used: {error:#}", spare::DIR);
+                None
+            }
+            spare => spare.with_context(|| {
+                format!(
+                    "{} is missing, and {}/{FILE} cannot be read. Repair one of them: they hold the \
+                     bans",
+                    path.display(),
+                    spare::DIR
+                )
+            })?,
+        };
+        let (spare, removed) = spare.unzip();
+        let (moderation, found) = match (moderation, spare) {
+            (None, None) => (Moderation::default(), None),
+            (Some(moderation), None) => (moderation, Some(Found::OnlyFile)),
+            (None, Some(spare)) => (spare, Some(Found::OnlySpare)),
+            (Some(moderation), Some(spare)) => {
+                (moderation, Some(Found::Both { spare: spare.into() }))
+            }
+        };
+        Ok((Self { dir: dir.into(), removed: removed.unwrap_or_default(), found }, moderation))
+    }
+
+    /// Fails if what [`Self::open`] has returned gives a key its access back.
+    pub(super) fn check(&self, moderation: &Moderation) -> anyhow::Result<()> {
+        let Some(Found::Both { spare }) = &self.found else { return Ok(()) };
+        spare::refuse_regained(&self.dir, FILE, &self.regained(spare, moderation))
+    }
+
+    /// Makes both files hold what [`Self::open`] has returned. Later calls do nothing.
+    pub(super) fn settle(&mut self, moderation: &Moderation) -> anyhow::Result<()> {
+        match self.found.take() {
+            None => return Ok(()),
+            Some(Found::OnlyFile) => {}
+            Some(Found::OnlySpare) => {
+                replace_file(&self.dir, FILE, &moderation.to_json())
+                    .with_context(|| format!("{FILE} is missing, and cannot be restored"))?;
+                tracing::warn!("{FILE} was missing, and is restored from {}/{FILE}", spare::DIR);
+                return Ok(());
+            }
+            Some(Found::Both { spare }) => {
+                if spare.to_json() == moderation.to_json() {
+                    return Ok(());
+                }
+                log_outside_change(&spare, moderation);
+                self.note_removed(&spare, moderation);
+            }
+        }
+        self.write_spare(moderation);
+        Ok(())
+    }
+
+    /// After an error the file still holds `old`.
+    pub(super) fn write(&mut self, old: &Moderation, new: &Moderation) -> io::Result<()> {
+        // A crash must not leave a spare copy that is stricter than the file: no relay would start.
+        if !self.regained(old, new).is_empty() {
+            spare::remove(&self.dir, FILE)?;
+        }
+        if let Err(error) = replace_file(&self.dir, FILE, &new.to_json()) {
+            self.write_spare(old);
+            return Err(error);
+        }
+        self.note_removed(old, new);
+        self.write_spare(new);
+        Ok(())
+    }
+
+    /// The keys that were banned or removed, and are not in `new`.
+    fn regained(&self, old: &Moderation, new: &Moderation) -> Vec<PubKey> {
+        let unbanned = old.banned_pubkeys.keys().copied();
+        let returned = self.removed.iter().map(|key| key.0).filter(|key| new.is_allowed(key));
+        let keys = unbanned.chain(returned).filter(|key| !new.banned_pubkeys.contains_key(key));
+        keys.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn note_removed(&mut self, old: &Moderation, new: &Moderation) {
+        self.removed.retain(|key| !new.is_allowed(&key.0));
+        self.removed.extend(old.allowed_pubkeys().filter(|key| !new.is_allowed(key)).map(AsText));
+    }
+
+    fn write_spare(&self, moderation: &Moderation) {
+        let written = spare::create_dir(&self.dir).and_then(|dir| {
+            let moderation = serde_json::from_str(&moderation.to_json())?;
+            write_json(&dir, FILE, &SpareCopy { moderation, removed_pubkeys: self.removed.clone() })
+        });
+        if let Err(error) = written {
+            spare::log_failure(FILE, &error);
+        }
+    }
+}
+
+fn read(dir: &Path) -> anyhow::Result<Option<Moderation>> {
+    let Some(json) = read_file(dir, FILE)? else { return Ok(None) };
+    // Some editors begin a file with a byte order mark.
+    Ok(Some(Moderation::from_json(json.trim_start_matches('\u{feff}'))?))
+}
+
+fn read_spare(dir: &Path) -> anyhow::Result<Option<(Moderation, BTreeSet<AsText<PubKey>>)>> {
+    let spare_dir = dir.join(spare::DIR);
+    if !spare_dir.is_dir() {
+        return Ok(None);
+    }
+    let Some(copy) = read_json::<SpareCopy>(&spare_dir, FILE)? else { return Ok(None) };
+    Ok(Some((Moderation::from_json(&copy.moderation.to_string())?, copy.removed_pubkeys)))
+}
+
+fn log_outside_change(old: &Moderation, new: &Moderation) {
+    let events = old.banned_events.keys().filter(|id| !new.banned_events.contains_key(id));
+    let blocked: BTreeSet<_> = new.blocked_networks().collect();
+    tracing::warn!(
+        unbanned_events = events.count(),
+        unblocked_ranges = old.blocked_networks().filter(|range| !blocked.contains(range)).count(),
+        kinds_no_longer_disallowed = old.disallowed_kinds.difference(&new.disallowed_kinds).count(),
+        added_members = new.allowed_pubkeys().filter(|key| !old.is_allowed(key)).count(),
+        removed_members = old.allowed_pubkeys().filter(|key| !new.is_allowed(key)).count(),
+        "{FILE} was edited or replaced, and is in force as it is"
+    );
+}

@@ -1,0 +1,66 @@
+//! The directory with spare copies of the files that say who has access.
+//!
+//! A file cannot show that it is missing, cut short or out of date. Its spare copy can, and gives back
+//! what was lost. A store without spare copies gets them when a relay starts on it.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use zeolite_proto::PubKey;
+
+pub(super) const DIR: &str = "spare";
+
+/// Keys that a message names.
+const NAMED_KEYS_MAX: usize = 5;
+
+/// Makes the directory in the store's directory `dir`, unless it is there.
+pub(super) fn create_dir(dir: &Path) -> io::Result<PathBuf> {
+    let path = dir.join(DIR);
+    match DirBuilder::new().mode(0o700).create(&path) {
+        Ok(()) => File::open(dir)?.sync_all()?,
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(error),
+    }
+    Ok(path)
+}
+
+pub(super) fn remove(dir: &Path, name: &str) -> io::Result<()> {
+    match fs::remove_file(dir.join(DIR).join(name)) {
+        Ok(()) => File::open(dir.join(DIR))?.sync_all(),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The relay serves without the copy, so that a full disk does not keep it from starting.
+pub(super) fn log_failure(name: &str, error: &io::Error) {
+    tracing::error!(%error, "{DIR}/{name} cannot be written, so a loss of {name} may go unnoticed");
+}
+
+/// The step that makes the relay put the spare copy in the place of a file.
+pub(super) fn restore_advice(name: &str) -> String {
+    format!("Rename {name}, and the relay restores it from {DIR}/{name}")
+}
+
+/// Fails if a file gives access to these keys, and its spare copy says that they have lost it.
+pub(super) fn refuse_regained(dir: &Path, name: &str, keys: &[PubKey]) -> anyhow::Result<()> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut named: Vec<_> = keys.iter().take(NAMED_KEYS_MAX).map(PubKey::to_string).collect();
+    if keys.len() > NAMED_KEYS_MAX {
+        named.push(format!("and {} more", keys.len() - NAMED_KEYS_MAX));
+    }
+    bail!(
+        "{} is an older copy or was changed, and would give access back to keys that were banned or \
+         removed: {}. {}. Then `zeolite-relay admin` can unban or allow those who may return",
+        dir.join(name).display(),
+        named.join(", "),
+        restore_advice(name)
+    )
+}
