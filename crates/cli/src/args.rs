@@ -276,6 +276,10 @@ Methods for invitations, with invites.enabled:
   deleteclaim CODE                      nobody else can join by it
   revokeclaim CODE                      also removes who came by it, and whom they invited
 
+A method says on standard error what it has changed, or why nothing did. It fails if something else
+overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to
+block a trusted proxy, a node, or with --url your own address.
+
 A name, description or icon that is set here overrides the configuration. An empty one ('') gives it
 back.
 
