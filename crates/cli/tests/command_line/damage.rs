@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::fs;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use rand::{Rng, RngExt};
 use serde_json::json;
-use zeolite_testkit::{Factory, PATIENCE, RelayProcess, TestDir, TestRng, run_seeds};
+use zeolite_testkit::{Factory, PATIENCE, RelayProcess, TestDir, TestRng, eventually, run_seeds};
 
 use crate::pages::{DataFile, PAGE};
 use crate::repair::all_files;
@@ -193,15 +194,16 @@ fn check_finds_a_wrong_number_in_pages_that_no_query_reads() {
 
 /// Runs a relay that is expected to end by itself. Returns its exit code, if it has one, and its log.
 fn serve_to_the_end(dir: &TestDir) -> (Option<i32>, String) {
-    let log = fs::File::create(dir.path("log")).unwrap();
+    let log = fs::File::create(dir.path("log")).expect("a file");
     let mut command = dir.command("serve --listen 127.0.0.1:0 --db store");
-    let mut relay = command.stderr(log).spawn().unwrap();
+    let mut relay = command.stderr(log).spawn().expect("the program runs");
     let start = Instant::now();
-    while relay.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE {
+    while relay.try_wait().expect("a child").is_none() && start.elapsed() < PATIENCE {
         std::thread::sleep(Duration::from_millis(10));
     }
     _ = relay.kill();
-    (relay.wait().unwrap().code(), fs::read_to_string(dir.path("log")).unwrap())
+    let status = relay.wait().expect("a child");
+    (status.code(), fs::read_to_string(dir.path("log")).expect("a file"))
 }
 
 #[track_caller]
@@ -211,7 +213,7 @@ fn assert_refuses_for_good(dir: &TestDir) {
     assert!(!log.contains("listening") && !log.contains("was ended"), "{log}");
     let unit = include_str!("../../../../scripts/deploy/systemd/zeolite-relay.service");
     let codes = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
-    assert!(codes.unwrap().split(' ').any(|code| code == "3"));
+    assert!(codes.is_some_and(|codes| codes.split(' ').any(|code| code == "3")));
 }
 
 /// The indexer walks the log. LMDB follows a null pointer at a node that claims to have duplicates.
@@ -262,6 +264,7 @@ fn kill_costs_no_check_and_crash_without_damage_blocks_no_start() {
     for (signal, is_checked) in [("KILL", false), ("ABRT", true)] {
         let mut relay = dir.serve("store");
         relay.signal(signal);
+        eventually("the relay has ended", || TcpStream::connect(relay.addr).is_err());
         assert_eq!(relay.wait().code(), None);
         let relay = dir.serve("store");
         assert_eq!(relay.log().contains("the store is checked first"), is_checked, "{signal}");

@@ -50,11 +50,11 @@ fn damage(dir: &TestDir, db: &str, page: impl Fn(&DataFile) -> usize) {
 fn follow_manual(dir: &TestDir, heading: &str, relay: &mut Option<RelayProcess>) -> String {
     let (_, below) =
         MANUAL.split_once(&format!("# {heading}\n")).expect("the manual has this heading");
-    let section = below.split("\n##").next().unwrap();
-    let blocks = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let section = below.split_once("\n##").map_or(below, |(section, _)| section);
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let script = blocks.collect::<String>().replace("&&\n", "&& ").replace("/var/", "var/");
     assert!(!script.is_empty());
-    let path = format!("{}:{}", dir.path("bin").display(), std::env::var("PATH").unwrap());
+    let path = format!("{}:{}", dir.path("bin").display(), std::env::var("PATH").expect("a PATH"));
     let mut said = String::new();
     for line in script.lines().filter(|line| !line.starts_with("#>")) {
         match line {

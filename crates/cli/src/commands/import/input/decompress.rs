@@ -34,7 +34,7 @@ impl Compression {
 
     fn decoder(self, input: Lookahead<'_>) -> io::Result<Decoder<'_>> {
         Ok(match self {
-            Self::Gzip => Decoder::Gzip(GzDecoder::new(input)),
+            Self::Gzip => Decoder::Gzip(Box::new(GzDecoder::new(input))),
             Self::Zstd => Decoder::Zstd(zstd::Decoder::with_buffer(input)?.single_frame()),
             Self::Xz => {
                 Decoder::Xz(Box::new(XzReader::new_mem_limit(input, false, XZ_MEMORY_KIB_MAX)))
@@ -47,7 +47,7 @@ impl Compression {
 
 /// Reads one stream, and nothing behind it.
 enum Decoder<'a> {
-    Gzip(GzDecoder<Lookahead<'a>>),
+    Gzip(Box<GzDecoder<Lookahead<'a>>>),
     Zstd(zstd::Decoder<'static, Lookahead<'a>>),
     Xz(Box<XzReader<Lookahead<'a>>>),
     Bzip2(BzDecoder<Lookahead<'a>>),
