@@ -70,7 +70,8 @@ impl<'e> TreeTxn<'e> {
         })
     }
 
-    /// The values of the log for up to `N` seqs. `last` is about the highest seq in the log.
+    /// The values of the log for up to `N` seqs. `last` is about the highest seq in the log. After `None`,
+    /// look for each seq alone: a batch may end at a damaged page before it has checked the number.
     pub(crate) fn log_values<const N: usize>(
         &self,
         seqs: &[Seq],
@@ -190,7 +191,7 @@ impl<'t> Tree<'t> {
         self.bytes(number, 0, PAGE_BYTES)?.try_into().ok().map(Page)
     }
 
-    /// The page, if it has its own number. This comes before anything else of it is read.
+    /// The page, if it has its own number. This comes before anything of it is believed.
     #[inline]
     fn checked(self, page: Page<'t>) -> Option<Page<'t>> {
         let number = ((page.0.as_ptr().addr() - self.root.map_address) / PAGE_BYTES) as u64;
@@ -255,7 +256,7 @@ impl<'t> Tree<'t> {
         for level in 1..self.root.depth {
             // The levels above the last branches are small, and stay in the cache.
             if N > 1 && level + 1 == self.root.depth {
-                self.touch_likely_nodes(subtrees, BRANCH, seqs, last)?;
+                touch_likely_nodes(subtrees, BRANCH, seqs, last)?;
             }
             let mut child = Subtree { end: 0, ..root };
             for (subtree, seq) in subtrees.iter_mut().zip(seqs) {
@@ -266,7 +267,7 @@ impl<'t> Tree<'t> {
             }
         }
         if N > 1 {
-            self.touch_likely_nodes(subtrees, LEAF, seqs, last)?;
+            touch_likely_nodes(subtrees, LEAF, seqs, last)?;
         }
         let mut values = [None; N];
         for ((leaf, seq), value) in subtrees.iter().zip(seqs).zip(&mut values) {
@@ -289,26 +290,19 @@ impl<'t> Tree<'t> {
         let end = if is_last { branch.end } else { branch.page.node(at + 1)?.seq()? };
         Some(Subtree { page: self.page(node.page_below())?, first, end })
     }
+}
 
-    /// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard
-    /// to predict, so the processor waits for all of them at once.
-    #[inline]
-    fn touch_likely_nodes(
-        self,
-        subtrees: &[Subtree<'t>],
-        flags: u16,
-        seqs: &[Seq],
-        last: Seq,
-    ) -> Option<()> {
-        let mut sum = 0;
-        for (subtree, seq) in subtrees.iter().zip(seqs) {
-            let page = self.checked(subtree.page)?;
-            let at = subtree.likely_position(page.nodes(flags)?, *seq, last);
-            sum += page.node(at)?.key.len();
-        }
-        black_box(sum);
-        Some(())
+/// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard to
+/// predict, so the processor waits for all of them at once.
+#[inline]
+fn touch_likely_nodes(subtrees: &[Subtree<'_>], flags: u16, seqs: &[Seq], last: Seq) -> Option<()> {
+    let mut sum = 0;
+    for (subtree, seq) in subtrees.iter().zip(seqs) {
+        let at = subtree.likely_position(subtree.page.nodes(flags)?, *seq, last);
+        sum += subtree.page.node(at)?.key.len();
     }
+    black_box(sum);
+    Some(())
 }
 
 impl Subtree<'_> {
