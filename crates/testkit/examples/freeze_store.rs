@@ -13,7 +13,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, TestDir, eventually, id_of};
+use zeolite_testkit::{Factory, TestDir, eventually, id_of, now};
 
 /// The example of NIP-19, for the administrator and for the relay itself.
 const SECRET: &str = "67dea2ed018072d675f5415ecfaed7d2597555e202d85b3d65ea4e58d2d92ffa";
@@ -24,6 +24,10 @@ const TIME: u64 = 1_700_000_000;
 /// Authors with a part of their own. Those before them are ordinary ones.
 const VANISHING: usize = 3;
 const BANNED: usize = 4;
+const GUEST: usize = 5;
+const FORMER_GUEST: usize = 6;
+
+const CODE: &str = "a-frozen-invitation";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -58,6 +62,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         dir.write(key_file, SECRET);
         fs::set_permissions(dir.path(key_file), Permissions::from_mode(0o600))?;
     }
+    if methods.contains("createclaim") {
+        invite(&dir, &mut factory);
+    }
 
     let relay = dir.serve("store --config relay.toml");
     let admin = |order: &str| dir.ok(&format!("admin --url {} --key admin.key {order}", relay.url));
@@ -87,6 +94,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     dir.write("archived.ndjson", archived.unwrap_or_default());
     dir.ok("check --db store");
     pack(&dir, File::create(out)?)
+}
+
+/// Leaves a code that never expires, a guest, and a former guest.
+fn invite(dir: &TestDir, factory: &mut Factory) {
+    let settings = "--set policy.authors_only=true --set invites.enabled=true";
+    let relay = dir.serve(&format!("store --config relay.toml {settings}"));
+    dir.ok(&format!("admin --db store createclaim {CODE} any"));
+    for guest in [GUEST, FORMER_GUEST] {
+        let request = factory.draft(guest).kind(28_934).at(now()).tag(&["claim", CODE]).build();
+        let (is_member, text) = relay.client().try_publish(&request).expect("an answer");
+        assert!(is_member, "{text}");
+    }
+    dir.ok(&format!("admin --db store unallowpubkey {}", factory.pubkey(FORMER_GUEST)));
 }
 
 /// Events of all classes and of all forms of a record. Each round replaces versions of the one before.

@@ -18,13 +18,19 @@ const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
 
 /// A directory with `store` and the lists of its events.
 pub(crate) fn released(format: u32) -> TestDir {
+    let dir = unpack(&format.to_string());
+    assert_eq!(format_in(&dir, "store"), format);
+    dir
+}
+
+/// `name` is a format, or a format and the commit of a later release that has it too.
+fn unpack(name: &str) -> TestDir {
     let dir = test_dir();
     let path =
-        format!("{}/../store/tests/released/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+        format!("{}/../store/tests/released/format-{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
     let file = File::open(path).expect("each format has a store: see CONTRIBUTING.md");
     let mut archive = tar::Archive::new(zstd::Decoder::new(file).expect("zstd"));
     archive.unpack(dir.path("")).expect("an archive");
-    assert_eq!(format_in(&dir, "store"), format);
     dir
 }
 
@@ -189,6 +195,29 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
             assert!(!before[member].is_null() && after[member] == before[member], "{member}");
         }
         assert!(dir.path(db).join("relay.key").exists(), "{db}");
+    }
+}
+
+#[test]
+fn guests_codes_roles_and_bans_of_a_released_private_relay_stay_in_force() {
+    let dir = unpack("8-4d834a8");
+    assert_whole(&dir, "store");
+    assert_indexed(&dir);
+    let relay = dir.serve("store --set policy.authors_only=true --set invites.enabled=true");
+    let key = "7e7e9c42a91bfef19fa929e5fda1b72e0ebc1a4c1141673e2794234d86addf4e";
+    assert_eq!(relay.document()["self"], key);
+    assert!(dir.ok("admin --db store listclaims").stdout.contains("a-frozen-invitation"));
+    assert!(dir.export("store").iter().any(|line| line.contains("Moderator")));
+
+    // The authors of `freeze_store.rs`: banned, guest, and former guest.
+    let mut factory = Factory::new(8);
+    for (author, expected) in [
+        (4, "blocked: this author may not write here"),
+        (5, ""),
+        (6, "restricted: only members may write here"),
+    ] {
+        let answer = relay.client().try_publish(&factory.note(author, TIME, "a later note"));
+        assert_eq!(answer.expect("an answer").1, expected);
     }
 }
 

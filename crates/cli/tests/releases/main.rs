@@ -20,7 +20,7 @@ fn releases() -> Vec<PathBuf> {
     let frozen = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/frozen");
     let entries = fs::read_dir(frozen).expect("the folder of the releases");
     let releases: Vec<_> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
-    assert!(releases.len() >= 2, "a release is never removed: {releases:?}");
+    assert!(releases.len() >= 3, "a release is never removed: {releases:?}");
     releases
 }
 
