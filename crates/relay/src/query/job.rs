@@ -133,13 +133,28 @@ impl Job {
         }
     }
 
-    pub(crate) fn run(&mut self, context: &mut QueryContext, now: Timestamp) -> JobStatus {
+    fn subscription(&self) -> Option<&Subscription> {
         match self {
-            Self::Query(Query { subscription, .. }) | Self::Replay(Replay { subscription, .. })
-                if !subscription.is_active() =>
-            {
-                JobStatus::Done(None)
+            Self::Query(query) => Some(&query.subscription),
+            Self::Replay(replay) => Some(&replay.subscription),
+            Self::Withheld(job) => Some(&job.subscription),
+            Self::Count(_) | Self::Reconcile(_) => None,
+        }
+    }
+
+    /// Runs one slice. No slice adds events to a full outbox: a reconciliation looks for room itself, and a
+    /// count is a reply, for which the reader waits.
+    pub(crate) fn run(&mut self, context: &mut QueryContext, now: Timestamp) -> JobStatus {
+        if let Some(subscription) = self.subscription() {
+            if !subscription.is_active() {
+                return JobStatus::Done(None);
             }
+            // A parked search would keep old files of the index on the disk.
+            if !self.is_searching() && !subscription.conn.outbox.has_results_room() {
+                return JobStatus::Parked;
+            }
+        }
+        match self {
             Self::Query(query) => {
                 let slice = query.slice(context, now);
                 slice.unwrap_or_else(|error| give_up(&query.subscription, context, &error))

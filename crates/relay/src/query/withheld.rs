@@ -51,9 +51,6 @@ impl WithheldJob {
         now: Timestamp,
     ) -> Result<JobStatus, ReadError> {
         let Self { subscription, round } = self;
-        if !subscription.is_active() {
-            return Ok(JobStatus::Done(None));
-        }
         if round.is_none() {
             *round = Round::begin(subscription, context);
         }

@@ -3,8 +3,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, WsClient};
+use tokio_tungstenite::tungstenite::Message;
+use zeolite_testkit::{Factory, WsClient, eventually};
 
+use crate::admin::ADMIN;
+use crate::members_only;
 use crate::support::{TIME, TestRelay, relay};
 
 /// Bytes of one event: many fill the kernel's buffers of a loopback connection.
@@ -146,4 +149,48 @@ fn client_that_never_reads_is_not_read_any_more() {
     }
     let mut other = relay.client();
     assert!(other.query("a", &json!({})).is_empty());
+}
+
+/// Sends these messages and reads nothing. Returns the memory of all clients once the relay has read them
+/// or reads no more.
+fn memory_after(relay: &TestRelay, client: &mut WsClient, messages: &[Value]) -> u64 {
+    client.socket.get_ref().set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+    for message in messages {
+        if client.socket.send(Message::text(message.to_string())).is_err() {
+            break;
+        }
+    }
+    let mut before = (0, 0);
+    eventually("the relay has come to rest", || {
+        std::thread::sleep(Duration::from_millis(500));
+        let queries = relay.metric("zeolite_jobs_total{kind=\"query\"}");
+        let now = (queries, relay.metric("zeolite_client_memory_bytes"));
+        queries > 0 && std::mem::replace(&mut before, now) == now
+    });
+    before.1
+}
+
+#[test]
+fn short_answers_wait_for_a_client_that_does_not_read() {
+    let relay = relay(|_| {});
+    publish_many(&relay, &mut Factory::new(14), 0, 6);
+    let mut client = relay.client();
+    let requests: Vec<_> = (0..400).map(|at| json!(["REQ", at.to_string(), {}])).collect();
+    let bytes = memory_after(&relay, &mut client, &requests);
+    assert!(bytes < 2 << 20, "{bytes} bytes for 19 MB of answers");
+    let ends = std::iter::repeat_with(|| client.recv()).take(400 * 7);
+    assert_eq!(ends.filter(|message| message[0] == "EOSE").count(), 400);
+}
+
+#[test]
+fn invitations_wait_for_a_client_that_does_not_read() {
+    let relay = relay(|config| {
+        members_only::configure(config);
+        config.invites.enabled = true;
+        config.live.outbox_bytes_max = 64 << 10;
+    });
+    let mut client = members_only::client_as(&relay, &[ADMIN]);
+    let request = json!(["REQ", "code", {"kinds": [28_935]}]);
+    let bytes = memory_after(&relay, &mut client, &vec![request; 3_000]);
+    assert!(bytes < 400_000, "{bytes}");
 }
