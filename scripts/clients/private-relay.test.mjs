@@ -1,4 +1,4 @@
-// "A private relay" of docs/rules.md as it is written, with nostr-tools and @welshman/util as the clients.
+// "A private relay" of docs/rules.md as it is written, with nostr-tools, @welshman/util and Alby's SDK as the clients.
 //
 //   npm install --prefix scripts/clients
 //   node scripts/clients/private-relay.test.mjs target/debug/zeolite-relay
@@ -14,6 +14,7 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { after, before, test } from 'node:test'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { NWCClient, NWCWalletService, NWCWalletServiceKeyPair } from '@getalby/sdk/nwc'
 import {
   RELAY_ADD_MEMBER, RELAY_INVITE, RELAY_JOIN, RELAY_LEAVE, RELAY_MEMBERS, RELAY_REMOVE_MEMBER,
   getTagValue, getTagValues, makeEvent, makeHttpAuth, sendManagementRequest,
@@ -30,6 +31,7 @@ import WebSocket from 'ws'
 
 useWebSocketImplementation(WebSocket)
 useInPools(WebSocket)
+globalThis.WebSocket = WebSocket
 
 const PATIENCE_MS = 20_000
 const NOTES = { kinds: [1] }
@@ -187,8 +189,7 @@ async function startSigner(user, transport) {
 }
 
 // Gives a user whose signatures come through the relay.
-async function remoteUser(transport) {
-  const pool = new SimplePool()
+async function remoteUser(transport, pool = new SimplePool()) {
   const pointer = { pubkey: transport.pubkey, relays: [url], secret: null }
   const signer = BunkerSigner.fromBunker(generateSecretKey(), pointer, { pool })
   cleanups.push(() => pool.destroy())
@@ -298,6 +299,40 @@ step('a guest with a remote signer joins by an invitation of kind 28935', async 
   await post(relay, carol, 'from Carol')
   const { result: [member] } = await manage(admin, 'listmembers', carol.pubkey)
   assert.equal(member.invited_by, admin.pubkey)
+})
+
+step('a signer with a key of its own signs a long contact list once its app has logged in', async () => {
+  const transport = newUser()
+  await startSigner(admin, transport)
+  const pool = new SimplePool()
+  const remote = await remoteUser(transport, pool)
+  const contacts = count => makeEvent(3, { tags: Array.from({ length: count }, () => ['p', newUser().pubkey]) })
+  assert.ok(await remote.sign(contacts(80)))
+  await assert.rejects(remote.sign(contacts(700)))
+
+  const relay = await pool.ensureRelay(url)
+  await relay.auth(remote.sign)
+  await relay.publish(await remote.sign(contacts(700)))
+})
+
+step('a wallet whose key is a member serves its app, and neither logs in', async () => {
+  const [wallet, app] = [newUser(), newUser()]
+  const hex = user => Buffer.from(user.secret).toString('hex')
+  const service = new NWCWalletService({ relayUrl: url })
+  const announce = () => service.publishWalletServiceInfoEvent(hex(wallet), ['list_transactions'], [])
+  await assert.rejects(announce(), refusal('restricted'))
+  command('allowpubkey', wallet.pubkey)
+  await announce()
+
+  const transactions = Array.from({ length: 50 }, () => ({ type: 'incoming', invoice: `lnbc1${'q'.repeat(400)}` }))
+  const stop = await service.subscribe(new NWCWalletServiceKeyPair(hex(wallet), app.pubkey), {
+    listTransactions: async () => ({ result: { transactions } }),
+  })
+  const client = new NWCClient({
+    nostrWalletConnectUrl: `nostr+walletconnect://${wallet.pubkey}?relay=${url}&secret=${hex(app)}`,
+  })
+  cleanups.push(() => service.close(), stop, () => client.close())
+  assert.deepEqual((await client.listTransactions({})).transactions, transactions)
 })
 
 step('no code is in an event or in the log', async () => {

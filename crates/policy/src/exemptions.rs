@@ -68,14 +68,15 @@ pub(crate) fn target_filters(deletion: EventRef<'_>) -> Vec<Filter> {
 
 /// The bytes of text in the content.
 pub(crate) fn content_text_bytes(event: EventRef<'_>) -> usize {
-    let bytes = event.content_bytes();
+    let free_bytes = if is_ciphertext(event) { ENCRYPTED_BYTES_MAX } else { 0 };
+    event.content_bytes().saturating_sub(free_bytes)
+}
+
+/// Whether the event is of an encrypted kind, and its content looks like that.
+pub(crate) fn is_ciphertext(event: EventRef<'_>) -> bool {
     // NIP-04 appends "?iv=" and more base64.
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=?".contains(byte);
-    if ENCRYPTED_KINDS.contains(&event.kind().0) && event.content().iter().all(is_base64) {
-        bytes.saturating_sub(ENCRYPTED_BYTES_MAX)
-    } else {
-        bytes
-    }
+    ENCRYPTED_KINDS.contains(&event.kind().0) && event.content().iter().all(is_base64)
 }
 
 /// The bytes of text in the tags. Each tag and each string counts one more, so that empty ones are

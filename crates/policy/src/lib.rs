@@ -11,8 +11,11 @@
 
 #![forbid(unsafe_code)]
 
+mod acting;
+mod conversations;
 mod decisions;
 mod exemptions;
+mod groups;
 mod guests;
 mod http_auth;
 mod limits;
@@ -27,6 +30,8 @@ mod roles;
 mod rules;
 mod settings;
 
+pub use acting::{Protocol, has_own_key};
+pub use conversations::Conversations;
 pub use guests::{Guest, Guests};
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;

@@ -54,6 +54,29 @@ pub(crate) const REQUEST_TEXT_BYTES_MAX: usize = 4 << 10;
 /// length, padding and MAC, in base64.
 pub(crate) const ENCRYPTED_BYTES_MAX: usize = 87_472;
 
+/// Answers of the largest size that one request of a member allows: a signer may first send a link for the
+/// user's consent.
+pub(crate) const ANSWERS_PER_REQUEST: usize = 2;
+
+/// Bytes of tags in such an answer: a key and an id with relay hints, and the name of the encryption.
+pub(crate) const ANSWER_TAGS_BYTES_MAX: usize = 1 << 10;
+
+/// Seconds for which a request may be answered. An app's next request answers the signer's last message,
+/// and may come after a week.
+pub(crate) const ANSWER_AGE_S_MAX: u64 = 30 * 86_400;
+
+/// Bytes of answers that the open requests of one conversation allow: 4,000 decrypted messages.
+pub(crate) const CONVERSATION_BYTES_MAX: usize = 8 << 20;
+
+/// Conversations that are remembered: a table of 2^15 entries of 120 bytes, 4 MB.
+pub(crate) const CONVERSATIONS_MAX: usize = 20_000;
+
+/// Bytes that the events of non-members may take by default: 150,000 short private messages.
+pub(crate) const STRANGER_QUOTA_BYTES: u64 = 256 << 20;
+
+/// The part of the size bound that they may take by default: a quarter.
+pub(crate) const STRANGER_QUOTA_FRACTION: u64 = 4;
+
 /// Bytes of a relay hint that may be repeated for free. Usual ones have 15 to 40.
 pub(crate) const HINT_BYTES_MAX: usize = 64;
 

@@ -197,7 +197,7 @@ impl Members<'_> {
     }
 }
 
-fn tagged_keys(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
+pub(crate) fn tagged_keys(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
     event.letter_tags().filter_map(|tag| match tag {
         (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
         _ => None,

@@ -95,6 +95,12 @@ impl Retention {
         self.fate(event, Timestamp(0)) == Fate::Kept
     }
 
+    /// As [`Self::exempts`], but for the profiles and lists that stay only because no rule names them.
+    pub fn keeps_for_good(&self, event: EventRef<'_>) -> bool {
+        let has_rule = || self.rules.iter().any(|rule| rule.matches(event.kind(), &event.pubkey()));
+        self.exempts(event) && (event.kind().class() != KindClass::Replaceable || has_rule())
+    }
+
     /// Whether a new arrival would only be removed again. `floor` is the time up to which events
     /// were removed for the store's size; new events are never refused by it.
     pub fn refuses(&self, event: EventRef<'_>, now: Timestamp, floor: Option<Timestamp>) -> bool {

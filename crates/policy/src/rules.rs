@@ -7,6 +7,7 @@ use zeolite_proto::{
     EventRef, Filter, Kind, KindClass, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits,
 };
 
+use crate::acting::has_own_key;
 use crate::exemptions::{content_text_bytes, names_relay, tags_text_bytes, target_filters};
 use crate::limits::REQUEST_TEXT_BYTES_MAX;
 use crate::members::{Follows, Members};
@@ -24,6 +25,10 @@ pub struct Policy {
     pub floor: Option<Timestamp>,
 }
 
+pub(crate) const AUTHOR_DENIED: &str = "this author may not write here";
+
+const ONLY_MEMBERS: &str = "only members may write here";
+
 /// Why an author may write an event.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Permission {
@@ -37,7 +42,7 @@ impl Policy {
     /// Whether the relay accepts this event; called before its signature is checked.
     ///
     /// Short requests to vanish from this relay are always accepted (NIP-62). Gift wraps have
-    /// throw-away keys as authors, so their recipients decide (NIP-59).
+    /// throw-away keys as authors, so the recipients of a stranger's wrap decide (NIP-59).
     pub fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
         self.judge_with_store(event, now, |_| false)
     }
@@ -53,7 +58,21 @@ impl Policy {
         if event.kind() == Kind::VANISH {
             self.judge_vanish(event, now)
         } else {
-            self.judge_by_rules(event, now, has_match)
+            self.judge_by_rules(event, now, &[], has_match)
+        }
+    }
+
+    /// As [`Self::judge`] for an event with [its own key](crate::has_own_key), from a client with these logins.
+    pub fn judge_with_logins(
+        &self,
+        event: EventRef<'_>,
+        now: Timestamp,
+        logins: &[PubKey],
+    ) -> Result<(), Reason> {
+        if has_own_key(event.kind()) {
+            self.judge_by_rules(event, now, logins, |_| false)
+        } else {
+            self.judge(event, now)
         }
     }
 
@@ -68,7 +87,8 @@ impl Policy {
             Reason::blocked("this request to vanish names neither this relay nor ALL_RELAYS")
         };
         // The policy program is not asked about this kind, so it could not refuse it.
-        if self.rules.plugin.is_none() && self.judge_by_rules(request, now, |_| false).is_ok() {
+        if self.rules.plugin.is_none() && self.judge_by_rules(request, now, &[], |_| false).is_ok()
+        {
             Ok(())
         } else {
             Err(no_exemption)
@@ -79,6 +99,7 @@ impl Policy {
         &self,
         event: EventRef<'_>,
         now: Timestamp,
+        logins: &[PubKey],
         has_match: impl FnOnce(&[Filter]) -> bool,
     ) -> Result<(), Reason> {
         let kind = event.kind();
@@ -86,7 +107,7 @@ impl Policy {
             return Err(Reason::blocked("this event is banned here"));
         }
         self.judge_kind(kind)?;
-        let permission = match self.judge_author(event) {
+        let permission = match self.judge_author(event, logins) {
             Err(_) if kind == Kind::DELETION && has_match(&target_filters(event)) => {
                 Permission::Exempt
             }
@@ -149,34 +170,45 @@ impl Policy {
         }
     }
 
-    fn judge_author(&self, event: EventRef<'_>) -> Result<Permission, Reason> {
-        let (rules, kind, author) = (&self.rules, event.kind(), event.pubkey());
-        let members = self.members();
-        let is_denied = members.is_denied(&author);
-        if is_denied && !kind.is_gift_wrap() {
-            return Err(Reason::blocked("this author may not write here"));
+    fn judge_author(&self, event: EventRef<'_>, logins: &[PubKey]) -> Result<Permission, Reason> {
+        if self.is_denied(&event.pubkey()) {
+            return Err(Reason::blocked(AUTHOR_DENIED));
         }
-        if !rules.authors_only {
-            return Ok(if is_denied { Permission::Exempt } else { Permission::Full });
+        if !self.rules.authors_only || self.member_behind(event, logins).is_some() {
+            return Ok(Permission::Full);
         }
-        let is_member = members.membership(&author).is_some();
-        let permission = if is_member { Permission::Full } else { Permission::Exempt };
-        if rules.kinds_open.contains(&kind) {
-            return Ok(permission);
-        }
-        // Contact lists and mute lists tag members without addressing them.
-        let may_mention = rules.accept_mentions && kind.class() != KindClass::Replaceable;
-        let (is_allowed, text) = if kind.is_gift_wrap() {
-            (members.is_tagged_in(event), "only gift wraps to members are taken here")
-        } else if may_mention {
-            (
-                is_member || members.is_tagged_in(event),
-                "only events by or to members are taken here",
-            )
-        } else {
-            (is_member, "only members may write here")
+        let judged = match self.rules.stranger_events_bytes_max {
+            Some(0) => Err(ONLY_MEMBERS),
+            _ => self.judge_stranger(event),
         };
-        if is_allowed { Ok(permission) } else { Err(Reason::new(Prefix::Restricted, text)) }
+        judged.map(|()| Permission::Exempt).map_err(|text| Reason::new(Prefix::Restricted, text))
+    }
+
+    /// The error is the text of the refusal.
+    fn judge_stranger(&self, event: EventRef<'_>) -> Result<(), &'static str> {
+        let kind = event.kind();
+        if self.rules.kinds_open.contains(&kind) {
+            return Ok(());
+        }
+        let refusal = if kind.is_gift_wrap() {
+            "only gift wraps to members are taken here"
+        } else if self.rules.accept_mentions && kind.class() != KindClass::Replaceable {
+            // Contact lists and mute lists tag members without addressing them.
+            "only events by or to members are taken here"
+        } else {
+            return Err(ONLY_MEMBERS);
+        };
+        if self.is_addressed_to_member(event) { Ok(()) } else { Err(refusal) }
+    }
+
+    /// Whether an exemption lets anybody write an event like this: by its kind, or as it names a member.
+    pub fn admits_from_strangers(&self, event: EventRef<'_>) -> bool {
+        matches!(event.kind(), Kind::DELETION | Kind::VANISH) || self.judge_stranger(event).is_ok()
+    }
+
+    /// Whether a `p` tag names a member.
+    pub fn is_addressed_to_member(&self, event: EventRef<'_>) -> bool {
+        self.members().is_tagged_in(event)
     }
 
     /// As [`Self::judge`] for a message of a remote signer or its app (NIP-46), whose keys need not be
@@ -185,7 +217,7 @@ impl Policy {
         let members = self.members();
         self.judge_kind(event.kind())?;
         if members.is_denied(&event.pubkey()) {
-            return Err(Reason::blocked("this author may not write here"));
+            return Err(Reason::blocked(AUTHOR_DENIED));
         }
         Ok(self.is_member(&event.pubkey()) || members.is_tagged_in(event))
     }
@@ -348,7 +380,8 @@ mod tests {
                 (10_002, 0, None),
                 (10_002, 2, BLOCKED),
                 (62, 2, None),
-                (1059, 2, None),
+                (1059, 0, None),
+                (1059, 2, BLOCKED),
                 (21_059, 0, RESTRICTED),
             ],
         );

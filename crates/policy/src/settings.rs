@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use zeolite_proto::{Kind, PubKey};
 use zeolite_settings::*;
 
+use crate::limits::{STRANGER_QUOTA_BYTES, STRANGER_QUOTA_FRACTION};
 use crate::retention::Retention;
 
 settings! { pub struct Rules {
@@ -30,6 +31,10 @@ settings! { pub struct Rules {
     /// Bytes of text in content and tags that a non-member may write: open kinds, mentions, gift wraps.
     // A zap receipt has 1 to 5 kB, and a list of 200 relays 7 kB.
     stranger_bytes_max: usize = "8 KiB", size("1 KiB", "64 MiB");
+    /// Bytes of all that non-members store; 0: they may not. Not set: 256 MiB, or a quarter of store.events_bytes_max if that is less.
+    stranger_events_bytes_max: Option<usize>, optional(size("0 B", "64 GiB"));
+    /// Clients may send events that ask for a private group (NIP-29), which everybody can read: for a relay that only keeps a copy.
+    accept_private_groups: bool = false, switch();
     /// Leading zero bits that an event's id needs (NIP-13).
     work_bits_min: u32 = 0, integer(0, 256);
     /// A command that is asked about each event, by the line protocol of strfry's plug-ins.
@@ -69,6 +74,16 @@ impl Rules {
     /// `restricted_writes`).
     pub fn restricts_writes(&self) -> bool {
         self.authors_only || !self.kinds.is_empty() || self.asks_for_work()
+    }
+
+    /// Bytes that the stored events of all non-members may take; `None` on a relay that is open to all.
+    pub fn stranger_quota_bytes(&self) -> Option<u64> {
+        let part_of_store = self.retention.bytes_max.unwrap_or(u64::MAX) / STRANGER_QUOTA_FRACTION;
+        let bytes = match self.stranger_events_bytes_max {
+            Some(bytes) => bytes as u64,
+            None => STRANGER_QUOTA_BYTES.min(part_of_store),
+        };
+        self.authors_only.then_some(bytes)
     }
 
     pub fn asks_for_work(&self) -> bool {

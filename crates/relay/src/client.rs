@@ -31,6 +31,7 @@ mod membership;
 mod payload;
 mod rate_limiter;
 mod read;
+mod rules;
 mod suspend;
 mod write;
 

@@ -27,6 +27,7 @@ pub(crate) mod relay_key;
 pub mod retention_floor;
 pub mod secret_key;
 mod spare;
+pub(crate) mod strangers;
 pub(crate) mod tombstones;
 
 /// Requests of administrators that were carried out (NIP-98). None is accepted twice, also not

@@ -12,7 +12,9 @@ mod origin;
 mod pace;
 pub(crate) mod plugin;
 mod queue;
+mod quota;
 mod replicate;
+mod screen;
 mod verify;
 
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
@@ -22,5 +24,7 @@ pub(crate) use gate::check_policy;
 pub(crate) use origin::{Upstream, Verification};
 pub(crate) use pace::Pacer;
 pub(crate) use queue::{Ingest, Queue, Received, SubmissionBatch};
+pub(crate) use quota::{Charge, Durability, Quota};
 pub(crate) use replicate::{AnswerTicket, Replication};
+pub(crate) use screen::Screen;
 pub(crate) use verify::Verifiers;

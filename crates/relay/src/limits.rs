@@ -465,6 +465,22 @@ pub(crate) const CONTROL_TURN: Duration = Duration::from_millis(500);
 
 // Retention and time.
 
+/// Bytes by which non-members may exceed their quota until room is made. One connection may have half as
+/// much under way.
+pub(crate) const STRANGERS_OVERDRAFT_BYTES: u64 = 32 << 20;
+
+/// The part of that quota that is freed at once, since each time the whole list is looked up: a sixteenth.
+pub(crate) const STRANGERS_SLACK_FRACTION: u64 = 16;
+
+/// The part of that quota that events may take which are never removed: half.
+pub(crate) const STRANGERS_LASTING_FRACTION: u64 = 2;
+
+/// How often the list of a quota that is not full is checked for events that have expired or were deleted.
+pub(crate) const STRANGERS_SWEEP_PERIOD: Duration = Duration::from_secs(3_600);
+
+/// Newest events of an author among which the admitter looks for one that only a member could write.
+pub(crate) const FORMER_MEMBER_LOOKS_MAX: usize = 100;
+
 /// How long retention pauses after a slice, as a multiple of the slice's time: it uses at most half
 /// of a core and of the committer.
 pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 1;

@@ -134,10 +134,12 @@ series! {
     /// size of the events that retention never removes, at its last pass; 0 without
     /// `store.events_bytes_max`, which bounds the rest
     exempt_bytes: Gauge = "zeolite_exempt_bytes",
+    /// size of the stored events of non-members, which `policy.stranger_events_bytes_max` bounds
+    stranger_bytes: Gauge = "zeolite_stranger_bytes",
     /// events in the archive of what was replaced or deleted
     archived_events: Gauge = "zeolite_archived_events",
     /// events that retention removed. By `rule`: its number in the file, from 1, `size` for the
-    /// store's size, or `archive`
+    /// store's size, `archive`, or `strangers` for the quota of non-members
     retention_removed: Configured = "zeolite_retention_removed_total",
     /// memory that only this process uses: what to watch, and to size a machine or a container by
     memory_private_bytes: Gauge = "zeolite_memory_private_bytes",

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use zeolite_cluster::Roster;
 use zeolite_mirror::Pool;
+use zeolite_policy::Conversations;
 use zeolite_proto::{Event, Seq};
 use zeolite_store::{Admitter, Committer, Store};
 
@@ -82,6 +83,8 @@ pub(crate) struct Inherited {
     pub(crate) policy: Option<Arc<PolicyState>>,
     /// The events that the core before kept for late subscribers.
     pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
+    /// The answers of signers and wallets that members wait for.
+    pub(crate) conversations: Arc<Mutex<Conversations>>,
     /// The nodes of the cluster whose hosts the others call.
     pub(crate) roster: Arc<Mutex<Roster>>,
 }
@@ -95,6 +98,7 @@ impl Default for Inherited {
             pacer: Arc::default(),
             policy: None,
             kept_ephemerals: None,
+            conversations: Arc::default(),
             roster: Arc::default(),
         }
     }

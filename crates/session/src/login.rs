@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
@@ -13,6 +14,12 @@ use zeolite_settings::*;
 
 /// How far the clock of a client may be off, in seconds (NIP-42).
 const CLOCK_S_MAX: u64 = 600;
+
+/// What a wallet can do (NIP-47). Apps read it before their first request.
+const WALLET_INFO: Kind = Kind(13_194);
+
+/// Requests, responses and notifications of wallets (NIP-47).
+const WALLET_MESSAGES: RangeInclusive<Kind> = Kind(23_194)..=Kind(23_197);
 
 // The rules for logins, the same for all connections.
 settings! { pub struct LoginTerms {
@@ -33,7 +40,7 @@ settings! { pub struct LoginTerms {
     /// Milliseconds that a request which needs a login waits for the first one; 0: none waits.
     // Damus answers the challenge at once, and does not repeat a request that was refused.
     hold_ms_max: u64 = 1_000, milliseconds(0, 60_000);
-    /// Messages a minute from one address between remote signers and apps (NIP-46) that are no members.
+    /// Messages a minute from one address by signers, wallets and apps that act for no member; 0: only to members, and 60 of those.
     // Pairing takes 5 messages and a signature 2, which may all come from one phone.
     unknown_signer_messages_per_min: u64 = 60, integer(0, 1_000_000);
     fields {
@@ -80,20 +87,15 @@ impl LoginTerms {
     }
 
     /// Whether remote signers and their apps (NIP-46) talk through the relay without being members. They
-    /// cannot log in as one: that takes the signature which they are about to ask for.
+    /// cannot log in as one: that takes the signature which they are about to ask for. The wallets of members
+    /// (NIP-47) need no login either.
     pub fn carries_signers(&self) -> bool {
         self.members_only || self.has_invitations
     }
 
-    /// Whether these filters only wait for the messages of remote signers to certain keys, and anybody
-    /// may do that. Such messages are encrypted, and never stored.
+    /// Whether these filters only wait for the messages of certain remote signers or wallets, and anybody may
+    /// do that. Such messages are encrypted, and never stored. Only a wallet's information is.
     pub fn is_signer_inbox(&self, filters: &[Filter]) -> bool {
-        let is_inbox = |filter: &Filter| {
-            filter.kinds.as_deref() == Some(&[Kind::SIGNER_MESSAGE])
-                && filter.tags.iter().any(|tag| tag.letter == b'p' && !tag.values.is_empty())
-                && filter.ids.is_none()
-                && filter.search.is_none()
-        };
         self.carries_signers() && !filters.is_empty() && filters.iter().all(is_inbox)
     }
 
@@ -119,6 +121,23 @@ impl LoginTerms {
             Err(auth_required("this relay answers only who has logged in"))
         }
     }
+}
+
+fn is_inbox(filter: &Filter) -> bool {
+    let names =
+        |letter| filter.tags.iter().any(|tag| tag.letter == letter && !tag.values.is_empty());
+    let names_authors = filter.authors.as_deref().is_some_and(|authors| !authors.is_empty());
+    let is_narrow = |kind: &Kind| match *kind {
+        Kind::SIGNER_MESSAGE => names(b'p'),
+        WALLET_INFO => names_authors,
+        // Apps ask for a response by the id of their request.
+        kind => WALLET_MESSAGES.contains(&kind) && (names_authors || names(b'p') || names(b'e')),
+    };
+    let kinds = filter.kinds.as_deref().unwrap_or_default();
+    !kinds.is_empty()
+        && kinds.iter().all(is_narrow)
+        && filter.ids.is_none()
+        && filter.search.is_none()
 }
 
 /// The text that a client signs to log in. Valid for one connection, as long as it lasts.
@@ -157,8 +176,8 @@ impl Logins {
     pub(crate) fn check_publisher(&self, event: EventRef<'_>) -> Result<(), Reason> {
         let needs_no_login = match event.kind() {
             Kind::JOIN_REQUEST => true,
-            Kind::SIGNER_MESSAGE => self.terms.carries_signers(),
-            _ => false,
+            Kind::SIGNER_MESSAGE | WALLET_INFO => self.terms.carries_signers(),
+            kind => WALLET_MESSAGES.contains(&kind) && self.terms.carries_signers(),
         };
         if needs_no_login {
             return Ok(());

@@ -161,8 +161,7 @@ fn relay_on_a_released_store_obeys_its_tombstones_and_bans() {
         let stored = ids_of(&events(&dir, "exported.ndjson"));
         let sent = events(&dir, "sent.ndjson");
         assert!(sent.iter().filter(|event| !stored.contains(&id_of(event))).count() > 50);
-        // A ban does not keep out gift wraps, whose keys are thrown away.
-        for event in sent.iter().filter(|event| event["kind"] != 1059) {
+        for event in &sent {
             client.try_publish(event).expect("an answer");
         }
         assert_whole(&dir, "store");

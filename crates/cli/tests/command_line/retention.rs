@@ -140,3 +140,35 @@ fn retention_says_what_it_needs() {
     assert!(ran.stderr.contains(&relay.pid().to_string()), "{}", ran.stderr);
     assert!(ran.stderr.contains("removes by itself"), "{}", ran.stderr);
 }
+
+#[test]
+fn command_removes_the_events_of_strangers_first_also_from_a_backup() {
+    let dir = test_dir();
+    let mut factory = Factory::new(72);
+    let member = factory.pubkey(0);
+    dir.write(
+        "relay.toml",
+        format!(
+            "[policy]\nauthors_only = true\naccept_mentions = true\nauthors = [\"{member}\"]\n"
+        ),
+    );
+    let mut events = Vec::new();
+    for at in 0..100 {
+        for (author, age) in [(0, 10 * DAY), (1, DAY)] {
+            let draft = factory.draft(author).at(now() - age - at).tag(&["p", &member]);
+            events.push(draft.padded_to(7_000).build());
+        }
+    }
+    let mut relay = dir.serve("store --config relay.toml");
+    relay.client().publish_all(&events);
+    relay.signal("TERM");
+    relay.wait();
+    dir.ok("backup --db store backup");
+
+    let line = "retention --db backup --config relay.toml --set store.events_bytes_max=1MiB --json";
+    let foretold = dir.ok(&format!("{line} --dry-run")).json()["size"].take();
+    assert_eq!(dir.ok(line).json()["size"], foretold);
+    let left = dir.ok("export --db backup").json_lines();
+    assert_eq!(left.iter().filter(|event| event["pubkey"] == member).count(), 100);
+    assert!((101..200).contains(&left.len()), "{}", left.len());
+}

@@ -83,7 +83,7 @@ fn no_exemption_carries_bulk_text() {
     for (rules, kind, author, tag) in [
         (for_members(&[]), 62, STRANGER, &here),
         (for_members(&[62]), 62, STRANGER, &here),
-        (one_denied.clone(), 62, DENIED, &here),
+        (one_denied, 62, DENIED, &here),
         (Rules { work_bits_min: 200, ..Rules::default() }, 62, STRANGER, &here),
         (Rules { kinds: [Kind(1)].into(), ..Rules::default() }, 62, STRANGER, &here),
         (program, 62, STRANGER, &here),
@@ -94,7 +94,6 @@ fn no_exemption_carries_bulk_text() {
         (for_members(&[10_002]), 10_002, STRANGER, &here),
         (for_members(&[24_133]), 24_133, STRANGER, &here),
         (for_members(&[]), 1059, STRANGER, &to_member),
-        (one_denied, 1059, DENIED, &to_member),
         (mentions.clone(), 1, STRANGER, &to_member),
         (mentions, 5, STRANGER, &to_member),
     ] {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
 use zeolite_proto::{
-    Blame, ClientMsg, EventParser, EventRef, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
+    Blame, ClientMsg, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
     Timestamp, UnhashedEvent,
 };
 use zeolite_reconcile::Ranges;
@@ -16,8 +16,7 @@ use zeolite_session::{Effect, Input, NegKey, SubKey};
 
 use super::membership::asks_for_invitation;
 use super::{ConnReader, End};
-use crate::admin::is_signed_by_relay;
-use crate::ingest::{Received, check_policy};
+use crate::ingest::Received;
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
@@ -188,23 +187,12 @@ impl ConnReader<'_> {
         Ok(())
     }
 
-    fn judge(&self, event: EventRef<'_>) -> Result<(), Reason> {
-        let policy = self.app.policy.current();
-        let login = &self.conn.login;
-        match event.kind() {
-            Kind::SIGNER_MESSAGE if login.carries_signers() => {
-                self.judge_signer_message(&policy, event)
-            }
-            kind if is_signed_by_relay(kind) && self.admin.has_invitations() => {
-                Err(Reason::new(Prefix::Restricted, "only the relay signs events of this kind"))
-            }
-            _ => check_policy(&policy, &self.app.store, event, clock::steady(), || login.viewer()),
-        }
-    }
-
     pub(super) fn refuse(&self, id: &str, reason: Reason, input: Input<'_>) {
         self.conn.log_refusal(&reason, || author_and_kind(input));
         self.app.metrics.refused(reason.prefix);
+        if reason.prefix == Prefix::AuthRequired {
+            self.conn.challenge();
+        }
         self.conn.outbox.reply(&RelayMsg::Ok(id, Err(reason)));
     }
 

@@ -1,5 +1,4 @@
-//! What a client may do on a relay for members without being one: ask to join (NIP-43), and talk to a
-//! remote signer (NIP-46). Also a member's requests to leave, and for an invitation.
+//! A client's requests to join or leave a relay for members, and for an invitation (NIP-43).
 //!
 //! Requests are answered here and go nowhere else, so no code is stored, delivered, mirrored or shown to
 //! the policy program.
@@ -8,10 +7,8 @@ use std::sync::Arc;
 
 use serde_json::json;
 use tokio::task::spawn_blocking;
-use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventParser, EventRef, Filter, Kind, Outcome, Prefix, Reason};
+use zeolite_proto::{Event, EventParser, Filter, Kind, Outcome, Prefix, Reason};
 use zeolite_session::Input;
-use zeolite_websocket::push_text;
 
 use super::ConnReader;
 use crate::admin::{Admin, OkText};
@@ -31,12 +28,7 @@ impl ConnReader<'_> {
                 self.app.metrics.answered(receipt, &Outcome::Ephemeral, std::time::Instant::now());
                 self.conn.outbox.reply_json(json!(["OK", id, true, text]).to_string().as_bytes());
             }
-            Err(reason) => {
-                if reason.prefix == Prefix::AuthRequired {
-                    self.conn.challenge();
-                }
-                self.refuse(&id, reason, input);
-            }
+            Err(reason) => self.refuse(&id, reason, input),
         }
     }
 
@@ -84,39 +76,10 @@ impl ConnReader<'_> {
         let event = EventParser::new().parse(&json).expect("the relay has made it");
         let mut asking = subscription.filters.iter().filter(|filter| asks_for_invitation(filter));
         if asking.any(|filter| filter.matches(event.view())) {
-            let mut frames = Vec::new();
-            push_text(&mut frames, |out| {
-                out.extend([&subscription.head, json.as_bytes(), b"]"].concat());
-            });
-            subscription.results(&mut frames);
+            // As a reply, so that the client is not read while many of them wait.
+            self.conn.outbox.reply_json(&[&subscription.head, json.as_bytes(), b"]"].concat());
         }
         Ok(())
-    }
-
-    /// Signers and their apps have keys of their own, which the relay cannot tell from a stranger's. So
-    /// unknown keys get enough to pair and to sign, and too little to use the relay for more.
-    pub(super) fn judge_signer_message(
-        &self,
-        policy: &Policy,
-        message: EventRef<'_>,
-    ) -> Result<(), Reason> {
-        if message.tags_named(b"p").count() != 1 {
-            return Err(Reason::invalid("a message of a remote signer has one p tag"));
-        }
-        let is_of_member = policy.judge_signer_message(message)?
-            || self.conn.login.viewer().logins().iter().any(|key| policy.is_member(key));
-        let limiter = &self.app.unknown_signer_messages;
-        if is_of_member {
-            Ok(())
-        } else if !limiter.allows_any() || message.record().len() > policy.rules.stranger_bytes_max
-        {
-            Err(Reason::new(Prefix::Restricted, "only the signers of members may send this here"))
-        } else if limiter.pay(self.conn.client.address) {
-            Ok(())
-        } else {
-            let text = "too many messages between signers that are no members; slow down";
-            Err(Reason::new(Prefix::RateLimited, text))
-        }
     }
 
     /// Runs work that waits for the disk and for other nodes.

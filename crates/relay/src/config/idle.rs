@@ -6,10 +6,11 @@ use super::{Config, Resolved};
 
 /// A setting, or with a dot at the end the rest of its table; and the one without which it has no
 /// effect. Each `_burst` needs its `_per_s` as well.
-const NEEDS: [(&str, &str); 14] = [
+const NEEDS: [(&str, &str); 15] = [
     ("policy.authors", "policy.authors_only"),
     ("policy.kinds_open", "policy.authors_only"),
     ("policy.stranger_bytes_max", "policy.authors_only"),
+    ("policy.stranger_events_bytes_max", "policy.authors_only"),
     ("policy.follow_steps", "policy.follows_of"),
     ("policy.plugin_fail", "policy.plugin"),
     ("policy.plugin_answer_ms_max", "policy.plugin"),

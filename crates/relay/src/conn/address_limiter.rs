@@ -24,7 +24,7 @@ impl AddressLimiter {
         Self { per_min, start: Instant::now(), buckets: Mutex::default() }
     }
 
-    pub(crate) fn allows_any(&self) -> bool {
+    fn allows_any(&self) -> bool {
         self.per_min > 0
     }
 

@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use zeolite_policy::Protocol;
 use zeolite_proto::{
     Event, EventRef, Filter, PrivateKinds, PubKey, Reason, Recipients, RelayMsg, Seq, Viewer,
 };
@@ -132,8 +133,18 @@ impl Login {
         self.auth.terms.members_only && !self.auth.terms.is_signer_inbox(filters)
     }
 
-    pub(crate) fn carries_signers(&self) -> bool {
-        self.auth.terms.carries_signers()
+    /// Whether the events of a protocol come without a login, so that the rules for other events do not fit.
+    pub(crate) fn has_own_rules_for(&self, protocol: Protocol) -> bool {
+        match protocol {
+            Protocol::Signer => self.auth.terms.carries_signers(),
+            _ => self.auth.terms.members_only,
+        }
+    }
+
+    /// Whether remote signers and apps may talk although the relay knows neither of their keys.
+    pub(crate) fn carries_unknown_signers(&self) -> bool {
+        let terms = &self.auth.terms;
+        terms.carries_signers() && terms.unknown_signer_messages_per_min > 0
     }
 
     /// Refuses a client that may read nothing at this moment.

@@ -10,7 +10,7 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never, select};
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
-use zeolite_policy::Moderation;
+use zeolite_policy::{Moderation, Policy};
 use zeolite_proto::{Event, EventId, Kind, Outcome, Reason, Seq, Timestamp, Verified};
 use zeolite_store::{
     Admitted, Admitter, ArchivePart, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep,
@@ -20,12 +20,13 @@ use zeolite_store::{
 use super::commit::CommitterIn;
 use super::origin::{Answer, Origin};
 use super::replicate::Replication;
+use super::screen::Screen;
 use super::verify::{Checked, CheckedSlice, Verifiers};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN};
 use crate::live::fanout::{FanoutIn, FanoutSender};
-use crate::live::kept::KeptEphemerals;
+use crate::live::kept::{KeptEphemerals, Standing};
 use crate::live::recent::EphemeralCount;
 use crate::metrics::activity::Receipt;
 use crate::system::clock;
@@ -71,6 +72,8 @@ impl AdmitterIn {
 pub(crate) struct AdmitterThread {
     pub(crate) admitter: Admitter,
     pub(crate) policy: Arc<PolicyState>,
+    /// On a relay for members.
+    pub(crate) screen: Option<Screen>,
     pub(crate) verifiers: Arc<Verifiers>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
@@ -176,11 +179,11 @@ impl AdmitterThread {
     /// Collects slices that are complete and in order, up to the size of a batch.
     fn gather(&mut self, slices: &mut Slices, inbox: &Receiver<AdmitterIn>) -> Batch {
         let mut batch = Batch::default();
-        let moderation = Arc::clone(&self.policy.current().moderation);
+        let policy = Arc::clone(&self.policy.current());
         while batch.origins.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
                 let kept = self.kept_ephemerals.as_deref();
-                batch.add(slice, &moderation, &mut self.known_ephemerals, kept);
+                batch.add(slice, &policy, self.screen.as_mut(), &mut self.known_ephemerals, kept);
             } else if let Ok(message) = inbox.try_recv() {
                 self.take(message, slices);
             } else {
@@ -198,9 +201,13 @@ impl AdmitterThread {
             if let Some(replication) = self.replication.as_ref().filter(|_| !is_from_node) {
                 replication.publish_ephemeral(now, &event);
             }
+            let standing = match &self.screen {
+                Some(screen) => screen.note_ephemeral(origin, event.view(), &self.policy.current()),
+                None => Standing::Member,
+            };
             if let Some(kept) = &self.kept_ephemerals {
                 // Before it is counted, so that a query that sees the count finds the event.
-                kept.insert(event.view(), self.ephemerals.get() + 1, Instant::now());
+                kept.insert(event.view(), standing, self.ephemerals.get() + 1, Instant::now());
             }
             let number = self.ephemerals.count_one();
             let _nobody_follows = self.ephemeral_feed.send(event.clone());
@@ -209,6 +216,10 @@ impl AdmitterThread {
         }
         let offered = if self.replication.is_some() { batch.cloned_events() } else { Vec::new() };
         let (pending, outcomes) = self.admit_stored(&mut batch, now);
+        if let Some(screen) = &mut self.screen {
+            let offered = batch.origins.iter().filter(|(_, outcome)| outcome.is_none());
+            screen.settle(offered.map(|(origin, _)| origin.id).zip(&outcomes));
+        }
         self.recheck_known(&mut batch);
         if let Some(replication) = &self.replication {
             replication.publish(now, &mut batch.origins, offered, &outcomes);
@@ -367,7 +378,8 @@ impl Batch {
     fn add(
         &mut self,
         slice: CheckedSlice,
-        moderation: &Moderation,
+        policy: &Policy,
+        mut screen: Option<&mut Screen>,
         known: &mut RecentIds,
         kept: Option<&KeptEphemerals>,
     ) {
@@ -379,7 +391,7 @@ impl Batch {
                     Some(Outcome::Duplicate)
                 }
                 // It was banned on its way here.
-                Checked::Valid(event) if is_banned(&event, moderation) => {
+                Checked::Valid(event) if is_banned(&event, &policy.moderation) => {
                     Some(Outcome::Blocked(Reason::blocked("banned here")))
                 }
                 // They are not stored, so mirrors could send them in a circle.
@@ -393,8 +405,14 @@ impl Batch {
                     Some(if is_known { Outcome::Duplicate } else { Outcome::Ephemeral })
                 }
                 Checked::Valid(event) => {
-                    self.events.push(event);
-                    None
+                    if let Some(screen) = &mut screen
+                        && let Err(reason) = screen.reserve(&origin, event.view(), policy)
+                    {
+                        Some(Outcome::Blocked(reason))
+                    } else {
+                        self.events.push(event);
+                        None
+                    }
                 }
             };
             self.origins.push((origin, outcome));
@@ -402,13 +420,11 @@ impl Batch {
     }
 }
 
-/// Gift wraps have throw-away authors, and requests to vanish are always accepted.
+/// A ban does not keep out a request to vanish.
 pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
     let view = event.view();
-    let has_author =
-        !matches!(view.kind(), Kind::VANISH | Kind::GIFT_WRAP | Kind::EPHEMERAL_GIFT_WRAP);
     moderation.banned_events.contains_key(&view.id())
-        || (has_author && moderation.banned_pubkeys.contains_key(&view.pubkey()))
+        || (view.kind() != Kind::VANISH && moderation.banned_pubkeys.contains_key(&view.pubkey()))
 }
 
 /// Puts slices back in order. The ingest queue bounds what waits for an earlier one.

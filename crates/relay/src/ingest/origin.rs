@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use zeolite_policy::PluginSource;
-use zeolite_proto::{EventId, Outcome, PubKey, Reason, RelayMsg, Timestamp};
+use zeolite_policy::{PluginSource, Policy, client_group};
+use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Reason, RelayMsg, Timestamp};
 use zeolite_websocket::push_text;
 
 use super::queue::InFlight;
 use super::replicate::HeldAnswer;
 use crate::conn::{Conn, ConnId, SignatureRecord};
+use crate::data_dir::strangers::Share;
 use crate::metrics::activity::Receipt;
 
 pub(super) struct Origin {
@@ -239,6 +240,31 @@ impl Origin {
         let viewer = conn.login.viewer();
         let as_author = viewer.is_logged_in_as(author).then_some(*author);
         as_author.or_else(|| viewer.logins().first().copied())
+    }
+
+    /// The member whose event this is, by its signature or by a login of its client.
+    pub(super) fn member_behind(&self, event: EventRef<'_>, policy: &Policy) -> Option<PubKey> {
+        match &self.source {
+            Source::Client { conn, .. } => {
+                policy.member_behind(event, conn.login.viewer().logins())
+            }
+            Source::Mirror(..) => policy.member_behind(event, &[]),
+        }
+    }
+
+    /// The sender's share of the quota for non-members. `None` for the operator, who has no quota.
+    pub(super) fn share(&self) -> Option<Share> {
+        match &self.source {
+            Source::Client { conn, .. } => {
+                Some(Share::of(&client_group(conn.client.address).to_string()))
+            }
+            Source::Mirror(batch, _) => match &batch.upstream.kind {
+                UpstreamKind::Relay(url)
+                | UpstreamKind::Collected(url)
+                | UpstreamKind::Node(url) => Some(Share::of(url)),
+                UpstreamKind::Import => None,
+            },
+        }
     }
 
     /// Whether a stored duplicate may be answered before its signature is verified.

@@ -25,6 +25,14 @@ impl AnswerOrder {
     }
 }
 
+/// Whose an event is. A relay that is open to all has no strangers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Member,
+    /// Its events make room first.
+    Stranger,
+}
+
 #[derive(Clone)]
 pub(crate) struct KeptEvent {
     pub(crate) event: Event,
@@ -41,10 +49,13 @@ pub(crate) struct KeptEphemerals {
 #[derive(Clone, Default)]
 struct State {
     events: BTreeMap<AnswerOrder, KeptEvent>,
-    /// Oldest first. The lifetime counts from the arrival, since clocks of clients are wrong.
-    arrivals: VecDeque<(Instant, AnswerOrder)>,
+    of_members: Arrivals,
+    of_strangers: Arrivals,
     bytes: usize,
 }
+
+/// Oldest first. The lifetime counts from the arrival, since clocks of clients are wrong.
+type Arrivals = VecDeque<(Instant, AnswerOrder)>;
 
 impl KeptEphemerals {
     /// `None` if none are to be kept. It copies the events of the relay before a reload, which
@@ -71,7 +82,13 @@ impl KeptEphemerals {
     }
 
     /// Keeps a copy, which does not hold the JSON that the fan-out makes.
-    pub(crate) fn insert(&self, event: EventRef<'_>, number: u64, now: Instant) {
+    pub(crate) fn insert(
+        &self,
+        event: EventRef<'_>,
+        standing: Standing,
+        number: u64,
+        now: Instant,
+    ) {
         let order = AnswerOrder::of(event);
         let kept = KeptEvent { event: Event::from_stored(event), number };
         let mut state = self.state.write();
@@ -80,7 +97,10 @@ impl KeptEphemerals {
         }
         state.bytes += kept.bytes();
         state.events.insert(order, kept);
-        state.arrivals.push_back((now, order));
+        match standing {
+            Standing::Member => state.of_members.push_back((now, order)),
+            Standing::Stranger => state.of_strangers.push_back((now, order)),
+        }
         drop(state);
         self.trim(now);
     }
@@ -88,12 +108,15 @@ impl KeptEphemerals {
     /// Forgets what is too old or too much. To be called every second.
     pub(crate) fn trim(&self, now: Instant) {
         let mut state = self.state.write();
-        while let Some(&(arrived, order)) = state.arrivals.front()
-            && (state.bytes > self.bytes_max || now.duration_since(arrived) >= self.lifetime)
-        {
-            state.arrivals.pop_front();
-            let kept = state.events.remove(&order).expect("each arrival has its event");
-            state.bytes -= kept.bytes();
+        let State { events, of_members, of_strangers, bytes } = &mut *state;
+        for arrivals in [of_strangers, of_members] {
+            while let Some(&(arrived, order)) = arrivals.front()
+                && (*bytes > self.bytes_max || now.duration_since(arrived) >= self.lifetime)
+            {
+                arrivals.pop_front();
+                let kept = events.remove(&order).expect("each arrival has its event");
+                *bytes -= kept.bytes();
+            }
         }
     }
 
@@ -127,7 +150,12 @@ mod tests {
         let content = " ".repeat(content_bytes);
         let json =
             Factory::unsigned(1).draft(0).kind(20_001).at(created_at).content(&content).json();
-        kept.insert(EventParser::new().parse(&json).unwrap().view(), created_at, now);
+        kept.insert(
+            EventParser::new().parse(&json).unwrap().view(),
+            Standing::Member,
+            created_at,
+            now,
+        );
     }
 
     fn numbers(kept: &KeptEphemerals) -> Vec<u64> {

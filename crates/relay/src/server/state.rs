@@ -7,9 +7,10 @@ use std::time::Instant;
 use anyhow::Context;
 use parking_lot::Mutex;
 use zeolite_cluster::PublishQueue;
+use zeolite_policy::Conversations;
 use zeolite_proto::Seq;
 use zeolite_search::SearchKinds;
-use zeolite_session::SessionLimits;
+use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_store::Store;
 
 use super::suspend::StoppedConn;
@@ -59,6 +60,7 @@ pub struct AppState {
     pub(crate) clients: Clients,
     pub(crate) wrong_codes: AddressLimiter,
     pub(crate) unknown_signer_messages: AddressLimiter,
+    pub(crate) conversations: Arc<Mutex<Conversations>>,
     pub(crate) policy: Arc<PolicyState>,
     /// Whether events are refused because the policy program fails.
     pub(crate) plugin_refuses_all: Arc<AtomicBool>,
@@ -92,6 +94,11 @@ impl AppState {
         let search_kinds = config.search.kinds.iter().copied();
         let events_max = config.server.ingest_events_max;
         let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
+        let unknown_messages_per_min = match config.auth.unknown_signer_messages_per_min {
+            // Apps must still reach the signers and wallets that have the key of a member.
+            0 => LoginTerms::default().unknown_signer_messages_per_min,
+            messages => messages,
+        };
         Ok(Self {
             session: Arc::new(config.session_limits()),
             store,
@@ -115,9 +122,8 @@ impl AppState {
             stopped: Mutex::default(),
             clients: Clients::new(config.clients.clone()),
             wrong_codes: AddressLimiter::new(config.invites.wrong_codes_per_min),
-            unknown_signer_messages: AddressLimiter::new(
-                config.auth.unknown_signer_messages_per_min,
-            ),
+            unknown_signer_messages: AddressLimiter::new(unknown_messages_per_min),
+            conversations: Arc::clone(&inherited.conversations),
             policy,
             plugin_refuses_all: Arc::default(),
             metrics: Arc::clone(metrics),

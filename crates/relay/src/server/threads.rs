@@ -22,6 +22,7 @@
 //! The indexer and the thread for members have no channel: they read the store. `supervisor` lists the
 //! threads that do not end with a relay.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::thread;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bip340_batch::Verifier;
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
@@ -41,7 +42,8 @@ use super::{AppState, Inherited, OpenStore, Role};
 use crate::config::Config;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, CommitterIn, Queue, Removals, Replication, Verifiers,
+    self, AdmitterIn, AdmitterThread, CommitterIn, Queue, Quota, Removals, Replication, Screen,
+    Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
@@ -55,6 +57,7 @@ use crate::system::clock::DeletionClock;
 use crate::upkeep::members::ContactLists;
 use crate::upkeep::removal::{Removal, Remover};
 use crate::upkeep::retention::{Cause, RetentionThread};
+use crate::upkeep::strangers::StrangerList;
 
 const FANOUT_THREAD: &str = "fanout";
 
@@ -96,16 +99,19 @@ pub(super) fn start(
         deletions: Default::default(),
     });
 
+    let (screen, strangers) = stranger_quota(&app)?.unzip();
+
     let mut stages = Stages { supervisor: &mut supervisor, config, role, cores, app: &app };
     stages.fanout(fanout_inbox, inherited.newest.clone())?;
     stages.query_workers()?;
     let (to_committer, returned_committer) = stages.committer(committer)?;
+    let ephemeral_feed = inherited.ephemeral_feed.clone();
     let (to_admitter, returned_admitter) =
-        stages.admitter(admitter, &verifiers, inherited.ephemeral_feed.clone(), to_committer)?;
+        stages.admitter(admitter, screen, &verifiers, ephemeral_feed, to_committer)?;
     let checked = stages.plugin(to_admitter.clone())?;
     stages.verifiers(&verifiers, &checked)?;
     stages.members(contacts)?;
-    let start_retention = stages.retention(queue, to_admitter.clone(), clock)?;
+    let start_retention = stages.retention(queue, to_admitter.clone(), clock, strangers)?;
     let remover = stages.purge(to_admitter.clone(), stopping.clone())?;
     Ok(Threads {
         app: Arc::new(app),
@@ -154,6 +160,18 @@ fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
     // Larger commits could use up the reserve of a small store before it is found to be full.
     let is_bulk = role == Role::Mirror && store.reserve_bytes() >= INGEST_BYTES_MAX;
     Arc::new(if is_bulk { Queue::for_bulk(verifiers) } else { Queue::new(verifiers) })
+}
+
+/// The parts of the admitter and of retention in the quota for non-members; `None` if the relay is open to all.
+fn stranger_quota(app: &AppState) -> anyhow::Result<Option<(Screen, StrangerList)>> {
+    let policy = app.policy.current();
+    let Some(bytes_max) = policy.rules.stranger_quota_bytes() else { return Ok(None) };
+    let quota = Arc::new(Quota::new(bytes_max));
+    // The quota bounds what waits in it.
+    let (stored, arrivals) = unbounded();
+    let list = StrangerList::open(app.store.clone(), &policy, Arc::clone(&quota), arrivals)?;
+    let screen = Screen::new(app.store.clone(), Arc::clone(&app.conversations), quota, stored);
+    Ok(Some((screen, list)))
 }
 
 /// Keeps the search index up to date. Returns the index; `None` if nobody searches. It precedes the
@@ -259,6 +277,7 @@ impl Stages<'_> {
     fn admitter(
         &mut self,
         admitter: Admitter,
+        screen: Option<Screen>,
         verifiers: &Arc<Verifiers>,
         ephemeral_feed: broadcast::Sender<Event>,
         to_committer: Sender<CommitterIn>,
@@ -267,6 +286,7 @@ impl Stages<'_> {
         let admitter = AdmitterThread {
             admitter,
             policy: Arc::clone(&app.policy),
+            screen,
             verifiers: Arc::clone(verifiers),
             fanout: app.fanout.clone(),
             ephemerals: app.ephemerals.clone(),
@@ -330,12 +350,13 @@ impl Stages<'_> {
         self.supervisor.start("members", move || contacts.watch(&store, &policy, &stop))
     }
 
-    /// Removes what the rules of retention do not keep. It begins when the result gets a message.
+    /// Removes what the rules of retention and the quota for non-members do not keep. It begins when the result gets a message.
     fn retention(
         &mut self,
         queue: Arc<Queue>,
         admitter: Sender<AdmitterIn>,
         clock: DeletionClock,
+        strangers: Option<StrangerList>,
     ) -> io::Result<Sender<()>> {
         let Self { config, app, .. } = *self;
         // Every series exists from the start.
@@ -355,6 +376,7 @@ impl Stages<'_> {
             dir: config.db.clone(),
             period: Duration::from_secs(config.store.retention_s),
             stop: self.stop_signal(),
+            strangers: strangers.map(RefCell::new),
         };
         self.supervisor.start("retention", move || retention.run())?;
         Ok(start_retention)

@@ -6,18 +6,21 @@
 
 mod thread;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use metrics::Counter;
 use zeolite_policy::{Fate, Retention, SizePlan, SizeStep};
-use zeolite_proto::{EventRef, Seq, Timestamp};
+use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{
     ArchivePart, ArchiveWalk, OldestFirst, ReadError, Scan, ScanState, SliceBudget, Store,
     event_bytes,
 };
 
 pub(crate) use self::thread::RetentionThread;
+use super::strangers::{Found, listed_in_file};
 use crate::data_dir::exempt;
+use crate::ingest::Durability;
 use crate::limits::PURGE_SLICE_EVENTS;
 use crate::metrics::Metrics;
 
@@ -85,6 +88,9 @@ pub struct Slice {
 /// the disk; no read transaction is open meanwhile. False ends the pass.
 type Remove<'a> = dyn FnMut(Slice) -> anyhow::Result<bool> + 'a;
 
+/// Gives the stored events of non-members that may be removed, the first to go first.
+type Strangers<'a> = dyn Fn() -> anyhow::Result<Vec<Found>> + 'a;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
     pub events: u64,
@@ -143,6 +149,14 @@ impl Slice {
 
 impl Pass<'_> {
     pub fn run(&self, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
+        self.run_with(&|| listed_in_file(self.store, self.retention), remove)
+    }
+
+    fn run_with(
+        &self,
+        strangers: &Strangers<'_>,
+        remove: &mut Remove<'_>,
+    ) -> anyhow::Result<Report> {
         let report = Report {
             rules: vec![Share::default(); self.retention.rules.len()],
             stored_bytes: self.store.stored_bytes()?,
@@ -150,15 +164,25 @@ impl Pass<'_> {
             ..Report::default()
         };
         let mut run = Run { pass: self, remove, report };
-        run.report.is_cut_short = !run.all()?;
+        run.report.is_cut_short = !run.all(strangers)?;
         Ok(run.report)
     }
+}
 
+/// Tells which events may go for the store's size, after those of non-members.
+struct SizeFates<'a> {
+    pass: &'a Pass<'a>,
+    /// The events of non-members that a dry run has counted, and still finds.
+    counted: HashSet<EventId>,
+}
+
+impl SizeFates<'_> {
     /// Expired events are removed elsewhere, within a second.
-    fn size_fate(&self, event: EventRef<'_>) -> Fate {
-        match event.is_expired(self.now) {
+    fn of(&self, event: EventRef<'_>) -> Fate {
+        let Pass { retention, now, .. } = *self.pass;
+        match event.is_expired(now) || self.counted.contains(&event.id()) {
             true => Fate::Kept,
-            false => self.retention.fate(event, self.now),
+            false => retention.fate(event, now),
         }
     }
 }
@@ -171,13 +195,13 @@ struct Run<'a, 'r> {
 }
 
 impl Run<'_, '_> {
-    fn all(&mut self) -> anyhow::Result<bool> {
+    fn all(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
         for at in 0..self.pass.retention.rules.len() {
             if !self.rule(at)? {
                 return Ok(false);
             }
         }
-        Ok(self.size()? && self.archive()?)
+        Ok(self.size(strangers)? && self.archive()?)
     }
 
     /// Removes slices until `fill` finds no more.
@@ -217,7 +241,7 @@ impl Run<'_, '_> {
         })
     }
 
-    fn size(&mut self) -> anyhow::Result<bool> {
+    fn size(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
         let Pass { store, retention, now, is_dry, .. } = *self.pass;
         let Some(exempt) = exempt(retention) else { return Ok(true) };
         let exempt_bytes = store.exempt_bytes(&exempt)?;
@@ -226,19 +250,64 @@ impl Run<'_, '_> {
             true => self.report.stored_bytes.saturating_sub(self.report.total().bytes),
             false => store.stored_bytes()?,
         };
-        let excess = retention.excess_bytes(stored_bytes.saturating_sub(exempt_bytes));
+        let bytes = stored_bytes.saturating_sub(exempt_bytes);
+        if retention.excess_bytes(bytes) == 0 {
+            return Ok(true);
+        }
+
+        // The list is read after the size, so it has every stranger's event that the size counts.
+        let mut strangers = strangers()?;
+        strangers.retain(|found| {
+            found.charge.durability == Durability::Removable && !(is_dry && self.is_too_old(found))
+        });
+        let strangers_bytes: u64 = strangers.iter().map(|found| found.charge.bytes).sum();
+        if !self.size_of_strangers(&strangers, retention.excess_bytes(bytes))? {
+            return Ok(false);
+        }
+        // Members lose events only if their own exceed the bound.
+        let excess = retention.excess_bytes(bytes.saturating_sub(strangers_bytes));
+        if excess == 0 {
+            return Ok(true);
+        }
+
+        let mut fates = SizeFates { pass: self.pass, counted: HashSet::new() };
+        if is_dry {
+            fates.counted.extend(strangers.iter().map(|found| found.charge.entry.id));
+        }
         let mut plan = SizePlan::new(excess, now);
-        let cutoff = if excess > 0 { self.postdated_cutoff()? } else { None };
+        let cutoff = self.postdated_cutoff(&fates)?;
         if let Some(cutoff) = cutoff
-            && !self.size_of_postdated(&mut plan, cutoff)?
+            && !self.size_of_postdated(&mut plan, &fates, cutoff)?
         {
             return Ok(false);
         }
-        Ok(self.size_by_date(&mut plan)? && self.size_by_arrival(&mut plan, cutoff)?)
+        Ok(self.size_by_date(&mut plan, &fates)?
+            && self.size_by_arrival(&mut plan, &fates, cutoff)?)
+    }
+
+    /// Whether a dry run has counted this event for a rule.
+    fn is_too_old(&self, found: &Found) -> bool {
+        let Pass { store, retention, now, .. } = *self.pass;
+        let Ok(snapshot) = store.snapshot() else { return false };
+        matches!(snapshot.get(found.seq), Ok(Some(event)) if retention.fate(event, now) != Fate::Free)
+    }
+
+    /// Removes events of non-members in their order, until `excess` bytes are free.
+    fn size_of_strangers(&mut self, strangers: &[Found], mut excess: u64) -> anyhow::Result<bool> {
+        let mut strangers = strangers.iter();
+        self.slices(Cause::Size, |slice, _| {
+            while excess > 0 && slice.seqs.len() < SLICE.events_max {
+                let Some(found) = strangers.next() else { return Ok(false) };
+                slice.seqs.push(found.seq);
+                slice.bytes += found.charge.bytes;
+                excess = excess.saturating_sub(found.charge.bytes);
+            }
+            Ok(excess > 0)
+        })
     }
 
     /// The date from which postdated events exceed their part of the store, if they do.
-    fn postdated_cutoff(&self) -> Result<Option<Timestamp>, ReadError> {
+    fn postdated_cutoff(&self, fates: &SizeFates<'_>) -> Result<Option<Timestamp>, ReadError> {
         let pass = self.pass;
         let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX) / POSTDATED_FRACTION;
         let mut walk = OldestFirst::new(pass.store, pass.now.saturating_add(POSTDATED_S));
@@ -246,7 +315,7 @@ impl Run<'_, '_> {
         let mut cutoff = None;
         loop {
             let has_more = walk.slice(SLICE, &mut |_, event| {
-                if pass.size_fate(event) == Fate::Free {
+                if fates.of(event) == Fate::Free {
                     bytes += event_bytes(event);
                 }
                 cutoff = (bytes > bytes_max).then(|| event.created_at());
@@ -262,13 +331,14 @@ impl Run<'_, '_> {
     fn size_of_postdated(
         &mut self,
         plan: &mut SizePlan,
+        fates: &SizeFates<'_>,
         cutoff: Timestamp,
     ) -> anyhow::Result<bool> {
         let pass = self.pass;
         let mut walk = OldestFirst::new(pass.store, cutoff);
         self.slices(Cause::Size, |slice, _| {
             let has_more = walk.slice(SLICE, &mut |seq, event| {
-                if plan.by_arrival(event, pass.size_fate(event), event_bytes(event)) {
+                if plan.by_arrival(event, fates.of(event), event_bytes(event)) {
                     slice.push(seq, event);
                 }
                 plan.left_bytes() > 0
@@ -278,14 +348,14 @@ impl Run<'_, '_> {
     }
 
     /// Removes the oldest events that are not new.
-    fn size_by_date(&mut self, plan: &mut SizePlan) -> anyhow::Result<bool> {
+    fn size_by_date(&mut self, plan: &mut SizePlan, fates: &SizeFates<'_>) -> anyhow::Result<bool> {
         let pass = self.pass;
         let mut walk = OldestFirst::new(pass.store, pass.from.time);
         if plan.left_bytes() > 0
             && !self.slices(Cause::Size, |slice, report| {
                 let mut is_enough = false;
                 let has_more = walk.slice(SLICE, &mut |seq, event| {
-                    match plan.by_date(event, pass.size_fate(event), event_bytes(event)) {
+                    match plan.by_date(event, fates.of(event), event_bytes(event)) {
                         SizeStep::Goes => slice.push(seq, event),
                         SizeStep::Stays => {}
                         SizeStep::Enough => is_enough = true,
@@ -308,6 +378,7 @@ impl Run<'_, '_> {
     fn size_by_arrival(
         &mut self,
         plan: &mut SizePlan,
+        fates: &SizeFates<'_>,
         cutoff: Option<Timestamp>,
     ) -> anyhow::Result<bool> {
         let pass = self.pass;
@@ -319,8 +390,7 @@ impl Run<'_, '_> {
             let after = report.next.after;
             report.next.after = pass.store.read_log(after, through, SLICE, &mut |seq, event| {
                 let is_counted = pass.is_dry && cutoff.is_some_and(|at| event.created_at() >= at);
-                if !is_counted && plan.by_arrival(event, pass.size_fate(event), event_bytes(event))
-                {
+                if !is_counted && plan.by_arrival(event, fates.of(event), event_bytes(event)) {
                     slice.push(seq, event);
                 }
                 plan.left_bytes() > 0

@@ -1,7 +1,8 @@
-//! Concord: the members of a channel sign gift wraps with one key, and log in with it.
+//! Group chats. In Concord the members of a channel sign gift wraps with one key, and log in with it.
+//! Groups that need the relay's help (NIP-29) must not be taken for private.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, now};
+use zeolite_testkit::{Factory, eventually, now};
 
 use crate::support::{TIME, count, relay};
 
@@ -48,4 +49,48 @@ fn client_with_300_channels_is_not_refused_by_a_tight_rate_limit() {
     let mut client = relay.client_as(&mut factory, &channels);
     let keys: Vec<_> = channels.iter().map(|channel| factory.pubkey(*channel)).collect();
     assert_eq!(client.query("all", &json!({"kinds": [1059], "authors": keys})), messages);
+}
+
+/// Requests of NIP-29, and whether they count on the relay to keep something private.
+fn group_requests(factory: &mut Factory) -> Vec<(Value, bool)> {
+    let requests = [
+        (9007, json!([["h", "club"]]), false),
+        (9007, json!([["h", "club"], ["private"], ["closed"]]), true),
+        (9002, json!([["h", "club"], ["name", "private"], ["public"], ["open"]]), false),
+        (9002, json!([["h", "club"], ["name", "Club"], ["private"]]), true),
+        (9002, json!([["h", "club"], ["hidden", ""]]), true),
+        (9006, json!([["h", "club"], ["private"]]), true),
+        (9009, json!([["h", "club"], ["code", "a secret"]]), true),
+        (9, json!([["h", "club"], ["private"]]), false),
+    ];
+    let build = |(kind, tags, is_private)| {
+        (factory.draft(SHARED).kind(kind).at(TIME).tags(tags).build(), is_private)
+    };
+    requests.into_iter().map(build).collect()
+}
+
+#[test]
+fn group_that_asks_for_privacy_is_refused() {
+    let relay = relay(|_| {});
+    let refusal = "blocked: this relay has no groups (NIP-29), and would not keep this one private";
+    for (request, is_private) in group_requests(&mut Factory::new(1)) {
+        let expected = if is_private { (false, refusal) } else { (true, "") };
+        let (is_accepted, text) = relay.client().try_publish(&request).unwrap();
+        assert_eq!((is_accepted, text.as_str()), expected, "{request}");
+    }
+}
+
+#[test]
+fn relay_that_keeps_a_copy_takes_private_groups_and_a_mirror_stores_them() {
+    let copy = relay(|config| config.policy.accept_private_groups = true);
+    let requests = group_requests(&mut Factory::new(1));
+    for (request, _) in &requests {
+        copy.client().publish(request);
+    }
+    let mirror = relay(|config| {
+        let url = zeolite_mirror::RelayAddress::parse(&copy.url).unwrap();
+        config.mirror = vec![zeolite_mirror::Settings { url, ..Default::default() }];
+    });
+    let mut client = mirror.client();
+    eventually("all are copied", || count(&mut client, &json!({})) == requests.len() as u64);
 }

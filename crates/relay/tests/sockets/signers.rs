@@ -10,6 +10,16 @@ use crate::support::{TIME, check_refused, pubkey, relay};
 /// Keys that are no members.
 const APP: usize = 21;
 const SIGNER: usize = 22;
+const OTHER: usize = 23;
+
+const ONLY_MEMBERS: &str = "restricted: only the signers of members may send this here";
+
+/// 65,535 bytes under NIP-44, in base64.
+const LARGEST: usize = 87_472;
+
+fn ciphertext(bytes: usize) -> String {
+    "QUJD".repeat(bytes / 4)
+}
 
 fn message(from: usize, to: usize, content: &str) -> Value {
     let tags = json!([["p", pubkey(to)]]);
@@ -45,7 +55,7 @@ fn signer_of_a_member_and_its_app_talk_without_a_login() {
     app.expect(json!(["EVENT", "in", response]));
 
     let unknown = message(APP, SIGNER, "hello");
-    check_refused(&mut app, &unknown, "restricted: only the signers of members may send this here");
+    check_refused(&mut app, &unknown, ONLY_MEMBERS);
     member.publish(&unknown);
 }
 
@@ -67,7 +77,88 @@ fn unknown_keys_get_a_few_short_messages() {
         assert!(is_accepted == prefix.is_empty() && text.starts_with(prefix), "{text}");
     }
     signer.expect(json!(["EVENT", "in", first]));
-    app.publish(&message(APP, BOB, "a member's signer is not limited"));
+}
+
+#[test]
+fn naming_a_member_lifts_no_limit() {
+    let relay = relay(|config| {
+        configure(config);
+        config.auth.unknown_signer_messages_per_min = 2;
+    });
+    let mut stranger = client_as(&relay, &[]);
+    for content in ["buy now ".repeat(10_000), ciphertext(60_000)] {
+        check_refused(&mut stranger, &message(APP, BOB, &content), ONLY_MEMBERS);
+    }
+    let answers = ["one", "two", "three"].map(|content| {
+        let (is_accepted, _) = stranger.try_publish(&message(APP, BOB, content)).unwrap();
+        is_accepted
+    });
+    assert_eq!(answers, [true, true, false]);
+}
+
+/// As with Amber, whose key is made for the connection.
+#[test]
+fn answer_to_the_request_of_a_member_may_have_the_largest_size() {
+    let relay = relay(configure);
+    let mut signer = client_as(&relay, &[]);
+    let mut app = client_as(&relay, &[BOB]);
+    let answer = |bytes| message(SIGNER, APP, &ciphertext(bytes));
+    check_refused(&mut signer, &answer(LARGEST), ONLY_MEMBERS);
+
+    app.publish(&message(APP, SIGNER, &ciphertext(12_000)));
+    for refused in [
+        message(SIGNER, APP, &"buy now ".repeat(10_000)),
+        answer(2 * LARGEST),
+        message(SIGNER, OTHER, &ciphertext(LARGEST)),
+        message(OTHER, APP, &ciphertext(LARGEST)),
+    ] {
+        check_refused(&mut signer, &refused, ONLY_MEMBERS);
+    }
+    signer.publish(&answer(LARGEST));
+    // An answer is no request: it lets nobody else send more.
+    let back = message(APP, SIGNER, &ciphertext(LARGEST));
+    check_refused(&mut client_as(&relay, &[]), &back, ONLY_MEMBERS);
+    let mut further = (1..10).map(|at| signer.try_publish(&answer(LARGEST - 4 * at)).unwrap().0);
+    assert!(!further.all(|is_accepted| is_accepted), "one request opens no endless channel");
+
+    // NIP-44 has a longer form, for which the request must be long too.
+    app.publish(&message(APP, SIGNER, &ciphertext(150_000)));
+    signer.publish(&answer(180_000));
+}
+
+#[test]
+fn answers_to_a_member_do_not_count_against_the_rate_of_unknown_keys() {
+    let relay = relay(configure);
+    let mut signer = client_as(&relay, &[]);
+    let mut app = client_as(&relay, &[BOB]);
+    let decryptions = |from, to| -> Vec<_> {
+        (0..150).map(|at| message(from, to, &ciphertext(800 + 4 * at))).collect()
+    };
+    app.publish_all(&decryptions(APP, SIGNER));
+    signer.publish_all(&decryptions(SIGNER, APP));
+}
+
+#[test]
+fn app_that_the_signer_of_a_member_has_answered_may_send_long_requests() {
+    let relay = relay(configure);
+    let mut client = client_as(&relay, &[]);
+    let contact_list = message(APP, BOB, &ciphertext(40_000));
+    let mut forged = message(BOB, APP, "ack");
+    forged["sig"] = message(BOB, APP, "another")["sig"].take();
+    assert!(!client.try_publish(&forged).unwrap().0);
+    check_refused(&mut client, &contact_list, ONLY_MEMBERS);
+
+    client.publish(&message(BOB, APP, "ack"));
+    client.publish(&contact_list);
+}
+
+#[test]
+fn request_of_a_former_member_gets_no_long_answer() {
+    let relay = relay(configure);
+    client_as(&relay, &[BOB]).publish(&message(APP, SIGNER, "sign this"));
+    command(&relay, "banpubkey", json!([pubkey(BOB)]));
+    let answer = message(SIGNER, APP, &ciphertext(LARGEST));
+    check_refused(&mut client_as(&relay, &[]), &answer, ONLY_MEMBERS);
 }
 
 #[test]

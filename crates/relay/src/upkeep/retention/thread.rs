@@ -1,21 +1,27 @@
 //! The retention thread of a running relay: a pass from time to time, with pauses so that clients
-//! do not wait.
+//! do not wait. Between passes and between their slices it keeps the quota for non-members.
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, never, select};
 use zeolite_policy::Retention;
+use zeolite_proto::Seq;
 use zeolite_store::Store;
 
 use super::{Cause, Pass, Report, Slice, Start};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor;
 use crate::ingest::{AdmitterIn, Queue};
-use crate::limits::{RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_FACTOR_BUSY, RETENTION_REST_FACTOR};
+use crate::limits::{
+    PURGE_SLICE_EVENTS, RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_FACTOR_BUSY, RETENTION_REST_FACTOR,
+};
 use crate::metrics::Metrics;
 use crate::system::clock::DeletionClock;
+use crate::upkeep::strangers::{Found, StrangerList};
 
 pub(crate) struct RetentionThread {
     pub(crate) store: Store,
@@ -32,13 +38,28 @@ pub(crate) struct RetentionThread {
     pub(crate) start: Receiver<()>,
     /// Disconnected when the relay stops.
     pub(crate) stop: Receiver<()>,
+    /// On a relay for members.
+    pub(crate) strangers: Option<RefCell<StrangerList>>,
 }
 
 impl RetentionThread {
     pub(crate) fn run(self) {
+        self.run_passes();
+        let Self { admitter, strangers, .. } = self;
+        // The admitter ends when all its senders are gone, and may store events until then.
+        drop(admitter);
+        if let Some(mut list) = strangers.map(RefCell::into_inner) {
+            while let Ok(arrived) = list.arrivals.recv() {
+                list.add(arrived);
+            }
+        }
+    }
+
+    fn run_passes(&self) {
         let retention = self.policy.current().rules.retention.clone();
+        let has_work = !retention.keeps_all() || self.strangers.is_some();
         // A configuration that is rolled back must have removed nothing.
-        if retention.keeps_all() || self.start.recv().is_err() {
+        if !has_work || self.start.recv().is_err() {
             return;
         }
         // Events that came in while the floor rose may be below it, so the first search begins at
@@ -59,26 +80,94 @@ impl RetentionThread {
                 Err(error) => tracing::error!(%error, "a pass of retention failed"),
             }
             let rest = self.period.max(start.elapsed() * RETENTION_REST_FACTOR);
-            if self.stop.recv_timeout(rest) != Err(RecvTimeoutError::Timeout) {
+            if !self.rest(rest) {
                 return;
             }
         }
+    }
+
+    /// Keeps the quota for this long. False if the relay stops.
+    fn rest(&self, time: Duration) -> bool {
+        let end = Instant::now() + time;
+        let Some(list) = &self.strangers else {
+            return self.stop.recv_deadline(end) == Err(RecvTimeoutError::Timeout);
+        };
+        let mut arrivals = list.borrow().arrivals.clone();
+        loop {
+            if let Err(error) = self.keep_quota(&mut list.borrow_mut()) {
+                tracing::error!(%error, "events of non-members were not removed");
+            }
+            let left = end.saturating_duration_since(Instant::now());
+            select! {
+                recv(self.stop) -> _ => return false,
+                recv(arrivals) -> arrived => match arrived {
+                    Ok(arrived) => list.borrow_mut().add(arrived),
+                    Err(_) => arrivals = never(),
+                },
+                default(left) => return true,
+            }
+            if left.is_zero() {
+                return true;
+            }
+        }
+    }
+
+    fn keep_quota(&self, list: &mut StrangerList) -> anyhow::Result<()> {
+        // Every series exists from the start.
+        let removed =
+            self.metrics.counter(&self.metrics.retention_removed, &[("rule", "strangers")]);
+        let policy = Arc::clone(&self.policy.current());
+        let excess = list.excess(&policy)?;
+        if !excess.is_empty() {
+            list.raise_floors(&excess);
+            for part in excess.chunks(PURGE_SLICE_EVENTS) {
+                let seqs = part.iter().map(|found| found.seq).collect();
+                AdmitterIn::send_and_wait(&self.admitter, |done| AdmitterIn::Remove {
+                    seqs,
+                    done,
+                })?;
+                removed.increment(part.len() as u64);
+            }
+            list.removed(&excess);
+        }
+        self.metrics.stranger_bytes.set(list.bytes() as f64);
+        Ok(())
     }
 
     fn pass(&self, retention: &Retention, from: Start) -> anyhow::Result<Report> {
         let now = self.clock.now();
         let pass = Pass { store: &self.store, retention, from, now, is_dry: false };
         let mut start = Instant::now();
-        pass.run(&mut |slice| {
+        let listed: RefCell<HashMap<Seq, Found>> = RefCell::default();
+        let strangers = || {
+            let Some(list) = &self.strangers else { return Ok(Vec::new()) };
+            let policy = Arc::clone(&self.policy.current());
+            let found = list.borrow_mut().sweep(&policy)?;
+            listed.replace(found.iter().map(|found| (found.seq, *found)).collect());
+            Ok(found)
+        };
+        let mut evicted = Vec::new();
+        let report = pass.run_with(&strangers, &mut |slice| {
+            if let Some(list) = &self.strangers {
+                let mut listed = listed.borrow_mut();
+                let going: Vec<_> =
+                    slice.seqs.iter().filter_map(|seq| listed.remove(seq)).collect();
+                list.borrow().raise_floors(&going);
+                evicted.extend(going);
+            }
             self.remove(slice)?;
             let factor = match self.queue.is_empty() {
                 true => RETENTION_PAUSE_FACTOR,
                 false => RETENTION_PAUSE_FACTOR_BUSY,
             };
-            let pause = self.stop.recv_timeout(start.elapsed() * factor);
+            let goes_on = self.rest(start.elapsed() * factor);
             start = Instant::now();
-            Ok(pause == Err(RecvTimeoutError::Timeout))
-        })
+            Ok(goes_on)
+        })?;
+        if let Some(list) = &self.strangers {
+            list.borrow_mut().removed(&evicted);
+        }
+        Ok(report)
     }
 
     fn remove(&self, slice: Slice) -> anyhow::Result<()> {

@@ -1,0 +1,158 @@
+//! The answers that members wait for, from remote signers (NIP-46) and wallets (NIP-47).
+//!
+//! The messages are encrypted, so the relay sees only who writes to whom. A member's message from key A
+//! to key B lets B send some bytes of ciphertext to A. An answer allows nothing further, so two
+//! strangers cannot keep a conversation open.
+
+use std::collections::HashMap;
+
+use zeolite_proto::{EventRef, PubKey, Timestamp};
+
+use crate::exemptions::{is_ciphertext, tags_text_bytes};
+use crate::limits::{
+    ANSWER_AGE_S_MAX, ANSWER_TAGS_BYTES_MAX, ANSWERS_PER_REQUEST, CONVERSATION_BYTES_MAX,
+    CONVERSATIONS_MAX, ENCRYPTED_BYTES_MAX,
+};
+use crate::members::tagged_keys;
+use crate::rules::Policy;
+
+/// Give it only messages whose signatures are verified, except to [`Self::expects`].
+#[derive(Debug, Default)]
+pub struct Conversations {
+    open: HashMap<Direction, Allowance>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Direction {
+    from: PubKey,
+    to: PubKey,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Allowance {
+    /// The allowance ends with this key's membership.
+    member: PubKey,
+    asked_at: Timestamp,
+    /// Bytes of content in one answer.
+    answer_bytes_max: usize,
+    bytes_left: usize,
+}
+
+impl Direction {
+    /// `None` unless the message has exactly one recipient.
+    fn of(message: EventRef<'_>) -> Option<Self> {
+        let mut recipients = tagged_keys(message);
+        match (recipients.next(), recipients.next()) {
+            (Some(to), None) => Some(Self { from: message.pubkey(), to }),
+            _ => None,
+        }
+    }
+}
+
+impl Conversations {
+    /// Notes a message that is this member's, by its signature or by a login.
+    pub fn add_request(&mut self, request: EventRef<'_>, member: PubKey, now: Timestamp) {
+        let Some(Direction { from, to }) = Direction::of(request) else { return };
+        let back = Direction { from: to, to: from };
+        if self.open.len() >= CONVERSATIONS_MAX && !self.open.contains_key(&back) {
+            self.forget_older_half();
+        }
+        // A signed event is a little longer than its draft, and NIP-44 pads both.
+        let mut answer_bytes_max = ENCRYPTED_BYTES_MAX.max(2 * request.content_bytes());
+        let mut bytes_left = ANSWERS_PER_REQUEST * (answer_bytes_max + ANSWER_TAGS_BYTES_MAX);
+        if let Some(earlier) = self.open.get(&back) {
+            answer_bytes_max = answer_bytes_max.max(earlier.answer_bytes_max);
+            bytes_left = CONVERSATION_BYTES_MAX.min(bytes_left + earlier.bytes_left);
+        }
+        self.open.insert(back, Allowance { member, asked_at: now, answer_bytes_max, bytes_left });
+    }
+
+    /// Whether a member waits for this message.
+    pub fn expects(&self, message: EventRef<'_>, policy: &Policy, now: Timestamp) -> bool {
+        let allowance = Direction::of(message).and_then(|direction| self.open.get(&direction));
+        allowance.is_some_and(|allowance| {
+            now <= allowance.asked_at.saturating_add(ANSWER_AGE_S_MAX)
+                && policy.is_member(&allowance.member)
+                && message.content_bytes() <= allowance.answer_bytes_max
+                && message_bytes(message) <= allowance.bytes_left
+                && tags_text_bytes(message) <= ANSWER_TAGS_BYTES_MAX
+                && is_ciphertext(message)
+        })
+    }
+
+    /// As [`Self::expects`], and an expected message uses up its part of the allowance.
+    pub fn take_answer(&mut self, message: EventRef<'_>, policy: &Policy, now: Timestamp) -> bool {
+        if self.expects(message, policy, now)
+            && let Some(direction) = Direction::of(message)
+            && let Some(allowance) = self.open.get_mut(&direction)
+        {
+            allowance.bytes_left -= message_bytes(message);
+            return true;
+        }
+        false
+    }
+
+    fn forget_older_half(&mut self) {
+        let mut by_age: Vec<_> = self.open.drain().collect();
+        by_age.sort_unstable_by_key(|(_, allowance)| allowance.asked_at);
+        self.open.extend(by_age.split_off(by_age.len() / 2));
+    }
+}
+
+/// Tags count at their limit, so that an allowance bounds the number of messages too.
+fn message_bytes(message: EventRef<'_>) -> usize {
+    message.content_bytes() + ANSWER_TAGS_BYTES_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use zeolite_proto::{Event, EventParser};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+    use crate::Rules;
+
+    const MEMBER: PubKey = PubKey([1; 32]);
+
+    fn key(number: usize) -> PubKey {
+        PubKey::from_hex(&format!("{number:064x}")).unwrap()
+    }
+
+    fn message(from: PubKey, to: PubKey) -> Event {
+        let mut factory = Factory::unsigned(1);
+        let mut event = factory.draft(0).kind(24_133).tags(json!([["p", to]])).build();
+        event["pubkey"] = json!(from);
+        event["id"] = zeolite_testkit::canonical_id(&event).into();
+        EventParser::new().parse(&event.to_string()).unwrap()
+    }
+
+    fn policy() -> Policy {
+        let rules = Rules { authors: [MEMBER].into(), ..Rules::default() };
+        Policy { rules: rules.into(), ..Policy::default() }
+    }
+
+    #[test]
+    fn answer_is_expected_for_a_limited_time() {
+        let mut conversations = Conversations::default();
+        conversations.add_request(message(key(1), key(2)).view(), MEMBER, Timestamp(0));
+        let answer = message(key(2), key(1));
+        for (now, expected) in [(ANSWER_AGE_S_MAX, true), (ANSWER_AGE_S_MAX + 1, false)] {
+            assert_eq!(conversations.expects(answer.view(), &policy(), Timestamp(now)), expected);
+        }
+    }
+
+    #[test]
+    fn full_table_keeps_the_newest_conversations() {
+        let mut conversations = Conversations::default();
+        for number in 0..=CONVERSATIONS_MAX {
+            let now = Timestamp(number as u64);
+            conversations.add_request(message(MEMBER, key(number)).view(), MEMBER, now);
+        }
+        assert!(conversations.open.len() <= CONVERSATIONS_MAX);
+        for (number, expected) in [(0, false), (CONVERSATIONS_MAX - 1, true)] {
+            let answer = message(key(number), MEMBER);
+            assert_eq!(conversations.expects(answer.view(), &policy(), Timestamp(0)), expected);
+        }
+    }
+}

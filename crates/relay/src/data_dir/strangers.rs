@@ -1,0 +1,125 @@
+//! The file that lists which stored events came from non-members. An event does not tell that: members sign
+//! gift wraps and group messages with one-time keys too.
+//!
+//! Each line has the id of an event and its [`Share`], both in hex. An event that is not listed counts as a
+//! member's. So a lost line or file removes nothing, and new lines need no sync.
+
+use std::fmt::Write as _;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+use zeolite_proto::EventId;
+
+use crate::data_dir::replace_file;
+
+pub(crate) const FILE: &str = "strangers.txt";
+
+const FIRST_LINE: &str = "version 1\n";
+
+/// One of 256 groups of senders. A group that holds most of the quota loses its events first. Millions of
+/// addresses fall into each group, so the file does not tell who sent a gift wrap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Share(u8);
+
+impl Share {
+    pub(crate) const COUNT: usize = 256;
+
+    /// `sender` is an address or the URL of an upstream.
+    pub(crate) fn of(sender: &str) -> Self {
+        Self(Sha256::digest(sender)[0])
+    }
+
+    pub(crate) fn index(self) -> usize {
+        self.0.into()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) id: EventId,
+    pub(crate) share: Share,
+}
+
+/// The entries that can be read, each id once.
+pub(crate) fn read(dir: &Path) -> io::Result<Vec<Entry>> {
+    let bytes = match fs::read(dir.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => bytes?,
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let Some(lines) = text.strip_prefix(FIRST_LINE) else {
+        tracing::warn!("{FILE} has an unknown version, and its events count as those of members");
+        return Ok(Vec::new());
+    };
+    let mut entries: Vec<_> = lines.lines().filter_map(parse).collect();
+    entries.sort_unstable_by_key(|entry| entry.id);
+    entries.dedup_by_key(|entry| entry.id);
+    Ok(entries)
+}
+
+/// Replaces the file. Without entries it is removed.
+pub(crate) fn write(dir: &Path, entries: &[Entry]) -> io::Result<()> {
+    if entries.is_empty() {
+        return match fs::remove_file(dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+    }
+    replace_file(dir, FILE, &format!("{FIRST_LINE}{}", lines(entries)))
+}
+
+pub(crate) fn append(dir: &Path, entries: &[Entry]) -> io::Result<()> {
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(dir.join(FILE))?;
+    let first_line = if file.metadata()?.len() == 0 { FIRST_LINE } else { "" };
+    file.write_all(format!("{first_line}{}", lines(entries)).as_bytes())
+}
+
+fn lines(entries: &[Entry]) -> String {
+    let mut text = String::new();
+    for Entry { id, share } in entries {
+        writeln!(text, "{id} {:02x}", share.0).expect("a string takes any text");
+    }
+    text
+}
+
+fn parse(line: &str) -> Option<Entry> {
+    let (id, share) = line.split_once(' ')?;
+    Some(Entry {
+        id: EventId::from_hex(id).ok()?,
+        share: Share(u8::from_str_radix(share, 16).ok()?),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    #[test]
+    fn damage_loses_only_the_lines_that_it_hits() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
+        run_seeds("strangers_file", 30, |rng| {
+            let mut random = || Entry { id: EventId(rng.random()), share: Share(rng.random()) };
+            let entries: Vec<_> = (0..20).map(|_| random()).collect();
+            write(dir.path(), &[]).unwrap();
+            append(dir.path(), &entries[..5]).unwrap();
+            append(dir.path(), &entries[3..]).unwrap();
+            let whole = read(dir.path()).unwrap();
+            assert!(whole.len() == 20 && entries.iter().all(|entry| whole.contains(entry)));
+
+            let mut bytes = fs::read(&path).unwrap();
+            let at = rng.random_range(FIRST_LINE.len()..bytes.len());
+            bytes[at] = rng.random();
+            bytes.truncate(bytes.len() - rng.random_range(0..60));
+            fs::write(&path, bytes).unwrap();
+            let left = read(dir.path()).unwrap();
+            assert!(entries.iter().filter(|entry| left.contains(entry)).count() >= 17);
+        });
+    }
+}

@@ -1,0 +1,105 @@
+//! The quota for all that non-members store, as the admitter and retention share it.
+//!
+//! The admitter adds what it stores, and sends the ids to `upkeep/strangers.rs`, which makes room. Neither
+//! waits for the other. While removals are far behind, the events of non-members are refused.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use zeolite_policy::{Fate, Retention};
+use zeolite_proto::{EventRef, Timestamp};
+use zeolite_store::event_bytes;
+
+use crate::data_dir::strangers::{Entry, Share};
+use crate::limits::{STRANGERS_LASTING_FRACTION, STRANGERS_OVERDRAFT_BYTES};
+
+pub(crate) struct Quota {
+    pub(crate) bytes_max: u64,
+    /// Also counts events that have expired or were deleted, until retention next looks at the list.
+    bytes: AtomicU64,
+    /// The part of `bytes` that is [`Durability::Lasting`].
+    lasting_bytes: AtomicU64,
+    /// For each share, one second more than the newest `created_at` that was removed.
+    floors: [AtomicU64; Share::COUNT],
+}
+
+/// What can remove an event of a non-member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Durability {
+    /// The quota, and `store.events_bytes_max`.
+    Removable,
+    /// Only the quota: `store.events_bytes_max` does not count profiles and lists.
+    List,
+    /// Nothing: it is a deletion or a request to vanish, or a rule of retention keeps it.
+    Lasting,
+}
+
+/// A stored event of a non-member.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charge {
+    pub(crate) entry: Entry,
+    pub(crate) created_at: Timestamp,
+    pub(crate) bytes: u64,
+    pub(crate) durability: Durability,
+}
+
+impl Charge {
+    pub(crate) fn new(event: EventRef<'_>, share: Share, retention: &Retention) -> Self {
+        let durability = if retention.keeps_for_good(event) {
+            Durability::Lasting
+        } else if retention.fate(event, Timestamp(0)) == Fate::Kept {
+            Durability::List
+        } else {
+            Durability::Removable
+        };
+        let entry = Entry { id: event.id(), share };
+        Self { entry, created_at: event.created_at(), bytes: event_bytes(event), durability }
+    }
+}
+
+impl Quota {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self {
+            bytes_max,
+            bytes: AtomicU64::new(0),
+            lasting_bytes: AtomicU64::new(0),
+            floors: std::array::from_fn(|_| AtomicU64::new(0)),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add(&self, charge: &Charge) {
+        self.bytes.fetch_add(charge.bytes, Ordering::Relaxed);
+        if charge.durability == Durability::Lasting {
+            self.lasting_bytes.fetch_add(charge.bytes, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn release(&self, charge: &Charge) {
+        self.bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
+        if charge.durability == Durability::Lasting {
+            self.lasting_bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Keeps mirrors from bringing back an event that was removed to make room.
+    pub(crate) fn raise_floor(&self, removed: &Charge) {
+        let floor = &self.floors[removed.entry.share.index()];
+        floor.fetch_max(removed.created_at.0.saturating_add(1), Ordering::Relaxed);
+    }
+
+    pub(super) fn is_below_floor(&self, charge: &Charge) -> bool {
+        charge.created_at.0 < self.floors[charge.entry.share.index()].load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.bytes() > self.bytes_max + STRANGERS_OVERDRAFT_BYTES
+    }
+
+    pub(super) fn has_room_for_lasting(&self, bytes: u64) -> bool {
+        let lasting_bytes = self.lasting_bytes.load(Ordering::Relaxed);
+        lasting_bytes + bytes <= self.bytes_max / STRANGERS_LASTING_FRACTION
+    }
+}

@@ -1,0 +1,211 @@
+//! Keeps the list of the events that non-members have stored, and chooses which of them go.
+//!
+//! The [`Share`] that holds most loses its oldest events first. So a flood from one address pushes out itself,
+//! and not the messages that others have sent to members.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::mem;
+use std::sync::Arc;
+use std::time::Instant;
+
+use anyhow::Context;
+use crossbeam_channel::Receiver;
+use zeolite_policy::{Policy, Retention};
+use zeolite_proto::{PubKey, Seq};
+use zeolite_store::{ReadError, Store};
+
+use crate::data_dir::strangers::{self, Entry, FILE, Share};
+use crate::ingest::{Charge, Durability, Quota};
+use crate::limits::{PURGE_SLICE_EVENTS, STRANGERS_SLACK_FRACTION, STRANGERS_SWEEP_PERIOD};
+
+/// An event of a non-member, as it was found in the store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found {
+    pub(crate) seq: Seq,
+    pub(crate) charge: Charge,
+}
+
+/// The list of a running relay. Its file follows a moment later.
+pub(crate) struct StrangerList {
+    store: Store,
+    quota: Arc<Quota>,
+    /// From the admitter. The quota counts these already.
+    pub(super) arrivals: Receiver<Vec<Charge>>,
+    charges: Vec<Charge>,
+    /// Whether the file may differ from `charges`, so that it has to be written anew.
+    is_file_stale: bool,
+    swept_at: Instant,
+    /// Room is made above this. It exceeds the quota only if events that never go do.
+    bytes_limit: u64,
+    has_warned: bool,
+}
+
+impl StrangerList {
+    /// Reads the file, and charges the quota for the events that are still stored.
+    pub(crate) fn open(
+        store: Store,
+        policy: &Policy,
+        quota: Arc<Quota>,
+        arrivals: Receiver<Vec<Charge>>,
+    ) -> anyhow::Result<Self> {
+        let entries = strangers::read(store.dir()).with_context(|| format!("read {FILE}"))?;
+        let found =
+            look_up(&store, &entries, &policy.rules.retention, |key| policy.is_member(key))?;
+        let charges: Vec<_> = found.iter().map(|found| found.charge).collect();
+        for charge in &charges {
+            quota.add(charge);
+        }
+        Ok(Self {
+            store,
+            bytes_limit: quota.bytes_max,
+            quota,
+            arrivals,
+            charges,
+            // Its last line may be torn.
+            is_file_stale: true,
+            swept_at: Instant::now(),
+            has_warned: false,
+        })
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.quota.bytes()
+    }
+
+    /// Takes in these events and all that wait, and saves the list.
+    pub(super) fn add(&mut self, mut arrived: Vec<Charge>) {
+        arrived.extend(self.arrivals.try_iter().flatten());
+        if arrived.is_empty() {
+            return;
+        }
+        self.charges.extend(&arrived);
+        if self.is_file_stale || strangers::append(self.store.dir(), &entries(&arrived)).is_err() {
+            self.rewrite();
+        }
+    }
+
+    /// The events that have to go for the quota. The caller removes them, and calls [`Self::removed`].
+    pub(super) fn excess(&mut self, policy: &Policy) -> Result<Vec<Found>, ReadError> {
+        self.add(Vec::new());
+        if self.bytes() <= self.bytes_limit {
+            if self.swept_at.elapsed() >= STRANGERS_SWEEP_PERIOD {
+                self.sweep(policy)?;
+            }
+            return Ok(Vec::new());
+        }
+        let mut excess = self.sweep(policy)?;
+        let bytes_max = self.quota.bytes_max;
+        let slack = bytes_max / STRANGERS_SLACK_FRACTION;
+        let mut bytes: u64 = self.charges.iter().map(|charge| charge.bytes).sum();
+        let mut count = 0;
+        while bytes > bytes_max - slack && count < excess.len() {
+            bytes -= excess[count].charge.bytes;
+            count += 1;
+        }
+        self.bytes_limit = bytes_max.max(bytes + slack);
+        if count > 0 && !mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                bytes_max,
+                "non-members have filled their quota, so their oldest events are removed; \
+                 policy.stranger_events_bytes_max sets it"
+            );
+        }
+        excess.truncate(count);
+        Ok(excess)
+    }
+
+    /// Forgets events that are gone, and those whose authors have become members. Returns those that may be
+    /// removed, the first to go first.
+    pub(super) fn sweep(&mut self, policy: &Policy) -> Result<Vec<Found>, ReadError> {
+        self.add(Vec::new());
+        let listed = entries(&self.charges);
+        let retention = &policy.rules.retention;
+        let found = look_up(&self.store, &listed, retention, |key| policy.is_member(key))?;
+        let mut unseen: HashSet<_> = found.iter().map(|found| found.charge.entry.id).collect();
+        self.release(|charge| !unseen.remove(&charge.entry.id));
+        self.swept_at = Instant::now();
+        Ok(in_order_of_removal(found))
+    }
+
+    /// To be called before events are removed to make room, so that no mirror brings them back.
+    pub(super) fn raise_floors(&self, going: &[Found]) {
+        for found in going {
+            self.quota.raise_floor(&found.charge);
+        }
+    }
+
+    pub(super) fn removed(&mut self, removed: &[Found]) {
+        if !removed.is_empty() {
+            let ids: HashSet<_> = removed.iter().map(|found| found.charge.entry.id).collect();
+            self.release(|charge| ids.contains(&charge.entry.id));
+        }
+    }
+
+    fn release(&mut self, mut is_gone: impl FnMut(&Charge) -> bool) {
+        let count = self.charges.len();
+        for gone in self.charges.extract_if(.., |charge| is_gone(charge)) {
+            self.quota.release(&gone);
+        }
+        if self.charges.len() < count {
+            self.rewrite();
+        }
+    }
+
+    fn rewrite(&mut self) {
+        let written = strangers::write(self.store.dir(), &entries(&self.charges));
+        if let Err(error) = &written {
+            tracing::warn!(%error, "{FILE} could not be saved, so a restart may forget new entries");
+        }
+        self.is_file_stale = written.is_err();
+    }
+}
+
+/// As [`StrangerList::sweep`], for a store on which no relay runs.
+pub(super) fn listed_in_file(store: &Store, retention: &Retention) -> anyhow::Result<Vec<Found>> {
+    let entries = strangers::read(store.dir()).with_context(|| format!("read {FILE}"))?;
+    Ok(in_order_of_removal(look_up(store, &entries, retention, |_| false)?))
+}
+
+fn entries(charges: &[Charge]) -> Vec<Entry> {
+    charges.iter().map(|charge| charge.entry).collect()
+}
+
+/// Each event that is stored and by no member, once.
+fn look_up(
+    store: &Store,
+    entries: &[Entry],
+    retention: &Retention,
+    is_member: impl Fn(&PubKey) -> bool,
+) -> Result<Vec<Found>, ReadError> {
+    let mut found = Vec::new();
+    for part in entries.chunks(PURGE_SLICE_EVENTS) {
+        let snapshot = store.snapshot()?;
+        for entry in part {
+            if let Some((seq, event)) = snapshot.by_id(&entry.id)?
+                && !is_member(&event.pubkey())
+            {
+                found.push(Found { seq, charge: Charge::new(event, entry.share, retention) });
+            }
+        }
+    }
+    found.sort_unstable_by_key(|found| found.seq);
+    found.dedup_by_key(|found| found.seq);
+    Ok(found)
+}
+
+/// Leaves out the events that never go. The place of each other event follows from the bytes that its share
+/// holds when all older ones are gone.
+fn in_order_of_removal(mut found: Vec<Found>) -> Vec<Found> {
+    found.retain(|found| found.charge.durability != Durability::Lasting);
+    found.sort_unstable_by_key(|found| Reverse((found.charge.created_at, found.seq)));
+    let mut held = [0; Share::COUNT];
+    let mut ranked = Vec::with_capacity(found.len());
+    for event in found {
+        let share_bytes = &mut held[event.charge.entry.share.index()];
+        *share_bytes += event.charge.bytes;
+        ranked.push((*share_bytes, event));
+    }
+    ranked.sort_by_key(|(share_bytes, _)| *share_bytes);
+    ranked.into_iter().rev().map(|(_, event)| event).collect()
+}

@@ -1,0 +1,77 @@
+//! Events that people sign with other keys than their own: the login tells whose they are.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, now};
+
+use crate::admin::{self, command};
+use crate::members_only::{BOB, NO_MEMBER, client_as, configure};
+use crate::support::{check_refused, pubkey, relay};
+
+const STRANGER: usize = 30;
+const ONE_TIME: usize = 31;
+const BANNED: &str = "blocked: this author may not write here";
+
+/// As White Noise sends it.
+fn group_message() -> Value {
+    let mut factory = Factory::new(1);
+    let draft = factory.draft(ONE_TIME).kind(445).at(now()).tag(&["h", &"ab".repeat(32)]);
+    draft.content(&"QUJD".repeat(30_000)).build()
+}
+
+fn wrap(kind: u16, author: usize, to: usize) -> Value {
+    let tags = json!([["p", pubkey(to)]]);
+    Factory::new(1).draft(author).kind(kind).at(now()).tags(tags).content("QUJD").build()
+}
+
+#[test]
+fn group_message_is_accepted_only_on_the_connection_of_a_member() {
+    let relay = relay(configure);
+    let message = group_message();
+    check_refused(&mut client_as(&relay, &[STRANGER]), &message, NO_MEMBER);
+    let only_members = "restricted: only members may write here";
+    check_refused(&mut client_as(&relay, &[ONE_TIME]), &message, only_members);
+
+    let mut bob = client_as(&relay, &[BOB]);
+    bob.publish(&message);
+    assert_eq!(bob.query("group", &json!({"kinds": [445]})), [message]);
+    // A channel of Concord names no member either.
+    client_as(&relay, &[BOB]).publish(&wrap(1059, ONE_TIME, STRANGER));
+    let note = Factory::new(1).note(STRANGER, now(), "a member only passes it on");
+    check_refused(&mut bob, &note, only_members);
+}
+
+#[test]
+fn relay_that_everybody_reads_asks_for_the_login_that_a_group_message_needs() {
+    let relay = relay(|config| {
+        configure(config);
+        config.auth.members_only = false;
+    });
+    let message = group_message();
+    let mut client = relay.client();
+    client.send(&json!(["EVENT", message]));
+    let challenge = client.recv();
+    assert_eq!(challenge[0], "AUTH", "{challenge}");
+    let refusal = "auth-required: log in as a member to send this";
+    client.expect(json!(["OK", message["id"], false, refusal]));
+    client.login(&mut Factory::new(1), BOB, challenge[1].as_str().unwrap());
+    client.publish(&message);
+}
+
+#[test]
+fn banned_key_can_neither_sign_nor_send_a_wrap() {
+    let private = relay(configure);
+    let public = relay(|config| {
+        admin::configure(config);
+        config.auth.prompted = true;
+    });
+    for relay in [private, public] {
+        command(&relay, "banpubkey", json!([pubkey(STRANGER)]));
+        for kind in [1059, 21_059] {
+            let mut banned = client_as(&relay, &[STRANGER]);
+            check_refused(&mut banned, &wrap(kind, ONE_TIME, BOB), BANNED);
+            let mut other = client_as(&relay, &[ONE_TIME]);
+            check_refused(&mut other, &wrap(kind, STRANGER, BOB), BANNED);
+            other.publish(&wrap(kind, ONE_TIME, BOB));
+        }
+    }
+}

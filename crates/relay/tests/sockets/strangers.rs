@@ -1,0 +1,252 @@
+//! What non-members store on a relay for members: one quota, and the first to be removed.
+
+use serde_json::{Value, json};
+use zeolite_relay::config::Config;
+use zeolite_testkit::{Factory, WsClient, eventually, id_of, now};
+
+use crate::members_only::{self, BOB, client_as};
+use crate::support::{TIME, TestRelay, check_refused, count, pubkey, relay, relay_in};
+
+const STRANGER: usize = 30;
+/// Keys from here on sign one event each.
+const ONE_TIME_KEYS: usize = 1_000;
+
+const QUOTA: usize = 1 << 20;
+
+fn private(config: &mut Config) {
+    members_only::configure(config);
+    config.policy.stranger_events_bytes_max = Some(QUOTA);
+}
+
+/// Everybody reads, and writes to Bob.
+fn with_mentions(config: &mut Config) {
+    private(config);
+    config.auth.members_only = false;
+    config.policy.accept_mentions = true;
+}
+
+/// Gift wraps to Bob, of 60 kB each in the store.
+fn wraps(numbers: std::ops::Range<usize>) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    let content = "QUJD".repeat(20_000);
+    let wrap = |number: usize| {
+        let draft = factory.draft(ONE_TIME_KEYS + number).kind(1059).at(now() - 60);
+        draft.tags(json!([["p", pubkey(BOB)]])).content(&content).build()
+    };
+    numbers.map(wrap).collect()
+}
+
+fn mention(number: u64, created_at: u64) -> Value {
+    let mut factory = Factory::new(1);
+    let draft = factory.draft(STRANGER).at(created_at).tags(json!([["p", pubkey(BOB)]]));
+    draft.content(&number.to_string()).padded_to(8_000).build()
+}
+
+fn notes_of_bob(count: u64, bytes: usize) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    (0..count).map(|at| factory.draft(BOB).at(TIME + at).padded_to(bytes).build()).collect()
+}
+
+fn stored_bytes(relay: &TestRelay) -> usize {
+    relay.core().store().stored_bytes().unwrap() as usize
+}
+
+fn has(client: &mut WsClient, event: &Value) -> bool {
+    count(client, &json!({"ids": [id_of(event)]})) == 1
+}
+
+#[test]
+fn flood_of_wraps_evicts_nothing_of_members_from_a_full_store() {
+    let bytes_max = 2 << 20;
+    let relay = relay(|config| {
+        private(config);
+        config.store.events_bytes_max = Some(bytes_max);
+        config.store.retention_s = 1;
+    });
+    let mut bob = client_as(&relay, &[BOB]);
+    let own_wrap = wraps(500..501).remove(0);
+    bob.publish(&own_wrap);
+    // A pass that freed its usual sixteenth would have to take some of these.
+    let mut notes = 0;
+    for note in notes_of_bob(100, 20_000) {
+        if stored_bytes(&relay) < bytes_max - 50_000 {
+            bob.publish(&note);
+            notes += 1;
+        }
+    }
+    assert!(stored_bytes(&relay) > bytes_max - bytes_max / 16);
+
+    client_as(&relay, &[STRANGER]).publish_all(&wraps(0..60));
+    eventually("the store fits", || stored_bytes(&relay) <= bytes_max);
+    assert_eq!(count(&mut bob, &json!({"kinds": [1]})), notes);
+    assert!(has(&mut bob, &own_wrap));
+    // No floor has risen either.
+    bob.publish(&Factory::new(1).note(BOB, TIME - 1, "an old note"));
+}
+
+#[test]
+fn growing_members_push_out_strangers_before_their_own_older_notes() {
+    let relay = relay(|config| {
+        private(config);
+        config.store.events_bytes_max = Some(2 << 20);
+        config.store.retention_s = 1;
+    });
+    client_as(&relay, &[STRANGER]).publish_all(&wraps(0..15));
+    let mut bob = client_as(&relay, &[BOB]);
+    bob.publish_all(&notes_of_bob(75, 20_000));
+    eventually("the store fits", || stored_bytes(&relay) <= 2 << 20);
+    assert_eq!(count(&mut bob, &json!({"kinds": [1]})), 75);
+    assert!((1..15).contains(&count(&mut bob, &json!({"kinds": [1059]}))));
+}
+
+#[test]
+fn wraps_mentions_and_open_kinds_share_one_quota_without_a_size_limit() {
+    let relay = relay(with_mentions);
+    let mut factory = Factory::new(1);
+    let mut relay_list =
+        |number| factory.draft(ONE_TIME_KEYS + number).kind(10_002).padded_to(8_000).build();
+    let relay_lists: Vec<_> = (0..200).map(&mut relay_list).collect();
+    let mentions: Vec<_> = (0..200).map(|number| mention(number, TIME + number)).collect();
+    for events in [wraps(0..30), relay_lists, mentions] {
+        relay.client().publish_all(&events);
+        eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
+    }
+    assert!(stored_bytes(&relay) > QUOTA / 2, "only the excess is removed");
+    eventually("the metrics tell", || {
+        relay.metric("zeolite_retention_removed_total{rule=\"strangers\"}") > 0
+            && relay.metric("zeolite_stranger_bytes") == stored_bytes(&relay) as u64
+    });
+}
+
+#[test]
+fn flood_pushes_out_its_own_events_and_not_those_from_other_addresses() {
+    let relay = relay(with_mentions);
+    let early = mention(0, TIME);
+    relay.client_at("127.0.0.2").unwrap().publish(&early);
+    relay.client_at("127.0.0.3").unwrap().publish_all(&wraps(0..50));
+    eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
+    assert!(has(&mut relay.client(), &early));
+}
+
+#[test]
+fn mirror_fills_the_quota_and_does_not_bring_back_what_was_removed() {
+    let upstream = relay(|_| {});
+    let mentions: Vec<_> = (0..200).map(|number| mention(number, TIME + number)).collect();
+    upstream.client().publish_all(&mentions);
+    let relay = relay(|config| {
+        with_mentions(config);
+        let url = zeolite_mirror::RelayAddress::parse(&upstream.url).unwrap();
+        config.mirror = vec![zeolite_mirror::Settings { url, audit_s: 1, ..Default::default() }];
+    });
+    let mut client = relay.client();
+    let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
+    eventually("the newest are copied", || has(&mut client, &mentions[199]));
+    eventually("the quota holds", || relay.metric(removed) > 0 && stored_bytes(&relay) <= QUOTA);
+    // Each of these messages belongs to a later comparison.
+    let comparisons = || upstream.metric("zeolite_jobs_total{kind=\"reconcile\"}");
+    let before = comparisons();
+    eventually("the mirror compares again", || comparisons() >= before + 3);
+    assert!(has(&mut client, &mentions[199]));
+    assert!(relay.core().store().last_seq().0 <= 200, "no event was stored twice");
+}
+
+#[test]
+fn quota_outlives_a_restart_and_spares_what_was_stored_under_other_rules() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = relay_in(dir.path(), |_| {});
+    let earlier = wraps(100..130);
+    open.client().publish_all(&earlier);
+    let earlier_bytes = stored_bytes(&open);
+    open.stop();
+
+    for first in [0, 12, 24] {
+        let relay = relay_in(dir.path(), private);
+        let mut stranger = client_as(&relay, &[STRANGER]);
+        // Sending a stored event again does not make it a stranger's.
+        stranger.publish_all(&earlier[..10]);
+        stranger.publish_all(&wraps(first..first + 12));
+        eventually("the quota holds", || stored_bytes(&relay) <= earlier_bytes + QUOTA);
+        let mut bob = client_as(&relay, &[BOB]);
+        assert!(earlier.iter().all(|wrap| has(&mut bob, wrap)));
+        relay.stop();
+    }
+}
+
+#[test]
+fn events_of_somebody_who_has_become_a_member_leave_the_quota() {
+    let relay = relay(with_mentions);
+    let first = mention(0, TIME);
+    relay.client().publish(&first);
+    crate::admin::command(&relay, "allowpubkey", json!([pubkey(STRANGER)]));
+    relay.client().publish_all(&wraps(0..30));
+    eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
+    assert!(has(&mut relay.client(), &first));
+}
+
+#[test]
+fn requests_to_vanish_by_fresh_keys_are_bounded_and_a_former_member_can_still_vanish() {
+    let relay = relay(with_mentions);
+    let mut factory = Factory::new(1);
+    crate::admin::command(&relay, "allowpubkey", json!([pubkey(STRANGER)]));
+    let note = factory.note(STRANGER, TIME, "of a member");
+    let mut client = relay.client();
+    client.publish(&note);
+    crate::admin::command(&relay, "unallowpubkey", json!([pubkey(STRANGER)]));
+
+    let mut request = |author: usize| {
+        let draft = factory.draft(author).kind(62).at(TIME + 1).tag(&["relay", "ALL_RELAYS"]);
+        draft.padded_to(4_000).build()
+    };
+    let refusal = (0..200).find_map(|number| {
+        let (is_accepted, text) = client.try_publish(&request(ONE_TIME_KEYS + number)).unwrap();
+        (!is_accepted).then_some(text)
+    });
+    assert_eq!(refusal.unwrap(), "restricted: this relay has no room for more of these");
+    assert!(stored_bytes(&relay) <= QUOTA / 2 + 10_000);
+    client.publish(&request(STRANGER));
+    assert!(!has(&mut client, &note));
+    client.publish(&mention(0, TIME + 2));
+}
+
+#[test]
+fn quota_of_zero_refuses_strangers_and_takes_the_wraps_of_members() {
+    let relay = relay(|config| {
+        private(config);
+        config.policy.stranger_events_bytes_max = Some(0);
+    });
+    let mut factory = Factory::new(1);
+    let wrap = wraps(0..1).remove(0);
+    let to_bob = json!([["p", pubkey(BOB)]]);
+    let mut stranger = client_as(&relay, &[STRANGER]);
+    for event in [
+        wrap.clone(),
+        factory.draft(ONE_TIME_KEYS).kind(21_059).at(now()).tags(to_bob).build(),
+        factory.draft(STRANGER).kind(10_002).build(),
+    ] {
+        check_refused(&mut stranger, &event, "restricted: only members may write here");
+    }
+    let vanish = factory.draft(STRANGER).kind(62).tag(&["relay", "ALL_RELAYS"]).build();
+    assert!(!stranger.try_publish(&vanish).unwrap().0);
+    assert_eq!(stored_bytes(&relay), 0);
+    client_as(&relay, &[BOB]).publish(&wrap);
+}
+
+#[test]
+fn ephemeral_flood_pushes_out_no_kept_event_of_a_member() {
+    let relay = relay(|config| {
+        private(config);
+        config.live.ephemeral_keep_s = 600;
+        config.live.ephemeral_bytes_max = 1 << 20;
+    });
+    let mut factory = Factory::new(1);
+    let mut bob = client_as(&relay, &[BOB]);
+    let typing = factory.draft(BOB).kind(20_001).at(now()).build();
+    bob.publish(&typing);
+    let content = "QUJD".repeat(20_000);
+    let mut stranger = client_as(&relay, &[STRANGER]);
+    for number in 0..30 {
+        let draft = factory.draft(ONE_TIME_KEYS + number).kind(21_059).at(now());
+        stranger.publish(&draft.tags(json!([["p", pubkey(BOB)]])).content(&content).build());
+    }
+    assert_eq!(bob.query("kept", &json!({"kinds": [20_001]})), [typing]);
+}

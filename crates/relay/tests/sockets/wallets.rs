@@ -1,0 +1,96 @@
+//! Wallets (NIP-47) on a relay for members. Neither side logs in, and the filters are those of Alby's SDK.
+
+use serde_json::{Value, json};
+use zeolite_relay::config::Config;
+use zeolite_testkit::{Factory, WsClient, id_of, now};
+
+use crate::admin::command;
+use crate::members_only::{BOB, LOG_IN, client_as, configure};
+use crate::support::{TestRelay, check_refused, pubkey, relay};
+
+const WALLET: usize = 40;
+const APP: usize = 41;
+
+const INFO: u16 = 13_194;
+const REQUEST: u16 = 23_194;
+const RESPONSE: u16 = 23_195;
+const NOTIFICATION: u16 = 23_197;
+
+fn event(kind: u16, author: usize, tags: Value, base64_bytes: usize) -> Value {
+    let content = "QUJD".repeat(base64_bytes / 4);
+    Factory::new(1).draft(author).kind(kind).at(now()).tags(tags).content(&content).build()
+}
+
+fn request() -> Value {
+    event(REQUEST, APP, json!([["p", pubkey(WALLET)], ["encryption", "nip44_v2"]]), 800)
+}
+
+#[test]
+fn wallet_that_is_a_member_serves_an_app_without_any_login() {
+    let private: fn(&mut Config) = configure;
+    let public_reading: fn(&mut Config) = |config| {
+        configure(config);
+        config.auth.members_only = false;
+        config.auth.prompted = true;
+    };
+    for configure in [private, public_reading] {
+        let relay = relay(configure);
+        command(&relay, "allowpubkey", json!([pubkey(WALLET)]));
+        pay(&relay, client_as(&relay, &[]));
+    }
+}
+
+fn pay(relay: &TestRelay, mut wallet: WsClient) {
+    let mut app = client_as(relay, &[]);
+    let info = event(INFO, WALLET, json!([["encryption", "nip44_v2"]]), 0);
+    wallet.publish(&info);
+    wallet.query("requests", &json!({"kinds": [REQUEST], "#p": [pubkey(WALLET)]}));
+    let of_wallet = json!([pubkey(WALLET)]);
+    let info_filter = json!({"kinds": [INFO], "limit": 1, "authors": of_wallet});
+    assert_eq!(app.query("info", &info_filter), [info]);
+
+    let request = request();
+    let id = id_of(&request);
+    app.query("response", &json!({"kinds": [RESPONSE], "authors": of_wallet, "#e": [id]}));
+    app.query("news", &json!({"kinds": [NOTIFICATION], "authors": of_wallet, "#p": [pubkey(APP)]}));
+    app.publish(&request);
+    wallet.expect(json!(["EVENT", "requests", request]));
+    let response = event(RESPONSE, WALLET, json!([["e", id]]), 60_000);
+    wallet.publish(&response);
+    app.expect(json!(["EVENT", "response", response]));
+    let notification = event(NOTIFICATION, WALLET, json!([["p", pubkey(APP)]]), 800);
+    wallet.publish(&notification);
+    app.expect(json!(["EVENT", "news", notification]));
+}
+
+#[test]
+fn wallet_that_is_no_member_may_only_answer_a_member() {
+    let relay = relay(configure);
+    let mut wallet = client_as(&relay, &[]);
+    let refusal = "restricted: only the wallets of members may use this relay; \
+                   make the wallet's key a member";
+    let response = event(RESPONSE, WALLET, json!([["p", pubkey(APP)]]), 60_000);
+    for event in [&event(INFO, WALLET, json!([]), 0), &request(), &response] {
+        check_refused(&mut wallet, event, refusal);
+    }
+    client_as(&relay, &[BOB]).publish(&request());
+    wallet.publish(&response);
+}
+
+#[test]
+fn filters_that_name_no_wallet_or_ask_for_more_need_a_member() {
+    let relay = relay(configure);
+    let mut stranger = client_as(&relay, &[]);
+    let of_bob = json!([pubkey(BOB)]);
+    for filter in [
+        json!({"kinds": [RESPONSE]}),
+        json!({"kinds": [INFO]}),
+        json!({"kinds": [INFO], "#p": of_bob}),
+        json!({"kinds": [INFO, 0], "authors": of_bob}),
+        json!({"kinds": [RESPONSE, 24_133], "authors": of_bob}),
+        json!({"authors": of_bob}),
+    ] {
+        stranger.send(&json!(["REQ", "q", filter]));
+        assert_eq!(stranger.recv()[2], LOG_IN, "{filter}");
+    }
+}
