@@ -177,16 +177,18 @@ impl Policy {
         if !self.rules.authors_only || self.member_behind(event, logins).is_some() {
             return Ok(Permission::Full);
         }
-        let judged = match self.rules.stranger_events_bytes_max {
-            Some(0) => Err(ONLY_MEMBERS),
-            _ => self.judge_stranger(event),
-        };
-        judged.map(|()| Permission::Exempt).map_err(|text| Reason::new(Prefix::Restricted, text))
+        match self.judge_stranger(event) {
+            Ok(()) => Ok(Permission::Exempt),
+            Err(text) => Err(Reason::new(Prefix::Restricted, text)),
+        }
     }
 
     /// The error is the text of the refusal.
     fn judge_stranger(&self, event: EventRef<'_>) -> Result<(), &'static str> {
         let kind = event.kind();
+        if self.rules.stranger_events_bytes_max == Some(0) {
+            return Err(ONLY_MEMBERS);
+        }
         if self.rules.kinds_open.contains(&kind) {
             return Ok(());
         }

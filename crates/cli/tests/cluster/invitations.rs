@@ -7,7 +7,7 @@ use std::fs;
 
 use nostr_sdk::prelude::Keys;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, WsClient, eventually, now};
+use zeolite_testkit::{Factory, WsClient, eventually, id_of, now};
 
 use super::{Cluster, PUBLIC_URL};
 
@@ -201,4 +201,33 @@ fn roles_changed_on_nodes_that_were_apart_are_all_kept() {
     assert_eq!(Vec::from_iter(&view.members[&second]), ["blue"]);
     assert_eq!(Vec::from_iter(view.labels().into_keys()), ["blue", "old", "red"]);
     assert_eq!(view.labels()["old"], Some("Veterans"));
+}
+
+#[test]
+fn quota_of_strangers_holds_on_every_node_and_spares_the_group_messages_of_members() {
+    let quota = 1 << 20;
+    let config = PRIVATE.replace("[auth]", &format!("stranger_events_bytes_max = {quota}\n[auth]"));
+    let cluster = Cluster::new(None, &config).started();
+    cluster.welcome(0, 0, &cluster.create_code(0));
+    let mut factory = people();
+    let content = "QUJD".repeat(20_000);
+    let message = factory.draft(100).kind(445).at(now() - 600).content(&content).build();
+    log_in(&cluster[0].url, 0).unwrap().publish(&message);
+
+    let member = factory.pubkey(0);
+    let mut stranger = log_in(&cluster[0].url, 1).unwrap();
+    for key in 101..141 {
+        let draft = factory.draft(key).kind(1059).at(now()).tag(&["p", &member]);
+        stranger.publish(&draft.content(&content).build());
+    }
+    // Nodes pass events on in their order, so this one follows the flood.
+    let last = factory.note(0, now(), "the last one");
+    log_in(&cluster[0].url, 0).unwrap().publish(&last);
+    for node in 0..3 {
+        cluster.await_events(node, [&message, &last]);
+        eventually("the quota holds", || {
+            cluster[node].metric("zeolite_stored_bytes") < quota + 100_000
+        });
+        assert!(cluster.ids(node).contains(&id_of(&message)));
+    }
 }

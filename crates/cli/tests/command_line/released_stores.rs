@@ -161,7 +161,11 @@ fn relay_on_a_released_store_obeys_its_tombstones_and_bans() {
         let stored = ids_of(&events(&dir, "exported.ndjson"));
         let sent = events(&dir, "sent.ndjson");
         assert!(sent.iter().filter(|event| !stored.contains(&id_of(event))).count() > 50);
-        for event in &sent {
+        // Older releases removed the gift wraps of an author who vanished, which today's relay keeps.
+        let vanished = Factory::new(8).pubkey(3);
+        for event in
+            sent.iter().filter(|event| event["kind"] != 1059 || event["pubkey"] != vanished)
+        {
             client.try_publish(event).expect("an answer");
         }
         assert_whole(&dir, "store");

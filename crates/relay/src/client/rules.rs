@@ -34,10 +34,18 @@ impl ConnReader<'_> {
         let logins = viewer.logins();
         policy.judge_logins(event, logins)?;
         let protocol = Protocol::of(event.kind());
-        if let Some(protocol) = protocol
-            && self.conn.login.has_own_rules_for(protocol)
-        {
-            return self.judge_message(policy, protocol, event, logins);
+        // The exemptions for mentions and open kinds do not hold for those who need no login.
+        let login = &self.conn.login;
+        match protocol {
+            Some(Protocol::Signer) if login.carries_signers() => {
+                return self.judge_message(policy, Protocol::Signer, event, logins);
+            }
+            Some(Protocol::Wallet)
+                if login.is_members_only() && policy.member_behind(event, logins).is_none() =>
+            {
+                return self.judge_message(policy, Protocol::Wallet, event, logins);
+            }
+            _ => {}
         }
         let refusal = match policy.judge_with_logins(event, clock::steady(), logins) {
             Err(refusal) if refusal.prefix == Prefix::Restricted => refusal,

@@ -12,7 +12,6 @@ use arc_swap::ArcSwap;
 use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use zeolite_policy::Protocol;
 use zeolite_proto::{
     Event, EventRef, Filter, PrivateKinds, PubKey, Reason, Recipients, RelayMsg, Seq, Viewer,
 };
@@ -133,12 +132,12 @@ impl Login {
         self.auth.terms.members_only && !self.auth.terms.is_signer_inbox(filters)
     }
 
-    /// Whether the events of a protocol come without a login, so that the rules for other events do not fit.
-    pub(crate) fn has_own_rules_for(&self, protocol: Protocol) -> bool {
-        match protocol {
-            Protocol::Signer => self.auth.terms.carries_signers(),
-            _ => self.auth.terms.members_only,
-        }
+    pub(crate) fn is_members_only(&self) -> bool {
+        self.auth.terms.members_only
+    }
+
+    pub(crate) fn carries_signers(&self) -> bool {
+        self.auth.terms.carries_signers()
     }
 
     /// Whether remote signers and apps may talk although the relay knows neither of their keys.

@@ -76,7 +76,9 @@ impl Screen {
         }
         let charge = Charge::new(event, share, &policy.rules.retention);
         if charge.durability == Durability::Lasting {
+            // Each node bounds the requests of its own clients, and all must carry them out.
             if !self.quota.has_room_for_lasting(charge.bytes)
+                && !origin.is_from_node()
                 && !self.is_request_of_former_member(event, policy)
             {
                 let text = "this relay has no room for more of these";

@@ -149,7 +149,7 @@ impl Slice {
 
 impl Pass<'_> {
     pub fn run(&self, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
-        self.run_with(&|| listed_in_file(self.store, self.retention), remove)
+        self.run_with(&|| listed_in_file(self.store, self.retention, self.now), remove)
     }
 
     fn run_with(
@@ -244,22 +244,20 @@ impl Run<'_, '_> {
     fn size(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
         let Pass { store, retention, now, is_dry, .. } = *self.pass;
         let Some(exempt) = exempt(retention) else { return Ok(true) };
-        let exempt_bytes = store.exempt_bytes(&exempt)?;
-        self.report.exempt_bytes = Some(exempt_bytes);
         let stored_bytes = match is_dry {
             true => self.report.stored_bytes.saturating_sub(self.report.total().bytes),
             false => store.stored_bytes()?,
         };
+        // The exempt events and the strangers' are read after the size, so none that it counts is missed.
+        let exempt_bytes = store.exempt_bytes(&exempt)?;
+        self.report.exempt_bytes = Some(exempt_bytes);
         let bytes = stored_bytes.saturating_sub(exempt_bytes);
         if retention.excess_bytes(bytes) == 0 {
             return Ok(true);
         }
 
-        // The list is read after the size, so it has every stranger's event that the size counts.
         let mut strangers = strangers()?;
-        strangers.retain(|found| {
-            found.charge.durability == Durability::Removable && !(is_dry && self.is_too_old(found))
-        });
+        strangers.retain(|found| found.charge.durability == Durability::Removable);
         let strangers_bytes: u64 = strangers.iter().map(|found| found.charge.bytes).sum();
         if !self.size_of_strangers(&strangers, retention.excess_bytes(bytes))? {
             return Ok(false);
@@ -283,13 +281,6 @@ impl Run<'_, '_> {
         }
         Ok(self.size_by_date(&mut plan, &fates)?
             && self.size_by_arrival(&mut plan, &fates, cutoff)?)
-    }
-
-    /// Whether a dry run has counted this event for a rule.
-    fn is_too_old(&self, found: &Found) -> bool {
-        let Pass { store, retention, now, .. } = *self.pass;
-        let Ok(snapshot) = store.snapshot() else { return false };
-        matches!(snapshot.get(found.seq), Ok(Some(event)) if retention.fate(event, now) != Fate::Free)
     }
 
     /// Removes events of non-members in their order, until `excess` bytes are free.

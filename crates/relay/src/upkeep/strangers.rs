@@ -11,8 +11,8 @@ use std::time::Instant;
 
 use anyhow::Context;
 use crossbeam_channel::Receiver;
-use zeolite_policy::{Policy, Retention};
-use zeolite_proto::{PubKey, Seq};
+use zeolite_policy::{Fate, Policy, Retention};
+use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
 use crate::data_dir::strangers::{self, Entry, FILE, Share};
@@ -33,6 +33,8 @@ pub(crate) struct StrangerList {
     /// From the admitter. The quota counts these already.
     pub(super) arrivals: Receiver<Vec<Charge>>,
     charges: Vec<Charge>,
+    /// Replaced and deleted events. The caller wipes them from the archive, which has no quota.
+    pub(super) gone: Vec<EventId>,
     /// Whether the file may differ from `charges`, so that it has to be written anew.
     is_file_stale: bool,
     swept_at: Instant,
@@ -50,8 +52,7 @@ impl StrangerList {
         arrivals: Receiver<Vec<Charge>>,
     ) -> anyhow::Result<Self> {
         let entries = strangers::read(store.dir()).with_context(|| format!("read {FILE}"))?;
-        let found =
-            look_up(&store, &entries, &policy.rules.retention, |key| policy.is_member(key))?;
+        let LookedUp { found, gone } = look_up_strangers(&store, &entries, policy)?;
         let charges: Vec<_> = found.iter().map(|found| found.charge).collect();
         for charge in &charges {
             quota.add(charge);
@@ -62,6 +63,7 @@ impl StrangerList {
             quota,
             arrivals,
             charges,
+            gone,
             // Its last line may be torn.
             is_file_stale: true,
             swept_at: Instant::now(),
@@ -119,9 +121,9 @@ impl StrangerList {
     /// removed, the first to go first.
     pub(super) fn sweep(&mut self, policy: &Policy) -> Result<Vec<Found>, ReadError> {
         self.add(Vec::new());
-        let listed = entries(&self.charges);
-        let retention = &policy.rules.retention;
-        let found = look_up(&self.store, &listed, retention, |key| policy.is_member(key))?;
+        let LookedUp { found, gone } =
+            look_up_strangers(&self.store, &entries(&self.charges), policy)?;
+        self.gone.extend(gone);
         let mut unseen: HashSet<_> = found.iter().map(|found| found.charge.entry.id).collect();
         self.release(|charge| !unseen.remove(&charge.entry.id));
         self.swept_at = Instant::now();
@@ -161,37 +163,62 @@ impl StrangerList {
     }
 }
 
-/// As [`StrangerList::sweep`], for a store on which no relay runs.
-pub(super) fn listed_in_file(store: &Store, retention: &Retention) -> anyhow::Result<Vec<Found>> {
+/// As [`StrangerList::sweep`], for a store on which no relay runs. Events that are too old for a rule are left
+/// to that rule.
+pub(super) fn listed_in_file(
+    store: &Store,
+    retention: &Retention,
+    now: Timestamp,
+) -> anyhow::Result<Vec<Found>> {
     let entries = strangers::read(store.dir()).with_context(|| format!("read {FILE}"))?;
-    Ok(in_order_of_removal(look_up(store, &entries, retention, |_| false)?))
+    let is_too_old = |event: EventRef<'_>| matches!(retention.fate(event, now), Fate::TooOld(_));
+    Ok(in_order_of_removal(look_up(store, &entries, retention, is_too_old)?.found))
 }
 
 fn entries(charges: &[Charge]) -> Vec<Entry> {
     charges.iter().map(|charge| charge.entry).collect()
 }
 
-/// Each event that is stored and by no member, once.
+#[derive(Default)]
+struct LookedUp {
+    /// Each event once.
+    found: Vec<Found>,
+    /// Events that are not stored any more, if the store has an archive that may hold them.
+    gone: Vec<EventId>,
+}
+
 fn look_up(
     store: &Store,
     entries: &[Entry],
     retention: &Retention,
-    is_member: impl Fn(&PubKey) -> bool,
-) -> Result<Vec<Found>, ReadError> {
-    let mut found = Vec::new();
+    is_left_out: impl Fn(EventRef<'_>) -> bool,
+) -> Result<LookedUp, ReadError> {
+    let mut all = LookedUp::default();
     for part in entries.chunks(PURGE_SLICE_EVENTS) {
         let snapshot = store.snapshot()?;
         for entry in part {
-            if let Some((seq, event)) = snapshot.by_id(&entry.id)?
-                && !is_member(&event.pubkey())
-            {
-                found.push(Found { seq, charge: Charge::new(event, entry.share, retention) });
+            match snapshot.by_id(&entry.id)? {
+                Some((_, event)) if is_left_out(event) => {}
+                Some((seq, event)) => {
+                    all.found
+                        .push(Found { seq, charge: Charge::new(event, entry.share, retention) });
+                }
+                None if store.options().archive => all.gone.push(entry.id),
+                None => {}
             }
         }
     }
-    found.sort_unstable_by_key(|found| found.seq);
-    found.dedup_by_key(|found| found.seq);
-    Ok(found)
+    all.found.sort_unstable_by_key(|found| found.seq);
+    all.found.dedup_by_key(|found| found.seq);
+    Ok(all)
+}
+
+fn look_up_strangers(
+    store: &Store,
+    entries: &[Entry],
+    policy: &Policy,
+) -> Result<LookedUp, ReadError> {
+    look_up(store, entries, &policy.rules.retention, |event| policy.is_member(&event.pubkey()))
 }
 
 /// Leaves out the events that never go. The place of each other event follows from the bytes that its share

@@ -209,6 +209,24 @@ fn requests_to_vanish_by_fresh_keys_are_bounded_and_a_former_member_can_still_va
 }
 
 #[test]
+fn replaced_lists_of_a_stranger_do_not_fill_the_archive() {
+    let relay = relay(|config| {
+        with_mentions(config);
+        config.store.archive = true;
+    });
+    let mut factory = Factory::new(1);
+    let mut versions = |author, count| -> Vec<_> {
+        let version =
+            |at| factory.draft(author).kind(10_002).at(TIME + at).padded_to(8_000).build();
+        (0..count).map(version).collect()
+    };
+    relay.client().publish_all(&versions(BOB, 3));
+    relay.client().publish_all(&versions(STRANGER, 400));
+    let archived = || relay.metric("zeolite_archived_events") as usize;
+    eventually("the archive is bounded", || (2..2 + QUOTA / 8_000).contains(&archived()));
+}
+
+#[test]
 fn quota_of_zero_refuses_strangers_and_takes_the_wraps_of_members() {
     let relay = relay(|config| {
         private(config);

@@ -74,10 +74,13 @@ fn keeping(config: &Config, retention: &Retention) -> Vec<String> {
     );
     let keep_s = config.live.ephemeral_keep_s;
     let ephemeral = format!("Ephemeral events: up to {}.", duration(keep_s));
-    let rules = retention.rules.iter().map(retention_rule);
-    rules
-        .chain(applying([(true, rest), (config.store.archive, &archive), (keep_s > 0, &ephemeral)]))
-        .collect()
+    let others = applying([
+        (true, rest),
+        (config.policy.authors_only, "Events of non-members have limited room, and go first."),
+        (config.store.archive, &archive),
+        (keep_s > 0, &ephemeral),
+    ]);
+    retention.rules.iter().map(retention_rule).chain(others).collect()
 }
 
 fn retention_rule(rule: &RetentionRule) -> String {

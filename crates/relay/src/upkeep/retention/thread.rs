@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::mem;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, never, select};
 use zeolite_policy::Retention;
 use zeolite_proto::Seq;
-use zeolite_store::Store;
+use zeolite_store::{ArchivePart, Store};
 
 use super::{Cause, Pass, Report, Slice, Start};
 use crate::data_dir::policy::PolicyState;
@@ -129,6 +130,13 @@ impl RetentionThread {
                 removed.increment(part.len() as u64);
             }
             list.removed(&excess);
+        }
+        for ids in mem::take(&mut list.gone).chunks(PURGE_SLICE_EVENTS) {
+            let parts = ids.iter().copied().map(ArchivePart::Event).collect();
+            AdmitterIn::send_and_wait(&self.admitter, |done| AdmitterIn::WipeArchive {
+                parts,
+                done,
+            })?;
         }
         self.metrics.stranger_bytes.set(list.bytes() as f64);
         Ok(())
