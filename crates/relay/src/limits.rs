@@ -475,6 +475,12 @@ pub(crate) const STRANGERS_SLACK_FRACTION: u64 = 16;
 /// The part of that quota that events may take which are never removed: half.
 pub(crate) const STRANGERS_LASTING_FRACTION: u64 = 2;
 
+/// Ids of the events that were last removed for that quota: 16 bytes each in two tables, 4.5 MB.
+pub(crate) const STRANGERS_REMOVED_IDS_MAX: usize = 2 * 114_688;
+
+/// Seconds for which a stranger's event is new, so that a mirror may bring it although later ones were removed.
+pub(crate) const STRANGERS_NEW_S: u64 = 3_600;
+
 /// How often the list of a quota that is not full is checked for events that have expired or were deleted.
 pub(crate) const STRANGERS_SWEEP_PERIOD: Duration = Duration::from_secs(3_600);
 

@@ -216,18 +216,29 @@ fn quota_of_strangers_holds_on_every_node_and_spares_the_group_messages_of_membe
 
     let member = factory.pubkey(0);
     let mut stranger = log_in(&cluster[0].url, 1).unwrap();
-    for key in 101..141 {
+    // The quota holds 17 of them. Every node has each wrap before it is removed.
+    for key in 101..119 {
         let draft = factory.draft(key).kind(1059).at(now()).tag(&["p", &member]);
-        stranger.publish(&draft.content(&content).build());
+        let wrap = draft.content(&content).build();
+        stranger.publish(&wrap);
+        if key == 116 {
+            let has = |node| cluster.ids(node).contains(&id_of(&wrap));
+            eventually("the other nodes follow", || has(1) && has(2));
+        }
     }
-    // Nodes pass events on in their order, so this one follows the flood.
-    let last = factory.note(0, now(), "the last one");
-    log_in(&cluster[0].url, 0).unwrap().publish(&last);
+    let draft = factory.draft(141).kind(1059).at(now() - 86_400).tag(&["p", &member]);
+    let dated_back = draft.build();
     for node in 0..3 {
-        cluster.await_events(node, [&message, &last]);
+        let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
         eventually("the quota holds", || {
-            cluster[node].metric("zeolite_stored_bytes") < quota + 100_000
+            cluster[node].metric(removed) > 0
+                && cluster[node].metric("zeolite_stored_bytes") < quota + 100_000
         });
-        assert!(cluster.ids(node).contains(&id_of(&message)));
+    }
+    // The wraps of members are dated back too, and are new all the same.
+    log_in(&cluster[0].url, 0).unwrap().publish(&dated_back);
+    for node in 0..3 {
+        let has = |event| cluster.ids(node).contains(&id_of(event));
+        eventually("the events of the member are there", || has(&message) && has(&dated_back));
     }
 }

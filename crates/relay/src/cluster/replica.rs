@@ -12,6 +12,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_store::{ReadError, Store, Tombstone};
 
 use crate::data_dir::tombstones::{TombstoneLog, fits};
+use crate::ingest::NO_ROOM;
 use crate::mirrors::MirroredStore;
 
 /// Refusals that are remembered. Those with the lowest ids stay, so two comparisons keep the same.
@@ -74,12 +75,15 @@ impl Replica {
     }
 }
 
-/// A full or failing store says nothing about the event, and the mirror reports that itself.
+/// A full or failing store says nothing about the event, and the mirror reports that itself. Each node chooses
+/// for itself which events of non-members it has room for.
 fn is_refusal(outcome: &Outcome) -> bool {
-    !matches!(
-        outcome,
-        Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate | Outcome::Full | Outcome::Failed
-    )
+    match outcome {
+        Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate => false,
+        Outcome::Full | Outcome::Failed => false,
+        Outcome::Blocked(reason) => *reason != NO_ROOM,
+        _ => true,
+    }
 }
 
 impl LocalStore for Replica {

@@ -3,14 +3,20 @@
 //! The admitter adds what it stores, and sends the ids to `upkeep/strangers.rs`, which makes room. Neither
 //! waits for the other. While removals are far behind, the events of non-members are refused.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+use zeolite_mirror::RecentIds;
 use zeolite_policy::{Fate, Retention};
-use zeolite_proto::{EventRef, Timestamp};
+use zeolite_proto::{EventRef, Prefix, Reason, Timestamp};
 use zeolite_store::event_bytes;
 
 use crate::data_dir::strangers::{Entry, Share};
-use crate::limits::{STRANGERS_LASTING_FRACTION, STRANGERS_OVERDRAFT_BYTES};
+use crate::limits::{
+    STRANGERS_LASTING_FRACTION, STRANGERS_NEW_S, STRANGERS_OVERDRAFT_BYTES,
+    STRANGERS_REMOVED_IDS_MAX,
+};
 
 pub(crate) struct Quota {
     pub(crate) bytes_max: u64,
@@ -20,7 +26,15 @@ pub(crate) struct Quota {
     lasting_bytes: AtomicU64,
     /// For each share, one second more than the newest `created_at` that was removed.
     floors: [AtomicU64; Share::COUNT],
+    /// Events that were removed last. The floors do not hold for new events, which may be dated back.
+    removed: Mutex<RecentIds>,
 }
+
+/// The refusal of an event that a mirror or another node would bring back.
+pub(crate) const NO_ROOM: Reason = Reason {
+    prefix: Prefix::Blocked,
+    text: Cow::Borrowed("older than what this relay keeps of non-members"),
+};
 
 /// What can remove an event of a non-member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +77,7 @@ impl Quota {
             bytes: AtomicU64::new(0),
             lasting_bytes: AtomicU64::new(0),
             floors: std::array::from_fn(|_| AtomicU64::new(0)),
+            removed: Mutex::new(RecentIds::new(STRANGERS_REMOVED_IDS_MAX)),
         }
     }
 
@@ -84,14 +99,18 @@ impl Quota {
         }
     }
 
-    /// Keeps mirrors from bringing back an event that was removed to make room.
-    pub(crate) fn raise_floor(&self, removed: &Charge) {
-        let floor = &self.floors[removed.entry.share.index()];
-        floor.fetch_max(removed.created_at.0.saturating_add(1), Ordering::Relaxed);
+    /// Keeps mirrors from bringing back an event that is removed to make room.
+    pub(crate) fn note_removal(&self, charge: &Charge) {
+        let floor = &self.floors[charge.entry.share.index()];
+        floor.fetch_max(charge.created_at.0.saturating_add(1), Ordering::Relaxed);
+        self.removed.lock().insert(&charge.entry.id, 0);
     }
 
-    pub(super) fn is_below_floor(&self, charge: &Charge) -> bool {
-        charge.created_at.0 < self.floors[charge.entry.share.index()].load(Ordering::Relaxed)
+    /// Whether this event was removed to make room, or would have been.
+    pub(super) fn has_removed(&self, event: EventRef<'_>, share: Share, now: Timestamp) -> bool {
+        let floor = self.floors[share.index()].load(Ordering::Relaxed);
+        let is_below_floor = event.created_at().0 < floor && event.is_older(STRANGERS_NEW_S, now);
+        is_below_floor || self.removed.lock().contains(&event.id())
     }
 
     pub(super) fn is_overdrawn(&self) -> bool {

@@ -11,7 +11,7 @@ use zeolite_proto::{EventId, EventRef, Filter, Kind, Outcome, Prefix, Reason};
 use zeolite_store::{Scan, SliceBudget, Store};
 
 use super::origin::Origin;
-use super::quota::{Charge, Durability, Quota};
+use super::quota::{Charge, Durability, NO_ROOM, Quota};
 use crate::limits::FORMER_MEMBER_LOOKS_MAX;
 use crate::live::kept::Standing;
 use crate::system::clock;
@@ -84,8 +84,9 @@ impl Screen {
                 let text = "this relay has no room for more of these";
                 return Err(Reason::new(Prefix::Restricted, text));
             }
-        } else if !origin.is_from_client() && self.quota.is_below_floor(&charge) {
-            return Err(Reason::blocked("older than this relay keeps"));
+        } else if !origin.is_from_client() && self.quota.has_removed(event, share, clock::steady())
+        {
+            return Err(NO_ROOM);
         } else if self.quota.is_overdrawn() {
             let text = "non-members write too much at the moment; try again later";
             return Err(Reason::new(Prefix::RateLimited, text));

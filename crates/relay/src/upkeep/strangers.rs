@@ -131,9 +131,9 @@ impl StrangerList {
     }
 
     /// To be called before events are removed to make room, so that no mirror brings them back.
-    pub(super) fn raise_floors(&self, going: &[Found]) {
+    pub(super) fn note_removals(&self, going: &[Found]) {
         for found in going {
-            self.quota.raise_floor(&found.charge);
+            self.quota.note_removal(&found.charge);
         }
     }
 

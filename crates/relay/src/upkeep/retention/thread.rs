@@ -120,7 +120,7 @@ impl RetentionThread {
         let policy = Arc::clone(&self.policy.current());
         let excess = list.excess(&policy)?;
         if !excess.is_empty() {
-            list.raise_floors(&excess);
+            list.note_removals(&excess);
             for part in excess.chunks(PURGE_SLICE_EVENTS) {
                 let seqs = part.iter().map(|found| found.seq).collect();
                 AdmitterIn::send_and_wait(&self.admitter, |done| AdmitterIn::Remove {
@@ -160,7 +160,7 @@ impl RetentionThread {
                 let mut listed = listed.borrow_mut();
                 let going: Vec<_> =
                     slice.seqs.iter().filter_map(|seq| listed.remove(seq)).collect();
-                list.borrow().raise_floors(&going);
+                list.borrow().note_removals(&going);
                 evicted.extend(going);
             }
             self.remove(slice)?;
