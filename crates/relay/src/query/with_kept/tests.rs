@@ -9,6 +9,7 @@ use zeolite_testkit::{Factory, OracleLimits, OracleStore, run_seeds};
 
 use super::*;
 use crate::config::LiveConfig;
+use crate::live::kept::Standing;
 
 const STORED: u64 = 1;
 const EPHEMERAL: u64 = 20_001;
@@ -41,7 +42,7 @@ fn answer_is_that_of_a_store_with_all_events_however_it_is_sliced() {
             if kind == STORED {
                 admitter.admit(vec![Verified::trusted(event)], Timestamp(0)).unwrap();
             } else {
-                source.events.insert(event.view(), number, start);
+                source.events.insert(event.view(), Standing::Member, number, start);
                 if number <= ephemeral_seq {
                     json["kind"] = STAND_IN.into();
                 }
