@@ -322,7 +322,10 @@ impl<'r> Simulation<'r> {
 
     fn run(&mut self, conn: &Conn, job: &mut Job) -> JobStatus {
         let request = self.request_of(conn, job);
-        if let (Some(number), Job::Query(_)) = (request, &*job) {
+        // A query begins only when its outbox has room.
+        if let (Some(number), Job::Query(_)) = (request, &*job)
+            && conn.outbox.has_results_room()
+        {
             let newest = self.store.snapshot().expect("a snapshot").ceiling();
             self.requests[number].started.get_or_insert((self.steps, newest));
         }
