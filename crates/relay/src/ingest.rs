@@ -24,7 +24,7 @@ pub(crate) use gate::check_policy;
 pub(crate) use origin::{Upstream, Verification};
 pub(crate) use pace::Pacer;
 pub(crate) use queue::{Ingest, Queue, Received, SubmissionBatch};
-pub(crate) use quota::{Charge, Durability, NO_ROOM, Quota};
+pub(crate) use quota::{Charge, NO_ROOM, Permanence, Quota};
 pub(crate) use replicate::{AnswerTicket, Replication};
 pub(crate) use screen::Screen;
 pub(crate) use verify::Verifiers;

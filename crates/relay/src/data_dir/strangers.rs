@@ -1,7 +1,7 @@
 //! The file that lists which stored events came from non-members. An event does not tell that: members sign
 //! gift wraps and group messages with one-time keys too.
 //!
-//! Each line has the id of an event and its [`Share`], both in hex. An event that is not listed counts as a
+//! Each line has the id of an event and its [`SenderGroup`], both in hex. An event that is not listed counts as a
 //! member's. So a lost line or file removes nothing, and new lines need no sync.
 
 use std::fmt::Write as _;
@@ -22,9 +22,9 @@ const FIRST_LINE: &str = "version 1\n";
 /// One of 256 groups of senders. A group that holds most of the quota loses its events first. Millions of
 /// addresses fall into each group, so the file does not tell who sent a gift wrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Share(u8);
+pub(crate) struct SenderGroup(u8);
 
-impl Share {
+impl SenderGroup {
     pub(crate) const COUNT: usize = 256;
 
     /// `sender` is an address or the URL of an upstream.
@@ -40,7 +40,7 @@ impl Share {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) id: EventId,
-    pub(crate) share: Share,
+    pub(crate) group: SenderGroup,
 }
 
 /// The entries that can be read, each id once.
@@ -79,17 +79,17 @@ pub(crate) fn append(dir: &Path, entries: &[Entry]) -> io::Result<()> {
 
 fn lines(entries: &[Entry]) -> String {
     let mut text = String::new();
-    for Entry { id, share } in entries {
-        writeln!(text, "{id} {:02x}", share.0).expect("a string takes any text");
+    for Entry { id, group } in entries {
+        writeln!(text, "{id} {:02x}", group.0).expect("a string takes any text");
     }
     text
 }
 
 fn parse(line: &str) -> Option<Entry> {
-    let (id, share) = line.split_once(' ')?;
+    let (id, group) = line.split_once(' ')?;
     Some(Entry {
         id: EventId::from_hex(id).ok()?,
-        share: Share(u8::from_str_radix(share, 16).ok()?),
+        group: SenderGroup(u8::from_str_radix(group, 16).ok()?),
     })
 }
 
@@ -105,7 +105,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         run_seeds("strangers_file", 30, |rng| {
-            let mut random = || Entry { id: EventId(rng.random()), share: Share(rng.random()) };
+            let mut random =
+                || Entry { id: EventId(rng.random()), group: SenderGroup(rng.random()) };
             let entries: Vec<_> = (0..20).map(|_| random()).collect();
             write(dir.path(), &[]).unwrap();
             append(dir.path(), &entries[..5]).unwrap();

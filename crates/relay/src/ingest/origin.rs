@@ -11,7 +11,7 @@ use zeolite_websocket::push_text;
 use super::queue::InFlight;
 use super::replicate::HeldAnswer;
 use crate::conn::{Conn, ConnId, SignatureRecord};
-use crate::data_dir::strangers::Share;
+use crate::data_dir::strangers::SenderGroup;
 use crate::metrics::activity::Receipt;
 
 pub(super) struct Origin {
@@ -252,16 +252,16 @@ impl Origin {
         }
     }
 
-    /// The sender's share of the quota for non-members. `None` for the operator, who has no quota.
-    pub(super) fn share(&self) -> Option<Share> {
+    /// The sender's group in the quota for non-members. `None` for the operator, who has no quota.
+    pub(super) fn group(&self) -> Option<SenderGroup> {
         match &self.source {
             Source::Client { conn, .. } => {
-                Some(Share::of(&client_group(conn.client.address).to_string()))
+                Some(SenderGroup::of(&client_group(conn.client.address).to_string()))
             }
             Source::Mirror(batch, _) => match &batch.upstream.kind {
                 UpstreamKind::Relay(url)
                 | UpstreamKind::Collected(url)
-                | UpstreamKind::Node(url) => Some(Share::of(url)),
+                | UpstreamKind::Node(url) => Some(SenderGroup::of(url)),
                 UpstreamKind::Import => None,
             },
         }

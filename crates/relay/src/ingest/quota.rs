@@ -12,7 +12,7 @@ use zeolite_policy::{Fate, Retention};
 use zeolite_proto::{EventRef, Prefix, Reason, Timestamp};
 use zeolite_store::event_bytes;
 
-use crate::data_dir::strangers::{Entry, Share};
+use crate::data_dir::strangers::{Entry, SenderGroup};
 use crate::limits::{
     STRANGERS_LASTING_FRACTION, STRANGERS_NEW_S, STRANGERS_OVERDRAFT_BYTES,
     STRANGERS_REMOVED_IDS_MAX,
@@ -22,10 +22,10 @@ pub(crate) struct Quota {
     pub(crate) bytes_max: u64,
     /// Also counts events that have expired or were deleted, until retention next looks at the list.
     bytes: AtomicU64,
-    /// The part of `bytes` that is [`Durability::Lasting`].
+    /// The part of `bytes` that is [`Permanence::Lasting`].
     lasting_bytes: AtomicU64,
-    /// For each share, one second more than the newest `created_at` that was removed.
-    floors: [AtomicU64; Share::COUNT],
+    /// For each group, one second more than the newest `created_at` that was removed.
+    floors: [AtomicU64; SenderGroup::COUNT],
     /// Events that were removed last. The floors do not hold for new events, which may be dated back.
     removed: Mutex<RecentIds>,
 }
@@ -38,7 +38,7 @@ pub(crate) const NO_ROOM: Reason = Reason {
 
 /// What can remove an event of a non-member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Durability {
+pub(crate) enum Permanence {
     /// The quota, and `store.events_bytes_max`.
     Removable,
     /// Only the quota: `store.events_bytes_max` does not count profiles and lists.
@@ -53,20 +53,20 @@ pub(crate) struct Charge {
     pub(crate) entry: Entry,
     pub(crate) created_at: Timestamp,
     pub(crate) bytes: u64,
-    pub(crate) durability: Durability,
+    pub(crate) permanence: Permanence,
 }
 
 impl Charge {
-    pub(crate) fn new(event: EventRef<'_>, share: Share, retention: &Retention) -> Self {
-        let durability = if retention.keeps_for_good(event) {
-            Durability::Lasting
+    pub(crate) fn new(event: EventRef<'_>, group: SenderGroup, retention: &Retention) -> Self {
+        let permanence = if retention.keeps_for_good(event) {
+            Permanence::Lasting
         } else if retention.fate(event, Timestamp(0)) == Fate::Kept {
-            Durability::List
+            Permanence::List
         } else {
-            Durability::Removable
+            Permanence::Removable
         };
-        let entry = Entry { id: event.id(), share };
-        Self { entry, created_at: event.created_at(), bytes: event_bytes(event), durability }
+        let entry = Entry { id: event.id(), group };
+        Self { entry, created_at: event.created_at(), bytes: event_bytes(event), permanence }
     }
 }
 
@@ -87,28 +87,33 @@ impl Quota {
 
     pub(crate) fn add(&self, charge: &Charge) {
         self.bytes.fetch_add(charge.bytes, Ordering::Relaxed);
-        if charge.durability == Durability::Lasting {
+        if charge.permanence == Permanence::Lasting {
             self.lasting_bytes.fetch_add(charge.bytes, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn release(&self, charge: &Charge) {
         self.bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
-        if charge.durability == Durability::Lasting {
+        if charge.permanence == Permanence::Lasting {
             self.lasting_bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
         }
     }
 
     /// Keeps mirrors from bringing back an event that is removed to make room.
     pub(crate) fn note_removal(&self, charge: &Charge) {
-        let floor = &self.floors[charge.entry.share.index()];
+        let floor = &self.floors[charge.entry.group.index()];
         floor.fetch_max(charge.created_at.0.saturating_add(1), Ordering::Relaxed);
         self.removed.lock().insert(&charge.entry.id, 0);
     }
 
     /// Whether this event was removed to make room, or would have been.
-    pub(super) fn has_removed(&self, event: EventRef<'_>, share: Share, now: Timestamp) -> bool {
-        let floor = self.floors[share.index()].load(Ordering::Relaxed);
+    pub(super) fn has_removed(
+        &self,
+        event: EventRef<'_>,
+        group: SenderGroup,
+        now: Timestamp,
+    ) -> bool {
+        let floor = self.floors[group.index()].load(Ordering::Relaxed);
         let is_below_floor = event.created_at().0 < floor && event.is_older(STRANGERS_NEW_S, now);
         is_below_floor || self.removed.lock().contains(&event.id())
     }

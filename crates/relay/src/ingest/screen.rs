@@ -11,7 +11,7 @@ use zeolite_proto::{EventId, EventRef, Filter, Kind, Outcome, Prefix, Reason};
 use zeolite_store::{Scan, SliceBudget, Store};
 
 use super::origin::Origin;
-use super::quota::{Charge, Durability, NO_ROOM, Quota};
+use super::quota::{Charge, NO_ROOM, Permanence, Quota};
 use crate::limits::FORMER_MEMBER_LOOKS_MAX;
 use crate::live::kept::Standing;
 use crate::system::clock;
@@ -69,13 +69,13 @@ impl Screen {
         if origin.member_behind(event, policy).is_some() || self.pending.contains_key(&event.id()) {
             return Ok(());
         }
-        let Some(share) = origin.share() else { return Ok(()) };
+        let Some(group) = origin.group() else { return Ok(()) };
         // Another node has judged it by a login, or its author was a member then.
         if origin.is_from_node() && !policy.admits_from_strangers(event) {
             return Ok(());
         }
-        let charge = Charge::new(event, share, &policy.rules.retention);
-        if charge.durability == Durability::Lasting {
+        let charge = Charge::new(event, group, &policy.rules.retention);
+        if charge.permanence == Permanence::Lasting {
             // Each node bounds the requests of its own clients, and all must carry them out.
             if !self.quota.has_room_for_lasting(charge.bytes)
                 && !origin.is_from_node()
@@ -84,7 +84,7 @@ impl Screen {
                 let text = "this relay has no room for more of these";
                 return Err(Reason::new(Prefix::Restricted, text));
             }
-        } else if !origin.is_from_client() && self.quota.has_removed(event, share, clock::steady())
+        } else if !origin.is_from_client() && self.quota.has_removed(event, group, clock::steady())
         {
             return Err(NO_ROOM);
         } else if self.quota.is_overdrawn() {

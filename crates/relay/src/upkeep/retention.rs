@@ -18,9 +18,9 @@ use zeolite_store::{
 };
 
 pub(crate) use self::thread::RetentionThread;
-use super::strangers::{Found, listed_in_file};
+use super::strangers::{Listed, listed_in_file};
 use crate::data_dir::exempt;
-use crate::ingest::Durability;
+use crate::ingest::Permanence;
 use crate::limits::PURGE_SLICE_EVENTS;
 use crate::metrics::Metrics;
 
@@ -89,7 +89,7 @@ pub struct Slice {
 type Remove<'a> = dyn FnMut(Slice) -> anyhow::Result<bool> + 'a;
 
 /// Gives the stored events of non-members that may be removed, the first to go first.
-type Strangers<'a> = dyn Fn() -> anyhow::Result<Vec<Found>> + 'a;
+type Strangers<'a> = dyn Fn() -> anyhow::Result<Vec<Listed>> + 'a;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
@@ -257,7 +257,7 @@ impl Run<'_, '_> {
         }
 
         let mut strangers = strangers()?;
-        strangers.retain(|found| found.charge.durability == Durability::Removable);
+        strangers.retain(|found| found.charge.permanence == Permanence::Removable);
         let strangers_bytes: u64 = strangers.iter().map(|found| found.charge.bytes).sum();
         if !self.size_of_strangers(&strangers, retention.excess_bytes(bytes))? {
             return Ok(false);
@@ -284,7 +284,7 @@ impl Run<'_, '_> {
     }
 
     /// Removes events of non-members in their order, until `excess` bytes are free.
-    fn size_of_strangers(&mut self, strangers: &[Found], mut excess: u64) -> anyhow::Result<bool> {
+    fn size_of_strangers(&mut self, strangers: &[Listed], mut excess: u64) -> anyhow::Result<bool> {
         let mut strangers = strangers.iter();
         self.slices(Cause::Size, |slice, _| {
             while excess > 0 && slice.seqs.len() < SLICE.events_max {

@@ -1,6 +1,6 @@
 //! Keeps the list of the events that non-members have stored, and chooses which of them go.
 //!
-//! The [`Share`] that holds most loses its oldest events first. So a flood from one address pushes out itself,
+//! The [`SenderGroup`] that holds most loses its oldest events first. So a flood from one address pushes out itself,
 //! and not the messages that others have sent to members.
 
 use std::cmp::Reverse;
@@ -15,13 +15,13 @@ use zeolite_policy::{Fate, Policy, Retention};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
-use crate::data_dir::strangers::{self, Entry, FILE, Share};
-use crate::ingest::{Charge, Durability, Quota};
+use crate::data_dir::strangers::{self, Entry, FILE, SenderGroup};
+use crate::ingest::{Charge, Permanence, Quota};
 use crate::limits::{PURGE_SLICE_EVENTS, STRANGERS_SLACK_FRACTION, STRANGERS_SWEEP_PERIOD};
 
 /// An event of a non-member, as it was found in the store.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Found {
+pub(crate) struct Listed {
     pub(crate) seq: Seq,
     pub(crate) charge: Charge,
 }
@@ -88,7 +88,7 @@ impl StrangerList {
     }
 
     /// The events that have to go for the quota. The caller removes them, and calls [`Self::removed`].
-    pub(super) fn excess(&mut self, policy: &Policy) -> Result<Vec<Found>, ReadError> {
+    pub(super) fn excess(&mut self, policy: &Policy) -> Result<Vec<Listed>, ReadError> {
         self.add(Vec::new());
         if self.bytes() <= self.bytes_limit {
             if self.swept_at.elapsed() >= STRANGERS_SWEEP_PERIOD {
@@ -119,7 +119,7 @@ impl StrangerList {
 
     /// Forgets events that are gone, and those whose authors have become members. Returns those that may be
     /// removed, the first to go first.
-    pub(super) fn sweep(&mut self, policy: &Policy) -> Result<Vec<Found>, ReadError> {
+    pub(super) fn sweep(&mut self, policy: &Policy) -> Result<Vec<Listed>, ReadError> {
         self.add(Vec::new());
         let LookedUp { found, gone } =
             look_up_strangers(&self.store, &entries(&self.charges), policy)?;
@@ -131,13 +131,13 @@ impl StrangerList {
     }
 
     /// To be called before events are removed to make room, so that no mirror brings them back.
-    pub(super) fn note_removals(&self, going: &[Found]) {
+    pub(super) fn note_removals(&self, going: &[Listed]) {
         for found in going {
             self.quota.note_removal(&found.charge);
         }
     }
 
-    pub(super) fn removed(&mut self, removed: &[Found]) {
+    pub(super) fn removed(&mut self, removed: &[Listed]) {
         if !removed.is_empty() {
             let ids: HashSet<_> = removed.iter().map(|found| found.charge.entry.id).collect();
             self.release(|charge| ids.contains(&charge.entry.id));
@@ -169,7 +169,7 @@ pub(super) fn listed_in_file(
     store: &Store,
     retention: &Retention,
     now: Timestamp,
-) -> anyhow::Result<Vec<Found>> {
+) -> anyhow::Result<Vec<Listed>> {
     let entries = strangers::read(store.dir()).with_context(|| format!("read {FILE}"))?;
     let is_too_old = |event: EventRef<'_>| matches!(retention.fate(event, now), Fate::TooOld(_));
     Ok(in_order_of_removal(look_up(store, &entries, retention, is_too_old)?.found))
@@ -182,7 +182,7 @@ fn entries(charges: &[Charge]) -> Vec<Entry> {
 #[derive(Default)]
 struct LookedUp {
     /// Each event once.
-    found: Vec<Found>,
+    found: Vec<Listed>,
     /// Events that are not stored any more, if the store has an archive that may hold them.
     gone: Vec<EventId>,
 }
@@ -201,7 +201,7 @@ fn look_up(
                 Some((_, event)) if is_left_out(event) => {}
                 Some((seq, event)) => {
                     all.found
-                        .push(Found { seq, charge: Charge::new(event, entry.share, retention) });
+                        .push(Listed { seq, charge: Charge::new(event, entry.group, retention) });
                 }
                 None if store.options().archive => all.gone.push(entry.id),
                 None => {}
@@ -221,18 +221,18 @@ fn look_up_strangers(
     look_up(store, entries, &policy.rules.retention, |event| policy.is_member(&event.pubkey()))
 }
 
-/// Leaves out the events that never go. The place of each other event follows from the bytes that its share
+/// Leaves out the events that never go. The place of each other event follows from the bytes that its group
 /// holds when all older ones are gone.
-fn in_order_of_removal(mut found: Vec<Found>) -> Vec<Found> {
-    found.retain(|found| found.charge.durability != Durability::Lasting);
+fn in_order_of_removal(mut found: Vec<Listed>) -> Vec<Listed> {
+    found.retain(|found| found.charge.permanence != Permanence::Lasting);
     found.sort_unstable_by_key(|found| Reverse((found.charge.created_at, found.seq)));
-    let mut held = [0; Share::COUNT];
+    let mut held = [0; SenderGroup::COUNT];
     let mut ranked = Vec::with_capacity(found.len());
     for event in found {
-        let share_bytes = &mut held[event.charge.entry.share.index()];
-        *share_bytes += event.charge.bytes;
-        ranked.push((*share_bytes, event));
+        let group_bytes = &mut held[event.charge.entry.group.index()];
+        *group_bytes += event.charge.bytes;
+        ranked.push((*group_bytes, event));
     }
-    ranked.sort_by_key(|(share_bytes, _)| *share_bytes);
+    ranked.sort_by_key(|(group_bytes, _)| *group_bytes);
     ranked.into_iter().rev().map(|(_, event)| event).collect()
 }

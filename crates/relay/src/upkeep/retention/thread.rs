@@ -22,7 +22,7 @@ use crate::limits::{
 };
 use crate::metrics::Metrics;
 use crate::system::clock::DeletionClock;
-use crate::upkeep::strangers::{Found, StrangerList};
+use crate::upkeep::strangers::{Listed, StrangerList};
 
 pub(crate) struct RetentionThread {
     pub(crate) store: Store,
@@ -146,7 +146,7 @@ impl RetentionThread {
         let now = self.clock.now();
         let pass = Pass { store: &self.store, retention, from, now, is_dry: false };
         let mut start = Instant::now();
-        let listed: RefCell<HashMap<Seq, Found>> = RefCell::default();
+        let listed: RefCell<HashMap<Seq, Listed>> = RefCell::default();
         let strangers = || {
             let Some(list) = &self.strangers else { return Ok(Vec::new()) };
             let policy = Arc::clone(&self.policy.current());
