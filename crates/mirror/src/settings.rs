@@ -75,9 +75,9 @@ pub enum AuthAt {
 pub enum RestoreAnyway {
     #[default]
     None,
-    /// It does not wait for relays that could not be read, which may have deletions or newer versions.
+    /// A restore does not wait for relays that could not be read, which may have deletions or newer versions.
     Unread,
-    /// It sends events that no relay is known to have served without a login.
+    /// A restore sends events that no relay is known to have served without a login.
     Unconfirmed,
     All,
 }

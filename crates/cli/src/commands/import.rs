@@ -57,7 +57,7 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     run_until(args, config, "run the command again with --private", terminal::stop_on_signal)
 }
 
-/// The same for a caller that handles signals itself. `stop` makes the token that interrupts, and
+/// Imports for a caller that handles signals itself. `stop` makes the token that interrupts, and
 /// `to_read_private` tells the user how to import a private file.
 pub(super) fn run_until(
     args: &ImportArgs,

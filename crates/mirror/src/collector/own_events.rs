@@ -47,7 +47,7 @@ pub(super) enum Hold {
     /// Its kind or a tag rules it out, whatever the settings say.
     Private,
     Unconfirmed,
-    /// It is replaceable, and the filters would hide a newer version.
+    /// The event is replaceable, and the filters would hide a newer version.
     UncheckedVersion,
 }
 

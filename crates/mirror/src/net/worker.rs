@@ -122,7 +122,7 @@ struct Worker<S> {
 }
 
 impl<S: LocalStore> Run<S> {
-    /// The same run on a view of its store.
+    /// Moves the run to a view of its store.
     pub(crate) fn with_store<V>(self, view: impl FnOnce(Arc<S>) -> V) -> Run<V> {
         let Self { upstream, target, settings, signer, progress, pool, visit } = self;
         let target = match target {

@@ -34,7 +34,7 @@ pub(crate) enum Finding {
     Unread,
     /// It has content and no readable event.
     NoEvent,
-    /// It is or holds a file that its source kept private, and that was skipped.
+    /// The input is or holds a file that its source kept private, and that was skipped.
     Private,
 }
 
