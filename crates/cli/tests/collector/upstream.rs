@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     Forges,
     /// A request for ids gets no answer.
     Stalls,
+    /// A filter without kinds is refused, in the words of purplepag.es.
+    NeedsKinds,
 }
 
 /// What the proxy has seen. The test's own requests go past it.
@@ -175,7 +177,9 @@ impl Proxy {
         let (mut to_client, mut from_client) = client.split();
         let up = async {
             while let Some(message) = from_client.next().await {
-                if let Some(message) = parse(message?).filter(|it| self.inspect_request(it)) {
+                if let Some(mut message) = parse(message?)
+                    && self.inspect_request(&mut message)
+                {
                     to_relay.send(Message::text(message.to_string())).await?;
                 }
             }
@@ -194,10 +198,14 @@ impl Proxy {
     }
 
     /// Returns whether the relay gets the message.
-    fn inspect_request(&self, message: &Value) -> bool {
+    fn inspect_request(&self, message: &mut Value) -> bool {
         self.seen().requests += &message.to_string();
         if message[0] == "EVENT" {
             self.seen().published.insert(id_of(&message[1]));
+        }
+        if self.fault == Fault::NeedsKinds && message[0] == "REQ" && message[2]["kinds"].is_null() {
+            // The relay closes this request, and `inspect_answer` changes its words.
+            message[2]["kinds"] = "no list".into();
         }
         let asks_for_ids = message[0] == "REQ" && message[2]["ids"].is_array();
         self.seen().requests_for_ids += usize::from(asks_for_ids);
@@ -205,6 +213,9 @@ impl Proxy {
     }
 
     fn inspect_answer(&self, message: &mut Value) {
+        if self.fault == Fault::NeedsKinds && message[0] == "CLOSED" {
+            message[2] = "blocked: filters must specify at least one kind".into();
+        }
         if message[0] == "EVENT" {
             self.seen().served.push(id_of(&message[2]));
             if self.fault == Fault::Forges {

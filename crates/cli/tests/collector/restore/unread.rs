@@ -7,7 +7,7 @@ use super::{assert_not_shown, club};
 use crate::collector::Collector;
 use crate::people::{ALICE, BOB, People};
 use crate::support::finding;
-use crate::upstream::{Upstream, dead_server};
+use crate::upstream::{Fault, Upstream, dead_server};
 
 #[test]
 fn nothing_is_sent_while_the_relay_with_the_deletion_is_down() {
@@ -81,6 +81,33 @@ fn newer_versions_that_only_a_named_relay_has_are_restored_in_place_of_the_old()
     index.hold([&list]);
     Collector::new().collect(&format!("{} --restore", people.alice_from(&index.url)));
     assert_eq!(homes[1].seen().published, ids_of(new.iter().chain([&list])));
+}
+
+#[test]
+fn indexer_that_wants_kinds_is_asked_for_profiles_lists_and_deletions() {
+    for is_live in [false, true] {
+        let mut people = People::new();
+        let [kept, deleted] = [people.note(ALICE), people.note(ALICE)];
+        let old = people.event(ALICE, 0, json!([]));
+        let homes = [Upstream::holding(&[kept.clone(), deleted.clone(), old]), Upstream::start()];
+        let of_index = [
+            people.relay_list(ALICE, &homes),
+            people.event(ALICE, 0, json!([])),
+            people.event(ALICE, 5, json!([["e", id_of(&deleted)]])),
+        ];
+        let index = Upstream::with(Fault::NeedsKinds, "[negentropy]\nenabled = false");
+        index.hold(&of_index);
+        let collector = Collector::new();
+        let flags = format!("{} --restore", people.alice_from(&index.url));
+        let expected = ids_of(of_index.iter().chain([&kept]));
+        if is_live {
+            let _running = collector.start_live(&flags);
+            eventually("the events are restored", || homes[1].ids() == expected);
+        } else {
+            collector.collect(&flags);
+        }
+        assert_eq!(homes[1].seen().published, expected);
+    }
 }
 
 /// The filter hides the newer version from the collector.
