@@ -25,7 +25,7 @@ pub struct Policy {
     pub floor: Option<Timestamp>,
 }
 
-pub(crate) const AUTHOR_DENIED: &str = "this author may not write here";
+const AUTHOR_DENIED: &str = "this author may not write here";
 
 const ONLY_MEMBERS: &str = "only members may write here";
 
@@ -74,6 +74,31 @@ impl Policy {
         } else {
             self.judge(event, now)
         }
+    }
+
+    /// The member whose event this is, by its signature or by the `logins` of its connection. A login
+    /// counts only for kinds that [have their own keys](has_own_key): passing on a stranger's note does
+    /// not make it a member's.
+    pub fn member_behind(&self, event: EventRef<'_>, logins: &[PubKey]) -> Option<PubKey> {
+        if self.is_member(&event.pubkey()) {
+            Some(event.pubkey())
+        } else if has_own_key(event.kind()) {
+            logins.iter().copied().find(|key| self.is_member(key))
+        } else {
+            None
+        }
+    }
+
+    /// Refuses an event with its own key from a client that has logged in with a banned key, and as no
+    /// member.
+    pub fn judge_logins(&self, event: EventRef<'_>, logins: &[PubKey]) -> Result<(), Reason> {
+        if has_own_key(event.kind())
+            && logins.iter().any(|key| self.is_denied(key))
+            && self.member_behind(event, logins).is_none()
+        {
+            return Err(Reason::blocked(AUTHOR_DENIED));
+        }
+        Ok(())
     }
 
     /// A request that is long or for other relays has no exemption, and is judged like any event.
