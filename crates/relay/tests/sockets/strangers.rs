@@ -178,8 +178,9 @@ fn events_of_somebody_who_has_become_a_member_leave_the_quota() {
     let first = mention(0, TIME);
     relay.client().publish(&first);
     crate::admin::command(&relay, "allowpubkey", json!([pubkey(STRANGER)]));
+    let member_bytes = stored_bytes(&relay);
     relay.client().publish_all(&wraps(0..30));
-    eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
+    eventually("the quota holds", || stored_bytes(&relay) <= member_bytes + QUOTA);
     assert!(has(&mut relay.client(), &first));
 }
 
