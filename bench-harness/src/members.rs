@@ -12,12 +12,13 @@ use rand::seq::IndexedRandom;
 use serde_json::Value;
 use zeolite_loadgen::Target;
 use zeolite_loadgen::corpus::{Author, SEED};
+use zeolite_loadgen::cpu::CpuWatch;
 use zeolite_loadgen::members::{self as clients, EventId, MemberList, Notice, PubKey};
 
 use crate::bench::progress_bar;
 use crate::cli::MembersArgs;
 use crate::instance::Instance;
-use crate::process::{CpuWatch, Launcher, Process};
+use crate::process::{Launcher, Process};
 use crate::results::number;
 use crate::rig::{Rig, finish};
 use crate::table::{Row, Table, count};
@@ -136,11 +137,11 @@ impl<'a> PrivateRelay<'a> {
         let mut rng = rand::rng();
         let readers: Vec<&Author> =
             (0..LOGINS_PER_TURN).filter_map(|_| self.members.choose(&mut rng)).collect();
-        let watch = CpuWatch::start(&self.process)?;
+        let watch = CpuWatch::start(self.process.id())?;
         let times = clients::read(&self.target, &readers, self.note)?;
         self.logins.add(times, watch.elapsed()?);
 
-        let watch = CpuWatch::start(&self.process)?;
+        let watch = CpuWatch::start(self.process.id())?;
         let times = clients::join(&self.target, guests, CODE, 1)?;
         self.joins.add(times, watch.elapsed()?);
         clients::await_notices(&self.target, &self.members[0], Notice::Joined, guests)?;

@@ -1,7 +1,6 @@
 //! Processes that cannot outlive the harness. Each has its own process group, which dies when its
 //! [`Process`] is dropped. If the harness itself is killed, the kernel kills them.
 
-use std::collections::HashMap;
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -264,37 +263,6 @@ fn sample(pid: u32) -> anyhow::Result<Sample> {
         cpu_s: (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64,
         anonymous_bytes: process.status()?.rssanon.unwrap_or(0) * 1024,
     })
-}
-
-/// Measures the CPU time of a short phase of a process. [`Samples`] count in ticks of 10 ms, and the
-/// scheduler counts in nanoseconds for each thread. A thread that ends during the phase is left out.
-#[derive(Debug)]
-pub(crate) struct CpuWatch {
-    pid: u32,
-    start_ns: HashMap<i32, u64>,
-}
-
-impl CpuWatch {
-    pub(crate) fn start(process: &Process) -> anyhow::Result<Self> {
-        Ok(Self { pid: process.id(), start_ns: thread_times_ns(process.id())? })
-    }
-
-    pub(crate) fn elapsed(&self) -> anyhow::Result<Duration> {
-        let start_ns = |thread| self.start_ns.get(&thread).copied().unwrap_or(0);
-        let times = thread_times_ns(self.pid)?.into_iter();
-        Ok(Duration::from_nanos(
-            times.map(|(thread, ns)| ns.saturating_sub(start_ns(thread))).sum(),
-        ))
-    }
-}
-
-fn thread_times_ns(pid: u32) -> anyhow::Result<HashMap<i32, u64>> {
-    let threads = procfs::process::Process::new(i32::try_from(pid)?)?.tasks()?.flatten();
-    let times: HashMap<_, _> = threads
-        .filter_map(|thread| Some((thread.tid, thread.schedstat().ok()?.sum_exec_runtime)))
-        .collect();
-    ensure!(!times.is_empty(), "this kernel has no /proc/PID/schedstat");
-    Ok(times)
 }
 
 /// A control group that bounds the memory of its processes. The cached pages of their files count as well,

@@ -13,6 +13,7 @@ use crate::drivers::messenger::Messenger;
 use crate::drivers::query::Query;
 use crate::drivers::search::Search;
 use crate::drivers::sync::Sync;
+use crate::drivers::visits::Visits;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -34,6 +35,7 @@ Examples:
   zeolite-load run live --url ws://127.0.0.1:7447 --subscribers 100,1000
   zeolite-load run ingest --corpus network.ndjson --shape 64x50 --pid 4711
   zeolite-load run query --corpus network.ndjson > rows.jsonl
+  zeolite-load run visits --corpus network.ndjson --pid 4711
   zeolite-load corpus generate --corpus messenger --events 100000 --out wraps.ndjson
   zeolite-load run messenger --corpus wraps.ndjson --compression
 
@@ -82,7 +84,7 @@ pub enum Scenario {
     Live(Live),
     /// A corpus over C connections with W unanswered events each, then all of it again
     Ingest(Ingest),
-    /// A table of filters, with answers worked out from the corpus
+    /// A table of filters, each asked over and over, with answers worked out from the corpus
     Query(Query),
     /// Readers log in (NIP-42) and fetch their gift wraps; the relay must keep kind 1059 private
     Messenger(Messenger),
@@ -92,6 +94,8 @@ pub enum Scenario {
     Sync(Sync),
     /// Publishing while the relay is killed and started again
     Crash(Crash),
+    /// What apps ask about people and notes, no filter twice: the relay's CPU time for each query
+    Visits(Visits),
 }
 
 #[derive(Debug, Subcommand)]

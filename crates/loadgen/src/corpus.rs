@@ -26,7 +26,7 @@ pub(crate) use author::{Unsigned, on_all_cores};
 pub use effective::{EffectiveBuilder, EffectiveSet, Fate};
 pub use generator::Generator;
 use generator::wraps::BACKDATED_S_MAX;
-pub(crate) use generator::wraps::{READERS, channel_key};
+pub(crate) use generator::wraps::{READERS, channel_count, channel_key};
 pub use sample::generate_sample;
 pub use stored::Stored;
 
@@ -60,6 +60,16 @@ impl Shape {
     /// The name with its version, as a manifest has it.
     pub fn name(self) -> String {
         self.to_possible_value().expect("no shape is hidden").get_name().to_owned()
+    }
+
+    /// The people in a generated corpus of this length. Their keys have the numbers from 0.
+    pub(crate) fn author_count(self, events: usize) -> usize {
+        match self {
+            Self::Classic => (events / 20).clamp(1, 2_000),
+            Self::Network => (events / 20).max(5),
+            Self::Notes => (events / 24).max(5),
+            Self::Messenger => (events / 20).max(READERS),
+        }
     }
 }
 

@@ -4,18 +4,23 @@
 //! ends it.
 
 pub(crate) mod crash;
+mod expected;
 pub(crate) mod ingest;
 pub(crate) mod live;
 pub(crate) mod messenger;
+mod popularity;
 mod publish;
 pub(crate) mod query;
 pub(crate) mod search;
+mod series;
 pub(crate) mod sync;
+pub(crate) mod visits;
 
 use std::future::Future;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use clap::ValueEnum;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
@@ -61,6 +66,11 @@ impl Corpus {
     fn fate(&self, event: &Event) -> Fate {
         self.set.fates[&event.view().id()]
     }
+}
+
+/// The name that a case has on the command line.
+fn case_name(case: &impl ValueEnum) -> String {
+    case.to_possible_value().expect("no case is hidden").get_name().to_owned()
 }
 
 /// Relays may keep these for those whom they concern.

@@ -5,6 +5,7 @@
 pub mod cli;
 pub mod commands;
 pub mod corpus;
+pub mod cpu;
 mod drivers;
 pub mod members;
 mod message;

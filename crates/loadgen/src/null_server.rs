@@ -3,6 +3,8 @@
 //! The figures of a scenario against it are the limits of the load generator. A relay's figure that
 //! is more than half of that measures the generator.
 
+pub(crate) mod floor;
+
 use std::cell::RefCell;
 use std::io;
 use std::net::SocketAddr;

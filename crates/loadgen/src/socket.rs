@@ -64,8 +64,9 @@ impl Target {
         Self { compression, ..self }
     }
 
-    pub(crate) fn offers_compression(&self) -> bool {
-        self.compression
+    /// The name of a row, which says whether compression was offered.
+    pub(crate) fn case_name(&self, case: &str) -> String {
+        if self.compression { format!("{case} deflate") } else { case.to_owned() }
     }
 
     /// A series without labels on the relay's `/metrics`; `None` if it has none of this name.
@@ -93,6 +94,16 @@ pub(crate) struct Answer {
     /// From the request to EOSE.
     pub(crate) done: Duration,
     /// What was read from the socket: frames, compressed if the relay compresses.
+    pub(crate) bytes: usize,
+}
+
+/// The answer to one COUNT.
+#[derive(Debug)]
+pub(crate) struct Counted {
+    pub(crate) events: u64,
+    /// From the request to the answer.
+    pub(crate) done: Duration,
+    /// What was read from the socket.
     pub(crate) bytes: usize,
 }
 
@@ -299,6 +310,25 @@ impl Socket {
         let answer = self.subscribe(filter, |_, _| {}).await?;
         self.close().await?;
         Ok(answer)
+    }
+
+    /// Asks for the number of stored events (NIP-45).
+    pub(crate) async fn count(&mut self, filter: &str) -> anyhow::Result<Counted> {
+        let text = format!(r#"["COUNT","count",{filter}]"#);
+        let mut outcome = Err(String::new());
+        let counting = self.request(&text, |message, elapsed| {
+            outcome = match message {
+                Message::Count("count", events) => Ok((events, elapsed)),
+                Message::Closed("count", reason) => Err(reason),
+                _ => return false,
+            };
+            true
+        });
+        let bytes = counting.await?;
+        match outcome {
+            Ok((events, done)) => Ok(Counted { events, done, bytes }),
+            Err(reason) => bail!(Refused { request: text, reason, ids: Vec::new() }),
+        }
     }
 
     /// Closes the newest subscription.

@@ -14,7 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_distr::Zipf;
 use zeolite_proto::{Event, EventId};
 
-use self::wraps::{BACKDATED_S_MAX, CHANNEL_WRAPS, INBOX_WRAPS, READERS, Wraps};
+use self::wraps::{BACKDATED_S_MAX, CHANNEL_WRAPS, INBOX_WRAPS, Wraps};
 use super::author::{Author, Unsigned, on_all_cores};
 use super::text::{LATIN, Writer};
 use super::{BASE_TIME, Shape, span_s};
@@ -153,12 +153,7 @@ pub struct Generator {
 impl Generator {
     /// Equal arguments give equal events on machines with the same mathematics library.
     pub fn new(shape: Shape, events: usize, seed: u64) -> Self {
-        let authors = match shape {
-            Shape::Classic => (events / 20).clamp(1, 2_000),
-            Shape::Network => (events / 20).max(5),
-            Shape::Notes => (events / 24).max(5),
-            Shape::Messenger => (events / 20).max(READERS),
-        };
+        let authors = shape.author_count(events);
         let exponent = if shape == Shape::Classic { 0.9 } else { 0.8 };
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         // The first reference is to a note that is on no relay.

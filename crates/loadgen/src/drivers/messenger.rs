@@ -2,6 +2,7 @@
 
 mod mailbox;
 mod reader;
+mod visits;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -13,7 +14,8 @@ use futures_util::future::try_join_all;
 use self::mailbox::{Mailbox, Mailboxes};
 use self::reader::{Reader, shown_wraps};
 use super::query::{Asked, warn_if_uncompressed};
-use super::{block_on, note_authors};
+use super::{block_on, case_name, note_authors};
+use crate::corpus::READERS;
 use crate::report::Report;
 use crate::row::Row;
 use crate::socket::{Socket, Target};
@@ -36,6 +38,10 @@ pub struct Messenger {
     /// privacy, and a warning in each row
     #[arg(long)]
     pub public: bool,
+    /// Instead of repeating requests, make so many different ones of each case, for readers who are
+    /// drawn by popularity
+    #[arg(long, value_name = "N", conflicts_with_all = ["seconds", "sockets"])]
+    visits: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -51,21 +57,24 @@ pub enum Case {
 
 /// A row for each case: `inbox`, or with compression `inbox deflate`.
 pub(crate) fn run(target: &Target, args: &Messenger, emit: &mut dyn FnMut(Report)) {
-    let all = match Mailboxes::read(&args.corpus) {
+    let readers_max = if args.visits.is_some() { usize::MAX } else { READERS };
+    let all = match Mailboxes::read(&args.corpus, readers_max) {
         Ok(all) => all,
         Err(error) => return emit(Row::new("messenger", "corpus", target).close(Err(error))),
     };
-    let suffix = if target.offers_compression() { " deflate" } else { "" };
     for &case in Case::value_variants() {
         if !args.only.is_empty() && !args.only.contains(&case) {
             continue;
         }
-        let name = case.to_possible_value().expect("no case is hidden");
-        let mut row = Row::new("messenger", format!("{}{suffix}", name.get_name()), target);
-        let mailboxes = if case == Case::Channel { &all.channels } else { &all.inboxes };
-        row.param("sockets", args.sockets)
-            .param("readers", mailboxes.len().min(args.sockets.into()));
-        let outcome = block_on(measure(target, args, case, mailboxes, &mut row));
+        let mut row = Row::new("messenger", target.case_name(&case_name(&case)), target);
+        let outcome = if let Some(queries) = args.visits {
+            block_on(visits::measure(target, args, case, &all, queries, &mut row))
+        } else {
+            let mailboxes = if case == Case::Channel { &all.channels } else { &all.inboxes };
+            row.param("sockets", args.sockets)
+                .param("readers", mailboxes.len().min(args.sockets.into()));
+            block_on(measure(target, args, case, mailboxes, &mut row))
+        };
         emit(row.close(outcome));
     }
 }
@@ -78,9 +87,7 @@ async fn measure(
     row: &mut Row,
 ) -> anyhow::Result<()> {
     if args.public {
-        row.warn(
-            "measured with public wraps and without logins, which spares the relay its checks",
-        );
+        warn_of_public_wraps(row);
     } else {
         check_privacy(target, case, &mailboxes[0], row).await?;
     }
@@ -115,6 +122,10 @@ async fn measure(
         .figure("events", alone.events as f64 / alone.eose.count() as f64)
         .check("wrong_answers", 0, verified.take().differ + alone.differ + together.differ);
     Ok(())
+}
+
+fn warn_of_public_wraps(row: &mut Row) {
+    row.warn("measured with public wraps and without logins, which spares the relay its checks");
 }
 
 /// Makes the request of a reader without a login, and with the login of somebody else.

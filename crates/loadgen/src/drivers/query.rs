@@ -17,7 +17,6 @@ use self::expected::StoredEvents;
 use self::questions::questions;
 use super::publish::{Answers, closed_loop};
 use super::{block_on, note_authors, notes};
-use crate::message::Message;
 use crate::report::Report;
 use crate::row::{Begun, Recorder, Row};
 use crate::socket::{Answer, Socket, Target};
@@ -116,14 +115,23 @@ pub(super) async fn ask_and_verify(
     let filter = Filter::from_json(filter_json)?;
     let mut parser = EventParser::new();
     let asking = socket.subscribe(filter_json, |id, json| {
-        let event = parser.parse(json);
-        if !event.is_ok_and(|event| event.view().id() == id && filter.matches(event.view())) {
+        if !is_genuine_match(&mut parser, &filter, id, json) {
             wrong.push(id);
         }
     });
     let answer = asking.await?;
     socket.close().await?;
     Ok(answer)
+}
+
+/// Whether an event has the id that it claims, and matches the filter.
+pub(super) fn is_genuine_match(
+    parser: &mut EventParser,
+    filter: &Filter,
+    id: EventId,
+    json: &str,
+) -> bool {
+    parser.parse(json).is_ok_and(|event| event.view().id() == id && filter.matches(event.view()))
 }
 
 /// The answers of one phase.
@@ -189,23 +197,18 @@ async fn count(
     row: &mut Row,
 ) -> anyhow::Result<()> {
     let filter = Filter { limit: None, ..filter };
-    let text = format!(r#"["COUNT","count",{filter}]"#);
-    let (mut found, mut times) = (None, Recorder::default());
-    let counting = socket.request(&text, |message, elapsed| match message {
-        Message::Count("count", count) => {
-            found = Some(count as usize);
-            times.record(elapsed);
-            true
+    let counted = match socket.count(&filter.to_string()).await {
+        Ok(counted) => counted,
+        Err(error) => {
+            row.warn(format!("no COUNT: {error}"));
+            return Ok(());
         }
-        message => matches!(message, Message::Closed("count", _)),
-    });
-    let counted = counting.await;
-    let Some(found) = found else {
-        row.warn(format!("no COUNT: {}", counted.err().map_or(String::new(), |e| e.to_string())));
-        return Ok(());
     };
+    let found = counted.events as usize;
+    let mut times = Recorder::default();
+    times.record(counted.done);
     let matching = corpus.matching(&filter);
-    let least = matching.iter().filter(|(.., is_certain)| *is_certain).count();
+    let least = matching.iter().filter(|event| event.is_certain).count();
     let expected = format!("{least} to {}", matching.len());
     row.latency("count", &times).require(
         "count",

@@ -93,8 +93,8 @@ impl Difference {
 pub(super) struct Found {
     pub(super) need: Vec<Id>,
     pub(super) have: Vec<Id>,
-    rounds: u32,
-    sent_bytes: usize,
+    pub(super) rounds: u32,
+    pub(super) sent_bytes: usize,
     received_bytes: usize,
     /// What was read from the socket: frames, compressed if the relay compresses.
     pub(super) read_bytes: usize,

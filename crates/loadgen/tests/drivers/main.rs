@@ -29,6 +29,8 @@ const SMALL: &str = "query --corpus CORPUS --seconds 0.01 --only small";
 const EVERYTHING: &str =
     "query --corpus CORPUS --seconds 0.01 --sockets 1 --only everything --mb-per-s 50";
 const SYNC: &str = "sync --corpus CORPUS --repeats 1";
+const VISITS: &str = "visits --corpus CORPUS --queries 8 --warm-up 4";
+const INBOXES: &str = "messenger --corpus CORPUS --visits 8";
 const MESSENGER: &str = "messenger --corpus CORPUS --seconds 0.01 --sockets 2";
 
 /// A corpus that a relay of a few lines can hold: without deletions, with one version of each address.
@@ -55,13 +57,14 @@ fn generated(shape: Shape, events: usize) -> (TempDir, PathBuf, Vec<Event>) {
 fn problems(line: &str, fault: Fault, every: u64) -> Vec<String> {
     let is_messenger = line.starts_with("messenger");
     let (_, corpus, events) = if is_messenger { wraps() } else { corpus() };
-    let holds_corpus = is_messenger || line.starts_with("query") || line.starts_with("sync");
+    let holds_corpus = line.contains("CORPUS") && !line.starts_with("ingest");
     let events = if holds_corpus { events.clone() } else { Vec::new() };
     let url = relay::start(events, fault, every);
     let line = format!("zeolite-load run {line}").replace("CORPUS", corpus.to_str().unwrap());
     let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
-    // No fault in the tests of `messenger` is silence, so a busy machine may take its time.
-    let silence = Duration::from_secs(if is_messenger { 60 } else { 1 });
+    // No fault in these tests is silence, so a busy machine may take its time.
+    let is_patient = is_messenger || line.contains("run visits");
+    let silence = Duration::from_secs(if is_patient { 60 } else { 1 });
     let target = Target::new(&url, Some(std::process::id()), silence).unwrap();
     let mut problems = Vec::new();
     let mut emit = |row: Report| {
@@ -72,6 +75,16 @@ fn problems(line: &str, fault: Fault, every: u64) -> Vec<String> {
     };
     run_scenario(&target, &scenario, &mut emit);
     problems
+}
+
+/// The rows of a driver against a relay that is running.
+fn rows(url: &str, line: &str) -> Vec<Report> {
+    let line = format!("zeolite-load run {line}");
+    let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
+    let target = Target::new(url, None, Duration::from_secs(60)).unwrap();
+    let mut rows = Vec::new();
+    run_scenario(&target, &scenario, &mut |row| rows.push(row));
+    rows
 }
 
 #[track_caller]
@@ -155,6 +168,52 @@ fn query_notices_wrong_answers() {
     notices(SMALL, &[(NoEose, 1, "error"), (Disconnect, 15, "error")]);
     passes(EVERYTHING);
     notices(EVERYTHING, &[(Drop, 1_000, "missing"), (Cut, 1, "missing"), (NoEose, 1, "error")]);
+}
+
+#[test]
+fn visits_notices_wrong_answers() {
+    passes(VISITS);
+    notices(
+        VISITS,
+        &[
+            (Drop, 100, "wrong_answers"),
+            (Repeat, 100, "wrong_answers"),
+            (OldestFirst, 1, "wrong_answers"),
+            (WrongCount, 1, "wrong_answers"),
+            (WrongCount, 1, "passed_cases"),
+            (WrongId, 100, "wrong_events"),
+        ],
+    );
+}
+
+#[test]
+fn visits_asks_no_filter_twice_in_warm_up_or_rounds() {
+    let (dir, corpus, events) = corpus();
+    let url = relay::start(events.clone(), RefuseRepeats, 1);
+    let keep = dir.path().join("kept.json");
+    let passed_rows = |round: u32| {
+        let (corpus, keep) = (corpus.display(), keep.display());
+        let line = format!("{VISITS} --round {round} --keep {keep}");
+        let rows = rows(&url, &line.replace("CORPUS", &corpus.to_string()));
+        rows.iter().filter(|row| row.status == Status::Passed).count()
+    };
+    assert_eq!([0, 1, 1].map(passed_rows), [10, 10, 0]);
+}
+
+#[test]
+fn visits_of_inboxes_notice_wrong_answers_and_public_wraps() {
+    passes(INBOXES);
+    for case in ["inbox", "channel"] {
+        notices(
+            &format!("{INBOXES} --only {case}"),
+            &[
+                (Drop, 70, "wrong_answers"),
+                (WrongId, 70, "wrong_events"),
+                (Public, 1, "wraps_without_login"),
+            ],
+        );
+    }
+    notices(&format!("{INBOXES} --only inbox-sync"), &[(Hide, 20, "wrong_answers")]);
 }
 
 #[test]

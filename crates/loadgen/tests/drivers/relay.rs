@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::TcpListener;
 use std::rc::Rc;
 
@@ -59,6 +59,8 @@ pub(crate) enum Fault {
     PublicById,
     /// No login is accepted.
     RefuseLogin,
+    /// A filter that was asked for before is refused.
+    RefuseRepeats,
 }
 
 const CHALLENGE: &str = "say/friend";
@@ -69,6 +71,7 @@ struct Relay {
     chances: Cell<u64>,
     events: RefCell<Vec<Event>>,
     subscriptions: RefCell<Vec<Subscription>>,
+    asked: RefCell<HashSet<String>>,
     crash: Notify,
 }
 
@@ -97,7 +100,8 @@ async fn serve(listener: TcpListener, events: Vec<Event>, fault: Fault, every: u
     let listener = tokio::net::TcpListener::from_std(listener).unwrap();
     let events = RefCell::new(events);
     let (chances, subscriptions, crash) = (Cell::new(0), RefCell::default(), Notify::new());
-    let relay = Rc::new(Relay { fault, every, chances, events, subscriptions, crash });
+    let asked = RefCell::default();
+    let relay = Rc::new(Relay { fault, every, chances, events, subscriptions, asked, crash });
     let mut clients = Vec::new();
     loop {
         tokio::select! {
@@ -167,6 +171,12 @@ impl Relay {
             filters.map(|filter| Filter::from_json(&filter.to_string()).unwrap()).collect()
         };
         let verb = message[0].as_str().unwrap();
+        if self.fault == Fault::RefuseRepeats
+            && let Some(filter) = message.get(2)
+            && !self.asked.borrow_mut().insert(filter.to_string())
+        {
+            return say(json!(["CLOSED", id, "duplicate: asked before"]));
+        }
         let needs_login = message.get(2).is_some_and(|filter| filter["kinds"] == json!([1059]));
         if needs_login && login.is_none() {
             say(json!(["AUTH", CHALLENGE]));

@@ -36,6 +36,10 @@ const FIRST_ONE_TIME_KEY: usize = 1 << 31;
 /// One-time keys that are made together, on all cores.
 const KEY_BATCH: usize = 512;
 
+pub(crate) fn channel_count(events: usize) -> usize {
+    (events / EVENTS_PER_CHANNEL).max(READERS)
+}
+
 /// The key that all members of a channel sign and log in with. Channel 0 is the busiest.
 pub(crate) fn channel_key(seed: u64, channel: usize) -> Author {
     Author::new(seed, FIRST_CHANNEL + channel)
@@ -54,7 +58,7 @@ pub(super) struct Wraps {
 
 impl Wraps {
     pub(super) fn new(events: usize, seed: u64) -> Self {
-        let channels = (events / EVENTS_PER_CHANNEL).max(READERS);
+        let channels = channel_count(events);
         let keys = (0..channels).map(|channel| Arc::new(channel_key(seed, channel)));
         let inbox_wraps = events as f64 * f64::from(INBOX_WRAPS) / 10_000.0;
         Self {

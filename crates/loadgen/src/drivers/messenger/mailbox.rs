@@ -8,7 +8,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::{Value, json};
 use zeolite_proto::{EventId, Kind, TagStr, Timestamp};
 
-use crate::corpus::{Author, Manifest, READERS, Shape, Stored, channel_key};
+use crate::corpus::{Author, Manifest, Shape, Stored, channel_count, channel_key};
 
 /// The wraps that one key may read.
 pub(super) struct Mailbox {
@@ -19,39 +19,47 @@ pub(super) struct Mailbox {
     pub(super) wraps: Vec<(Timestamp, EventId)>,
 }
 
-/// Those of the [`READERS`]. None is empty, and there is at least one of each sort.
+/// The busiest first. None is empty, and there is at least one of each sort.
 pub(super) struct Mailboxes {
     pub(super) inboxes: Vec<Mailbox>,
     pub(super) channels: Vec<Mailbox>,
 }
 
 impl Mailboxes {
-    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+    /// Reads up to `readers_max` of each sort.
+    pub(super) fn read(path: &Path, readers_max: usize) -> anyhow::Result<Self> {
         let stored = Stored::open(path)?;
-        let seed = messenger_seed(&Manifest::beside(path)?).with_context(|| {
+        let manifest = Manifest::beside(path)?;
+        let seed = messenger_seed(&manifest).with_context(|| {
             format!(
                 "{}: readers need their keys: make the corpus with `zeolite-load corpus generate \
                  --corpus messenger`",
                 path.display()
             )
         })?;
-        let mut inboxes: Vec<_> =
-            (0..READERS).map(|user| Mailbox::new(Author::new(seed, user), "#p")).collect();
-        let mut channels: Vec<_> =
-            (0..READERS).map(|at| Mailbox::new(channel_key(seed, at), "authors")).collect();
+        let events = manifest.events as usize;
+        let users = Author::many(seed, Shape::Messenger.author_count(events).min(readers_max));
+        let mut inboxes: Vec<_> = users.into_iter().map(|key| Mailbox::new(key, "#p")).collect();
+        let mut channels: Vec<_> = (0..channel_count(events).min(readers_max))
+            .map(|channel| Mailbox::new(channel_key(seed, channel), "authors"))
+            .collect();
+        let inbox_places = places_by_key(&inboxes);
+        let channel_places = places_by_key(&channels);
         for event in stored {
             let event = event?;
             let event = event.view();
             if event.kind() != Kind::GIFT_WRAP {
                 continue;
             }
-            let is_recipient = |inbox: &&mut Mailbox| {
-                event.letter_tags().any(|tag| tag == (b'p', TagStr::Hex(&inbox.key.pubkey.0)))
-            };
-            let inbox = inboxes.iter_mut().find(is_recipient);
-            let channel = channels.iter_mut().find(|channel| channel.key.pubkey == event.pubkey());
-            if let Some(mailbox) = inbox.or(channel) {
-                mailbox.wraps.push((event.created_at(), event.id()));
+            let inbox = event.letter_tags().find_map(|tag| match tag {
+                (b'p', TagStr::Hex(recipient)) => inbox_places.get(recipient),
+                _ => None,
+            });
+            let wrap = (event.created_at(), event.id());
+            if let Some(&place) = inbox {
+                inboxes[place].wraps.push(wrap);
+            } else if let Some(&place) = channel_places.get(&event.pubkey().0) {
+                channels[place].wraps.push(wrap);
             }
         }
         inboxes.retain(|inbox| !inbox.wraps.is_empty());
@@ -63,6 +71,10 @@ impl Mailboxes {
         );
         Ok(Self { inboxes, channels })
     }
+}
+
+fn places_by_key(mailboxes: &[Mailbox]) -> FxHashMap<[u8; 32], usize> {
+    mailboxes.iter().map(|mailbox| mailbox.key.pubkey.0).zip(0..).collect()
 }
 
 fn messenger_seed(manifest: &Manifest) -> Option<u64> {

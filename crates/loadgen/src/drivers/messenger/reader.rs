@@ -9,11 +9,11 @@ use zeolite_proto::EventId;
 use super::Case;
 use super::mailbox::{Mailbox, Page};
 use crate::drivers::query::{Asked, ask_and_verify};
-use crate::drivers::sync::{reconcile, sealed};
+use crate::drivers::sync::{Found, reconcile, sealed};
 use crate::socket::{Refused, Socket};
 
-const INBOX_LIMIT: usize = 500;
-const CHANNEL_LIMIT: usize = 100;
+pub(super) const INBOX_LIMIT: usize = 500;
+pub(super) const CHANNEL_LIMIT: usize = 100;
 
 pub(super) struct Reader {
     socket: Socket,
@@ -22,9 +22,36 @@ pub(super) struct Reader {
 
 enum Requests {
     /// After the last page the first comes again.
-    Pages { pages: Vec<Page>, next: usize },
-    /// `need` is sorted.
-    Sync { filter: String, known: NegentropyStorageVector, need: Vec<Id> },
+    Pages {
+        pages: Vec<Page>,
+        next: usize,
+    },
+    Sync(Missed),
+}
+
+/// An inbox whose reader lacks the tenth that arrived last.
+pub(super) struct Missed {
+    pub(super) filter: String,
+    pub(super) known: NegentropyStorageVector,
+    /// Sorted.
+    need: Vec<Id>,
+}
+
+impl Missed {
+    pub(super) fn new(mailbox: &Mailbox) -> anyhow::Result<Self> {
+        let (known, new) = mailbox.wraps.split_at(mailbox.wraps.len() * 9 / 10);
+        let mut need: Vec<_> = new.iter().map(|(_, id)| Id::from_byte_array(id.0)).collect();
+        need.sort_unstable();
+        Ok(Self { filter: mailbox.filter.to_string(), known: sealed(known)?, need })
+    }
+
+    /// Removes repeated ids first: NIP-77 may report one again after a message that was cut at its
+    /// frame limit.
+    pub(super) fn is_answer(&self, found: &mut Found) -> bool {
+        found.need.sort_unstable();
+        found.need.dedup();
+        found.need == self.need && found.have.is_empty()
+    }
 }
 
 impl Requests {
@@ -36,13 +63,7 @@ impl Requests {
                 Self::Pages { pages, next: 0 }
             }
             Case::Channel => Self::Pages { pages: mailbox.pages(CHANNEL_LIMIT), next: 0 },
-            Case::InboxSync => {
-                let (known, new) = mailbox.wraps.split_at(mailbox.wraps.len() * 9 / 10);
-                let mut need: Vec<_> =
-                    new.iter().map(|(_, id)| Id::from_byte_array(id.0)).collect();
-                need.sort_unstable();
-                Self::Sync { filter: mailbox.filter.to_string(), known: sealed(known)?, need }
-            }
+            Case::InboxSync => Self::Sync(Missed::new(mailbox)?),
         })
     }
 }
@@ -76,16 +97,14 @@ impl Reader {
                 let answer = self.socket.ask(&page.filter).await?;
                 asked.borrow_mut().record(&answer, page.is_answer(&answer.ids));
             }
-            Requests::Sync { filter, known, need } => {
-                let mut found = reconcile(&mut self.socket, filter, known).await?;
-                // NIP-77 may report an id again after a message that was cut at its frame limit.
-                found.need.sort_unstable();
-                found.need.dedup();
+            Requests::Sync(missed) => {
+                let mut found = reconcile(&mut self.socket, &missed.filter, &missed.known).await?;
+                let is_right = missed.is_answer(&mut found);
                 let mut asked = asked.borrow_mut();
                 asked.eose.record(found.waited);
                 asked.events += found.need.len() as u64;
                 asked.bytes += found.read_bytes as u64;
-                asked.differ += u64::from(found.need != *need || !found.have.is_empty());
+                asked.differ += u64::from(!is_right);
             }
         }
         Ok(())
@@ -100,7 +119,7 @@ pub(super) async fn shown_wraps(
 ) -> anyhow::Result<Vec<EventId>> {
     let shown = match Requests::new(case, mailbox)? {
         Requests::Pages { pages, .. } => socket.ask(&pages[0].filter).await.map(|it| it.ids),
-        Requests::Sync { filter, .. } => {
+        Requests::Sync(Missed { filter, .. }) => {
             let found = reconcile(socket, &filter, &sealed(&[])?).await;
             found.map(|found| found.need.iter().map(|id| EventId(id.to_bytes())).collect())
         }

@@ -4,10 +4,11 @@ use std::cmp::Reverse;
 use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressIterator};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use zeolite_proto::{EventId, EventRef, Filter, Kind, PubKey, Timestamp};
 
 use crate::corpus::{EffectiveBuilder, Fate, Manifest, Stored};
+use crate::drivers::expected::{Comparison, Match};
 use crate::drivers::{is_private, now};
 use crate::row::Row;
 
@@ -65,8 +66,8 @@ impl StoredEvents {
         Ok(Self { events })
     }
 
-    /// The time, the id, and whether it must be there, of everything that matches; newest first.
-    pub(super) fn matching(&self, filter: &Filter) -> Vec<(Timestamp, EventId, bool)> {
+    /// Everything that matches, newest first.
+    pub(super) fn matching(&self, filter: &Filter) -> Vec<Match> {
         let ids = filter.ids.as_deref().map(FxHashSet::from_iter);
         let authors = filter.authors.as_deref().map(FxHashSet::from_iter);
         let times = filter.since.unwrap_or_default()..=filter.until.unwrap_or(Timestamp(u64::MAX));
@@ -83,31 +84,19 @@ impl StoredEvents {
                     event.values(*letter).any(|value| values.contains(value.as_bytes()))
                 })
         };
-        self.events.iter().filter(matches).map(|it| (it.time, it.id, it.is_certain)).collect()
+        let matching = self.events.iter().filter(matches);
+        matching
+            .map(|event| Match { time: event.time.0, id: event.id, is_certain: event.is_certain })
+            .collect()
     }
 
-    /// Verifies an answer: the newest `limit` matches, each once, newest first. Which events come of the
-    /// second where the limit cuts is left to the relay.
     pub(super) fn check(&self, filter: &Filter, found: &[EventId], row: &mut Row) {
-        let got: FxHashSet<_> = found.iter().copied().collect();
-        let mut matching = self.matching(filter);
-        matching.retain(|(_, id, is_certain)| *is_certain || got.contains(id));
         let limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
-        let length = matching.len().min(limit);
-        let cut = if matching.len() > limit { matching[length - 1].0 } else { Timestamp(0) };
-        let may: FxHashMap<_, _> = matching
-            .iter()
-            .filter(|(time, ..)| *time >= cut)
-            .map(|(time, id, _)| (*id, time))
-            .collect();
-        let newer = matching.iter().filter(|(time, id, _)| *time > cut && !got.contains(id));
-        let missing: Vec<_> = newer.map(|(_, id, _)| *id).collect();
-        let unexpected: Vec<_> = found.iter().filter(|id| !may.contains_key(id)).copied().collect();
-        let times: Vec<_> = found.iter().filter_map(|id| may.get(id)).collect();
-        row.check("events", length, found.len())
-            .check("doubled", 0, found.len() - got.len())
-            .check("newest_first", true, times.is_sorted_by(|a, b| a >= b))
-            .check_none("missing", &missing)
-            .check_none("unexpected", &unexpected);
+        let comparison = Comparison::new(&self.matching(filter), limit, found);
+        row.check("events", comparison.expected_length, comparison.length)
+            .check("doubled", 0, comparison.doubled)
+            .check("newest_first", true, comparison.is_newest_first)
+            .check_none("missing", &comparison.missing)
+            .check_none("unexpected", &comparison.unexpected);
     }
 }

@@ -1,0 +1,47 @@
+//! The CPU time of a process in nanoseconds, from the scheduler. `/proc/PID/stat` counts in ticks of
+//! 10 ms, which is too coarse for a short phase.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::ensure;
+use procfs::process::Process;
+
+/// Measures all threads of a process. A thread that ends during the phase is left out, and one that
+/// is running lacks the time since the scheduler's last tick.
+#[derive(Debug)]
+pub struct CpuWatch {
+    pid: u32,
+    start_ns: HashMap<i32, u64>,
+}
+
+impl CpuWatch {
+    pub fn start(pid: u32) -> anyhow::Result<Self> {
+        Ok(Self { pid, start_ns: thread_times_ns(pid)? })
+    }
+
+    pub fn elapsed(&self) -> anyhow::Result<Duration> {
+        let start_ns = |thread| self.start_ns.get(&thread).copied().unwrap_or(0);
+        let times = thread_times_ns(self.pid)?.into_iter();
+        Ok(Duration::from_nanos(
+            times.map(|(thread, ns)| ns.saturating_sub(start_ns(thread))).sum(),
+        ))
+    }
+}
+
+fn thread_times_ns(pid: u32) -> anyhow::Result<HashMap<i32, u64>> {
+    let threads = Process::new(i32::try_from(pid)?)?.tasks()?.flatten();
+    let times: HashMap<_, _> = threads
+        .filter_map(|thread| Some((thread.tid, thread.schedstat().ok()?.sum_exec_runtime)))
+        .collect();
+    ensure!(!times.is_empty(), "this kernel has no /proc/PID/schedstat");
+    Ok(times)
+}
+
+/// The CPU time of the calling thread since it began.
+pub(crate) fn of_this_thread() -> anyhow::Result<Duration> {
+    // The scheduler brings the time up to date when a thread sleeps.
+    std::thread::sleep(Duration::from_micros(100));
+    let thread = Process::myself()?.task_from_tid(rustix::thread::gettid().as_raw_pid())?;
+    Ok(Duration::from_nanos(thread.schedstat()?.sum_exec_runtime))
+}

@@ -1,0 +1,82 @@
+//! Compares the answer to a `REQ` with the events that match its filter.
+
+use std::fmt;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use zeolite_proto::EventId;
+
+/// An event of a corpus that matches a filter.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Match {
+    pub(super) time: u64,
+    #[serde(deserialize_with = "id_from_hex")]
+    pub(super) id: EventId,
+    /// Whether every relay must hold the event and show it to anyone, or only may.
+    pub(super) is_certain: bool,
+}
+
+fn id_from_hex<'de, D: Deserializer<'de>>(from: D) -> Result<EventId, D::Error> {
+    EventId::from_hex(&String::deserialize(from)?).map_err(D::Error::custom)
+}
+
+/// The right answer has the newest `limit` matches, each once, newest first. Which events come of the
+/// second where the limit cuts is left to the relay.
+pub(super) struct Comparison {
+    pub(super) expected_length: usize,
+    pub(super) length: usize,
+    pub(super) doubled: usize,
+    pub(super) is_newest_first: bool,
+    pub(super) missing: Vec<EventId>,
+    pub(super) unexpected: Vec<EventId>,
+}
+
+impl Comparison {
+    /// `matching` is sorted, newest first.
+    pub(super) fn new(matching: &[Match], limit: usize, found: &[EventId]) -> Self {
+        let got: FxHashSet<_> = found.iter().copied().collect();
+        let held: Vec<&Match> =
+            matching.iter().filter(|event| event.is_certain || got.contains(&event.id)).collect();
+        let cut = match limit {
+            0 => u64::MAX,
+            _ if held.len() > limit => held[limit - 1].time,
+            _ => 0,
+        };
+        let allowed = held.iter().take_while(|event| event.time >= cut);
+        let allowed: FxHashMap<_, _> = allowed.map(|event| (event.id, event.time)).collect();
+        let required = held.iter().take_while(|event| event.time > cut).map(|event| event.id);
+        Self {
+            expected_length: held.len().min(limit),
+            length: found.len(),
+            doubled: found.len() - got.len(),
+            is_newest_first: found.iter().filter_map(|id| allowed.get(id)).rev().is_sorted(),
+            missing: required.filter(|id| !got.contains(id)).collect(),
+            unexpected: found.iter().filter(|id| !allowed.contains_key(id)).copied().collect(),
+        }
+    }
+
+    pub(super) fn is_right(&self) -> bool {
+        self.length == self.expected_length
+            && self.doubled == 0
+            && self.is_newest_first
+            && self.missing.is_empty()
+            && self.unexpected.is_empty()
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} events, {} doubled", self.length, self.expected_length, self.doubled)?;
+        if !self.is_newest_first {
+            write!(f, ", not the newest first")?;
+        }
+        if let Some(id) = self.missing.first() {
+            write!(f, ", {id} is missing")?;
+        }
+        if let Some(id) = self.unexpected.first() {
+            write!(f, ", {id} is unexpected")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! `messenger --visits`: many readers, drawn by popularity, and no request twice.
+
+use rand::SeedableRng;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+
+use super::mailbox::{Mailbox, Mailboxes, Page};
+use super::reader::{CHANNEL_LIMIT, INBOX_LIMIT, Missed};
+use super::{Case, Messenger, check_privacy, warn_of_public_wraps};
+use crate::drivers::popularity::by_popularity;
+use crate::drivers::query::warn_if_uncompressed;
+use crate::drivers::series::Series;
+use crate::row::Row;
+use crate::socket::{Socket, Target};
+
+/// So many measured requests have one before them that warms the relay up.
+const MEASURED_PER_WARM_UP: usize = 4;
+
+/// A request, and the place of its reader in the list of mailboxes.
+struct Visit {
+    reader: usize,
+    request: Request,
+}
+
+enum Request {
+    Page(Page),
+    Sync(Missed),
+}
+
+pub(super) async fn measure(
+    target: &Target,
+    args: &Messenger,
+    case: Case,
+    all: &Mailboxes,
+    queries: usize,
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let (mailboxes, visits) = draw(case, all, queries + queries / MEASURED_PER_WARM_UP)?;
+    let mut sockets = Vec::new();
+    for mailbox in &mailboxes {
+        let mut socket = Socket::connect(target, 0).await?;
+        if sockets.is_empty() {
+            warn_if_uncompressed(&socket, row);
+        }
+        if !args.public {
+            socket.log_in(&target.url, &mailbox.key).await?;
+        }
+        sockets.push(socket);
+    }
+    let (measured, warm_up) = visits.split_at(queries.min(visits.len()));
+    // The checks of both series stay in the row, and the figures of the second.
+    if !warm_up.is_empty() {
+        ask_all(target, &mut sockets, warm_up, row).await?;
+    }
+    ask_all(target, &mut sockets, measured, row).await?;
+    if args.public {
+        warn_of_public_wraps(row);
+        return Ok(());
+    }
+    check_privacy(target, case, mailboxes[0], row).await
+}
+
+/// The mailboxes whose readers log in, and up to `count` requests of theirs.
+fn draw(case: Case, all: &Mailboxes, count: usize) -> anyhow::Result<(Vec<&Mailbox>, Vec<Visit>)> {
+    let mut rng = ChaCha8Rng::seed_from_u64(0);
+    let mut visits = Vec::new();
+    if case == Case::Channel {
+        // A popular channel has more pages.
+        for (reader, channel) in all.channels.iter().enumerate() {
+            let pages = channel.pages(CHANNEL_LIMIT).into_iter();
+            visits.extend(pages.map(|page| Visit { reader, request: Request::Page(page) }));
+        }
+        visits.shuffle(&mut rng);
+        visits.truncate(count);
+        return Ok((all.channels.iter().collect(), visits));
+    }
+    let weighted = all.inboxes.iter().map(|inbox| (inbox, inbox.wraps.len()));
+    // The two cases take the drawn inboxes in turn, so that they share none.
+    let drawn = by_popularity(weighted, &mut rng).into_iter();
+    let inboxes: Vec<_> =
+        drawn.skip(usize::from(case == Case::InboxSync)).step_by(2).take(count).collect();
+    for (reader, inbox) in inboxes.iter().enumerate() {
+        let request = match case {
+            Case::InboxSync => Request::Sync(Missed::new(inbox)?),
+            _ => Request::Page(inbox.pages(INBOX_LIMIT).swap_remove(0)),
+        };
+        visits.push(Visit { reader, request });
+    }
+    Ok((inboxes, visits))
+}
+
+async fn ask_all(
+    target: &Target,
+    sockets: &mut [Socket],
+    visits: &[Visit],
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let mut series = Series::begin(target, row).await?;
+    for Visit { reader, request } in visits {
+        let socket = &mut sockets[*reader];
+        match request {
+            Request::Page(page) => {
+                let ids = series.ask(socket, &page.filter).await?;
+                if !page.is_answer(&ids) {
+                    series.reject(&page.filter, "not the newest wraps");
+                }
+            }
+            Request::Sync(missed) => {
+                let mut found = series.reconcile(socket, &missed.filter, &missed.known).await?;
+                if !missed.is_answer(&mut found) {
+                    series.reject(&missed.filter, "not the wraps that the reader lacks");
+                }
+            }
+        }
+    }
+    series.finish(row).await
+}

@@ -1,0 +1,41 @@
+//! Draws people and notes as clients ask about them: the popular ones more likely, none twice.
+
+use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
+
+/// The items in the order in which they are drawn without replacement, each with a chance in
+/// proportion to its weight. Items of weight 0 are left out.
+pub(super) fn by_popularity<T>(
+    weighted: impl IntoIterator<Item = (T, usize)>,
+    rng: &mut ChaCha8Rng,
+) -> Vec<T> {
+    let mut arrivals = Vec::new();
+    for (item, weight) in weighted {
+        if weight > 0 {
+            // Of exponential waiting times, the shortest is each one's in proportion to its rate.
+            let wait = -(1.0 - rng.random::<f64>()).ln() / weight as f64;
+            arrivals.push((wait, item));
+        }
+    }
+    arrivals.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    arrivals.into_iter().map(|(_, item)| item).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn item_comes_first_in_proportion_to_its_weight() {
+        let mut rng = ChaCha8Rng::seed_from_u64(1);
+        let mut firsts = 0;
+        for _ in 0..1_000 {
+            let order = by_popularity([('a', 1), ('b', 0), ('c', 9)], &mut rng);
+            assert!(order == ['a', 'c'] || order == ['c', 'a'], "{order:?}");
+            firsts += usize::from(order[0] == 'c');
+        }
+        assert!((860..940).contains(&firsts), "{firsts}");
+    }
+}

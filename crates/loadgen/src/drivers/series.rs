@@ -1,0 +1,190 @@
+//! Measures a series of different queries, one at a time: what they cost the relay, beside the floor.
+//!
+//! Events are verified after the series, so that the load generator does little while it runs.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use negentropy::NegentropyStorageVector;
+use procfs::process::Process;
+use tokio::time::sleep;
+use zeolite_proto::{EventId, EventParser, Filter};
+
+use super::query::is_genuine_match;
+use super::sync::{Found, reconcile};
+use crate::cpu::CpuWatch;
+use crate::null_server::floor::{self, Exchange};
+use crate::row::{Recorder, Row};
+use crate::socket::{Socket, Target};
+
+/// The names of the figures that a series reports.
+pub(super) const CPU: &str = "cpu_us_per_query";
+pub(super) const FLOOR: &str = "floor_us_per_query";
+
+/// For the relay to handle the last `CLOSE` and go to sleep, which makes its CPU time exact.
+const SETTLE: Duration = Duration::from_millis(20);
+
+/// About the bytes of a `CLOSE`, and of the frame, verb and id around a filter.
+const ENVELOPE_BYTES: usize = 20;
+
+const CLOSE: Exchange = Exchange { sent: ENVELOPE_BYTES, received: 0 };
+
+/// Reads from disk are counted in this unit on every machine.
+const PAGE_BYTES: f64 = 4096.0;
+
+pub(super) struct Series {
+    meter: Option<Meter>,
+    times: Recorder,
+    /// Events that were sent, counted or found missing.
+    events: u64,
+    exchanges: Vec<Exchange>,
+    unverified: Vec<Unverified>,
+    wrong_answers: Vec<String>,
+}
+
+/// A filter, and the ids and JSON of the events that came for it.
+struct Unverified {
+    filter: String,
+    events: Vec<(EventId, String)>,
+}
+
+impl Series {
+    pub(super) async fn begin(target: &Target, row: &mut Row) -> anyhow::Result<Self> {
+        sleep(SETTLE).await;
+        row.begin();
+        Ok(Self {
+            meter: target.pid.map(Meter::start).transpose()?,
+            times: Recorder::default(),
+            events: 0,
+            exchanges: Vec::new(),
+            unverified: Vec::new(),
+            wrong_answers: Vec::new(),
+        })
+    }
+
+    /// Sends a `REQ`, and closes it after its `EOSE`.
+    pub(super) async fn ask(
+        &mut self,
+        socket: &mut Socket,
+        filter: &str,
+    ) -> anyhow::Result<Vec<EventId>> {
+        let mut events = Vec::new();
+        let answer =
+            socket.subscribe(filter, |id, json| events.push((id, json.to_owned()))).await?;
+        socket.close().await?;
+        self.times.record(answer.done);
+        self.events += answer.ids.len() as u64;
+        let sent = filter.len() + ENVELOPE_BYTES;
+        self.exchanges.extend([Exchange { sent, received: answer.bytes }, CLOSE]);
+        self.unverified.push(Unverified { filter: filter.to_owned(), events });
+        Ok(answer.ids)
+    }
+
+    pub(super) async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<u64> {
+        let counted = socket.count(filter).await?;
+        self.times.record(counted.done);
+        self.events += counted.events;
+        let sent = filter.len() + ENVELOPE_BYTES;
+        self.exchanges.push(Exchange { sent, received: counted.bytes });
+        Ok(counted.events)
+    }
+
+    pub(super) async fn reconcile(
+        &mut self,
+        socket: &mut Socket,
+        filter: &str,
+        known: &NegentropyStorageVector,
+    ) -> anyhow::Result<Found> {
+        let found = reconcile(socket, filter, known).await?;
+        self.times.record(found.waited);
+        self.events += found.need.len() as u64;
+        let rounds = found.rounds as usize;
+        let round =
+            Exchange { sent: found.sent_bytes / rounds, received: found.read_bytes / rounds };
+        self.exchanges.extend(std::iter::repeat_n(round, rounds));
+        self.exchanges.push(CLOSE);
+        Ok(found)
+    }
+
+    pub(super) fn reject(&mut self, filter: &str, reason: &str) {
+        self.wrong_answers.push(format!("{filter:.120}: {reason}"));
+    }
+
+    pub(super) async fn finish(self, row: &mut Row) -> anyhow::Result<()> {
+        let queries = self.times.count();
+        row.end(queries);
+        ensure!(queries > 0, "the corpus is too small: it has nothing left to ask about");
+        let per_query = |total: f64| total / queries as f64;
+        sleep(SETTLE).await;
+        if let Some(meter) = &self.meter {
+            let spent = meter.spent()?;
+            row.figure(CPU, per_query(microseconds(spent.cpu_time)))
+                .figure("pages_read_per_query", per_query(spent.read_bytes as f64 / PAGE_BYTES))
+                .figure("page_faults_per_query", per_query(spent.page_faults as f64));
+        }
+        let bytes: usize = self.exchanges.iter().map(|exchange| exchange.received).sum();
+        row.param("queries", queries)
+            .latency("eose", &self.times)
+            .figure("events", per_query(self.events as f64))
+            .figure("bytes_per_answer", per_query(bytes as f64))
+            .figure(FLOOR, per_query(microseconds(floor::cpu_time(&self.exchanges)?)))
+            .check_none("wrong_answers", &self.wrong_answers)
+            .check_none("wrong_events", &self.wrong_events()?);
+        Ok(())
+    }
+
+    fn wrong_events(&self) -> anyhow::Result<Vec<EventId>> {
+        let mut parser = EventParser::new();
+        let mut wrong = Vec::new();
+        for answer in &self.unverified {
+            let filter = Filter::from_json(&answer.filter)?;
+            for (id, json) in &answer.events {
+                if !is_genuine_match(&mut parser, &filter, *id, json) {
+                    wrong.push(*id);
+                }
+            }
+        }
+        Ok(wrong)
+    }
+}
+
+fn microseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e6
+}
+
+/// The counters of a process at the beginning of a series.
+struct Meter {
+    process: Process,
+    cpu: CpuWatch,
+    read_bytes: u64,
+    page_faults: u64,
+}
+
+struct Spent {
+    cpu_time: Duration,
+    /// From the disk, with what the kernel has read ahead.
+    read_bytes: u64,
+    page_faults: u64,
+}
+
+impl Meter {
+    fn start(pid: u32) -> anyhow::Result<Self> {
+        let process = Process::new(pid.try_into()?)?;
+        let read_bytes = process.io()?.read_bytes;
+        let page_faults = page_faults(&process)?;
+        Ok(Self { process, cpu: CpuWatch::start(pid)?, read_bytes, page_faults })
+    }
+
+    fn spent(&self) -> anyhow::Result<Spent> {
+        Ok(Spent {
+            cpu_time: self.cpu.elapsed()?,
+            read_bytes: self.process.io()?.read_bytes - self.read_bytes,
+            page_faults: page_faults(&self.process)? - self.page_faults,
+        })
+    }
+}
+
+fn page_faults(process: &Process) -> anyhow::Result<u64> {
+    let stat = process.stat()?;
+    Ok(stat.minflt + stat.majflt)
+}

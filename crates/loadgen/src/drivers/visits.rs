@@ -1,0 +1,133 @@
+//! `visits`: what apps ask about people and notes, and no filter twice.
+//!
+//! ```text
+//! corpus --> index --> plan: filters with their answers --> a series for each case --> rows
+//! ```
+
+pub(super) mod index;
+mod kept;
+pub(super) mod plan;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use self::index::Index;
+use self::plan::{Case, Expected, Plan, Visit};
+use super::expected::Comparison;
+use super::query::warn_if_uncompressed;
+use super::series::{self, Series};
+use super::{block_on, case_name};
+use crate::report::{Report, Status};
+use crate::row::Row;
+use crate::socket::{Socket, Target};
+
+#[derive(Args, Clone, Debug)]
+pub struct Visits {
+    /// The corpus that the relay holds
+    #[arg(long, value_name = "FILE")]
+    corpus: PathBuf,
+    /// Only these cases
+    #[arg(long, value_name = "CASE,..", value_enum, value_delimiter = ',')]
+    only: Vec<Case>,
+    /// Measured queries of each case; fewer if the corpus has no more people or notes
+    #[arg(long, value_name = "N", default_value_t = 600)]
+    queries: usize,
+    /// Other queries of each case, which come before any is measured
+    #[arg(long, value_name = "N", default_value_t = 600)]
+    warm_up: usize,
+    /// For a relay that has served the rounds before: a round repeats none of their filters, so it
+    /// asks about less popular people
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    round: usize,
+    /// Keep the filters and their answers in this file, which spares the next run reading the corpus
+    #[arg(long, value_name = "FILE")]
+    keep: Option<PathBuf>,
+}
+
+/// A row for each case, `home-feed` or with compression `home-feed deflate`, and one for their
+/// geometric mean. The warm-up has a row only if it fails.
+pub(crate) fn run(target: &Target, args: &Visits, emit: &mut dyn FnMut(Report)) {
+    let plan = match prepare(args) {
+        Ok(plan) => plan,
+        Err(error) => return emit(Row::new("visits", "corpus", target).close(Err(error))),
+    };
+    let mut measured = Vec::new();
+    let mut warm_up = Vec::new();
+    for (case, visits) in plan.cases() {
+        if args.only.is_empty() || args.only.contains(&case) {
+            // The first draws are measured, so that they do not depend on the length of the warm-up.
+            let (first, rest) = visits.split_at(args.queries.min(visits.len()));
+            measured.push((case, first));
+            warm_up.push(rest);
+        }
+    }
+    for visits in warm_up.into_iter().filter(|visits| !visits.is_empty()) {
+        let report = measure(target, "warm-up", visits);
+        if report.status != Status::Passed {
+            emit(report);
+            break;
+        }
+    }
+    let mut reports = Vec::new();
+    for (case, visits) in measured {
+        let report = measure(target, &case_name(&case), visits);
+        emit(report.clone());
+        reports.push(report);
+    }
+    emit(geometric_mean(target, &reports));
+}
+
+fn prepare(args: &Visits) -> anyhow::Result<Plan> {
+    let length = args.queries + args.warm_up;
+    let draws = args.round * length..(args.round + 1) * length;
+    let draw = || Ok(Plan::draw(&Index::read(&args.corpus)?, draws.clone()));
+    match &args.keep {
+        Some(file) => kept::read_or_draw(file, &args.corpus, &draws, draw),
+        None => draw(),
+    }
+}
+
+fn measure(target: &Target, case: &str, visits: &[Visit]) -> Report {
+    let mut row = Row::new("visits", target.case_name(case), target);
+    let outcome = block_on(ask_all(target, visits, &mut row));
+    row.close(outcome)
+}
+
+async fn ask_all(target: &Target, visits: &[Visit], row: &mut Row) -> anyhow::Result<()> {
+    let mut socket = Socket::connect(target, 0).await?;
+    warn_if_uncompressed(&socket, row);
+    let mut series = Series::begin(target, row).await?;
+    for Visit { filter, expected } in visits {
+        match expected {
+            Expected::Events { matching, limit } => {
+                let ids = series.ask(&mut socket, filter).await?;
+                let comparison = Comparison::new(matching, *limit, &ids);
+                if !comparison.is_right() {
+                    series.reject(filter, &comparison.to_string());
+                }
+            }
+            Expected::Count(range) => {
+                let count = series.count(&mut socket, filter).await?;
+                if !range.contains(&count) {
+                    series.reject(filter, &format!("{count} instead of {range:?}"));
+                }
+            }
+        }
+    }
+    series.finish(row).await
+}
+
+/// The ratio of two relays' means is the mean of their ratios.
+fn geometric_mean(target: &Target, reports: &[Report]) -> Report {
+    let mut row = Row::new("visits", target.case_name("geometric mean"), target);
+    for name in [series::CPU, series::FLOOR] {
+        let logarithms = reports.iter().map(|report| Some(report.figures.get(name)?.ln()));
+        if let Some(sum) = logarithms.sum::<Option<f64>>() {
+            row.figure(name, (sum / reports.len() as f64).exp());
+        }
+    }
+    let passed = reports.iter().filter(|report| report.status == Status::Passed).count();
+    row.check("passed_cases", reports.len(), passed);
+    row.close(Ok(()))
+}

@@ -1,0 +1,178 @@
+//! The public events of a corpus by author and by tag. It shares no code with a relay's store.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use rustc_hash::FxHashMap;
+use zeolite_proto::{EventRef, TagStr};
+
+use crate::corpus::{EffectiveBuilder, Fate, Stored};
+use crate::drivers::expected::Match;
+use crate::drivers::now;
+
+pub(in crate::drivers) const PROFILE: u16 = 0;
+pub(in crate::drivers) const NOTE: u16 = 1;
+pub(in crate::drivers) const CONTACTS: u16 = 3;
+pub(in crate::drivers) const REPOST: u16 = 6;
+pub(in crate::drivers) const REACTION: u16 = 7;
+pub(in crate::drivers) const ZAP: u16 = 9_735;
+
+/// The number of a public key or an event id, in the order in which the corpus names them first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(in crate::drivers) struct Key(u32);
+
+/// Where an event names a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::drivers) enum Field {
+    Author,
+    PTag,
+    ETag,
+}
+
+impl Field {
+    pub(super) fn filter_member(self) -> &'static str {
+        match self {
+            Self::Author => "authors",
+            Self::PTag => "#p",
+            Self::ETag => "#e",
+        }
+    }
+}
+
+#[derive(Default)]
+pub(in crate::drivers) struct Index {
+    keys: Vec<[u8; 32]>,
+    numbers: FxHashMap<[u8; 32], Key>,
+    /// The events that a relay may hold, newest first.
+    events: Vec<Match>,
+    /// For a field, its value and a kind: ascending places in `events`.
+    places: FxHashMap<(Field, Key, u16), Vec<u32>>,
+    /// The contact lists that every relay holds, without empty ones.
+    follows: FxHashMap<Key, Vec<Key>>,
+}
+
+/// An event whose fate is not known yet.
+struct Entry {
+    event: Match,
+    kind: u16,
+    author: Key,
+    tags: Box<[(Field, Key)]>,
+}
+
+impl Index {
+    pub(in crate::drivers) fn read(path: &Path) -> anyhow::Result<Self> {
+        let mut index = Self::default();
+        let mut effective = EffectiveBuilder::new(now());
+        let mut entries = Vec::new();
+        for event in Stored::open(path)? {
+            let event = event?;
+            effective.add(event.view());
+            if [PROFILE, NOTE, CONTACTS, REPOST, REACTION, ZAP].contains(&event.kind().0) {
+                entries.push(index.entry(event.view()));
+            }
+        }
+        let fates = effective.finish().fates;
+        entries.sort_by_key(|entry| (Reverse(entry.event.time), entry.event.id));
+        for mut entry in entries {
+            let fate = fates[&entry.event.id];
+            if fate != Fate::Gone {
+                entry.event.is_certain = fate == Fate::Held;
+                index.insert(&entry);
+            }
+        }
+        Ok(index)
+    }
+
+    fn entry(&mut self, event: EventRef<'_>) -> Entry {
+        let tags = event.letter_tags().filter_map(|tag| match tag {
+            (b'p', TagStr::Hex(bytes)) => Some((Field::PTag, self.number(*bytes))),
+            (b'e', TagStr::Hex(bytes)) => Some((Field::ETag, self.number(*bytes))),
+            _ => None,
+        });
+        Entry {
+            tags: tags.collect(),
+            event: Match { time: event.created_at().0, id: event.id(), is_certain: false },
+            kind: event.kind().0,
+            author: self.number(event.pubkey().0),
+        }
+    }
+
+    fn number(&mut self, bytes: [u8; 32]) -> Key {
+        *self.numbers.entry(bytes).or_insert_with(|| {
+            self.keys.push(bytes);
+            Key(self.keys.len() as u32 - 1)
+        })
+    }
+
+    fn insert(&mut self, entry: &Entry) {
+        let place = self.events.len() as u32;
+        self.events.push(entry.event);
+        for &(field, key) in entry.tags.iter().chain([&(Field::Author, entry.author)]) {
+            let places = self.places.entry((field, key, entry.kind)).or_default();
+            // An event may name a key twice.
+            if places.last() != Some(&place) {
+                places.push(place);
+            }
+        }
+        if entry.kind == CONTACTS && entry.event.is_certain {
+            let follows = entry.tags.iter().filter(|(field, _)| *field == Field::PTag);
+            let follows: Vec<Key> = follows.map(|(_, key)| *key).collect();
+            if !follows.is_empty() {
+                self.follows.insert(entry.author, follows);
+            }
+        }
+    }
+
+    pub(in crate::drivers) fn keys(&self) -> impl Iterator<Item = Key> {
+        (0..self.keys.len() as u32).map(Key)
+    }
+
+    pub(in crate::drivers) fn bytes(&self, key: Key) -> [u8; 32] {
+        self.keys[key.0 as usize]
+    }
+
+    pub(in crate::drivers) fn follows(&self, person: Key) -> Option<&[Key]> {
+        self.follows.get(&person).map(Vec::as_slice)
+    }
+
+    pub(super) fn count(&self, field: Field, key: Key, kind: u16) -> usize {
+        self.places(field, key, kind).len()
+    }
+
+    /// The events of these kinds that name one of the keys, newest first: all that an answer with
+    /// this limit may have.
+    pub(super) fn matching(
+        &self,
+        field: Field,
+        keys: &[Key],
+        kinds: &[u16],
+        limit: usize,
+    ) -> Vec<Match> {
+        let mut places = Vec::new();
+        for &key in keys {
+            for &kind in kinds {
+                places.extend(self.within_limit(self.places(field, key, kind), limit));
+            }
+        }
+        places.sort_unstable();
+        places.dedup();
+        self.within_limit(&places, limit).iter().map(|place| self.event(*place)).collect()
+    }
+
+    fn places(&self, field: Field, key: Key, kind: u16) -> &[u32] {
+        self.places.get(&(field, key, kind)).map_or(&[], Vec::as_slice)
+    }
+
+    fn event(&self, place: u32) -> Match {
+        self.events[place as usize]
+    }
+
+    /// The places up to the end of the second in which `limit` certain events are reached.
+    fn within_limit<'a>(&self, places: &'a [u32], limit: usize) -> &'a [u32] {
+        let events = places.iter().map(|place| self.event(*place));
+        let Some(last) = events.filter(|event| event.is_certain).nth(limit - 1) else {
+            return places;
+        };
+        &places[..places.partition_point(|place| self.event(*place).time >= last.time)]
+    }
+}

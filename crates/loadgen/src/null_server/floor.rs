@@ -1,0 +1,62 @@
+//! The floor of a measurement: the CPU time of a server that only moves the same bytes.
+
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use crate::cpu;
+
+/// The bytes of one message of a client, and of all that the relay answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Exchange {
+    pub(crate) sent: usize,
+    pub(crate) received: usize,
+}
+
+/// Repeats the exchanges over a loopback socket, and returns the CPU time of the server. It has one
+/// thread, parses nothing, and takes each answer from another place of its memory in one write.
+pub(crate) fn cpu_time(exchanges: &[Exchange]) -> anyhow::Result<Duration> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let client = TcpStream::connect(listener.local_addr()?)?;
+    let (server, _) = listener.accept()?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    // Each side owns its socket, so that an error of one ends the other.
+    thread::scope(|scope| {
+        let serving = scope.spawn(|| serve(server, exchanges));
+        let asked = ask(client, exchanges);
+        let cpu_time = serving.join().expect("the server does not panic")?;
+        asked?;
+        Ok(cpu_time)
+    })
+}
+
+fn serve(mut socket: TcpStream, exchanges: &[Exchange]) -> anyhow::Result<Duration> {
+    let answers = vec![b'a'; exchanges.iter().map(|exchange| exchange.received).sum()];
+    let mut rest = &answers[..];
+    let mut buffer = buffer_for(exchanges);
+    let before = cpu::of_this_thread()?;
+    for exchange in exchanges {
+        socket.read_exact(&mut buffer[..exchange.sent])?;
+        let (answer, later) = rest.split_at(exchange.received);
+        socket.write_all(answer)?;
+        rest = later;
+    }
+    Ok(cpu::of_this_thread()?.saturating_sub(before))
+}
+
+fn ask(mut socket: TcpStream, exchanges: &[Exchange]) -> std::io::Result<()> {
+    let mut buffer = buffer_for(exchanges);
+    for exchange in exchanges {
+        socket.write_all(&buffer[..exchange.sent])?;
+        socket.read_exact(&mut buffer[..exchange.received])?;
+    }
+    Ok(())
+}
+
+/// Not zeros, so that its pages exist before the measurement.
+fn buffer_for(exchanges: &[Exchange]) -> Vec<u8> {
+    let lengths = exchanges.iter().map(|exchange| exchange.sent.max(exchange.received));
+    vec![b'b'; lengths.max().unwrap_or(0)]
+}
