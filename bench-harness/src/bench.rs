@@ -1,6 +1,6 @@
 //! Prepares measurements: corpora, stores that hold them, and a working directory.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, BufWriter, Write};
@@ -20,9 +20,10 @@ use crate::cli::CommonArgs;
 use crate::engine::Installed;
 use crate::generator;
 use crate::instance::Instance;
+use crate::kept::KeptStore;
 use crate::process::Launcher;
 use crate::results::{CorpusId, number};
-use crate::scenario::Scenario;
+use crate::scenario::{Cache, Scenario};
 
 /// The slowest engine known takes ten minutes for a million events.
 const FILL_MAX: Duration = Duration::from_secs(3600);
@@ -130,6 +131,25 @@ impl<'a> Bench<'a> {
         self.filled(installed, corpus, part)?.instance.copy(&self.launcher, self.work.path())
     }
 
+    /// An instance on the store that holds a corpus, for a load that only reads.
+    pub(crate) fn reading_instance(
+        &mut self,
+        installed: &'a Installed,
+        corpus: &Corpus,
+        cache: Cache,
+    ) -> anyhow::Result<Instance<'a>> {
+        let filled = self.filled(installed, corpus, WHOLE)?;
+        let instance = self.instance(&self.launcher, installed)?;
+        instance.link_store(&filled.instance.store())?;
+        let was_cached = filled.is_cached.replace(cache == Cache::Full);
+        match cache {
+            Cache::Full if was_cached => {}
+            Cache::Full => instance.cache_store()?,
+            Cache::Empty => instance.evict_store()?,
+        }
+        Ok(instance)
+    }
+
     /// A store that holds a part of a corpus: filled once for each engine, and only read.
     pub fn filled(
         &mut self,
@@ -141,14 +161,44 @@ impl<'a> Bench<'a> {
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
-        let instance = self.fill(installed, corpus, &part)?;
         let is_empty = part.is_empty();
-        if !is_empty {
-            instance.settle()?;
-        }
-        let filled = Rc::new(Filled { instance, is_empty, ids: OnceCell::new() });
+        let instance = match &self.args.stores {
+            Some(stores) if part == WHOLE => self.kept_instance(stores, installed, corpus)?,
+            _ => {
+                let instance = self.fill(installed, corpus, &part)?;
+                if !is_empty {
+                    instance.settle()?;
+                }
+                instance
+            }
+        };
+        let filled = Rc::new(Filled {
+            instance,
+            is_empty,
+            is_cached: Cell::new(false),
+            ids: OnceCell::new(),
+        });
         self.filled.insert(key, Rc::clone(&filled));
         Ok(filled)
+    }
+
+    /// An instance on the store of an earlier run, which is filled again if it is out of date.
+    fn kept_instance(
+        &self,
+        stores: &Path,
+        installed: &'a Installed,
+        corpus: &Corpus,
+    ) -> anyhow::Result<Instance<'a>> {
+        let kept = KeptStore::new(stores, installed, corpus)?;
+        let instance = self.instance(&self.launcher, installed)?;
+        instance.link_store(&kept.store())?;
+        if !kept.is_current() {
+            kept.clear()?;
+            self.import(&instance, corpus, &WHOLE)?;
+            instance.settle()?;
+            kept.mark_current()?;
+        }
+        Ok(instance)
     }
 
     /// A new store that holds a part of a corpus.
@@ -160,18 +210,21 @@ impl<'a> Bench<'a> {
     ) -> anyhow::Result<Instance<'a>> {
         let instance = self.instance(&self.launcher, installed)?;
         if !part.is_empty() {
-            let events = number(corpus.id.events as f64, 0);
-            self.say(format!("importing {events} events into {}", installed.name()));
-            if installed.engine.import.is_empty() {
-                self.publish(&instance, &corpus.path)?;
-            } else {
-                let file = instance.dir().join("part.ndjson");
-                corpus.write_part(part, &file)?;
-                instance.import(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
-                fs::remove_file(file)?;
-            }
+            self.import(&instance, corpus, part)?;
         }
         Ok(instance)
+    }
+
+    fn import(&self, instance: &Instance<'_>, corpus: &Corpus, part: &Part) -> anyhow::Result<()> {
+        let events = number(corpus.id.events as f64, 0);
+        self.say(format!("importing {events} events into {}", instance.installed.name()));
+        if instance.installed.engine.import.is_empty() {
+            return self.publish(instance, &corpus.path);
+        }
+        let file = instance.dir().join("part.ndjson");
+        corpus.write_part(part, &file)?;
+        instance.import(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
+        Ok(fs::remove_file(file)?)
     }
 
     /// Fills the store of an engine without an import. Refused events are found by the scenario.
@@ -208,6 +261,8 @@ impl<'a> Bench<'a> {
 pub struct Filled<'a> {
     instance: Instance<'a>,
     is_empty: bool,
+    /// Whether this run has read the store into the page cache, and not evicted it since.
+    is_cached: Cell<bool>,
     ids: OnceCell<Rc<Ids>>,
 }
 

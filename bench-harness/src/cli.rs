@@ -158,6 +158,9 @@ pub struct CommonArgs {
     /// Where generated events are kept
     #[arg(long, value_name = "DIR", default_value = "results/corpora")]
     pub corpora: PathBuf,
+    /// Keep imported stores here for later runs; a relay that was built anew imports again
+    #[arg(long, value_name = "DIR")]
+    pub stores: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -202,6 +205,9 @@ pub struct FiguresArgs {
     /// Where generated events are kept
     #[arg(long, value_name = "DIR", default_value = "results/corpora")]
     pub corpora: PathBuf,
+    /// Keep imported stores here for later runs; a relay that was built anew imports again
+    #[arg(long, value_name = "DIR")]
+    pub stores: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -93,6 +93,7 @@ pub fn run(args: &CollectClientsArgs) -> anyhow::Result<ExitCode> {
         rounds: None,
         out: None,
         corpora: args.corpora.clone(),
+        stores: None,
     };
     let (engines, skipped) = engine::select(engine::load(&[])?, &common.engine)?;
     if let Some(skipped) = skipped.first() {

@@ -33,7 +33,7 @@ const README: &str = "README.md";
 
 /// The relay of this project, and the one that it is compared with.
 const OURS: &str = "zeolite";
-const PEER: &str = "strfry";
+pub(crate) const PEER: &str = "strfry";
 
 pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     ensure!(
@@ -128,6 +128,7 @@ fn both_relays(args: &FiguresArgs) -> anyhow::Result<CommonArgs> {
         rounds: None,
         out: args.out.clone(),
         corpora: args.corpora.clone(),
+        stores: args.stores.clone(),
     };
     let (_, absent) = engine::select(engine::load(&[])?, &common.engine)?;
     if let Some(absent) = absent.first() {

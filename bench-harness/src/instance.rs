@@ -1,9 +1,9 @@
 //! A relay's own directory, with its configuration and store, and the commands that work on them.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -83,6 +83,12 @@ impl<'a> Instance<'a> {
         Ok(copy)
     }
 
+    /// Replaces its empty store by a link to one that outlives the instance.
+    pub(crate) fn link_store(&self, store: &Path) -> anyhow::Result<()> {
+        fs::remove_dir(self.store())?;
+        Ok(symlink(store, self.store())?)
+    }
+
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -100,10 +106,25 @@ impl<'a> Instance<'a> {
     pub fn limit_memory(&mut self, bytes: u64) -> anyhow::Result<()> {
         self.launcher = self.launcher.with_memory(bytes)?;
         // Pages that are cached already would not count.
+        self.evict_store()
+    }
+
+    /// Takes the store out of the page cache.
+    pub(crate) fn evict_store(&self) -> anyhow::Result<()> {
         for path in files_in(&self.store())? {
             let file = File::open(path)?;
             file.sync_all()?;
             rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the store into the page cache, in the same way whatever was cached before.
+    pub(crate) fn cache_store(&self) -> anyhow::Result<()> {
+        self.evict_store()?;
+        for path in files_in(&self.store())? {
+            let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+            io::copy(&mut file, &mut io::sink())?;
         }
         Ok(())
     }
@@ -193,7 +214,7 @@ impl<'a> Instance<'a> {
             "GET {path} HTTP/1.1\r\nHost: {address}\r\nAccept: {accept}\r\nConnection: close\r\n\r\n"
         );
         socket.write_all(request.as_bytes())?;
-        let response = std::io::read_to_string(socket)?;
+        let response = io::read_to_string(socket)?;
         let (_, body) = response.split_once("\r\n\r\n").context("the answer is not HTTP")?;
         Ok(body.to_owned())
     }

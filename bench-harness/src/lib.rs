@@ -15,6 +15,7 @@ pub mod engine;
 pub mod figures;
 pub mod generator;
 pub mod instance;
+mod kept;
 pub mod line;
 pub mod load;
 pub mod members;

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use zeolite_loadgen::report::{Report, Status};
 
-use crate::bench::{Bench, WHOLE};
+use crate::bench::{Bench, Corpus, WHOLE};
 use crate::engine::{Installed, fill_words};
 use crate::generator;
+use crate::instance::Instance;
 use crate::process::Samples;
 use crate::results::{CorpusId, Usage};
-use crate::scenario::{Run, Scenario};
+use crate::scenario::{CorpusChoice, Run, Scenario};
 
 /// For a relay that has closed its sockets to end.
 const DEATH_MAX: Duration = Duration::from_millis(500);
@@ -34,21 +35,9 @@ pub fn run<'a>(
     installed: &'a Installed,
 ) -> anyhow::Result<Outcome> {
     let corpus = bench.corpus(scenario)?;
-    let choice = scenario.corpus.as_ref();
-    let instance = match (&corpus, choice.and_then(|choice| choice.memory_percent)) {
-        (Some(corpus), Some(percent)) => {
-            let mut instance = bench.fill(installed, corpus, &WHOLE)?;
-            instance.settle()?;
-            instance.limit_memory(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))?;
-            instance
-        }
-        (Some(corpus), None) if choice.is_some_and(|choice| choice.import && choice.unsettled) => {
-            bench.fill(installed, corpus, &WHOLE)?
-        }
-        (Some(corpus), None) if choice.is_some_and(|choice| choice.import) => {
-            bench.filled_instance(installed, corpus, WHOLE)?
-        }
-        _ => bench.instance(&bench.launcher, installed)?,
+    let instance = match corpus.as_ref().zip(scenario.corpus.as_ref()) {
+        Some((corpus, choice)) => prepare(bench, installed, corpus, choice)?,
+        None => bench.instance(&bench.launcher, installed)?,
     };
     let mut words = run.load.split_whitespace();
     let is_public = words.any(|word| installed.engine.public_cases.iter().any(|case| case == word));
@@ -103,6 +92,32 @@ pub fn run<'a>(
     let stderr = Some(relay.last_words());
     relay.stop();
     Ok(Outcome { rows, stderr, corpus: corpus.map(|corpus| corpus.id) })
+}
+
+/// An instance with the store and the memory that the scenario asks for.
+fn prepare<'a>(
+    bench: &mut Bench<'a>,
+    installed: &'a Installed,
+    corpus: &Corpus,
+    choice: &CorpusChoice,
+) -> anyhow::Result<Instance<'a>> {
+    let mut instance = if let Some(cache) = choice.cache {
+        bench.reading_instance(installed, corpus, cache)?
+    } else if choice.memory_percent.is_some() {
+        let instance = bench.fill(installed, corpus, &WHOLE)?;
+        instance.settle()?;
+        instance
+    } else if choice.import && choice.unsettled {
+        bench.fill(installed, corpus, &WHOLE)?
+    } else if choice.import {
+        bench.filled_instance(installed, corpus, WHOLE)?
+    } else {
+        bench.instance(&bench.launcher, installed)?
+    };
+    if let Some(percent) = choice.memory_percent {
+        instance.limit_memory(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))?;
+    }
+    Ok(instance)
 }
 
 /// A row that says why there are no others.

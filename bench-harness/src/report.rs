@@ -1,5 +1,7 @@
 //! The report of a results folder: `report.md` with pictures, and short tables for the terminal.
 
+mod comparison;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, iter};
@@ -145,7 +147,7 @@ fn sections<'a>(
     scenarios.iter().map(with_groups).filter(|(_, groups)| !groups.is_empty())
 }
 
-/// What the terminal shows: the table of a single scenario, those of mirroring, or a summary.
+/// What the terminal shows: comparisons, the table of a single scenario, those of mirroring, or a summary.
 pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     let groups = groups(&results.rows);
     let sections: Vec<_> = sections(&groups, scenarios).collect();
@@ -153,20 +155,34 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     if sections.is_empty() {
         return String::new();
     }
-    if sections.len() == 1 || sections.iter().all(|(scenario, _)| scenario.kind == Kind::Sync) {
+    let are_compared = sections.iter().all(|(scenario, _)| !scenario.comparison.is_empty());
+    let are_syncs = sections.iter().all(|(scenario, _)| scenario.kind == Kind::Sync);
+    if !are_compared && (sections.len() == 1 || are_syncs) {
         let tables = sections.iter().map(|(scenario, groups)| terminal_table(scenario, groups));
         return tables.collect::<Vec<_>>().join("\n");
     }
-    let table = summary(results, &sections);
+    let mut text = if are_compared {
+        let tables = sections.iter().map(|(scenario, groups)| comparisons(scenario, groups));
+        tables.collect::<Vec<_>>().join("\n")
+    } else {
+        align(&summary(results, &sections), 1)
+    };
     let failure = |group: &&Group<'_>| {
         Some(format!("{} {} {}: {}\n", group.engine, group.scenario, group.case, group.failure()?))
     };
     let failed: Vec<String> =
         sections.iter().flat_map(|(_, own)| own).filter_map(failure).collect();
-    let mut text = align(&table, 1);
     if !failed.is_empty() {
         text += &format!("\n{} errors, explained in the report:\n", failed.len());
         text.extend(failed.into_iter().take(TERMINAL_ERRORS));
+    }
+    text
+}
+
+fn comparisons(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
+    let mut text = format!("{}{}\n", scenario.title, corpus_note(groups));
+    for comparison in &scenario.comparison {
+        text += &format!("\n{}", align(&comparison::table(comparison, groups), 1));
     }
     text
 }
@@ -260,6 +276,9 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     }
     for (scenario, groups) in sections {
         page += &format!("\n## {}{}\n\n", scenario.title, corpus_note(&groups));
+        for comparison in &scenario.comparison {
+            page += &format!("{}\n", markdown(&comparison::table(comparison, &groups), 1));
+        }
         let columns: Vec<&Column> = columns(scenario, &groups).collect();
         page += &markdown(&table(scenario, &groups, &columns, true), 2);
         page += &remarks(&groups);

@@ -16,6 +16,10 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/churn.toml"),
     include_str!("../scenarios/slow.toml"),
     include_str!("../scenarios/ingest.toml"),
+    include_str!("../scenarios/visits.toml"),
+    include_str!("../scenarios/visits-private.toml"),
+    include_str!("../scenarios/visits-paged-in.toml"),
+    include_str!("../scenarios/visits-memory.toml"),
     include_str!("../scenarios/query.toml"),
     include_str!("../scenarios/query-deflate.toml"),
     include_str!("../scenarios/messenger.toml"),
@@ -60,6 +64,8 @@ pub struct Scenario {
     pub mechanism: Option<Mechanism>,
     pub column: Vec<Column>,
     #[serde(default)]
+    pub comparison: Vec<Comparison>,
+    #[serde(default)]
     pub summary: Vec<SummaryLine>,
     #[serde(default)]
     pub plot: Vec<Plot>,
@@ -95,6 +101,18 @@ pub struct CorpusChoice {
     pub unsettled: bool,
     /// Memory of the relay, its cached files included, in per cent of the size of its store.
     pub memory_percent: Option<u64>,
+    /// For a load that only reads: the relay gets the imported store itself instead of a copy, with
+    /// so much of it in the page cache.
+    pub cache: Option<Cache>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Cache {
+    /// Its files were read from beginning to end, for which the kernel may use large pages.
+    Full,
+    Empty,
 }
 
 /// One start of the load generator, against a relay that was just started.
@@ -132,6 +150,17 @@ impl Column {
 
 fn one() -> f64 {
     1.0
+}
+
+/// A table that compares the relays by one cost, with ratios.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Comparison {
+    pub of: Column,
+    /// Further values of the first relay.
+    #[serde(default)]
+    pub beside: Vec<Column>,
 }
 
 /// A line of the summary: one figure, for all relays.

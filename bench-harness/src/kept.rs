@@ -1,0 +1,60 @@
+//! Stores that outlive a run (`--stores`), since a relay may take minutes to import a corpus.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+use crate::bench::Corpus;
+use crate::engine::Installed;
+
+/// The folder of one relay's store for one corpus.
+pub(crate) struct KeptStore {
+    folder: PathBuf,
+    /// Describes what fills the store. The folder has this text once the store is whole.
+    origin: String,
+}
+
+impl KeptStore {
+    pub(crate) fn new(
+        stores: &Path,
+        installed: &Installed,
+        corpus: &Corpus,
+    ) -> anyhow::Result<Self> {
+        let name = format!("{}-{}-{}", installed.name(), corpus.id.shape, corpus.id.events);
+        let built = installed.program.metadata()?.modified()?;
+        let config = installed.engine.config.as_ref().map_or("", |config| &config.template);
+        let origin = format!(
+            "corpus {}\nprogram {} of {built:?}\n{config}",
+            corpus.id.fingerprint,
+            installed.program.display()
+        );
+        // Relays are started in other directories.
+        Ok(Self { folder: std::path::absolute(stores.join(name))?, origin })
+    }
+
+    pub(crate) fn store(&self) -> PathBuf {
+        self.folder.join("store")
+    }
+
+    /// Whether the same program has filled it, with the same configuration and events.
+    pub(crate) fn is_current(&self) -> bool {
+        fs::read_to_string(self.origin_file()).is_ok_and(|origin| origin == self.origin)
+    }
+
+    pub(crate) fn clear(&self) -> anyhow::Result<()> {
+        let failure = || format!("cannot make an empty store in {}", self.folder.display());
+        if self.folder.exists() {
+            fs::remove_dir_all(&self.folder).with_context(failure)?;
+        }
+        fs::create_dir_all(self.store()).with_context(failure)
+    }
+
+    pub(crate) fn mark_current(&self) -> anyhow::Result<()> {
+        Ok(fs::write(self.origin_file(), &self.origin)?)
+    }
+
+    fn origin_file(&self) -> PathBuf {
+        self.folder.join("origin.txt")
+    }
+}
