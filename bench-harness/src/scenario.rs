@@ -20,6 +20,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/visits-private.toml"),
     include_str!("../scenarios/visits-paged-in.toml"),
     include_str!("../scenarios/visits-memory.toml"),
+    include_str!("../scenarios/day.toml"),
     include_str!("../scenarios/query.toml"),
     include_str!("../scenarios/query-deflate.toml"),
     include_str!("../scenarios/messenger.toml"),

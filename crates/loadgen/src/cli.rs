@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 
 use crate::corpus::{SEED, Shape};
 use crate::drivers::crash::Crash;
+use crate::drivers::day::Day;
 use crate::drivers::ingest::Ingest;
 use crate::drivers::live::Live;
 use crate::drivers::messenger::Messenger;
@@ -96,6 +97,8 @@ pub enum Scenario {
     Crash(Crash),
     /// What apps ask about people and notes, no filter twice: the relay's CPU time for each query
     Visits(Visits),
+    /// More and more clients with open feeds, while some publish and others open the app
+    Day(Day),
 }
 
 #[derive(Debug, Subcommand)]

@@ -4,6 +4,7 @@
 //! ends it.
 
 pub(crate) mod crash;
+pub(crate) mod day;
 mod expected;
 pub(crate) mod ingest;
 pub(crate) mod live;

@@ -25,14 +25,14 @@ use crate::socket::{Socket, Target};
 
 /// Connections from one loopback address. It has 28,232 ports, and those of the row before wait a
 /// minute in TIME-WAIT.
-const SOCKETS_PER_SOURCE: usize = 8_000;
+pub(super) const SOCKETS_PER_SOURCE: usize = 8_000;
 
 /// The first loopback addresses of publishers, of clients that churn or stall, and of abusers.
 const PUBLISHERS: usize = 10;
 const DISTURBERS: usize = 1_000;
 
 /// Connections that are being made at a time. Relays listen with queues of 128 and more.
-const CONNECTING_MAX: usize = 64;
+pub(super) const CONNECTING_MAX: usize = 64;
 
 /// The time to wait for wrong deliveries after all expected ones.
 const SETTLE: Duration = Duration::from_millis(250);
@@ -193,7 +193,7 @@ async fn subscribe(
 }
 
 /// Reads all sockets. `on` is given the number of the socket and what it received.
-async fn listen(
+pub(super) async fn listen(
     sockets: &mut [Socket],
     problems: &RefCell<Vec<String>>,
     on: impl Fn(usize, Message<'_>, Instant),

@@ -30,6 +30,8 @@ const EVERYTHING: &str =
     "query --corpus CORPUS --seconds 0.01 --sockets 1 --only everything --mb-per-s 50";
 const SYNC: &str = "sync --corpus CORPUS --repeats 1";
 const VISITS: &str = "visits --corpus CORPUS --queries 8 --warm-up 4";
+const DAY: &str =
+    "day --corpus CORPUS --clients 30 --seconds 0.2 --open-every-s 2 --publish-every-s 0.3";
 const INBOXES: &str = "messenger --corpus CORPUS --visits 8";
 const MESSENGER: &str = "messenger --corpus CORPUS --seconds 0.01 --sockets 2";
 
@@ -63,7 +65,7 @@ fn problems(line: &str, fault: Fault, every: u64) -> Vec<String> {
     let line = format!("zeolite-load run {line}").replace("CORPUS", corpus.to_str().unwrap());
     let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
     // No fault in these tests is silence, so a busy machine may take its time.
-    let is_patient = is_messenger || line.contains("run visits");
+    let is_patient = is_messenger || line.contains("run visits") || line.contains("run day");
     let silence = Duration::from_secs(if is_patient { 60 } else { 1 });
     let target = Target::new(&url, Some(std::process::id()), silence).unwrap();
     let mut problems = Vec::new();
@@ -214,6 +216,20 @@ fn visits_of_inboxes_notice_wrong_answers_and_public_wraps() {
         );
     }
     notices(&format!("{INBOXES} --only inbox-sync"), &[(Hide, 20, "wrong_answers")]);
+}
+
+#[test]
+fn day_notices_wrong_deliveries_and_answers() {
+    passes(DAY);
+    notices(
+        DAY,
+        &[
+            (ToEveryone, 1, "unexpected_deliveries"),
+            (OldestFirst, 1, "wrong_answers"),
+            (WrongCount, 1, "wrong_answers"),
+            (WrongCount, 1, "failed_steps"),
+        ],
+    );
 }
 
 #[test]

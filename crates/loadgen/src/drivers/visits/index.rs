@@ -127,6 +127,10 @@ impl Index {
         (0..self.keys.len() as u32).map(Key)
     }
 
+    pub(in crate::drivers) fn key(&self, bytes: &[u8; 32]) -> Option<Key> {
+        self.numbers.get(bytes).copied()
+    }
+
     pub(in crate::drivers) fn bytes(&self, key: Key) -> [u8; 32] {
         self.keys[key.0 as usize]
     }

@@ -1,0 +1,75 @@
+//! Small forms of `visits` and `day` against the relay that `cargo test --workspace` builds.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod support;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use support::{BENCH, Rig, assert_no_stores, assert_success};
+use zeolite_bench::results::Results;
+
+const COLUMNS: &str = "column = []\n\
+    comparison = [{ of = { head = 'CPU', value = 'figures.cpu_us_per_query' } }]\n";
+
+/// Runs a scenario whose rows must all pass. Gives their cases, and the harness's standard error.
+fn run(rig: &Rig, out: &str, settings: &str, load: &str) -> (Vec<String>, String) {
+    let text = format!(
+        "name = 'tiny'\ntitle = 'Tiny'\ntimeout_s = 300\nrounds = 1\nanalysis = 'None.'\n\
+         {settings}\n{COLUMNS}[[run]]\nload = '--silence-s 60 {load} --corpus {{corpus}}'\n"
+    );
+    fs::write(rig.path("tiny.toml"), text).unwrap();
+    let mut command = Command::new(BENCH);
+    command.args(["run", "tiny", "--engine", "zeolite", "--scenario-file"]);
+    command.arg(rig.path("tiny.toml")).arg("--out").arg(rig.path(out));
+    command.arg("--corpora").arg(rig.path("corpora")).arg("--stores").arg(rig.path("stores"));
+    let output = command.output().unwrap();
+    assert_success(&output);
+    assert_no_stores(&rig.path(out));
+    let rows = Results::read(&rig.path(out)).unwrap().rows;
+    for row in &rows {
+        assert_eq!(row.failure(), None, "{}: {:?}", row.report.case, row.report.warnings);
+    }
+    let cases = rows.into_iter().map(|row| row.report.case).collect();
+    (cases, String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+fn is_relay_built() -> bool {
+    let is_built = Path::new(BENCH).with_file_name("zeolite-relay").is_file();
+    if !is_built {
+        zeolite_testkit::skip("zeolite-relay is not built: run `cargo test --workspace`");
+    }
+    is_built
+}
+
+#[test]
+fn visits_and_day_pass_on_one_kept_store() {
+    if !is_relay_built() {
+        return;
+    }
+    let rig = Rig::new();
+    let reading = "corpus = { events = 2000, import = true, cache = 'full' }";
+    let visits = "visits --queries 10 --warm-up 5 --compression";
+    let (cases, log) = run(&rig, "out", reading, visits);
+    assert_eq!(cases.len(), 10);
+    assert!(log.contains("importing"), "{log}");
+    assert!(rig.page().contains("| CPU | zeolite |\n|---|---:|\n| home-feed deflate | "));
+
+    let day = "day --clients 10,20 --seconds 0.5 --open-every-s 2 --publish-every-s 1";
+    let (cases, log) = run(&rig, "day", "corpus = { events = 2000, import = true }", day);
+    assert_eq!((&*cases[0], &*cases[cases.len() - 1]), ("n=10", "served"));
+    assert!(!log.contains("importing"), "{log}");
+}
+
+#[test]
+fn visits_of_inboxes_pass_with_logins() {
+    if !is_relay_built() {
+        return;
+    }
+    let settings = "private_kinds = true\n\
+        corpus = { shape = 'messenger-v1', events = 1000, import = true, cache = 'empty' }";
+    let (cases, _) = run(&Rig::new(), "out", settings, "messenger --visits 8");
+    assert_eq!(cases, ["inbox", "channel", "inbox-sync"]);
+}

@@ -1,0 +1,249 @@
+//! `day`: everything at once. Clients keep their feeds open, some publish, and others open the app.
+//!
+//! Each step connects more clients to those of the step before. The rates grow with their number.
+
+mod crowd;
+mod deliveries;
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use clap::Args;
+use futures_util::future::try_join_all;
+use rustc_hash::FxHashSet;
+use tokio::task::unconstrained;
+use tokio::time::{sleep, sleep_until};
+use zeolite_proto::{EventId, EventParser, Filter};
+
+use self::crowd::Crowd;
+use self::deliveries::Deliveries;
+use super::expected::Comparison;
+use super::live::listen;
+use super::publish::{Answers, Schedule, open_loop};
+use super::query::{is_genuine_match, warn_if_uncompressed};
+use super::visits::index::Index;
+use super::visits::plan::{Expected, Plan, Visit};
+use super::{block_on, wait_for};
+use crate::cpu::CpuWatch;
+use crate::report::{Report, Status};
+use crate::row::{Recorder, Row};
+use crate::socket::{Socket, Target};
+
+/// A step is served if the 99th percentiles to `EOSE` and to delivery are below this.
+const SERVED_US: f64 = 100_000.0;
+
+/// No step follows one whose 99th percentile is above this.
+const OVERLOADED_US: f64 = 1_000_000.0;
+
+/// The share of a core from which the load generator's one thread delays what it measures.
+const LOAD_BUSY_SHARE: f64 = 0.5;
+
+/// The time to wait for wrong deliveries after all expected ones.
+const SETTLE: Duration = Duration::from_millis(250);
+
+#[derive(Args, Clone, Debug)]
+pub struct Day {
+    /// The corpus that the relay holds, and nothing else: a generated one, whose keys are known
+    #[arg(long, value_name = "FILE")]
+    corpus: PathBuf,
+    /// Rising numbers of connected clients; the run ends early when the relay is overloaded
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_values_t = [1_000, 2_000, 4_000, 8_000, 16_000])]
+    clients: Vec<usize>,
+    /// Seconds of each step
+    #[arg(long, value_name = "S", default_value_t = 10.0)]
+    seconds: f64,
+    /// For each connected client, somebody opens the app once in so many seconds
+    #[arg(long, value_name = "S", default_value_t = 300.0)]
+    open_every_s: f64,
+    /// Each connected client publishes a note once in so many seconds
+    #[arg(long, value_name = "S", default_value_t = 300.0)]
+    publish_every_s: f64,
+}
+
+impl Day {
+    /// How often something happens in a step, if each client does it once in `every_s`.
+    fn times(&self, clients: usize, every_s: f64) -> usize {
+        (clients as f64 * self.seconds / every_s).ceil() as usize
+    }
+
+    fn schedule(&self, start: Instant, times: usize) -> Schedule {
+        Schedule { start, rate_per_s: times as f64 / self.seconds }
+    }
+}
+
+/// A row `n=1000` for each step, and a row `served` with the most clients of a step that was served.
+pub(crate) fn run(target: &Target, args: &Day, emit: &mut dyn FnMut(Report)) {
+    let mut row = Row::new("day", "served", target);
+    let outcome = block_on(run_steps(target, args, &mut row, emit));
+    emit(row.close(outcome));
+}
+
+async fn run_steps(
+    target: &Target,
+    args: &Day,
+    served: &mut Row,
+    emit: &mut dyn FnMut(Report),
+) -> anyhow::Result<()> {
+    let are_positive = [args.seconds, args.open_every_s, args.publish_every_s].map(|s| s > 0.0);
+    ensure!(are_positive == [true; 3], "seconds must be above 0");
+    ensure!(args.clients.is_sorted() && !args.clients.contains(&0), "--clients must rise from 1");
+    let index = Index::read(&args.corpus)?;
+    let openings = args.clients.iter().map(|clients| args.times(*clients, args.open_every_s));
+    let plan = Plan::draw(&index, 0..openings.sum());
+    let crowd = Crowd::new(&index, &args.corpus)?;
+    let mut state = State { crowd, plan, opened: 0, published: FxHashSet::default() };
+    let mut served_clients = 0;
+    let mut failed_steps = 0;
+    for &clients in &args.clients {
+        let mut row = Row::new("day", format!("n={clients}"), target);
+        row.param("clients", clients);
+        let outcome = state.step(target, args, clients, &mut row).await;
+        let report = row.close(outcome);
+        let p99_us = |name| report.latencies.get(name).map_or(0.0, |latency| latency.p99_us);
+        let worst_us = p99_us("eose").max(p99_us("delivery"));
+        let has_passed = report.status == Status::Passed;
+        emit(report);
+        if !has_passed {
+            failed_steps += 1;
+        } else if worst_us < SERVED_US {
+            served_clients = clients;
+        }
+        if !has_passed || worst_us > OVERLOADED_US {
+            break;
+        }
+    }
+    served.figure("served_clients", served_clients as f64).check("failed_steps", 0, failed_steps);
+    Ok(())
+}
+
+/// What one step leaves to the next.
+struct State<'a> {
+    crowd: Crowd<'a>,
+    plan: Plan,
+    /// The draws of the plan that have been used.
+    opened: usize,
+    published: FxHashSet<EventId>,
+}
+
+/// The times and the faults of those who open the app.
+#[derive(Default)]
+struct Openings {
+    eose: Recorder,
+    count: Recorder,
+    wrong_answers: Vec<String>,
+}
+
+impl State<'_> {
+    async fn step(
+        &mut self,
+        target: &Target,
+        args: &Day,
+        clients: usize,
+        row: &mut Row,
+    ) -> anyhow::Result<()> {
+        self.crowd.grow_to(target, clients).await?;
+        warn_if_uncompressed(&self.crowd.sockets[0], row);
+        let notes = self.crowd.write_notes(args.times(clients, args.publish_every_s));
+        self.published.extend(notes.events.iter().map(|event| event.id()));
+        let draws = self.opened..self.opened + args.times(clients, args.open_every_s);
+        self.opened = draws.end;
+
+        let relay_cpu = target.pid.map(CpuWatch::start).transpose()?;
+        let load_cpu = CpuWatch::start(std::process::id())?;
+        let start = row.begin();
+        let note_count = notes.events.len();
+        let publishing = args.schedule(start, note_count);
+        let opening = args.schedule(start, draws.len());
+        let deliveries = RefCell::new(Deliveries::new(&notes, publishing));
+        let answers = RefCell::<Answers>::default();
+        let openings = RefCell::<Openings>::default();
+        let problems = RefCell::default();
+        let _publisher = open_loop(notes.senders, Arc::new(notes.events), publishing, &answers);
+        let finished = async {
+            try_join_all(draws.enumerate().map(async |(place, draw)| {
+                sleep_until(opening.due(place).into()).await;
+                open_app(target, &self.plan, draw, &self.published, &openings).await
+            }))
+            .await?;
+            sleep_until(publishing.due(note_count).into()).await;
+            let expected = deliveries.borrow().expected() + note_count as u64;
+            let count = || deliveries.borrow().delivered() + answers.borrow().count();
+            wait_for(expected, target.silence, count).await;
+            sleep(SETTLE).await;
+            anyhow::Ok(())
+        };
+        let listening = listen(&mut self.crowd.sockets, &problems, |client, message, now| {
+            deliveries.borrow_mut().take(client, &message, now);
+            answers.borrow_mut().take(message, now);
+        });
+        tokio::select! {
+            outcome = finished => outcome?,
+            // All sockets are read in one task, which tokio would interrupt after every 128 reads.
+            () = unconstrained(listening) => {}
+        }
+        row.end(clients as u64);
+
+        if let Some(cpu) = relay_cpu {
+            let cpu_us = cpu.elapsed()?.as_secs_f64() * 1e6;
+            row.figure("cpu_us_per_client_s", cpu_us / clients as f64 / args.seconds);
+        }
+        let load_share = load_cpu.elapsed()?.as_secs_f64() / start.elapsed().as_secs_f64();
+        if load_share > LOAD_BUSY_SHARE {
+            row.warn("the load generator is the limit: compare the relays by their CPU time");
+        }
+        let openings = openings.take();
+        row.figure("load_core_share", load_share)
+            .latency("eose", &openings.eose)
+            .latency("count", &openings.count)
+            .check_none("wrong_answers", &openings.wrong_answers)
+            .check_none("problems", &problems.take())
+            .check("accepted", note_count, answers.borrow().accepted.len());
+        answers.borrow().report(note_count, row);
+        deliveries.borrow().report(row);
+        Ok(())
+    }
+}
+
+/// Connects, makes one query of each case of `visits`, and leaves.
+async fn open_app(
+    target: &Target,
+    plan: &Plan,
+    draw: usize,
+    published: &FxHashSet<EventId>,
+    openings: &RefCell<Openings>,
+) -> anyhow::Result<()> {
+    let mut socket = Socket::connect(target, 0).await?;
+    let mut parser = EventParser::new();
+    for Visit { filter, expected } in plan.cases().filter_map(|(_, visits)| visits.get(draw)) {
+        let is_right = match expected {
+            Expected::Events { matching, limit } => {
+                let parsed = Filter::from_json(filter)?;
+                let mut are_new_ones_right = true;
+                let asking = socket.subscribe(filter, |id, json| {
+                    if published.contains(&id) {
+                        are_new_ones_right &= is_genuine_match(&mut parser, &parsed, id, json);
+                    }
+                });
+                let answer = asking.await?;
+                socket.close().await?;
+                openings.borrow_mut().eose.record(answer.done);
+                // Notes of this run are the newest, and take the place of the corpus's.
+                let new = answer.ids.iter().take_while(|id| published.contains(id)).count();
+                let rest = Comparison::new(matching, limit.saturating_sub(new), &answer.ids[new..]);
+                are_new_ones_right && rest.is_right()
+            }
+            Expected::Count(range) => {
+                let counted = socket.count(filter).await?;
+                openings.borrow_mut().count.record(counted.done);
+                range.contains(&counted.events)
+            }
+        };
+        if !is_right {
+            openings.borrow_mut().wrong_answers.push(format!("{filter:.120}"));
+        }
+    }
+    Ok(())
+}

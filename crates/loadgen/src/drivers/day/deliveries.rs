@@ -1,0 +1,53 @@
+//! Checks that each client of `day` gets the notes of those whom it follows once, and nothing else.
+
+use std::time::Instant;
+
+use rustc_hash::FxHashMap;
+use zeolite_proto::EventId;
+
+use super::crowd::Notes;
+use crate::drivers::publish::Schedule;
+use crate::message::Message;
+use crate::row::{Recorder, Row};
+
+#[derive(Default)]
+pub(super) struct Deliveries {
+    /// For a note and a client who still lacks it: when the note is due to be published.
+    waiting: FxHashMap<(EventId, usize), Instant>,
+    times: Recorder,
+    unexpected: u64,
+}
+
+impl Deliveries {
+    pub(super) fn new(notes: &Notes, schedule: Schedule) -> Self {
+        let mut waiting = FxHashMap::default();
+        for (place, (event, readers)) in notes.events.iter().zip(&notes.readers).enumerate() {
+            waiting
+                .extend(readers.iter().map(|client| ((event.id(), *client), schedule.due(place))));
+        }
+        Self { waiting, ..Self::default() }
+    }
+
+    pub(super) fn expected(&self) -> u64 {
+        self.delivered() + self.waiting.len() as u64
+    }
+
+    pub(super) fn delivered(&self) -> u64 {
+        self.times.count()
+    }
+
+    pub(super) fn take(&mut self, client: usize, message: &Message<'_>, now: Instant) {
+        let Message::Event(_, id, _) = message else { return };
+        match self.waiting.remove(&(*id, client)) {
+            Some(due) => self.times.record(now.saturating_duration_since(due)),
+            None => self.unexpected += 1,
+        }
+    }
+
+    pub(super) fn report(&self, row: &mut Row) {
+        row.latency("delivery", &self.times)
+            .figure("deliveries", self.delivered() as f64)
+            .check("deliveries", self.expected(), self.delivered())
+            .check("unexpected_deliveries", 0, self.unexpected);
+    }
+}
