@@ -73,7 +73,8 @@ Examples:
   zeolite-bench figures --from results/DATE                 write the page again, without measuring
   zeolite-bench figures --from results/DATE --retry         first repeat what has failed
   zeolite-bench figures --only-collecting                   renew the section about the collector alone
-  zeolite-bench figures --only-members                      the same for the section about private relays";
+  zeolite-bench figures --only-members                      the same for the section about private relays
+  zeolite-bench figures --only-visits                       the same for queries that never repeat";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -193,6 +194,9 @@ pub struct FiguresArgs {
     /// Measure only `members`, and leave the other sections of the page as they are
     #[arg(long, conflicts_with_all = ["retry", "only_collecting"])]
     pub only_members: bool,
+    /// Measure only `visits`, and leave the other sections of the page as they are
+    #[arg(long, conflicts_with_all = ["retry", "only_collecting", "only_members"])]
+    pub only_visits: bool,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     pub docs: Option<PathBuf>,

@@ -14,6 +14,7 @@ mod readme;
 mod retry;
 mod sections;
 mod tables;
+mod visits;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,6 +46,9 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     }
     if args.only_members {
         return renew(args, Section::Members);
+    }
+    if args.only_visits {
+        return renew(args, Section::Visits);
     }
     let scenarios = plan::scenarios()?;
     let folder = match &args.from {
@@ -87,12 +91,15 @@ fn renew(args: &FiguresArgs, section: Section) -> anyhow::Result<ExitCode> {
             }
             let dated = Path::new("results").join(date_and_time());
             let folder = args.out.clone().unwrap_or(dated);
-            section.measure(&folder, args.events)?;
+            section.measure(&folder, args)?;
             folder
         }
     };
     let text = section.render(&folder)?.with_context(|| {
         let folder = folder.display();
+        if section == Section::Visits {
+            return format!("{folder} lacks a table: run `run visits` with --out {folder}/visits");
+        }
         let commands = section.tables().join("` and `");
         format!("{folder} lacks a table: run `{commands}` with --out {folder}")
     })?;
@@ -147,7 +154,7 @@ fn measure(args: &FiguresArgs, scenarios: &[Scenario]) -> anyhow::Result<PathBuf
     parts::write(&folder, &outputs)?;
     if Results::read(&folder)?.info.complete {
         for section in Section::ALL {
-            section.measure(&folder, args.events).with_context(|| {
+            section.measure(&folder, args).with_context(|| {
                 let folder = folder.display();
                 format!("the other sections are measured (to write them: --from {folder})")
             })?;

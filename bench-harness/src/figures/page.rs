@@ -68,7 +68,7 @@ pub(super) fn render(
     Ok(Files { page: ("README.md".to_owned(), page), pictures })
 }
 
-fn machine(results: &Results) -> String {
+pub(super) fn machine(results: &Results) -> String {
     let info = &results.info;
     let machine = &info.machine;
     let versions: Vec<&str> = info.engines.iter().map(|engine| engine.version.as_str()).collect();
@@ -86,7 +86,7 @@ fn machine(results: &Results) -> String {
 }
 
 /// The command that repeats a scenario alone, with the size and the rounds of its rows.
-fn command(rows: &Rows<'_>) -> String {
+pub(super) fn command(rows: &Rows<'_>) -> String {
     let records = || rows.groups.iter().flat_map(|group| &group.rows);
     let events = records().find_map(|row| row.corpus.as_ref()).map(|corpus| corpus.events);
     let rounds = records().map(|row| row.round + 1).max().unwrap_or(0);

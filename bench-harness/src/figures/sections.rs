@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::page::TEMPLATE;
-use super::plan;
+use super::{both_relays, plan, visits};
+use crate::cli::FiguresArgs;
 use crate::process::Launcher;
 use crate::table::Table;
 use crate::{collect, engine, members};
@@ -14,15 +15,17 @@ use crate::{collect, engine, members};
 pub(super) enum Section {
     Collecting,
     Members,
+    Visits,
 }
 
 impl Section {
-    pub(super) const ALL: [Self; 2] = [Self::Collecting, Self::Members];
+    pub(super) const ALL: [Self; 3] = [Self::Collecting, Self::Members, Self::Visits];
 
     fn heading(self) -> &'static str {
         match self {
             Self::Collecting => "## Collecting\n",
             Self::Members => "## A private relay\n",
+            Self::Visits => "## Queries that never repeat\n",
         }
     }
 
@@ -31,26 +34,33 @@ impl Section {
         match self {
             Self::Collecting => &[collect::REAL, collect::SIMULATED],
             Self::Members => &[members::NAME],
+            Self::Visits => &[visits::NAME],
         }
     }
 
     /// Writes its tables into a results folder.
-    pub(super) fn measure(self, folder: &Path, events: Option<u64>) -> anyhow::Result<()> {
-        let launcher = Launcher::new()?;
+    pub(super) fn measure(self, folder: &Path, args: &FiguresArgs) -> anyhow::Result<()> {
+        let events = args.events;
         match self {
             Self::Collecting => {
+                let launcher = Launcher::new()?;
                 collect::measure(&launcher, &plan::collect(folder, events))?;
                 collect::measure_simulated(&launcher, &plan::simulate_collect(folder, events))?;
             }
             Self::Members => {
-                members::measure(&launcher, &plan::members(folder, events))?;
+                members::measure(&Launcher::new()?, &plan::members(folder, events))?;
             }
+            Self::Visits => visits::measure(folder, events, &both_relays(args)?)?,
         }
         Ok(())
     }
 
     /// Its text with the tables of a results folder; `None` if one is not there. Fails if a result is wrong.
     pub(super) fn render(self, folder: &Path) -> anyhow::Result<Option<String>> {
+        if self == Self::Visits {
+            let template = self.find(TEMPLATE)?;
+            return Ok(visits::values(folder)?.map(|values| engine::fill(template, &values)));
+        }
         let mut values = Vec::new();
         for &name in self.tables() {
             let Some(table) = Table::read(folder, name)? else { return Ok(None) };

@@ -5,8 +5,7 @@ use crate::figures::PEER;
 use crate::results::number;
 use crate::scenario::{Column, Comparison};
 
-/// The heads and the lines. Ratios are against strfry, or without it against the last relay; above 1
-/// the other relay spends less.
+/// The heads and the lines. Ratios are against strfry, or without it against the last relay.
 pub(super) fn table(comparison: &Comparison, groups: &[&Group<'_>]) -> Vec<Vec<String>> {
     let mut relays = distinct(groups.iter().map(|group| group.engine));
     relays.sort_by_key(|relay| *relay == PEER);

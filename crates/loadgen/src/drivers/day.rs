@@ -50,7 +50,7 @@ pub struct Day {
     #[arg(long, value_name = "FILE")]
     corpus: PathBuf,
     /// Rising numbers of connected clients; the run ends early when the relay is overloaded
-    #[arg(long, value_name = "N,..", value_delimiter = ',', default_values_t = [1_000, 2_000, 4_000, 8_000, 16_000])]
+    #[arg(long, value_name = "N,..", value_delimiter = ',', default_values_t = [1_000, 2_000, 4_000, 8_000, 15_000])]
     clients: Vec<usize>,
     /// Seconds of each step
     #[arg(long, value_name = "S", default_value_t = 10.0)]
