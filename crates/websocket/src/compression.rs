@@ -92,21 +92,25 @@ impl Compression {
         if frames.len() < MESSAGE_BYTES_MIN {
             return;
         }
-        let mut deflater = Deflater::new(self.window_bits.unwrap_or(WINDOW_BITS_MAX));
-        let (mut out, mut payload) = (Vec::with_capacity(frames.len() * 2 / 3), Vec::new());
+        let mut deflater = Deflater::new(self.window_bits.unwrap_or(WINDOW_BITS_MAX), frames.len());
+        let mut out = Vec::with_capacity(frames.len());
         let decoded = Decoder::new(Role::Client, usize::MAX).decode(frames, |message| {
             let Message::Text(text) = message else { panic!("only text is compressed") };
             if !self.context_takeover {
                 deflater.reset();
             }
-            if text.len() >= MESSAGE_BYTES_MIN && deflater.compress(&[text], &mut payload) {
-                push_frame(&mut out, Opcode::CompressedText, &[&payload]);
+            if text.len() >= MESSAGE_BYTES_MIN
+                && let Some(payload) = deflater.compress(&[text])
+            {
+                push_frame(&mut out, Opcode::CompressedText, &[payload]);
             } else {
                 push_frame(&mut out, Opcode::Text, &[text]);
             }
         });
         decoded.expect("the encoder writes valid frames");
-        *frames = out;
+        // The caller keeps its buffer, which is large and in the processor's cache.
+        frames.clear();
+        frames.extend_from_slice(&out);
     }
 }
 
@@ -127,8 +131,8 @@ fn window_bits(value: &str) -> Option<u8> {
 /// The payload of an [`Opcode::CompressedText`] frame is then: [`prefix_header`], any uncompressed
 /// prefix, and this suffix.
 pub fn compress_suffix(parts: &[&[u8]]) -> Option<Vec<u8>> {
-    let mut suffix = Vec::new();
-    Deflater::new(WINDOW_BITS_MAX).compress(parts, &mut suffix).then_some(suffix)
+    let text_bytes = parts.iter().map(|part| part.len()).sum();
+    Deflater::new(WINDOW_BITS_MAX, text_bytes).compress(parts).map(<[u8]>::to_vec)
 }
 
 /// The header of a stored block that holds `prefix` (RFC 1951, 3.2.4).

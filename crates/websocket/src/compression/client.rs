@@ -13,7 +13,6 @@ const SHORT_FRAME_BYTES_MAX: usize = 125;
 /// Compresses the messages of a client, within the limits that the server has answered with.
 pub struct ClientCompression {
     deflater: Deflater,
-    payload: Vec<u8>,
 }
 
 impl ClientCompression {
@@ -40,7 +39,7 @@ impl ClientCompression {
             }
             seen.push(name);
         }
-        Some(Self { deflater: Deflater::new(own_window_bits), payload: Vec::new() })
+        Some(Self { deflater: Deflater::new(own_window_bits, 0) })
     }
 
     /// Appends a masked text message, compressed if that makes it shorter.
@@ -49,10 +48,9 @@ impl ClientCompression {
             return push_masked(out, Opcode::Text, text);
         }
         self.deflater.reset();
-        if self.deflater.compress(&[text], &mut self.payload) {
-            push_compressed(out, &self.payload);
-        } else {
-            push_masked(out, Opcode::Text, text);
+        match self.deflater.compress(&[text]) {
+            Some(payload) => push_compressed(out, payload),
+            None => push_masked(out, Opcode::Text, text),
         }
     }
 }

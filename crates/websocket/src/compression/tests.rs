@@ -158,11 +158,39 @@ fn skewed_frequencies_survive_compression() {
     assert!(bytes < 66_000, "two bits for each of 262,143 bytes, not {bytes} bytes");
 }
 
+/// The size of a message must not tell what an earlier one of a client with a login held.
+#[test]
+fn without_context_takeover_a_message_does_not_depend_on_earlier_ones() {
+    let compression = Compression { context_takeover: false, window_bits: None };
+    let text = b"one sentence here, another sentence there, one sentence here ".repeat(4);
+    let alone = round_trip(compression, std::slice::from_ref(&text));
+    for skipped in 0..60 {
+        let earlier = text[skipped..].to_vec();
+        let before = round_trip(compression, std::slice::from_ref(&earlier));
+        assert_eq!(round_trip(compression, &[earlier, text.clone()]), before + alone);
+    }
+}
+
+/// The match is found at the quote, and is longer than one symbol can say.
+#[test]
+fn match_that_began_long_before_its_word_survives_compression() {
+    for before in 240..270 {
+        let repeated = [&vec![b'x'; before][..], b"\"1234567"].concat();
+        let text = [&repeated[..], b"-", &repeated, b"+"].concat();
+        round_trip(Compression::negotiate(NAME).unwrap(), &[text]);
+    }
+}
+
 /// Messages made of a few pieces, so that they repeat themselves and each other.
 fn texts() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let piece = prop_oneof![
         vec(any::<u8>(), 0..600),
         "\"[0-9a-f]{0,300}".prop_map(String::into_bytes),
+        "[ -\u{7f}]{0,200}".prop_map(String::into_bytes),
+        "[A-Za-z0-9+/]{0,600}".prop_map(String::into_bytes),
+        "[ à-ÿ]{0,99}|[ а-я]{0,99}|[ ぁ-ん]{0,99}|[ 一-龥]{0,99}|[ 가-힣]{0,99}|[ ا-ي]{0,99}|[ ก-ฮ]{0,99}"
+            .prop_map(String::into_bytes),
+        vec(b' '..=0xff, 0..12),
         ("[a \"]{1,9}", 0..900_usize).prop_map(|(word, times)| word.repeat(times).into_bytes()),
     ];
     (vec(piece, 8), vec(vec(0..8_usize, 0..8), 1..12)).prop_map(|(pieces, texts)| {

@@ -1,8 +1,9 @@
 //! The header of a block, which describes its two codes by the lengths of their words (RFC 1951,
 //! 3.2.7).
 //!
-//! The lengths are written in a third code. It is the same for all blocks: one for each block would
-//! save a few bytes, and take as long as the code of the text.
+//! The lengths are written in a third code. [`write_shortest`] builds one, for a header that is used
+//! many times. [`write()`] always takes the same: it loses a few bytes, and saves as much time as the
+//! code of the text takes.
 
 use std::sync::LazyLock;
 
@@ -12,6 +13,7 @@ use super::{DISTANCE_SYMBOLS, LITERAL_SYMBOLS};
 /// The bits for each length, and for the two symbols that stand for several zeros. Hex digits have words
 /// of 4 or 5 bits, base64 of 6, and bytes that occur once of 8 to 10.
 const LENGTH_BITS: [u8; 19] = [3, 7, 6, 5, 4, 3, 3, 4, 4, 3, 4, 5, 6, 6, 7, 0, 0, 4, 4];
+const REPEAT: usize = 16;
 const FEW_ZEROS: usize = 17;
 const MANY_ZEROS: usize = 18;
 
@@ -61,11 +63,7 @@ pub(super) fn write(
     bits: &mut BitWriter<'_>,
 ) {
     let tables = &*TABLES;
-    let described = |symbols: &[u16]| symbols.last().map_or(0, |last| u64::from(*last) + 1);
-    // Not the final block; dynamic codes.
-    bits.write(0b100, 3);
-    bits.write(described(literals.symbols()) - 257, 5);
-    bits.write(described(distances.symbols()) - 1, 5);
+    write_sizes(literals, distances, bits);
     for (value, count) in tables.description {
         bits.write(value, count);
     }
@@ -82,4 +80,58 @@ fn write_lengths<const N: usize>(code: &Code<N>, tables: &Tables, bits: &mut Bit
         bits.write(value, count);
         next = symbol + 1;
     }
+}
+
+fn write_sizes(
+    literals: &Code<LITERAL_SYMBOLS>,
+    distances: &Code<DISTANCE_SYMBOLS>,
+    bits: &mut BitWriter<'_>,
+) {
+    // Not the final block; dynamic codes.
+    bits.write(0b100, 3);
+    bits.write(literals.lengths().len() as u64 - 257, 5);
+    bits.write(distances.lengths().len() as u64 - 1, 5);
+}
+
+pub(super) fn write_shortest(
+    literals: &Code<LITERAL_SYMBOLS>,
+    distances: &Code<DISTANCE_SYMBOLS>,
+    bits: &mut BitWriter<'_>,
+) {
+    // No run goes from one code into the other: zlib writes none, so few decoders have met one.
+    let runs = [runs(literals.lengths()), runs(distances.lengths())].concat();
+    let mut counts = [0; 19];
+    runs.iter().for_each(|(symbol, _)| counts[*symbol] += 1);
+    let code = Code::with_limit(counts, 7);
+    let listed = ORDER.iter().rposition(|symbol| code.word(*symbol).1 > 0).unwrap_or(0).max(3) + 1;
+    write_sizes(literals, distances, bits);
+    bits.write(listed as u64 - 4, 4);
+    ORDER[..listed].iter().for_each(|symbol| bits.write(code.word(*symbol).1.into(), 3));
+    for (symbol, extra) in runs {
+        let (value, count) = join(code.word(symbol), extra);
+        bits.write(value, count);
+    }
+}
+
+/// The symbols of the third code that stand for `lengths`, each with the plain bits after it.
+fn runs(lengths: &[u8]) -> Vec<(usize, Bits)> {
+    let mut runs = Vec::new();
+    for equal in lengths.chunk_by(|a, b| a == b) {
+        let length = usize::from(equal[0]);
+        let mut left = equal.len() as u64;
+        while left > 0 {
+            let is_first = left == equal.len() as u64;
+            let (symbol, extra, taken) = match (length, left) {
+                (0, 11..) => (MANY_ZEROS, (left.min(138) - 11, 7), left.min(138)),
+                (0, 3..) => (FEW_ZEROS, (left - 3, 3), left),
+                // Four and the rest are two repeats; six would leave single lengths.
+                (1.., 7 | 8) if !is_first => (REPEAT, (1, 2), 4),
+                (1.., 3..) if !is_first => (REPEAT, (left.min(6) - 3, 2), left.min(6)),
+                _ => (length, (0, 0), 1),
+            };
+            runs.push((symbol, extra));
+            left -= taken;
+        }
+    }
+    runs
 }

@@ -20,7 +20,12 @@ pub(super) struct Code<const N: usize> {
 
 impl<const N: usize> Code<N> {
     /// Builds a code for symbols that occur `counts` times.
-    pub(super) fn new(mut counts: [u32; N]) -> Self {
+    pub(super) fn new(counts: [u32; N]) -> Self {
+        Self::with_limit(counts, WORD_BITS_MAX)
+    }
+
+    /// Builds a code whose longest word has at most `bits_max`.
+    pub(super) fn with_limit(mut counts: [u32; N], bits_max: u8) -> Self {
         let mut code = Self { lengths: [0; N], words: [0; N], symbols: [0; N], used: 0 };
         code.list_symbols(&counts);
         // A complete code has at least two words, and some decoders accept no other.
@@ -33,11 +38,23 @@ impl<const N: usize> Code<N> {
         sort_by_count(code.symbols(), &counts, leaves);
         // Raising the smallest counts flattens the tree.
         let mut count_min = 1;
-        while set_depths(leaves, &counts, count_min, &mut code.lengths) > WORD_BITS_MAX {
+        while set_depths(leaves, &counts, count_min, &mut code.lengths) > bits_max {
             count_min *= 2;
         }
         code.assign_words();
         code
+    }
+
+    /// As [`Code::new`], but neighbours that are equally frequent get their words in the order of
+    /// the lengths. That costs nothing, and a header describes equal lengths in few bits.
+    pub(super) fn with_runs(counts: [u32; N]) -> Self {
+        let mut lengths = Self::new(counts).lengths;
+        let mut start = 0;
+        for equal in counts.chunk_by(|a, b| a == b) {
+            lengths[start..start + equal.len()].sort_unstable();
+            start += equal.len();
+        }
+        Self::from_lengths(lengths)
     }
 
     /// The code whose words have these lengths, which must make it complete.
@@ -76,6 +93,11 @@ impl<const N: usize> Code<N> {
     /// The symbols that have a word, in order.
     pub(super) fn symbols(&self) -> &[u16] {
         &self.symbols[..self.used]
+    }
+
+    /// The length of each word, up to the last symbol that has one.
+    pub(super) fn lengths(&self) -> &[u8] {
+        &self.lengths[..self.symbols().last().map_or(0, |last| usize::from(*last) + 1)]
     }
 
     /// The bits of a symbol, and their number.
@@ -155,40 +177,29 @@ pub(super) struct BitWriter<'a> {
 }
 
 impl<'a> BitWriter<'a> {
-    /// Overwrites `out`, which gets room for `bytes_max`.
-    pub(super) fn new(out: &'a mut Vec<u8>, bytes_max: usize) -> Self {
-        out.resize(bytes_max + size_of::<u64>(), 0);
+    /// Overwrites the beginning of `out`, which needs eight bytes more than are written.
+    pub(super) fn new(out: &'a mut [u8]) -> Self {
         Self { out, full_bytes: 0, rest: 0, rest_bits: 0 }
     }
 
+    /// Continues after the first `bits` of `out`, which zeros follow.
+    pub(super) fn after(out: &'a mut [u8], bits: usize) -> Self {
+        let rest = out[bits / 8].into();
+        Self { out, full_bytes: bits / 8, rest, rest_bits: bits as u32 % 8 }
+    }
+
+    pub(super) fn written_bits(&self) -> usize {
+        8 * self.full_bytes + self.rest_bits as usize
+    }
+
     /// Writes at most 56 bits.
+    #[inline(always)]
     pub(super) fn write(&mut self, value: u64, bits: u32) {
         let (all, all_bits) = (self.rest | value << self.rest_bits, self.rest_bits + bits);
-        self.out[self.full_bytes..][..8].copy_from_slice(&all.to_le_bytes());
+        self.out[self.full_bytes..self.full_bytes + 8].copy_from_slice(&all.to_le_bytes());
         self.full_bytes += all_bits as usize / 8;
         self.rest_bits = all_bits % 8;
         self.rest = all >> (all_bits - self.rest_bits);
-    }
-
-    /// Writes the word of each byte, four at a time.
-    #[inline(always)]
-    pub(super) fn write_bytes<const N: usize>(&mut self, code: &Code<N>, bytes: &[u8]) {
-        let join = |(value, bits): (u64, u32), byte: &u8| {
-            let (word, length) = code.word(usize::from(*byte));
-            (value | word << bits, bits + length)
-        };
-        let (fours, rest) = bytes.as_chunks::<4>();
-        for four in fours {
-            let (value, bits) = four.iter().fold((0, 0), join);
-            self.write(value, bits);
-        }
-        let (value, bits) = rest.iter().fold((0, 0), join);
-        self.write(value, bits);
-    }
-
-    /// Returns the number of bytes. The last is padded with zeros.
-    pub(super) fn finish(self) -> usize {
-        self.full_bytes + usize::from(self.rest_bits > 0)
     }
 }
 

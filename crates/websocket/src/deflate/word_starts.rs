@@ -5,15 +5,33 @@ const BLOCK_BYTES: usize = 64;
 /// The places of quotes and spaces, in order.
 pub(super) struct WordStarts<'a> {
     text: &'a [u8],
-    /// The end of the current block.
-    block_end: usize,
+    end: usize,
+    block_start: usize,
     /// A bit for each place of the current block that is still to come.
     places: u64,
 }
 
 impl<'a> WordStarts<'a> {
-    pub(super) fn new(text: &'a [u8]) -> Self {
-        Self { text, block_end: 0, places: 0 }
+    /// Searches `text[start..end]`, which a block of zeros must follow.
+    pub(super) fn new(text: &'a [u8], start: usize, end: usize) -> Self {
+        let mut starts = Self { text, end, block_start: start, places: 0 };
+        starts.read_block(start);
+        starts
+    }
+
+    /// Leaves out the places before `place`, which is after the last one and not after the end.
+    #[inline]
+    pub(super) fn skip_to(&mut self, place: usize) {
+        match place - self.block_start {
+            skipped @ ..BLOCK_BYTES => self.places &= u64::MAX << skipped,
+            _ => self.read_block(place),
+        }
+    }
+
+    #[inline]
+    fn read_block(&mut self, start: usize) {
+        self.block_start = start;
+        self.places = places_in(self.text[start..].first_chunk().expect("zeros follow the end"));
     }
 }
 
@@ -23,18 +41,12 @@ impl Iterator for WordStarts<'_> {
     #[inline]
     fn next(&mut self) -> Option<usize> {
         while self.places == 0 {
-            let rest = self.text.get(self.block_end..)?;
-            self.places = match rest.first_chunk() {
-                Some(block) => places_in(block),
-                None => {
-                    let mut block = [0; BLOCK_BYTES];
-                    block[..rest.len()].copy_from_slice(rest);
-                    places_in(&block)
-                }
-            };
-            self.block_end += BLOCK_BYTES;
+            if self.block_start + BLOCK_BYTES >= self.end {
+                return None;
+            }
+            self.read_block(self.block_start + BLOCK_BYTES);
         }
-        let place = self.block_end - BLOCK_BYTES + self.places.trailing_zeros() as usize;
+        let place = self.block_start + self.places.trailing_zeros() as usize;
         self.places &= self.places - 1;
         Some(place)
     }
@@ -63,7 +75,8 @@ mod tests {
         #[test]
         fn places_are_those_of_a_plain_search(text in "[ \"!#a\u{a0}\u{a2}]{0,200}") {
             let expected = text.match_indices([' ', '"']).map(|(at, _)| at);
-            prop_assert!(WordStarts::new(text.as_bytes()).eq(expected));
+            let padded = [text.as_bytes(), &[0; BLOCK_BYTES]].concat();
+            prop_assert!(WordStarts::new(&padded, 0, text.len()).eq(expected));
         }
     }
 }

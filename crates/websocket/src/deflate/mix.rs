@@ -1,0 +1,333 @@
+//! Prepared Huffman codes, one for each mix of hex, words, base64, another script and repetitions.
+//!
+//! A message is only counted by these classes. The code for its mix is built from the weights in
+//! this file when it is first needed. No code is learnt from messages: its header would show one
+//! client the letters of what others have read.
+
+use std::ops::RangeInclusive;
+use std::sync::OnceLock;
+
+use super::block::BlockCode;
+use super::huffman::Code;
+use super::matches::{PIECE_BYTES, Tokens};
+use super::{DISTANCE_SYMBOLS, LITERAL_SYMBOLS};
+
+/// Symbols of one range are equally frequent, so that a header lists them as a run.
+type Weights = &'static [(RangeInclusive<usize>, u32)];
+
+const fn bytes(first: u8, last: u8) -> RangeInclusive<usize> {
+    first as usize..=last as usize
+}
+
+const fn byte(only: u8) -> RangeInclusive<usize> {
+    bytes(only, only)
+}
+
+const HEX: Weights = &[(bytes(b'0', b'9'), 1), (bytes(b'a', b'f'), 1)];
+
+const BASE64: Weights =
+    &[(byte(b'+'), 1), (bytes(b'/', b'9'), 1), (bytes(b'A', b'Z'), 1), (bytes(b'a', b'z'), 1)];
+
+/// Languages in Latin letters, with some links and JSON.
+const WORDS: Weights = &[
+    (byte(b' '), 75),
+    (byte(b'"'), 55),
+    (bytes(b',', b'/'), 20),
+    (byte(b':'), 26),
+    (bytes(b'A', b'Z'), 1),
+    (bytes(b'[', b']'), 10),
+    (byte(b'a'), 50),
+    (bytes(b'b', b'd'), 27),
+    (byte(b'e'), 90),
+    (bytes(b'f', b'h'), 22),
+    (bytes(b'i', b'q'), 28),
+    (bytes(b'r', b't'), 41),
+    (bytes(b'u', b'z'), 10),
+];
+
+/// What stands between the strings of any event.
+const SYNTAX: Weights =
+    &[(byte(b'"'), 48), (byte(b','), 1), (byte(b':'), 3), (bytes(b'[', b']'), 4)];
+
+/// The end of the block, and the lengths from 6 to 22 and from 23 to 257.
+const LENGTHS: Weights = &[(256..=256, 2), (260..=269, 2), (270..=284, 1)];
+
+/// Up to 16, 64, 384 and 32,768 bytes.
+const DISTANCES: Weights = &[(0..=7, 2), (8..=11, 3), (12..=16, 12), (17..=29, 24)];
+
+/// Characters beyond ASCII, by their bytes in UTF-8.
+struct Script {
+    first_bytes: RangeInclusive<u8>,
+    weights: Weights,
+}
+
+/// The first is also for a few characters of any script.
+const SCRIPTS: [Script; 7] = [
+    // Latin letters with accents, typographic marks and emoji.
+    Script {
+        first_bytes: 0xc2..=0xc5,
+        weights: &[
+            (bytes(0x80, 0xbf), 1),
+            (byte(0x9f), 11),
+            (byte(0xc3), 64),
+            (byte(0xe2), 8),
+            (byte(0xf0), 8),
+        ],
+    },
+    // Japanese.
+    Script {
+        first_bytes: 0xe3..=0xe3,
+        weights: &[
+            (bytes(0x80, 0xbf), 1),
+            (byte(0x81), 24),
+            (bytes(0x82, 0x83), 10),
+            (byte(0xe3), 36),
+            (bytes(0xe4, 0xe9), 3),
+        ],
+    },
+    // Cyrillic.
+    Script {
+        first_bytes: 0xd0..=0xd1,
+        weights: &[
+            (bytes(0x80, 0x8f), 6),
+            (bytes(0x90, 0xaf), 1),
+            (bytes(0xb0, 0xbf), 16),
+            (byte(0xd0), 288),
+            (byte(0xd1), 96),
+        ],
+    },
+    // Chinese.
+    Script { first_bytes: 0xe4..=0xe9, weights: &[(bytes(0x80, 0xbf), 1), (bytes(0xe3, 0xe9), 4)] },
+    // Korean.
+    Script { first_bytes: 0xea..=0xed, weights: &[(bytes(0x80, 0xbf), 1), (bytes(0xea, 0xed), 8)] },
+    // Arabic.
+    Script {
+        first_bytes: 0xd8..=0xdb,
+        weights: &[
+            (bytes(0x80, 0x8c), 2),
+            (bytes(0xa2, 0xba), 1),
+            (bytes(0xd8, 0xd9), 24),
+            (bytes(0xda, 0xdb), 2),
+        ],
+    },
+    // Thai and the scripts of India.
+    Script {
+        first_bytes: 0xe0..=0xe0,
+        weights: &[
+            (bytes(0x80, 0xbf), 1),
+            (bytes(0xa4, 0xa5), 12),
+            (bytes(0xb8, 0xb9), 20),
+            (byte(0xe0), 80),
+        ],
+    },
+];
+
+/// Shares are parts of this whole, which stands for the literals of a message.
+const ALL_SHARES: u32 = 256;
+
+/// The shares that each class is rounded to.
+const WORD_SHARES: [u32; 6] = [4, 20, 48, 88, 136, 190];
+const BASE64_SHARES: [u32; 4] = [0, 64, 150, 228];
+const SCRIPT_SHARES: [u32; 5] = [4, 20, 56, 110, 176];
+const MATCH_SHARES: [u32; 3] = [4, 10, 24];
+
+const SYNTAX_SHARE: u32 = 4;
+
+/// Each event has an id and a signature, even if the rounded shares leave no room for them.
+const HEX_SHARE_MIN: u32 = 16;
+
+/// How often the symbols of one share are counted when a code is built.
+const SHARE_COUNT: u32 = 4096;
+
+/// How often any other possible byte is: it gets a word of about 12 bits.
+const RARE_COUNT: u32 = 256;
+
+/// So many bytes beyond ASCII cost little with the code of any script.
+const STRAY_BYTES_MAX: usize = 12;
+
+/// A message with more literals or matches, such as an article or a contact list, is worth a code
+/// of its own.
+const LITERALS_MAX: usize = 16 << 10;
+const MATCHES_MAX: usize = 128;
+
+const MIXES: usize = WORD_SHARES.len()
+    * BASE64_SHARES.len()
+    * MATCH_SHARES.len()
+    * (1 + SCRIPTS.len() * SCRIPT_SHARES.len());
+
+/// A code takes 4 kB, and all 2,592 would take 10 MB. Usual events need about 200 of them.
+static CODES: [OnceLock<Box<BlockCode>>; MIXES] = [const { OnceLock::new() }; MIXES];
+
+/// Places in the lists of shares. The rest of the literals is hex.
+#[derive(Clone, Copy)]
+pub(super) struct Mix {
+    words: usize,
+    base64: usize,
+    matches: usize,
+    /// The places in [`SCRIPTS`] and in [`SCRIPT_SHARES`]; `None` for ASCII.
+    script: Option<(usize, usize)>,
+}
+
+impl Mix {
+    /// `None` if the message needs a code of its own: it is long, or has control characters or much
+    /// of an unknown script.
+    pub(super) fn of(tokens: &Tokens) -> Option<Self> {
+        let total = tokens.literals().len();
+        if total > LITERALS_MAX || tokens.matches.len() > MATCHES_MAX {
+            return None;
+        }
+        let pieces = tokens.padded_literals().as_chunks().0;
+        let padding = pieces.len() * PIECE_BYTES - total;
+        let [controls, capitals, letters, beyond] =
+            count(pieces, [0..=0x1f, b'A'..=b'Z', b'g'..=b'z', 0x80..=0xff]);
+        if controls > padding {
+            return None;
+        }
+        // Of the 64 digits of base64, 26 are capitals and 20 are such letters. Prose has few
+        // capitals, and four of its seven bytes are such letters.
+        let has_base64 = capitals > 24 && 3 * capitals > 2 * letters;
+        let base64 = if has_base64 { capitals * 64 / 26 } else { 0 };
+        let words = letters.saturating_sub(base64 * 20 / 64) * 7 / 4;
+        let share = |count: usize| count as u32 * ALL_SHARES / total.max(1) as u32;
+        let script = match beyond {
+            0 => None,
+            beyond => Some((script_of(pieces, beyond)?, nearest(&SCRIPT_SHARES, share(beyond)))),
+        };
+        Some(Self {
+            words: nearest(&WORD_SHARES, share(words)),
+            base64: nearest(&BASE64_SHARES, share(base64)),
+            matches: nearest(&MATCH_SHARES, share(tokens.matches.len())),
+            script,
+        })
+    }
+
+    /// Has a word for each token of every message of this mix.
+    pub(super) fn code(self) -> &'static BlockCode {
+        let script =
+            self.script.map_or(0, |(script, share)| 1 + script * SCRIPT_SHARES.len() + share);
+        let index = script * WORD_SHARES.len() + self.words;
+        let index = index * BASE64_SHARES.len() + self.base64;
+        let index = index * MATCH_SHARES.len() + self.matches;
+        CODES[index].get_or_init(|| Box::new(self.build_code()))
+    }
+
+    fn build_code(self) -> BlockCode {
+        let mut counts = [0; LITERAL_SYMBOLS];
+        counts[bytes(b' ', 0x7f)].fill(RARE_COUNT);
+        let words = WORD_SHARES[self.words];
+        let base64 = BASE64_SHARES[self.base64];
+        let mut hex = ALL_SHARES.saturating_sub(words + base64 + SYNTAX_SHARE);
+        if let Some((script, share)) = self.script {
+            counts[0x80..=0xff].fill(RARE_COUNT);
+            add(&mut counts, SCRIPTS[script].weights, SCRIPT_SHARES[share]);
+            hex = hex.saturating_sub(SCRIPT_SHARES[share]);
+        }
+        add(&mut counts, HEX, hex.max(HEX_SHARE_MIN));
+        add(&mut counts, WORDS, words);
+        add(&mut counts, BASE64, base64);
+        add(&mut counts, SYNTAX, SYNTAX_SHARE);
+        add(&mut counts, LENGTHS, MATCH_SHARES[self.matches]);
+        let mut distances = [0; DISTANCE_SYMBOLS];
+        add(&mut distances, DISTANCES, ALL_SHARES);
+        BlockCode::prepared(Code::with_runs(counts), Code::with_runs(distances))
+    }
+}
+
+/// Spreads a share of the literals over symbols.
+fn add(counts: &mut [u32], weights: Weights, share: u32) {
+    let total: u32 =
+        weights.iter().map(|(symbols, weight)| symbols.clone().count() as u32 * weight).sum();
+    for (symbols, weight) in weights {
+        for count in &mut counts[symbols.clone()] {
+            *count += share * SHARE_COUNT * weight / total;
+        }
+    }
+}
+
+/// The place in [`SCRIPTS`] of the script that most characters beyond ASCII belong to.
+fn script_of(pieces: &[[u8; PIECE_BYTES]], beyond_ascii: usize) -> Option<usize> {
+    if beyond_ascii <= STRAY_BYTES_MAX {
+        return Some(0);
+    }
+    let [characters] = count(pieces, [0xc0..=0xff]);
+    SCRIPTS
+        .iter()
+        .position(|script| 2 * count(pieces, [script.first_bytes.clone()])[0] > characters)
+}
+
+/// The bytes in each range. The compiler compares 16 at once.
+#[inline(always)]
+fn count<const N: usize>(
+    pieces: &[[u8; PIECE_BYTES]],
+    ranges: [RangeInclusive<u8>; N],
+) -> [usize; N] {
+    let mut totals = [0; N];
+    for group in pieces.chunks(usize::from(u8::MAX) / PIECE_BYTES) {
+        let mut counts = [0_u8; N];
+        for byte in group.as_flattened() {
+            for (count, range) in counts.iter_mut().zip(&ranges) {
+                *count +=
+                    u8::from(byte.wrapping_sub(*range.start()) <= range.end() - range.start());
+            }
+        }
+        for (total, count) in totals.iter_mut().zip(counts) {
+            *total += usize::from(count);
+        }
+    }
+    totals
+}
+
+/// The place of the nearest of the rising `shares`.
+fn nearest<const N: usize>(shares: &[u32; N], share: u32) -> usize {
+    shares.windows(2).filter(|pair| 2 * share > pair[0] + pair[1]).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::WINDOW_BITS_MAX;
+    use super::super::matches::MatchFinder;
+    use super::*;
+
+    /// The bytes of a note with this content, by the prepared code and by a code of its own.
+    fn block_bytes(content: &str) -> (Option<usize>, usize) {
+        let hex: String = (1..=16_u64)
+            .map(|number| format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
+            .collect();
+        let (id, pubkey, sig) = (&hex[..64], &hex[64..128], &hex[128..]);
+        let note = format!(
+            r#"{{"id":"{id}","pubkey":"{pubkey}","created_at":1735689600,"kind":1,"tags":[],"content":"{content}","sig":"{sig}"}}"#
+        );
+        let mut tokens = Tokens::default();
+        MatchFinder::new(WINDOW_BITS_MAX, 0).push(&[note.as_bytes()], &mut tokens);
+        let bytes = |code: &BlockCode| code.write(&tokens, &mut Vec::new());
+        (Mix::of(&tokens).map(|mix| bytes(mix.code())), bytes(&BlockCode::fitted_to(&tokens)))
+    }
+
+    #[test]
+    fn prepared_code_loses_less_than_a_tenth() {
+        for content in [
+            "+",
+            "🤙",
+            "The bread was in the oven for an hour, and the whole street could smell it.",
+            "Das Brot war eine Stunde im Ofen, und die Straße roch schön würzig für früh übers Jahr.",
+            "パンは一時間オーブンに入っていて、通りじゅうにいい匂いがしていました。",
+            "Хлеб простоял в печи целый час, и его запах был слышен на всей улице.",
+            "面包在烤箱里烤了一个小时，整条街都能闻到它的香味。",
+            "빵이 한 시간 동안 오븐에 있었고 온 거리에 그 냄새가 퍼졌습니다.",
+            "بقي الخبز في الفرن ساعة كاملة وانتشرت رائحته في الشارع كله",
+            "ขนมปังอยู่ในเตาอบหนึ่งชั่วโมงและกลิ่นหอมไปทั้งถนน",
+            "AqZ3kP+vXw9TbLmN0cRy7HdUeS/fJ2oGiK5sVtYa8BnQxW1zCEh4MgOjIu6lFpDrAqK3ZkX+9wTvLbNm0R==",
+        ] {
+            let (prepared, own) = block_bytes(content);
+            assert!(prepared.unwrap() * 10 < own * 11, "{content}: {prepared:?} and {own} bytes");
+        }
+    }
+
+    #[test]
+    fn unusual_text_gets_a_code_of_its_own() {
+        for content in ["პური ერთი საათი იყო ღუმელში", "a raw\ttab"]
+        {
+            assert_eq!(block_bytes(content).0, None, "{content}");
+        }
+    }
+}
