@@ -177,13 +177,7 @@ impl Query {
     fn slice(&mut self, context: &mut QueryContext, now: Timestamp) -> anyhow::Result<JobStatus> {
         let Self { subscription, viewer, ephemeral_seq, scan, .. } = self;
         let QueryContext { store, options, eose_hint, budget, frames, .. } = context;
-        let conn = &subscription.conn;
-        // The first events leave early, and compression is work that the budget does not count.
-        let slice_bytes = if scan.is_none() || conn.compression.get().is_some() {
-            conn.outbox.slice_bytes()
-        } else {
-            conn.outbox.long_slice_bytes()
-        };
+        let slice_bytes = subscription.conn.outbox.long_slice_bytes();
         let scan = scan.get_or_insert_with(|| {
             #[cfg(feature = "search")]
             if let (Some(index), Some(request)) = (&context.search, &subscription.search) {
