@@ -379,8 +379,9 @@ pub(crate) const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
 /// thread takes to parse one read of [`READ_TURN_BYTES`].
 pub(crate) const INLINE_SLICE_MAX: Duration = Duration::from_micros(250);
 
-/// The time without such slices, as a multiple of theirs: they take half of a thread at most.
-pub(crate) const INLINE_REST_FACTOR: u32 = 1;
+/// The time of such slices, as a multiple of the time without them: they take four fifths of a
+/// thread at most. A client that waits for each answer before it asks again stays below that.
+pub(crate) const INLINE_WORK_FACTOR: u32 = 4;
 
 /// How long they may follow each other without that rest.
 pub(crate) const INLINE_BURST: Duration = Duration::from_millis(1);

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::{Job, QueryContext, QueryScheduler, run_slice};
 use crate::conn::Conn;
 use crate::limits::{
-    INLINE_BURST, INLINE_DISK_PAUSE_FACTOR, INLINE_REST_FACTOR, INLINE_SLICE_MAX, INLINE_SLOW_SLICE,
+    INLINE_BURST, INLINE_DISK_PAUSE_FACTOR, INLINE_SLICE_MAX, INLINE_SLOW_SLICE, INLINE_WORK_FACTOR,
 };
 use crate::live::fanout::FanoutIn;
 use crate::metrics::Metrics;
@@ -107,11 +107,11 @@ struct TimeShare {
 
 impl TimeShare {
     fn has_time(&self, now: Instant) -> bool {
-        self.rested_at < now + INLINE_BURST * INLINE_REST_FACTOR
+        self.rested_at < now + INLINE_BURST / INLINE_WORK_FACTOR
     }
 
     fn spend(&mut self, start: Instant, time: Duration) {
-        self.rested_at = self.rested_at.max(start) + time * (1 + INLINE_REST_FACTOR);
+        self.rested_at = self.rested_at.max(start) + time + time / INLINE_WORK_FACTOR;
     }
 }
 

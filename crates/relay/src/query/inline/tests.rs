@@ -110,7 +110,8 @@ fn flood_gets_its_share_of_the_time_and_no_more() {
             slices += 1;
         }
     }
-    assert!(slices.abs_diff(10_000 / (1 + INLINE_REST_FACTOR)) <= 10, "{slices} slices");
+    let share = 10_000 * INLINE_WORK_FACTOR / (INLINE_WORK_FACTOR + 1);
+    assert!(slices.abs_diff(share) <= 10, "{slices} slices");
 }
 
 #[test]
