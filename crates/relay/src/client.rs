@@ -139,8 +139,6 @@ struct ConnReader<'a> {
     message_time: Duration,
     state: LimiterState,
     subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
-    /// A subscription that has ended in this read, and that the fan-out still has.
-    closed: Option<SubKey>,
     /// A few at most.
     reconciliations: Vec<Arc<Reconciliation>>,
     /// `None` unless a request waits for a login.
@@ -164,7 +162,6 @@ impl<'a> ConnReader<'a> {
             message_time: Duration::ZERO,
             state: LimiterState::default(),
             subscriptions: HashMap::default(),
-            closed: None,
             reconciliations: Vec::new(),
             held: None,
             applied_logins: 0,

@@ -288,6 +288,10 @@ pub(crate) const COLLECT_IN_FLIGHT_COST_MAX: usize = 2 * IN_FLIGHT_COST_MAX;
 /// much again for those that events overtake.
 pub(crate) const FANOUT_INBOX_MESSAGES: usize = 8192;
 
+/// Memory of the subscriptions whose attach or detach waits for the fan-out to wake: 150 small ones,
+/// or 1,200 authors. The next event waits until they are in the filter index, about 0.1 ms.
+pub(crate) const WAITING_SUBSCRIPTION_BYTES_MAX: usize = 128 << 10;
+
 /// How long the fan-out handles other messages before it looks for the next event. A subscription
 /// to 7,000 keys, as many as fit into a message, takes 1 ms.
 pub(crate) const FANOUT_OTHERS_MAX: Duration = Duration::from_millis(2);

@@ -6,6 +6,7 @@ pub(crate) mod kept;
 pub(crate) mod readers;
 pub(crate) mod recent;
 pub(crate) mod subscription;
+pub(crate) mod waiting;
 pub(crate) mod withheld;
 
 use std::time::Instant;
@@ -15,6 +16,7 @@ use zeolite_proto::Seq;
 
 use self::fanout::{Fanout, FanoutIn, FanoutStats, Replay};
 use self::inbox::Inbox;
+use self::waiting::WaitingChanges;
 use crate::limits::FANOUT_OTHERS_MAX;
 use crate::metrics::Metrics;
 
@@ -23,6 +25,7 @@ use crate::metrics::Metrics;
 pub(crate) fn run(
     mut fanout: Fanout,
     inbox: mpsc::Receiver<FanoutIn>,
+    waiting: &WaitingChanges,
     newest: &watch::Sender<Seq>,
     start_replay: impl Fn(Replay),
     metrics: &Metrics,
@@ -49,7 +52,16 @@ pub(crate) fn run(
         metrics.live_subscriptions.set(fanout.subscriptions() as f64);
     };
     let mut inbox = Inbox::new(inbox);
-    while let Some(message) = inbox.next() {
+    loop {
+        waiting.sleep(fanout.handled());
+        let message = inbox.next();
+        for change in waiting.wake() {
+            match change {
+                FanoutIn::Attach { .. } => handle(&mut fanout, &mut inbox, change),
+                _ => inbox.others.push_back(change),
+            }
+        }
+        let Some(message) = message else { break };
         handle(&mut fanout, &mut inbox, message);
         let start = Instant::now();
         while let Some(other) = inbox.others.pop_front_if(|_| start.elapsed() < FANOUT_OTHERS_MAX) {

@@ -27,6 +27,7 @@ use crate::config::QueryConfig;
 use crate::conn::Conn;
 use crate::limits::{FRAMES_BUFFER_BYTES, SCAN_SLICE_EVENTS_MAX, SCAN_SLICE_MAX};
 use crate::live::fanout::{FanoutIn, FanoutSender};
+use crate::live::waiting::WaitingChanges;
 use crate::metrics::Metrics;
 use crate::system::clock;
 
@@ -72,12 +73,13 @@ pub(crate) fn request_text(verb: &str, sub: &SubId, filters: &[Filter]) -> Strin
 pub(crate) fn work(
     scheduler: &QueryScheduler,
     fanout: &FanoutSender,
+    waiting: &WaitingChanges,
     mut context: QueryContext,
     metrics: &Metrics,
 ) {
     while let Some((conn, mut job)) = scheduler.next() {
         let (status, message) = run_slice(&mut job, &conn, &mut context, metrics);
-        if let Some(message) = message {
+        if let Some(message) = message.and_then(|message| waiting.keep(message)) {
             // Without a fan-out thread the relay is stopping.
             let _stopping = fanout.blocking_send(message);
         }

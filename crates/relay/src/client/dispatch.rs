@@ -17,7 +17,6 @@ use zeolite_session::{Effect, Input, NegKey, SubKey};
 use super::membership::asks_for_invitation;
 use super::{ConnReader, End};
 use crate::ingest::Received;
-use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
 use crate::query::{Inline, Job, JobOwner};
@@ -241,8 +240,12 @@ impl ConnReader<'_> {
     async fn start(&self, job: Job) {
         let Self { app, conn, .. } = self;
         match app.inline_queries.run(&app.scheduler, conn, job, &app.metrics) {
-            Inline::Ran(Some(message)) => app.tell_fanout(message).await,
-            Inline::Ran(None) => {}
+            Inline::Ran(message) => {
+                if let Some(message) = message.and_then(|message| app.waiting_changes.keep(message))
+                {
+                    app.tell_fanout(message).await;
+                }
+            }
             Inline::Declined(job) => app.scheduler.push_when_room(conn, *job).await,
         }
     }
@@ -251,15 +254,8 @@ impl ConnReader<'_> {
         let Some(subscription) = self.forget(key) else { return };
         subscription.end();
         self.app.scheduler.cancel(self.conn.id, JobOwner::Subscription(key));
-        self.detach_closed().await;
-        self.closed = Some(key);
-    }
-
-    /// A client that closes or replaces a subscription often opens the next one with it. So the
-    /// detach waits for the end of the read, and the fan-out is woken once for both.
-    pub(super) async fn detach_closed(&mut self) {
-        if let Some(key) = self.closed.take() {
-            self.app.tell_fanout(FanoutIn::Detach(self.conn.id, key)).await;
+        if let Some(detach) = self.app.waiting_changes.detach(&subscription) {
+            self.app.tell_fanout(detach).await;
         }
     }
 

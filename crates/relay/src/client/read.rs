@@ -168,7 +168,6 @@ impl ConnReader<'_> {
         let read = bytes.len();
         self.handle(&mut bytes).await?;
         self.apply_logins().await?;
-        self.detach_closed().await;
         if read >= self.read_bytes {
             self.read_bytes = READ_TURN_BYTES;
         } else if read < READ_BYTES {

@@ -38,6 +38,7 @@ use zeolite_search::{Document, SearchKinds, TOKENISER_WALKS};
 use zeolite_session::SubKey;
 
 pub(crate) use self::coalesce::Coalescer;
+use super::waiting::Handled;
 use crate::conn::ConnId;
 use crate::conn::outbox::{Flush, Offer};
 use crate::limits::{
@@ -287,6 +288,10 @@ impl Fanout {
 
     pub(crate) fn cursor(&self) -> Seq {
         self.cursor
+    }
+
+    pub(super) fn handled(&self) -> Handled {
+        Handled { stored_seq: self.cursor, ephemeral_seq: self.ephemerals.newest() }
     }
 
     pub(crate) fn subscriptions(&self) -> usize {

@@ -94,6 +94,10 @@ impl RecentEphemerals {
         }
     }
 
+    pub(super) fn newest(&self) -> u64 {
+        self.newest
+    }
+
     /// Those after this number, as far as they are still there.
     pub(super) fn after(&self, number: u64) -> impl Iterator<Item = &Event> {
         let from = self.events.partition_point(|(other, _)| *other <= number);

@@ -99,6 +99,10 @@ impl Subscription {
         of_filters + self.search.as_deref().map_or(0, SearchRequest::walks)
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
     /// False once it was closed, replaced or ended, or the connection closes.
     pub(crate) fn is_active(&self) -> bool {
         self.token.is_active() && !self.conn.outbox.is_closing()

@@ -26,6 +26,7 @@ use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::readers::PrivateReaders;
 use crate::live::recent::EphemeralCount;
+use crate::live::waiting::WaitingChanges;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{InlineQueries, KeptSource, QueryContext, QueryScheduler};
@@ -44,6 +45,7 @@ pub struct AppState {
     #[cfg(feature = "search")]
     pub(crate) search: Option<Arc<zeolite_search::SearchIndex>>,
     pub(crate) fanout: FanoutSender,
+    pub(crate) waiting_changes: Arc<WaitingChanges>,
     pub(crate) ephemerals: EphemeralCount,
     pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
     /// Events for the stream, in a cluster that has one.
@@ -111,6 +113,7 @@ impl AppState {
             #[cfg(feature = "search")]
             search: None,
             fanout,
+            waiting_changes: Arc::default(),
             ephemerals: EphemeralCount::default(),
             kept_ephemerals,
             publish_queue: (config.cluster.has_stream() && role.is_relay()).then(Arc::default),

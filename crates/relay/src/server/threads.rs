@@ -228,13 +228,14 @@ impl Stages<'_> {
         newest.send_replace(app.newest_at_start);
         let scheduler = Arc::clone(&app.scheduler);
         let metrics = Arc::clone(&app.metrics);
+        let waiting = Arc::clone(&app.waiting_changes);
         self.supervisor.start(FANOUT_THREAD, move || {
             let start_replay = |replay: Replay| {
                 metrics.jobs.replay.increment(1);
                 let conn = Arc::clone(&replay.subscription.conn);
                 scheduler.push(&conn, Job::Replay(replay));
             };
-            live::run(fanout, inbox, &newest, start_replay, &metrics)
+            live::run(fanout, inbox, &waiting, &newest, start_replay, &metrics)
         })
     }
 
@@ -246,10 +247,11 @@ impl Stages<'_> {
         for at in 0..config.query.worker_threads.unwrap_or(self.cores) {
             let scheduler = Arc::clone(&app.scheduler);
             let fanout = app.fanout.clone();
+            let waiting = Arc::clone(&app.waiting_changes);
             let context = app.worker_context(config);
             let metrics = Arc::clone(&app.metrics);
             self.supervisor.start(format!("query-{at}"), move || {
-                query::work(&scheduler, &fanout, context, &metrics)
+                query::work(&scheduler, &fanout, &waiting, context, &metrics)
             })?;
         }
         Ok(())
