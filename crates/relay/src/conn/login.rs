@@ -73,6 +73,8 @@ pub(crate) struct Login {
     viewer: ArcSwap<Viewer>,
     /// `None` before the first login: most connections have none.
     history: Mutex<Option<Box<History>>>,
+    /// Whether there is a history, for the frequent look at the memory of all clients.
+    has_history: AtomicBool,
 }
 
 impl Login {
@@ -84,6 +86,7 @@ impl Login {
             claims_node: AtomicBool::new(false),
             viewer: ArcSwap::new(Arc::clone(&auth.anonymous)),
             history: Mutex::default(),
+            has_history: AtomicBool::new(false),
         }
     }
 
@@ -115,6 +118,7 @@ impl Login {
         let mut places: Vec<_> = state.places.into_iter().map(|seq| Seq(seq).min(newest)).collect();
         places.resize(viewer.logins().len(), Seq::ZERO);
         *self.history.get_mut() = Some(Box::new(History { places, former: Vec::new() }));
+        *self.has_history.get_mut() = true;
         self.viewer.store(viewer.into());
     }
 
@@ -188,6 +192,7 @@ impl Login {
     pub(crate) fn set_viewer(&self, viewer: Arc<Viewer>, newest: impl FnOnce() -> Seq) {
         let mut history = self.history.lock();
         let history = history.get_or_insert_default();
+        self.has_history.store(true, Ordering::Relaxed);
         let keys = viewer.logins().len();
         let former = self.viewer.swap(viewer);
         history.places.resize(keys, newest());
@@ -218,6 +223,9 @@ impl Login {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
+        if !self.has_history.load(Ordering::Relaxed) {
+            return 0;
+        }
         let history = self.history.lock();
         let Some(History { places, former }) = history.as_deref() else { return 0 };
         let held = former.iter().filter(|(viewer, _)| viewer.strong_count() > 0);

@@ -214,6 +214,9 @@ pub(crate) struct Outbox {
     state: Mutex<State>,
     /// The same for all connections.
     bounds: Arc<OutboxBounds>,
+    /// Set while it is open and holds no memory, from one look to the next change. Written under the
+    /// lock and read without it: most of many thousand outboxes are so at each look.
+    is_unused: AtomicBool,
     filled: Notify,
     reader_may_go_on: Notify,
 }
@@ -289,6 +292,7 @@ impl Outbox {
         Self {
             state: Mutex::new(State { waiting_bytes_max: usize::MAX, ..State::default() }),
             bounds: bounds.into(),
+            is_unused: AtomicBool::new(false),
             filled: Notify::new(),
             reader_may_go_on: Notify::new(),
         }
@@ -303,6 +307,7 @@ impl Outbox {
     /// Changes the state, and wakes the writer if that gave it something to do.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
+        self.is_unused.store(false, Ordering::Relaxed);
         let out = change(&mut state);
         let has_work = !state.pending.is_empty() || state.closing == Closing::Asked;
         let is_deferred = mem::take(&mut state.is_deferred);
@@ -498,13 +503,18 @@ impl Outbox {
 
     /// Memory of what waits. Of an event that others hold as well it counts a share.
     pub(crate) fn memory_bytes(&self) -> usize {
+        if self.is_unused.load(Ordering::Relaxed) {
+            return 0;
+        }
         let state = self.state.lock();
         let bytes = |events: &SharedEvents| {
             events.iter().map(|(_, event)| event.shared_bytes()).sum::<usize>()
         };
         // The writer holds what it took as well.
         let events = bytes(&state.pending_events) + 2 * bytes(&state.taken_events);
-        state.pending.capacity() + state.taken_capacity + events
+        let total = state.pending.capacity() + state.taken_capacity + events;
+        self.is_unused.store(total == 0 && state.is_open(), Ordering::Relaxed);
+        total
     }
 
     /// Drops what waits: the peer is gone.

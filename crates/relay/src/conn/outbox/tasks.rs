@@ -2,6 +2,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::net::tcp::OwnedWriteHalf;
 use zeolite_session::SubKey;
@@ -33,7 +34,7 @@ impl Outbox {
     }
 
     pub(crate) fn is_closing(&self) -> bool {
-        !self.state.lock().is_open()
+        !self.is_unused.load(Ordering::Relaxed) && !self.state.lock().is_open()
     }
 
     /// The subscriptions that the relay ended since the last call.

@@ -202,3 +202,17 @@ async fn deferred_frames_wake_the_writer_with_a_reply_a_flush_or_enough_bytes() 
         assert!(!outbox.state.lock().is_writer_idle);
     }
 }
+
+#[test]
+fn changes_after_a_look_at_an_empty_outbox_are_seen() {
+    let (outbox, token) = outbox();
+    assert_eq!(outbox.memory_bytes(), 0);
+    assert!(outbox.results(&token, &mut vec![1; 60]));
+    assert!(outbox.memory_bytes() >= 60);
+    outbox.written(take(&outbox).len());
+    assert!(outbox.memory_bytes() >= 60, "the writer still has the buffer");
+    assert_eq!(outbox.take(&mut Vec::new()), Taken::Nothing);
+    assert_eq!((outbox.memory_bytes(), outbox.is_closing()), (0, false));
+    outbox.abandon();
+    assert_eq!((outbox.memory_bytes(), outbox.is_closing()), (0, true));
+}
