@@ -20,12 +20,48 @@ impl HllOffset {
     /// The offset for a filter whose first `#` member, as written, begins with this value (NIP-45):
     /// the 33rd hex digit of an id or key, of the key in an address, or of the value's hash.
     pub fn of(value: &TagValue) -> Self {
-        let byte = match value {
-            TagValue::Hex(bytes) => bytes[16],
-            TagValue::Text(text) => author_of_address(text)
-                .map_or_else(|| digest(&SHA256, text).as_ref()[16], |author| author.0[16]),
-        };
+        match value {
+            TagValue::Hex(bytes) => Self::of_hex(bytes),
+            TagValue::Text(text) => match author_of_address(text) {
+                Some(author) => Self::of_hex(&author.0),
+                None => Self::of_byte(digest(&SHA256, text).as_ref()[16]),
+            },
+        }
+    }
+
+    /// The offset for an id or a key.
+    #[inline]
+    pub fn of_hex(value: &[u8; 32]) -> Self {
+        Self::of_byte(value[16])
+    }
+
+    fn of_byte(byte: u8) -> Self {
         Self((byte >> 4) + 8)
+    }
+}
+
+/// What one author adds to the registers. An index keeps it, so that a count reads no event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HllEntry {
+    register: u8,
+    /// From 1. At most 23 bytes of zeros: 185 fits.
+    rank: u8,
+}
+
+impl HllEntry {
+    #[inline]
+    pub fn new(author: &PubKey, offset: HllOffset) -> Self {
+        let at = usize::from(offset.0);
+        Self { register: author.0[at], rank: leading_zero_bits(&author.0[at + 1..]) as u8 + 1 }
+    }
+
+    /// The number of the register, and its value, which is never 0.
+    pub fn to_bytes(self) -> [u8; 2] {
+        [self.register, self.rank]
+    }
+
+    pub fn from_bytes([register, rank]: [u8; 2]) -> Self {
+        Self { register, rank }
     }
 }
 
@@ -49,11 +85,13 @@ impl Default for Hll {
 impl Hll {
     /// Takes an author in (NIP-45). Taking one in again changes nothing.
     pub fn add(&mut self, author: &PubKey, offset: HllOffset) {
-        let at = usize::from(offset.0);
-        // At most 23 bytes of zeros: 185 fits.
-        let value = leading_zero_bits(&author.0[at + 1..]) as u8 + 1;
-        let register = &mut self.0[usize::from(author.0[at])];
-        *register = (*register).max(value);
+        self.add_entry(HllEntry::new(author, offset));
+    }
+
+    #[inline]
+    pub fn add_entry(&mut self, entry: HllEntry) {
+        let register = &mut self.0[usize::from(entry.register)];
+        *register = (*register).max(entry.rank);
     }
 
     /// Appends the registers as 512 hex digits (NIP-45).

@@ -38,7 +38,7 @@ pub use event::{Event, SignedId, Verified};
 pub use filter::{Filter, TagFilter, TagValue, Written};
 pub use filter_parse::FilterError;
 pub use from_relay::FromRelay;
-pub use hll::{Hll, HllOffset};
+pub use hll::{Hll, HllEntry, HllOffset};
 pub use ids::{EventId, HexError, PubKey, Seq, Signature, SubId, Timestamp, leading_zero_bits};
 pub use into_event::IntoEvent;
 pub use kind::{Kind, KindClass};

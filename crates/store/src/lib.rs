@@ -146,6 +146,7 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
         }
         opened => opened?,
     };
+    write::reindex::reindex(&env, &tables, &options)?;
     sums::table::prepare(&env, &tables, &options)?;
     let own_urls = OwnUrls::new(&options.own_urls);
     let (store, meta) = Store::assemble(dir, env, tables, options, own_urls, false)?;
@@ -176,7 +177,7 @@ impl Store {
     ) -> Result<(Self, Meta), OpenError> {
         let txn = env.read_txn()?;
         let meta = Meta::read(&tables, &txn)?;
-        let keys = KeyMaker::new(meta.hash_key);
+        let keys = KeyMaker::new(meta.hash_key, tables.format);
         let head_options = (!is_read_only).then_some(&options);
         let head = rebuild_head(&tables, &txn, &keys, head_options, &meta)?;
         drop(txn);

@@ -14,7 +14,7 @@ pub(crate) const MAP_BYTES_FALLBACK: usize = 64 << 30;
 pub(crate) const MAP_STEP_BYTES: usize = 64 << 10;
 
 /// Events the head holds before flushing takes precedence over short commits. An event has about
-/// nine index keys of 20 bytes and one timeline entry of 42 bytes, so 262,144 events are about 58
+/// eight index keys of 24 bytes and one timeline entry of 42 bytes, so 262,144 events are about 61
 /// MB, and reading them back at start takes about half a second.
 pub const HEAD_EVENTS_MAX_DEFAULT: usize = 1 << 18;
 
@@ -80,8 +80,8 @@ pub(crate) const TOMBSTONES_LOADED_PER_EVENT: usize = 4;
 /// longer written: up to a millisecond.
 pub(crate) const OLD_TOMBSTONE_LOOK_REQUESTS: usize = 64;
 
-/// Index keys that one call to the admitter looks at on behalf of requests to vanish: most keys of
-/// a much mentioned author lead to events of others. At about 0.5 us each this is 2 ms.
+/// Index keys that one call to the admitter looks at on behalf of requests to vanish. At about 0.5 us each
+/// this is 2 ms.
 pub(crate) const VANISH_SLICE_KEYS: usize = 4_096;
 
 /// The cost of starting a walk over index keys, in keys: most requests to vanish find nothing.
@@ -120,11 +120,11 @@ pub(crate) const FLUSH_ALL_KEYS: usize = 1 << 18;
 /// many new ones that the head would grow.
 pub(crate) const FLUSH_KEYS_MAX: usize = 1 << 15;
 
-/// Bytes that an index key takes on disk at most. Packed ones usually take half of that.
+/// Bytes for which the size of an event allows for each index key. Packed ones usually take half of that.
 pub(crate) const INDEX_ENTRY_BYTES: usize = 21;
 
-/// Index keys of an event without one-letter tags, address or expiration: id, author, kind, and
-/// author with kind.
+/// Index keys for which the size of an event without one-letter tags allows: id, author, kind, and one for
+/// an address or an expiration.
 pub(crate) const KEYS_PER_PLAIN_EVENT: usize = 4;
 
 /// Bytes a record takes in LMDB beside its own: the key, and a node of 10 bytes. The log is
@@ -164,9 +164,6 @@ pub(crate) const WALK_BUFFER_ENTRIES_MIN: usize = 4;
 
 /// Entries of a run that it reads at once: 10 kB of index keys, which stay in the cache.
 pub(crate) const WALK_BUFFER_ENTRIES_MAX: usize = 512;
-
-/// Keys of one step of a walk over a whole family, 160 kB.
-pub(crate) const WALK_KEYS: usize = 8_192;
 
 /// Problems that a check reports in full; the others are counted.
 pub(crate) const PROBLEMS_MAX: usize = 100;
@@ -208,9 +205,8 @@ pub(crate) const PROBED_GROUPS_MAX: usize = 16;
 /// filter: 64 refills are about 0.2 ms.
 pub(crate) const PROBES_MAX: usize = 4 * PROBED_GROUPS_MAX;
 
-/// Author and kind pairs up to which that index is considered. A walk takes about 250 bytes, so one
-/// filter's walks take at most half a megabyte.
-pub(crate) const PAIRS_MAX: usize = 2048;
+/// Keys of a run that one refill tests with a sieve: about 4 us.
+pub(crate) const SIEVED_KEYS_MAX: usize = 2_048;
 
 /// Events the planner matches to see how many of another index's entries fit: 32 are about 25 us.
 pub(crate) const SAMPLED_EVENTS_MAX: usize = 32;
@@ -229,17 +225,8 @@ pub(crate) const COUNT_EXPIRED_MAX: usize = 16_384;
 /// Entries of a group that a count takes at once: 40 kB of keys, and about 20 us.
 pub(crate) const COUNT_CHUNK_ENTRIES: usize = if cfg!(test) { 100 } else { 2_048 };
 
-/// Entries of a group from which a count confirms them by a second group. The search for that takes
-/// as long as reading so many events.
-pub(crate) const CONFIRMED_ENTRIES_MIN: usize = 16;
-
-/// The seqs that are confirmed in one walk over the second group differ in so many bits. A bit for
-/// each takes 2 MB, for the time of a slice. Unit tests have small stores.
-pub(crate) const CONFIRMED_SEQ_BITS: u32 = if cfg!(test) { 8 } else { 24 };
-
-/// Reading so many events takes about as long as the search for the next stored kind, and reading one
-/// as long as hashing so many kinds.
-pub(crate) const ENTRIES_PER_STORED_KIND: usize = 8;
+/// Entries of an author from which a count gathers the expired events, instead of reading so many records.
+pub(crate) const COUNT_UNREAD_ENTRIES_MIN: usize = 8;
 
 /// Groups of authors up to which a count opens them without a look at other indexes: about 0.1 ms.
 pub(crate) const COUNT_GROUPS_UNPLANNED: usize = 64;
@@ -250,9 +237,6 @@ pub(crate) const REACH_FACTOR: f64 = 2.0;
 
 /// Groups that must be open before their entries may shorten that reach.
 pub(crate) const REACH_GROUPS_MIN: usize = 32;
-
-/// Entries of an index by authors for each match, before a sample tells: a third of all events are notes.
-pub(crate) const USUAL_LOOKS_PER_MATCH: f64 = 4.0;
 
 /// How many times as dense as the chosen index a second one may be. Skipping so many entries takes
 /// about half as long as reading one event.
@@ -270,6 +254,9 @@ pub(crate) const OPEN_NS: f64 = 1_500.0;
 
 /// Cost of looking at one entry: reading its record and matching.
 pub(crate) const LOOK_NS: f64 = 700.0;
+
+/// Cost of testing one key with a sieve.
+pub(crate) const SIEVE_NS: f64 = 3.0;
 
 /// Cost of finding one event by id.
 pub(crate) const FIND_ID_NS: f64 = 3_000.0;
@@ -311,5 +298,8 @@ pub(crate) const STALE_READERS_COMMITS: u64 = 1_024;
 /// and did not need are never written.
 pub(crate) const UNWRITTEN_BYTES_MAX: u64 = 1 << 20;
 
-/// Entries that an upgrade of an older store moves in one transaction: 5 to 10 MB.
-pub(crate) const UPGRADE_SLICE_ENTRIES: usize = 1 << 18;
+/// Bytes of records from which a conversion makes one run: about 100,000 usual events, whose keys take 40 MB.
+pub(crate) const REINDEX_PART_BYTES: usize = 128 << 20;
+
+/// The least time between two reports of a conversion's progress.
+pub(crate) const REINDEX_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

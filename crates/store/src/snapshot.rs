@@ -12,6 +12,7 @@ mod groups;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
 use crate::tables::id_filter::IdFilter;
-use crate::tables::keys::{IndexKey, id_head};
+use crate::tables::keys::{Group, IndexKey, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
 use crate::tables::removed::Removed;
@@ -39,6 +40,8 @@ pub struct Snapshot<'s> {
     pub(crate) txn: TreeTxn<'s>,
     pub(crate) runs: DiskRuns,
     ceiling: Seq,
+    /// A buffer that reads of the index take and put back.
+    pub(crate) key_buffer: Cell<Vec<IndexKey>>,
 }
 
 impl<'s> Snapshot<'s> {
@@ -50,7 +53,7 @@ impl<'s> Snapshot<'s> {
             // microsecond, so it is rare that another head was published meanwhile.
             if Arc::ptr_eq(&head, &inner.head.load()) {
                 let (runs, ceiling) = (DiskRuns::read(&inner.tables, &txn)?, head.last_seq);
-                return Ok(Self { inner, head, txn, runs, ceiling });
+                return Ok(Self { inner, head, txn, runs, ceiling, key_buffer: Cell::default() });
             }
         }
     }
@@ -181,9 +184,13 @@ impl<'s> Snapshot<'s> {
     fn keys_of_id(&self, id: &EventId, run: &DiskRun) -> Result<Vec<IndexKey>, ReadError> {
         let (lowest, highest) = IndexKey::range_of_id(id);
         let mut keys = Vec::new();
-        let run = RunKeys::on_disk(&self.txn, run.id, &highest)?;
+        let span = Group::from(lowest.prefix()).span(lowest..highest);
+        let run = RunKeys::on_disk(&self.txn, run.id, &span)?;
         run.touch();
-        run.push_greatest(&(lowest..highest), usize::MAX, &mut keys)?;
+        let mut pieces = run.pieces(&span)?;
+        while let Some(piece) = pieces.next(&span.keys)? {
+            piece.push_greatest(usize::MAX, None, &mut keys);
+        }
         Ok(keys)
     }
 
@@ -283,17 +290,5 @@ impl RemovedEvents<'_> {
     #[inline]
     pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
         Ok(self.others.contains(&seq) || self.committed.contains(seq)?)
-    }
-
-    /// Takes them out of `seqs`.
-    pub(crate) fn retain_others(&mut self, seqs: &mut Vec<Seq>) -> Result<(), ReadError> {
-        let mut kept = 0;
-        for at in 0..seqs.len() {
-            let is_removed = self.contains(seqs[at])?;
-            seqs[kept] = seqs[at];
-            kept += usize::from(!is_removed);
-        }
-        seqs.truncate(kept);
-        Ok(())
     }
 }

@@ -25,7 +25,9 @@ use heed::types::Bytes;
 use heed::{Database, RoTxn};
 use zeolite_proto::{Seq, Timestamp};
 
-use self::keys::{ADDRESS_KEY_BYTES, INDEX_KEY_BYTES, TIMELINE_ENTRY_BYTES, TIMELINE_KEY_BYTES};
+use self::keys::{
+    ADDRESS_KEY_BYTES, INDEX_KEY_BYTES, SHORT_KEY_BYTES, TIMELINE_ENTRY_BYTES, TIMELINE_KEY_BYTES,
+};
 use self::meta::FORMAT_VERSION;
 use self::rows::RowTables;
 use self::runs::is_block;
@@ -91,7 +93,9 @@ tables! {
     /// Seq -> record, checksum.
     log: |key, _| key == 8,
     /// Run, first [`IndexKey`](keys::IndexKey) -> a block of index keys.
-    index_runs: |key, value| is_block(key, value, INDEX_KEY_BYTES),
+    index_runs: |key, value| {
+        is_block(key, value, SHORT_KEY_BYTES) || is_block(key, value, INDEX_KEY_BYTES)
+    },
     /// Run, first [`TimelineEntry`](keys::TimelineEntry) -> timeline entries.
     timeline_runs: |key, value| is_block(key, value, TIMELINE_ENTRY_BYTES),
     /// Run, number -> a part of the run's [filter of ids](id_filter).

@@ -9,5 +9,6 @@ pub(crate) mod failure;
 pub(crate) mod free_space;
 pub(crate) mod group_commit;
 mod merge;
+pub(crate) mod reindex;
 mod tombstone_filter;
 mod vanish_job;

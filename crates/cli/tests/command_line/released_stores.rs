@@ -262,7 +262,7 @@ fn conversion_that_is_killed_at_any_moment_loses_nothing() {
             // The delay follows the speed of the machine: it grows until kills come too late.
             let mut delay_us = 200;
             let mut kills = 0;
-            while kills < 5 || (format <= 4 && !left.contains(&(format, 0))) {
+            while kills < 5 || !left.contains(&(format, 0)) {
                 kills += 1;
                 assert!(kills < 500, "no kill hit the conversion of format {format}");
                 let found =

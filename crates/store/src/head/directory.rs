@@ -30,14 +30,14 @@ impl Directory {
         assert!(u32::try_from(keys.len()).is_ok(), "a run of the head has less than 80 GB");
         let (mut rest, mut count) = (keys, 0);
         let families = std::array::from_fn(|family| {
-            let length = rest.partition_point(|key| usize::from(key.0[0]) == family);
+            let length = rest.partition_point(|key| key.prefix().family_number() == family);
             let buckets = count..count + length / KEYS_PER_BUCKET + 1;
             (rest, count) = (&rest[length..], buckets.end);
             buckets
         });
         let mut buckets = vec![Bucket::default(); count + 1];
         for (key, end) in keys.iter().zip(1..) {
-            let (at, bits) = position(&families[usize::from(key.0[0])], key);
+            let (at, bits) = position(&families[key.prefix().family_number()], key);
             buckets[at].filter |= bits;
             buckets[at + 1].start = end;
         }
@@ -51,7 +51,7 @@ impl Directory {
 
     /// The positions of all keys that begin with the same six bytes, and of a few others.
     pub(super) fn find(&self, key: &IndexKey) -> Range<usize> {
-        let Some(family) = self.families.get(usize::from(key.0[0])) else { return 0..0 };
+        let Some(family) = self.families.get(key.prefix().family_number()) else { return 0..0 };
         let (at, bits) = position(family, key);
         match self.buckets[at].filter & bits == bits {
             true => self.buckets[at].start as usize..self.buckets[at + 1].start as usize,
@@ -63,7 +63,7 @@ impl Directory {
 /// The bucket of a key, and its bits in the filter.
 #[inline]
 fn position(family: &Range<usize>, key: &IndexKey) -> (usize, u32) {
-    let [_, a, b, c, d, e, ..] = key.0;
+    let [_, a, b, c, d, e, ..] = key.prefix().0.to_be_bytes();
     let offset = (u32::from_be_bytes([a, b, c, d]) as usize * family.len()) >> 32;
     (family.start + offset, 1 << (d % 32) | 1 << (e % 32))
 }
@@ -79,7 +79,8 @@ mod tests {
         let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
         let mut key = || {
             let mut key = IndexKey(rng.random());
-            key.0[0] = [Family::Id, Family::Tag, Family::Expires][rng.random_range(0..3)] as u8;
+            let family = [Family::Id, Family::Tag, Family::Expires][rng.random_range(0..3)];
+            key.0[0] = (family as u64) << 56 | key.0[0] >> 8;
             key
         };
         for count in [0, 1, 5, 5_000] {

@@ -12,7 +12,8 @@ use super::directory::Directory;
 use crate::sums::change::Change;
 use crate::sums::{ItemKey, SumItem};
 use crate::tables::keys::{
-    Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, TIMELINE_ENTRY_BYTES, TimelineEntry, count_below,
+    CLASS_BITS, Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, TIMELINE_ENTRY_BYTES, TimelineEntry,
+    count_below,
 };
 use crate::tables::runs::RunEntry;
 
@@ -158,15 +159,16 @@ impl Run {
 /// Sorts keys and drops repeated ones. Words of a key's prefix and its position are sorted several
 /// times as fast as keys, and the keys of one prefix mostly arrive in order.
 fn sorted(keys: Vec<IndexKey>) -> Vec<IndexKey> {
-    // The family takes only three bits of its byte.
-    const UNUSED_BITS: u32 = 5;
-    let position_mask =
-        (keys.len().next_power_of_two() as u64 - 1) | u64::MAX >> (48 - UNUSED_BITS);
-    let head = |key: &IndexKey| {
-        let first = u64::from_be_bytes(*key.0.first_chunk().expect("a key has 20 bytes"));
-        first << UNUSED_BITS & !position_mask
+    // The family takes only four bits of its byte.
+    const UNUSED_BITS: u32 = 4;
+    let position_bits = keys.len().next_power_of_two().ilog2();
+    let position_mask = (1 << position_bits) - 1;
+    // Class and position take the place of the last bits of the value.
+    let head = |key: &IndexKey| key.prefix().0 << UNUSED_BITS >> (CLASS_BITS + position_bits);
+    let word = |(key, at): (&IndexKey, u64)| {
+        (head(key) << CLASS_BITS | u64::from(key.prefix().class())) << position_bits | at
     };
-    let mut words: Vec<u64> = keys.iter().zip(0..).map(|(key, at)| head(key) | at).collect();
+    let mut words: Vec<u64> = keys.iter().zip(0..).map(word).collect();
     words.sort_unstable();
     let mut keys: Vec<_> = words.iter().map(|word| keys[(word & position_mask) as usize]).collect();
     keys.chunk_by_mut(|a, b| head(a) == head(b)).for_each(<[_]>::sort_unstable);

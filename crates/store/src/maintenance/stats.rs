@@ -3,13 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-use zeolite_proto::{Kind, KindClass, Seq};
+use zeolite_proto::{Kind, KindClass, Seq, Timestamp};
 
 use crate::Store;
 use crate::error::ReadError;
-use crate::limits::WALK_KEYS;
 use crate::snapshot::Snapshot;
-use crate::tables::keys::{Family, IndexKey};
 
 /// Figures of a store as of one moment.
 #[derive(Clone, Debug)]
@@ -104,20 +102,13 @@ impl Store {
 fn kinds(snapshot: &Snapshot<'_>) -> Result<Vec<(Kind, u64)>, ReadError> {
     let mut removed = snapshot.removed();
     let mut counts: HashMap<Kind, u64> = HashMap::new();
-    let least = IndexKey::first_of(Family::Kind);
-    let mut below = IndexKey::first_of(Family::AuthorKind);
-    let mut keys = Vec::with_capacity(WALK_KEYS);
-    loop {
-        keys.clear();
-        let has_more = snapshot.index_below(&below, &least, WALK_KEYS, &mut keys)?;
-        for key in &keys {
-            if !removed.contains(key.seq())? {
-                *counts.entry(key.kind()).or_default() += 1;
-            }
-        }
-        match keys.last() {
-            Some(last) if has_more => below = *last,
-            _ => break,
+    let keys = &snapshot.inner.keys;
+    let first = keys.kind(Kind(0)).bottom(Timestamp(0));
+    let end = keys.kind(Kind(u16::MAX)).above(Timestamp(u64::MAX));
+    for key in snapshot.forward(first..end)? {
+        let key = key?;
+        if key.seq() <= snapshot.ceiling() && !removed.contains(key.seq())? {
+            *counts.entry(key.kind()).or_default() += 1;
         }
     }
     let mut kinds: Vec<_> = counts.into_iter().collect();

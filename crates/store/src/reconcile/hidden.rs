@@ -1,7 +1,7 @@
 //! Events that the sums count but no client may see: expired ones, and those that are still to be
 //! removed for a request to vanish.
 
-use zeolite_proto::{EventRef, TagStr, Timestamp};
+use zeolite_proto::{EventRef, Timestamp};
 use zeolite_reconcile::Sum;
 
 use crate::deletion::is_vanished;
@@ -9,7 +9,7 @@ use crate::error::ReadError;
 use crate::limits::HIDDEN_LOOKS_MAX;
 use crate::snapshot::Snapshot;
 use crate::sums::{ItemKey, Part, Tally};
-use crate::tables::keys::Prefix;
+use crate::tables::keys::Group;
 
 /// The hidden items of a snapshot, in order.
 pub(crate) struct Hidden {
@@ -39,13 +39,13 @@ impl Hidden {
     ) -> Result<Option<Self>, ReadError> {
         let keys = &snapshot.inner.keys;
         let mut search = Search { snapshot, part, looks_left: HIDDEN_LOOKS_MAX, found: Vec::new() };
-        let mut is_whole = search.walk(keys.expires(), now, |event| event.is_expired(now))?;
+        let mut is_whole =
+            search.walk(keys.expires().into(), now, |event| event.is_expired(now))?;
         for vanish in snapshot.head.vanishing.iter() {
             let own_urls = &snapshot.inner.own_urls;
-            let p = keys.tag(b'p', TagStr::Hex(&vanish.author.0));
-            for prefix in [keys.author(&vanish.author), p] {
+            for group in keys.owned_by(&vanish.author) {
                 is_whole = is_whole
-                    && search.walk(prefix, vanish.until, |event| {
+                    && search.walk(group, vanish.until, |event| {
                         is_vanished(std::slice::from_ref(vanish), event, own_urls)
                     })?;
             }
@@ -88,11 +88,11 @@ impl Search<'_, '_> {
     /// Looks at the events of an index group up to a time. False if there are too many.
     fn walk(
         &mut self,
-        prefix: Prefix,
+        group: Group,
         until: Timestamp,
         is_hidden: impl Fn(EventRef<'_>) -> bool,
     ) -> Result<bool, ReadError> {
-        let (keys, has_more) = self.snapshot.newest_keys(prefix, until, self.looks_left)?;
+        let (keys, has_more) = self.snapshot.newest_keys(group, until, self.looks_left)?;
         if has_more {
             return Ok(false);
         }

@@ -1,15 +1,14 @@
 //! Counts stored events that match a filter (NIP-45).
 
-mod authors;
-mod stored_kinds;
+mod groups;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, Hll, HllOffset, Kind, Reach, Seq, Timestamp, Viewer};
+use zeolite_proto::{Filter, Hll, Kind, Reach, Seq, Timestamp, Viewer};
 
-use self::authors::AuthorCount;
+use self::groups::{GroupCount, Total};
 use super::entry::Entry;
 use super::merge::{Cursor, Window};
 use super::stream::{Checksums, Limit, ScanState, Union};
@@ -50,19 +49,17 @@ pub fn count(
 
 /// The answer to a COUNT, in slices like those of a [`Scan`](super::Scan).
 ///
-/// A filter of kinds and times is counted by index entries, and one with authors too mostly so. For
-/// all others the beginning of every event is read. A count of one slice is
+/// A filter of kinds and times is counted by index entries, and mostly also one with authors or a tag value.
+/// For all others the beginning of every event is read. A count of one slice is
 /// exact as of one moment; a longer one leaves out events that are replaced before their turn.
 pub struct Count {
     store: Store,
     filters: Box<[Filter]>,
     viewer: Arc<Viewer>,
     ceiling: Seq,
-    counted: u64,
+    total: Total,
     /// Entries of private events, to be subtracted.
     private: u64,
-    /// The registers of the authors, if the filter determines their offset (NIP-45).
-    authors: Option<(HllOffset, Box<Hll>)>,
     /// Chosen in the first slice.
     method: Option<Method>,
 }
@@ -70,7 +67,7 @@ pub struct Count {
 enum Method {
     /// Counts index entries. Each walk that is left says whether its entries are subtracted.
     Entries(Vec<(bool, Cursor)>, Window),
-    Authors(Box<AuthorCount>),
+    Groups(Box<GroupCount>),
     /// Reads every event.
     Events(Union),
 }
@@ -88,22 +85,21 @@ impl Count {
             filters: filters.into(),
             viewer: Arc::clone(viewer),
             ceiling: Seq::ZERO,
-            counted: 0,
+            total: Total { events: 0, authors: offset.map(|offset| (offset, Box::default())) },
             private: 0,
-            authors: offset.map(|offset| (offset, Box::default())),
             method: None,
         }
     }
 
     /// The count so far.
     pub fn counted(&self) -> u64 {
-        self.counted.saturating_sub(self.private)
+        self.total.events.saturating_sub(self.private)
     }
 
     /// The registers of the authors counted so far (NIP-45), if there is one filter with a `#`
     /// member.
     pub fn hll(&self) -> Option<&Hll> {
-        self.authors.as_ref().map(|(_, hll)| &**hll)
+        self.total.authors.as_ref().map(|(_, hll)| &**hll)
     }
 
     /// Counts on. Returns the total once there is nothing left. Events that are expired at `now`
@@ -119,33 +115,29 @@ impl Count {
             }
         };
         let snapshot = snapshot.with_ceiling(self.ceiling);
-        let counted = &mut self.counted;
-        if let Method::Authors(count) = method {
-            let is_done = count.slice(&snapshot, now, &Meter::start(budget), counted)?;
-            return Ok(is_done.then_some(self.counted));
+        let total = &mut self.total;
+        if let Method::Groups(count) = method {
+            let is_done = count.slice(&snapshot, now, &Meter::start(budget), total)?;
+            return Ok(is_done.then_some(total.events));
         }
         if let Method::Entries(walks, window) = method {
-            if let Some(unseen) = unseen(&snapshot, now)? {
+            if let Some(unseen) = unseen(&snapshot, Some(now))? {
                 let (all, private) = count_entries(walks, &snapshot, *window, unseen, budget)?;
-                *counted += all;
+                total.events += all;
                 self.private += private;
-                return Ok(walks.is_empty().then_some(self.counted.saturating_sub(self.private)));
+                return Ok(walks.is_empty().then_some(total.events.saturating_sub(self.private)));
             }
             // Too many entries lead to events that do not count: begin again with the other method.
-            *counted = 0;
+            total.events = 0;
             self.private = 0;
             *method = by_events(&self.filters, &self.viewer);
         }
         let Method::Events(union) = method else { unreachable!("the other methods were left") };
-        let authors = &mut self.authors;
         let state = union.slice(&snapshot, now, budget, &mut |_, event| {
-            *counted += 1;
-            if let Some((offset, hll)) = authors {
-                hll.add(&event.pubkey(), *offset);
-            }
+            total.add(&event.pubkey());
             true
         })?;
-        Ok(matches!(state, ScanState::Done { .. }).then_some(self.counted))
+        Ok(matches!(state, ScanState::Done { .. }).then_some(total.events))
     }
 }
 
@@ -172,14 +164,13 @@ fn choose(
     if is_matched_by_index(filter) && is_allowed_by_kind(filter, viewer) {
         return Ok(by_entries(filter, viewer, snapshot, window));
     }
-    let is_of_authors = filter.authors.is_some() && filter.ids.is_none() && filter.tags.is_empty();
-    if is_of_authors && filter.hll_offset().is_none() && oldest <= window.below.time() {
-        let count = AuthorCount::new(filter, viewer, window);
-        // To open a group takes longer than to read two events.
-        let groups = count.groups();
-        if groups <= COUNT_GROUPS_UNPLANNED || has_entries(filter, snapshot, window, 2 * groups)? {
-            return Ok(Method::Authors(Box::new(count)));
-        }
+    // To open a group takes longer than to read two events.
+    let groups = filter.authors.as_deref().map_or(1, <[_]>::len);
+    if oldest <= window.below.time()
+        && (groups <= COUNT_GROUPS_UNPLANNED || has_entries(filter, snapshot, window, 2 * groups)?)
+        && let Some(count) = GroupCount::new(filter, viewer, &snapshot.inner.keys, window)
+    {
+        return Ok(Method::Groups(Box::new(count)));
     }
     Ok(by_events(filters, viewer))
 }
@@ -191,7 +182,7 @@ fn has_entries(
     window: Window,
     least: usize,
 ) -> Result<bool, ReadError> {
-    let of_kind = |kind: &Kind| Cursor::group(snapshot.inner.keys.kind(*kind), window);
+    let of_kind = |kind: &Kind| Cursor::group(snapshot.inner.keys.kind(*kind).into(), window);
     let cursors = match filter.kinds.as_deref() {
         Some(kinds) if kinds.len() <= PROBED_GROUPS_MAX => kinds.iter().map(of_kind).collect(),
         _ => vec![Cursor::timeline(window)],
@@ -213,7 +204,7 @@ fn by_events(filters: &[Filter], viewer: &Arc<Viewer>) -> Method {
 fn by_entries(filter: &Filter, viewer: &Viewer, snapshot: &Snapshot<'_>, window: Window) -> Method {
     let private_kinds = viewer.private_kinds();
     let of_kind = |is_subtracted, kind: Kind| {
-        (is_subtracted, Cursor::group(snapshot.inner.keys.kind(kind), window))
+        (is_subtracted, Cursor::group(snapshot.inner.keys.kind(kind).into(), window))
     };
     let walks = match &filter.kinds {
         _ if filter.matches_nothing() => Vec::new(),
@@ -257,15 +248,16 @@ fn count_entries(
     Ok((counted, subtracted))
 }
 
-/// Removed and expired events, which have entries and do not count. `None` if there are too many, or
-/// if others do not count either.
+/// Removed events, and those that are expired at `now`: they have entries and do not count. `None` if there
+/// are too many, or if others do not count either.
 fn unseen<'t>(
     snapshot: &'t Snapshot<'_>,
-    now: Timestamp,
+    now: Option<Timestamp>,
 ) -> Result<Option<RemovedEvents<'t>>, ReadError> {
     if !snapshot.head.vanishing.is_empty() || snapshot.inner.is_read_only {
         return Ok(None);
     }
+    let Some(now) = now else { return Ok(Some(snapshot.removed())) };
     let expires = snapshot.inner.keys.expires();
     let (mut unseen, mut expired) = (snapshot.removed(), Vec::new());
     for key in snapshot.forward(expires.bottom(Timestamp(0))..expires.above(now))? {

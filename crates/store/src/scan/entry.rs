@@ -5,16 +5,14 @@ use zeolite_proto::{EventId, Seq, Timestamp};
 use crate::error::ReadError;
 use crate::snapshot::Snapshot;
 use crate::snapshot::timeline::TimelinePosition;
-use crate::tables::keys::{
-    FIVE_BYTES_MAX, INDEX_KEY_BYTES, IndexKey, PREFIX_BYTES, Prefix, TimelineEntry,
-};
+use crate::tables::keys::{FIVE_BYTES_MAX, IndexKey, MARK_BITS, Prefix, TimelineEntry};
 use crate::tables::log::Stored;
 
 const TIME_BITS: u32 = 40;
 const SEQ_BITS: u32 = 40;
 const ID_BITS: u32 = 32;
 
-/// The last 14 bytes of an index key as one integer: `created_at` (40 bits), the complement of the
+/// An index key without prefix and mark, as one integer: `created_at` (40 bits), the complement of the
 /// id's first four bytes (32), and the seq (40).
 ///
 /// The larger of two entries goes first in an answer: newest first, then lowest id. Entries of one
@@ -40,15 +38,11 @@ impl Entry {
     }
 
     pub(crate) fn of_key(key: &IndexKey) -> Self {
-        let [_, _, _, _, last @ ..] = key.0;
-        Self(u128::from_be_bytes(last) & ((1 << (TIME_BITS + ID_BITS + SEQ_BITS)) - 1))
+        Self(key.suffix() >> MARK_BITS)
     }
 
     pub(crate) fn key(self, prefix: Prefix) -> IndexKey {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[..PREFIX_BYTES].copy_from_slice(&prefix.0);
-        key[PREFIX_BYTES..].copy_from_slice(&self.0.to_be_bytes()[2..]);
-        IndexKey(key)
+        IndexKey::from_parts(prefix, self.0 << MARK_BITS)
     }
 
     pub(crate) fn time(self) -> Timestamp {
@@ -98,6 +92,7 @@ mod tests {
     use zeolite_testkit::Factory;
 
     use super::*;
+    use crate::tables::keys::Classes;
     use crate::tables::runs::{DiskRun, DiskRuns, append};
     use crate::{Options, Scan, ScanOptions, SliceBudget, open};
 
@@ -121,7 +116,7 @@ mod tests {
 
     #[test]
     fn keys_keep_order_and_fields() {
-        let (one, prefix) = (entry(1_700_000_000, 0xdead_beef, 77), Prefix([3; PREFIX_BYTES]));
+        let (one, prefix) = (entry(1_700_000_000, 0xdead_beef, 77), Prefix(3));
         assert_eq!(Entry::of_key(&one.key(prefix)), one);
         assert_eq!((one.time(), one.seq()), (Timestamp(1_700_000_000), Seq(77)));
         let other = entry(1_700_000_000, 0xdead_beee, 3);
@@ -145,7 +140,7 @@ mod tests {
         let events = ["a", "b"].map(|tag| factory.draft(0).tag(&["t", tag]).build().to_string());
         let events = events.map(|json| Verified::trusted(parser.parse(&json).unwrap()));
         let inner = &store.0;
-        let other = inner.keys.tag(b't', TagStr::Text(b"b"));
+        let other = inner.keys.tag(b't', TagStr::Text(b"b"), Classes::ALL).prefix;
         let colliding = IndexKey::new(other, Timestamp(5), &events[0].view().id(), Seq(1));
         let admitted = admitter.admit(events.into(), Timestamp(0)).unwrap();
         committer.commit(vec![admitted.pending]).unwrap();

@@ -4,6 +4,7 @@
 //! transaction.
 
 use std::collections::binary_heap::{BinaryHeap, PeekMut};
+use std::sync::Arc;
 
 use zeolite_proto::Timestamp;
 
@@ -12,7 +13,7 @@ use crate::error::ReadError;
 use crate::limits::{REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN};
 use crate::snapshot::Snapshot;
 use crate::snapshot::timeline::TimelinePosition;
-use crate::tables::keys::Prefix;
+use crate::tables::keys::{Group, Sieve, Span};
 
 /// The part of each group that a filter's walks look at.
 #[derive(Clone, Copy, Debug)]
@@ -29,19 +30,25 @@ pub(crate) struct Cursor {
     /// Newest last.
     buffer: Vec<Entry>,
     refill_keys: usize,
+    sieve: Option<Arc<Sieve>>,
 }
 
 /// Where the next refill begins.
 #[derive(Clone, Copy)]
 enum Position {
-    Group { prefix: Prefix, below: Entry },
+    Group { group: Group, below: Entry },
     Timeline(TimelinePosition),
     Ended,
 }
 
 impl Cursor {
-    pub(crate) fn group(prefix: Prefix, window: Window) -> Self {
-        Self::new(Position::Group { prefix, below: window.below })
+    pub(crate) fn group(group: Group, window: Window) -> Self {
+        Self::new(Position::Group { group, below: window.below })
+    }
+
+    /// Leaves out nearly all entries whose marks do not pass.
+    pub(crate) fn with_sieve(self, sieve: Option<Arc<Sieve>>) -> Self {
+        Self { sieve, ..self }
     }
 
     pub(crate) fn timeline(window: Window) -> Self {
@@ -57,7 +64,7 @@ impl Cursor {
     }
 
     fn new(position: Position) -> Self {
-        Self { position, buffer: Vec::new(), refill_keys: REFILL_KEYS_MIN }
+        Self { position, buffer: Vec::new(), refill_keys: REFILL_KEYS_MIN, sieve: None }
     }
 
     /// Makes the next refill read `keys` entries, within bounds.
@@ -118,15 +125,18 @@ impl Cursor {
     fn refill(&mut self, snapshot: &Snapshot<'_>, window: Window) -> Result<(), ReadError> {
         let max = self.refill_keys;
         self.position = match self.position {
-            Position::Group { prefix, below } => {
-                let (below, least) = (below.key(prefix), prefix.bottom(window.oldest));
-                let mut keys = Vec::new();
-                let has_more = snapshot.index_below(&below, &least, max, &mut keys)?;
+            Position::Group { group, below } => {
+                let span = group.between(window.oldest, below.key(group.prefix));
+                let span = Span { sieve: self.sieve.as_deref(), ..span };
+                let mut keys = snapshot.key_buffer.take();
+                keys.clear();
+                let has_more = snapshot.read_index(span, max, &mut keys)?;
                 self.buffer.extend(keys.iter().rev().map(Entry::of_key));
+                snapshot.key_buffer.set(keys);
                 match (self.buffer.first(), window.oldest.0.checked_sub(1)) {
-                    (Some(below), _) if has_more => Position::Group { prefix, below: *below },
+                    (Some(below), _) if has_more => Position::Group { group, below: *below },
                     (_, Some(older)) => {
-                        Position::Group { prefix, below: Entry::newest_at(Timestamp(older)) }
+                        Position::Group { group, below: Entry::newest_at(Timestamp(older)) }
                     }
                     _ => Position::Ended,
                 }

@@ -10,20 +10,20 @@
 //!
 //! While most entries do not match, a second index tells which events need not be read.
 
-use std::cmp::Reverse;
 use std::fmt;
+use std::sync::Arc;
 
-use zeolite_proto::{Filter, Kind, PubKey, TagFilter, TagValue, Timestamp};
+use zeolite_proto::{Filter, Kind, KindClass, PubKey, TagFilter, TagValue, Timestamp, Viewer};
 
 use super::merge::{Cursor, Feed, Merge, Window};
 use crate::error::ReadError;
 use crate::limits::{
-    DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, OPEN_NS, PAIRS_MAX, PROBED_GROUPS_MAX,
-    PROBES_MAX, REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR,
-    UNLIMITED_PLANNED, USUAL_LOOKS_PER_MATCH,
+    DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, OPEN_NS, PROBED_GROUPS_MAX, PROBES_MAX,
+    REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR, SIEVE_NS,
+    UNLIMITED_PLANNED,
 };
 use crate::snapshot::Snapshot;
-use crate::tables::keys::{KeyMaker, Prefix};
+use crate::tables::keys::{Classes, Group, KeyMaker, Sieve, author_mark};
 
 /// An index that can serve a filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum Dimension {
     /// No event can match, so nothing is read.
     Nothing,
     Ids,
-    /// One group for each pair of author and kind.
+    /// One group for each author, of which only the filter's kinds are read.
     AuthorKinds,
     Authors,
     /// `all` is true for `&x`, of which a single value is walked.
@@ -122,14 +122,24 @@ pub(crate) struct Plan {
     pub(crate) considered: Vec<Considered>,
     pub(crate) feed: Feed,
     /// The groups of a second index, one of which has each match. Empty if none is worth reading.
-    pub(crate) second: Vec<Prefix>,
+    pub(crate) second: Vec<Group>,
     /// Looks after which the choice is doubted; `None` if there was no choice.
     pub(crate) looks_before_doubt: Option<u64>,
+}
+
+/// The classes of the events that the filter wants and the viewer might read.
+pub(super) fn classes_of(filter: &Filter, viewer: &Viewer) -> Classes {
+    match filter.kinds.as_deref() {
+        Some(kinds) => Classes::of(kinds),
+        None if viewer.is_anonymous() => Classes::ALL.without(viewer.private_kinds().kinds()),
+        None => Classes::ALL,
+    }
 }
 
 /// Chooses the cheapest index for the newest `limit` matches of `filter`.
 pub(crate) fn plan(
     filter: &Filter,
+    viewer: &Viewer,
     limit: Option<u64>,
     snapshot: &Snapshot<'_>,
     window: Window,
@@ -144,7 +154,7 @@ pub(crate) fn plan(
     if let Some(count) = ids.filter(|count| *count <= PROBED_GROUPS_MAX) {
         return Ok(by_ids(count, Vec::new()));
     }
-    let mut all = candidates(filter);
+    let mut all = candidates(filter, classes_of(filter, viewer), wanted, &snapshot.inner.keys);
     let (estimates, reach) = if all.len() + usize::from(ids.is_some()) == 1 {
         (vec![None], Timestamp(0))
     } else {
@@ -160,7 +170,7 @@ pub(crate) fn plan(
     let looks = estimates[best].map(|estimate| estimate.looks);
     let looks_before_doubt = looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR));
     let second = second_index(&all, &estimates, best);
-    let second = second.map(|at| std::mem::take(&mut all[at].prefixes)).unwrap_or_default();
+    let second = second.map(|at| std::mem::take(&mut all[at].keys)).unwrap_or_default();
     let mut candidate = all.swap_remove(best);
     candidate.make_cursors(&snapshot.inner.keys, window);
     // The merge looks ahead, and some entries are of removed events. Without spare ones the last row
@@ -229,23 +239,22 @@ fn estimates(
         }
         candidate.probe(snapshot, window)?;
         if has_wide {
-            candidate.sampled_looks = sampled_looks(filter, wanted, candidate, snapshot)?;
+            candidate.sampled_looks = match &candidate.sieve {
+                Some(sieve) if filter.tags.is_empty() && filter.ids.is_none() => {
+                    Some(sieved_looks(wanted, candidate, sieve, window))
+                }
+                _ => sampled_looks(filter, wanted, candidate, snapshot)?,
+            };
             best_ns = candidate.sampled_looks.map_or(best_ns, |looks| best_ns.min(looks * LOOK_NS));
         }
     }
-    // To open many groups may take longer than the whole answer from another index.
-    let mut wide: Vec<_> = all.iter_mut().filter(|candidate| candidate.is_wide()).collect();
-    wide.sort_by_key(|candidate| Reverse(candidate.groups));
-    while let Some(candidate) = wide.pop_if(|candidate| candidate.open_ns() < best_ns) {
-        candidate.make_cursors(&snapshot.inner.keys, window);
-        candidate.probe(snapshot, window)?;
-        let open_ns = candidate.open_ns();
-        // A sample costs less than reading from the next index, which it may rule out.
-        let likely_ns = open_ns + USUAL_LOOKS_PER_MATCH * wanted * LOOK_NS;
-        if wide.last().is_some_and(|next| next.open_ns() > likely_ns) {
-            candidate.sampled_looks = sampled_looks(filter, wanted, candidate, snapshot)?;
-            best_ns =
-                candidate.sampled_looks.map_or(best_ns, |it| best_ns.min(open_ns + it * LOOK_NS));
+    for candidate in all.iter_mut().filter(|candidate| candidate.is_wide()) {
+        // To open many groups may take longer than the whole answer from another index.
+        if candidate.open_ns() + wanted * LOOK_NS < best_ns {
+            candidate.make_cursors(&snapshot.inner.keys, window);
+            candidate.probe(snapshot, window)?;
+        } else {
+            candidate.sampled_looks = Some(wanted);
         }
     }
     let top = all.iter().filter_map(Candidate::newest_seen).max().unwrap_or(0);
@@ -253,11 +262,7 @@ fn estimates(
     // The answer reaches at least as far back as the least dense index needs for `wanted` entries.
     let probed =
         std::iter::zip(all.iter(), &densities).filter(|(candidate, _)| candidate.probed > 0);
-    let matches_per_second = probed.map(|(candidate, density)| {
-        let looks = candidate.sampled_looks.filter(|_| candidate.is_wide());
-        density.per_second * wanted / looks.unwrap_or(wanted)
-    });
-    let thinnest = matches_per_second.fold(f64::MAX, f64::min);
+    let thinnest = probed.map(|(_, density)| density.per_second).fold(f64::MAX, f64::min);
     let reach_s = (wanted / thinnest.max(1e-12)).min((top - window.oldest.0.min(top) + 1) as f64);
     let mut out = Vec::with_capacity(all.len());
     for (candidate, density) in std::iter::zip(all.iter(), densities) {
@@ -283,8 +288,7 @@ fn sampled_looks(
     snapshot: &Snapshot<'_>,
 ) -> Result<Option<f64>, ReadError> {
     let (mut looked, mut matched) = (0, 0);
-    let each = SAMPLED_EVENTS_MAX / if candidate.is_wide() { PROBED_GROUPS_MAX } else { 1 };
-    let buffered = candidate.probed_cursors().flat_map(|it| it.buffered().iter().rev().take(each));
+    let buffered = candidate.cursors.iter().flat_map(|cursor| cursor.buffered().iter().rev());
     for entry in buffered.take(SAMPLED_EVENTS_MAX) {
         looked += 1;
         let event = snapshot.event(*entry)?;
@@ -294,14 +298,31 @@ fn sampled_looks(
     Ok((matched >= 2).then(|| wanted * f64::from(looked) / matched as f64))
 }
 
+/// As [`sampled_looks`], without reading an event: what passes the sieve matches, unless it passes by chance.
+/// Keys that are only tested count as parts of a look.
+fn sieved_looks(wanted: f64, candidate: &Candidate<'_>, sieve: &Sieve, window: Window) -> f64 {
+    let passed: usize = candidate.cursors.iter().map(|cursor| cursor.buffered().len()).sum();
+    let unfinished = candidate.cursors.iter().filter(|cursor| !cursor.is_read_out(window)).count();
+    if unfinished == 0 {
+        return wanted.min(passed as f64);
+    }
+    let tested = sieve.tested() as f64;
+    let by_chance = tested * sieve.chance();
+    // Two standard deviations, and the key at which a walk has paused.
+    let doubtful = by_chance + 2.0 * by_chance.sqrt() + unfinished as f64;
+    let matched = (passed as f64 - doubtful).max(0.5);
+    wanted * (passed as f64 + tested * SIEVE_NS / LOOK_NS) / matched
+}
+
 /// Index groups that together hold every match of a filter.
 struct Candidate<'f> {
     dimension: Dimension,
     groups: usize,
     /// Until the cursors are made. To hash 2,000 authors takes longer than many answers.
     values: Option<Values<'f>>,
-    /// None for the timeline.
-    prefixes: Vec<Prefix>,
+    /// The groups of the cursors. None for the timeline.
+    keys: Vec<Group>,
+    sieve: Option<Arc<Sieve>>,
     cursors: Vec<Cursor>,
     /// How many of the cursors were read from, spread evenly.
     probed: usize,
@@ -312,9 +333,8 @@ struct Candidate<'f> {
 /// What the groups of a candidate stand for.
 #[derive(Clone, Copy)]
 enum Values<'f> {
-    Pairs(&'f [PubKey], &'f [Kind]),
-    Authors(&'f [PubKey]),
-    Tag(u8, &'f [TagValue]),
+    Authors(&'f [PubKey], Classes),
+    Tag(u8, &'f [TagValue], Classes),
     Kinds(&'f [Kind]),
     Timeline,
 }
@@ -333,25 +353,43 @@ struct Density {
 }
 
 /// Every index that can serve the filter, but for look-ups by id.
-fn candidates(filter: &Filter) -> Vec<Candidate<'_>> {
+fn candidates<'f>(
+    filter: &'f Filter,
+    classes: Classes,
+    wanted: f64,
+    keys: &KeyMaker,
+) -> Vec<Candidate<'f>> {
     let mut all = Vec::new();
     let authors = filter.authors.as_deref();
     let kinds = filter.kinds.as_deref();
-    let pairs = authors.zip(kinds).filter(|(a, k)| a.len().saturating_mul(k.len()) <= PAIRS_MAX);
-    if let Some((authors, kinds)) = pairs {
-        all.push(Candidate::new(Dimension::AuthorKinds, Values::Pairs(authors, kinds)));
-    }
-    // Pairs hold fewer entries than their authors or kinds alone, which only help where they save
-    // opening many groups.
-    let few_pairs = pairs.is_some_and(|(a, k)| a.len() * k.len() <= PROBED_GROUPS_MAX);
-    if let Some(authors) = authors.filter(|_| !few_pairs) {
-        all.push(Candidate::new(Dimension::Authors, Values::Authors(authors)));
+    if let Some(authors) = authors {
+        let dimension = if kinds.is_some() { Dimension::AuthorKinds } else { Dimension::Authors };
+        let mut candidate = Candidate::new(dimension, Values::Authors(authors, classes));
+        if let Some(kinds) = kinds.filter(|_| keys.has_classes() && !classes.is_exact()) {
+            candidate.sieve = Some(Sieve::new(kinds.iter().map(|kind| kind.0)).into());
+        }
+        all.push(candidate);
     }
     for tag in &filter.tags {
-        push_tag(tag, &mut all);
+        push_tag(tag, classes, &mut all);
     }
-    if let Some(kinds) = kinds.filter(|_| !few_pairs) {
-        all.push(Candidate::new(Dimension::Kinds, Values::Kinds(kinds)));
+    if let Some(kinds) = kinds {
+        // Groups that know the kind hold fewer entries than the kinds alone, which only help where they save
+        // opening many groups. The profiles of many authors need all of these.
+        let knows_kinds = |one: &Candidate<'_>| classes.is_exact() || one.sieve.is_some();
+        let has_few_groups = all.iter().any(|one| !one.is_wide() && knows_kinds(one));
+        let needs_all_groups = filter.tags.is_empty()
+            && authors.is_some_and(|authors| authors.len() as f64 <= wanted)
+            && kinds.iter().all(|kind| kind.class() == KindClass::Replaceable);
+        if keys.has_classes() && (has_few_groups || needs_all_groups) {
+            bound_probes(&mut all);
+            return all;
+        }
+        let mut candidate = Candidate::new(Dimension::Kinds, Values::Kinds(kinds));
+        if let Some(authors) = authors.filter(|_| keys.has_classes()) {
+            candidate.sieve = Some(Sieve::new(authors.iter().map(author_mark)).into());
+        }
+        all.push(candidate);
     }
     // No index holds more entries than the timeline; its advantage is that it is a single walk. Ids
     // are looked up one by one at a known cost.
@@ -379,9 +417,9 @@ fn bound_probes(all: &mut Vec<Candidate<'_>>) {
 }
 
 /// `#x` is served by all its values together, `&x` by any single one of them.
-fn push_tag<'f>(tag: &'f TagFilter, all: &mut Vec<Candidate<'f>>) {
+fn push_tag<'f>(tag: &'f TagFilter, classes: Classes, all: &mut Vec<Candidate<'f>>) {
     let dimension = Dimension::Tag { letter: char::from(tag.letter), all: tag.all };
-    let candidate = |values| Candidate::new(dimension, Values::Tag(tag.letter, values));
+    let candidate = |values| Candidate::new(dimension, Values::Tag(tag.letter, values, classes));
     if tag.all {
         all.extend(tag.values.chunks(1).take(PROBED_GROUPS_MAX).map(candidate));
     } else {
@@ -392,9 +430,8 @@ fn push_tag<'f>(tag: &'f TagFilter, all: &mut Vec<Candidate<'f>>) {
 impl<'f> Candidate<'f> {
     fn new(dimension: Dimension, values: Values<'f>) -> Self {
         let groups = match values {
-            Values::Pairs(authors, kinds) => authors.len() * kinds.len(),
-            Values::Authors(authors) => authors.len(),
-            Values::Tag(_, values) => values.len(),
+            Values::Authors(authors, _) => authors.len(),
+            Values::Tag(_, values, _) => values.len(),
             Values::Kinds(kinds) => kinds.len(),
             Values::Timeline => 1,
         };
@@ -402,7 +439,8 @@ impl<'f> Candidate<'f> {
             dimension,
             groups,
             values: Some(values),
-            prefixes: Vec::new(),
+            keys: Vec::new(),
+            sieve: None,
             cursors: Vec::new(),
             probed: 0,
             sampled_looks: None,
@@ -412,24 +450,24 @@ impl<'f> Candidate<'f> {
     /// Does nothing the second time.
     fn make_cursors(&mut self, keys: &KeyMaker, window: Window) {
         let Some(values) = self.values.take() else { return };
-        let prefixes = &mut self.prefixes;
+        let groups = &mut self.keys;
         match values {
-            Values::Pairs(authors, kinds) => {
-                for kind in kinds {
-                    prefixes.extend(authors.iter().map(|author| keys.author_kind(author, *kind)));
-                }
+            Values::Authors(authors, classes) => {
+                groups.extend(authors.iter().map(|author| keys.author(author, classes)));
             }
-            Values::Authors(authors) => prefixes.extend(authors.iter().map(|it| keys.author(it))),
-            Values::Tag(letter, values) => {
-                prefixes.extend(values.iter().map(|value| keys.tag(letter, value.view())));
+            Values::Tag(letter, values, classes) => {
+                groups.extend(values.iter().map(|value| keys.tag(letter, value.view(), classes)));
             }
-            Values::Kinds(kinds) => prefixes.extend(kinds.iter().map(|kind| keys.kind(*kind))),
+            Values::Kinds(kinds) => {
+                groups.extend(kinds.iter().map(|kind| Group::from(keys.kind(*kind))));
+            }
             Values::Timeline => self.cursors.push(Cursor::timeline(window)),
         }
         // Values that share a hash share a group, and it is walked once.
-        prefixes.sort_unstable_by_key(|prefix| prefix.number());
-        prefixes.dedup();
-        self.cursors.extend(prefixes.iter().map(|prefix| Cursor::group(*prefix, window)));
+        groups.sort_unstable_by_key(|group| group.prefix);
+        groups.dedup();
+        let cursor = |group: &Group| Cursor::group(*group, window).with_sieve(self.sieve.clone());
+        self.cursors.extend(groups.iter().map(cursor));
         self.groups = self.cursors.len();
     }
 

@@ -9,13 +9,13 @@ use super::entry::Entry;
 use crate::error::ReadError;
 use crate::limits::{SECOND_INDEX_BITS_PER_ENTRY, SECOND_INDEX_FACTOR};
 use crate::snapshot::Snapshot;
-use crate::tables::keys::Prefix;
+use crate::tables::keys::Group;
 
 /// Removes nearly all entries whose events are in none of the groups. `entries` are in answer order.
 /// Does nothing where the groups are too dense to be worth reading.
 pub(super) fn retain_common(
     entries: &mut Vec<Entry>,
-    groups: &[Prefix],
+    groups: &[Group],
     snapshot: &Snapshot<'_>,
 ) -> Result<(), ReadError> {
     let Some((newest, oldest)) = entries.first().zip(entries.last()) else { return Ok(()) };
@@ -27,13 +27,14 @@ pub(super) fn retain_common(
     let bits = (most - least + 1).min(bits_max).next_power_of_two();
     let mut seqs = vec![0_u8; bits.div_ceil(8) as usize];
     let position = |seq: Seq| ((seq.0 & (bits - 1)) as usize / 8, 1 << (seq.0 % 8));
-    for &prefix in groups {
+    for group in groups {
+        let prefix = group.prefix;
         let range = oldest.end_of_group().key(prefix)..newest.start_of_group().key(prefix);
         let insert = |seq| {
             let (byte, bit) = position(seq);
             seqs[byte] |= bit;
         };
-        if !snapshot.for_each_seq(range, &mut keys_left, insert)? {
+        if !snapshot.for_each_seq(&group.span(range), &mut keys_left, insert)? {
             return Ok(());
         }
     }

@@ -15,7 +15,7 @@ use crate::error::ReadError;
 use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
-use crate::tables::keys::Prefix;
+use crate::tables::keys::Group;
 use crate::tables::log::Stored;
 
 /// How many matches one filter may give.
@@ -82,7 +82,7 @@ struct Stream {
     window: Window,
     feed: Feed,
     /// The groups of the plan's second index.
-    second: Vec<Prefix>,
+    second: Vec<Group>,
     /// Entries from the feed, as far as no second index ruled them out. The next one is the last.
     candidates: Vec<Entry>,
     /// A match that was found in an earlier slice and not taken.
@@ -113,7 +113,7 @@ impl Stream {
         let ids = filter.ids.as_deref().map_or(u64::MAX, |ids| ids.len() as u64);
         let left = limit.events.filter(|limit| *limit < ids);
         viewer.narrow(&mut filter);
-        let plan = plan(&filter, left, snapshot, window)?;
+        let plan = plan(&filter, viewer, left, snapshot, window)?;
         let (chosen, considered) = (plan.chosen, plan.considered);
         Ok(Self {
             filter,
@@ -262,7 +262,7 @@ impl Stream {
             return Ok(());
         }
         let window = Window { below: entry.end_of_group(), ..self.window };
-        let plan = plan(&self.filter, self.left, snapshot, window)?;
+        let plan = plan(&self.filter, &self.viewer, self.left, snapshot, window)?;
         self.second = plan.second;
         if plan.chosen != self.explanation.chosen {
             self.window = window;

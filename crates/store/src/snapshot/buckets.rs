@@ -13,7 +13,7 @@ use crate::error::ReadError;
 use crate::sums::change::Change;
 use crate::sums::table::retain;
 use crate::sums::{Bucket, ItemKey, SumItem, Sums, Tallies};
-use crate::tables::keys::{FIVE_BYTES_MAX, IndexKey, Prefix, TimelineEntry};
+use crate::tables::keys::{FIVE_BYTES_MAX, Group, IndexKey, Prefix, TimelineEntry};
 
 /// The limit for entries for which memory is reserved before they are read. A damaged table may
 /// claim more.
@@ -94,7 +94,8 @@ impl Snapshot<'_> {
         for kind in &self.inner.options.private_kinds {
             for (least, below) in key_ranges(self.inner.keys.kind(*kind), low, end) {
                 // All there are.
-                self.index_below(&below, &least, usize::MAX >> 1, &mut keys)?;
+                let span = Group::from(least.prefix()).span(least..below);
+                self.read_index(span, usize::MAX >> 1, &mut keys)?;
             }
         }
         Ok(keys.iter().map(IndexKey::seq).collect())

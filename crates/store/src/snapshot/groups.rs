@@ -1,43 +1,43 @@
 //! Reads of one group of the index in all runs.
 
-use std::cmp::Reverse;
-use std::ops::Range;
+use std::hint::select_unpredictable;
 
 use zeolite_proto::{Seq, Timestamp};
 
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::run::InRun;
-use crate::limits::RUNS_AT_ONCE;
-use crate::tables::keys::{IndexKey, Prefix};
+use crate::limits::{RUNS_AT_ONCE, SIEVED_KEYS_MAX};
+use crate::tables::keys::{Group, IndexKey, Span};
 use crate::tables::runs::RunKeys;
 
 impl Snapshot<'_> {
-    /// Appends up to `max` index keys that are less than `below` and at least `least`, greatest
-    /// first. True if there may be more.
-    pub(crate) fn index_below(
+    /// Appends up to `max` keys of the span, greatest first. True if there may be more below the last one.
+    ///
+    /// With a sieve, a read ends after a bounded number of keys. The last key that it gives is the one at which
+    /// it ended, and need not pass the sieve.
+    pub(crate) fn read_index(
         &self,
-        below: &IndexKey,
-        least: &IndexKey,
+        mut span: Span<'_>,
         max: usize,
         out: &mut Vec<IndexKey>,
     ) -> Result<bool, ReadError> {
-        let (end, mut below) = (out.len() + max, *below);
+        let end = out.len() + max;
         while out.len() < end {
             let start = out.len();
-            self.push_greatest(*least..below, end - start, out)?;
-            let has_more = out.len() == end;
+            let has_more = self.push_greatest(&span, end - start, out)?;
             if let Some(lowest) = out[start..].last() {
                 // A caller that continues after a key from outside the range would never end.
-                if !(*least..below).contains(lowest) {
+                if !span.keys.contains(lowest) {
                     return Err(self.inner.tables.index_runs.damaged());
                 }
-                below = *lowest;
+                span.keys.end = *lowest;
             }
-            if out[start..].iter().any(|key| key.seq() > self.ceiling) {
-                let keys = out.split_off(start);
-                out.extend(keys.into_iter().filter(|key| key.seq() <= self.ceiling));
+            if out[start..].iter().all(|key| key.seq() <= self.ceiling) {
+                return Ok(has_more);
             }
+            let keys = out.split_off(start);
+            out.extend(keys.into_iter().filter(|key| key.seq() <= self.ceiling));
             if !has_more {
                 return Ok(false);
             }
@@ -45,82 +45,113 @@ impl Snapshot<'_> {
         Ok(true)
     }
 
-    /// The newest keys of a prefix, up to `max`, that are not newer than `until`. True if there may
+    /// The newest keys of a group, up to `max`, that are not newer than `until`. True if there may
     /// be more.
     pub(crate) fn newest_keys(
         &self,
-        prefix: Prefix,
+        group: Group,
         until: Timestamp,
         max: usize,
     ) -> Result<(Vec<IndexKey>, bool), ReadError> {
         let mut keys = Vec::new();
-        let (below, least) = (prefix.above(until), prefix.bottom(Timestamp(0)));
-        let has_more = self.index_below(&below, &least, max, &mut keys)?;
+        let span = group.between(Timestamp(0), group.prefix.above(until));
+        let has_more = self.read_index(span, max, &mut keys)?;
         Ok((keys, has_more))
     }
 
-    /// Passes on the seqs of all keys in the range, in no order and maybe twice, and takes their number
+    /// Passes on the seqs of all keys in the span, in no order and maybe twice, and takes their number
     /// from `budget`. False if that is used up before the end.
     pub(crate) fn for_each_seq(
         &self,
-        range: Range<IndexKey>,
+        span: &Span<'_>,
         budget: &mut usize,
         mut visit: impl FnMut(Seq),
     ) -> Result<bool, ReadError> {
         let mut is_whole = true;
-        self.for_each_run(&range, |_, keys| {
-            is_whole = is_whole && keys.for_each_seq(&range, budget, &mut visit)?;
+        self.for_each_run(span, |_, keys| {
+            let mut pieces = keys.pieces(span)?;
+            while is_whole && let Some(piece) = pieces.next(&span.keys)? {
+                is_whole = piece.len() <= *budget;
+                if is_whole {
+                    *budget -= piece.len();
+                    piece.for_each_seq(&mut visit);
+                }
+            }
             Ok(())
         })?;
         Ok(is_whole)
     }
 
-    /// Appends the greatest `max` keys of the range, greatest first, whatever their seqs. Once there are
-    /// so many, runs that have only older events are passed over.
+    /// As [`Self::read_index`], whatever the seqs. Once there are enough keys, runs that have only older
+    /// events are passed over.
     fn push_greatest(
         &self,
-        range: Range<IndexKey>,
+        span: &Span<'_>,
         max: usize,
         out: &mut Vec<IndexKey>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<bool, ReadError> {
         let start = out.len();
-        let mut wanted = range.clone();
-        let mut oldest = IndexKey::oldest(&wanted);
-        self.for_each_run(&range, |newest, keys| {
-            if newest < oldest {
+        let mut wanted = span.keys.clone();
+        let mut has_more = false;
+        self.for_each_run(span, |newest, keys| {
+            if newest < IndexKey::oldest(&wanted) {
                 return Ok(());
             }
-            let before = out.len();
-            let is_newer = |key: &IndexKey| IndexKey::oldest(&(*key..range.end)) > newest;
-            keys.push_greatest(&wanted, max - out[start..].partition_point(is_newer), out)?;
-            if start < before && before < out.len() && out[before] >= out[before - 1] {
-                merge_halves(out, start, before);
-            }
-            if out.len() >= start + max {
-                out.truncate(start + max);
-                wanted.start = out[start + max - 1];
-                oldest = IndexKey::oldest(&wanted);
+            let mut pieces = keys.pieces(span)?;
+            let mut met = 0;
+            while let Some(piece) = pieces.next(&wanted)? {
+                let before = out.len();
+                let mut greater = 0;
+                if start < before {
+                    let greatest = piece.greatest();
+                    greater = out[start..].partition_point(|key| *key > greatest);
+                }
+                piece.push_greatest(max - greater, span.sieve, out);
+                met += piece.len();
+                let is_cut = span.sieve.is_some() && met >= SIEVED_KEYS_MAX;
+                if is_cut && out[before..].last() != Some(&piece.least()) {
+                    out.push(piece.least());
+                }
+                merge_halves(out, start + greater, before);
+                if is_cut {
+                    let least = piece.least();
+                    out.truncate(start + out[start..].partition_point(|key| *key >= least));
+                }
+                if (is_cut || out.len() >= start + max)
+                    && let Some(last) = out[start..].iter().take(max).next_back()
+                {
+                    wanted.start = *last;
+                    has_more = true;
+                    out.truncate(start + max);
+                    if piece.least() <= wanted.start {
+                        pieces.end_class(&piece);
+                    }
+                }
             }
             Ok(())
-        })
+        })?;
+        Ok(has_more)
     }
 
-    /// Passes on the runs that may have keys in the range, the latest first, each with the time of its
+    /// Passes on the runs that may have keys in the span, the latest first, each with the time of its
     /// newest event.
     #[inline]
     fn for_each_run(
         &self,
-        range: &Range<IndexKey>,
+        span: &Span<'_>,
         mut visit: impl FnMut(Timestamp, RunKeys<'_>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
-        let oldest = IndexKey::oldest(range);
+        let oldest = IndexKey::oldest(&span.keys);
         for run in self.head.runs.iter().rev().filter(|run| run.newest() >= oldest) {
-            visit(run.newest(), RunKeys::InHead(IndexKey::in_range(run, range)))?;
+            let keys = IndexKey::in_range(run, &span.keys);
+            if !keys.is_empty() {
+                visit(run.newest(), RunKeys::InHead(keys))?;
+            }
         }
         for runs in self.runs.runs.rchunks(RUNS_AT_ONCE) {
             let mut found = [None; RUNS_AT_ONCE];
             for (run, keys) in runs.iter().zip(&mut found).filter(|(run, _)| run.newest >= oldest) {
-                *keys = Some(RunKeys::on_disk(&self.txn, run.id, &range.end)?);
+                *keys = Some(RunKeys::on_disk(&self.txn, run.id, span)?);
             }
             // So the processor waits for the blocks of all runs together.
             found.iter().flatten().for_each(RunKeys::touch);
@@ -135,11 +166,23 @@ impl Snapshot<'_> {
 }
 
 /// Joins the descending lists `keys[start..middle]` and `keys[middle..]`. A key that is in both stays once.
+#[inline]
 fn merge_halves(keys: &mut Vec<IndexKey>, start: usize, middle: usize) {
-    let greater = keys[start..middle].partition_point(|key| *key > keys[middle]);
-    let mut rest = keys.split_off(start + greater);
-    // The stable sort merges sorted parts in one pass.
-    rest.sort_by_key(|key| Reverse(*key));
-    rest.dedup();
-    keys.append(&mut rest);
+    let end = keys.len();
+    if start == middle || middle == end {
+        return;
+    }
+    // The first list moves behind the second. What is written never overtakes what is read of that one.
+    keys.extend_from_within(start..middle);
+    let (mut first, mut second, mut written) = (end, middle, start);
+    while first < keys.len() && second < end {
+        let (a, b) = (keys[first], keys[second]);
+        keys[written] = select_unpredictable(a < b, b, a);
+        first += usize::from(!a.lt(&b));
+        second += usize::from(!b.lt(&a));
+        written += 1;
+    }
+    let rest = if second < end { second..end } else { first..keys.len() };
+    keys.copy_within(rest.clone(), written);
+    keys.truncate(written + rest.len());
 }

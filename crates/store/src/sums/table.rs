@@ -53,7 +53,8 @@ pub(crate) fn prepare(env: &Env, tables: &Tables, options: &Options) -> Result<(
         return Ok(());
     }
     let Meta { indexed_through, hash_key, .. } = Meta::read_of_any_format(tables, &txn)?;
-    SumsTable::new(tables, &mut txn, options, indexed_through).rebuild(&KeyMaker::new(hash_key))?;
+    let keys = KeyMaker::new(hash_key, tables.format);
+    SumsTable::new(tables, &mut txn, options, indexed_through).rebuild(&keys)?;
     tables.meta.put(&mut txn, meta::PRIVATE_KINDS.as_bytes(), &kinds)?;
     Ok(txn.commit()?)
 }

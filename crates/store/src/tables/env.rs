@@ -10,10 +10,9 @@ use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, RoTxn, WithoutTl
 
 pub use super::data_file::DATA_FILE;
 use super::map::check_catalog;
-use super::meta::{self, FORMAT_WITHOUT_TIMES, Meta};
+use super::meta::{self, FORMAT_BETWEEN, FORMAT_WITHOUT_TIMES, Meta};
 use super::rows::{self, RowTables};
-use super::upgrade::upgrade;
-use super::{NAMES, Tables};
+use super::{NAMES, Tables, upgrade};
 use crate::error::OpenError;
 use crate::limits::{
     MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX,
@@ -104,7 +103,6 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
     // Slots of readers that were killed would keep old pages from being used again.
     env.clear_stale_readers()?;
     let txn = env.write_txn()?;
-    let mut is_older = false;
     let databases = env
         .create_databases_and_commit(txn, |opener, txn| {
             let mut databases = Vec::with_capacity(NAMES.len());
@@ -114,15 +112,16 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
             }
             let databases: [_; NAMES.len()] = databases.try_into().expect("one for each name");
             let [.., meta] = &databases;
-            is_older = meta::create_or_upgrade(dir, *meta, txn)?;
+            if meta.is_empty(txn)? {
+                meta::create(*meta, txn)?;
+            }
+            meta::known_format(*meta, txn)?;
             Ok::<_, OpenError>(CommitOrAbort::<_, ()>::Commit(databases))
         })?
         .unwrap_commit();
-    let (env, tables) = with_meta(env, Tables::new(databases.map(Some)))?;
-    if is_older {
-        upgrade(&env, &tables)?;
-    }
-    Ok((env, tables))
+    let tables = Tables::new(databases.map(Some));
+    upgrade::begin(dir, &env, &tables)?;
+    with_meta(env, tables)
 }
 
 /// The format of the store in `dir`, or `None` if there is no store. It is 0 after a conversion was
@@ -135,7 +134,11 @@ pub fn format_of(dir: &Path) -> Result<Option<u32>, OpenError> {
     let txn = env.read_txn()?;
     let format = env.open_databases_and_commit(txn, |opener, txn| {
         let meta = opener.open_database::<Bytes, Bytes>(txn, Some("meta"))?;
-        let format = meta.map(|meta| meta::format(meta, txn)).transpose()?;
+        let format = match meta {
+            Some(meta) if meta::is_converting(meta, txn)? => Some(FORMAT_BETWEEN),
+            Some(meta) => Some(meta::format(meta, txn)?),
+            None => None,
+        };
         Ok::<_, OpenError>(CommitOrAbort::<(), _>::Abort(format))
     })?;
     Ok(format.unwrap_abort())

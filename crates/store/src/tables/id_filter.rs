@@ -25,7 +25,8 @@ const HAS_FOUR_BITS: u64 = 1;
 const HAS_ADDRESSES: u64 = 2;
 
 /// What stands for an address in a filter. The three bytes after the prefix choose the further bits.
-pub(crate) fn address_hash(Prefix([_, a, b, c, d, e]): Prefix) -> [u8; 8] {
+pub(crate) fn address_hash(prefix: Prefix) -> [u8; 8] {
+    let [_, a, b, c, d, e, ..] = prefix.0.to_be_bytes();
     [a, b, c, d, e, d, e, (d >> 6) | (e >> 6) << 2 | c << 4]
 }
 

@@ -1,68 +1,84 @@
 //! The keys of the two secondary indexes, byte by byte.
 //!
 //! ```text
-//! index     0        1            6                 11            15              20
-//!           | family | prefix     | time, 5 bytes   | !id[0..4]   | seq, 5 bytes  |
-//!           | Id     | id[0..14]                                  | seq, 5 bytes  |
+//! index     0        1                  8         13          17       22     24
+//!           | family | value, and class | time    | !id[0..4] | seq    | mark |
+//!           | Id     | id[0..5] | 0     | id[5..14]           | seq    | 0    |
 //!
-//! timeline  0                     5                               37              42
-//!           | created_at, 5 bytes | id, 32 bytes                  | seq, 5 bytes  |
+//! timeline  0            5            37    42
+//!           | created_at | id         | seq |
 //! ```
 //!
 //! Numbers are big-endian. `!` is the bitwise complement: a reverse walk over one prefix gives the
 //! newest event first and, inside one second, the lowest id first, as far as four bytes of the id
 //! can tell.
+//!
+//! Keys of *short* families have a value of five bytes, and neither class nor mark. Those four bytes are
+//! zero, and are left out on disk.
 
-use std::hash::Hasher;
+mod classes;
+mod group;
+mod maker;
 
-use siphasher::sip::SipHasher13;
-use siphasher::sip128::SipHasher13 as SipHasher13Wide;
-use zeolite_proto::{Address, EventId, EventRef, Kind, PubKey, Seq, TagStr, Timestamp};
+use zeolite_proto::{EventId, Kind, Seq, Timestamp};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub(crate) const INDEX_KEY_BYTES: usize = 20;
+pub(crate) use self::classes::{CLASS_BITS, Classes};
+pub(crate) use self::group::{Group, Sieve, Span};
+pub(crate) use self::maker::{ADDRESS_KEY_BYTES, AddressKey, KeyMaker, author_mark, hll_entry};
+
+pub(crate) const INDEX_KEY_BYTES: usize = 24;
+/// Bytes of a key of a short family on disk.
+pub(crate) const SHORT_KEY_BYTES: usize = 20;
 pub(crate) const TIMELINE_ENTRY_BYTES: usize = 42;
 /// Bytes of a timeline entry without its seq.
 pub(crate) const TIMELINE_KEY_BYTES: usize = 37;
-/// Bytes of the family and the prefix.
-pub(crate) const PREFIX_BYTES: usize = 6;
 
-const TIME_AT: usize = PREFIX_BYTES;
-const ID_AT: usize = 11;
-const SEQ_AT: usize = 15;
-const ID_PREFIX_BYTES: usize = 14;
+/// The bits at the end of a prefix that are zero in a short family.
+pub(crate) const SHORT_PREFIX_PADDING: u32 = 16;
+pub(crate) const MARK_BITS: u32 = u16::BITS;
+const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
 
 /// The largest number that fits into the five bytes of a time or a seq.
 pub(crate) const FIVE_BYTES_MAX: u64 = (1 << 40) - 1;
 
-/// The first byte of an index key. An event has one entry in each family, unless it says otherwise.
+/// The first byte of an index key. An event has one entry in each family, unless it says otherwise. The
+/// plain families are those of formats 1 to 8, and stand in for the last three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Family {
     Id = 1,
-    Author = 2,
-    Kind = 3,
-    AuthorKind = 4,
-    /// One entry for each distinct one-letter tag and value.
-    Tag = 5,
+    PlainAuthor = 2,
+    PlainKind = 3,
+    PlainAuthorKind = 4,
+    PlainTag = 5,
     /// Replaceable and addressable events only.
     Address = 6,
-    /// Events that expire only; the time is the expiration.
+    /// Events that expire only; the time is the expiration. The last short family.
     Expires = 7,
+    /// The mark is [`author_mark`].
+    Kind = 8,
+    /// The mark is the kind.
+    Author = 9,
+    /// One entry for each distinct one-letter tag and value. The mark is [`hll_entry`].
+    Tag = 10,
 }
 
 impl Family {
-    pub(crate) const COUNT: usize = Self::Expires as usize;
+    pub(crate) const COUNT: usize = Self::Tag as usize;
 
     pub(crate) fn of(key: &IndexKey) -> Option<Self> {
-        Some(match key.0[0] {
+        Some(match key.prefix().family_number() {
             1 => Self::Id,
-            2 => Self::Author,
-            3 => Self::Kind,
-            4 => Self::AuthorKind,
-            5 => Self::Tag,
+            2 => Self::PlainAuthor,
+            3 => Self::PlainKind,
+            4 => Self::PlainAuthorKind,
+            5 => Self::PlainTag,
             6 => Self::Address,
             7 => Self::Expires,
+            8 => Self::Kind,
+            9 => Self::Author,
+            10 => Self::Tag,
             _ => return None,
         })
     }
@@ -71,66 +87,77 @@ impl Family {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Id => "id",
-            Self::Author => "author",
-            Self::Kind => "kind",
-            Self::AuthorKind => "author and kind",
-            Self::Tag => "tag",
+            Self::Author | Self::PlainAuthor => "author",
+            Self::Kind | Self::PlainKind => "kind",
+            Self::PlainAuthorKind => "author and kind",
+            Self::Tag | Self::PlainTag => "tag",
             Self::Address => "address",
             Self::Expires => "expires",
         }
     }
 }
 
-/// Family and prefix: the bytes that all keys of one walk begin with.
+/// Family, value and class: the first eight bytes of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Prefix(pub(crate) [u8; PREFIX_BYTES]);
+pub(crate) struct Prefix(pub(crate) u64);
 
 impl Prefix {
-    fn new(family: Family, value: [u8; 5]) -> Self {
-        let mut bytes = [0; PREFIX_BYTES];
-        bytes[0] = family as u8;
-        bytes[1..].copy_from_slice(&value);
-        Self(bytes)
+    /// `value` has five bytes.
+    fn new(family: Family, value: u64) -> Self {
+        Self((family as u64) << 56 | value << SHORT_PREFIX_PADDING)
     }
 
-    /// In the same order, and faster to compare.
+    /// With the upper 40 bits of the hash.
+    fn of_hash(family: Family, hash: u64) -> Self {
+        Self::new(family, hash >> 24)
+    }
+
+    /// With the upper 50 bits of the hash, in the first class.
+    fn of_long_hash(family: Family, hash: u64) -> Self {
+        Self((family as u64) << 56 | hash >> 8).in_class(0)
+    }
+
     #[inline]
-    pub(crate) fn number(self) -> u64 {
-        let [a, b, c, d, e, f] = self.0;
-        u64::from_be_bytes([0, 0, a, b, c, d, e, f])
+    pub(crate) fn family_number(self) -> usize {
+        (self.0 >> 56) as usize
+    }
+
+    #[inline]
+    pub(crate) fn is_short(self) -> bool {
+        self.family_number() <= Family::Expires as usize
+    }
+
+    #[inline]
+    pub(crate) fn class(self) -> u32 {
+        (self.0 & CLASS_MASK) as u32
+    }
+
+    #[inline]
+    pub(crate) fn in_class(self, class: u32) -> Self {
+        Self(self.0 & !CLASS_MASK | u64::from(class))
     }
 
     /// Greater than every key of this prefix whose time is at most `until`, and less than all
     /// others. A walk from the newest event down begins here.
     pub(crate) fn above(self, until: Timestamp) -> IndexKey {
-        let mut key = [0xff; INDEX_KEY_BYTES];
-        key[..PREFIX_BYTES].copy_from_slice(&self.0);
-        key[TIME_AT..ID_AT].copy_from_slice(&five_bytes(until.0));
-        IndexKey(key)
+        IndexKey([self.0, until.0.min(FIVE_BYTES_MAX) << 24 | 0xff_ffff, u64::MAX])
     }
 
     /// At most as great as every key of this prefix whose time is at least `since`.
     pub(crate) fn bottom(self, since: Timestamp) -> IndexKey {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[..PREFIX_BYTES].copy_from_slice(&self.0);
-        key[TIME_AT..ID_AT].copy_from_slice(&five_bytes(since.0));
-        IndexKey(key)
+        IndexKey([self.0, since.0.min(FIVE_BYTES_MAX) << 24, 0])
     }
 }
 
-/// An entry of the secondary index. Its order is the order of its bytes.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, Hash, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned,
-)]
+/// An entry of the secondary index: its bytes as three numbers, in the same order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, FromBytes, IntoBytes, Immutable)]
 #[repr(transparent)]
-pub(crate) struct IndexKey(pub(crate) [u8; INDEX_KEY_BYTES]);
+pub(crate) struct IndexKey(pub(crate) [u64; 3]);
 
 impl Ord for IndexKey {
-    /// Two integers at once: runs are sorted, merged and searched all the time, and a call of
-    /// `memcmp` costs several times as much.
+    #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        let parts = |key: &Self| (first_wide(&key.0), last_four(&key.0));
-        parts(self).cmp(&parts(other))
+        (self.0[0], self.suffix()).cmp(&(other.0[0], other.suffix()))
     }
 }
 
@@ -142,29 +169,25 @@ impl PartialOrd for IndexKey {
     /// By a subtraction, which has no branch.
     #[inline]
     fn lt(&self, other: &Self) -> bool {
-        let borrow = last_four(&self.0) < last_four(&other.0);
-        first_wide(&self.0).borrowing_sub(first_wide(&other.0), borrow).1
+        self.0[0].borrowing_sub(other.0[0], self.suffix() < other.suffix()).1
     }
 }
 
 impl IndexKey {
     pub(crate) fn new(prefix: Prefix, time: Timestamp, id: &EventId, seq: Seq) -> Self {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[..PREFIX_BYTES].copy_from_slice(&prefix.0);
-        key[TIME_AT..ID_AT].copy_from_slice(&five_bytes(time.0));
-        for (to, from) in key[ID_AT..SEQ_AT].iter_mut().zip(id.0) {
-            *to = !from;
-        }
-        key[SEQ_AT..].copy_from_slice(&five_bytes(seq.0));
-        Self(key)
+        let id = u64::from(!last_four(&id.0[..4]));
+        let time = time.0.min(FIVE_BYTES_MAX);
+        KeyFields { prefix, time, id, seq: seq.0.min(FIVE_BYTES_MAX), mark: 0 }.into()
     }
 
     pub(crate) fn of_id(id: &EventId, seq: Seq) -> Self {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[0] = Family::Id as u8;
-        key[1..SEQ_AT].copy_from_slice(&id.0[..ID_PREFIX_BYTES]);
-        key[SEQ_AT..].copy_from_slice(&five_bytes(seq.0));
-        Self(key)
+        Self::from(KeyFields {
+            prefix: Prefix::new(Family::Id, from_five_bytes(&id.0[..5])),
+            time: from_five_bytes(&id.0[5..10]),
+            id: last_four(&id.0[..14]).into(),
+            seq: seq.0.min(FIVE_BYTES_MAX),
+            mark: 0,
+        })
     }
 
     /// The lowest and the highest key that an entry of this id can have.
@@ -172,71 +195,112 @@ impl IndexKey {
         (Self::of_id(id, Seq::ZERO), Self::of_id(id, Seq(FIVE_BYTES_MAX)))
     }
 
-    /// At most as great as every key of this family, and greater than those of the one before.
-    pub(crate) fn first_of(family: Family) -> Self {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[0] = family as u8;
-        Self(key)
+    /// Reads a key as it is on disk. `None` if its family has keys of another length.
+    pub(crate) fn from_stored(stored: &[u8]) -> Option<Self> {
+        let mut bytes = [0; INDEX_KEY_BYTES];
+        match stored.len() {
+            INDEX_KEY_BYTES => bytes.copy_from_slice(stored),
+            SHORT_KEY_BYTES => {
+                bytes[..6].copy_from_slice(&stored[..6]);
+                bytes[8..22].copy_from_slice(&stored[6..]);
+            }
+            _ => return None,
+        }
+        let key = Self(std::array::from_fn(|at| u64::from_be_bytes(bytes.as_chunks().0[at])));
+        (key.prefix().is_short() == (stored.len() == SHORT_KEY_BYTES)).then_some(key)
+    }
+
+    /// Writes the key as it is on disk, and returns its length. `out` has room for a key of any family.
+    #[inline]
+    pub(crate) fn write_stored(&self, out: &mut [u8]) -> usize {
+        let (prefix_bytes, length) =
+            if self.prefix().is_short() { (6, SHORT_KEY_BYTES) } else { (8, INDEX_KEY_BYTES) };
+        out[..8].copy_from_slice(&self.0[0].to_be_bytes());
+        out[prefix_bytes..][..16].copy_from_slice(&self.suffix().to_be_bytes());
+        length
+    }
+
+    #[inline]
+    pub(crate) fn from_parts(prefix: Prefix, suffix: u128) -> Self {
+        Self([prefix.0, (suffix >> 64) as u64, suffix as u64])
     }
 
     /// The key of the same event in another group.
+    #[inline]
     pub(crate) fn with_prefix(mut self, prefix: Prefix) -> Self {
-        self.0[..PREFIX_BYTES].copy_from_slice(&prefix.0);
+        self.0[0] = prefix.0;
+        self
+    }
+
+    /// For a key without a mark.
+    fn with_mark(mut self, mark: u16) -> Self {
+        self.0[2] |= u64::from(mark);
         self
     }
 
     /// Only for keys of [`Family::Kind`].
     pub(crate) fn kind(&self) -> Kind {
-        Kind(u16::from_be_bytes([self.0[4], self.0[5]]))
+        Kind((self.0[0] >> SHORT_PREFIX_PADDING) as u16)
     }
 
     /// The first eight bytes of the id; only for keys of [`Family::Id`].
     pub(crate) fn id_head(&self) -> [u8; 8] {
-        *self.0[1..].first_chunk().expect("a key has 20 bytes")
+        (self.0[0] << 8 | self.0[1] >> 40).to_be_bytes()
     }
 
-    /// Not for keys of [`Family::Id`].
+    #[inline]
     pub(crate) fn prefix(&self) -> Prefix {
-        let mut bytes = [0; PREFIX_BYTES];
-        bytes.copy_from_slice(&self.0[..PREFIX_BYTES]);
-        Prefix(bytes)
+        Prefix(self.0[0])
+    }
+
+    /// All that follows the prefix.
+    #[inline]
+    pub(crate) fn suffix(&self) -> u128 {
+        u128::from(self.0[1]) << 64 | u128::from(self.0[2])
     }
 
     /// Not for keys of [`Family::Id`].
+    #[inline]
     pub(crate) fn time(&self) -> Timestamp {
-        Timestamp(from_five_bytes(&self.0[TIME_AT..ID_AT]))
+        Timestamp(self.0[1] >> 24)
     }
 
+    #[inline]
     pub(crate) fn seq(&self) -> Seq {
-        Seq(from_five_bytes(&self.0[SEQ_AT..]))
+        Seq(self.0[2] >> MARK_BITS & FIVE_BYTES_MAX)
+    }
+
+    #[inline]
+    pub(crate) fn mark(&self) -> u16 {
+        self.0[2] as u16
     }
 
     #[inline]
     pub(crate) fn fields(&self) -> KeyFields {
-        let prefix = (first_wide(&self.0) >> 80) as u64;
-        let id = last_four(&self.0[..SEQ_AT]).into();
-        KeyFields { prefix, time: self.time().0, id, seq: self.seq().0 }
+        KeyFields {
+            prefix: self.prefix(),
+            time: self.time().0,
+            id: u64::from((self.suffix() >> 56) as u32),
+            seq: self.seq().0,
+            mark: self.mark().into(),
+        }
     }
 }
 
-/// An index key as numbers, in the same order. In the family of ids, the first three are parts of the id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The fields of an index key. In the family of ids, the first three are parts of the id.
+#[derive(Clone, Copy)]
 pub(crate) struct KeyFields {
-    /// With the family.
-    pub(crate) prefix: u64,
+    pub(crate) prefix: Prefix,
     pub(crate) time: u64,
     pub(crate) id: u64,
     pub(crate) seq: u64,
+    pub(crate) mark: u64,
 }
 
 impl From<KeyFields> for IndexKey {
     #[inline]
-    fn from(KeyFields { prefix, time, id, seq }: KeyFields) -> Self {
-        let mut key = [0; INDEX_KEY_BYTES];
-        key[..8].copy_from_slice(&(prefix << 16 | time >> 24).to_be_bytes());
-        key[8..16].copy_from_slice(&(time << 40 | id << 8 | seq >> 32).to_be_bytes());
-        key[16..].copy_from_slice(&(seq as u32).to_be_bytes());
-        Self(key)
+    fn from(KeyFields { prefix, time, id, seq, mark }: KeyFields) -> Self {
+        Self([prefix.0, time << 24 | id >> 8, id << 56 | seq << MARK_BITS | mark])
     }
 }
 
@@ -284,101 +348,6 @@ impl TimelineEntry {
     }
 }
 
-/// Makes keys. Prefixes are hashes under a random key that each store draws when it is created and
-/// keeps in `meta`, so that collisions cannot be caused on purpose.
-#[derive(Clone, Copy)]
-pub(crate) struct KeyMaker {
-    hash_key: [u8; 16],
-}
-
-impl KeyMaker {
-    pub(crate) fn new(hash_key: [u8; 16]) -> Self {
-        Self { hash_key }
-    }
-
-    #[inline(always)]
-    fn hashed(&self, family: Family, parts: &[&[u8]]) -> Prefix {
-        let mut hasher = SipHasher13::new_with_key(&self.hash_key);
-        for part in parts {
-            // The same as `write(part)`, but unrolled where the length is known.
-            let (words, bytes) = part.as_chunks();
-            words.iter().for_each(|word| hasher.write_u64(u64::from_ne_bytes(*word)));
-            bytes.iter().for_each(|byte| hasher.write_u8(*byte));
-        }
-        let hash = hasher.finish().to_be_bytes();
-        Prefix::new(family, [hash[0], hash[1], hash[2], hash[3], hash[4]])
-    }
-
-    pub(crate) fn author(&self, author: &PubKey) -> Prefix {
-        self.hashed(Family::Author, &[&author.0])
-    }
-
-    pub(crate) fn kind(&self, kind: Kind) -> Prefix {
-        let [high, low] = kind.0.to_be_bytes();
-        Prefix::new(Family::Kind, [0, 0, 0, high, low])
-    }
-
-    pub(crate) fn author_kind(&self, author: &PubKey, kind: Kind) -> Prefix {
-        self.hashed(Family::AuthorKind, &[&author.0, &kind.0.to_be_bytes()])
-    }
-
-    pub(crate) fn tag(&self, letter: u8, value: TagStr<'_>) -> Prefix {
-        match value {
-            TagStr::Hex(bytes) => self.hashed(Family::Tag, &[&[letter, 1], bytes]),
-            TagStr::Text(text) => self.hashed(Family::Tag, &[&[letter, 0], text]),
-        }
-    }
-
-    pub(crate) fn address(&self, address: &Address) -> Prefix {
-        let kind = address.kind.0.to_be_bytes();
-        self.hashed(Family::Address, &[&kind, &address.author.0, &address.d])
-    }
-
-    /// Clients choose the other inputs of this hash, which are UTF-8.
-    pub(crate) fn store_id(&self) -> [u8; 16] {
-        SipHasher13Wide::new_with_key(&self.hash_key).hash(b"\xffstore id").as_bytes()
-    }
-
-    pub(crate) fn expires(&self) -> Prefix {
-        Prefix::new(Family::Expires, [0; 5])
-    }
-
-    /// kind, 2 bytes | author, 32 bytes | hash of the `d` value, 16 bytes. Only the author could
-    /// aim at a collision, and does not know the key of the hash.
-    pub(crate) fn address_key(&self, address: &Address) -> AddressKey {
-        let hash = SipHasher13Wide::new_with_key(&self.hash_key).hash(&address.d);
-        let mut key = [0; ADDRESS_KEY_BYTES];
-        key[..2].copy_from_slice(&address.kind.0.to_be_bytes());
-        key[2..34].copy_from_slice(&address.author.0);
-        key[34..].copy_from_slice(&hash.as_bytes());
-        key
-    }
-
-    /// Appends every index key of an event, in no order. A repeated tag repeats its key.
-    pub(crate) fn push_index_keys(&self, event: EventRef<'_>, seq: Seq, out: &mut Vec<IndexKey>) {
-        let (id, author, kind) = (event.id(), event.pubkey(), event.kind());
-        let time = event.created_at();
-        let mut push = |prefix: Prefix, time| out.push(IndexKey::new(prefix, time, &id, seq));
-        push(self.author(&author), time);
-        push(self.kind(kind), time);
-        push(self.author_kind(&author, kind), time);
-        if let Some(address) = event.address() {
-            push(self.address(&address), time);
-        }
-        if let Some(at) = event.expiration() {
-            push(self.expires(), Timestamp(at.0.min(FIVE_BYTES_MAX)));
-        }
-        out.push(IndexKey::of_id(&id, seq));
-        for (letter, value) in event.letter_tags() {
-            out.push(IndexKey::new(self.tag(letter, value), time, &id, seq));
-        }
-    }
-}
-
-pub(crate) const ADDRESS_KEY_BYTES: usize = 50;
-/// A key of the `deleted_address` table.
-pub(crate) type AddressKey = [u8; ADDRESS_KEY_BYTES];
-
 /// The bytes of an id that filters use, as [`IndexKey::id_head`].
 pub(crate) fn id_head(id: &EventId) -> [u8; 8] {
     *id.0.first_chunk().expect("an id has 32 bytes")
@@ -421,33 +390,26 @@ fn from_five_bytes(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    #[test]
-    fn prefix_is_the_siphash_of_all_parts() {
-        let bytes: [u8; 40] = std::array::from_fn(|at| at as u8 + 1);
-        let expected = SipHasher13::new_with_key(&[7; 16]).hash(&bytes).to_be_bytes();
-        for at in 0..bytes.len() {
-            let prefix = KeyMaker::new([7; 16]).hashed(Family::Tag, &[&bytes[..at], &bytes[at..]]);
-            assert_eq!(prefix.0[1..], expected[..5]);
-        }
-    }
-
     /// The order of keys is the order of their bytes, as LMDB has it.
     #[test]
     fn order_is_that_of_bytes() {
-        let bytes = |at: usize, value: u8| {
+        let bytes = |family: Family, at: usize, value: u8| {
             let mut bytes = [0x7f; TIMELINE_ENTRY_BYTES];
+            bytes[0] = family as u8;
             bytes[at] = value;
             bytes
         };
-        for at in 0..TIMELINE_ENTRY_BYTES {
+        for at in 1..TIMELINE_ENTRY_BYTES {
             for (less, greater) in [(0, 1), (0x7f, 0x80), (0, 0xff)] {
-                let (less, greater) = (bytes(at, less), bytes(at, greater));
-                assert!(TimelineEntry(less) < TimelineEntry(greater), "byte {at}");
-                if let Some(at) = at.checked_sub(TIMELINE_ENTRY_BYTES - INDEX_KEY_BYTES) {
-                    let key = |bytes: [u8; TIMELINE_ENTRY_BYTES]| {
-                        IndexKey(*bytes.last_chunk().expect("20 bytes"))
-                    };
-                    assert!(key(less) < key(greater), "byte {at}");
+                for (family, length) in [(Family::Id, 20), (Family::Tag, 24)] {
+                    let both = [less, greater].map(|value| bytes(family, at, value));
+                    assert!(TimelineEntry(both[0]) < TimelineEntry(both[1]), "byte {at}");
+                    let keys = both.map(|bytes| IndexKey::from_stored(&bytes[..length]).unwrap());
+                    assert_eq!(keys[0] < keys[1], at < length, "byte {at}");
+                    assert_eq!(keys[0].cmp(&keys[1]).is_lt(), at < length, "byte {at}");
+                    let mut stored = [0; INDEX_KEY_BYTES];
+                    assert_eq!(keys[0].write_stored(&mut stored), length);
+                    assert_eq!(stored[..length], both[0][..length]);
                 }
             }
         }

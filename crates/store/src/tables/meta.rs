@@ -1,30 +1,34 @@
 //! The `meta` table: the format, the hash key, and how far log and indexes are.
 
-use std::path::Path;
-
 use heed::types::Bytes;
 use heed::{Database, RoTxn, RwTxn};
 use zeolite_proto::{Kind, Seq};
 
-use super::{Tables, runs};
+use super::Tables;
 use crate::error::{OpenError, ReadError};
 
 /// The format that this version writes.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 
 /// The last format without checksums.
-const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
+pub(super) const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
 
 /// The last format that did not know the newest event of a run.
 pub(super) const FORMAT_WITHOUT_TIMES: u32 = 5;
 
-/// The format of a store whose upgrade is not done.
-const FORMAT_BETWEEN: u32 = 0;
+/// The last format whose index keys had neither classes nor marks.
+pub(super) const FORMAT_WITHOUT_CLASSES: u32 = 8;
+
+/// What a store is said to have while its conversion is not done. Released programs also wrote it, while they
+/// converted formats 1 to 4.
+pub(super) const FORMAT_BETWEEN: u32 = 0;
 
 // The names of the entries.
 
 /// The format, 4 bytes.
 pub(crate) const FORMAT: &str = "format";
+/// Empty. It exists while a conversion has not made the index of all events again.
+pub(crate) const CONVERTING: &str = "converting";
 /// The key of the prefix hash, 16 bytes.
 pub(crate) const HASH_KEY: &str = "hash_key";
 /// Every event up to this seq, 8 bytes, is in the runs on disk.
@@ -42,34 +46,11 @@ pub(crate) const STORED_BYTES: &str = "stored_bytes";
 /// See [`stored_bytes`](super::stored_bytes).
 pub(crate) const EXEMPT_BYTES: &str = "exempt_bytes";
 
-/// Fills the table of a new store. True if the store has an older format and needs an upgrade, which
-/// any later opening continues.
-pub(super) fn create_or_upgrade(
-    dir: &Path,
+/// Fills the table of a new store.
+pub(super) fn create(
     table: Database<'_, Bytes, Bytes>,
     txn: &mut RwTxn<'_>,
-) -> Result<bool, OpenError> {
-    if !table.is_empty(txn)? {
-        let found = known_format(table, txn)?;
-        if found == FORMAT_VERSION {
-            return Ok(false);
-        }
-        announce_conversion(dir, found);
-        if found == FORMAT_WITHOUT_TIMES {
-            runs::add_times(table, txn)?;
-        }
-        // Their records stay as they are, and their blocks of index keys until a merge packs them.
-        if found >= FORMAT_WITHOUT_TIMES {
-            table.put(txn, FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
-            return Ok(false);
-        }
-        if (1..=FORMAT_WITHOUT_CHECKSUMS).contains(&found) {
-            let last_seq: [u8; 8] = entry(table, txn, LAST_SEQ)?;
-            table.put(txn, UNCHECKED_THROUGH.as_bytes(), &last_seq)?;
-        }
-        table.put(txn, FORMAT.as_bytes(), &FORMAT_BETWEEN.to_be_bytes())?;
-        return Ok(true);
-    }
+) -> Result<(), OpenError> {
     table.put(txn, FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).map_err(OpenError::Random)?;
@@ -77,22 +58,14 @@ pub(super) fn create_or_upgrade(
     for name in [INDEXED_THROUGH, LAST_SEQ, UNCHECKED_THROUGH] {
         table.put(txn, name.as_bytes(), &Seq::ZERO.0.to_be_bytes())?;
     }
-    Ok(false)
+    Ok(())
 }
 
-/// Comes before the first commit of the conversion.
-fn announce_conversion(dir: &Path, found: u32) {
-    let what = match found {
-        FORMAT_BETWEEN => "continuing the interrupted conversion of the store".to_owned(),
-        found => format!("converting the store from format {found}"),
-    };
-    tracing::warn!(
-        "{what} to format {FORMAT_VERSION}, in {}. Earlier versions cannot open the result. To go \
-         back to one, restore a backup; without one, `export` the events with this version, `import` \
-         them into a new directory with the earlier one, and copy moderation.json, \
-         members.jsonl and relay.key there",
-        dir.display()
-    );
+pub(crate) fn is_converting(
+    table: Database<'_, Bytes, Bytes>,
+    txn: &RoTxn<'_>,
+) -> Result<bool, heed::Error> {
+    Ok(table.get(txn, CONVERTING.as_bytes())?.is_some())
 }
 
 pub(super) fn format(table: Database<'_, Bytes, Bytes>, txn: &RoTxn<'_>) -> Result<u32, OpenError> {
@@ -110,7 +83,7 @@ pub(super) fn known_format(
     }
 }
 
-fn entry<const N: usize>(
+pub(super) fn entry<const N: usize>(
     table: Database<'_, Bytes, Bytes>,
     txn: &RoTxn<'_>,
     name: &'static str,

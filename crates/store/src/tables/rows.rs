@@ -1,6 +1,6 @@
 //! The tables of formats 1 to 4, which have a row for each entry of the index and the timeline.
 //!
-//! A writer [moves](super::upgrade) the entries to a run. A reader leaves them where they are: it makes
+//! A writer [empties](super::upgrade) them. A reader leaves them as they are: it makes
 //! the entries of all events again, in memory, and only `check` and `stats` look at these tables.
 
 use heed::RoTxn;
@@ -45,6 +45,6 @@ pub(crate) fn entries<'t, T: RunEntry>(
 ) -> Result<impl Iterator<Item = Result<T, ReadError>> + 't, ReadError> {
     Ok(table.iter(txn)?.map(move |row| {
         let (key, value) = row?;
-        T::read_from_bytes(&[key, value].concat()).map_err(|_| table.damaged())
+        T::from_stored(&[key, value].concat()).ok_or_else(|| table.damaged())
     }))
 }

@@ -5,13 +5,13 @@
 //! two runs.
 
 mod block;
+mod packed;
 mod seek;
 mod walk;
 
-use heed::types::Bytes;
-use heed::{Database, RoTxn, RwTxn};
+use heed::{RoTxn, RwTxn};
 use zeolite_proto::{Seq, Timestamp};
-use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 pub(crate) use self::block::BLOCK_BYTES;
 use self::block::{Block, KeyBlock};
@@ -19,7 +19,7 @@ pub(crate) use self::seek::RunKeys;
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;
 use super::keys::{Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry};
-use super::meta::{FORMAT_WITHOUT_TIMES, RUNS};
+use super::meta::{FORMAT_WITHOUT_CLASSES, FORMAT_WITHOUT_TIMES, RUNS};
 use super::{Table, Tables};
 use crate::error::ReadError;
 use crate::system;
@@ -27,9 +27,7 @@ use crate::system;
 const RUN_ID_BYTES: usize = 4;
 
 /// What runs are made of. Its order is the order of its bytes.
-pub(crate) trait RunEntry:
-    Copy + Ord + FromBytes + IntoBytes + KnownLayout + Immutable + Unaligned + 'static
-{
+pub(crate) trait RunEntry: Copy + Ord + FromBytes + IntoBytes + Immutable + 'static {
     type Block<'t>: Block<'t, Self>;
 
     /// The usual number of entries in a block.
@@ -46,6 +44,12 @@ pub(crate) trait RunEntry:
 
     fn seq(&self) -> Seq;
 
+    /// Reads it from the key of a row.
+    fn from_stored(bytes: &[u8]) -> Option<Self>;
+
+    /// Writes it for the key of a row, and returns its length.
+    fn write_stored(&self, out: &mut [u8]) -> usize;
+
     /// What stands for it in its run's [filter](super::id_filter).
     fn filter_hash(&self) -> Option<[u8; 8]> {
         None
@@ -55,9 +59,9 @@ pub(crate) trait RunEntry:
 impl RunEntry for IndexKey {
     type Block<'t> = KeyBlock<'t>;
 
-    const PER_BLOCK: usize = BLOCK_BYTES / 10;
-    const LEAST: Self = Self([0; INDEX_KEY_BYTES]);
-    const ABOVE_ALL: Self = Self([0xff; INDEX_KEY_BYTES]);
+    const PER_BLOCK: usize = BLOCK_BYTES / 12;
+    const LEAST: Self = Self([0; 3]);
+    const ABOVE_ALL: Self = Self([u64::MAX; 3]);
 
     fn table(tables: &Tables) -> &Table {
         &tables.index_runs
@@ -69,6 +73,16 @@ impl RunEntry for IndexKey {
 
     fn seq(&self) -> Seq {
         self.seq()
+    }
+
+    #[inline]
+    fn from_stored(bytes: &[u8]) -> Option<Self> {
+        Self::from_stored(bytes)
+    }
+
+    #[inline]
+    fn write_stored(&self, out: &mut [u8]) -> usize {
+        self.write_stored(out)
     }
 
     fn filter_hash(&self) -> Option<[u8; 8]> {
@@ -98,6 +112,15 @@ impl RunEntry for TimelineEntry {
     fn seq(&self) -> Seq {
         self.seq()
     }
+
+    fn from_stored(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().ok().map(Self)
+    }
+
+    fn write_stored(&self, out: &mut [u8]) -> usize {
+        out[..TIMELINE_ENTRY_BYTES].copy_from_slice(&self.0);
+        TIMELINE_ENTRY_BYTES
+    }
 }
 
 /// Whether a row of a table of runs has these lengths: run, first entry -> entries.
@@ -115,10 +138,9 @@ const _: () = assert!(INDEX_KEY_BYTES <= TIMELINE_ENTRY_BYTES);
 
 impl BlockKey {
     fn new<T: RunEntry>(run: u32, first: &T) -> Self {
-        let length = RUN_ID_BYTES + size_of::<T>();
         let mut bytes = [0; RUN_ID_BYTES + TIMELINE_ENTRY_BYTES];
         bytes[..RUN_ID_BYTES].copy_from_slice(&run.to_be_bytes());
-        bytes[RUN_ID_BYTES..length].copy_from_slice(first.as_bytes());
+        let length = RUN_ID_BYTES + first.write_stored(&mut bytes[RUN_ID_BYTES..]);
         Self { bytes, length }
     }
 
@@ -143,6 +165,10 @@ pub(crate) struct DiskRun {
 /// Bytes of a run in the entry `runs` of `meta`.
 const DISK_RUN_BYTES: usize = 36;
 
+/// The first byte of that entry. With it the entry has a length that older formats do not know, so a reader
+/// that had the store open before a conversion fails, instead of finding nothing.
+const RUNS_MARK: u8 = 9;
+
 /// All runs on disk: the entry `runs` of `meta`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskRuns {
@@ -157,6 +183,10 @@ impl DiskRuns {
             return Ok(Self::default());
         };
         let damaged = || tables.meta.damaged();
+        let bytes = match tables.format {
+            ..=FORMAT_WITHOUT_CLASSES => bytes,
+            _ => bytes.strip_prefix(&[RUNS_MARK]).ok_or_else(damaged)?,
+        };
         let (removed, runs) = bytes.split_first_chunk().ok_or_else(damaged)?;
         let has_times = tables.format != FORMAT_WITHOUT_TIMES;
         let runs = runs.chunks_exact(if has_times { DISK_RUN_BYTES } else { DISK_RUN_BYTES - 8 });
@@ -175,7 +205,8 @@ impl DiskRuns {
     }
 
     pub(crate) fn write(&self, tables: &Tables, txn: &mut RwTxn<'_>) -> Result<(), heed::Error> {
-        let mut bytes = self.removed.to_be_bytes().to_vec();
+        let mut bytes = vec![RUNS_MARK];
+        bytes.extend(self.removed.to_be_bytes());
         for run in &self.runs {
             bytes.extend(run.id.to_be_bytes());
             bytes.extend(run.index_keys.to_be_bytes());
@@ -202,18 +233,6 @@ impl DiskRuns {
     pub(crate) fn timeline_entries(&self) -> u64 {
         self.runs.iter().map(|run| run.timeline_entries).sum()
     }
-}
-
-/// Format 5 did not keep the time of a run's newest event: it becomes the latest there is.
-pub(super) fn add_times(meta: Database<'_, Bytes, Bytes>, txn: &mut RwTxn<'_>) -> heed::Result<()> {
-    let old = meta.get(txn, RUNS.as_bytes())?.unwrap_or_default().to_vec();
-    let Some((removed, runs)) = old.split_at_checked(8) else { return Ok(()) };
-    let mut new = removed.to_vec();
-    for run in runs.chunks(DISK_RUN_BYTES - 8) {
-        new.extend_from_slice(run);
-        new.extend([0xff; 8]);
-    }
-    meta.put(txn, RUNS.as_bytes(), &new)
 }
 
 /// Writes a part of a run. `entries` follow everything that is in it, and fill up its last block.
@@ -293,6 +312,7 @@ pub(crate) fn take_through<T: RunEntry>(
 }
 
 /// Reads a row that a look-up found, if it is of this run.
+#[inline]
 fn block<'t, T: RunEntry>(
     table: &Table,
     run: u32,
@@ -302,6 +322,7 @@ fn block<'t, T: RunEntry>(
         return Ok(None);
     };
     // A block is found by its key, so a wrong one would lead to an endless walk.
-    let has_key = |block: &T::Block<'t>| key[RUN_ID_BYTES..] == *block.first().as_bytes();
+    let has_key =
+        |block: &T::Block<'t>| T::from_stored(&key[RUN_ID_BYTES..]) == Some(block.first());
     T::Block::read(value).filter(has_key).map(Some).ok_or_else(|| table.damaged())
 }

@@ -1,103 +1,92 @@
-//! Stores of formats before the fifth kept each entry of the index and the timeline in a row of its
-//! own. They are moved to a run when the store is opened for writing.
-//!
-//! Moved entries leave the old tables in the same transaction, so it can be interrupted.
+//! The first commit of a conversion: it gives a store today's format, with an empty index. The log stays as
+//! it is, and [`reindex`](crate::write::reindex) makes the index from it.
+
+use std::path::Path;
 
 use heed::types::Bytes;
-use heed::{CommitOrAbort, Database, RwTxn};
-use zeolite_proto::{Seq, Timestamp};
+use heed::{CommitOrAbort, RwTxn};
+use zeolite_proto::Seq;
 
-use super::keys::{IndexKey, TimelineEntry};
-use super::meta::{self, FORMAT, FORMAT_VERSION, Meta};
-use super::runs::{DiskRun, DiskRuns, RunEntry, append};
-use super::{Tables, removed, rows};
+use super::env::Env;
+use super::meta::{
+    self, FORMAT_BETWEEN, FORMAT_VERSION, FORMAT_WITHOUT_CHECKSUMS, FORMAT_WITHOUT_TIMES,
+};
+use super::runs::DiskRuns;
+use super::{Handle, Tables, removed, rows};
 use crate::error::{OpenError, ReadError};
-use crate::limits::UPGRADE_SLICE_ENTRIES;
-use crate::tables::env::Env;
 
-/// The first run, which nothing else writes before the upgrade is done.
-const RUN: u32 = 1;
+/// Does nothing to a store of today's format.
+pub(super) fn begin(dir: &Path, env: &Env, tables: &Tables) -> Result<(), OpenError> {
+    let txn = env.read_txn()?;
+    let found = meta::known_format(*tables.meta, &txn)?;
+    if found == FORMAT_VERSION {
+        if meta::is_converting(*tables.meta, &txn)? {
+            announce(dir, FORMAT_BETWEEN);
+        }
+        return Ok(());
+    }
+    drop(txn);
+    announce(dir, found);
+    let row_tables = if found < FORMAT_WITHOUT_TIMES { Some(row_tables(env)?) } else { None };
+    let mut txn = env.write_txn()?;
+    if (1..=FORMAT_WITHOUT_CHECKSUMS).contains(&found) {
+        let last_seq: [u8; 8] = meta::entry(*tables.meta, &txn, meta::LAST_SEQ)?;
+        tables.meta.put(&mut txn, meta::UNCHECKED_THROUGH.as_bytes(), &last_seq)?;
+    }
+    if let Some(row_tables) = row_tables {
+        empty_row_tables(row_tables, tables, &mut txn)?;
+    }
+    for table in [tables.index_runs, tables.timeline_runs, tables.id_filters, tables.sums] {
+        table.clear(&mut txn)?;
+    }
+    DiskRuns::default().write(tables, &mut txn)?;
+    meta::put_seq(tables, &mut txn, meta::INDEXED_THROUGH, Seq::ZERO)?;
+    // Without this entry, the sums are made again.
+    tables.meta.delete(&mut txn, meta::PRIVATE_KINDS.as_bytes())?;
+    tables.meta.put(&mut txn, meta::CONVERTING.as_bytes(), &[])?;
+    tables.meta.put(&mut txn, meta::FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
+    Ok(txn.commit()?)
+}
 
-type OldTable = Database<'static, Bytes, Bytes>;
+fn announce(dir: &Path, found: u32) {
+    let what = match found {
+        FORMAT_BETWEEN => "continuing the interrupted conversion of the store".to_owned(),
+        found => format!("converting the store from format {found}"),
+    };
+    tracing::warn!(
+        "{what} to format {FORMAT_VERSION}, in {}. Earlier versions cannot open the result. To go \
+         back to one, restore a backup; without one, `export` the events with this version, `import` \
+         them into a new directory with the earlier one, and copy moderation.json, \
+         members.jsonl and relay.key there",
+        dir.display()
+    );
+}
 
-pub(super) fn upgrade(env: &Env, tables: &Tables) -> Result<(), OpenError> {
-    let txn = env.write_txn()?;
-    let old = env.create_databases_and_commit(txn, |opener, txn| {
+/// In the order of [`rows::NAMES`].
+fn row_tables(env: &Env) -> Result<[Handle; 3], heed::Error> {
+    let opened = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
         let [index, timeline, graveyard] =
             rows::NAMES.map(|name| opener.create_database::<Bytes, Bytes>(txn, Some(name)));
         Ok::<_, heed::Error>(CommitOrAbort::<_, ()>::Commit([index?, timeline?, graveyard?]))
     })?;
-    let [index, timeline, graveyard] = old.unwrap_commit();
-    let txn = env.read_txn()?;
-    let total = index.len(&txn)? + timeline.len(&txn)?;
-    drop(txn);
-    let mut txn = env.write_txn()?;
-    mark_removed(graveyard, tables, &mut txn)?;
-    txn.commit()?;
-    let mut done = 0;
-    while done < total {
-        let mut txn = env.write_txn()?;
-        let through = Meta::read_of_any_format(tables, &txn)?.indexed_through;
-        let moved = match index.is_empty(&txn)? {
-            false => move_slice::<IndexKey>(index, tables, &mut txn, through)?,
-            true => move_slice::<TimelineEntry>(timeline, tables, &mut txn, through)?,
-        };
-        txn.commit()?;
-        done += moved;
-        tracing::info!("moved {done} of {total} entries");
-    }
-    let mut txn = env.write_txn()?;
-    // An estimate of another kind.
-    tables.meta.delete(&mut txn, meta::STORED_BYTES.as_bytes())?;
-    tables.meta.delete(&mut txn, meta::EXEMPT_BYTES.as_bytes())?;
-    tables.meta.put(&mut txn, FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
-    Ok(txn.commit()?)
+    Ok(opened.unwrap_commit())
 }
 
-/// The graveyard had a row for each removed event whose entries were still there.
-fn mark_removed(
-    graveyard: OldTable,
+fn empty_row_tables(
+    [index, timeline, graveyard]: [Handle; 3],
     tables: &Tables,
     txn: &mut RwTxn<'_>,
 ) -> Result<(), ReadError> {
+    // The graveyard had a row for each removed event whose entries were still there.
     let rows = graveyard.iter(txn)?.map(|row| tables.log.seq_of(row?.0));
-    let seqs = rows.collect::<Result<Vec<Seq>, _>>()?;
-    for seq in &seqs {
-        removed::mark(tables, txn, *seq)?;
+    for seq in rows.collect::<Result<Vec<Seq>, _>>()? {
+        removed::mark(tables, txn, seq)?;
     }
-    graveyard.clear(txn)?;
-    let mut runs = DiskRuns::read(tables, txn)?;
-    runs.removed += seqs.len() as u64;
-    Ok(runs.write(tables, txn)?)
-}
-
-/// Moves the first entries of a table. Returns their number.
-fn move_slice<T: RunEntry>(
-    old: OldTable,
-    tables: &Tables,
-    txn: &mut RwTxn<'_>,
-    through: Seq,
-) -> Result<u64, ReadError> {
-    let (mut entries, mut keys) = (Vec::new(), Vec::new());
-    for row in old.iter(txn)?.take(UPGRADE_SLICE_ENTRIES) {
-        let (key, value) = row?;
-        keys.push(key.to_vec());
-        // What is not indexed yet is indexed again. `check` names the events of damaged entries.
-        if let Ok(entry) = T::read_from_bytes(&[key, value].concat()[..])
-            && entry.seq() <= through
-        {
-            entries.push(entry);
-        }
+    for table in [index, timeline, graveyard] {
+        table.clear(txn)?;
     }
-    for key in &keys {
-        old.delete(txn, key)?;
-    }
-    append(tables, txn, RUN, &entries)?;
-    let mut runs = DiskRuns::read(tables, txn)?;
-    if runs.runs.is_empty() {
-        runs.runs.push(DiskRun { id: RUN, newest: Timestamp(u64::MAX), ..DiskRun::default() });
-    }
-    *T::count(runs.get_mut(RUN)) += entries.len() as u64;
-    runs.write(tables, txn)?;
-    Ok(keys.len() as u64)
+    // These formats estimated the size of an event in another way.
+    tables.meta.delete(txn, meta::STORED_BYTES.as_bytes())?;
+    tables.meta.delete(txn, meta::EXEMPT_BYTES.as_bytes())?;
+    Ok(())
 }

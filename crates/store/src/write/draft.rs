@@ -23,7 +23,7 @@ use crate::limits::{DELETION_TARGET_COST, REFILL_KEYS_MAX, REMOVAL_COST_OF_EVENT
 use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::sums::{ItemKey, SumItem};
-use crate::tables::keys::FIVE_BYTES_MAX;
+use crate::tables::keys::{Classes, FIVE_BYTES_MAX};
 use crate::work::Step;
 
 /// Where a live event was found.
@@ -249,11 +249,12 @@ impl<'a> Draft<'a> {
 
     /// As far as a few keys tell. Gift wraps do not count: their author cannot remove most of them.
     fn has_events_by(&self, author: &PubKey) -> Result<bool, ReadError> {
-        let prefix = self.snapshot.inner.keys.author(author);
+        let classes = Classes::ALL.without(&[Kind::GIFT_WRAP]);
+        let group = self.snapshot.inner.keys.author(author, classes);
         let newest = Timestamp(u64::MAX);
-        let (keys, _) = self.snapshot.newest_keys(prefix, newest, REFILL_KEYS_MAX)?;
+        let (keys, _) = self.snapshot.newest_keys(group, newest, REFILL_KEYS_MAX)?;
         for key in keys {
-            if self.snapshot.get(key.seq())?.is_some_and(|event| event.kind() != Kind::GIFT_WRAP) {
+            if self.snapshot.get(key.seq())?.is_some() {
                 return Ok(true);
             }
         }

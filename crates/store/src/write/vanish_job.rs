@@ -5,54 +5,48 @@
 
 use std::collections::BTreeMap;
 
-use zeolite_proto::{Kind, PubKey, RemovalCause, TagStr, Timestamp};
+use zeolite_proto::{Kind, PubKey, RemovalCause, Timestamp};
 
 use super::draft::Draft;
 use crate::deletion::{Vanish, is_vanished};
 use crate::error::ReadError;
 use crate::limits::{REFILL_KEYS_MAX, VANISH_SLICE_KEYS, VANISH_WALK_COST};
-use crate::snapshot::Snapshot;
-use crate::tables::keys::{Family, IndexKey, KeyMaker};
+use crate::tables::keys::{Group, IndexKey, KeyMaker};
 use crate::work::Step;
 
 struct Job {
     vanish: Vanish,
     /// The remaining walks, the last one first: the author's events, then gift wraps to the author.
     /// Each continues below this key.
-    walks: Vec<IndexKey>,
+    walks: Vec<(Group, IndexKey)>,
 }
 
 impl Job {
     fn new(keys: &KeyMaker, vanish: Vanish) -> Self {
-        let tagged = keys.tag(b'p', TagStr::Hex(&vanish.author.0));
-        let walks = [tagged, keys.author(&vanish.author)];
-        Self { vanish, walks: walks.map(|prefix| prefix.above(vanish.until)).into() }
+        let groups = keys.owned_by(&vanish.author);
+        Self { vanish, walks: groups.map(|group| (group, group.prefix.above(vanish.until))).into() }
     }
 
     /// Goes on while there are looks left and the draft may remove more. True once all is done.
     fn work(&mut self, draft: &mut Draft<'_>, looks_left: &mut usize) -> Result<bool, ReadError> {
         let snapshot = draft.snapshot;
         let mut keys = Vec::new();
-        while let Some(below) = self.walks.last_mut() {
+        while let Some((group, below)) = self.walks.last_mut() {
             if *looks_left == 0 || draft.is_spent() {
                 return Ok(false);
             }
             keys.clear();
-            let least = below.prefix().bottom(Timestamp(0));
-            let is_mention = Family::of(below) == Some(Family::Tag);
-            let cost = if is_mention { VANISH_WALK_COST } else { 1 };
-            let max = REFILL_KEYS_MAX.min(looks_left.div_ceil(cost));
-            let has_more = snapshot.index_below(below, &least, max, &mut keys)?;
+            let span = group.between(Timestamp(0), *below);
+            let has_more =
+                snapshot.read_index(span, REFILL_KEYS_MAX.min(*looks_left), &mut keys)?;
             Step::Lookup.count(1);
             Step::Key.count(keys.len());
-            *looks_left = looks_left.saturating_sub((cost * keys.len()).max(VANISH_WALK_COST));
+            *looks_left = looks_left.saturating_sub(keys.len().max(VANISH_WALK_COST));
             for key in &keys {
                 if draft.is_spent() {
                     return Ok(false);
                 }
-                if !is_mention || is_gift_wrap(key, snapshot)? {
-                    remove_vanished(self.vanish, key, draft)?;
-                }
+                remove_vanished(self.vanish, key, draft)?;
                 *below = *key;
             }
             if !has_more {
@@ -61,15 +55,6 @@ impl Job {
         }
         Ok(true)
     }
-}
-
-/// By the index of kinds. Most mentions are in other events, and each would be a read from the disk.
-fn is_gift_wrap(key: &IndexKey, snapshot: &Snapshot<'_>) -> Result<bool, ReadError> {
-    Step::Lookup.count(1);
-    let prefix = snapshot.inner.keys.kind(Kind::GIFT_WRAP);
-    let wanted = key.with_prefix(prefix);
-    let mut keys = snapshot.forward(wanted..prefix.above(key.time()))?.into_iter();
-    Ok(keys.next().transpose()? == Some(wanted))
 }
 
 fn remove_vanished(vanish: Vanish, key: &IndexKey, draft: &mut Draft<'_>) -> Result<(), ReadError> {

@@ -6,7 +6,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, RngExt};
 use tempfile::TempDir;
 use zeolite_proto::{Kind, Timestamp};
-use zeolite_store::{Durability, Options, Store, open};
+use zeolite_store::{Durability, FORMAT_VERSION, Options, Store, format_of, open};
 use zeolite_testkit::{Factory, TestRng, Universe, run_seeds};
 
 use crate::simulated::{Disk, Step};
@@ -143,5 +143,54 @@ fn acknowledged_events_survive_a_power_cut() {
                 check(dir.path(), &options, &states, cut, rng);
             }
         }
+    });
+}
+
+/// The data file of a store that a released program wrote.
+fn released_file(format: u32) -> Vec<u8> {
+    let path = format!("{}/tests/released/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
+    let file = std::fs::File::open(path).expect("each format has a store");
+    let dir = TempDir::new().expect("a temporary directory");
+    let mut archive = tar::Archive::new(zstd::Decoder::new(file).expect("zstd"));
+    archive.unpack(dir.path()).expect("an archive");
+    std::fs::read(dir.path().join("store/data.mdb")).expect("the store's file")
+}
+
+fn store_with(file: &[u8]) -> TempDir {
+    let dir = TempDir::new().expect("a temporary directory");
+    std::fs::write(dir.path().join("data.mdb"), file).expect("room for a copy");
+    dir
+}
+
+/// The head is small, so the conversion writes and merges many runs.
+#[test]
+fn conversion_survives_a_power_cut() {
+    run_seeds("conversion_survives_a_power_cut", 1, |rng| {
+        let options = Options { head_events_max: 30, map_bytes: 1 << 26, ..Options::default() };
+        let assert_whole = |store: &Store, expected: &State| {
+            let report = store.check(&mut |_| {}).expect("a check");
+            assert!(report.is_clean(), "{report:?}");
+            assert!(state(store) == *expected);
+        };
+        let mut interrupted = 0;
+        for format in 1..FORMAT_VERSION {
+            let before = released_file(format);
+            let dir = store_with(&before);
+            let expected = state(&Store::open_read_only(dir.path()).expect("a released store"));
+            Disk::default().begin();
+            drop(open(dir.path(), options.clone()).expect("a conversion"));
+            let steps = Disk::end().steps;
+            for _ in 0..CUTS / 2 {
+                let cut = rng.random_range(0..steps.len());
+                let dir = store_with(&image_after(&before, &steps, cut, rng));
+                interrupted += usize::from(format_of(dir.path()).expect("a store") == Some(0));
+                assert_whole(&Store::open_read_only(dir.path()).expect("a store"), &expected);
+                let (store, ..) =
+                    open(dir.path(), options.clone()).expect("the conversion goes on");
+                assert_whole(&store, &expected);
+                assert_sets(&store, NOW, rng);
+            }
+        }
+        assert!(interrupted > 0);
     });
 }

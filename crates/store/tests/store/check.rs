@@ -79,36 +79,54 @@ fn check(expected: &str, table: &str, damage: impl FnOnce(Table<'_>, &mut RwTxn<
     assert_eq!(report.problems_total, 1);
 }
 
-/// The entries of a block, side by side.
-fn unpacked<const N: usize>(block: &[u8]) -> Vec<u8> {
-    if N != 20 || block[0] != 0 {
-        return block.to_vec();
-    }
+/// The keys of a packed block.
+fn unpacked(block: &[u8]) -> Vec<Vec<u8>> {
     let mut bits = block.iter().flat_map(|byte| (0..8).map(move |at| u64::from(byte >> at & 1)));
     let mut next = |count: u64| (0..count).map(|at| bits.next().unwrap() << at).sum::<u64>();
-    let [_, prefix_bits, time_bits, seq_bits, keys, groups, prefix, time, seq] =
+    let [form, prefix_bits, time_bits, seq_bits, keys, groups, prefix, time, seq] =
         [8, 8, 8, 8, 16, 16, 64, 64, 64].map(&mut next);
+    let (lengths, mark_bits) = if form == 0 { ([6, 5, 4, 5, 0], 0) } else { ([8, 5, 4, 5, 2], 16) };
     let groups: Vec<_> = (0..groups).map(|_| (prefix + next(prefix_bits), next(10))).collect();
-    let mut entries = Vec::new();
-    for position in 0..keys {
+    let key = |position| {
         let (prefix, _) = *groups.iter().rfind(|(_, start)| *start <= position).unwrap();
-        let fields = [prefix, time + next(time_bits), next(32), seq + next(seq_bits)];
-        for (field, bytes) in fields.into_iter().zip([6, 5, 4, 5]) {
-            entries.extend_from_slice(&field.to_be_bytes()[8 - bytes..]);
-        }
-    }
-    entries
+        let fields =
+            [prefix, time + next(time_bits), next(32), seq + next(seq_bits), next(mark_bits)];
+        let parts = fields.into_iter().zip(lengths);
+        parts.flat_map(|(field, bytes)| field.to_be_bytes()[8 - bytes..].to_vec()).collect()
+    };
+    (0..keys).map(key).collect()
 }
 
-/// Changes the entries of the only block of a table of runs, and keeps them in order. It writes them
-/// side by side, as format 6 did.
-fn change_run<const N: usize>(
-    table: Table<'_>,
-    txn: &mut RwTxn<'_>,
-    change: impl FnOnce(&mut Vec<[u8; N]>),
-) {
+/// A block with one key of 24 bytes.
+fn packed(key: &[u8]) -> Vec<u8> {
+    let little_endian = |bytes: &[u8]| {
+        bytes.iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte)).to_le_bytes()
+    };
+    let [prefix, time, id, seq, mark] =
+        [0..8, 8..13, 13..17, 17..22, 22..24].map(|field| little_endian(&key[field]));
+    let fields = (u64::from_le_bytes(id) | u64::from_le_bytes(mark) << 32) << 10;
+    [[0xff, 0, 0, 0, 1, 0, 1, 0], prefix, time, seq, fields.to_le_bytes(), [0; 8]].concat()
+}
+
+/// Changes the keys of 24 bytes in the only run of the index, and gives each a block of its own.
+fn change_index(table: Table<'_>, txn: &mut RwTxn<'_>, change: impl FnOnce(&mut Vec<Vec<u8>>)) {
+    let mut keys = Vec::new();
+    let mut run = Vec::new();
+    while let Some((row, block)) = table.last(txn).unwrap().filter(|(_, block)| block[0] == 0xff) {
+        keys.extend(unpacked(block));
+        run = row.to_vec();
+        table.delete(txn, &run).unwrap();
+    }
+    change(&mut keys);
+    for key in keys {
+        table.put(txn, &[&run[..4], &key].concat(), &packed(&key)).unwrap();
+    }
+}
+
+/// Changes the entries of the only block of the timeline, and keeps them in order.
+fn change_run(table: Table<'_>, txn: &mut RwTxn<'_>, change: impl FnOnce(&mut Vec<[u8; 42]>)) {
     let (key, block) = table.first(txn).unwrap().unwrap();
-    let (key, mut entries) = (key.to_vec(), unpacked::<N>(block).as_chunks::<N>().0.to_vec());
+    let (key, mut entries) = (key.to_vec(), block.as_chunks().0.to_vec());
     change(&mut entries);
     entries.sort_unstable();
     table.delete(txn, &key).unwrap();
@@ -116,9 +134,8 @@ fn change_run<const N: usize>(
 }
 
 /// The place of an event's entry of a family of the index.
-fn index_key(keys: &[[u8; 20]], family: u8, seq: u64) -> usize {
-    let is_wanted = |key: &[u8; 20]| key[0] == family && key.ends_with(&seq.to_be_bytes()[3..]);
-    keys.iter().position(is_wanted).unwrap()
+fn index_key(keys: &[Vec<u8>], family: u8, seq: u64) -> usize {
+    keys.iter().position(|key| key[0] == family && key[17..22] == seq.to_be_bytes()[3..]).unwrap()
 }
 
 fn timeline_entry(entries: &[[u8; 42]], seq: u64) -> usize {
@@ -138,31 +155,34 @@ fn put_record(table: Table<'_>, txn: &mut RwTxn<'_>, seq: u64, record: &[u8]) {
 
 #[test]
 fn each_damage_is_named() {
-    let (author, author_kind) = (2, 4);
+    let author = 9;
     check(
         "event 2 lacks an entry in the author family of the index",
         "index_runs",
         |table, txn| {
-            change_run(table, txn, |keys| _ = keys.remove(index_key(keys, author, 2)));
+            change_index(table, txn, |keys| _ = keys.remove(index_key(keys, author, 2)));
         },
     );
     let dangling = "the index has an entry for event 3, which does not have that value";
-    check(dangling, "index_runs", |table, txn| {
-        change_run(table, txn, |keys| {
-            let mut key = keys[index_key(keys, author_kind, 3)];
-            key[2] ^= 1;
-            keys.push(key);
+    // In the hash, the class and the mark.
+    for byte in [2, 7, 23] {
+        check(dangling, "index_runs", |table, txn| {
+            change_index(table, txn, |keys| {
+                let mut key = keys[index_key(keys, author, 3)].clone();
+                key[byte] ^= 1;
+                keys.push(key);
+            });
         });
-    });
+    }
     check("table index_runs has an entry that is malformed", "index_runs", |table, txn| {
         table.put(txn, &[0, 0, 0, 9], &[1; 19]).unwrap();
     });
     let out_of_order = "table index_runs has an entry that is malformed";
     check(out_of_order, "index_runs", |table, txn| {
         let (key, block) = table.first(txn).unwrap().unwrap();
-        let (key, mut block) = (key.to_vec(), unpacked::<20>(block));
-        block[20..].as_chunks_mut::<20>().0.reverse();
-        table.put(txn, &key, &block).unwrap();
+        let (key, mut block) = (key.to_vec(), unpacked(block));
+        block[1..].reverse();
+        table.put(txn, &key, &block.concat()).unwrap();
     });
     check("table index_runs has an entry that is malformed", "index_runs", |table, txn| {
         let (key, block) = table.first(txn).unwrap().unwrap();
@@ -242,8 +262,8 @@ fn a_lost_record_is_found_from_the_other_side() {
     let text = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     assert!(text.contains("the index has an entry for event 2"), "{text}");
     assert!(text.contains("the timeline has an entry for event 2"), "{text}");
-    // Id, author, kind, author and kind, and the timeline.
-    assert_eq!(report.problems_total, 5);
+    // Id, author, kind, and the timeline.
+    assert_eq!(report.problems_total, 4);
 }
 
 /// Damaged events are left out of answers, counted, and take nothing off a limit.
@@ -309,28 +329,4 @@ fn a_missing_sum_of_bytes_is_made_again() {
     assert_eq!(test.store().stored_bytes().unwrap(), bytes);
     assert_eq!(test.committer().stored_bytes(), bytes);
     test.assert_clean();
-}
-
-#[test]
-fn index_keys_of_format_6_are_found_and_packed_by_the_next_merge() {
-    let mut test = closed_store();
-    test.tamper("index_runs", |table, txn| change_run::<20>(table, txn, |_| {}));
-    test.tamper("meta", |table, txn| table.put(txn, b"format", &6_u32.to_be_bytes()).unwrap());
-    test.reopen();
-    let notes = [serde_json::json!({"kinds": [1]})];
-    assert_eq!(test.query(&notes, NOW).len(), 4);
-    let mut factory = Factory::unsigned(2);
-    test.admit(&(0..9).map(|at| factory.note(0, at, "")).collect::<Vec<_>>(), NOW);
-    test.commit_all();
-    test.flush_all();
-    assert_eq!((test.store().stats().unwrap().index_runs, test.query(&notes, NOW).len()), (2, 13));
-    while test.committer().has_more_to_do() {
-        test.committer().commit(Vec::new()).unwrap();
-    }
-    assert_eq!((test.store().stats().unwrap().index_runs, test.query(&notes, NOW).len()), (1, 13));
-    test.assert_clean();
-    test.close();
-    test.tamper("index_runs", |table, txn| {
-        assert!(table.iter(txn).unwrap().all(|row| row.unwrap().1[0] == 0));
-    });
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
-use zeolite_proto::{Event, Filter, Kind, PrivateKinds, PubKey, Seq, Timestamp, Viewer};
+use zeolite_proto::{Event, Filter, Hll, Kind, PrivateKinds, PubKey, Seq, Timestamp, Viewer};
 use zeolite_store::{Count, Durability, Options, SliceBudget};
 use zeolite_testkit::{TestRng, oracle_matches, oracle_may_read, run_seeds};
 
@@ -17,7 +17,8 @@ use crate::forge::forged;
 use crate::test_store::TestStore;
 
 const ADMITTED_AT: u64 = 1_000;
-const KINDS: [u16; 10] = [1, 1, 1, 1, 1, 7, 7, 4, 4, 30_023];
+/// The last two share a class.
+const KINDS: [u16; 11] = [1, 1, 1, 1, 7, 7, 4, 4, 30_023, 2_000, 2_016];
 const AUTHORS: [u8; 8] = [0, 0, 0, 0, 0, 1, 1, 2];
 
 fn key(author: u8) -> PubKey {
@@ -36,14 +37,18 @@ fn event(rng: &mut TestRng) -> Event {
 }
 
 fn filter(rng: &mut TestRng) -> Value {
-    // Sometimes there are more pairs of authors and kinds than are walked.
+    // Sometimes there are more authors than are opened without a plan.
     let mut authors: Vec<_> = (3..*[3, 3, 200].choose(rng).unwrap()).collect();
     authors.extend((0..3).filter(|_| rng.random_ratio(2, 3)));
     let authors: Vec<_> = authors.into_iter().map(|author| key(author).to_string()).collect();
-    let mut filter = json!({"authors": authors});
+    let mut filter = match rng.random_range(0..5) {
+        0 | 1 => json!({"authors": authors}),
+        2 => json!({"#d": [rng.random_range(0..100).to_string()]}),
+        _ => json!({"#p": [key(rng.random_range(0..4))]}),
+    };
     if rng.random_ratio(2, 3) {
-        let mut kinds: Vec<_> = (100..*[100, 120].choose(rng).unwrap()).collect();
-        kinds.extend([1, 4, 7, 30_023].into_iter().filter(|_| rng.random()));
+        let mut kinds: Vec<_> = (100..*[100, 100, 120].choose(rng).unwrap()).collect();
+        kinds.extend([1, 4, 7, 30_023, 2_000].into_iter().filter(|_| rng.random()));
         filter["kinds"] = kinds.into();
     }
     for bound in ["since", "until"] {
@@ -61,14 +66,14 @@ fn count(
     viewer: Viewer,
     now: u64,
     time_max: Duration,
-) -> u64 {
+) -> (u64, Option<Hll>) {
     let filters = [Filter::from_json(&filter.to_string()).unwrap()];
     let mut count = Count::new(test.store(), &filters, &Arc::new(viewer));
     let budget = SliceBudget { time_max, ..SliceBudget::UNLIMITED };
     let mut slices = 0;
     loop {
         if let Some(total) = count.slice(Timestamp(now), budget).unwrap() {
-            return total;
+            return (total, count.hll().cloned());
         }
         slices += 1;
         if slices % 50 == 1 {
@@ -103,7 +108,7 @@ fn events_that_were_removed_and_stored_again_count_once() {
             }
             for filter in [json!({}), json!({"kinds": [1]}), json!({"authors": [key(0)]})] {
                 let viewer = Viewer::of_everything();
-                let counted = count(&mut test, &filter, viewer, ADMITTED_AT, Duration::ZERO);
+                let (counted, _) = count(&mut test, &filter, viewer, ADMITTED_AT, Duration::ZERO);
                 assert_eq!(counted, notes.len() as u64, "{filter}");
             }
         }
@@ -112,8 +117,8 @@ fn events_that_were_removed_and_stored_again_count_once() {
 
 /// NIP-09, NIP-40, NIP-42, NIP-45, NIP-62. Events are in the head, on disk and in both.
 #[test]
-fn counts_of_authors_equal_those_of_the_oracle() {
-    run_seeds("counts_of_authors_equal_those_of_the_oracle", 4, |rng| {
+fn counts_of_authors_and_tags_equal_those_of_the_oracle() {
+    run_seeds("counts_of_authors_and_tags_equal_those_of_the_oracle", 4, |rng| {
         let mut test = TestStore::new(Options {
             head_events_max: *[600, 3_000].choose(rng).unwrap(),
             durability: Durability::Fast,
@@ -139,9 +144,9 @@ fn counts_of_authors_equal_those_of_the_oracle() {
             test.remove(&seqs);
             let now = ADMITTED_AT + rng.random_range(0..2);
             let alive: Vec<_> = test.all(now).iter().map(|id| &made[id]).collect();
-            for _ in 0..8 {
+            for _ in 0..16 {
                 let filter = filter(rng);
-                let private = *[&[][..], &[4], &[1, 4]].choose(rng).unwrap();
+                let private = *[&[][..], &[4], &[1, 4], &[2_016]].choose(rng).unwrap();
                 let logins = *[&[][..], &[0], &[1, 3]].choose(rng).unwrap();
                 let kinds = PrivateKinds::new(private.iter().map(|kind| Kind(*kind as u16)), []);
                 let keys = || logins.iter().copied().map(key);
@@ -152,7 +157,18 @@ fn counts_of_authors_equal_those_of_the_oracle() {
                 });
                 let time_max = *[Duration::ZERO, Duration::MAX].choose(rng).unwrap();
                 let counted = count(&mut test, &filter, viewer, now, time_max);
-                assert_eq!(counted, expected.count() as u64, "{filter} {private:?} {logins:?}");
+                let expected: Vec<_> = expected.collect();
+                let offset = Filter::from_json(&filter.to_string()).unwrap().hll_offset();
+                let registers = offset.map(|offset| {
+                    let mut registers = Hll::default();
+                    for json in &expected {
+                        let author = PubKey::from_hex(json["pubkey"].as_str().unwrap()).unwrap();
+                        registers.add(&author, offset);
+                    }
+                    registers
+                });
+                let expected = (expected.len() as u64, registers);
+                assert_eq!(counted, expected, "{filter} {private:?} {logins:?}");
             }
         }
     });

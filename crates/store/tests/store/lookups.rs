@@ -54,19 +54,20 @@ fn built_set_has_no_item_whose_time_or_id_differs_from_its_entry() {
     }
 }
 
-/// One of 40 values is on a tenth of all events, of which few have the kind.
+/// One of 40 values is on a tenth of all events, of which few have the kind. The two kinds share a class.
 #[test]
 fn second_index_rules_out_entries_of_many_groups() {
     let values: Vec<_> = (0..40).map(|value| value.to_string()).collect();
     let events = (0..10_000_u64).map(|n| {
         let mut id = [0; 32];
         id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-        let (value, is_reaction) = if n % 10 == 0 { ("7", n % 200 == 0) } else { ("other", true) };
-        forged(id, 1, n, if is_reaction { 7 } else { 1 }, &[("t", value)])
+        let (value, is_wanted) = if n % 10 == 0 { ("7", n % 200 == 0) } else { ("other", true) };
+        forged(id, 1, n, if is_wanted { 2_000 } else { 2_016 }, &[("t", value)])
     });
     let mut test = TestStore::with_fixed_plans();
     test.admit_events(events.collect(), NOW);
-    let mut scan = Scan::of_everything(test.store(), &[Filter::new().kinds([7]).tag('t', values)]);
+    let mut scan =
+        Scan::of_everything(test.store(), &[Filter::new().kinds([2_000]).tag('t', values)]);
     scan.slice(Timestamp(NOW), SliceBudget::UNLIMITED, &mut |_, _| true).unwrap();
     let plan = scan.explain().remove(0);
     assert_eq!((plan.chosen, plan.matched), (Dimension::Tag { letter: 't', all: false }, 50));

@@ -7,9 +7,7 @@ use std::cmp::Reverse;
 use crate::forge::forged;
 use crate::test_store::TestStore;
 use zeolite_proto::{Event, EventRef, Filter, PubKey, Timestamp, Viewer};
-use zeolite_store::{
-    Considered, Dimension, Explanation, Scan, ScanOptions, ScanState, SliceBudget,
-};
+use zeolite_store::{Dimension, Explanation, Scan, ScanOptions, ScanState, SliceBudget};
 use zeolite_testkit::oracle_matches;
 
 const NOW: u64 = 1_000_000;
@@ -81,7 +79,8 @@ fn the_thinnest_index_is_chosen() {
         (format!(r##"{{"authors":["{popular}"],"#t":["b"]}}"##), tag),
         (format!(r##"{{"authors":["{popular}"],"kinds":[1,7],"#t":["b"]}}"##), tag),
         (format!(r##"{{"authors":["{popular}"],"kinds":[7],"#t":["a","c"]}}"##), AuthorKinds),
-        (r##"{"kinds":[7],"#t":["a","c"],"limit":5}"##.into(), Kinds),
+        (r##"{"kinds":[7],"#t":["a","c"],"limit":5}"##.into(), tag),
+        (format!(r#"{{"authors":["{popular}",{silent}],"kinds":[1],"limit":5}}"#), Kinds),
         (r##"{"&t":["a","b"]}"##.into(), Tag { letter: 't', all: true }),
         (r#"{"limit":5}"#.into(), Timeline),
         (r#"{"authors":[]}"#.into(), Nothing),
@@ -98,8 +97,7 @@ fn the_thinnest_index_is_chosen() {
     }
 }
 
-/// Profiles of many authors, of whom each has one: the planner reads from some of the short groups
-/// and knows the others by them, instead of looking at everybody's profiles.
+/// Profiles of many authors, of whom each has one: nobody else's profile is looked at.
 #[test]
 fn profiles_are_found_by_author_and_kind() {
     let id = |author: u8, n: u64| {
@@ -119,14 +117,11 @@ fn profiles_are_found_by_author_and_kind() {
     let events: Vec<_> = notes.chain(profiles).collect();
     let filter = format!(r#"{{"kinds":[0],"authors":[{wanted}]}}"#);
     let plan = check(&store_of(&events), &events, &filter, 7);
-    let Considered { dimension, estimate, .. } = &plan.considered[0];
-    assert_eq!((*dimension, plan.chosen), (Dimension::AuthorKinds, Dimension::AuthorKinds));
-    let looks = estimate.expect("there was a choice").looks;
-    assert!((40..=60).contains(&looks), "50 were to be met: {plan}");
+    assert_eq!((plan.chosen, plan.looked), (Dimension::AuthorKinds, 50), "{plan}");
 }
 
 /// A tag that comes in a burst at the newest end looks denser than the kind that is everywhere
-/// else: the walk over the kind is given up for the tag's.
+/// else: the walk over the kind is given up for the tag's. The two kinds share a class.
 #[test]
 fn a_wrong_choice_is_corrected_on_the_way() {
     let id = |n: u64| {
@@ -134,13 +129,13 @@ fn a_wrong_choice_is_corrected_on_the_way() {
         id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
         id
     };
-    let old = (0..4_000_u64).map(|n| forged(id(n), 1, n * 10, 7, &[]));
-    let found = [3, 1_000].map(|n| forged(id(10_000 + n), 1, n * 10, 7, &[("t", "a")]));
-    let burst = (5_000..5_020_u64).map(|n| forged(id(n), 2, 40_000, 1, &[("t", "a")]));
+    let old = (0..4_000_u64).map(|n| forged(id(n), 1, n * 10, 2_000, &[]));
+    let found = [3, 1_000].map(|n| forged(id(10_000 + n), 1, n * 10, 2_000, &[("t", "a")]));
+    let burst = (5_000..5_020_u64).map(|n| forged(id(n), 2, 40_000, 2_016, &[("t", "a")]));
     let events: Vec<_> = old.chain(found).chain(burst).collect();
     let test = store_of(&events);
     for events_max in [1, 7, 100] {
-        let plan = check(&test, &events, r##"{"kinds":[7],"#t":["a"],"limit":20}"##, events_max);
+        let plan = check(&test, &events, r##"{"kinds":[2000],"#t":["a"],"limit":20}"##, events_max);
         assert_eq!(plan.chosen, Dimension::Tag { letter: 't', all: false });
         assert!(plan.replans == 1 && plan.looked < 3_000, "{plan}");
     }
@@ -178,19 +173,17 @@ fn many_groups_with_rare_matches_give_all_in_order() {
             let hash = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let mut id = [0; 32];
             id[..8].copy_from_slice(&hash.to_be_bytes());
-            let author = if n % 4 == 0 { id[0] % 100 + id[1] % 100 } else { 250 };
-            let kind = if author == 250 || id[2] < 40 { 1 } else { 7 };
-            forged(id, author, (hash >> 20) % 2_000, kind, &[])
+            let value = if n % 4 == 0 { id[0] % 100 + id[1] % 100 } else { 250 };
+            // The two kinds share a class.
+            let kind = if value == 250 || id[2] < 40 { 2_000 } else { 2_016 };
+            forged(id, 1, (hash >> 20) % 2_000, kind, &[("p", &hex(value))])
         })
         .collect();
     let test = store_of(&events);
-    // Too many kinds for the index of pairs.
-    let kinds: Vec<_> = (100..120).chain([1]).collect();
     for limit in [1, 20, 50, 100, 300, 1_000] {
-        let filter =
-            format!(r#"{{"authors":[{}],"kinds":{kinds:?},"limit":{limit}}}"#, list(0..200));
+        let filter = format!(r##"{{"#p":[{}],"kinds":[2000],"limit":{limit}}}"##, list(0..200));
         let plan = check(&test, &events, &filter, 7);
-        assert!(limit < 300 || plan.chosen == Dimension::Authors, "{plan}");
+        assert!(limit < 300 || matches!(plan.chosen, Dimension::Tag { .. }), "{plan}");
     }
 }
 
@@ -245,4 +238,47 @@ fn no_match_is_lost_where_the_second_index_is_too_dense() {
     let filter = format!(r##"{{"authors":["{}"],"#t":["a"]}}"##, hex(1));
     let plan = check(&store_of(&events), &events, &filter, 3);
     assert_eq!((plan.chosen, plan.matched, plan.ruled_out), (Dimension::Authors, 5, 0), "{plan}");
+}
+
+/// Author 1 is mentioned in many lists and in a few other events.
+#[test]
+fn events_of_other_kinds_with_the_tag_are_not_read() {
+    let mentioned = hex(1);
+    let events: Vec<_> = (0..3_000_u64)
+        .map(|n| {
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+            let kind = *[1, 7, 9_735].get(n as usize % 50).unwrap_or(&1_984);
+            forged(id, 2, n * 7 % 1_000, kind, &[("p", &mentioned)])
+        })
+        .collect();
+    let test = store_of(&events);
+    for (kinds, expected) in [("9735", 60), ("1,6,7,9735", 100)] {
+        let filter = format!(r##"{{"kinds":[{kinds}],"#p":["{mentioned}"],"limit":100}}"##);
+        let plan = check(&test, &events, &filter, 7);
+        assert_eq!((plan.looked, plan.matched), (expected, expected), "{plan}");
+    }
+}
+
+/// The followed authors write a twentieth of the new notes, then nothing for more keys than one refill
+/// tests, and some old ones. Every run has events of all times.
+#[test]
+fn feed_reads_few_events_of_authors_who_are_not_followed() {
+    let events: Vec<_> = (0..16_000_u64)
+        .map(|n| {
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+            let time = n * 7 % 16_000;
+            let is_followed = time % 20 == 0 && !(1_000..15_000).contains(&time);
+            let author = if is_followed { id[0] % 200 } else { 250 };
+            forged(id, author, time, if id[1] < 30 { 6 } else { 1 }, &[])
+        })
+        .collect();
+    let test = store_of(&events);
+    for limit in [20, 60, 99] {
+        let filter = format!(r#"{{"authors":[{}],"kinds":[1,6],"limit":{limit}}}"#, list(0..200));
+        let plan = check(&test, &events, &filter, 7);
+        assert_eq!(plan.chosen, Dimension::Kinds, "{plan}");
+        assert!(plan.looked < limit + 10, "{plan}");
+    }
 }

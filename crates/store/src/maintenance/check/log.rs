@@ -2,6 +2,7 @@
 
 use siphasher::sip128::SipHasher13;
 use zeolite_proto::{Address, EventId, EventRef, Kind, Outcome, PubKey, Seq, Timestamp};
+use zerocopy::IntoBytes;
 
 use super::{Check, Problem};
 use crate::deletion::AddressTombstone;
@@ -81,7 +82,7 @@ impl Check<'_, '_> {
         }
         let (index, timeline) = self.entries_of(seq, event);
         if seq <= self.meta.indexed_through {
-            index.iter().for_each(|key| expected.index.add(&key.0));
+            index.iter().for_each(|key| expected.index.add(key.0.as_bytes()));
             expected.timeline.add(&timeline.0);
         } else {
             self.find(&index, &timeline)?;

@@ -2,6 +2,7 @@
 //! index.
 
 use zeolite_proto::{EventId, EventRef, Seq};
+use zerocopy::IntoBytes;
 
 use super::log::{Expected, Fingerprint};
 use super::{Check, CheckProgress, CheckStep, Problem};
@@ -28,7 +29,7 @@ impl Check<'_, '_> {
             if Family::of(&key).is_none() {
                 check.add(Problem::Malformed("index_runs"));
             } else if check.is_settled(key.seq(), Problem::DanglingEntry)? {
-                index.add(&key.0);
+                index.add(key.0.as_bytes());
             }
             Ok(())
         })?;

@@ -287,14 +287,11 @@ mod tests {
     use super::*;
     use crate::options::Options;
     use crate::tables::env::open_writable;
-    use crate::tables::keys::{INDEX_KEY_BYTES, IndexKey};
+    use crate::tables::keys::IndexKey;
     use crate::tables::runs::{append, take_through};
 
     fn key(number: u32) -> IndexKey {
-        let mut bytes = [0; INDEX_KEY_BYTES];
-        bytes[..4].copy_from_slice(&(number / 4).to_be_bytes());
-        bytes[16..].copy_from_slice(&number.to_be_bytes());
-        IndexKey(bytes)
+        IndexKey([u64::from(number / 4) << 48, 0, u64::from(number) << 16])
     }
 
     /// Walks over random ranges of runs of several blocks give what a sorted list has, in both

@@ -1,0 +1,85 @@
+//! Classes of kinds. The keys of an author or a tag value are sorted by class, so a walk meets only the
+//! kinds that it wants. The list is part of the store's format.
+
+use zeolite_proto::Kind;
+
+/// Each of these kinds has a class of its own: its position. Kinds that are asked for together are
+/// neighbours. Lists, which have the most tags, come last, so that the others share a block.
+const OWN_CLASSES: [u16; 48] = [
+    1, 6, 16, 7, 9735, 1111, 9802, 9321, 20, 21, 22, 30023, 1068, 1018, 1063, 1311, 5, 1984, 1985,
+    4, 1059, 443, 445, 9, 11, 40, 41, 42, 8, 1617, 1621, 4550, 34550, 30311, 30315, 30402, 31923,
+    31989, 31990, 30078, 30382, 0, 10002, 10050, 10003, 10000, 30000, 3,
+];
+
+pub(crate) const CLASS_BITS: u32 = 6;
+
+/// All other kinds share the remaining classes, by their remainder.
+const SHARED_CLASSES: u16 = (1 << CLASS_BITS) - OWN_CLASSES.len() as u16;
+
+pub(crate) fn class_of(kind: Kind) -> u32 {
+    let own = OWN_CLASSES.iter().position(|own| *own == kind.0);
+    own.unwrap_or(OWN_CLASSES.len() + usize::from(kind.0 % SHARED_CLASSES)) as u32
+}
+
+/// A set of classes, with a bit for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Classes(u64);
+
+impl Classes {
+    pub(crate) const NONE: Self = Self(0);
+    pub(crate) const ALL: Self = Self(u64::MAX);
+    /// A family without classes has all its keys in the first.
+    pub(crate) const FIRST: Self = Self(1);
+    const OWN: Self = Self((1 << OWN_CLASSES.len()) - 1);
+
+    pub(crate) fn of(kinds: &[Kind]) -> Self {
+        Self(kinds.iter().fold(0, |bits, kind| bits | 1 << class_of(*kind)))
+    }
+
+    /// Leaves out these kinds, as far as they have classes of their own.
+    pub(crate) fn without(self, kinds: &[Kind]) -> Self {
+        Self(self.0 & !(Self::of(kinds).0 & Self::OWN.0))
+    }
+
+    /// Whether each class stands for one kind.
+    pub(crate) fn is_exact(self) -> bool {
+        self.0 & !Self::OWN.0 == 0
+    }
+
+    pub(crate) fn overlaps(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    pub(crate) fn last(self) -> Option<u32> {
+        self.0.checked_ilog2()
+    }
+
+    pub(crate) fn below(self, class: u32) -> Self {
+        Self(self.0 & ((1 << class) - 1))
+    }
+
+    pub(crate) fn through(self, class: u32) -> Self {
+        Self(self.0 & u64::MAX >> (u64::BITS - 1 - class))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_classes_have_one_kind_each() {
+        let mut kinds_in_class = [0; 1 << CLASS_BITS];
+        for kind in (0..=u16::MAX).map(Kind) {
+            kinds_in_class[class_of(kind) as usize] += 1;
+            assert_eq!(Classes::of(&[kind]).is_exact(), OWN_CLASSES.contains(&kind.0));
+        }
+        assert_eq!(kinds_in_class[..OWN_CLASSES.len()], [1; OWN_CLASSES.len()]);
+    }
+
+    #[test]
+    fn documentation_lists_the_classes_in_order() {
+        let page = include_str!("../../../../../docs/store-format.md").replace('\n', " ");
+        assert!(page.contains(&OWN_CLASSES.map(|kind| kind.to_string()).join(", ")));
+    }
+}

@@ -1,0 +1,184 @@
+//! Makes the index keys of events, and the groups in which filters find them.
+
+use std::hash::Hasher;
+
+use siphasher::sip::SipHasher13;
+use siphasher::sip128::SipHasher13 as SipHasher13Wide;
+use zeolite_proto::{Address, EventRef, HllEntry, HllOffset, Kind, PubKey, Seq, TagStr, Timestamp};
+
+use super::classes::class_of;
+use super::{Classes, FIVE_BYTES_MAX, Family, Group, IndexKey, Prefix};
+use crate::tables::meta::FORMAT_WITHOUT_CLASSES;
+
+pub(crate) const ADDRESS_KEY_BYTES: usize = 50;
+/// A key of the `deleted_address` table.
+pub(crate) type AddressKey = [u8; ADDRESS_KEY_BYTES];
+
+/// The mark of a tag key whose event must be read to be counted. No entry of NIP-45 has the rank 0.
+const NO_HLL_ENTRY: u16 = 0;
+
+/// The mark of a key of [`Family::Kind`]. People mine the first bytes of their keys, not the last.
+pub(crate) fn author_mark(author: &PubKey) -> u16 {
+    u16::from_be_bytes([author.0[30], author.0[31]])
+}
+
+/// What the event of a key of [`Family::Tag`] adds to a count's registers. `None` if the tag's value is a
+/// text, or the event expires.
+pub(crate) fn hll_entry(key: &IndexKey) -> Option<HllEntry> {
+    (key.mark() != NO_HLL_ENTRY).then(|| HllEntry::from_bytes(key.mark().to_be_bytes()))
+}
+
+/// Prefixes are hashes under a random key that each store draws when it is created and keeps in `meta`,
+/// so that collisions cannot be caused on purpose.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyMaker {
+    hash_key: [u8; 16],
+    /// False for a reader of an older format, whose keys have neither classes nor marks.
+    has_classes: bool,
+}
+
+impl KeyMaker {
+    pub(crate) fn new(hash_key: [u8; 16], format: u32) -> Self {
+        Self { hash_key, has_classes: format > FORMAT_WITHOUT_CLASSES }
+    }
+
+    pub(crate) fn has_classes(&self) -> bool {
+        self.has_classes
+    }
+
+    #[inline(always)]
+    fn hash(&self, parts: &[&[u8]]) -> u64 {
+        let mut hasher = SipHasher13::new_with_key(&self.hash_key);
+        for part in parts {
+            // The same as `write(part)`, but unrolled where the length is known.
+            let (words, bytes) = part.as_chunks();
+            words.iter().for_each(|word| hasher.write_u64(u64::from_ne_bytes(*word)));
+            bytes.iter().for_each(|byte| hasher.write_u8(*byte));
+        }
+        hasher.finish()
+    }
+
+    #[inline]
+    fn group(&self, [family, plain]: [Family; 2], hash: u64, classes: Classes) -> Group {
+        if self.has_classes {
+            Group { prefix: Prefix::of_long_hash(family, hash), classes }
+        } else {
+            Prefix::of_hash(plain, hash).into()
+        }
+    }
+
+    /// In an older format, the group has all classes.
+    pub(crate) fn author(&self, author: &PubKey, classes: Classes) -> Group {
+        self.group([Family::Author, Family::PlainAuthor], self.hash(&[&author.0]), classes)
+    }
+
+    /// The group also has other kinds, if they share the class.
+    pub(crate) fn author_kind(&self, author: &PubKey, kind: Kind) -> Group {
+        if self.has_classes {
+            return self.author(author, Classes::of(&[kind]));
+        }
+        let hash = self.hash(&[&author.0, &kind.0.to_be_bytes()]);
+        Prefix::of_hash(Family::PlainAuthorKind, hash).into()
+    }
+
+    /// In an older format, the group has all classes.
+    #[inline]
+    pub(crate) fn tag(&self, letter: u8, value: TagStr<'_>, classes: Classes) -> Group {
+        let hash = match value {
+            TagStr::Hex(bytes) => self.hash(&[&[letter, 1], bytes]),
+            TagStr::Text(text) => self.hash(&[&[letter, 0], text]),
+        };
+        self.group([Family::Tag, Family::PlainTag], hash, classes)
+    }
+
+    /// The groups with all events that this key may delete: the gift wraps to it, and those that it wrote.
+    pub(crate) fn owned_by(&self, owner: &PubKey) -> [Group; 2] {
+        let wraps = self.tag(b'p', TagStr::Hex(&owner.0), Classes::of(&[Kind::GIFT_WRAP]));
+        [wraps, self.author(owner, Classes::ALL)]
+    }
+
+    pub(crate) fn kind(&self, kind: Kind) -> Prefix {
+        let family = if self.has_classes { Family::Kind } else { Family::PlainKind };
+        Prefix::new(family, kind.0.into())
+    }
+
+    pub(crate) fn address(&self, address: &Address) -> Prefix {
+        let kind = address.kind.0.to_be_bytes();
+        Prefix::of_hash(Family::Address, self.hash(&[&kind, &address.author.0, &address.d]))
+    }
+
+    pub(crate) fn expires(&self) -> Prefix {
+        Prefix::new(Family::Expires, 0)
+    }
+
+    /// Clients choose the other inputs of this hash, which are UTF-8.
+    pub(crate) fn store_id(&self) -> [u8; 16] {
+        SipHasher13Wide::new_with_key(&self.hash_key).hash(b"\xffstore id").as_bytes()
+    }
+
+    /// kind, 2 bytes | author, 32 bytes | hash of the `d` value, 16 bytes. Only the author could
+    /// aim at a collision, and does not know the key of the hash.
+    pub(crate) fn address_key(&self, address: &Address) -> AddressKey {
+        let hash = SipHasher13Wide::new_with_key(&self.hash_key).hash(&address.d);
+        let mut key = [0; ADDRESS_KEY_BYTES];
+        key[..2].copy_from_slice(&address.kind.0.to_be_bytes());
+        key[2..34].copy_from_slice(&address.author.0);
+        key[34..].copy_from_slice(&hash.as_bytes());
+        key
+    }
+
+    /// Appends every index key of an event, in no order. A repeated tag repeats its key.
+    pub(crate) fn push_index_keys(&self, event: EventRef<'_>, seq: Seq, out: &mut Vec<IndexKey>) {
+        let id = event.id();
+        let author = event.pubkey();
+        let kind = event.kind();
+        let expiration = event.expiration();
+        let of_kind = IndexKey::new(self.kind(kind), event.created_at(), &id, seq);
+        out.push(IndexKey::of_id(&id, seq));
+        if let Some(address) = event.address() {
+            out.push(of_kind.with_prefix(self.address(&address)));
+        }
+        if let Some(at) = expiration {
+            out.push(IndexKey::new(self.expires(), Timestamp(at.0.min(FIVE_BYTES_MAX)), &id, seq));
+        }
+
+        let class = class_of(kind);
+        let key = |prefix: Prefix, class: u32, mark: u16| {
+            if self.has_classes {
+                of_kind.with_prefix(prefix.in_class(class)).with_mark(mark)
+            } else {
+                of_kind.with_prefix(prefix)
+            }
+        };
+        out.push(key(of_kind.prefix(), 0, author_mark(&author)));
+        out.push(key(self.author(&author, Classes::ALL).prefix, class, kind.0));
+        if !self.has_classes {
+            out.push(of_kind.with_prefix(self.author_kind(&author, kind).prefix));
+        }
+        for (letter, value) in event.letter_tags() {
+            let mark = match value {
+                TagStr::Hex(bytes) if expiration.is_none() => {
+                    u16::from_be_bytes(HllEntry::new(&author, HllOffset::of_hex(bytes)).to_bytes())
+                }
+                _ => NO_HLL_ENTRY,
+            };
+            out.push(key(self.tag(letter, value, Classes::ALL).prefix, class, mark));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::FORMAT_VERSION;
+
+    #[test]
+    fn hash_is_the_siphash_of_all_parts() {
+        let bytes: [u8; 40] = std::array::from_fn(|at| at as u8 + 1);
+        let expected = SipHasher13::new_with_key(&[7; 16]).hash(&bytes);
+        let keys = KeyMaker::new([7; 16], FORMAT_VERSION);
+        for at in 0..bytes.len() {
+            assert_eq!(keys.hash(&[&bytes[..at], &bytes[at..]]), expected);
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The rest of a conversion, after `tables/upgrade.rs`: makes the index from the log.
+//!
+//! Each part of the log becomes a run, as in a drain, and `indexed_through` follows. So the store is sound after
+//! every commit, and an interrupted conversion continues where it was.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Instant;
+
+use heed::RoTxn;
+use zeolite_proto::Seq;
+
+use super::merge::Merge;
+use crate::error::{OpenError, ReadError};
+use crate::head::Head;
+use crate::head::run::Run;
+use crate::limits::{FLUSH_ALL_KEYS, REINDEX_PART_BYTES, REINDEX_PROGRESS_INTERVAL};
+use crate::options::Options;
+use crate::system::ReadAhead;
+use crate::tables::env::Env;
+use crate::tables::keys::KeyMaker;
+use crate::tables::meta::{self, CONVERTING, INDEXED_THROUGH, Meta, put_seq};
+use crate::tables::runs::DiskRuns;
+use crate::tables::{Tables, seq_key};
+
+/// Does nothing unless the store is being converted.
+pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(), OpenError> {
+    let txn = env.read_txn()?;
+    if !meta::is_converting(*tables.meta, &txn)? {
+        return Ok(());
+    }
+    let Meta { hash_key, mut indexed_through, last_seq, .. } = Meta::read(tables, &txn)?;
+    let keys = KeyMaker::new(hash_key, tables.format);
+    let mut runs = DiskRuns::read(tables, &txn)?;
+    drop(txn);
+    let mut reported = Instant::now();
+    loop {
+        let txn = env.read_txn()?;
+        let Some(run) = next_part(tables, &txn, &keys, indexed_through, options)? else { break };
+        drop(txn);
+        indexed_through = run.last_seq;
+        let mut head = Head { runs: vec![Arc::new(run)], ..Head::default() };
+        let mut next = Merge::of_head(&mut head, indexed_through, &mut runs);
+        while let Some(merge) = next {
+            finish(merge, env, tables, &mut runs)?;
+            next = Merge::of_disk(&[], &mut runs, false, true);
+        }
+        if reported.elapsed() >= REINDEX_PROGRESS_INTERVAL {
+            reported = Instant::now();
+            tracing::warn!(
+                "converted {} % of the store",
+                100 * indexed_through.0 / last_seq.0.max(1)
+            );
+        }
+    }
+    let mut txn = env.write_txn()?;
+    tables.meta.delete(&mut txn, CONVERTING.as_bytes())?;
+    Ok(txn.commit()?)
+}
+
+/// The keys of the next events after `after`. Damaged records are logged and left out.
+fn next_part(
+    tables: &Tables,
+    txn: &RoTxn<'_>,
+    keys: &KeyMaker,
+    after: Seq,
+    options: &Options,
+) -> Result<Option<Run>, ReadError> {
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut read_ahead = ReadAhead::default();
+    for row in tables.log.range(txn, &(Bound::Excluded(&seq_key(after)[..]), Bound::Unbounded))? {
+        let (key, value) = row?;
+        read_ahead.before_reading(value);
+        match tables.log.seq_of(key).map(|seq| (seq, tables.read_event(seq, value))) {
+            Ok((seq, Ok(stored))) => events.push((seq, stored.event)),
+            Ok((seq, Err(error))) => tracing::warn!(%seq, %error, "a record in the log is damaged"),
+            Err(_) => tracing::warn!(?key, "the log has a key that is no seq"),
+        }
+        bytes += value.len();
+        if !events.is_empty()
+            && (bytes >= REINDEX_PART_BYTES || events.len() >= options.head_events_max)
+        {
+            break;
+        }
+    }
+    let Some(&(last_seq, _)) = events.last() else { return Ok(None) };
+    // Only a damaged log is out of order. The conversion would never end.
+    if last_seq <= after {
+        return Err(tables.log.damaged());
+    }
+    Ok(Some(Run::new(keys, events.into_iter(), last_seq)))
+}
+
+fn finish(
+    mut merge: Merge,
+    env: &Env,
+    tables: &Tables,
+    runs: &mut DiskRuns,
+) -> Result<(), ReadError> {
+    while !merge.is_done() {
+        let mut txn = env.write_txn()?;
+        merge.slice(tables, &mut txn, runs, FLUSH_ALL_KEYS)?;
+        runs.write(tables, &mut txn)?;
+        if merge.is_done() && merge.drained() > 0 {
+            put_seq(tables, &mut txn, INDEXED_THROUGH, merge.through())?;
+        }
+        txn.commit()?;
+    }
+    Ok(())
+}
