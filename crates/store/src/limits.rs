@@ -180,13 +180,24 @@ pub(crate) const REPAIR_BATCH_BYTES: usize = 4 << 20;
 /// Events that are looked up together: about as many as a processor can wait for at once.
 pub(crate) const READ_BATCH_EVENTS: usize = 16;
 
-/// Runs on disk whose blocks are found before any of them is read. A store rarely has more.
-pub(crate) const RUNS_AT_ONCE: usize = 8;
+/// Groups whose blocks are found before any of them is read.
+pub(crate) const OPEN_BATCH_GROUPS: usize = 16;
+
+/// A batch of pages that takes longer than this, and so much for each page, has probably waited for the disk.
+/// A page in memory takes 0.2 us, or 1 us if it is requested first; a fast disk takes 8 us or more.
+pub(crate) const SLOW_BATCH: Duration = Duration::from_micros(15);
+pub(crate) const SLOW_BATCH_PER_PAGE: Duration = Duration::from_micros(3);
+
+/// A slow batch outweighs so many fast ones. Two slow ones make a store count as cold, and after 57 fast ones
+/// it does not any more.
+pub(crate) const COLD_SCORE_STEP: u32 = 6;
+pub(crate) const COLD_SCORE_MIN: u32 = 8;
+pub(crate) const COLD_SCORE_MAX: u32 = 64;
+
+/// Bytes of a long record that are requested from the disk before it is known to match.
+pub(crate) const PREFETCHED_RECORD_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const CACHE_LINE_BYTES: usize = 64;
-
-/// Lines at the beginning of a block that are read at once: they have the prefixes of about 100 groups.
-pub(crate) const TOUCHED_BLOCK_LINES: usize = 8;
 
 /// Leaves of the index that a snapshot remembers: one for each of six runs and five families.
 pub(crate) const REMEMBERED_LEAVES: usize = 32;

@@ -8,7 +8,7 @@
 mod batches;
 mod buckets;
 mod committed;
-mod groups;
+pub(crate) mod groups;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
 
@@ -26,7 +26,7 @@ use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
 use crate::tables::id_filter::IdFilter;
-use crate::tables::keys::{Group, IndexKey, id_head};
+use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
 use crate::tables::removed::Removed;
@@ -182,11 +182,10 @@ impl<'s> Snapshot<'s> {
     }
 
     fn keys_of_id(&self, id: &EventId, run: &DiskRun) -> Result<Vec<IndexKey>, ReadError> {
-        let (lowest, highest) = IndexKey::range_of_id(id);
+        let span = Span::of_id(id);
         let mut keys = Vec::new();
-        let span = Group::from(lowest.prefix()).span(lowest..highest);
         let run = RunKeys::on_disk(&self.txn, run.id, &span)?;
-        run.touch();
+        RunKeys::touch_all(&self.txn, &[Some(run)]);
         let mut pieces = run.pieces(&span)?;
         while let Some(piece) = pieces.next(&span.keys)? {
             piece.push_greatest(usize::MAX, None, &mut keys);

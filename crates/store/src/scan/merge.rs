@@ -10,8 +10,9 @@ use zeolite_proto::Timestamp;
 
 use super::entry::Entry;
 use crate::error::ReadError;
-use crate::limits::{REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN};
+use crate::limits::{OPEN_BATCH_GROUPS, REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN};
 use crate::snapshot::Snapshot;
+use crate::snapshot::groups::Places;
 use crate::snapshot::timeline::TimelinePosition;
 use crate::tables::keys::{Group, Sieve, Span};
 
@@ -122,7 +123,27 @@ impl Cursor {
         }
     }
 
+    /// What the next refill reads, if that is due and of a group.
+    fn due_span(&self, window: Window) -> Option<Span<'static>> {
+        match self.position {
+            Position::Group { group, below } if self.buffer.is_empty() && !self.is_read_out(window) => {
+                Some(group.between(window.oldest, below.key(group.prefix)))
+            }
+            _ => None,
+        }
+    }
+
     fn refill(&mut self, snapshot: &Snapshot<'_>, window: Window) -> Result<(), ReadError> {
+        self.refill_at(None, snapshot, window)
+    }
+
+    /// `places` are those of [`Self::due_span`], if they are known.
+    fn refill_at(
+        &mut self,
+        places: Option<&Places<'_>>,
+        snapshot: &Snapshot<'_>,
+        window: Window,
+    ) -> Result<(), ReadError> {
         let max = self.refill_keys;
         self.position = match self.position {
             Position::Group { group, below } => {
@@ -130,7 +151,10 @@ impl Cursor {
                 let span = Span { sieve: self.sieve.as_deref(), ..span };
                 let mut keys = snapshot.key_buffer.take();
                 keys.clear();
-                let has_more = snapshot.read_index(span, max, &mut keys)?;
+                let has_more = match places {
+                    Some(places) => snapshot.read_index_at(span, places, max, &mut keys)?,
+                    None => snapshot.read_index(span, max, &mut keys)?,
+                };
                 self.buffer.extend(keys.iter().rev().map(Entry::of_key));
                 snapshot.key_buffer.set(keys);
                 match (self.buffer.first(), window.oldest.0.checked_sub(1)) {
@@ -157,6 +181,22 @@ impl Cursor {
         self.refill_keys = (self.refill_keys * 2).min(REFILL_KEYS_MAX);
         Ok(())
     }
+}
+
+/// Refills the empty buffers of walks over groups, whose blocks are read together.
+pub(crate) fn refill_together<'c>(
+    cursors: impl Iterator<Item = &'c mut Cursor>,
+    snapshot: &Snapshot<'_>,
+    window: Window,
+) -> Result<(), ReadError> {
+    let due = cursors.filter_map(|cursor| Some((cursor.due_span(window)?, cursor)));
+    let (spans, cursors): (Vec<_>, Vec<_>) = due.unzip();
+    let places = snapshot.locate(&spans)?;
+    let runs = snapshot.runs.runs.len();
+    for (at, cursor) in cursors.into_iter().enumerate() {
+        cursor.refill_at(Some(&places[at * runs..][..runs]), snapshot, window)?;
+    }
+    Ok(())
 }
 
 pub(crate) struct Merge {
@@ -228,6 +268,10 @@ impl Merge {
             self.shorten_reach();
         }
         let window = self.within_reach(window);
+        if self.cursors.len() > 1 && self.opened.is_multiple_of(OPEN_BATCH_GROUPS) {
+            let batch = self.cursors[self.opened..].iter_mut().take(OPEN_BATCH_GROUPS);
+            refill_together(batch, snapshot, window)?;
+        }
         if let Some(entry) = self.cursors[self.opened].next(snapshot, window)? {
             self.nexts.push((entry, self.opened));
         }

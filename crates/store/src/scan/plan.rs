@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use zeolite_proto::{Filter, Kind, KindClass, PubKey, TagFilter, TagValue, Timestamp, Viewer};
 
-use super::merge::{Cursor, Feed, Merge, Window};
+use super::merge::{Cursor, Feed, Merge, Window, refill_together};
 use crate::error::ReadError;
 use crate::limits::{
     DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, OPEN_NS, PROBED_GROUPS_MAX, PROBES_MAX,
@@ -484,11 +484,11 @@ impl<'f> Candidate<'f> {
     /// Reads the first entries of some of the groups. They stay buffered for the walk.
     fn probe(&mut self, snapshot: &Snapshot<'_>, window: Window) -> Result<(), ReadError> {
         let step = self.cursors.len().div_ceil(PROBED_GROUPS_MAX).max(1);
-        for cursor in self.cursors.iter_mut().step_by(step) {
-            cursor.probe(snapshot, window)?;
-            self.probed += 1;
+        self.probed = self.cursors.len().div_ceil(step);
+        match &mut self.cursors[..] {
+            [cursor] => cursor.probe(snapshot, window),
+            cursors => refill_together(cursors.iter_mut().step_by(step), snapshot, window),
         }
-        Ok(())
     }
 
     fn probed_cursors(&self) -> impl Iterator<Item = &Cursor> {

@@ -9,7 +9,10 @@ use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::InHead;
 use crate::limits::READ_BATCH_EVENTS;
+use crate::tables::id_filter::IdFilter;
+use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
+use crate::tables::runs::RunKeys;
 
 /// The events at the positions of their seqs or ids.
 pub(crate) type EventBatch<'s> = [Option<Stored<'s>>; READ_BATCH_EVENTS];
@@ -75,11 +78,7 @@ impl Snapshot<'_> {
         ids: &[EventId],
         mut visit: impl FnMut(Seq, EventRef<'_>),
     ) -> Result<(), ReadError> {
-        // No event has the seq 0.
-        let mut seqs = [Seq::ZERO; READ_BATCH_EVENTS];
-        for (id, seq) in ids.iter().zip(&mut seqs) {
-            *seq = self.find_seq(id, |seq| Ok(Some(seq)))?.unwrap_or(Seq::ZERO);
-        }
+        let seqs = self.likely_seqs(ids)?;
         let values =
             self.txn.log_values::<READ_BATCH_EVENTS>(&seqs[..ids.len()], self.head.last_seq);
         let values = values.unwrap_or([None; _]);
@@ -90,6 +89,7 @@ impl Snapshot<'_> {
             let stored = value.and_then(|value| self.inner.tables.read_event(seq, value).ok());
             let is_shown = |stored: &Stored<'_>| {
                 stored.event.id() == *id
+                    && seq <= self.ceiling
                     && !self.head.removes(seq)
                     && !self.is_vanished(stored.event)
             };
@@ -104,5 +104,35 @@ impl Snapshot<'_> {
             }
         }
         Ok(())
+    }
+
+    /// For each id, the seq of one of its keys. No event has the seq 0, which stands for none.
+    fn likely_seqs(&self, ids: &[EventId]) -> Result<[Seq; READ_BATCH_EVENTS], ReadError> {
+        let mut seqs = [Seq::ZERO; READ_BATCH_EVENTS];
+        for run in &self.head.runs {
+            for (id, seq) in ids.iter().zip(&mut seqs) {
+                *seq = run.keys_of_id(id).first().map_or(*seq, IndexKey::seq);
+            }
+        }
+        for (position, run) in self.runs.runs.iter().enumerate().rev() {
+            let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
+            let mut places = [None; READ_BATCH_EVENTS];
+            for ((id, seq), place) in ids.iter().zip(seqs).zip(&mut places) {
+                // Clients mostly ask for events that exist, so those that are left are in the last run.
+                if seq == Seq::ZERO && (position == 0 || filter.may_contain(id_head(id))?) {
+                    *place = Some(RunKeys::on_disk(&self.txn, run.id, &Span::of_id(id))?);
+                }
+            }
+            RunKeys::touch_all(&self.txn, &places);
+            for ((id, seq), place) in ids.iter().zip(&mut seqs).zip(places) {
+                let span = Span::of_id(id);
+                if let Some(place) = place
+                    && let Some(piece) = place.pieces(&span)?.next(&span.keys)?
+                {
+                    *seq = piece.greatest().seq();
+                }
+            }
+        }
+        Ok(seqs)
     }
 }

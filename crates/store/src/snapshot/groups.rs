@@ -1,31 +1,64 @@
 //! Reads of one group of the index in all runs.
 
+use std::borrow::Cow;
 use std::hint::select_unpredictable;
+use std::slice::from_ref;
 
 use zeolite_proto::{Seq, Timestamp};
 
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::run::InRun;
-use crate::limits::{RUNS_AT_ONCE, SIEVED_KEYS_MAX};
+use crate::limits::SIEVED_KEYS_MAX;
 use crate::tables::keys::{Group, IndexKey, Span};
 use crate::tables::runs::RunKeys;
 
+/// Where a span ends in each run on disk; `None` if the run has only older events.
+pub(crate) type Places<'t> = [Option<RunKeys<'t>>];
+
 impl Snapshot<'_> {
+    /// The [`Places`] of one span after the other. The processor, and the disk, wait for all their blocks
+    /// hardly longer than for one.
+    pub(crate) fn locate(&self, spans: &[Span<'_>]) -> Result<Vec<Option<RunKeys<'_>>>, ReadError> {
+        let mut places = Vec::with_capacity(spans.len() * self.runs.runs.len());
+        for span in spans {
+            let oldest = IndexKey::oldest(&span.keys);
+            for run in &self.runs.runs {
+                let is_recent = run.newest >= oldest;
+                places.push(is_recent.then(|| RunKeys::on_disk(&self.txn, run.id, span)).transpose()?);
+            }
+        }
+        RunKeys::touch_all(&self.txn, &places);
+        Ok(places)
+    }
+
     /// Appends up to `max` keys of the span, greatest first. True if there may be more below the last one.
     ///
     /// With a sieve, a read ends after a bounded number of keys. The last key that it gives is the one at which
     /// it ended, and need not pass the sieve.
     pub(crate) fn read_index(
         &self,
+        span: Span<'_>,
+        max: usize,
+        out: &mut Vec<IndexKey>,
+    ) -> Result<bool, ReadError> {
+        let places = self.locate(from_ref(&span))?;
+        self.read_index_at(span, &places, max, out)
+    }
+
+    /// As [`Self::read_index`], for a span that was [located](Self::locate).
+    pub(crate) fn read_index_at(
+        &self,
         mut span: Span<'_>,
+        places: &Places<'_>,
         max: usize,
         out: &mut Vec<IndexKey>,
     ) -> Result<bool, ReadError> {
         let end = out.len() + max;
+        let mut places = Cow::Borrowed(places);
         while out.len() < end {
             let start = out.len();
-            let has_more = self.push_greatest(&span, end - start, out)?;
+            let has_more = self.push_greatest(&span, &places, end - start, out)?;
             if let Some(lowest) = out[start..].last() {
                 // A caller that continues after a key from outside the range would never end.
                 if !span.keys.contains(lowest) {
@@ -41,6 +74,7 @@ impl Snapshot<'_> {
             if !has_more {
                 return Ok(false);
             }
+            places = Cow::Owned(self.locate(from_ref(&span))?);
         }
         Ok(true)
     }
@@ -68,7 +102,7 @@ impl Snapshot<'_> {
         mut visit: impl FnMut(Seq),
     ) -> Result<bool, ReadError> {
         let mut is_whole = true;
-        self.for_each_run(span, |_, keys| {
+        self.for_each_run(span, &self.locate(from_ref(span))?, |_, keys| {
             let mut pieces = keys.pieces(span)?;
             while is_whole && let Some(piece) = pieces.next(&span.keys)? {
                 is_whole = piece.len() <= *budget;
@@ -87,13 +121,14 @@ impl Snapshot<'_> {
     fn push_greatest(
         &self,
         span: &Span<'_>,
+        places: &Places<'_>,
         max: usize,
         out: &mut Vec<IndexKey>,
     ) -> Result<bool, ReadError> {
         let start = out.len();
         let mut wanted = span.keys.clone();
         let mut has_more = false;
-        self.for_each_run(span, |newest, keys| {
+        self.for_each_run(span, places, |newest, keys| {
             if newest < IndexKey::oldest(&wanted) {
                 return Ok(());
             }
@@ -139,6 +174,7 @@ impl Snapshot<'_> {
     fn for_each_run(
         &self,
         span: &Span<'_>,
+        places: &Places<'_>,
         mut visit: impl FnMut(Timestamp, RunKeys<'_>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
         let oldest = IndexKey::oldest(&span.keys);
@@ -148,17 +184,9 @@ impl Snapshot<'_> {
                 visit(run.newest(), RunKeys::InHead(keys))?;
             }
         }
-        for runs in self.runs.runs.rchunks(RUNS_AT_ONCE) {
-            let mut found = [None; RUNS_AT_ONCE];
-            for (run, keys) in runs.iter().zip(&mut found).filter(|(run, _)| run.newest >= oldest) {
-                *keys = Some(RunKeys::on_disk(&self.txn, run.id, span)?);
-            }
-            // So the processor waits for the blocks of all runs together.
-            found.iter().flatten().for_each(RunKeys::touch);
-            for (run, keys) in runs.iter().zip(found).rev() {
-                if let Some(keys) = keys {
-                    visit(run.newest, keys)?;
-                }
+        for (run, keys) in self.runs.runs.iter().zip(places).rev() {
+            if let Some(keys) = keys {
+                visit(run.newest, *keys)?;
             }
         }
         Ok(())

@@ -11,6 +11,7 @@ use super::Tables;
 use super::data_file::DataFile;
 use super::env::Env;
 use super::page::u64_at;
+use super::residency::Residency;
 use crate::error::OpenError;
 use crate::limits::PAGE_BYTES;
 
@@ -23,6 +24,7 @@ pub(crate) struct Map {
     pub(super) address: Option<usize>,
     /// What the first damaged page means to an operator.
     damage: OnceLock<String>,
+    pub(super) residency: Residency,
 }
 
 impl Map {

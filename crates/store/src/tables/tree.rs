@@ -19,7 +19,8 @@ use super::map::Map;
 use super::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 use super::{Table, Tables};
 use crate::error::ReadError;
-use crate::limits::{PAGE_BYTES, REMEMBERED_LEAVES};
+use crate::limits::{PAGE_BYTES, PREFETCHED_RECORD_BYTES_MAX, REMEMBERED_LEAVES};
+use crate::system::prefetch;
 
 /// LMDB describes a table in so many bytes where words have 64 bits: the depth of its tree is at 6,
 /// and the number of its root at 40.
@@ -33,7 +34,7 @@ pub(crate) struct TreeTxn<'e> {
     txn: ReadTxn<'e>,
     env: &'e Env,
     pub(super) tables: &'e Tables,
-    map: &'e Map,
+    pub(super) map: &'e Map,
     /// A search has ended at a page without its own number, and its caller has not asked yet.
     has_met_damage: Cell<bool>,
     log: OnceCell<Option<Root>>,
@@ -266,14 +267,27 @@ impl<'t> Tree<'t> {
                 *subtree = child;
             }
         }
+        let residency = &self.map.residency;
         if N > 1 {
-            touch_likely_nodes(subtrees, LEAF, seqs, last)?;
+            let leaves = subtrees.iter().map(|leaf| &leaf.page.0[..]);
+            residency.read_together(leaves, || touch_likely_nodes(subtrees, LEAF, seqs, last))?;
         }
-        let mut values = [None; N];
-        for ((leaf, seq), value) in subtrees.iter().zip(seqs).zip(&mut values) {
+        let mut nodes = [const { None }; N];
+        for ((leaf, seq), found) in subtrees.iter().zip(seqs).zip(&mut nodes) {
             let node = self.checked(leaf.page)?.node(leaf.position(LEAF, *seq, last)?)?;
             if node.seq()? == seq.0 {
-                *value = Some(self.checked_value(&node)?);
+                *found = Some(node);
+            }
+        }
+        if N > 1 && residency.is_cold() {
+            let long = nodes.iter().flatten().filter(|node| node.long_page().is_some());
+            let long = long.filter_map(|node| self.value(node));
+            prefetch(long.map(|value| &value[..value.len().min(PREFETCHED_RECORD_BYTES_MAX)]));
+        }
+        let mut values = [None; N];
+        for (node, value) in nodes.iter().zip(&mut values) {
+            if let Some(node) = node {
+                *value = Some(self.checked_value(node)?);
             }
         }
         Some(values)

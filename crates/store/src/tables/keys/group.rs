@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use zeolite_proto::Timestamp;
+use zeolite_proto::{EventId, Timestamp};
 
 use super::{Classes, IndexKey, Prefix};
 
@@ -43,6 +43,11 @@ pub(crate) struct Span<'s> {
 }
 
 impl Span<'_> {
+    pub(crate) fn of_id(id: &EventId) -> Self {
+        let (lowest, highest) = IndexKey::range_of_id(id);
+        Group::from(lowest.prefix()).span(lowest..highest)
+    }
+
     /// The end of its keys in its last class.
     #[inline]
     pub(crate) fn end(&self) -> IndexKey {

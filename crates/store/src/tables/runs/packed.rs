@@ -40,6 +40,14 @@ pub(super) fn pack(keys: &[IndexKey], out: &mut Vec<u8>) -> usize {
     header.keys()
 }
 
+/// The beginning of a block, which every search reads: the header, the groups and the first key.
+#[inline]
+pub(super) fn searched_part(block: &[u8]) -> &[u8] {
+    let Ok((header, _)) = Header::ref_from_prefix(block) else { return block };
+    let bits = header.groups() * header.group_bits() + header.key_bits();
+    &block[..block.len().min(size_of::<Header>() + bits / 8 + PADDING_BYTES)]
+}
+
 #[derive(Clone, Copy, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 struct Header {

@@ -6,9 +6,10 @@ use std::ops::Range;
 use zeolite_proto::Seq;
 
 use super::block::{Block, KeyBlock};
+use super::packed::searched_part;
 use super::{BlockKey, block};
 use crate::error::ReadError;
-use crate::limits::{CACHE_LINE_BYTES, TOUCHED_BLOCK_LINES};
+use crate::limits::CACHE_LINE_BYTES;
 use crate::tables::keys::{Classes, IndexKey, Prefix, Sieve, Span};
 use crate::tables::tree::{Row, TreeTxn};
 
@@ -30,14 +31,19 @@ impl<'t> RunKeys<'t> {
         Ok(Self::OnDisk(txn, run, txn.index_row_below(BlockKey::new(run, &span.end()).as_bytes())?))
     }
 
-    /// Brings the beginning of the first block into the cache: its header, and the prefixes of its groups.
-    /// A search would wait for one line after the other.
+    /// Brings the beginnings of the blocks into the cache: their headers, and the prefixes of their groups.
+    /// Each search would wait for one line after the other.
     #[inline]
-    pub(crate) fn touch(&self) {
-        if let Self::OnDisk(_, _, Some((_, block))) = self {
-            let lines = block.iter().step_by(CACHE_LINE_BYTES).take(TOUCHED_BLOCK_LINES);
-            black_box(lines.fold(0, |sum, byte| sum ^ byte));
-        }
+    pub(crate) fn touch_all(txn: &TreeTxn<'_>, all: &[Option<Self>]) {
+        let blocks = all.iter().filter_map(|keys| match keys {
+            Some(Self::OnDisk(_, _, Some((_, block)))) => Some(*block),
+            _ => None,
+        });
+        let touch = |bytes: &[u8]| bytes.iter().step_by(CACHE_LINE_BYTES).fold(0, |sum, byte| sum ^ byte);
+        txn.map.residency.read_together(blocks.clone(), || {
+            black_box(blocks.clone().fold(0, |sum, block| sum ^ block.first().unwrap_or(&0)));
+        });
+        black_box(blocks.fold(0, |sum, block| sum ^ touch(searched_part(block))));
     }
 
     #[inline]
