@@ -5,7 +5,7 @@
 //! head does not know of, so a version that is gone has its successor in the same snapshot. Entries
 //! that are in both are shown once.
 
-mod batches;
+pub(crate) mod batches;
 mod buckets;
 mod committed;
 pub(crate) mod groups;

@@ -76,7 +76,9 @@ pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
     let mut parts = parts.into_iter().map(<[u8]>::as_ptr_range).peekable();
     while let Some(first) = parts.next() {
         let mut end = first.end.addr();
-        while let Some(next) = parts.next_if(|it| (first.start.addr()..end + PAGE_BYTES).contains(&it.start.addr())) {
+        while let Some(next) =
+            parts.next_if(|it| (first.start.addr()..end + PAGE_BYTES).contains(&it.start.addr()))
+        {
             end = end.max(next.end.addr());
         }
         will_need(first.start.addr()..end);

@@ -10,7 +10,9 @@ use zeolite_proto::Timestamp;
 
 use super::entry::Entry;
 use crate::error::ReadError;
-use crate::limits::{OPEN_BATCH_GROUPS, REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN};
+use crate::limits::{
+    OPEN_BATCH_GROUPS, REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN,
+};
 use crate::snapshot::Snapshot;
 use crate::snapshot::groups::Places;
 use crate::snapshot::timeline::TimelinePosition;
@@ -126,7 +128,9 @@ impl Cursor {
     /// What the next refill reads, if that is due and of a group.
     fn due_span(&self, window: Window) -> Option<Span<'static>> {
         match self.position {
-            Position::Group { group, below } if self.buffer.is_empty() && !self.is_read_out(window) => {
+            Position::Group { group, below }
+                if self.buffer.is_empty() && !self.is_read_out(window) =>
+            {
                 Some(group.between(window.oldest, below.key(group.prefix)))
             }
             _ => None,

@@ -15,6 +15,7 @@ use crate::error::ReadError;
 use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
+use crate::snapshot::batches::Extent;
 use crate::tables::keys::Group;
 use crate::tables::log::Stored;
 
@@ -208,7 +209,11 @@ impl Stream {
         for (seq, entry) in seqs.iter_mut().zip(entries) {
             *seq = entry.seq();
         }
-        ahead.extend_from_slice(&snapshot.events(&seqs[..entries.len()])?[..entries.len()]);
+        let extent = match self.checksums {
+            Checksums::Verify => Extent::Whole,
+            Checksums::Skip => Extent::Beginning,
+        };
+        ahead.extend_from_slice(&snapshot.events(&seqs[..entries.len()], extent)?[..entries.len()]);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use zeolite_proto::{EventId, EventRef, Seq};
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::InHead;
-use crate::limits::READ_BATCH_EVENTS;
+use crate::limits::{CACHE_LINE_BYTES, READ_BATCH_EVENTS};
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
@@ -17,14 +17,19 @@ use crate::tables::runs::RunKeys;
 /// The events at the positions of their seqs or ids.
 pub(crate) type EventBatch<'s> = [Option<Stored<'s>>; READ_BATCH_EVENTS];
 
-/// A byte in each cache line of a record's fixed fields and first tags.
-const TOUCHED_BYTES: [usize; 4] = [0, 64, 128, 192];
+/// How much of each record a reader will look at.
+#[derive(Clone, Copy)]
+pub(crate) enum Extent {
+    /// The fixed fields and the first tags.
+    Beginning,
+    Whole,
+}
 
 impl Snapshot<'_> {
     /// The events with up to [`READ_BATCH_EVENTS`] seqs, as far as they are not removed. Their checksums
     /// are not verified. An event that cannot be read is left out and counted: it must not spoil every
     /// answer that meets it.
-    pub(crate) fn events(&self, seqs: &[Seq]) -> Result<EventBatch<'_>, ReadError> {
+    pub(crate) fn events(&self, seqs: &[Seq], extent: Extent) -> Result<EventBatch<'_>, ReadError> {
         let mut events = [None; READ_BATCH_EVENTS];
         let Some(values) = self.txn.log_values::<READ_BATCH_EVENTS>(seqs, self.head.last_seq)
         else {
@@ -33,10 +38,15 @@ impl Snapshot<'_> {
             }
             return Ok(events);
         };
+        // The processor follows a longer record by itself.
+        let lines = match extent {
+            Extent::Beginning => 4,
+            Extent::Whole => 12,
+        };
         let mut touched = 0;
         for value in values.iter().flatten().filter(|value| !value.is_empty()) {
-            for at in TOUCHED_BYTES {
-                touched ^= value[at.min(value.len() - 1)];
+            for line in 0..lines {
+                touched ^= value[(line * CACHE_LINE_BYTES).min(value.len() - 1)];
             }
         }
         black_box(touched);

@@ -25,7 +25,9 @@ impl Snapshot<'_> {
             let oldest = IndexKey::oldest(&span.keys);
             for run in &self.runs.runs {
                 let is_recent = run.newest >= oldest;
-                places.push(is_recent.then(|| RunKeys::on_disk(&self.txn, run.id, span)).transpose()?);
+                places.push(
+                    is_recent.then(|| RunKeys::on_disk(&self.txn, run.id, span)).transpose()?,
+                );
             }
         }
         RunKeys::touch_all(&self.txn, &places);

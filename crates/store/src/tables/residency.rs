@@ -7,7 +7,9 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::limits::{COLD_SCORE_MAX, COLD_SCORE_MIN, COLD_SCORE_STEP, SLOW_BATCH, SLOW_BATCH_PER_PAGE};
+use crate::limits::{
+    COLD_SCORE_MAX, COLD_SCORE_MIN, COLD_SCORE_STEP, SLOW_BATCH, SLOW_BATCH_PER_PAGE,
+};
 use crate::system::prefetch;
 
 #[derive(Default)]

@@ -39,7 +39,8 @@ impl<'t> RunKeys<'t> {
             Some(Self::OnDisk(_, _, Some((_, block)))) => Some(*block),
             _ => None,
         });
-        let touch = |bytes: &[u8]| bytes.iter().step_by(CACHE_LINE_BYTES).fold(0, |sum, byte| sum ^ byte);
+        let touch =
+            |bytes: &[u8]| bytes.iter().step_by(CACHE_LINE_BYTES).fold(0, |sum, byte| sum ^ byte);
         txn.map.residency.read_together(blocks.clone(), || {
             black_box(blocks.clone().fold(0, |sum, block| sum ^ block.first().unwrap_or(&0)));
         });
