@@ -285,13 +285,9 @@ fn replay_slice(
     Ok(JobStatus::Done(replayed))
 }
 
-/// Whether a scan may hold many walks: one for each value, or for each pair of author and kind.
+/// Whether a scan may hold many walks: one for each value.
 fn is_large(filters: &[Filter]) -> bool {
-    let walks = |filter: &Filter| {
-        let authors = filter.authors.as_deref().map_or(0, <[_]>::len);
-        let kinds = filter.kinds.as_deref().map_or(0, <[_]>::len);
-        filter.value_count().max(authors * kinds).max(1)
-    };
+    let walks = |filter: &Filter| filter.value_count().max(1);
     filters.iter().map(walks).sum::<usize>() > SMALL_QUERY_WALKS_MAX
 }
 

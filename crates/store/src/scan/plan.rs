@@ -136,8 +136,16 @@ pub(super) fn classes_of(filter: &Filter, viewer: &Viewer) -> Classes {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    First,
+    /// A walk has met far more entries than expected.
+    Later,
+}
+
 /// Chooses the cheapest index for the newest `limit` matches of `filter`.
 pub(crate) fn plan(
+    attempt: Attempt,
     filter: &Filter,
     viewer: &Viewer,
     limit: Option<u64>,
@@ -155,6 +163,12 @@ pub(crate) fn plan(
         return Ok(by_ids(count, Vec::new()));
     }
     let mut all = candidates(filter, classes_of(filter, viewer), wanted, &snapshot.inner.keys);
+    if attempt == Attempt::Later {
+        // A busy stranger may have the mark of a wanted author, and the sieve would never tell.
+        all.retain(|candidate| {
+            candidate.dimension != Dimension::Kinds || candidate.sieve.is_none()
+        });
+    }
     let (estimates, reach) = if all.len() + usize::from(ids.is_some()) == 1 {
         (vec![None], Timestamp(0))
     } else {

@@ -9,7 +9,7 @@ use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp, Viewer};
 
 use super::entry::Entry;
 use super::merge::{Cursor, Feed, Merge, Window};
-use super::plan::{Explanation, plan};
+use super::plan::{Attempt, Explanation, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
 use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
@@ -114,7 +114,7 @@ impl Stream {
         let ids = filter.ids.as_deref().map_or(u64::MAX, |ids| ids.len() as u64);
         let left = limit.events.filter(|limit| *limit < ids);
         viewer.narrow(&mut filter);
-        let plan = plan(&filter, viewer, left, snapshot, window)?;
+        let plan = plan(Attempt::First, &filter, viewer, left, snapshot, window)?;
         let (chosen, considered) = (plan.chosen, plan.considered);
         Ok(Self {
             filter,
@@ -267,7 +267,7 @@ impl Stream {
             return Ok(());
         }
         let window = Window { below: entry.end_of_group(), ..self.window };
-        let plan = plan(&self.filter, &self.viewer, self.left, snapshot, window)?;
+        let plan = plan(Attempt::Later, &self.filter, &self.viewer, self.left, snapshot, window)?;
         self.second = plan.second;
         if plan.chosen != self.explanation.chosen {
             self.window = window;

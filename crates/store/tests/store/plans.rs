@@ -282,3 +282,20 @@ fn feed_reads_few_events_of_authors_who_are_not_followed() {
         assert!(plan.looked < limit + 10, "{plan}");
     }
 }
+
+/// The stranger's key ends as that of author 0 does.
+#[test]
+fn feed_leaves_the_index_of_kinds_if_a_busy_stranger_passes_its_sieve() {
+    let events: Vec<_> = (0..8_000_u64)
+        .map(|n| {
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+            let mut record = forged(id, 0, n, 1, &[]).view().record().to_vec();
+            record[32] = u8::from(n >= 30);
+            Event::from_stored(EventRef::new(&record).unwrap())
+        })
+        .collect();
+    let filter = format!(r#"{{"authors":[{}],"kinds":[1],"limit":20}}"#, list(0..200));
+    let plan = check(&store_of(&events), &events, &filter, 7);
+    assert!(plan.replans == 1 && plan.looked < 3_000, "{plan}");
+}

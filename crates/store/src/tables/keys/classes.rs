@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_the_classes_in_order() {
-        let page = include_str!("../../../../../docs/store-format.md").replace('\n', " ");
+        let page = include_str!("../../../../../docs/store-format.md").replace("\n  ", " ");
         assert!(page.contains(&OWN_CLASSES.map(|kind| kind.to_string()).join(", ")));
     }
 }
