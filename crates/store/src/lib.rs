@@ -72,7 +72,7 @@ pub use self::options::{Durability, Exempt, Options, SliceBudget};
 pub use self::reconcile::view::LiveView;
 pub use self::reconcile::{BuildState, LiveSet, ReconcileSet, SetBuild, SetOptions};
 pub use self::scan::count::{Count, count};
-pub use self::scan::plan::{Considered, Dimension, Estimate, Explanation};
+pub use self::scan::explanation::{Considered, Dimension, Estimate, Explanation};
 pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;

@@ -7,8 +7,9 @@
 
 pub(crate) mod count;
 mod entry;
+pub(crate) mod explanation;
 mod merge;
-pub(crate) mod plan;
+mod plan;
 mod second_index;
 mod stream;
 pub(crate) mod unfiltered;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 
 use zeolite_proto::{EventRef, Filter, Kind, KindClass, Seq, Timestamp, Viewer};
 
-use self::plan::Explanation;
+use self::explanation::Explanation;
 pub use self::stream::ScanState;
 use self::stream::{Checksums, Limit, Union};
 use crate::Store;

@@ -67,7 +67,8 @@ fn assert_whole(dir: &TestDir, db: &str) {
     assert_eq!(dir.export(&format!("{db} --archived")), lines(dir, "archived.ndjson"));
     let check = dir.ok(&format!("check --db {db}"));
     assert_eq!(check.count("events"), lines(dir, "exported.ndjson").len() as u64);
-    assert!(check.count("timeline entries") > 0, "{check:?}");
+    // A conversion begins with an empty index.
+    assert!(check.count("timeline entries") > 0 || format_in(dir, db) == 0, "{check:?}");
 }
 
 /// Each index finds what a naive search finds.

@@ -8,8 +8,9 @@ use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp, Viewer};
 
 use super::entry::Entry;
+use super::explanation::Explanation;
 use super::merge::{Cursor, Feed, Merge, Window};
-use super::plan::{Attempt, Explanation, plan};
+use super::plan::{Attempt, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
 use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};

@@ -316,7 +316,7 @@ mod tests {
             (500, half, 1, 2 * kib, 7_812),
             (1_000, 0, 1, 0, FLUSH_KEYS_MAX),
             (0, 1 << 20, 0, kib, FLUSH_KEYS_MAX),
-            (0, 1 << 30, 0, 20 * FLUSH_KEYS_MAX, 2 * FLUSH_KEYS_MAX),
+            (0, 1 << 30, 0, INDEX_KEY_BYTES * FLUSH_KEYS_MAX, 2 * FLUSH_KEYS_MAX),
         ] {
             let head = HeadSize { events, bytes };
             let before = HeadSize { events: events - new_events, bytes: bytes - new_bytes };

@@ -1,0 +1,234 @@
+//! The indexes that can serve a filter, and what their first entries show.
+
+use std::sync::Arc;
+
+use zeolite_proto::{Filter, Kind, KindClass, PubKey, TagFilter, TagValue};
+
+use crate::error::ReadError;
+use crate::limits::{OPEN_NS, PROBED_GROUPS_MAX, PROBES_MAX, REFILL_KEYS_MIN};
+use crate::scan::explanation::Dimension;
+use crate::scan::merge::{Cursor, Window, refill_together};
+use crate::snapshot::Snapshot;
+use crate::tables::keys::{Classes, Group, KeyMaker, Sieve, author_mark};
+
+/// Index groups that together hold every match of a filter.
+pub(super) struct Candidate<'f> {
+    pub(super) dimension: Dimension,
+    pub(super) groups: usize,
+    /// Until the cursors are made. To hash 2,000 authors takes longer than many answers.
+    values: Option<Values<'f>>,
+    /// The groups of the cursors. None for the timeline.
+    pub(super) keys: Vec<Group>,
+    pub(super) sieve: Option<Arc<Sieve>>,
+    pub(super) cursors: Vec<Cursor>,
+    /// How many of the cursors were read from, spread evenly.
+    pub(super) probed: usize,
+    /// The looks that the answer takes, if a sample has told.
+    pub(super) sampled_looks: Option<f64>,
+}
+
+/// What the groups of a candidate stand for.
+#[derive(Clone, Copy)]
+enum Values<'f> {
+    Authors(&'f [PubKey], Classes),
+    Tag(u8, &'f [TagValue], Classes),
+    Kinds(&'f [Kind]),
+    Timeline,
+}
+
+/// The measurements of a few reads from a candidate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Density {
+    /// Entries in all groups; a floor unless `is_whole`.
+    pub(super) entries: f64,
+    /// Entries met in each second walked back.
+    pub(super) per_second: f64,
+    /// Every group that was read from was read to its end. The others are taken to be as short.
+    pub(super) is_whole: bool,
+    /// Every group was read to its end.
+    pub(super) is_exact: bool,
+}
+
+/// Every index that can serve the filter, but for look-ups by id.
+pub(super) fn candidates<'f>(
+    filter: &'f Filter,
+    classes: Classes,
+    wanted: f64,
+    keys: &KeyMaker,
+) -> Vec<Candidate<'f>> {
+    let mut all = Vec::new();
+    let authors = filter.authors.as_deref();
+    let kinds = filter.kinds.as_deref();
+    if let Some(authors) = authors {
+        let dimension = if kinds.is_some() { Dimension::AuthorKinds } else { Dimension::Authors };
+        let mut candidate = Candidate::new(dimension, Values::Authors(authors, classes));
+        if let Some(kinds) = kinds.filter(|_| keys.has_classes() && !classes.is_exact()) {
+            candidate.sieve = Some(Sieve::new(kinds.iter().map(|kind| kind.0)).into());
+        }
+        all.push(candidate);
+    }
+    for tag in &filter.tags {
+        push_tag(tag, classes, &mut all);
+    }
+    if let Some(kinds) = kinds {
+        // Groups that know the kind hold fewer entries than the kinds alone, which only help where they save
+        // opening many groups. The profiles of many authors need all of these.
+        let knows_kinds = |one: &Candidate<'_>| classes.is_exact() || one.sieve.is_some();
+        let has_few_groups = all.iter().any(|one| !one.is_wide() && knows_kinds(one));
+        let needs_all_groups = filter.tags.is_empty()
+            && authors.is_some_and(|authors| authors.len() as f64 <= wanted)
+            && kinds.iter().all(|kind| kind.class() == KindClass::Replaceable);
+        if keys.has_classes() && (has_few_groups || needs_all_groups) {
+            bound_probes(&mut all);
+            return all;
+        }
+        let mut candidate = Candidate::new(Dimension::Kinds, Values::Kinds(kinds));
+        if let Some(authors) = authors.filter(|_| keys.has_classes()) {
+            candidate.sieve = Some(Sieve::new(authors.iter().map(author_mark)).into());
+        }
+        all.push(candidate);
+    }
+    // No index holds more entries than the timeline; its advantage is that it is a single walk. Ids
+    // are looked up one by one at a known cost.
+    let is_spread = all.iter().all(Candidate::is_wide);
+    if is_spread && filter.ids.is_none() {
+        all.push(Candidate::new(Dimension::Timeline, Values::Timeline));
+    }
+    bound_probes(&mut all);
+    all
+}
+
+/// Of very many candidates, keeps those with the fewest groups: looking at all of them would take
+/// longer than a good choice saves.
+fn bound_probes(all: &mut Vec<Candidate<'_>>) {
+    let probes = |candidate: &Candidate<'_>| candidate.groups.min(PROBED_GROUPS_MAX);
+    if all.iter().map(probes).sum::<usize>() <= PROBES_MAX {
+        return;
+    }
+    all.sort_by_key(|candidate| candidate.groups);
+    let mut total = 0;
+    all.retain(|candidate| {
+        total += probes(candidate);
+        total <= PROBES_MAX
+    });
+}
+
+/// `#x` is served by all its values together, `&x` by any single one of them.
+fn push_tag<'f>(tag: &'f TagFilter, classes: Classes, all: &mut Vec<Candidate<'f>>) {
+    let dimension = Dimension::Tag { letter: char::from(tag.letter), all: tag.all };
+    let candidate = |values| Candidate::new(dimension, Values::Tag(tag.letter, values, classes));
+    if tag.all {
+        all.extend(tag.values.chunks(1).take(PROBED_GROUPS_MAX).map(candidate));
+    } else {
+        all.push(candidate(&tag.values));
+    }
+}
+
+impl<'f> Candidate<'f> {
+    fn new(dimension: Dimension, values: Values<'f>) -> Self {
+        let groups = match values {
+            Values::Authors(authors, _) => authors.len(),
+            Values::Tag(_, values, _) => values.len(),
+            Values::Kinds(kinds) => kinds.len(),
+            Values::Timeline => 1,
+        };
+        Self {
+            dimension,
+            groups,
+            values: Some(values),
+            keys: Vec::new(),
+            sieve: None,
+            cursors: Vec::new(),
+            probed: 0,
+            sampled_looks: None,
+        }
+    }
+
+    /// Does nothing the second time.
+    pub(super) fn make_cursors(&mut self, keys: &KeyMaker, window: Window) {
+        let Some(values) = self.values.take() else { return };
+        let groups = &mut self.keys;
+        match values {
+            Values::Authors(authors, classes) => {
+                groups.extend(authors.iter().map(|author| keys.author(author, classes)));
+            }
+            Values::Tag(letter, values, classes) => {
+                groups.extend(values.iter().map(|value| keys.tag(letter, value.view(), classes)));
+            }
+            Values::Kinds(kinds) => {
+                groups.extend(kinds.iter().map(|kind| Group::from(keys.kind(*kind))));
+            }
+            Values::Timeline => self.cursors.push(Cursor::timeline(window)),
+        }
+        // Values that share a hash share a group, and it is walked once.
+        groups.sort_unstable_by_key(|group| group.prefix);
+        groups.dedup();
+        let cursor = |group: &Group| Cursor::group(*group, window).with_sieve(self.sieve.clone());
+        self.cursors.extend(groups.iter().map(cursor));
+        self.groups = self.cursors.len();
+    }
+
+    /// Whether it has more groups than the planner reads from.
+    pub(super) fn is_wide(&self) -> bool {
+        self.groups > PROBED_GROUPS_MAX
+    }
+
+    /// The cost of opening the groups that were not read from.
+    pub(super) fn open_ns(&self) -> f64 {
+        (self.groups - self.probed) as f64 * OPEN_NS
+    }
+
+    /// Reads the first entries of some of the groups. They stay buffered for the walk.
+    pub(super) fn probe(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        window: Window,
+    ) -> Result<(), ReadError> {
+        let step = self.cursors.len().div_ceil(PROBED_GROUPS_MAX).max(1);
+        self.probed = self.cursors.len().div_ceil(step);
+        match &mut self.cursors[..] {
+            [cursor] => cursor.probe(snapshot, window),
+            cursors => refill_together(cursors.iter_mut().step_by(step), snapshot, window),
+        }
+    }
+
+    fn probed_cursors(&self) -> impl Iterator<Item = &Cursor> {
+        let step = self.cursors.len().div_ceil(PROBED_GROUPS_MAX).max(1);
+        self.cursors.iter().step_by(step).take(self.probed)
+    }
+
+    /// The newest time that a probe met.
+    pub(super) fn newest_seen(&self) -> Option<u64> {
+        self.probed_cursors()
+            .filter_map(|cursor| cursor.buffered().last())
+            .map(|e| e.time().0)
+            .max()
+    }
+
+    /// Estimates how densely the groups are filled below `top`.
+    pub(super) fn density(&self, top: u64, window: Window) -> Density {
+        let (mut entries, mut per_second) = (0.0, 0.0);
+        for cursor in self.probed_cursors() {
+            let buffered = cursor.buffered();
+            if let Some(oldest) = buffered.first() {
+                let seconds = top.saturating_sub(oldest.time().0) + 1;
+                entries += buffered.len() as f64;
+                per_second += buffered.len() as f64 / seconds as f64;
+            }
+        }
+        let is_whole = self.probed_cursors().all(|cursor| cursor.is_read_out(window));
+        let is_exact =
+            self.values.is_none() && self.cursors.iter().all(|cursor| cursor.is_read_out(window));
+        let scale = self.groups.max(1) as f64 / self.probed.max(1) as f64;
+        let (entries, per_second) = (entries * scale, per_second * scale);
+        Density { entries, per_second, is_whole, is_exact }
+    }
+
+    /// Prepares for a walk of about `entries` entries.
+    pub(super) fn expect(&mut self, entries: usize) {
+        let share = entries / self.cursors.len().max(1);
+        for cursor in &mut self.cursors {
+            cursor.expect(share.max(REFILL_KEYS_MIN));
+        }
+    }
+}
