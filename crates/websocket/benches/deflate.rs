@@ -14,7 +14,7 @@ use zlib_rs::{Deflate, DeflateFlush};
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson.zst");
 
-/// A live event is compressed alone. Stored events share a window, about 64 kB at a time.
+/// After a login each stored event is compressed alone. Otherwise those of a slice share a window.
 const BATCHES: [(&str, usize); 2] = [("each alone", 1), ("30 together", 30)];
 
 /// Turns messages into frames that share a window.

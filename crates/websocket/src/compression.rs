@@ -14,7 +14,7 @@ use zlib_rs::{Inflate, InflateFlush, Status};
 
 pub use self::client::ClientCompression;
 pub use self::user_agent::breaks_compression;
-use crate::deflate::{Deflater, WINDOW_BITS_MAX};
+use crate::deflate::{Codes, Deflater, WINDOW_BITS_MAX};
 use crate::{Decoder, FrameError, Message, Opcode, Role, push_frame};
 
 const NAME: &str = "permessage-deflate";
@@ -100,7 +100,7 @@ impl Compression {
                 deflater.reset();
             }
             if text.len() >= MESSAGE_BYTES_MIN
-                && let Some(payload) = deflater.compress(&[text])
+                && let Some(payload) = deflater.compress(&[text], Codes::Prepared)
             {
                 push_frame(&mut out, Opcode::CompressedText, &[payload]);
             } else {
@@ -132,7 +132,7 @@ fn window_bits(value: &str) -> Option<u8> {
 /// prefix, and this suffix.
 pub fn compress_suffix(parts: &[&[u8]]) -> Option<Vec<u8>> {
     let text_bytes = parts.iter().map(|part| part.len()).sum();
-    Deflater::new(WINDOW_BITS_MAX, text_bytes).compress(parts).map(<[u8]>::to_vec)
+    Deflater::new(WINDOW_BITS_MAX, text_bytes).compress(parts, Codes::Own).map(<[u8]>::to_vec)
 }
 
 /// The header of a stored block that holds `prefix` (RFC 1951, 3.2.4).

@@ -28,6 +28,16 @@ const END_OF_BLOCK: usize = 256;
 const LITERAL_SYMBOLS: usize = 286;
 const DISTANCE_SYMBOLS: usize = 30;
 
+/// Which Huffman codes a message gets.
+#[derive(Clone, Copy)]
+pub(crate) enum Codes {
+    /// Prepared ones if any suit it.
+    Prepared,
+    /// Its own, for a message with many receivers. They take twice the time, but the message is a
+    /// few percent shorter, and is inflated sooner.
+    Own,
+}
+
 /// Compresses consecutive messages. Each may refer to the earlier ones.
 pub(crate) struct Deflater {
     finder: MatchFinder,
@@ -50,10 +60,14 @@ impl Deflater {
 
     /// Compresses the message that consists of `parts`. `None` if that is no shorter: then the
     /// message must be sent uncompressed.
-    pub(crate) fn compress(&mut self, parts: &[&[u8]]) -> Option<&[u8]> {
+    pub(crate) fn compress(&mut self, parts: &[&[u8]], codes: Codes) -> Option<&[u8]> {
         let Self { finder, tokens, block } = self;
         let text_bytes = finder.push(parts, tokens);
-        let block_bytes = match Mix::of(tokens) {
+        let mix = match codes {
+            Codes::Prepared => Mix::of(tokens),
+            Codes::Own => None,
+        };
+        let block_bytes = match mix {
             Some(mix) => mix.code().write(tokens, block),
             None => BlockCode::fitted_to(tokens).write(tokens, block),
         };

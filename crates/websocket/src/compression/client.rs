@@ -4,7 +4,7 @@
 //! or without a sliding window. What the client sends never refers to an earlier message.
 
 use super::{MESSAGE_BYTES_MIN, NAME, parameter, window_bits};
-use crate::deflate::{Deflater, WINDOW_BITS_MAX};
+use crate::deflate::{Codes, Deflater, WINDOW_BITS_MAX};
 use crate::{FIN, Opcode, push_masked};
 
 /// The longest payload whose length fits the first two bytes of a frame.
@@ -48,7 +48,7 @@ impl ClientCompression {
             return push_masked(out, Opcode::Text, text);
         }
         self.deflater.reset();
-        match self.deflater.compress(&[text]) {
+        match self.deflater.compress(&[text], Codes::Prepared) {
             Some(payload) => push_compressed(out, payload),
             None => push_masked(out, Opcode::Text, text),
         }
