@@ -22,7 +22,7 @@ pub(crate) enum RunKeys<'t> {
 }
 
 impl<'t> RunKeys<'t> {
-    /// It finds a block, and does not read it.
+    /// The search finds a block, and does not read it.
     pub(crate) fn on_disk(
         txn: &'t TreeTxn<'t>,
         run: u32,
