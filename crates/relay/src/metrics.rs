@@ -91,7 +91,7 @@ series! {
     logins: Counter = "zeolite_logins_total",
     /// open subscriptions
     subscriptions: Gauge = "zeolite_subscriptions",
-    /// open subscriptions that have got their `EOSE`
+    /// open subscriptions that have got their `EOSE`; up to a second old
     live_subscriptions: Gauge = "zeolite_live_subscriptions",
     /// subscriptions that wait for their client to read
     lagging_subscriptions: Gauge = "zeolite_lagging_subscriptions",
