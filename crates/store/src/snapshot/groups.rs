@@ -1,7 +1,6 @@
 //! Reads of one group of the index in all runs.
 
 use std::borrow::Cow;
-use std::hint::select_unpredictable;
 use std::slice::from_ref;
 
 use zeolite_proto::{Seq, Timestamp};
@@ -202,17 +201,23 @@ fn merge_halves(keys: &mut Vec<IndexKey>, start: usize, middle: usize) {
     if start == middle || middle == end {
         return;
     }
-    // The first list moves behind the second. What is written never overtakes what is read of that one.
-    keys.extend_from_within(start..middle);
-    let (mut first, mut second, mut written) = (end, middle, start);
-    while first < keys.len() && second < end {
-        let (a, b) = (keys[first], keys[second]);
-        keys[written] = select_unpredictable(a < b, b, a);
-        first += usize::from(!a.lt(&b));
-        second += usize::from(!b.lt(&a));
-        written += 1;
+    // The second list is mostly short. From a copy, its keys are put in from the least one up.
+    keys.extend_from_within(middle..);
+    let (list, second) = keys[start..].split_at_mut(end - start);
+    let mut first_end = middle - start;
+    let mut has_repeated = false;
+    for (at, key) in second.iter().enumerate().rev() {
+        while first_end > 0 && list[first_end - 1] < *key {
+            list[first_end + at] = list[first_end - 1];
+            first_end -= 1;
+        }
+        has_repeated |= first_end > 0 && list[first_end - 1] == *key;
+        list[first_end + at] = *key;
     }
-    let rest = if second < end { second..end } else { first..keys.len() };
-    keys.copy_within(rest.clone(), written);
-    keys.truncate(written + rest.len());
+    keys.truncate(end);
+    if has_repeated {
+        let mut list = keys.split_off(start);
+        list.dedup();
+        keys.append(&mut list);
+    }
 }

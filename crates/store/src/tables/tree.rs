@@ -387,11 +387,11 @@ impl<'t> Page<'t> {
     }
 }
 
-/// The first eight bytes mostly decide.
+/// The first 16 bytes mostly decide: the run, the prefix and most of the time.
 #[inline]
 fn is_less(a: &[u8], b: &[u8]) -> bool {
     match (a.first_chunk(), b.first_chunk()) {
-        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a) < u64::from_be_bytes(*b),
+        (Some(a), Some(b)) if a != b => u128::from_be_bytes(*a) < u128::from_be_bytes(*b),
         _ => a < b,
     }
 }

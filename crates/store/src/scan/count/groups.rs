@@ -11,6 +11,7 @@ use super::unseen;
 use crate::error::ReadError;
 use crate::limits::{COUNT_CHUNK_ENTRIES, COUNT_UNREAD_ENTRIES_MIN, READ_BATCH_EVENTS};
 use crate::options::Meter;
+use crate::scan::entry::Entry;
 use crate::scan::merge::Window;
 use crate::scan::plan::classes_of;
 use crate::snapshot::batches::Extent;
@@ -36,13 +37,19 @@ impl Total {
 pub(super) struct GroupCount {
     filter: Filter,
     viewer: Arc<Viewer>,
-    window: Window,
-    /// The groups that are left, the next one last. No event is in two of them.
-    groups: Vec<(Group, Subject)>,
-    /// The last key that was taken from the next group.
-    last_key: Option<IndexKey>,
+    oldest: Timestamp,
+    /// Those that are left, the next one last. No event is in two of them.
+    walks: Vec<Walk>,
     /// Events that must be read.
     unread: Vec<Seq>,
+}
+
+/// The keys of a group that are less than `below`.
+#[derive(Clone, Copy)]
+struct Walk {
+    group: Group,
+    subject: Subject,
+    below: Entry,
 }
 
 /// What the events of a group have in common.
@@ -80,8 +87,10 @@ impl GroupCount {
             }
             _ => return None,
         };
+        let walk = |(group, subject)| Walk { group, subject, below: window.below };
+        let walks = groups.into_iter().map(walk).collect();
         let viewer = Arc::clone(viewer);
-        Some(Self { filter, viewer, window, groups, last_key: None, unread: Vec::new() })
+        Some(Self { filter, viewer, oldest: window.oldest, walks, unread: Vec::new() })
     }
 
     /// Adds to the total until the time is over. True if nothing is left.
@@ -96,9 +105,11 @@ impl GroupCount {
         // Made when it is needed. It stays empty if keys tell too little at the moment.
         let mut left_out = None;
         loop {
-            match self.groups.last() {
-                Some(&(group, subject)) if self.unread.len() < READ_BATCH_EVENTS => {
-                    self.take_keys(group, snapshot, &mut keys)?;
+            let has_room = self.unread.len() < READ_BATCH_EVENTS;
+            match self.walks.pop_if(|_| has_room) {
+                Some(walk) => {
+                    self.take_keys(walk, snapshot, &mut keys)?;
+                    let subject = walk.subject;
                     let is_tag = subject == Subject::TagValue;
                     if left_out.is_none() && (is_tag || keys.len() >= COUNT_UNREAD_ENTRIES_MIN) {
                         // The key of a tag tells whether its event expires.
@@ -109,9 +120,9 @@ impl GroupCount {
                         _ => self.unread.extend(keys.iter().map(IndexKey::seq)),
                     }
                 }
-                _ => self.read_batch(snapshot, now, total)?,
+                None => self.read_batch(snapshot, now, total)?,
             }
-            if self.groups.is_empty() && self.unread.is_empty() {
+            if self.walks.is_empty() && self.unread.is_empty() {
                 return Ok(true);
             }
             if meter.is_late() {
@@ -120,20 +131,22 @@ impl GroupCount {
         }
     }
 
-    /// Replaces `keys` by the next ones of the group, and goes on to the next group after its last.
+    /// Replaces `keys` by the next ones of the walk, and puts back what is left of it.
     fn take_keys(
         &mut self,
-        group: Group,
+        walk: Walk,
         snapshot: &Snapshot<'_>,
         keys: &mut Vec<IndexKey>,
     ) -> Result<(), ReadError> {
-        let below = self.last_key.take().unwrap_or_else(|| self.window.below.key(group.prefix));
         keys.clear();
-        let span = group.between(self.window.oldest, below);
-        if snapshot.read_index(span, COUNT_CHUNK_ENTRIES, keys)? {
-            self.last_key = keys.last().copied();
-        } else {
-            self.groups.pop();
+        let span = walk.group.between(self.oldest, walk.below.key(walk.group.prefix));
+        if snapshot.read_index(span, COUNT_CHUNK_ENTRIES, keys)?
+            && let Some(last) = keys.last()
+        {
+            // A count needs no order, so the classes of a large group are not merged any further.
+            let below = Entry::of_key(last);
+            let groups = walk.group.classes.each().map(|classes| Group { classes, ..walk.group });
+            self.walks.extend(groups.map(|group| Walk { group, below, ..walk }));
         }
         Ok(())
     }

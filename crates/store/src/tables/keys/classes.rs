@@ -50,6 +50,11 @@ impl Classes {
         self.0 & other.0 != 0
     }
 
+    /// A set for each class.
+    pub(crate) fn each(self) -> impl Iterator<Item = Self> {
+        (0..u64::BITS).map(move |class| Self(self.0 & 1 << class)).filter(|one| *one != Self::NONE)
+    }
+
     pub(crate) fn last(self) -> Option<u32> {
         self.0.checked_ilog2()
     }

@@ -125,13 +125,25 @@ impl KeyBlock<'_> {
         BlockGroup { prefix, positions: start..end, start }
     }
 
-    /// The position of the first key in a part of a group that is not below a bound with its prefix.
+    /// The positions of a group's keys that are in a range, which has the prefix of the first class.
     #[inline]
-    pub(super) fn count_below_in(&self, positions: Range<usize>, bound: &IndexKey) -> usize {
+    pub(super) fn within(&self, group: &BlockGroup, range: &Range<IndexKey>) -> Range<usize> {
+        let Range { start, end } = group.positions;
+        if let Self::Packed(packed) = self {
+            let columns = packed.key_columns();
+            let end = columns.count_below(start..end, &range.end);
+            return columns.count_below(start..end, &range.start)..end;
+        }
+        let end = self.count_below_in(start..end, &range.end.with_prefix(group.prefix));
+        self.count_below_in(start..end, &range.start.with_prefix(group.prefix))..end
+    }
+
+    /// The first of these positions whose key is not below the bound. Not for a packed block.
+    #[inline]
+    fn count_below_in(&self, positions: Range<usize>, bound: &IndexKey) -> usize {
         match self {
             Self::InMemory(keys) => positions.start + count_below(&keys[positions], bound),
-            Self::Unpacked(_) => search(positions, |at| self.whole_key(at) < *bound),
-            Self::Packed(packed) => packed.count_below_in(positions, bound),
+            _ => search(positions, |at| self.whole_key(at) < *bound),
         }
     }
 

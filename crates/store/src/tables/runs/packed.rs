@@ -259,27 +259,10 @@ impl<'t> Packed<'t> {
         search(0..self.header.groups(), |group| prefixes.get(group) <= stored)
     }
 
-    /// The position of the first key in a group that is not below a bound with its prefix.
-    #[inline]
-    pub(super) fn count_below_in(&self, group: Range<usize>, bound: &IndexKey) -> usize {
-        let columns = self.key_columns();
-        let bound_time = bound.time().0;
-        let is_below = |at| match columns.times.get(at) {
-            time if time == bound_time => columns.key(bound.prefix(), at) < *bound,
-            time => time < bound_time,
-        };
-        // Most bounds lie before or after all events of a group.
-        match group.clone().next_back() {
-            _ if bound_time < columns.times.base => group.start,
-            Some(last) if !is_below(last) => search(group.start..last, is_below),
-            _ => group.end,
-        }
-    }
-
     pub(super) fn count_below(&self, bound: &IndexKey) -> usize {
         let Some(group) = self.groups_through(bound.prefix()).checked_sub(1) else { return 0 };
         if self.prefix(group) == bound.prefix() {
-            self.count_below_in(self.group(group), bound)
+            self.key_columns().count_below(self.group(group), bound)
         } else {
             self.group(group).end
         }
@@ -308,6 +291,27 @@ pub(super) struct KeyColumns<'t> {
 }
 
 impl KeyColumns<'_> {
+    /// The position of the first key in a part of a group that is not below a bound. Prefixes are not compared.
+    #[inline(always)]
+    pub(super) fn count_below(&self, positions: Range<usize>, bound: &IndexKey) -> usize {
+        let time = bound.time().0;
+        // Most bounds lie before or after all events of a group.
+        match positions.clone().next_back() {
+            _ if time < self.times.base => positions.start,
+            Some(last) if self.times.get(last) >= time => self.search_below(positions, bound),
+            _ => positions.end,
+        }
+    }
+
+    fn search_below(&self, positions: Range<usize>, bound: &IndexKey) -> usize {
+        let time = bound.time().0;
+        let start = search(positions.clone(), |at| self.times.get(at) < time);
+        if start == positions.end || self.times.get(start) > time {
+            return start;
+        }
+        search(start..positions.end, |at| self.key(bound.prefix(), at) < *bound)
+    }
+
     #[inline(always)]
     pub(super) fn key(&self, prefix: Prefix, at: usize) -> IndexKey {
         IndexKey::from(KeyFields {

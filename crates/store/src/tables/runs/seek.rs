@@ -93,11 +93,7 @@ impl<'t> Pieces<'t> {
             if self.classes.last() != Some(class) {
                 continue;
             }
-            let count_below = |positions, bound: IndexKey| {
-                self.block.count_below_in(positions, &bound.with_prefix(group.prefix))
-            };
-            let end = count_below(group.positions.clone(), range.end);
-            let start = count_below(group.positions.start..end, range.start);
+            let Range { start, end } = self.block.within(&group, range);
             if start > 0 {
                 self.classes = self.classes.below(class);
             }
