@@ -279,10 +279,8 @@ impl<'t> Tree<'t> {
                 *found = Some(node);
             }
         }
-        if N > 1 && residency.is_cold() {
-            let long = nodes.iter().flatten().filter(|node| node.long_page().is_some());
-            let long = long.filter_map(|node| self.value(node));
-            prefetch(long.map(|value| &value[..value.len().min(PREFETCHED_RECORD_BYTES_MAX)]));
+        if N > 1 && nodes.iter().flatten().any(|node| node.long_page().is_some()) {
+            self.touch_long_values(&nodes);
         }
         let mut values = [None; N];
         for (node, value) in nodes.iter().zip(&mut values) {
@@ -291,6 +289,23 @@ impl<'t> Tree<'t> {
             }
         }
         Some(values)
+    }
+
+    /// A long value has pages of its own, which the processor, or the disk, fetches together.
+    fn touch_long_values<const N: usize>(self, nodes: &[Option<Node<'t>>; N]) {
+        let long = nodes.iter().flatten().filter(|node| node.long_page().is_some());
+        let mut beginnings = [&[][..]; N];
+        for (beginning, value) in
+            beginnings.iter_mut().zip(long.filter_map(|node| self.value(node)))
+        {
+            *beginning = &value[..value.len().min(PREFETCHED_RECORD_BYTES_MAX)];
+        }
+        let beginnings = beginnings.into_iter().take_while(|beginning| !beginning.is_empty());
+        if self.map.residency.is_cold() {
+            prefetch(beginnings);
+        } else {
+            black_box(beginnings.fold(0, |touched, beginning| touched ^ beginning[0]));
+        }
     }
 
     #[inline]
