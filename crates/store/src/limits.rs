@@ -239,6 +239,9 @@ pub(crate) const COUNT_CHUNK_ENTRIES: usize = if cfg!(test) { 100 } else { 2_048
 /// Entries of an author from which a count gathers the expired events, instead of reading so many records.
 pub(crate) const COUNT_UNREAD_ENTRIES_MIN: usize = 8;
 
+/// Items of a set for NIP-77 that are gathered before its index entries are counted: about 0.5 ms.
+pub(crate) const UNCOUNTED_SET_ITEMS_MAX: usize = if cfg!(test) { 10 } else { 1_024 };
+
 /// Groups of authors up to which a count opens them without a look at other indexes: about 0.1 ms.
 pub(crate) const COUNT_GROUPS_UNPLANNED: usize = 64;
 

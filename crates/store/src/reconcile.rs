@@ -19,6 +19,7 @@ use zeolite_reconcile::{SetItem, SortedSet};
 use self::view::LiveView;
 use crate::Store;
 use crate::error::ReadError;
+use crate::limits::UNCOUNTED_SET_ITEMS_MAX;
 use crate::options::SliceBudget;
 use crate::scan::count::{Count, is_matched_by_index};
 use crate::scan::{Scan, ScanOptions, ScanState};
@@ -94,7 +95,7 @@ impl LiveSet {
 /// A set that is being built for one session, in slices like those of a [`Scan`].
 pub struct SetBuild {
     /// Present until index entries are counted, so that a set that is too large is not built in
-    /// vain.
+    /// vain. Most sets are whole before they are large enough for that.
     count: Option<Count>,
     scan: Scan,
     items: Vec<SetItem>,
@@ -130,7 +131,9 @@ impl SetBuild {
     /// Goes on with the work, within the budget. Events that are expired at `now` are left out. Not
     /// to be called again after anything but [`BuildState::More`].
     pub fn slice(&mut self, now: Timestamp, budget: SliceBudget) -> Result<BuildState, ReadError> {
-        if let Some(count) = &mut self.count {
+        if self.items.len() >= UNCOUNTED_SET_ITEMS_MAX
+            && let Some(count) = &mut self.count
+        {
             let total = count.slice(now, budget)?;
             if count.counted() > self.items_max as u64 {
                 return Ok(BuildState::TooMany);
@@ -157,14 +160,14 @@ impl SetBuild {
 
     /// True when all items are there, or one too many.
     fn gather(&mut self, now: Timestamp, budget: SliceBudget) -> Result<bool, ReadError> {
-        let items = &mut self.items;
+        let (items, is_counted) = (&mut self.items, self.count.is_none());
         let wanted = self.limit.min(self.items_max.saturating_add(1));
         if items.len() >= wanted {
             return Ok(true);
         }
         let state = self.scan.slice(now, budget, &mut |_, event| {
             items.push(SetItem { timestamp: event.created_at().0, id: event.id().0 });
-            items.len() < wanted
+            items.len() < wanted && (is_counted || items.len() < UNCOUNTED_SET_ITEMS_MAX)
         })?;
         Ok(state != ScanState::More || items.len() >= wanted)
     }

@@ -5,9 +5,11 @@ use crate::test_store::TestStore;
 use crate::test_store::sets::{assert_sets, built, scanned, with_view, without_kinds};
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
-use zeolite_proto::{EventId, Filter, Kind};
+use zeolite_proto::{EventId, Filter, Kind, Timestamp};
 use zeolite_reconcile::{Edge, Set};
-use zeolite_store::{Durability, Options, ReconcileSet, SetOptions, SliceBudget, Store};
+use zeolite_store::{
+    BuildState, Durability, Options, ReconcileSet, SetBuild, SetOptions, SliceBudget, Store,
+};
 use zeolite_testkit::{Factory, TestRng, Universe};
 
 const NOW: u64 = 2_000;
@@ -250,6 +252,38 @@ fn built_sets_obey_cap_and_limit() {
     assert!(built(r#"{"limit":61}"#, &[], 59).is_none());
     let two = built(r#"{"limit":2}"#, &[], 1);
     assert!(two.is_none(), "a limit above the cap does not help");
+}
+
+/// A small set is not worth a count. A large one is counted before its items take memory.
+#[test]
+fn small_set_takes_one_slice_and_large_set_is_not_built_in_vain() {
+    let mut factory = Factory::unsigned(1);
+    let kind = |at: u64| if at < 50 { 7 } else { 1 };
+    let events: Vec<_> =
+        (0..4_050).map(|at| factory.draft(0).kind(kind(at)).at(at).build()).collect();
+    let mut test = TestStore::new(options());
+    test.admit(&events, NOW);
+    let viewer = without_kinds(&[]);
+    let build = |json, items_max| {
+        let options = SetOptions { viewer: &viewer, items_max };
+        match test.store().reconcile_set(&filter(json), options) {
+            ReconcileSet::Build(build) => build,
+            ReconcileSet::Live(_) => panic!("{json} is kept"),
+        }
+    };
+    let slice = |build: &mut SetBuild| build.slice(Timestamp(NOW), SliceBudget::UNLIMITED).unwrap();
+    let state = slice(&mut build(r#"{"kinds":[7]}"#, 3_999));
+    assert!(matches!(state, BuildState::Done(set) if set.len() == 50));
+
+    let mut large = build(r#"{"kinds":[1]}"#, 3_999);
+    assert!(matches!(slice(&mut large), BuildState::More));
+    assert!(matches!(slice(&mut large), BuildState::TooMany));
+    assert!(large.memory_bytes() <= 1_024 * size_of::<zeolite_reconcile::SetItem>());
+
+    let notes = filter(r#"{"kinds":[1]}"#);
+    let options = SetOptions { viewer: &viewer, items_max: 4_000 };
+    let set = built(test.store(), &notes, options, NOW, SliceBudget::UNLIMITED).unwrap();
+    assert_eq!(set.items(), scanned(test.store(), &notes, &[], NOW).items());
 }
 
 /// Beside a writer nothing is kept: its removals would go unnoticed.
