@@ -383,6 +383,9 @@ pub(crate) const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
 /// thread takes to parse one read of [`READ_TURN_BYTES`].
 pub(crate) const INLINE_SLICE_MAX: Duration = Duration::from_micros(250);
 
+/// The bytes of a message of NIP-77 and of its set, up to which such a slice answers it: 1,600 items.
+pub(crate) const INLINE_RECONCILE_BYTES_MAX: usize = 64 << 10;
+
 /// The time of such slices, as a multiple of the time without them: they take four fifths of a
 /// thread at most. A client that waits for each answer before it asks again stays below that.
 pub(crate) const INLINE_WORK_FACTOR: u32 = 4;

@@ -268,8 +268,7 @@ impl ConnReader<'_> {
             return open.end_with(too_fast(), None);
         }
         self.app.metrics.jobs.reconcile.increment(1);
-        let job = Job::Reconcile(ReconcileJob::new(Arc::clone(open), message));
-        self.app.scheduler.push_when_room(self.conn, job).await;
+        self.start(Job::Reconcile(ReconcileJob::new(Arc::clone(open), message))).await;
     }
 
     fn end_reconciliation(&mut self, key: NegKey) {

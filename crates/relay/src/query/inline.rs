@@ -3,7 +3,7 @@
 //! Most answers fit into one slice, and waking a query worker costs as much as a short answer. But
 //! other sockets wait for this thread, so a job goes to the workers as it is if
 //!
-//! - it is a search or has many walks, or its client's outbox is full;
+//! - it is a search, has many walks or reconciles a large set, or its client's outbox is full;
 //! - any job waits for a worker, or its connection has one: nobody loses a turn;
 //! - queries have used up their share of the thread's time;
 //! - a slice has waited for the disk lately.

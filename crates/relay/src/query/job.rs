@@ -119,7 +119,8 @@ impl Job {
         match self {
             Self::Query(query) => !query.is_large && query.subscription.search.is_none(),
             Self::Count(count) => !count.is_large,
-            Self::Replay(_) | Self::Reconcile(_) | Self::Withheld(_) => false,
+            Self::Reconcile(job) => job.begins_quickly(),
+            Self::Replay(_) | Self::Withheld(_) => false,
         }
     }
 

@@ -1,13 +1,14 @@
 use serde_json::json;
 use tempfile::TempDir;
 use zeolite_proto::{EventParser, Filter, SubId, Timestamp, Verified};
-use zeolite_session::SubKey;
+use zeolite_session::{NegKey, SubKey};
 use zeolite_store::Options;
 use zeolite_testkit::Factory;
 
 use super::*;
-use crate::config::QueryConfig;
+use crate::config::{NegentropyConfig, QueryConfig};
 use crate::live::subscription::Subscription;
+use crate::query::reconcile::{ReconcileJob, Reconciliations};
 
 /// A store of three events, and slices of two.
 struct Fixture {
@@ -71,6 +72,24 @@ fn worker_goes_on_behind_the_first_slice() {
 #[test]
 fn query_with_many_walks_is_left_to_the_workers() {
     assert!(Fixture::new().declines(Filter::new().kinds(0..2_000)));
+}
+
+#[test]
+fn only_small_reconciliation_needs_no_worker() {
+    let declines = |filter, message_bytes| {
+        let fixture = Fixture::new();
+        let all = Reconciliations::new(NegentropyConfig::default(), Arc::default());
+        let open = all.open(&fixture.conn, NegKey(1), SubId::new("n").unwrap(), filter);
+        let job = Job::Reconcile(ReconcileJob::new(open, vec![0x61; message_bytes]));
+        let ran = fixture.inline.run(&fixture.scheduler, &fixture.conn, job, &Metrics::default());
+        let is_declined = matches!(ran, Inline::Declined(_));
+        assert_eq!(fixture.verbs() == [json!("NEG-MSG")], !is_declined);
+        is_declined
+    };
+    assert!(!declines(Filter::new().kinds([1]), 1));
+    assert!(declines(Filter::new().kinds([1]), 100_000));
+    assert!(declines(Filter::new().kinds(0..2_000), 1));
+    assert!(declines(Filter::new(), 1));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use zeolite_websocket::push_text;
 
 use super::{ItemSet, Reconciliation};
+use crate::limits::{INLINE_RECONCILE_BYTES_MAX, SMALL_QUERY_WALKS_MAX};
 use crate::query::{JobStatus, QueryContext};
 
 pub(crate) struct ReconcileJob {
@@ -70,6 +71,15 @@ impl ReconcileJob {
         self.reconciliation
             .is_active()
             .then(|| serde_json::json!(["NEG-MSG", sub, message]).to_string())
+    }
+
+    /// Whether the message and the set are small, and the set is built from a few walks. The filter of a set that
+    /// the store keeps has no values, and a view of such a set may take long.
+    pub(crate) fn begins_quickly(&self) -> bool {
+        let Reconciliation { filter, set_bytes, .. } = &*self.reconciliation;
+        let bytes = self.message.len() + set_bytes.load(Ordering::Relaxed);
+        (1..=SMALL_QUERY_WALKS_MAX).contains(&filter.value_count())
+            && bytes <= INLINE_RECONCILE_BYTES_MAX
     }
 
     /// Builds the set, or answers, for a slice of time.
