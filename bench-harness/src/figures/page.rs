@@ -156,15 +156,11 @@ impl<'a> Run<'a> {
     }
 
     fn summary(&self) -> anyhow::Result<Table> {
-        let (query, questions) = self.questions("query")?;
         let ingest = self.rows("ingest");
         let transfer = self.rows("transfer");
         let lines = [
             ("ingest over 4 sockets, events/s", ingest.pair("4x200 new", RATE)?),
             ("import, events/s", transfer.pair("import", RATE)?),
-            ("queries over 8 sockets, geometric mean, answers/s", query.mean(&questions, ANSWERS)?),
-            ("500 newest notes of 150 authors, p50, ms", query.pair("follow-feed", EOSE)?),
-            ("500 gift wraps after a login, p50, ms", self.rows("messenger").pair("inbox", EOSE)?),
             ("store without the search index, bytes/event", transfer.pair("import", STORE_BYTES)?),
             ("idle connection, bytes", self.rows("connections").pair("n=15000", IDLE_BYTES)?),
         ];
