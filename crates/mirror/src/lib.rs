@@ -20,6 +20,8 @@ mod settings;
 pub use address::{AddressError, RelayAddress};
 #[doc(hidden)]
 pub use collector::PUBLIC_IDS_FILE;
+#[doc(hidden)]
+pub use machine::reports_event_rate;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits,
     Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits,

@@ -25,6 +25,7 @@ mod collection;
 mod coverage;
 mod interface;
 mod into_relay;
+mod kinds;
 mod limits;
 mod lists;
 mod members;
@@ -55,6 +56,7 @@ pub use interface::{
 };
 pub use limits::{Limits, RelayLimits};
 pub use lists::split_filter;
+pub use peer::reports_event_rate;
 pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
 pub use record::Record;
@@ -115,7 +117,7 @@ pub struct Machine {
     failed: u32,
     /// The number of duplicates when the catch-up began.
     duplicates_before: u64,
-    /// The upstream has refused a login that only private messages need.
+    /// The upstream has refused the login, and is read without it.
     refused_login: Option<String>,
     /// Something was handled since the latest effects were worked out.
     is_stale: bool,

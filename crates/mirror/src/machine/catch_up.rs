@@ -14,6 +14,8 @@ mod work;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use zeolite_proto::Kind;
+
 use self::comparing::{Comparing, SampleSizes, Thrift};
 use self::list_check::ListCheck;
 use self::offering::Offering;
@@ -21,9 +23,12 @@ use self::reading::Reading;
 use self::work::Setback;
 pub(super) use self::work::Work;
 use super::interface::{ComparisonId, Differences, ReconcileError};
+use super::kinds::is_rare;
 use super::limits::PIECES_MAX;
 use super::lists::{List, ListLimits};
-use super::peer::{DownloadEvent, PageEvent, Probed, Refusal, Refused, SessionEvent};
+use super::peer::{
+    DownloadEvent, Knowledge, PageEvent, Probed, Refusal, Refused, SessionEvent, denies_negentropy,
+};
 use super::progress::Cause;
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
@@ -170,8 +175,9 @@ impl CatchUp {
     }
 
     /// Has NIP-77 tried again.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn renew(&mut self, known: &mut Knowledge) {
         self.no_negentropy = None;
+        known.forget_no_negentropy();
     }
 
     pub(super) fn begin(&mut self, occasion: Occasion, work: &mut Work<'_>) {
@@ -222,6 +228,7 @@ impl CatchUp {
             && habits.lists == self.planned_for;
         let is_checked = (habits.checked_lists == Some(self.planned_for) || can_wait)
             && habits.checked_people >= self.checked_people;
+        windows.retain(|window| !is_rare(&window.piece.filter));
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
@@ -272,6 +279,9 @@ impl CatchUp {
             Mode::Req => None,
             _ => contradiction.map(Observation::Contradicted),
         };
+        if self.settings.mode == Mode::Auto && self.no_negentropy.is_none() {
+            self.no_negentropy = work.peer.known().no_negentropy(work.peer.wall());
+        }
         let reason = reason.or(self.no_negentropy.clone().map(Observation::NoNegentropy));
         if reason.is_some() || self.settings.mode == Mode::Req {
             reason.into_iter().for_each(|reason| work.evidence.add(reason));
@@ -297,7 +307,11 @@ impl CatchUp {
 
     fn read(&mut self, mut windows: Vec<Window>, work: &mut Work<'_>) -> Stage {
         if let Some(Observation::NoNegentropy(refused)) = work.evidence.first(Cause::NoNegentropy) {
-            self.no_negentropy = Some(refused.clone());
+            let is_news = self.no_negentropy.replace(refused.clone()).is_none();
+            if is_news && refused.kind == Refusal::Final && denies_negentropy(&refused.text) {
+                let wall = work.peer.wall();
+                work.peer.known_mut().note_no_negentropy(refused.text.clone(), wall);
+            }
         }
         if self.settings.mode == Mode::Negentropy {
             windows.clear();
@@ -343,10 +357,21 @@ impl CatchUp {
                 self.plan(work);
             }
             Some(Setback::Refused(window, refused))
-                if self.shorten_lists(&window, &refused, work) =>
+                if self.change_pieces(&window, &refused, work) =>
             {
                 work.peer.note_gain();
                 self.plan(work);
+            }
+            Some(Setback::Refused(window, refused))
+                if self.costs_only_its_kinds(&window, &refused) =>
+            {
+                let kinds = window.piece.filter.kinds.as_deref().unwrap_or_default().to_vec();
+                work.evidence.add(Observation::KindsRefused { kinds, text: refused.text });
+                match &mut self.stage {
+                    Stage::Comparing(comparing) => comparing.skip(&window),
+                    Stage::Reading(reading) => reading.skip(&window),
+                    _ => {}
+                }
             }
             Some(Setback::Refused(window, refused)) => match &mut self.stage {
                 Stage::Comparing(comparing) => comparing.leave(window, refused, work),
@@ -355,6 +380,46 @@ impl CatchUp {
             },
         }
         true
+    }
+
+    /// Whether a refused window has only kinds that the upstream has named, or private ones that the filter does
+    /// not name, while other kinds are left to copy. Without deletions those could not be judged.
+    fn costs_only_its_kinds(&self, window: &Window, refused: &Refused) -> bool {
+        let filter = &window.piece.filter;
+        let rules = self.planned_for.kind_rules;
+        let is_private = rules.needs_kinds && refused.kind == Refusal::Auth;
+        let is_deletion = |kind: &Kind| [Kind::DELETION, Kind::VANISH].contains(kind);
+        let is_served = |other: &Window| !rules.is_apart(&other.piece.filter);
+        (refused.is_about_kinds() || is_private)
+            && rules.is_apart(filter)
+            && !filter.kinds.iter().flatten().any(is_deletion)
+            && self.scope.windows(Role::Main, self.planned_for).iter().any(is_served)
+    }
+
+    /// Has the filters cut so that a refusal costs only what is refused. False if that cannot help.
+    fn change_pieces(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
+        let filter = &window.piece.filter;
+        if is_rare(filter) {
+            return false;
+        }
+        if work.peer.known_mut().set_kinds_apart(filter, refused) {
+            return true;
+        }
+        if refused.is_about_kinds() && self.planned_for.kind_rules.is_apart(filter) {
+            return false;
+        }
+        let demands_kinds = refused.is_about_kinds() && filter.kinds.is_none();
+        if !demands_kinds && self.shorten_lists(window, refused, work) {
+            return true;
+        }
+        let may_get_kinds = filter.kinds.is_none()
+            && refused.is_objection()
+            && !self.planned_for.kind_rules.needs_kinds
+            && !work.coverage.has(window.piece.key);
+        if may_get_kinds {
+            work.peer.known_mut().note_kindless_refusal(refused.clone());
+        }
+        may_get_kinds
     }
 
     /// Has the filters cut into smaller pieces. False if that cannot help.
@@ -371,6 +436,10 @@ impl CatchUp {
             return false;
         };
         let mut lists = work.peer.known().lists();
+        // A relay that refuses a filter with kinds as it has refused one without does not object to their number.
+        if list == List::Kinds && work.peer.known().kindless_refusal() == Some(refused) {
+            return false;
+        }
         lists.shorten(list, filter);
         let is_few = self.scope.count_pieces(lists) <= PIECES_MAX;
         if is_few {

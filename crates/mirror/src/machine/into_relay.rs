@@ -279,7 +279,7 @@ impl IntoRelay {
                 }
             }
             PeerEvent::LoggedIn | PeerEvent::Gap => self.events.push_back(IntoEvent::ShowsMore),
-            PeerEvent::LoginRefused { text, is_optional: false } => {
+            PeerEvent::LoginRefused { text, is_served: false } => {
                 self.fail(format!("the login is refused: {text}"));
             }
             PeerEvent::Fault(reason) if self.peer.is_up() => self.lose(reason),

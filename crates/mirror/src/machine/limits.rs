@@ -59,7 +59,7 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Connections in a row without any progress until a mirror that ends by itself gives up.
 pub(super) const FRUITLESS_CONNECTIONS_MAX: u32 = 5;
 
-/// Connections on which the upstream sends nothing at all until a collector's visit gives up.
+/// Connections on which the upstream answers nothing until a collector's visit gives up.
 pub(super) const SILENT_CONNECTIONS_MAX: u64 = 2;
 
 /// Events that a machine may ask for however small its share of a pool's memory is.

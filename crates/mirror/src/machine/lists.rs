@@ -5,6 +5,8 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::Filter;
 
+use super::kinds::{KindRules, is_rare};
+
 /// Values of one list that nearly every relay takes, and reads to the end.
 const VALUES_MAX: usize = 100;
 
@@ -70,18 +72,26 @@ impl List {
     }
 }
 
-/// How many values of each list one request has at most.
+/// How many values of each list one request has at most, and which kinds it has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ListLimits {
     ids: usize,
     authors: usize,
     kinds: usize,
     tags: usize,
+    #[serde(skip)]
+    pub kind_rules: KindRules,
 }
 
 impl Default for ListLimits {
     fn default() -> Self {
-        Self { ids: VALUES_MAX, authors: VALUES_MAX, kinds: VALUES_MAX, tags: VALUES_MAX }
+        Self {
+            ids: VALUES_MAX,
+            authors: VALUES_MAX,
+            kinds: VALUES_MAX,
+            tags: VALUES_MAX,
+            kind_rules: KindRules::default(),
+        }
     }
 }
 
@@ -102,18 +112,34 @@ impl ListLimits {
         *limit = smaller.unwrap_or(1).min(*limit);
     }
 
-    /// How many filters [`split`](Self::split) returns.
-    pub(super) fn count(mut self, filter: &Filter) -> usize {
-        let parts = List::all(filter).map(|list| list.len(filter).div_ceil(1.max(*self.of(list))));
-        parts.fold(1, usize::saturating_mul)
+    /// How many values of a list go into one piece.
+    fn size(mut self, list: List, filter: &Filter) -> usize {
+        if list == List::Kinds && self.kind_rules.needs_kinds && is_rare(filter) {
+            return list.len(filter);
+        }
+        1.max(*self.of(list))
     }
 
-    /// Filters within the limits that together match what `filter` matches.
-    pub(super) fn split(mut self, filter: &Filter) -> Vec<Filter> {
+    /// How many filters [`split`](Self::split) returns.
+    pub(super) fn count(self, filter: &Filter) -> usize {
+        let mut total = 0_usize;
+        for part in &self.kind_rules.split(filter) {
+            let cuts = List::all(part).map(|list| list.len(part).div_ceil(self.size(list, part)));
+            total = total.saturating_add(cuts.fold(1, usize::saturating_mul));
+        }
+        total
+    }
+
+    /// Filters within the limits that together match the stored events that `filter` matches.
+    pub(super) fn split(self, filter: &Filter) -> Vec<Filter> {
+        self.kind_rules.split(filter).iter().flat_map(|part| self.split_lists(part)).collect()
+    }
+
+    fn split_lists(self, filter: &Filter) -> Vec<Filter> {
         let mut pieces = vec![filter.clone()];
         for list in List::all(filter) {
             let len = list.len(filter);
-            let size = 1.max(*self.of(list));
+            let size = self.size(list, filter);
             let ranges = || (0..len).step_by(size).map(|start| start..len.min(start + size));
             let cut = |piece| ranges().map(move |range| list.slice(piece, range));
             pieces = pieces.iter().flat_map(cut).collect();
@@ -143,7 +169,9 @@ mod tests {
             let events = universe.shuffled(40, rng);
             let Ok(filter) = Filter::from_json(&universe.filter(rng).to_string()) else { return };
             let [ids, authors, kinds, tags] = [(); 4].map(|()| rng.random_range(1..3));
-            let limits = ListLimits { ids, authors, kinds, tags };
+            let mut limits = ListLimits { ids, authors, kinds, tags, ..ListLimits::default() };
+            let refused = filter.kinds.iter().flatten().filter(|_| rng.random());
+            limits.kind_rules.set_apart(&refused.copied().collect::<Vec<_>>());
             let pieces = limits.split(&filter);
             assert_eq!(pieces.len(), limits.count(&filter));
             assert!(pieces.iter().all(|piece| List::all(piece).all(|list| list.len(piece) <= 2)));

@@ -42,6 +42,7 @@ use self::paging::Paging;
 pub(super) use self::paging::{Care, Flaw, PageEvent};
 use self::probe::Probe;
 pub(super) use self::probe::Probed;
+pub use self::refusal::reports_event_rate;
 pub(super) use self::refusal::{Refusal, Refused, prefix};
 pub(crate) use self::refusal::{denies_negentropy, reports_crowd};
 use self::session::Session;
@@ -71,10 +72,10 @@ pub(super) enum PeerEvent {
     Probed(Probed),
     /// The relay may show more from now on.
     LoggedIn,
-    /// The login is optional if the relay has asked for it only for private messages.
     LoginRefused {
         text: String,
-        is_optional: bool,
+        /// The relay answers the mirror without the login.
+        is_served: bool,
     },
     /// The live subscription has had a pause, in which events may have been missed.
     Gap,
@@ -223,10 +224,11 @@ impl Peer {
         self.line.connect(limits);
         self.was_asking = false;
         if self.has_key {
-            let mut windows = self.scope.windows(Role::Private, self.known().lists());
-            windows.extend(self.scope.windows(Role::Main, self.known().lists()));
-            let pieces: Vec<Filter> = windows.iter().map(|it| it.piece.filter.clone()).collect();
-            self.knock = Knock::new(&pieces, wall);
+            let pieces = |role| -> Vec<Filter> {
+                let windows = self.scope.windows(role, self.known().lists());
+                windows.iter().map(|window| window.piece.filter.clone()).collect()
+            };
+            self.knock = Knock::new(&pieces(Role::Main), &pieces(Role::Private), wall);
         }
     }
 
@@ -447,6 +449,11 @@ impl Peer {
     /// The time of day until which every new event has arrived, if the live subscription is whole.
     pub(super) fn followed_until(&self) -> Option<Timestamp> {
         self.tail.is_whole().then(|| self.wall_at(self.heard_at))
+    }
+
+    /// The relay's words if it has left events out of an answer for want of a login.
+    pub(super) fn redaction(&self) -> Option<&str> {
+        self.line.redaction()
     }
 
     pub(super) fn live_refusal(&self) -> Option<&Refused> {

@@ -139,6 +139,8 @@ pub enum Cause {
     NotRestored,
     HeldBack,
     UncheckedVersions,
+    /// The upstream refuses some kinds, and serves the others.
+    RefusedKinds,
 }
 
 impl Cause {
@@ -167,6 +169,7 @@ impl Cause {
             Self::NotRestored => "not_restored",
             Self::HeldBack => "held_back",
             Self::UncheckedVersions => "unchecked_versions",
+            Self::RefusedKinds => "refused_kinds",
         }
     }
 }

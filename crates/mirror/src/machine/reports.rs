@@ -66,7 +66,9 @@ impl Machine {
                 catch_up.take_probed(probed, &mut work);
             }
             PeerEvent::LoggedIn => self.logged_in(),
-            PeerEvent::LoginRefused { text, is_optional: true } => self.refused_login = Some(text),
+            // A collector's key is for all relays, and it reads each as far as that relay lets it.
+            PeerEvent::LoginRefused { is_served: true, .. } if self.scope.is_selection() => {}
+            PeerEvent::LoginRefused { text, is_served: true } => self.refused_login = Some(text),
             PeerEvent::LoginRefused { text, .. } if self.settings.is_bounded() => {
                 self.evidence.add(Observation::LoginRefused(text.clone()));
                 self.finish(End::LoginRefused(text));
@@ -126,7 +128,7 @@ impl Machine {
         self.memory.set_followed(None, &self.transfers);
         if self.evidence.first(Cause::PrivateKinds).is_some() {
             self.evidence.forget(Cause::PrivateKinds);
-            self.catch_up.renew();
+            self.catch_up.renew(self.peer.known_mut());
             self.restart_catch_up();
         }
     }

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use zeolite_proto::{EventRef, Filter, Kind};
 
+use super::kinds::{PRIVATE_KINDS, is_rare};
 use super::lists::ListLimits;
 use super::members::Members;
 use super::window::{Piece, Role, Window};
 use crate::settings::Settings;
-
-/// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
-const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
 
 /// What a collector copies from one upstream.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -94,6 +92,9 @@ impl Scope {
 
     /// Whether the live subscription brings all new events of a piece.
     pub(super) fn follows(&self, piece: &Piece) -> bool {
+        if is_rare(&piece.filter) {
+            return false;
+        }
         let Some(followed) = &self.followed else { return true };
         piece.members().is_some_and(|Members { shape, people }| {
             people.iter().all(|person| followed.members.contains(&(*shape, *person)))

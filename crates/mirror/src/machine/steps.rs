@@ -69,7 +69,7 @@ impl Machine {
         if due == Due::Timer {
             self.peer.renew();
             self.into.iter_mut().for_each(|into| into.renew());
-            self.catch_up.renew();
+            self.catch_up.renew(self.peer.known_mut());
             self.transfers.forget_failures();
             self.evidence.forget(Cause::NotAccepted);
         }
@@ -134,6 +134,9 @@ impl Machine {
         let mut evidence = self.evidence.clone();
         if let Some(refused) = self.peer.live_refusal() {
             evidence.add(Observation::LiveRefused(refused.text.clone()));
+        }
+        if let Some(text) = self.peer.redaction() {
+            evidence.add(Observation::Redacted(text.to_owned()));
         }
         let (end, findings) = conclude(&self.settings, &self.scope, &evidence);
         self.progress.findings = findings;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Kind};
 
 use super::peer::{Flaw, Refusal, Refused};
 use super::progress::{Cause, End, Finding};
@@ -25,6 +25,13 @@ pub(super) enum Observation {
         text: String,
     },
     DeletionsRefused(String),
+    /// The upstream names these kinds as the reason of a refusal, and serves the others.
+    KindsRefused {
+        kinds: Vec<Kind>,
+        text: String,
+    },
+    /// The upstream has ended answers with these words, and left out events that need a login.
+    Redacted(String),
     /// The pages of this span have a flaw.
     Unread {
         span: Span,
@@ -78,6 +85,7 @@ impl Observation {
         Some(match self {
             Self::Refused { .. } => Cause::Refused,
             Self::DeletionsRefused(_) => Cause::NoDeletions,
+            Self::KindsRefused { .. } => Cause::RefusedKinds,
             Self::Unread { flaw: Flaw::Dense, .. } => Cause::DenseSecond,
             Self::Unread { flaw: Flaw::IgnoresUntil, .. } => Cause::IgnoresUntil,
             Self::Unread { flaw: Flaw::Unsteady, .. } | Self::StillDiffers { .. } => {
@@ -87,7 +95,7 @@ impl Observation {
             Self::NoNegentropy(_) => Cause::NoNegentropy,
             Self::SecondTooLarge { .. } => Cause::LargeSet,
             Self::Contradicted(_) => Cause::Contradicted,
-            Self::Withheld(_) => Cause::Withheld,
+            Self::Withheld(_) | Self::Redacted(_) => Cause::Withheld,
             Self::LoginWanted(_) | Self::LoginRefused(_) => Cause::Login,
             Self::Anonymous | Self::PrivateRefused(_) => Cause::PrivateKinds,
             Self::ShowedEvents => return None,
@@ -225,6 +233,7 @@ fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settin
     };
     let events = if *count == 1 { "1 event".to_owned() } else { format!("{count} events") };
     let what = match cause {
+        Cause::Withheld if matches!(kept[0], Observation::Redacted(_)) => say(&kept[0]),
         Cause::Withheld => format!("the upstream withholds {events} that it lists"),
         Cause::TooLarge => {
             let names: Vec<String> = kept.iter().map(say).collect();
@@ -246,6 +255,14 @@ fn say(observation: &Observation) -> String {
         Observation::DeletionsRefused(text) => {
             format!("deletions are not copied: the upstream refuses the request with \"{text}\"")
         }
+        Observation::KindsRefused { kinds, text } => {
+            let numbers: Vec<String> = kinds.iter().map(|kind| kind.0.to_string()).collect();
+            let numbers = numbers.join(", ");
+            format!(
+                "events of kind {numbers} are not read: the upstream refuses them with \"{text}\""
+            )
+        }
+        Observation::Redacted(text) => format!("the upstream withholds events: \"{text}\""),
         Observation::Unread { span, flaw } => {
             let why = match flaw {
                 Flaw::Dense => "that second holds more events than a page",
@@ -302,7 +319,9 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
             "leave out --mode negentropy, so that it is read page by page"
         }
         Cause::LocalFailure => "see its log, make room if it is full, and run the mirror again",
-        Cause::Refused => "try again later, or with a filter that names fewer kinds or authors",
+        Cause::Refused => {
+            "try again later, or with a filter that names kinds and authors that the relay serves"
+        }
         Cause::IgnoresUntil | Cause::DenseSecond => {
             "mirror fewer kinds or authors at a time, or import an export of that relay"
         }
@@ -327,6 +346,9 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
             "log in with --auth-key-file; to move a relay whole, use a privileged key or its export"
         }
         Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
+        Cause::RefusedKinds => {
+            "copy these kinds from another relay, or leave them out of the filter"
+        }
         Cause::PastNotRead => "--full reads everything again",
         // No observation has these causes. A collector gives its own advice.
         Cause::NotRestored | Cause::HeldBack | Cause::UncheckedVersions => "",
@@ -364,6 +386,8 @@ mod tests {
             (Observation::NotAccepted { id, text: "error".into() }, false),
             (Observation::Contradicted("cut".into()), true),
             (Observation::Withheld(3), true),
+            (Observation::KindsRefused { kinds: vec![Kind(7)], text: "kind 7".into() }, true),
+            (Observation::Redacted("auth-required".into()), true),
             (Observation::TooLarge { id, bytes: 200_000 }, true),
             (Observation::RefusedThere("blocked".into()), true),
             (Observation::Anonymous, true),

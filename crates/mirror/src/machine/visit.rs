@@ -82,7 +82,7 @@ impl Machine {
         self.transfers.take_would_send()
     }
 
-    /// Whether the upstream has sent any message.
+    /// Whether the upstream has answered any message.
     pub(crate) fn has_answered(&self) -> bool {
         self.peer.has_answered()
     }

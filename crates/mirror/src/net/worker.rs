@@ -88,7 +88,7 @@ pub(crate) struct CaughtUp {
 /// The end of a worker.
 pub(crate) struct Ended {
     pub summary: Summary,
-    /// Whether the upstream has sent any message.
+    /// Whether the upstream has answered any message.
     pub has_answered: bool,
     /// What the dry run of a restore would send.
     pub would_send: Vec<EventId>,

@@ -163,18 +163,37 @@ fn filter_with_too_many_values_is_split() {
 }
 
 #[test]
-fn refusal_that_no_split_mends_is_quoted() {
+fn filter_without_kinds_that_is_refused_gets_all_kinds() {
     for style in [Style::Closed, Style::NoticeAndEose, Style::Notice] {
         for base in both_kinds() {
             let behaviour = Behaviour { refuses_empty_filter: true, style, ..base };
             let mut rng = rng();
-            let mut simulator = mirror(once(), behaviour, &history(30, 10, &[1]), &mut rng);
+            let mut simulator =
+                mirror(once(), behaviour, &history(30, 10, &[1, 4242, 65_535]), &mut rng);
+            assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 30), "{style:?}");
+        }
+    }
+}
+
+#[test]
+fn refusal_that_no_split_mends_is_quoted() {
+    let (events, filter) = crowd(1);
+    for style in [Style::Closed, Style::NoticeAndEose, Style::Notice] {
+        for base in both_kinds() {
+            let behaviour = Behaviour { authors_max: 0, style, ..base };
+            let mut rng = rng();
+            let settings = Settings { filter: filter.clone(), ..once() };
+            let mut simulator = mirror(settings, behaviour, &events, &mut rng);
             let end = simulator.end();
             assert!(
-                matches!(&end, End::Incomplete(why) if why.contains("no empty filters")),
+                matches!(&end, End::Incomplete(why) if why.contains("this filter is not allowed")),
                 "{style:?}: {end}"
             );
-            assert!(simulator.upstream.received < 100 && simulator.now() < Duration::from_secs(90));
+            let (received, time) = (simulator.upstream.received, simulator.now());
+            assert!(
+                received < 100 && time < Duration::from_secs(90),
+                "{style:?}: {received}, {time:?}"
+            );
         }
     }
 }

@@ -20,7 +20,8 @@ fn rng() -> TestRng {
 /// Relays with a limit for messages: stated, and unstated in both ways.
 fn limited(message_bytes_max: usize) -> [Behaviour; 3] {
     let base = Behaviour { message_bytes_max, ..Behaviour::default() };
-    let stated = Behaviour { states_message_bytes_max: true, ..base.clone() };
+    let stated =
+        Behaviour { stated_message_bytes_max: Some(message_bytes_max as u64), ..base.clone() };
     [stated, Behaviour { oversize: Oversize::Notice, ..base.clone() }, base]
 }
 

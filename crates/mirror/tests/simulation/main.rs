@@ -12,6 +12,7 @@ mod limits;
 mod local_side;
 mod network;
 mod pairs;
+mod real_relays;
 mod refusals;
 mod samples;
 mod scenarios;

@@ -270,10 +270,8 @@ impl<'r> Simulator<'r> {
         let behaviour = &relay.behaviour;
         let limits = RelayLimits {
             results_max: behaviour.stated_results_max,
-            message_bytes_max: behaviour
-                .states_message_bytes_max
-                .then_some(behaviour.message_bytes_max as u64),
-            subscriptions_max: None,
+            message_bytes_max: behaviour.stated_message_bytes_max,
+            subscriptions_max: behaviour.stated_subscriptions_max,
         };
         let wall = Timestamp(WALL + self.now.as_secs());
         self.handle(side, Input::Connected { wall, limits });

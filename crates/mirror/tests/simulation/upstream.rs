@@ -1,5 +1,14 @@
 //! A simulated relay. It reconciles by the `negentropy` crate, not by our own code.
 
+mod chorus;
+mod khatru;
+mod nosflare;
+mod nostr_rs_relay;
+mod nostream;
+mod profile;
+mod rnostr;
+mod strfry;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -11,6 +20,8 @@ use zeolite_proto::{
 };
 use zeolite_testkit::TestRng;
 
+pub(crate) use self::profile::Profile;
+use self::profile::RateCounter;
 use crate::store::Store;
 use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 
@@ -50,6 +61,7 @@ pub(crate) struct Upstream {
     now: Duration,
     /// When the messages of the last minute came that it has not dropped.
     taken: VecDeque<Duration>,
+    rate: RateCounter,
 }
 
 impl Upstream {
@@ -72,6 +84,7 @@ impl Upstream {
             refusals: Vec::new(),
             now: Duration::ZERO,
             taken: VecDeque::new(),
+            rate: RateCounter::default(),
         }
     }
 
@@ -81,6 +94,9 @@ impl Upstream {
         self.is_logged_in = false;
         self.has_sent_challenge = false;
         self.connections += 1;
+        if let Some(profile) = self.behaviour.profile {
+            return self.greet_as(profile);
+        }
         let mut out = Vec::new();
         if self.behaviour.hangs_up_before_login {
             self.challenge(&mut out);
@@ -172,6 +188,9 @@ impl Upstream {
         }
         let message = ClientMsg::parse(text, &mut EventParser::new());
         let message = message.unwrap_or_else(|error| panic!("{error}: {text}"));
+        if let Some(profile) = self.behaviour.profile {
+            return self.answer_as(profile, message);
+        }
         let mut out = Vec::new();
         let hangs_up = match &message {
             ClientMsg::Event(event) => self.behaviour.poison == Some(event.id()),
@@ -437,6 +456,17 @@ impl Upstream {
             let stated = states_cap.then_some(cap as u64);
             return send(sub.as_str(), &RelayMsg::NegErr(sub.as_str(), reason, stated), out);
         }
+        self.begin_session(sub, &events, frame_bytes_max, hex, out);
+    }
+
+    fn begin_session(
+        &mut self,
+        sub: &SubId,
+        events: &[Event],
+        frame_bytes_max: u64,
+        hex: &str,
+        out: &mut Vec<Reaction>,
+    ) {
         let mut storage = NegentropyStorageVector::new();
         for event in events {
             let view = event.view();

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use zeolite_proto::EventId;
 
+use crate::upstream::Profile;
+
 /// How a relay answers `NEG-OPEN`.
 #[derive(Clone, Debug)]
 pub(crate) enum Negentropy {
@@ -50,6 +52,8 @@ pub(crate) enum Oversize {
 /// How a relay behaves. Chances are "one in so many"; 0 is never.
 #[derive(Clone, Debug)]
 pub(crate) struct Behaviour {
+    /// A real relay, which answers in its own way. Of the other fields, only the limits and chances apply.
+    pub profile: Option<Profile>,
     pub negentropy: Negentropy,
     /// More results of a `REQ` are left out.
     pub results_max: u64,
@@ -114,7 +118,8 @@ pub(crate) struct Behaviour {
     /// Names of messages are in lower case, and `ERROR: ` stands before prefixes.
     pub spells_differently: bool,
     pub message_bytes_max: usize,
-    pub states_message_bytes_max: bool,
+    pub stated_message_bytes_max: Option<u64>,
+    pub stated_subscriptions_max: Option<u64>,
     pub oversize: Oversize,
     /// An event at which it hangs up.
     pub poison: Option<EventId>,
@@ -128,6 +133,7 @@ pub(crate) struct Behaviour {
 impl Default for Behaviour {
     fn default() -> Self {
         Self {
+            profile: None,
             negentropy: Negentropy::UNLIMITED,
             results_max: u64::MAX,
             stated_results_max: None,
@@ -166,7 +172,8 @@ impl Default for Behaviour {
             greets: false,
             spells_differently: false,
             message_bytes_max: usize::MAX,
-            states_message_bytes_max: false,
+            stated_message_bytes_max: None,
+            stated_subscriptions_max: None,
             oversize: Oversize::HangsUp,
             poison: None,
             unsent_bytes_max: usize::MAX,

@@ -112,7 +112,7 @@ fn add_fault(behaviour: &mut Behaviour, events: &[Event], rng: &mut TestRng) {
         18 => behaviour.greets = true,
         19 => {
             behaviour.message_bytes_max = 131_072;
-            behaviour.states_message_bytes_max = rng.random();
+            behaviour.stated_message_bytes_max = rng.random::<bool>().then_some(131_072);
             behaviour.oversize = *[Oversize::HangsUp, Oversize::Notice].choose(rng).expect("two");
         }
         20 => behaviour.unsent_bytes_max = 600_000,

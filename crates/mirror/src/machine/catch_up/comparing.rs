@@ -261,7 +261,9 @@ impl Comparing {
             }
             Checked::Outdated { is_explained: false } => self.note_dirty(task, is_cut, work),
             Checked::Contradicted(how) => self.setback = Some(Setback::Contradicted(how)),
-            Checked::Unproven(refused) if refused.kind == Refusal::LongList => {
+            Checked::Unproven(refused)
+                if refused.kind == Refusal::LongList || refused.is_about_kinds() =>
+            {
                 self.refuse(task, refused, work);
             }
             Checked::Unproven(Refused { kind, text }) => {
@@ -479,6 +481,9 @@ impl Comparing {
         match refused.kind {
             Refusal::TooLarge => self.split(task.window, refused.text, work),
             Refusal::LongList => self.setback = Some(Setback::Refused(task.window, refused)),
+            _ if refused.is_about_kinds() => {
+                self.setback = Some(Setback::Refused(task.window, refused))
+            }
             _ => self.leave(task.window, refused, work),
         }
     }
@@ -505,6 +510,11 @@ impl Comparing {
             work.evidence.add(Observation::SecondTooLarge { second: window.span.since, text });
             self.left.push(window);
         }
+    }
+
+    /// Leaves out a window whose kinds the upstream refuses.
+    pub(super) fn skip(&mut self, window: &Window) {
+        self.staged.doubt(window);
     }
 
     /// Leaves this window and all of its role for pages. The upstream may still reconcile the main

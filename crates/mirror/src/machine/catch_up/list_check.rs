@@ -8,7 +8,7 @@ use crate::machine::peer::{Peer, Probed};
 use crate::machine::span::Span;
 use crate::machine::window::Window;
 
-/// Values of a list that every relay is taken to read.
+/// Values of a list that every relay is taken to read, unless they are of a tag: chorus reads only the first.
 const SHORT_LIST: usize = 10;
 
 /// Pieces in which an event is looked for.
@@ -50,12 +50,18 @@ impl ListCheck {
         let mut trials = Vec::new();
         for window in windows.iter().take(PIECES_MAX) {
             let filter = &window.piece.filter;
-            for list in List::all(filter).filter(|list| list.len(filter) > SHORT_LIST) {
+            for list in List::all(filter) {
                 let len = list.len(filter);
-                let starts = [(len - SHORT_LIST).max(SHORT_LIST), (len / 2).max(SHORT_LIST)];
+                let mut starts = Vec::new();
+                if len > SHORT_LIST {
+                    starts.extend([(len - SHORT_LIST).max(SHORT_LIST), (len / 2).max(SHORT_LIST)]);
+                }
+                if len > 1 && matches!(list, List::Tag(_)) {
+                    starts.push(1);
+                }
                 let trial =
                     |start| Trial { window: window.clone(), list, start, find_events, found: None };
-                trials.extend(starts.map(trial));
+                trials.extend(starts.into_iter().map(trial));
             }
         }
         trials.reverse();

@@ -7,6 +7,7 @@ use zeolite_proto::Timestamp;
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::coverage::Lane;
 use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
+use crate::machine::kinds::is_rare;
 use crate::machine::peer::{Care, Flaw, PageEvent, Refusal, Refused};
 use crate::machine::span::Span;
 use crate::machine::verdict::Observation;
@@ -124,7 +125,8 @@ impl Reading {
     fn read(&self, role: Role, work: &mut Work<'_>) {
         for (at, window) in self.windows.iter().filter(|it| it.piece.role == role).enumerate() {
             let is_first = self.is_dry_run || !work.coverage.has(window.piece.key);
-            let is_thorough = role == Role::Main && at < THOROUGH_PIECES;
+            let is_thorough =
+                role == Role::Main && at < THOROUGH_PIECES && !is_rare(&window.piece.filter);
             let spans = if is_first { vec![window.span] } else { work.coverage.unread(window) };
             for span in spans {
                 let is_recent_gap =
@@ -225,9 +227,14 @@ impl Reading {
         }
     }
 
+    /// Leaves out a window whose kinds the upstream refuses.
+    pub(super) fn skip(&mut self, window: &Window) {
+        self.skims.remove(&window.piece.key);
+    }
+
     /// Leaves a window that the upstream refuses in every form.
     pub(super) fn give_up(&mut self, window: &Window, refused: Refused, work: &mut Work<'_>) {
-        self.skims.remove(&window.piece.key);
+        self.skip(window);
         let Refused { kind, text } = refused;
         let role = window.piece.role;
         self.refusals += 1;

@@ -343,7 +343,7 @@ impl Download {
                 self.missed.extend(batch.missing());
             }
             Ending::Answered { is_clean, .. } => self.end_retry(&batch, is_clean, line),
-            Ending::Again => {
+            Ending::Again(_) => {
                 self.size = self.size.min(half.max(UNCUT_IDS));
                 self.put_back(&batch);
             }

@@ -1,8 +1,10 @@
 //! What is known about a relay: the limits that it states, and those that it has shown.
 
 use serde::{Deserialize, Serialize};
-use zeolite_proto::{Event, Filter};
+use zeolite_proto::{Event, Filter, Kind, Timestamp};
 
+use super::refusal::{Refusal, Refused};
+use crate::machine::kinds::PRIVATE_KINDS;
 use crate::machine::limits::RelayLimits;
 use crate::machine::lists::{List, ListLimits};
 
@@ -20,6 +22,9 @@ const MESSAGE_BYTES_MIN: usize = 4096;
 
 /// Open subscriptions at a relay that states no limit. Most allow 20 or more.
 pub(crate) const SUBSCRIPTIONS_UNSTATED: usize = 20;
+
+/// How long a relay that does not know NIP-77 is not asked again by later runs.
+const NO_NEGENTROPY_S: u64 = 24 * 3600;
 
 /// Whether a relay counts the seconds `since` and `until` themselves, as NIP-01 says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +52,9 @@ pub(in crate::machine) enum LiveForm {
 pub(in crate::machine) struct Habits {
     /// How its NIP-77 sets have disagreed with its answers to `REQ`.
     pub contradiction: Option<String>,
+    /// The time of day at which it has said that it does not know NIP-77, and its words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_negentropy: Option<(u64, String)>,
     /// It reads no more values of a list than these, and does not say so.
     pub lists: ListLimits,
     /// Lists of these sizes it has read to their end.
@@ -68,6 +76,8 @@ pub(in crate::machine) struct Knowledge {
     stated: RelayLimits,
     /// Also those limits of lists that refusals have shown.
     lists: ListLimits,
+    /// Its refusal of a filter without kinds, since which such a filter gets all of them.
+    kindless_refusal: Option<Refused>,
     /// The most subscriptions that it has let be open, once it has refused one more.
     subscriptions_max: Option<usize>,
     /// The largest request that may be sent, once a larger one has ended a connection.
@@ -85,6 +95,7 @@ impl Default for Knowledge {
             habits: Habits::default(),
             stated: RelayLimits::default(),
             lists: ListLimits::default(),
+            kindless_refusal: None,
             subscriptions_max: None,
             request_bytes_max: usize::MAX,
             largest_answer: 0,
@@ -110,6 +121,47 @@ impl Knowledge {
 
     pub(in crate::machine) fn note_contradiction(&mut self, how: String) {
         self.habits.contradiction = Some(how);
+    }
+
+    pub(in crate::machine) fn note_no_negentropy(&mut self, text: String, wall: Timestamp) {
+        self.habits.no_negentropy = Some((wall.0, text));
+    }
+
+    pub(in crate::machine) fn forget_no_negentropy(&mut self) {
+        self.habits.no_negentropy = None;
+    }
+
+    /// The relay's words if it has said of late that it does not know NIP-77.
+    pub(in crate::machine) fn no_negentropy(&self, wall: Timestamp) -> Option<Refused> {
+        let (at, text) = self.habits.no_negentropy.as_ref()?;
+        let is_recent = (*at..at.saturating_add(NO_NEGENTROPY_S)).contains(&wall.0);
+        is_recent.then(|| Refused::new(Refusal::Final, text))
+    }
+
+    /// Keeps the kinds apart that a refusal of this filter is about. False if there are none.
+    pub(in crate::machine) fn set_kinds_apart(
+        &mut self,
+        filter: &Filter,
+        refused: &Refused,
+    ) -> bool {
+        let (private, public): (Vec<Kind>, Vec<Kind>) =
+            filter.kinds.iter().flatten().partition(|kind| PRIVATE_KINDS.contains(kind));
+        let kinds = if refused.kind == Refusal::Auth && !public.is_empty() {
+            private
+        } else {
+            refused.named_kinds(filter)
+        };
+        self.lists.kind_rules.set_apart(&kinds)
+    }
+
+    /// Gives all kinds to filters that have none.
+    pub(in crate::machine) fn note_kindless_refusal(&mut self, refused: Refused) {
+        self.lists.kind_rules.needs_kinds = true;
+        self.kindless_refusal = Some(refused);
+    }
+
+    pub(in crate::machine) fn kindless_refusal(&self) -> Option<&Refused> {
+        self.kindless_refusal.as_ref()
     }
 
     pub(super) fn state(&mut self, limits: RelayLimits) {

@@ -22,7 +22,7 @@ use crate::machine::limits::RelayLimits;
 const DROPPED_AFTER: Duration = Duration::from_millis(500);
 const MAYBE_DROPPED_AFTER: Duration = Duration::from_secs(3);
 
-/// How long a refusal without a known meaning is met by asking again.
+/// How long refusals without a known meaning are met by asking again, while their texts differ.
 const UNCLEAR_PATIENCE: Duration = Duration::from_secs(6);
 
 /// Timeouts for which a rate limit is waited out. The default makes it two minutes.
@@ -64,7 +64,7 @@ pub(super) enum Ending {
         is_clean: bool,
     },
     /// The same request may be answered later. The line waits meanwhile.
-    Again,
+    Again(Refusal),
     Refused(Refused),
 }
 
@@ -76,6 +76,7 @@ struct Request {
     sent_at: Duration,
     bytes: usize,
     filters: usize,
+    is_by_ids: bool,
     events: usize,
     /// A live subscription after its `EOSE`.
     is_live: bool,
@@ -98,6 +99,15 @@ pub(super) struct Complaint {
     pub at: Duration,
 }
 
+/// Refusals in a row.
+#[derive(Debug)]
+struct RefusalStreak {
+    since: Duration,
+    /// The latest text, and when it came first.
+    text: String,
+    text_since: Duration,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Line {
     now: Duration,
@@ -114,10 +124,12 @@ pub(super) struct Line {
     closes: VecDeque<String>,
     sent_closes: VecDeque<String>,
     complaint: Option<Complaint>,
+    /// The text with which the relay ends answers from which it has left events out.
+    redaction: Option<String>,
     /// A notice that has come with good answers.
     harmless_notice: Option<String>,
-    /// Since when each asker has got nothing but refusals.
-    refused_since: [Option<Duration>; ASKERS],
+    /// For each asker that has got nothing but refusals of late.
+    streaks: [Option<RefusalStreak>; ASKERS],
     refusals: u64,
     /// The largest request that the relay has answered.
     answered_bytes_max: usize,
@@ -198,7 +210,7 @@ impl Line {
 
     /// Gives everything another chance that the relay has refused for long.
     pub(super) fn renew(&mut self) {
-        self.refused_since = [None; ASKERS];
+        self.streaks = Default::default();
         self.known.renew();
     }
 
@@ -289,6 +301,7 @@ impl Line {
             sent_at,
             bytes,
             filters: filters.len(),
+            is_by_ids: asker != Asker::Tail && filters.iter().all(|filter| filter.ids.is_some()),
             events: 0,
             is_live: false,
             taint: None,
@@ -380,12 +393,43 @@ impl Line {
     pub(super) fn take_closed(&mut self, sub: &str, text: &str) -> Option<Reply> {
         let at = self.find(sub)?;
         self.note_progress();
-        let Request { id, asker, sent_at, is_live, .. } = self.requests.remove(at);
-        self.trouble(format!("REQ refused: {text}"));
+        let request = self.requests.remove(at);
+        let Request { id, asker, sent_at, is_live, .. } = request;
         let refused = Refused::new(Refusal::of_request(text, None), text);
+        if self.ends_answer(&request, &refused) {
+            self.note_answer(asker, sent_at, request.bytes);
+            self.known.note_answer(if request.filters == 1 { request.events } else { 0 });
+            let is_clean = request.taint.is_none();
+            return Some(Reply {
+                asker,
+                id,
+                ending: Ending::Answered { hint: EoseHint::None, is_clean },
+            });
+        }
+        self.trouble(format!("REQ refused: {text}"));
         let ending =
             if is_live { Ending::Refused(refused) } else { self.judge(asker, sent_at, refused) };
         Some(Reply { asker, id, ending })
+    }
+
+    /// Whether a `CLOSED` stands in place of the `EOSE`. chorus sends one without a text after the events of ids,
+    /// and `auth-required` after an answer from which it has left events out.
+    fn ends_answer(&mut self, request: &Request, refused: &Refused) -> bool {
+        if refused.text.is_empty() {
+            return request.is_by_ids;
+        }
+        let may_be_redacted = request.asker != Asker::Tail
+            && refused.may_be_redaction()
+            && !self.login.may_come_after(request.sent_at);
+        if may_be_redacted && request.events > 0 && request.filters == 1 && self.redaction.is_none()
+        {
+            self.redaction = Some(refused.text.clone());
+        }
+        may_be_redacted && self.redaction() == Some(&refused.text)
+    }
+
+    pub(super) fn redaction(&self) -> Option<&str> {
+        self.redaction.as_deref()
     }
 
     /// Takes a notice. `is_shared` if other messages than requests are unanswered too.
@@ -443,7 +487,7 @@ impl Line {
 
     /// Notes that a message of so many bytes, which was sent at `sent_at`, has a good answer.
     pub(super) fn note_answer(&mut self, asker: Asker, sent_at: Duration, bytes: usize) {
-        self.refused_since[asker as usize] = None;
+        self.streaks[asker as usize] = None;
         self.answered_bytes_max = self.answered_bytes_max.max(bytes);
         self.pace.note_answer(sent_at);
     }
@@ -465,7 +509,7 @@ impl Line {
             if !was_early {
                 self.pace.hold(now, sent_at);
             }
-            return Ending::Again;
+            return Ending::Again(Refusal::Auth);
         }
         let patience = match refused.kind {
             Refusal::RateLimited | Refusal::Crowded => self.timeout * RATE_PATIENCE_TIMEOUTS,
@@ -475,7 +519,18 @@ impl Line {
                 return Ending::Refused(refused);
             }
         };
-        if now >= *self.refused_since[asker as usize].get_or_insert(now) + patience {
+        let streak = self.streaks[asker as usize].get_or_insert_with(|| RefusalStreak {
+            since: now,
+            text: refused.text.clone(),
+            text_since: now,
+        });
+        if streak.text != refused.text {
+            streak.text.clone_from(&refused.text);
+            streak.text_since = now;
+        }
+        // Requests that were under way together have met the same moment, which proves nothing.
+        let is_repeated = sent_at > streak.text_since;
+        if now >= streak.since + patience || (is_repeated && refused.kind == Refusal::Unclear) {
             return Ending::Refused(refused);
         }
         if refused.kind == Refusal::Crowded {
@@ -486,7 +541,7 @@ impl Line {
         } else {
             self.pace.hold(now, sent_at);
         }
-        Ending::Again
+        Ending::Again(refused.kind)
     }
 }
 

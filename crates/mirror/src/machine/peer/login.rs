@@ -120,6 +120,16 @@ impl Login {
         self.has_key && self.state != State::Accepted
     }
 
+    /// Whether a login that is accepted after `sent_at` has come, or may come.
+    pub(super) fn may_come_after(&self, sent_at: Duration) -> bool {
+        match self.state {
+            State::NotAsked => self.has_key,
+            State::UnderWay => true,
+            State::Accepted => self.since.is_some_and(|since| sent_at < since),
+            State::Refused => false,
+        }
+    }
+
     /// Whether the login may change the refusal of what was sent at `sent_at`.
     pub(super) fn may_change(
         &mut self,

@@ -20,7 +20,7 @@ const REFUSALS_FREE: Duration = Duration::from_secs(2);
 
 /// The first and the longest time between two messages to a relay that limits their rate.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
-const INTERVAL_MAX: Duration = Duration::from_millis(500);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Unanswered requests that a relay gets if it refuses none. Each part has a lower bound of its own.
 const UNANSWERED_MAX: usize = 16;

@@ -17,6 +17,7 @@ use self::skimmer::Skimmer;
 use super::line::{Asker, Ending, Line, RequestId};
 use super::probe::is_far_beyond;
 use super::refusal::{Refusal, Refused};
+use crate::machine::kinds::is_rare;
 use crate::machine::limits::{Limits, PAGES_IN_FLIGHT_MAX};
 use crate::machine::span::Span;
 use crate::machine::window::{Item, PieceKey, Window};
@@ -27,6 +28,12 @@ const PAGE_EVENTS_UNSTATED: usize = 500;
 /// The smallest page a relay is asked for after a refusal, and by how much pages shrink at each.
 const PAGE_EVENTS_MIN: usize = 10;
 const PAGE_SHRINKING: usize = 5;
+
+/// The usual page after a relay has failed on a larger one. chorus calls a larger one scraping, with `error:`.
+const PAGE_EVENTS_CAUTIOUS: usize = 100;
+
+/// The pages that stay so small after the first such failure, and the factor for each further one.
+const CAUTIOUS_PAGES_GROWTH: u64 = 8;
 
 /// Events beyond its limit that a page may have, as some relays know no limit. 16 Ki items of 40 B in
 /// three lists are 2 MB.
@@ -77,6 +84,9 @@ pub(super) struct Paging {
     readers: VecDeque<Reader>,
     /// The largest page after a refusal.
     page_events_max: Option<usize>,
+    /// Pages that are still to be cautious, and how often they were.
+    cautious_pages: u64,
+    cautions: u32,
     events: VecDeque<PageEvent>,
 }
 
@@ -128,7 +138,10 @@ impl Paging {
         let own = self.limits.page_events_max.min(self.limits.ingest_events_max);
         let others = [known.results_max(), self.page_events_max].into_iter().flatten();
         let most = others.fold(own, usize::min).max(1);
-        let usual = known.results_max().unwrap_or(PAGE_EVENTS_UNSTATED);
+        let mut usual = known.results_max().unwrap_or(PAGE_EVENTS_UNSTATED);
+        if self.cautious_pages > 0 {
+            usual = usual.min(PAGE_EVENTS_CAUTIOUS);
+        }
         Sizes { usual: usual.min(most).min(known.flight_events_max().max(PAGE_EVENTS_MIN)), most }
     }
 
@@ -223,16 +236,19 @@ impl Paging {
         match ending {
             Ending::Answered { hint, .. } => {
                 page.hint = hint;
+                self.cautious_pages = self.cautious_pages.saturating_sub(1);
                 self.turn(at, &page, wall, line);
                 if self.readers[at].next(self.sizes(line), line).is_none() {
                     self.remove(at);
                 }
             }
             Ending::Refused(refused) if page.filters().len() == 1 => {
-                let may_be_size = !matches!(
-                    refused.kind,
-                    Refusal::Auth | Refusal::LongList | Refusal::RateLimited | Refusal::Crowded
-                );
+                let may_be_size = !refused.is_about_kinds()
+                    && !is_rare(&page.filters()[0])
+                    && !matches!(
+                        refused.kind,
+                        Refusal::Auth | Refusal::LongList | Refusal::RateLimited | Refusal::Crowded
+                    );
                 if may_be_size && page.limit > PAGE_EVENTS_MIN {
                     self.page_events_max = Some(PAGE_EVENTS_MIN.max(page.limit / PAGE_SHRINKING));
                 } else if let Some(Reader { window, .. }) = self.readers.remove(at) {
@@ -240,9 +256,16 @@ impl Paging {
                     self.events.push_back(PageEvent::Refused(window.over(page.span), refused));
                 }
             }
-            Ending::Again | Ending::Refused(_) => {
+            // Smaller pages would only take more requests.
+            Ending::Again(Refusal::RateLimited | Refusal::Crowded | Refusal::Auth) => {}
+            Ending::Again(_) | Ending::Refused(_) => {
+                if page.limit > PAGE_EVENTS_CAUTIOUS && self.cautious_pages == 0 {
+                    self.cautions += 1;
+                    self.cautious_pages = CAUTIOUS_PAGES_GROWTH.saturating_pow(self.cautions);
+                }
+                let usual = self.sizes(line).usual;
                 if let Method::Whole(pager) = &mut self.readers[at].method {
-                    pager.ask_for_less(&page);
+                    pager.ask_for_less(&page, usual);
                 }
             }
         }

@@ -82,7 +82,7 @@ impl Probe {
     pub(super) fn end(&mut self, ending: Ending, line: &mut Line) {
         match ending {
             Ending::Answered { .. } => self.finish(line),
-            Ending::Again => self.rewind(),
+            Ending::Again(_) => self.rewind(),
             Ending::Refused(refused) => {
                 self.cancel(line);
                 self.result = Some(Err(refused));

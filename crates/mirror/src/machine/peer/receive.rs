@@ -4,7 +4,7 @@ use zeolite_proto::{Event, FromRelay};
 
 use super::line::{Asker, Reply};
 use super::paging::Taken;
-use super::refusal::{Refusal, Refused, denies_negentropy};
+use super::refusal::{Refusal, Refused, denies_login, denies_negentropy};
 use super::{Peer, PeerEvent};
 use crate::machine::interface::Effect;
 
@@ -15,7 +15,8 @@ const UNASKED_MAX: u64 = 10_000;
 impl Peer {
     pub(in crate::machine) fn receive(&mut self, message: FromRelay) {
         self.heard_at = self.now();
-        self.has_answered = true;
+        // Some relays greet with a challenge or a notice, and then fall silent.
+        self.has_answered |= !matches!(message, FromRelay::Auth { .. } | FromRelay::Notice { .. });
         let line = &mut self.line;
         let reply = match message {
             FromRelay::Event { sub, event } => return self.take_event(&sub, event),
@@ -96,7 +97,11 @@ impl Peer {
         let wall = self.wall();
         let line = &mut self.line;
         match asker {
-            Asker::Knock => self.knock.end(&ending, line),
+            Asker::Knock => {
+                if let Some((text, is_served)) = self.knock.end(&ending, line) {
+                    self.events.push_back(PeerEvent::LoginRefused { text, is_served });
+                }
+            }
             Asker::Tail => self.tail.end(id, ending, line),
             Asker::Download => self.download.end(id, ending, line),
             Asker::Lookup => self.lookup.end(id, ending, line),
@@ -118,9 +123,9 @@ impl Peer {
             self.tail.restart(&mut self.line);
             self.upload.renew();
             self.events.push_back(PeerEvent::LoggedIn);
-        } else {
-            let is_optional = self.knock.is_login_optional();
-            self.events.push_back(PeerEvent::LoginRefused { text: text.to_owned(), is_optional });
+        } else if self.knock.take_login_refusal(text) {
+            self.events
+                .push_back(PeerEvent::LoginRefused { text: text.to_owned(), is_served: true });
         }
     }
 
@@ -128,6 +133,9 @@ impl Peer {
         self.line.trouble(format!("notice: {text}"));
         if self.session.is_opening() && denies_negentropy(text) {
             return self.session.give_up(Refused::new(Refusal::Final, text), &mut self.line);
+        }
+        if self.line.login().is_unanswered(self.now()) && denies_login(text) {
+            return self.take_login_answer(false, text);
         }
         let is_shared = self.upload.is_asking() || self.session.asked_at().is_some();
         self.line.take_notice(text, is_shared);

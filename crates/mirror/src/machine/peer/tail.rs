@@ -10,6 +10,7 @@ use super::line::{Asker, Ending, Line, RequestId};
 use super::pace::Backoff;
 use super::probe::is_far_beyond;
 use super::refusal::{Refusal, Refused};
+use crate::machine::kinds::is_rare;
 use crate::machine::limits::{
     BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX, VISIT_TAIL_EOSE_MAX,
 };
@@ -18,6 +19,9 @@ use crate::machine::scope::is_gift_wraps;
 
 /// Subscriptions that stay free for the catch-up.
 const SUBSCRIPTIONS_FREE: usize = 2;
+
+/// How long the `EOSE` for a limit of 0 may take until a limit of 1 is tried. nostr-rs-relay sends none.
+const ZERO_EOSE_MAX: Duration = Duration::from_secs(2);
 
 /// Stored events after which a relay that ignores the limit is not listened to any more.
 const STORED_MAX: usize = 2000;
@@ -145,7 +149,7 @@ impl Tail {
     }
 
     pub(super) fn deadlines(&self, line: &Line) -> impl Iterator<Item = Duration> {
-        let eose_max = self.eose_max.min(line.timeout());
+        let eose_max = self.eose_wait(line);
         self.subscriptions.iter().filter_map(move |subscription| match subscription.state {
             State::Closed { retry_at } => Some(retry_at),
             State::Opening { since, .. } => Some(since + eose_max),
@@ -153,9 +157,25 @@ impl Tail {
         })
     }
 
+    fn eose_wait(&self, line: &Line) -> Duration {
+        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
+        if is_zero { ZERO_EOSE_MAX } else { self.eose_max }.min(line.timeout())
+    }
+
+    /// Whether a subscription with a limit of 0 has no `EOSE`, and there is time for another form.
+    fn lacks_eose_for_zero(&self, line: &Line) -> bool {
+        let wait = self.eose_wait(line);
+        let is_late = |subscription: &Subscription| matches!(subscription.state, State::Opening { since, .. } if line.now() >= since + wait);
+        wait < self.eose_max.min(line.timeout()) && self.subscriptions.iter().any(is_late)
+    }
+
     pub(super) fn pump(&mut self, wall: Timestamp, line: &mut Line) {
         if (self.filters.is_empty() && !self.is_outdated) || !line.is_up() {
             return;
+        }
+        if self.lacks_eose_for_zero(line) {
+            ask_for_less(line);
+            self.restart(line);
         }
         if self.made_for != Some(line.known().lists()) {
             self.make(line);
@@ -225,14 +245,20 @@ impl Tail {
         self.close_retiring(line);
     }
 
-    /// Packs the pieces of the filters into as few requests as the relay takes. Gift wraps get their
-    /// own, since a relay may refuse them.
+    /// Packs the pieces of the filters into as few requests as the relay takes. Gift wraps and refused
+    /// kinds get their own, since a relay refuses a request as a whole.
     fn pack(&mut self, line: &Line) {
         let lists = line.known().lists();
         let filters_max = (FILTERS_MAX >> self.halvings).max(1);
         let bytes_max = line.known().request_bytes_max() - 64;
         let mut bytes = 0;
-        for piece in self.filters.iter().flat_map(|filter| lists.split(filter)) {
+        let mut pieces: Vec<_> =
+            self.filters.iter().flat_map(|filter| lists.split(filter)).collect();
+        // The relay would test each new event against the long lists. Audits bring those kinds.
+        pieces.retain(|piece| !is_rare(piece));
+        pieces.sort_by_key(|piece| lists.kind_rules.is_apart(piece));
+        let group = |piece: &Filter| (is_gift_wraps(piece), lists.kind_rules.is_apart(piece));
+        for piece in pieces {
             // With its limit or its time.
             let piece_bytes = piece.to_string().len() + 32;
             bytes += piece_bytes;
@@ -240,7 +266,7 @@ impl Tail {
                 Some(last)
                     if last.filters.len() < filters_max
                         && bytes <= bytes_max
-                        && is_gift_wraps(&last.filters[0]) == is_gift_wraps(&piece) =>
+                        && group(&last.filters[0]) == group(&piece) =>
                 {
                     last.filters.push(piece);
                 }
@@ -271,7 +297,7 @@ impl Tail {
     }
 
     pub(super) fn end(&mut self, id: RequestId, ending: Ending, line: &mut Line) {
-        if matches!(ending, Ending::Again) {
+        if matches!(ending, Ending::Again(_)) {
             self.retire_early(line);
         }
         let Some(at) = self.find(id) else { return };
@@ -287,7 +313,7 @@ impl Tail {
                 subscription.state = State::Live { id, since: now };
                 self.has_gap |= subscription.refusal.take().is_some();
             }
-            Ending::Again => subscription.state = State::Closed { retry_at: now },
+            Ending::Again(_) => subscription.state = State::Closed { retry_at: now },
             Ending::Refused(refused) => self.refuse(at, refused, line),
         }
     }
@@ -320,7 +346,14 @@ impl Tail {
     fn try_another_form(&mut self, at: usize, refused: &Refused, line: &mut Line) -> bool {
         let filters = &self.subscriptions[at].filters;
         let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
+        if filters.iter().any(|filter| line.known_mut().set_kinds_apart(filter, refused)) {
+            return true;
+        }
+        // The catch-up decides whether filters get kinds, and the subscriptions are then made anew.
+        let lacks_kinds = filters.iter().any(|filter| filter.kinds.is_none());
+        let is_apart = line.known().lists().kind_rules.is_apart(&filters[0]);
         match refused.kind {
+            _ if refused.is_about_kinds() && (lacks_kinds || is_apart) => return false,
             Refusal::Final | Refusal::Unclear if is_zero => return ask_for_less(line),
             Refusal::Final | Refusal::Unclear | Refusal::TooLarge if filters.len() > 1 => {
                 self.halvings += 1;

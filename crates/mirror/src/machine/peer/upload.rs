@@ -11,7 +11,7 @@ use zeolite_proto::{Event, EventId, Kind, TagStr};
 use self::ephemerals::Ephemerals;
 use self::suspects::{Guilt, Suspects};
 use super::line::{Asker, Complaint, Ending, Line};
-use super::refusal::{Refusal, Refused, prefix};
+use super::refusal::{Refusal, Refused, prefix, reports_newer_version};
 use crate::machine::interface::Effect;
 use crate::machine::limits::{LIVE_UP_EVENTS_MAX, Limits};
 
@@ -320,7 +320,7 @@ impl Upload {
         let fate = match (accepted, prefix) {
             (true, "duplicate") => Fate::Duplicate,
             (true, _) => Fate::Accepted,
-            (false, "duplicate") => Fate::Superseded,
+            (false, _) if reports_newer_version(text) => Fate::Superseded,
             (false, _) => {
                 line.trouble(format!("EVENT refused: {text}"));
                 Fate::Refused(text.to_owned())

@@ -175,11 +175,11 @@ impl Pager {
     }
 
     /// Asks for fewer events or pages at once, since the relay has failed on this many.
-    pub(super) fn ask_for_less(&mut self, page: &Page) {
+    pub(super) fn ask_for_less(&mut self, page: &Page, usual: usize) {
         if let Step::Ladder(ladder) = &mut self.step {
             return ladder.go_single();
         }
-        self.limit = Some((page.limit / 2).max(SMALL_LIMIT).max(2 * self.known.len()));
+        self.limit = Some((page.limit / 2).min(usual).max(SMALL_LIMIT).max(2 * self.known.len()));
     }
 
     /// Splits off what lies below the next few pages, to be read at the same time.

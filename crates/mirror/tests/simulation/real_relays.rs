@@ -1,0 +1,229 @@
+//! Mirrors of the relays that people run, by their [profiles](Profile).
+
+use std::time::Duration;
+
+use rand::SeedableRng;
+use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Phase, Settings};
+use zeolite_proto::{Event, Filter, PubKey};
+use zeolite_testkit::{Factory, TestRng};
+
+use crate::simulator::{Simulator, WALL};
+use crate::store::parse;
+use crate::support::{crowd, history, ids, mirror, note, once};
+use crate::upstream::Profile;
+use crate::upstream_behaviour::{Behaviour, Negentropy};
+
+/// What a first copy may take, with its round trips, where no rate limit is met.
+const COPY_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Common kinds, a rare one, and private ones.
+const KINDS: [u16; 8] = [1, 7, 1, 6, 1, 4242, 1059, 9735];
+
+/// nosflare serves nobody without a login.
+fn with_key_if_needed(profile: Profile, settings: Settings) -> Settings {
+    if profile == Profile::Nosflare { with_key(settings) } else { settings }
+}
+
+fn with_key(settings: Settings) -> Settings {
+    Settings { auth_key_file: Some("key".into()), ..settings }
+}
+
+fn is_public(event: &&Event) -> bool {
+    event.kind().0 != 1059
+}
+
+#[track_caller]
+fn assert_copied(simulator: &Simulator<'_>, filter: &Filter, events: &[Event], case: &str) {
+    let wanted = events.iter().filter(is_public).filter(|event| filter.matches(event.view()));
+    let stored = simulator.local.store.query(&Filter::default());
+    let missing = ids(wanted).difference(&ids(&stored)).count();
+    assert_eq!(missing, 0, "{case}: {:#?}", simulator.machine.progress());
+}
+
+/// Notes that each mention one of so many people, and the filter for those mentions.
+fn mentions(people: usize) -> (Vec<Event>, Filter) {
+    let mut factory = Factory::unsigned(14);
+    let keys: Vec<String> =
+        crowd(people).0.iter().map(|event| event.pubkey().to_string()).collect();
+    let mention = |(at, key): (usize, &String)| {
+        parse(&factory.draft(0).kind(1).at(WALL - 100 - at as u64).tag(&["p", key]).build())
+    };
+    (keys.iter().enumerate().map(mention).collect(), Filter::new().kinds([1]).tag('p', &keys))
+}
+
+#[test]
+fn first_copy_is_complete_and_waits_for_nothing() {
+    let everything = history(1_200, 600, &KINDS);
+    let (notes, authors) = crowd(250);
+    let (mentions, of_people) = mentions(12);
+    let cases = [
+        ("everything", Filter::default(), &everything),
+        ("kinds", Filter::new().kinds([1, 5, 7]), &everything),
+        ("authors", authors, &notes),
+        ("mentions", of_people, &mentions),
+    ];
+    let mut slow = Vec::new();
+    for profile in Profile::DEFAULTS {
+        for (name, filter, events) in &cases {
+            let case = format!("{name} of {profile:?}");
+            let settings =
+                with_key_if_needed(profile, Settings { filter: filter.clone(), ..once() });
+            let rng = &mut TestRng::seed_from_u64(1);
+            let mut simulator = mirror(settings, profile.behaviour(), events, rng);
+            assert_eq!(simulator.end(), End::Converged, "{case}");
+            assert_copied(&simulator, filter, events, &case);
+            if simulator.now() > COPY_TIME_MAX {
+                slow.push((case, simulator.now(), simulator.upstream.received));
+            }
+        }
+    }
+    assert_eq!(slow, []);
+}
+
+#[test]
+fn live_mirror_catches_up_at_once_and_follows() {
+    let events = history(300, 600, &KINDS);
+    for profile in Profile::DEFAULTS {
+        let rng = &mut TestRng::seed_from_u64(2);
+        let settings = with_key_if_needed(profile, Settings::default());
+        let mut simulator = mirror(settings, profile.behaviour(), &events, rng);
+        simulator.run(COPY_TIME_MAX);
+        assert_copied(&simulator, &Filter::default(), &events, &format!("{profile:?}"));
+        let new = note(WALL + 30, 10);
+        simulator.publish_there_at(Duration::from_secs(30), new.clone());
+        simulator.run(Duration::from_secs(31));
+        let progress = simulator.machine.progress();
+        assert!(simulator.local.store.get(&new.id()).is_some(), "{profile:?}: {progress:#?}");
+        assert!(
+            progress.phase == Phase::Live && !progress.is_incomplete(),
+            "{profile:?}: {progress:#?}"
+        );
+    }
+}
+
+/// The relay has a newer version of one event.
+#[test]
+fn upload_is_complete_whatever_the_words_for_outdated_events() {
+    let mut factory = Factory::unsigned(15);
+    let mut version = |at| parse(&factory.draft(0).kind(0).at(at).build());
+    let (older, newer) = (version(WALL - 20), version(WALL - 10));
+    let events = history(60, 600, &[1, 7]);
+    for profile in [
+        Profile::Strfry,
+        Profile::Khatru,
+        Profile::KhatruSql,
+        Profile::NostrRsRelay,
+        Profile::Nostream,
+        Profile::Chorus,
+        Profile::Rnostr,
+    ] {
+        let rng = &mut TestRng::seed_from_u64(3);
+        let settings = Settings { dir: Direction::Up, ..once() };
+        let mut simulator =
+            mirror(settings, profile.behaviour(), std::slice::from_ref(&newer), rng);
+        events.iter().chain([&older]).for_each(|event| _ = simulator.local.store.publish(event));
+        assert_eq!(simulator.end(), End::Converged, "{profile:?}");
+        assert_eq!(simulator.unexplained(&Filter::default()).1, 0, "{profile:?}");
+        assert_eq!(simulator.finding(Cause::RefusedThere), None, "{profile:?}");
+        assert!(simulator.now() < COPY_TIME_MAX, "{profile:?}: {:?}", simulator.now());
+    }
+}
+
+#[test]
+fn lack_of_negentropy_is_remembered_for_a_day() {
+    let silent = Behaviour::with(Negentropy::Silent);
+    for behaviour in [Profile::Khatru.behaviour(), Profile::Chorus.behaviour(), silent] {
+        let rng = &mut TestRng::seed_from_u64(4);
+        let mut simulator = mirror(once(), behaviour, &history(50, 600, &[1]), rng);
+        for (pause_h, neg_opens) in [(0, 1), (20, 1), (5, 2)] {
+            simulator.restart(once(), Duration::from_secs(pause_h * 3600));
+            assert_eq!(simulator.end(), End::Converged);
+            assert_eq!(simulator.upstream.neg_opens, neg_opens, "after {pause_h} hours");
+        }
+    }
+}
+
+#[test]
+fn refused_kind_costs_only_that_kind_and_is_reported() {
+    let events = history(200, 600, &[1, 7, 6, 9735]);
+    let profile = Profile::StrfryValidating(&[1, 5, 7, 9735]);
+    for kinds in [&[1, 7, 10_006][..], &[1, 5, 7, 9735, 10_006, 10_050]] {
+        for (once, mode) in
+            [(true, Mode::Req), (false, Mode::Req), (true, Mode::Auto), (false, Mode::Auto)]
+        {
+            let filter = Filter::new().kinds(kinds.iter().copied());
+            let settings = Settings { filter: filter.clone(), once, mode, ..Settings::default() };
+            let rng = &mut TestRng::seed_from_u64(5);
+            let mut simulator = mirror(settings, profile.behaviour(), &events, rng);
+            simulator.run(COPY_TIME_MAX);
+            let case = format!("{kinds:?}, once: {once}, {mode:?}");
+            assert_copied(&simulator, &filter, &events, &case);
+            let progress = simulator.machine.progress();
+            let finding = simulator.finding(Cause::RefusedKinds);
+            // NIP-77 and requests for ids pass the validation, and may leave nothing unread.
+            let is_reported = finding.is_some_and(|what| what.contains("10006"));
+            assert!(is_reported || mode == Mode::Auto, "{case}: {progress:#?}");
+            assert!(!progress.is_incomplete(), "{case}: {progress:#?}");
+            if !once {
+                let new = note(WALL + 30, 10);
+                simulator.publish_there_at(Duration::from_secs(30), new.clone());
+                simulator.run(Duration::from_secs(31));
+                assert!(simulator.local.store.get(&new.id()).is_some(), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn filter_of_which_every_kind_is_refused_fails_at_once() {
+    let settings = Settings { filter: Filter::new().kinds([6, 10_006]), ..once() };
+    let behaviour = Profile::StrfryValidating(&[1]).behaviour();
+    let rng = &mut TestRng::seed_from_u64(6);
+    let mut simulator = mirror(settings, behaviour, &history(20, 600, &[1]), rng);
+    assert!(matches!(simulator.end(), End::Incomplete(_)), "{:#?}", simulator.machine.progress());
+    assert!(simulator.now() < COPY_TIME_MAX, "{:?}", simulator.now());
+}
+
+#[test]
+fn private_kinds_that_need_a_login_do_not_hold_back_the_others() {
+    let events = history(40, 600, &[1, 1059]);
+    let filter = Filter::new().kinds([1, 1059]);
+    let rng = &mut TestRng::seed_from_u64(7);
+    let settings = Settings { filter: filter.clone(), ..once() };
+    let mut simulator = mirror(settings, Profile::Chorus.behaviour(), &events, rng);
+    assert!(matches!(simulator.end(), End::AuthRequired(_)));
+    assert_copied(&simulator, &filter, &events, "chorus");
+}
+
+#[test]
+fn refused_login_costs_only_what_needs_it() {
+    let events = history(300, 600, &KINDS);
+    let authors: Vec<PubKey> = events.iter().map(Event::pubkey).collect();
+    let filter = Filter::new().authors(&authors);
+    for profile in [Profile::Strfry, Profile::Nostream] {
+        for is_collector in [false, true] {
+            let case = format!("{profile:?}, collector: {is_collector}");
+            let settings = with_key(Settings { filter: filter.clone(), ..Settings::default() });
+            let rng = &mut TestRng::seed_from_u64(8);
+            let mut simulator = mirror(settings.clone(), profile.behaviour(), &events, rng);
+            if is_collector {
+                simulator.make_machine = Machine::visiting;
+                simulator.restart(settings, Duration::ZERO);
+            }
+            simulator.run(COPY_TIME_MAX);
+            assert_copied(&simulator, &filter, &events, &case);
+            assert_eq!(simulator.counts().connections, 1, "{case}");
+            // The key of a mirror is meant for this relay.
+            assert_eq!(simulator.finding(Cause::Login).is_none(), is_collector, "{case}");
+        }
+    }
+}
+
+#[test]
+fn the_same_unknown_refusal_twice_is_final() {
+    let answer = Negentropy::Answers(r#"["NEG-ERR","SUB","that went wrong, it failed"]"#.into());
+    let rng = &mut TestRng::seed_from_u64(9);
+    let mut simulator = mirror(once(), Behaviour::with(answer), &history(20, 600, &[1]), rng);
+    assert_eq!(simulator.end(), End::Converged);
+    assert!(simulator.upstream.neg_opens <= 2 && simulator.now() < COPY_TIME_MAX);
+}

@@ -1,0 +1,37 @@
+//! nostr-rs-relay at 64cfcaf on SQLite. It never sends `CLOSED`.
+
+use zeolite_proto::{ClientMsg, Event};
+
+use super::Upstream;
+use super::profile::{Replies, StoreTexts};
+
+const SUBSCRIPTIONS_MAX: usize = 32;
+const DUPLICATE: (bool, &str) = (true, "duplicate: ");
+const TEXTS: StoreTexts =
+    StoreTexts { duplicate: DUPLICATE, superseded: DUPLICATE, deleted: DUPLICATE };
+
+impl Upstream {
+    pub(super) fn nostr_rs_relay(&mut self, message: ClientMsg, out: &mut Replies) {
+        match message {
+            ClientMsg::Req(..) if self.live.len() >= SUBSCRIPTIONS_MAX => {
+                out.notice("Subscription error: Maximum concurrent subscription count reached");
+            }
+            // There is no query, and so no `EOSE`.
+            ClientMsg::Req(sub, filters)
+                if filters.iter().all(|filter| filter.limit == Some(0)) =>
+            {
+                self.live.insert(sub, filters);
+            }
+            ClientMsg::Req(sub, filters) => {
+                let found =
+                    filters.iter().flat_map(|filter| self.newest_if_limited(filter, u64::MAX));
+                let events: Vec<Event> = found.collect();
+                self.serve(sub, filters, &events, out);
+            }
+            ClientMsg::Close(sub) => _ = self.live.remove(&sub),
+            ClientMsg::Auth(login) => out.ok(&login, false, "invalid: Command unknown"),
+            ClientMsg::Event(event) => self.store_event(&event, &TEXTS, out),
+            _ => out.notice("could not parse command"),
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Relays as their sources have them: the texts, the order of messages and the limits. Each has its default
+//! settings, unless its name says otherwise. The header of each module names the commit that was read.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use zeolite_proto::{ClientMsg, Event, Filter, Outcome, SubId};
+
+use super::{Reaction, Upstream, send_event};
+use crate::upstream_behaviour::{Behaviour, Oversize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Profile {
+    Strfry,
+    /// Answers a login with a notice, and has no private kinds.
+    Strfry111,
+    /// With `filterValidation`, which allows only these kinds.
+    StrfryValidating(&'static [u16]),
+    Khatru,
+    KhatruSql,
+    Haven,
+    Pyramid,
+    PurplePages,
+    NostrRsRelay,
+    Nostream,
+    Chorus,
+    Rnostr,
+    Nosflare,
+}
+
+impl Profile {
+    pub(crate) const DEFAULTS: [Self; 12] = [
+        Self::Strfry,
+        Self::Strfry111,
+        Self::Khatru,
+        Self::KhatruSql,
+        Self::Haven,
+        Self::Pyramid,
+        Self::PurplePages,
+        Self::NostrRsRelay,
+        Self::Nostream,
+        Self::Chorus,
+        Self::Rnostr,
+        Self::Nosflare,
+    ];
+
+    /// With the limits that the relay states (NIP-11), and the size of its messages.
+    pub(crate) fn behaviour(self) -> Behaviour {
+        let (stated_results_max, stated_subscriptions_max) = match self {
+            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => (Some(500), Some(200)),
+            Self::Pyramid => (Some(500), Some(2_000)),
+            Self::Nostream => (Some(5_000), Some(10)),
+            Self::Chorus => (None, Some(128)),
+            Self::Rnostr => (Some(300), Some(20)),
+            _ => (None, None),
+        };
+        let (message_bytes_max, stated_message_bytes_max) = match self {
+            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => (131_072, Some(131_072)),
+            Self::Khatru | Self::KhatruSql | Self::Haven | Self::PurplePages => (512_000, None),
+            Self::Pyramid => (512_000, Some(10_000)),
+            Self::NostrRsRelay => (262_144, None),
+            Self::Nostream | Self::Rnostr => (524_288, Some(524_288)),
+            Self::Chorus => (1_048_576, Some(1_048_576)),
+            Self::Nosflare => (usize::MAX, None),
+        };
+        Behaviour {
+            profile: Some(self),
+            stated_results_max,
+            stated_subscriptions_max,
+            message_bytes_max,
+            stated_message_bytes_max,
+            oversize: if self == Self::Rnostr { Oversize::Notice } else { Oversize::HangsUp },
+            ..Behaviour::default()
+        }
+    }
+}
+
+/// The counter of a relay's rate limit, and when it was looked at.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RateCounter {
+    pub used: f64,
+    pub at: Duration,
+}
+
+/// The messages with which a relay answers one, in their order.
+#[derive(Default)]
+pub(super) struct Replies(pub Vec<Reaction>);
+
+impl Replies {
+    pub(super) fn send(&mut self, message: &Value) {
+        self.0.push(Reaction::Send { lane: String::new(), text: message.to_string() });
+    }
+
+    pub(super) fn notice(&mut self, text: &str) {
+        self.send(&json!(["NOTICE", text]));
+    }
+
+    pub(super) fn closed(&mut self, sub: &SubId, text: &str) {
+        self.send(&json!(["CLOSED", sub.as_str(), text]));
+    }
+
+    pub(super) fn eose(&mut self, sub: &SubId) {
+        self.send(&json!(["EOSE", sub.as_str()]));
+    }
+
+    pub(super) fn ok(&mut self, event: &Event, accepted: bool, text: &str) {
+        self.send(&json!(["OK", event.id().to_string(), accepted, text]));
+    }
+}
+
+/// How a relay answers an event that it does not store: whether its `OK` is true, and the text.
+pub(super) struct StoreTexts {
+    pub duplicate: (bool, &'static str),
+    pub superseded: (bool, &'static str),
+    pub deleted: (bool, &'static str),
+}
+
+impl Upstream {
+    pub(super) fn greet_as(&mut self, profile: Profile) -> Vec<Reaction> {
+        let mut out = Replies::default();
+        if profile == Profile::Nosflare {
+            self.rate = RateCounter::default();
+        }
+        if matches!(profile, Profile::Nostream | Profile::Chorus | Profile::Nosflare) {
+            self.challenge_once(&mut out);
+        }
+        out.0
+    }
+
+    pub(super) fn answer_as(&mut self, profile: Profile, message: ClientMsg) -> Vec<Reaction> {
+        let mut out = Replies::default();
+        if let ClientMsg::Req(_, filters) = &message {
+            self.asked.extend(filters.iter().cloned());
+        }
+        self.neg_opens += u64::from(matches!(message, ClientMsg::NegOpen(..)));
+        match profile {
+            Profile::Strfry | Profile::Strfry111 | Profile::StrfryValidating(_) => {
+                self.strfry(profile, message, &mut out);
+            }
+            Profile::Khatru
+            | Profile::KhatruSql
+            | Profile::Haven
+            | Profile::Pyramid
+            | Profile::PurplePages => self.khatru(profile, message, &mut out),
+            Profile::NostrRsRelay => self.nostr_rs_relay(message, &mut out),
+            Profile::Nostream => self.nostream(message, &mut out),
+            Profile::Chorus => self.chorus(message, &mut out),
+            Profile::Rnostr => self.rnostr(message, &mut out),
+            Profile::Nosflare => self.nosflare(message, &mut out),
+        }
+        // One lane keeps the order.
+        for reaction in &mut out.0 {
+            if let Reaction::Send { lane, .. } = reaction {
+                lane.clear();
+            }
+        }
+        out.0
+    }
+
+    pub(super) fn challenge_once(&mut self, out: &mut Replies) {
+        if !std::mem::replace(&mut self.has_sent_challenge, true) {
+            out.send(&json!(["AUTH", self.connections.to_string()]));
+        }
+    }
+
+    /// The newest matches, and no more than `limit`.
+    pub(super) fn newest(&self, filter: &Filter, limit: u64) -> Vec<Event> {
+        let mut events = self.store.query(&Filter { limit: None, ..filter.clone() });
+        events.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+        events
+    }
+
+    /// As [`Self::newest`] up to `cap`, but the oldest matches for a filter without a limit.
+    pub(super) fn newest_if_limited(&self, filter: &Filter, cap: u64) -> Vec<Event> {
+        match filter.limit {
+            Some(limit) => self.newest(filter, limit.min(cap)),
+            None => self.newest(filter, u64::MAX).into_iter().rev().take(cap as usize).collect(),
+        }
+    }
+
+    pub(super) fn send_stored(&mut self, sub: &SubId, events: &[Event], out: &mut Replies) {
+        self.served += events.len();
+        events.iter().for_each(|event| send_event(sub, event, &mut out.0));
+    }
+
+    /// Sends stored events and `EOSE`, and keeps the subscription.
+    pub(super) fn serve(
+        &mut self,
+        sub: SubId,
+        filters: Vec<Filter>,
+        events: &[Event],
+        out: &mut Replies,
+    ) {
+        self.send_stored(&sub, events, out);
+        out.eose(&sub);
+        self.live.insert(sub, filters);
+    }
+
+    pub(super) fn store_event(&mut self, event: &Event, texts: &StoreTexts, out: &mut Replies) {
+        let (accepted, text) = match self.store.publish(event) {
+            Outcome::Stored | Outcome::Ephemeral => {
+                self.accepted_bytes += event.record_bytes();
+                self.fan_out(event, &mut out.0);
+                (true, "")
+            }
+            Outcome::Duplicate => texts.duplicate,
+            Outcome::Superseded => texts.superseded,
+            _ => texts.deleted,
+        };
+        out.ok(event, accepted, text);
+    }
+}
+
+pub(super) fn kinds(filter: &Filter) -> Vec<u16> {
+    filter.kinds.iter().flatten().map(|kind| kind.0).collect()
+}
+
+pub(super) fn is_private(kind: u16) -> bool {
+    super::PRIVATE.contains(&kind)
+}
