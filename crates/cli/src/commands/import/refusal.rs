@@ -1,19 +1,6 @@
 //! Reads the texts with which relays refuse events.
 
-/// Prefixes that say what is wrong (NIP-01, NIP-42), whatever words follow them.
-const FINAL_PREFIXES: [&str; 7] =
-    ["duplicate", "pow", "blocked", "invalid", "restricted", "mute", "auth-required"];
-
-const RATE_WORDS: [&str; 8] = [
-    "rate-limit",
-    "rate limit",
-    "ratelimit",
-    "too fast",
-    "slow down",
-    "too many messages",
-    "too many requests",
-    "too many events",
-];
+use zeolite_mirror::reports_event_rate;
 
 const SIZE_WORDS: [&str; 6] =
     ["too large", "too big", "too long", "max size", "maximum size", "size limit"];
@@ -29,10 +16,9 @@ pub(super) enum Notice {
 impl Notice {
     pub(super) fn read(text: &str) -> Self {
         let lower = text.to_ascii_lowercase();
-        let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-        if has(&RATE_WORDS) && !FINAL_PREFIXES.contains(&prefix(text)) {
+        if reports_event_rate(text) {
             Self::RateLimit
-        } else if has(&SIZE_WORDS) {
+        } else if SIZE_WORDS.iter().any(|word| lower.contains(word)) {
             Self::TooLarge
         } else {
             Self::Other

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::mem;
 
+use zeolite_mirror::reports_event_rate;
 use zeolite_proto::{Event, EventId, Outcome};
 
 use super::refusal::prefix;
@@ -202,7 +203,7 @@ impl Window {
         self.health = Health::Answering;
         self.size_limit.note_answered(entry.bytes);
         match (accepted, prefix(text)) {
-            (false, "rate-limited") => {
+            (false, _) if reports_event_rate(text) => {
                 self.queue.push_front(entry);
                 self.slow_down();
                 return Reply::SlowDown;
@@ -346,6 +347,19 @@ mod tests {
             assert!(window.wants_more() && !window.awaits_answers());
             let summary = window.tally.summary(&["a".to_owned()]);
             assert!(summary.contains(&format!("1 {row}")), "{summary}");
+        }
+    }
+
+    #[test]
+    fn event_that_came_too_fast_is_sent_again() {
+        for text in
+            ["rate-limited: wait", "slow down, too fast", "error: too many events, slow down"]
+        {
+            let mut window = Window::new();
+            window.push(Tally::default(), events(1));
+            let sent = send_all(&mut window);
+            assert_eq!(window.answer(&sent[0], false, text), Reply::SlowDown, "{text}");
+            assert_eq!(send_all(&mut window), sent, "{text}");
         }
     }
 
