@@ -38,16 +38,17 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use zeolite_client::Connector;
 use zeolite_proto::{PubKey, Timestamp};
 
 use self::lists::{ListReader, Lists};
 use self::notes::Notes;
 use self::own_events::OwnEvents;
 pub use self::public_ids::FILE as PUBLIC_IDS_FILE;
-use self::scheduler::{Room, Scheduler};
+use self::scheduler::{Scheduler, VisitBudget};
 use self::visits::Visits;
 use crate::machine::{Collection, Counts, End, Phase, Progress, Summary};
-use crate::net::{Census, Connector, LocalStore, Pool, Records, Run, Target, digest, login_key};
+use crate::net::{Census, LocalStore, Pool, Records, Run, Target, digest, login_key};
 use crate::settings::RestoreAnyway;
 
 /// The longest time between two looks at the lists and the schedule, and the shortest.
@@ -223,7 +224,7 @@ impl Collector {
         let share = self.pool.share();
         let is_ours = |host: &str| share.as_ref().is_none_or(|share| share(host));
         let had_caught_up = self.scheduler.has_caught_up();
-        self.scheduler.review(self.now(), lists, Room { sockets, catch_ups }, &is_ours);
+        self.scheduler.review(self.now(), lists, VisitBudget { sockets, catch_ups }, &is_ours);
         self.count_held_events().await?;
         if self.scheduler.has_caught_up() != had_caught_up {
             self.report_at = Instant::now();

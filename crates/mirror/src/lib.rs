@@ -6,31 +6,27 @@
 
 #![forbid(unsafe_code)]
 
-mod address;
 mod collector;
-mod guard;
 mod machine;
 mod mirror;
 mod net;
 #[doc(hidden)]
 pub mod program;
-mod proxy;
 mod settings;
 
-pub use address::{AddressError, RelayAddress};
 #[doc(hidden)]
 pub use collector::PUBLIC_IDS_FILE;
-#[doc(hidden)]
-pub use machine::reports_event_rate;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits,
-    Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, RelayLimits,
-    SetStep, Side, Summary, UpstreamReport, UpstreamState, split_filter,
+    Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, SetStep, Side,
+    Summary, UpstreamReport, UpstreamState,
 };
 pub use mirror::Mirror;
 pub use net::{
-    Connection, ConnectionError, Connector, HostShare, LocalSet, LocalStore, LoginSigner, Pool,
-    Records, RecordsCopy, Target, note_removal, stored_set,
+    Connection, HostShare, LocalSet, LocalStore, LoginSigner, Pool, Records, RecordsCopy, Target,
+    note_removal, stored_set,
 };
-pub use proxy::Proxy;
 pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Settings};
+pub use zeolite_client::{
+    AddressError, ConnectionError, Connector, Proxy, RelayAddress, RelayLimits, split_filter,
+};

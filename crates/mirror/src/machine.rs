@@ -25,9 +25,7 @@ mod collection;
 mod coverage;
 mod interface;
 mod into_relay;
-mod kinds;
 mod limits;
-mod lists;
 mod members;
 mod memory;
 mod outline;
@@ -48,15 +46,14 @@ mod window;
 
 use std::time::Duration;
 
+use zeolite_client::RelayLimits;
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
 
 pub use collection::{Collection, UpstreamReport, UpstreamState};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };
-pub use limits::{Limits, RelayLimits};
-pub use lists::split_filter;
-pub use peer::reports_event_rate;
+pub use limits::Limits;
 pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
 pub use record::Record;
@@ -68,7 +65,6 @@ use into_relay::IntoRelay;
 use limits::{FRUITLESS_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX};
 use memory::Memory;
 use peer::Peer;
-pub(crate) use peer::{LIVE_LETTER, SUBSCRIPTIONS_UNSTATED, denies_negentropy, reports_crowd};
 use schedule::Schedule;
 use scope::Scope;
 use transfers::{Origin, Transfers};
@@ -81,7 +77,7 @@ const FAILED_MAX: u32 = 256;
 
 /// The connection to the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Link {
+enum ConnectionState {
     /// One was asked for.
     Down,
     Up,
@@ -106,7 +102,7 @@ pub struct Machine {
     schedule: Schedule,
     progress: Progress,
     last_comparison: ComparisonId,
-    link: Link,
+    connection: ConnectionState,
     /// A collector has made this machine, for one visit to the upstream.
     is_visit: bool,
     is_following: bool,
@@ -149,7 +145,7 @@ impl Machine {
             schedule: Schedule::new(Duration::from_secs(settings.audit_s)),
             progress: Progress::default(),
             last_comparison: ComparisonId(0),
-            link: Link::Down,
+            connection: ConnectionState::Down,
             is_visit: false,
             is_following: false,
             is_local_lost: false,
@@ -191,7 +187,7 @@ impl Machine {
     /// When to pass [`Input::DeadlineReached`], on the clock of `now`, unless something happens before.
     pub fn deadline(&self) -> Option<Duration> {
         let upstream = [self.peer.deadline(), self.catch_up.deadline(), self.schedule.deadline()];
-        let upstream = upstream.into_iter().filter(|_| self.link == Link::Up);
+        let upstream = upstream.into_iter().filter(|_| self.connection == ConnectionState::Up);
         let into = self.into.as_ref().map(|into| into.deadline());
         // Tasks that are due were just handled, and now wait for something other than time.
         upstream.chain(into).flatten().filter(|at| *at > self.peer.now()).min()
@@ -209,7 +205,7 @@ impl Machine {
                     _ => return Some((Side::From, effect)),
                 }
             }
-            if self.link == Link::Over {
+            if self.connection == ConnectionState::Over {
                 return None;
             }
             if !std::mem::take(&mut self.is_stale) {
@@ -302,10 +298,14 @@ impl Machine {
 impl Machine {
     fn take(&mut self, input: Input) {
         match input {
-            _ if self.link == Link::Over => return,
+            _ if self.connection == ConnectionState::Over => return,
             Input::Connected { wall, limits } => self.connected(wall, limits),
-            Input::Disconnected { reason } if self.link != Link::Parked => self.reconnect(reason),
-            Input::Received(message) if self.link == Link::Up => self.peer.receive(message),
+            Input::Disconnected { reason } if self.connection != ConnectionState::Parked => {
+                self.reconnect(reason)
+            }
+            Input::Received(message) if self.connection == ConnectionState::Up => {
+                self.peer.receive(message)
+            }
             Input::Unreadable(error) => {
                 self.transfers.counts_mut().invalid += 1;
                 self.progress.trouble = Some(format!("unreadable message: {error}"));
@@ -321,8 +321,8 @@ impl Machine {
             Input::LocalLost { reason } => self.local_lost(reason),
             Input::LocalBack => {
                 self.is_local_lost = false;
-                if self.link == Link::Parked {
-                    self.link = Link::Down;
+                if self.connection == ConnectionState::Parked {
+                    self.connection = ConnectionState::Down;
                     self.peer.push_effect(Effect::Reconnect { after: Duration::ZERO });
                 }
             }
@@ -333,14 +333,14 @@ impl Machine {
     }
 
     fn connected(&mut self, wall: Timestamp, limits: RelayLimits) {
-        if self.link != Link::Down {
+        if self.connection != ConnectionState::Down {
             return;
         }
         if self.is_local_lost {
-            self.link = Link::Parked;
+            self.connection = ConnectionState::Parked;
             return;
         }
-        self.link = Link::Up;
+        self.connection = ConnectionState::Up;
         self.peer.connect(wall, limits);
         self.refused_login = None;
         self.transfers.counts_mut().connections += 1;
@@ -367,7 +367,7 @@ impl Machine {
         }
         self.peer.take_trouble();
         self.progress.trouble = Some(reason);
-        self.link = Link::Down;
+        self.connection = ConnectionState::Down;
         self.peer.reconnect();
     }
 
@@ -383,9 +383,9 @@ impl Machine {
         if self.settings.is_bounded() && losses >= FRUITLESS_CONNECTIONS_MAX {
             return self.finish(End::LocalFailed(reason));
         }
-        if self.link == Link::Up {
+        if self.connection == ConnectionState::Up {
             self.peer.park();
-            self.link = Link::Parked;
+            self.connection = ConnectionState::Parked;
         }
         self.progress.trouble = Some(reason);
     }

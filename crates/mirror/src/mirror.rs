@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use zeolite_client::Connector;
 
 use crate::collector;
 use crate::machine::{Progress, Summary};
-use crate::net::{Connector, LocalStore, LoginSigner, Pool, Run, Target};
+use crate::net::{LocalStore, LoginSigner, Pool, Run, Target};
 use crate::settings::Settings;
 
 pub struct Mirror<S> {

@@ -2,8 +2,6 @@
 
 mod census;
 mod connection;
-mod connector;
-mod hosts;
 mod pool;
 mod records;
 mod store;
@@ -11,14 +9,12 @@ mod up_policy;
 mod worker;
 
 pub use connection::Connection;
-pub use connector::{ConnectionError, Connector};
 pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy, note_removal};
 pub use store::{LocalSet, LocalStore, stored_set};
 pub use worker::{LoginSigner, Target};
 
 pub(crate) use census::Census;
-pub(crate) use connector::{DialFailure, Reach};
 pub(crate) use pool::SocketLease;
 pub(crate) use records::digest;
 pub(crate) use worker::{CaughtUp, Ended, Run, Visit, login_key};

@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
+use zeolite_client::{Proxy, RelayAddress};
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{Filter, PubKey, Timestamp};
 use zeolite_settings::*;
 
-use crate::address::RelayAddress;
 use crate::machine::Limits;
-use crate::proxy::Proxy;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Direction {

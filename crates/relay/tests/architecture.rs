@@ -20,15 +20,16 @@ const MAY_USE: [(&str, &[&str]); 18] = [
     ("cluster", &["zeolite-proto", "zeolite-settings"]),
     ("websocket", &[]),
     ("search", &["zeolite-proto", "zeolite-filter-index", "zeolite-store"]),
+    ("client", &["zeolite-proto", "zeolite-settings", "zeolite-websocket"]),
     (
         "mirror",
         &[
+            "zeolite-client",
             "zeolite-policy",
             "zeolite-proto",
             "zeolite-reconcile",
             "zeolite-settings",
             "zeolite-store",
-            "zeolite-websocket",
         ],
     ),
     (
@@ -59,6 +60,7 @@ const MAY_USE: [(&str, &[&str]); 18] = [
             "zeolite-search",
             "zeolite-session",
             "zeolite-settings",
+            "zeolite-client",
             "zeolite-mirror",
             "zeolite-relay",
         ],

@@ -12,10 +12,12 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The crates that must stay free of circles. Add another one when its last circle ends.
 const CRATES: &[&str] = &[
+    "client",
     "cluster",
     "db",
     "filter-index",
     "live",
+    "mirror",
     "policy",
     "session",
     "settings",

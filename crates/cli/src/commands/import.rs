@@ -15,13 +15,10 @@ mod input;
 mod local;
 mod lookahead;
 mod members;
-mod refusal;
 mod remote;
 mod running;
 mod scan;
-mod size_limit;
 mod tally;
-mod window;
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};

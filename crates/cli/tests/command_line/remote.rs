@@ -323,9 +323,30 @@ fn relay_that_takes_nothing_fails_the_import_and_no_event_is_blamed() {
 }
 
 #[test]
-fn rate_limit_in_any_form_slows_down_on_the_same_connection() {
+fn refusal_of_one_event_costs_only_that_event() {
     let cases: [fn() -> Reaction; 2] = [
+        || Reaction::Refuse("auth-required: this kind needs a login"),
+        || Reaction::Notice("invalid: Reaction event (kind 7) must have at least one e or a tag"),
+    ];
+    for reaction in cases {
+        let mut events = sized([2_000, 0, 0]);
+        events.push(events[1].clone());
+        let (ran, _) =
+            import_into(
+                &events,
+                move |bytes, _| if bytes == 2_000 { reaction() } else { Reaction::Store },
+            );
+        assert_eq!(ran.code, 0, "{ran:?}");
+        ran.assert_counts(&[("read", 4), ("stored", 2), ("duplicate", 1), ("refused", 1)]);
+    }
+}
+
+#[test]
+fn rate_limit_in_any_form_slows_down_on_the_same_connection() {
+    let cases: [fn() -> Reaction; 4] = [
         || Reaction::Notice("rate limited"),
+        || Reaction::Refuse("slow down, too fast"),
+        || Reaction::Refuse("error: too many events, slow down"),
         || Reaction::Refuse("ERROR: rate-limited: not so fast"),
     ];
     for reaction in cases {

@@ -14,12 +14,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use zeolite_client::RelayAddress;
+use zeolite_client::guard::{check_url, host_key};
 use zeolite_proto::{PubKey, relay_url_without_query};
 
 use super::lists::{Lists, PersonLists};
 use super::wants::{Topic, Wants, count_people};
-use crate::address::RelayAddress;
-use crate::guard::{check_url, host_key};
 use crate::settings::{Inboxes, Settings};
 
 /// URLs of one host that are called. Most paths in lists are invented, and show what the root does, so

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use zeolite_client::RelayAddress;
 use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, Timestamp};
 use zeolite_store::ReadError;
 
 use super::own_events::OwnEvents;
 use super::planner::read_url;
-use crate::address::RelayAddress;
 use crate::machine::{End, ReconcileError};
 use crate::net::{Ended, LocalSet, LocalStore, Run};
 use crate::settings::Settings;

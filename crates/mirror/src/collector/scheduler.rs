@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use zeolite_client::RelayAddress;
 use zeolite_proto::{Filter, PubKey};
 
 pub(super) use self::results::VisitEnd;
@@ -23,7 +24,6 @@ use super::notes::Notes;
 use super::planner::Url;
 use super::upstream::Upstream;
 use super::wants::{Batches, Selector, Wants};
-use crate::address::RelayAddress;
 use crate::machine::{Counts, Selection};
 use crate::settings::{AuthAt, Settings};
 
@@ -35,7 +35,7 @@ pub(super) type JobId = (Url, Task);
 
 /// What one collector may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Room {
+pub(super) struct VisitBudget {
     pub sockets: usize,
     /// Relays that dial or catch up at the same time.
     pub catch_ups: usize,
@@ -61,12 +61,12 @@ pub(super) struct Start {
     pub is_live: bool,
     /// Whether the job has had no turn in this run.
     pub is_first: bool,
-    pub errand: Errand,
+    pub goal: VisitGoal,
 }
 
 /// What a visit moves.
 #[derive(Debug)]
-pub(super) enum Errand {
+pub(super) enum VisitGoal {
     /// What the filters of the settings match.
     Filters,
     People(Selection),
@@ -78,7 +78,7 @@ pub(super) struct Scheduler {
     selector: Selector,
     /// Makes times differ from relay to relay, and from process to process.
     seed: u64,
-    room: Room,
+    room: VisitBudget,
     lists: Lists,
     upstreams: BTreeMap<Url, Upstream>,
     last_number: u32,
@@ -116,7 +116,7 @@ impl Scheduler {
             selector: Selector::new(&settings, login),
             settings,
             seed,
-            room: Room::default(),
+            room: VisitBudget::default(),
             lists: Lists::default(),
             upstreams: BTreeMap::new(),
             last_number: 0,
@@ -287,14 +287,14 @@ impl Scheduler {
         let logs_in = id.1 != Task::Confirm && self.logs_in(&self.upstreams[&id.0]);
         let upstream = self.upstreams.get_mut(&id.0).expect("a due job has an upstream");
         let job = upstream.jobs.get_mut(&id.1).expect("a due job exists");
-        let errand = if !has_people {
-            Errand::Filters
+        let goal = if !has_people {
+            VisitGoal::Filters
         } else if id.1 == Task::Restore {
-            Errand::Restore(self.selector.restored(&job.wants))
+            VisitGoal::Restore(self.selector.restored(&job.wants))
         } else if id.1 == Task::Confirm {
             // The batches in the notes are those of all who are collected there.
             let mut batches = Batches::default();
-            Errand::People(self.selector.select(
+            VisitGoal::People(self.selector.select(
                 &mut batches,
                 &job.wants,
                 &job.wants,
@@ -305,7 +305,12 @@ impl Scheduler {
             let due = if turn == Turn::Added { &job.added } else { &job.wants };
             let live = job.live.as_ref().filter(|_| turn == Turn::Live).unwrap_or(&nothing);
             self.has_new_notes = true;
-            Errand::People(self.selector.select(&mut upstream.notes.batches, &job.wants, due, live))
+            VisitGoal::People(self.selector.select(
+                &mut upstream.notes.batches,
+                &job.wants,
+                due,
+                live,
+            ))
         };
         job.begin(turn);
         Start {
@@ -316,7 +321,7 @@ impl Scheduler {
             confirms: upstream.is_open && !logs_in,
             is_live: turn == Turn::Live,
             is_first: job.result.is_none(),
-            errand,
+            goal,
             job: id,
         }
     }

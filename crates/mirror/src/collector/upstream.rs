@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use zeolite_client::RelayAddress;
+use zeolite_client::guard::host_key;
 use zeolite_proto::{EventId, Timestamp};
 
 use super::job::{Job, Task};
 use super::notes::{Fault, RelayNotes};
 use super::planner::Route;
 use super::wants::{Topic, Wants, count_people};
-use crate::address::RelayAddress;
-use crate::guard::host_key;
 use crate::machine::{Cause, Finding, UpstreamReport, UpstreamState};
 
 #[derive(Clone, Debug)]

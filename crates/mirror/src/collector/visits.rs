@@ -4,20 +4,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
-use tokio::task::{self, JoinSet};
-use tokio_util::sync::CancellationToken;
-
 use super::job::Task;
 use super::own_events::OwnEvents;
-use super::scheduler::{Action, Errand, JobId, Scheduler, Start, VisitEnd};
+use super::scheduler::{Action, JobId, Scheduler, Start, VisitEnd, VisitGoal};
 use super::{confirm, restore};
 use crate::machine::{Claims, Counts, End, Limits, Progress, Selection, Summary};
 use crate::net::{
-    CaughtUp, Census, Connector, Ended, LocalStore, LoginSigner, Pool, Reach, Run, SocketLease,
-    Target, Visit,
+    CaughtUp, Census, Ended, LocalStore, LoginSigner, Pool, Run, SocketLease, Target, Visit,
 };
 use crate::settings::{Direction, Settings};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{self, JoinSet};
+use tokio_util::sync::CancellationToken;
+use zeolite_client::{Connector, Reach};
 
 /// Ids that wait at one upstream: 64 Ki in a queue and a set, 5 MB while it catches up.
 const WAITING_IDS_MAX: usize = 64 * 1024;
@@ -122,14 +121,14 @@ impl<S: LocalStore> Visits<S> {
             auth_key_file: own.auth_key_file.clone().filter(|_| start.logs_in),
             ..own.clone()
         };
-        match &start.errand {
-            Errand::Filters => {}
-            Errand::People(_) => {
+        match &start.goal {
+            VisitGoal::Filters => {}
+            VisitGoal::People(_) => {
                 settings.up_plugin = None;
                 settings.restore = false;
                 settings.dry_run = false;
             }
-            Errand::Restore(filters) => {
+            VisitGoal::Restore(filters) => {
                 settings.dir = Direction::Up;
                 settings.filters.clone_from(filters);
             }
@@ -147,21 +146,20 @@ impl<S: LocalStore> Visits<S> {
 
     fn start(&mut self, start: Start, socket: Option<SocketLease>) {
         let settings = self.settings(&start);
-        let Start { job, number, address, is_named, logs_in, confirms, is_first, errand, .. } =
-            start;
+        let Start { job, number, address, is_named, logs_in, confirms, is_first, goal, .. } = start;
         let is_confirming = job.1 == Task::Confirm;
         // In later rounds of a restore, the visit also looks for deletions since the relay's last turn.
         let may_be_skipped = is_confirming && (is_first || !self.settings.restore);
-        let unless_confirmed = match &errand {
-            Errand::People(selection) if may_be_skipped => Some(selection.stored.clone()),
+        let unless_confirmed = match &goal {
+            VisitGoal::People(selection) if may_be_skipped => Some(selection.stored.clone()),
             _ => None,
         };
         let allows_private = self.settings.allow_private;
         let reach = if is_named { Reach::Named } else { Reach::Listed { allows_private } };
         let connector = self.connector.sibling(address.clone(), reach);
-        let (selection, selected) = match errand {
-            Errand::People(selection) => Some(watch::channel((0, selection))).unzip(),
-            Errand::Filters | Errand::Restore(_) => (None, None),
+        let (selection, selected) = match goal {
+            VisitGoal::People(selection) => Some(watch::channel((0, selection))).unzip(),
+            VisitGoal::Filters | VisitGoal::Restore(_) => (None, None),
         };
         let caught_up = self.caught_up.clone();
         let id = job.clone();

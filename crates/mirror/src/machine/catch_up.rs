@@ -14,21 +14,18 @@ mod work;
 use std::collections::HashSet;
 use std::time::Duration;
 
+use zeolite_client::{Knowledge, List, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
 use zeolite_proto::Kind;
 
-use self::comparing::{Comparing, SampleSizes, Thrift};
+use self::comparing::{CompareMode, Comparing, SampleSizes};
 use self::list_check::ListCheck;
 use self::offering::Offering;
 use self::reading::Reading;
 use self::work::Setback;
 pub(super) use self::work::Work;
 use super::interface::{ComparisonId, Differences, ReconcileError};
-use super::kinds::is_rare;
 use super::limits::PIECES_MAX;
-use super::lists::{List, ListLimits};
-use super::peer::{
-    DownloadEvent, Knowledge, PageEvent, Probed, Refusal, Refused, SessionEvent, denies_negentropy,
-};
+use super::peer::{DownloadEvent, PageEvent, Probed, SessionEvent};
 use super::progress::Cause;
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
@@ -83,7 +80,7 @@ pub(super) struct CatchUp {
     /// The longest list of people among the windows whose lists are being checked.
     checked_people: usize,
     is_visit: bool,
-    thrift: Thrift,
+    mode: CompareMode,
     /// The pieces of this catch-up, and those of the complete ones since the latest gap or audit.
     planned: Vec<PieceKey>,
     completed: HashSet<PieceKey>,
@@ -108,7 +105,7 @@ impl CatchUp {
             is_check_owed: false,
             checked_people: 0,
             is_visit: false,
-            thrift: Thrift::None,
+            mode: CompareMode::None,
             planned: Vec::new(),
             completed: HashSet::new(),
             completed_paged: Vec::new(),
@@ -120,7 +117,7 @@ impl CatchUp {
     pub(super) fn become_visit(&mut self, has_store: bool) {
         self.is_visit = true;
         if has_store && !self.settings.dir.is_up() && !self.settings.dry_run {
-            self.thrift = Thrift::Outlines;
+            self.mode = CompareMode::Outlines;
         }
     }
 
@@ -291,7 +288,7 @@ impl CatchUp {
         Stage::Comparing(Box::new(Comparing::new(
             windows,
             self.sample_sizes(),
-            (&self.settings, self.jitter, self.thrift),
+            (&self.settings, self.jitter, self.mode),
             work,
         )))
     }

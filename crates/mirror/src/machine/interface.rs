@@ -3,10 +3,11 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use zeolite_client::RelayLimits;
 use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Timestamp};
 use zeolite_reconcile::{Edge, Initiator, Set};
 
-use super::limits::{LISTED_IDS_MAX, RelayLimits};
+use super::limits::LISTED_IDS_MAX;
 use super::progress::Summary;
 
 /// Which relay an [`Input`] or an [`Effect`] concerns.

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use zeolite_client::{Refusal, Refused, UploadEvent, UploadOutcome};
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 use zeolite_reconcile::{FrameLimit, Intermediary, SetItem, SortedSet};
 
@@ -14,10 +15,7 @@ use super::interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep,
 };
 use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
-use super::peer::{
-    Care, DownloadEvent, Fate, PageEvent, Peer, PeerEvent, Refusal, Refused, Room, SessionEvent,
-    UploadEvent,
-};
+use super::peer::{DownloadEvent, PageEvent, PageOptions, Peer, PeerEvent, Room, SessionEvent};
 use super::recent_ids::RecentIds;
 use super::scope::Scope;
 use super::set_check::{Checked, SetCheck};
@@ -270,7 +268,9 @@ impl IntoRelay {
             }
             // Only the upstream's downloads are claimed.
             PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
-            PeerEvent::Upload(UploadEvent::Done { id, fate, .. }) => self.take_fate(id, fate),
+            PeerEvent::Upload(UploadEvent::Done { id, outcome: fate, .. }) => {
+                self.take_fate(id, fate)
+            }
             PeerEvent::Page(event) => self.take_page(event),
             PeerEvent::Session(event) => self.take_session(event),
             PeerEvent::Probed(probed) => {
@@ -298,22 +298,24 @@ impl IntoRelay {
         }));
     }
 
-    fn take_fate(&mut self, id: EventId, fate: Fate) {
+    fn take_fate(&mut self, id: EventId, fate: UploadOutcome) {
         self.events.extend(refusal_word(&fate).map(IntoEvent::Refusal));
         let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
         let (outcome, observation) = match fate {
-            Fate::Accepted => (Outcome::Stored, None),
-            Fate::Duplicate => (Outcome::Duplicate, None),
-            Fate::Superseded => (Outcome::Superseded, None),
-            Fate::Protected => (blocked(), None),
-            Fate::Refused(text) => (blocked(), Some(Observation::RefusedThere(text))),
-            Fate::TooLarge { bytes, .. } => (blocked(), Some(Observation::TooLarge { id, bytes })),
-            Fate::Barred(text) => (Outcome::Failed, Some(Observation::LoginWanted(text))),
-            Fate::Failed(text) => {
+            UploadOutcome::Accepted => (Outcome::Stored, None),
+            UploadOutcome::Duplicate => (Outcome::Duplicate, None),
+            UploadOutcome::Superseded => (Outcome::Superseded, None),
+            UploadOutcome::Protected => (blocked(), None),
+            UploadOutcome::Refused(text) => (blocked(), Some(Observation::RefusedThere(text))),
+            UploadOutcome::TooLarge { bytes, .. } => {
+                (blocked(), Some(Observation::TooLarge { id, bytes }))
+            }
+            UploadOutcome::Barred(text) => (Outcome::Failed, Some(Observation::LoginWanted(text))),
+            UploadOutcome::Failed(text) => {
                 self.failed.insert(&id, 0);
                 (Outcome::Failed, Some(Observation::NotAccepted { id, text }))
             }
-            Fate::Unread => (Outcome::Failed, None),
+            UploadOutcome::Unread => (Outcome::Failed, None),
         };
         self.events.extend(observation.map(IntoEvent::Observed));
         self.outcomes.push((id, outcome));
@@ -446,7 +448,10 @@ impl IntoRelay {
         {
             if let Some(window) = list.window.take() {
                 let is_thorough = list.upstream.is_empty();
-                self.peer.read(window, Care { is_first: true, is_thorough, ..Care::default() });
+                self.peer.read(
+                    window,
+                    PageOptions { is_first: true, is_thorough, ..PageOptions::default() },
+                );
             } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
                 self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));
             }

@@ -16,10 +16,6 @@ pub(super) const RECENT_IDS_MAX: usize = 128 * 1024;
 /// at twice the bound the socket is not read.
 pub(super) const INGEST_BYTES_MAX: usize = 32 << 20;
 
-/// Events that wait to be sent up. With so many, new local ones are left to the next audit, which comes
-/// sooner then.
-pub(super) const LIVE_UP_EVENTS_MAX: usize = 4096;
-
 /// Windows that wait at the same time.
 pub(super) const WINDOWS_WAITING_MAX: usize = 4096;
 
@@ -51,10 +47,6 @@ pub(super) const TAIL_EOSE_MAX: Duration = Duration::from_secs(20);
 
 /// The same for a collector, which waits again at each change of its plan. nostr-rs-relay sends none.
 pub(super) const VISIT_TAIL_EOSE_MAX: Duration = Duration::from_secs(2);
-
-/// The first and the longest wait before a reconnect or a retry.
-pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(500);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Connections in a row without any progress until a mirror that ends by itself gives up.
 pub(super) const FRUITLESS_CONNECTIONS_MAX: u32 = 5;
@@ -102,15 +94,4 @@ impl Default for Limits {
             windows_max: 16 * 1024,
         }
     }
-}
-
-/// The limits in a relay's information document (NIP-11), as far as they are known.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RelayLimits {
-    /// Bytes of one message, `max_message_length`.
-    pub message_bytes_max: Option<u64>,
-    /// Results of one `REQ`, `max_limit`.
-    pub results_max: Option<u64>,
-    /// Open subscriptions of one connection, `max_subscriptions`.
-    pub subscriptions_max: Option<u64>,
 }

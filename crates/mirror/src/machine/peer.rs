@@ -1,58 +1,44 @@
 //! One relay as a machine sees it. A `Peer` is told what to ask and to send, and reports what came of it.
 //!
 //! ```text
-//!   knock  tail  probe  session  download  lookup  paging  upload     each owns its work
-//!     +------+-----+-------+--------+--------+-------+-------+
-//!                            line                                     open requests, refusals
-//!                   pace     login     knowledge                      what the relay takes
+//!   login_prompt  tail  probe  session  download  lookup  paging  upload     each owns its work
+//!        +---------+-----+-------+--------+--------+-------+-------+
+//!                                  client                                    open requests, refusals, pace
 //! ```
 //!
 //! Work outlasts a connection: each part sends again what was unanswered.
 
 mod download;
-mod knock;
-mod knowledge;
-mod line;
-mod login;
-mod pace;
+mod login_prompt;
 mod paging;
 mod probe;
 mod receive;
-mod refusal;
 mod session;
 mod tail;
-mod upload;
-mod wire;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zeolite_client::{
+    Action, Asker, Backoff, Client, Knowledge, Refusal, Refused, RelayLimits, Upload, UploadEvent,
+    UploadLimits, wire,
+};
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
 
 use self::download::Download;
 pub(super) use self::download::DownloadEvent;
-use self::knock::Knock;
-pub(crate) use self::knowledge::SUBSCRIPTIONS_UNSTATED;
-pub(super) use self::knowledge::{Habits, Knowledge};
-pub(crate) use self::line::LIVE_LETTER;
-use self::line::{Asker, Line};
-pub(super) use self::pace::Backoff;
+use self::login_prompt::LoginPrompt;
 use self::paging::Paging;
-pub(super) use self::paging::{Care, Flaw, PageEvent};
+pub(super) use self::paging::{Flaw, PageEvent, PageOptions};
 use self::probe::Probe;
 pub(super) use self::probe::Probed;
-pub use self::refusal::reports_event_rate;
-pub(super) use self::refusal::{Refusal, Refused, prefix};
-pub(crate) use self::refusal::{denies_negentropy, reports_crowd};
 use self::session::Session;
 pub(super) use self::session::SessionEvent;
 use self::tail::Tail;
-use self::upload::Upload;
-pub(super) use self::upload::{Errand, Fate, UploadEvent};
 use super::claims::Claimant;
 use super::interface::Effect;
-use super::limits::{RelayLimits, SHARE_EVENTS_MIN};
+use super::limits::SHARE_EVENTS_MIN;
 use super::scope::{Scope, is_gift_wraps};
 use super::window::{Role, Window};
 use crate::settings::Settings;
@@ -96,8 +82,10 @@ pub(super) struct Room {
 }
 
 pub(super) struct Peer {
-    line: Line,
-    knock: Knock,
+    client: Client,
+    /// Effects of the machine, and the actions of the client that came before them.
+    effects: VecDeque<Effect>,
+    login_prompt: LoginPrompt,
     tail: Tail,
     probe: Probe,
     session: Session,
@@ -128,19 +116,26 @@ impl Peer {
     /// Begins by asking for a connection.
     pub(super) fn new(settings: &Settings, scope: Scope, jitter: f64) -> Self {
         let has_key = settings.auth_key_file.is_some();
-        let mut line = Line::new(Duration::from_secs(settings.timeout_s), has_key, jitter);
-        line.push_effect(Effect::Reconnect { after: Duration::ZERO });
+        let client = Client::new(Duration::from_secs(settings.timeout_s), has_key, jitter);
         let limits = &settings.limits;
         Self {
-            line,
-            knock: Knock::default(),
+            client,
+            effects: [Effect::Reconnect { after: Duration::ZERO }].into(),
+            login_prompt: LoginPrompt::default(),
             tail: Tail::new(jitter),
             probe: Probe::default(),
             session: Session::default(),
             download: Download::new(Asker::Download, limits),
             lookup: Download::new(Asker::Lookup, limits),
             paging: Paging::new(limits),
-            upload: Upload::new(limits, jitter),
+            upload: Upload::new(
+                UploadLimits {
+                    waiting_ids_max: limits.waiting_ids_max,
+                    send_events_max: limits.send_events_max,
+                    send_bytes_max: limits.send_bytes_max,
+                },
+                jitter,
+            ),
             scope,
             has_key,
             waiting_ids_max: limits.waiting_ids_max,
@@ -175,32 +170,33 @@ impl Peer {
     }
 
     pub(super) fn next_effect(&mut self) -> Option<Effect> {
-        self.line.next_effect()
+        self.effects.pop_front().or_else(|| self.client.next_action().map(effect))
     }
 
     /// Queues an effect of the machine behind those of the parts.
-    pub(super) fn push_effect(&mut self, effect: Effect) {
-        self.line.push_effect(effect);
+    pub(super) fn push_effect(&mut self, next: Effect) {
+        self.effects.extend(std::iter::from_fn(|| self.client.next_action()).map(effect));
+        self.effects.push_back(next);
     }
 
     pub(super) fn take_trouble(&mut self) -> Option<String> {
-        self.line.take_trouble()
+        self.client.take_trouble()
     }
 
     pub(super) fn known(&self) -> &Knowledge {
-        self.line.known()
+        self.client.known()
     }
 
     pub(super) fn known_mut(&mut self) -> &mut Knowledge {
-        self.line.known_mut()
+        self.client.known_mut()
     }
 
     pub(super) fn set_now(&mut self, now: Duration) {
-        self.line.set_now(now);
+        self.client.set_now(now);
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.line.now()
+        self.client.now()
     }
 
     pub(super) fn wall(&self) -> Timestamp {
@@ -216,44 +212,45 @@ impl Peer {
 /// The connection.
 impl Peer {
     pub(super) fn is_up(&self) -> bool {
-        self.line.is_up()
+        self.client.is_up()
     }
 
     pub(super) fn connect(&mut self, wall: Timestamp, limits: RelayLimits) {
         self.connected_at = (wall, self.now());
-        self.line.connect(limits);
+        self.client.connect(limits);
         self.was_asking = false;
         if self.has_key {
             let pieces = |role| -> Vec<Filter> {
                 let windows = self.scope.windows(role, self.known().lists());
                 windows.iter().map(|window| window.piece.filter.clone()).collect()
             };
-            self.knock = Knock::new(&pieces(Role::Main), &pieces(Role::Private), wall);
+            self.login_prompt = LoginPrompt::new(&pieces(Role::Main), &pieces(Role::Private), wall);
         }
     }
 
     /// Forgets the connection, if there is one. Returns how many in a row have brought nothing.
     pub(super) fn disconnect(&mut self, reason: &str) -> u32 {
         let asked = self.asked();
-        let line = &mut self.line;
-        if line.is_up() {
+        let client = &mut self.client;
+        if client.is_up() {
             if asked > 0 {
-                line.known_mut().note_lost_flight(asked);
+                client.known_mut().note_lost_flight(asked);
             }
-            if !self.knock.is_done() {
-                line.login_mut().note_hang_up();
+            if !self.login_prompt.is_done() {
+                client.login_mut().note_hang_up();
             }
-            self.session.disconnect(line);
-            self.upload.disconnect(reason, line);
-            line.disconnect();
-            self.tail.restart(line);
+            self.session.disconnect(client);
+            self.upload.disconnect(reason, client);
+            client.disconnect();
+            self.effects.retain(Effect::is_local);
+            self.tail.restart(client);
             self.probe.rewind();
             self.download.rewind();
             self.lookup.rewind();
             self.paging.rewind();
         }
         self.fruitless += 1;
-        if line.take_gain() {
+        if client.take_gain() {
             self.fruitless = 0;
             self.backoff.reset();
         }
@@ -263,24 +260,24 @@ impl Peer {
     /// Stops using the connection, which the relay has done nothing to deserve.
     pub(super) fn park(&mut self) {
         self.upload.clear();
-        self.line.note_gain();
+        self.client.note_gain();
         self.disconnect("");
     }
 
     /// Asks for another connection, after a longer while if the latest ones brought nothing.
     pub(super) fn reconnect(&mut self) {
         let after = self.backoff.next(self.jitter);
-        self.line.push_effect(Effect::Reconnect { after });
+        self.push_effect(Effect::Reconnect { after });
     }
 
     /// Notes that this connection was worth making.
     pub(super) fn note_gain(&mut self) {
-        self.line.note_gain();
+        self.client.note_gain();
     }
 
     /// Gives everything another chance that the relay has refused for long.
     pub(super) fn renew(&mut self) {
-        self.line.renew();
+        self.client.renew();
         self.upload.renew();
     }
 
@@ -291,34 +288,34 @@ impl Peer {
     }
 
     fn is_greeted(&self) -> bool {
-        let is_logging_in = self.line.login().deadline().is_some_and(|at| self.now() < at);
-        self.is_up() && self.knock.is_done() && !is_logging_in
+        let is_logging_in = self.client.login().deadline().is_some_and(|at| self.now() < at);
+        self.is_up() && self.login_prompt.is_done() && !is_logging_in
     }
 
     pub(super) fn is_logged_in(&self) -> bool {
-        self.line.login().is_accepted()
+        self.client.login().is_accepted()
     }
 
     /// How many requests the relay has refused, also those that it has answered later.
     pub(super) fn refusals(&self) -> u64 {
-        self.line.refusals()
+        self.client.refusals()
     }
 
     pub(super) fn send_login(&mut self, id: EventId, event: &str) {
         if self.is_up() {
-            self.line.login_mut().note_sent(id);
-            self.line.send(wire::auth(event));
+            self.client.login_mut().note_sent(id);
+            self.client.send(wire::auth(event));
         }
     }
 
     /// Asks and sends as far as there is room.
     pub(super) fn pump(&mut self, room: Room) {
         self.end_dropped();
-        self.line.flush_closes();
-        self.knock.pump(&mut self.line);
+        self.client.flush_closes();
+        self.login_prompt.pump(&mut self.client);
         if self.is_greeted() {
             let wall = self.wall();
-            self.tail.pump(wall, &mut self.line);
+            self.tail.pump(wall, &mut self.client);
         }
         if self.is_settled() {
             self.pump_work(room);
@@ -326,19 +323,19 @@ impl Peer {
         // While the socket is not read there can be no progress.
         let is_asking = self.is_asking() && room.is_read;
         if is_asking && !self.was_asking {
-            self.line.note_progress();
+            self.client.note_progress();
         }
         self.was_asking = is_asking;
         if self.idle_deadline().is_some_and(|at| self.now() >= at) {
-            let text = format!("no progress for {} s", self.line.timeout().as_secs());
+            let text = format!("no progress for {} s", self.client.timeout().as_secs());
             self.was_asking = false;
             self.events.push_back(PeerEvent::Fault(text));
         }
     }
 
     fn pump_work(&mut self, room: Room) {
-        self.session.pump(&mut self.line);
-        self.probe.pump(&mut self.line);
+        self.session.pump(&mut self.client);
+        self.probe.pump(&mut self.client);
         let space = |peer: &Self| {
             let asked = peer.asked();
             let share = peer.known().events_within(room.bytes).max(SHARE_EVENTS_MIN);
@@ -347,31 +344,31 @@ impl Peer {
             (events, asked == 0 && room.is_empty)
         };
         let (events, is_alone) = space(self);
-        self.download.pump(events, is_alone, &mut self.line);
+        self.download.pump(events, is_alone, &mut self.client);
         if self.has_room() {
             let (events, is_alone) = space(self);
-            self.paging.pump(events, is_alone, &mut self.line);
+            self.paging.pump(events, is_alone, &mut self.client);
         }
         if self.upload.catch_up_events() <= self.waiting_ids_max / 4 {
             let (events, is_alone) = space(self);
-            self.lookup.pump(events, is_alone, &mut self.line);
+            self.lookup.pump(events, is_alone, &mut self.client);
         }
-        self.upload.pump(&mut self.line);
+        self.upload.pump(&mut self.client);
     }
 
     /// Ends what the relay has left unanswered after a complaint.
     fn end_dropped(&mut self) {
-        let Some((complaint, replies)) = self.line.take_dropped() else { return };
+        let Some((complaint, replies)) = self.client.take_dropped() else { return };
         replies.into_iter().for_each(|reply| self.take_reply(reply));
-        self.upload.take_dropped(&complaint, &mut self.line);
+        self.upload.take_dropped(&complaint, &mut self.client);
         let is_too_fast = complaint.refused.kind == Refusal::RateLimited;
-        if is_too_fast && self.line.login().is_unanswered(self.now()) {
+        if is_too_fast && self.client.login().is_unanswered(self.now()) {
             // Without the login the relay would hide events. Another connection has a new challenge.
             let text = format!("the login was dropped: {}", complaint.refused.text);
             self.events.push_back(PeerEvent::Fault(text));
         }
         if self.session.asked_at().is_some_and(|at| at <= complaint.at) {
-            self.session.give_up(complaint.refused, &mut self.line);
+            self.session.give_up(complaint.refused, &mut self.client);
         }
     }
 
@@ -386,25 +383,26 @@ impl Peer {
 
     fn is_asking(&self) -> bool {
         let is_reconciling = self.session.asked_at().is_some() && !self.session.is_opening();
-        self.line.is_asking() || self.upload.is_asking() || is_reconciling
+        self.client.is_asking() || self.upload.is_asking() || is_reconciling
     }
 
     fn idle_deadline(&self) -> Option<Duration> {
-        self.was_asking.then(|| self.line.progress_at() + self.line.timeout())
+        self.was_asking.then(|| self.client.progress_at() + self.client.timeout())
     }
 
     /// When something here waits for time to pass.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let line = &self.line;
+        let client = &self.client;
         let own = [
-            Some(line.free_at()),
-            line.login().deadline(),
-            line.complaint_deadline(),
+            Some(client.free_at()),
+            client.login().deadline(),
+            client.complaint_deadline(),
             self.idle_deadline(),
-            self.session.deadline(line),
+            self.session.deadline(client),
             self.download.deadline(),
+            self.upload.deadline(),
         ];
-        let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(line));
+        let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(client));
         deadlines.filter(|at| self.is_up() && *at > self.now()).min()
     }
 }
@@ -453,7 +451,7 @@ impl Peer {
 
     /// The relay's words if it has left events out of an answer for want of a login.
     pub(super) fn redaction(&self) -> Option<&str> {
-        self.line.redaction()
+        self.client.redaction()
     }
 
     pub(super) fn live_refusal(&self) -> Option<&Refused> {
@@ -463,7 +461,7 @@ impl Peer {
 
     /// Begins a NIP-77 session. Returns the most bytes that its messages may have.
     pub(super) fn begin_session(&mut self, filter: Filter) -> usize {
-        self.session.begin(filter, &mut self.line)
+        self.session.begin(filter, &mut self.client)
     }
 
     pub(super) fn ask(&mut self, question: Vec<u8>) {
@@ -481,12 +479,12 @@ impl Peer {
 
     /// Ends the session, and the probe that belongs to it.
     pub(super) fn close_session(&mut self) {
-        self.session.close(&mut self.line);
-        self.probe.cancel(&mut self.line);
+        self.session.close(&mut self.client);
+        self.probe.cancel(&mut self.client);
     }
 
     pub(super) fn probe(&mut self, filter: Filter) {
-        self.probe.begin(filter, &mut self.line);
+        self.probe.begin(filter, &mut self.client);
     }
 
     /// False if there is no room for the id.
@@ -499,8 +497,8 @@ impl Peer {
         self.lookup.push(id)
     }
 
-    pub(super) fn read(&mut self, window: Window, care: Care) {
-        self.paging.read(window, care);
+    pub(super) fn read(&mut self, window: Window, options: PageOptions) {
+        self.paging.read(window, options);
     }
 
     pub(super) fn skim(&mut self, window: Window, budget: usize) {
@@ -522,7 +520,7 @@ impl Peer {
 
     /// True if it was sent.
     pub(super) fn send_ephemeral(&mut self, event: &Event) -> bool {
-        self.upload.send_ephemeral(event, &mut self.line)
+        self.upload.send_ephemeral(event, &mut self.client)
     }
 
     /// Whether the events that wait to be sent stay below this multiple of their bound.
@@ -554,18 +552,18 @@ impl Peer {
     }
 
     pub(super) fn stop_paging(&mut self) {
-        self.paging.clear(&mut self.line);
+        self.paging.clear(&mut self.client);
     }
 
     pub(super) fn stop_fetching(&mut self) {
-        self.download.clear(&mut self.line);
+        self.download.clear(&mut self.client);
     }
 
     /// Drops what a catch-up has asked for, but for the events that are being fetched or sent.
     pub(super) fn cancel(&mut self) {
         self.close_session();
         self.stop_paging();
-        self.lookup.clear(&mut self.line);
+        self.lookup.clear(&mut self.client);
         self.upload.clear_waiting();
     }
 
@@ -573,5 +571,13 @@ impl Peer {
         self.cancel();
         self.stop_fetching();
         self.upload.clear();
+    }
+}
+
+fn effect(action: Action) -> Effect {
+    match action {
+        Action::Send(text) => Effect::Send(text),
+        Action::SignLogin { challenge } => Effect::SignLogin { challenge },
+        Action::ReadEvents { ids, bytes_max } => Effect::FetchLocal { ids, bytes_max },
     }
 }

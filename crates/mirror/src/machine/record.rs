@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use zeolite_client::Habits;
+
 use super::coverage::Covered;
 use super::outline::Outline;
-use super::peer::Habits;
 use super::span::Span;
 use super::window::PieceKey;
 

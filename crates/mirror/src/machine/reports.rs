@@ -7,13 +7,13 @@ use super::peer::{DownloadEvent, PageEvent, PeerEvent, SessionEvent};
 use super::progress::{Cause, End};
 use super::transfers::Origin;
 use super::verdict::Observation;
-use super::{Link, Machine};
+use super::{ConnectionState, Machine};
 
 impl Machine {
     /// False if there were none.
     pub(super) fn take_peer_events(&mut self) -> bool {
         let mut are_any = false;
-        while self.link != Link::Over
+        while self.connection != ConnectionState::Over
             && let Some(event) = self.peer.poll()
         {
             are_any = true;
@@ -85,7 +85,7 @@ impl Machine {
     }
 
     pub(super) fn fail(&mut self, reason: String) {
-        if self.link == Link::Up {
+        if self.connection == ConnectionState::Up {
             self.reconnect(reason);
         }
     }

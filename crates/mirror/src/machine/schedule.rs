@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::limits::BACKOFF_MAX;
+use zeolite_client::BACKOFF_MAX;
 
 /// The first and the longest wait until a live mirror tries again what it could not complete.
 const RETRY_MIN: Duration = Duration::from_secs(5);

@@ -3,10 +3,9 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use zeolite_client::{ListLimits, PRIVATE_KINDS, is_rare};
 use zeolite_proto::{EventRef, Filter, Kind};
 
-use super::kinds::{PRIVATE_KINDS, is_rare};
-use super::lists::ListLimits;
 use super::members::Members;
 use super::window::{Piece, Role, Window};
 use crate::settings::Settings;

@@ -11,10 +11,11 @@
 
 use std::collections::HashSet;
 
+use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
 use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, SetItem, Writer};
 
-use super::peer::{Peer, Probed, Refusal, Refused, SessionEvent};
+use super::peer::{Peer, Probed, SessionEvent};
 use super::scope::private_part;
 use super::span::Span;
 use super::window::{Item, Window};

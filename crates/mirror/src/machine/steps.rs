@@ -1,13 +1,14 @@
 //! What the machine does after its inputs: it lets the parts work, begins and ends catch-ups, and
 //! publishes its progress.
 
+use zeolite_client::prefix;
+
 use super::catch_up::Occasion;
 use super::interface::Effect;
-use super::peer::prefix;
 use super::progress::{Cause, End, Phase, Summary};
 use super::schedule::Due;
 use super::verdict::{Observation, conclude};
-use super::{Link, Machine};
+use super::{ConnectionState, Machine};
 
 impl Machine {
     pub(super) fn advance(&mut self) {
@@ -20,10 +21,10 @@ impl Machine {
         while let Some(event) = self.into.as_mut().and_then(|into| into.poll()) {
             self.take_into_event(event);
         }
-        if self.link == Link::Up {
+        if self.connection == ConnectionState::Up {
             self.advance_connection();
         }
-        if self.link == Link::Over {
+        if self.connection == ConnectionState::Over {
             return;
         }
         let events = self.transfers.take_pending();
@@ -42,7 +43,7 @@ impl Machine {
         self.is_stale |= self.take_peer_events();
         let is_settled =
             self.peer.is_settled() && self.into.as_ref().is_none_or(|it| it.is_settled());
-        if self.link != Link::Up || !is_settled {
+        if self.connection != ConnectionState::Up || !is_settled {
             return;
         }
         if self.settings.live_only {
@@ -59,7 +60,7 @@ impl Machine {
             self.caught_up();
             self.is_stale = true;
         }
-        if self.link == Link::Up {
+        if self.connection == ConnectionState::Up {
             self.peer.pump(self.transfers.room());
             self.is_stale |= self.take_peer_events();
         }
@@ -144,14 +145,16 @@ impl Machine {
     }
 
     fn note_progress(&mut self) {
-        let phase = match self.link {
-            Link::Over => Phase::Finished,
-            Link::Down | Link::Parked => Phase::Connecting,
-            Link::Up if !self.peer.is_settled() => Phase::Tail,
-            Link::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
-            Link::Up if self.catch_up.is_running() => Phase::CatchUp,
-            Link::Up if self.schedule.is_due() && !self.settings.live_only => Phase::CatchUp,
-            Link::Up => Phase::Live,
+        let phase = match self.connection {
+            ConnectionState::Over => Phase::Finished,
+            ConnectionState::Down | ConnectionState::Parked => Phase::Connecting,
+            ConnectionState::Up if !self.peer.is_settled() => Phase::Tail,
+            ConnectionState::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
+            ConnectionState::Up if self.catch_up.is_running() => Phase::CatchUp,
+            ConnectionState::Up if self.schedule.is_due() && !self.settings.live_only => {
+                Phase::CatchUp
+            }
+            ConnectionState::Up => Phase::Live,
         };
         let trouble = self.peer.take_trouble();
         let has_news =
@@ -169,13 +172,13 @@ impl Machine {
     }
 
     pub(super) fn finish(&mut self, end: End) {
-        if self.link == Link::Over {
+        if self.connection == ConnectionState::Over {
             return;
         }
         self.cover_followed(true);
         self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
         self.conclude();
-        self.link = Link::Over;
+        self.connection = ConnectionState::Over;
         self.note_progress();
         let summary = Summary { end, counts: self.progress.counts.clone() };
         self.peer.push_effect(Effect::Finished(Box::new(summary)));

@@ -6,13 +6,14 @@ mod ledger;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
 use zeolite_proto::{Event, EventId, Outcome};
 
 use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
 use self::ledger::{Ledger, Mark};
 use super::claims::Claimant;
-use super::peer::{Errand, Fate, Peer, Room, UploadEvent, prefix};
+use super::peer::{Peer, Room};
 use super::progress::Counts;
 use super::record::IdLists;
 use super::scope::Scope;
@@ -451,21 +452,24 @@ impl Transfers {
             UploadEvent::Sent => self.counts.sent += 1,
             UploadEvent::EphemeralDropped => self.counts.ephemeral_dropped += 1,
             UploadEvent::EphemeralAnswered(fate) => self.count_fate(&fate),
-            UploadEvent::Done { id, errand, fate } => {
+            UploadEvent::Done { id, why_sent, outcome: fate } => {
                 self.count_fate(&fate);
-                return self.note_fate(id, errand, fate);
+                return self.note_fate(id, why_sent, fate);
             }
         }
         None
     }
 
-    fn count_fate(&mut self, fate: &Fate) {
+    fn count_fate(&mut self, fate: &UploadOutcome) {
         let counts = &mut self.counts;
         match fate {
-            Fate::Accepted => counts.accepted += 1,
-            Fate::Duplicate | Fate::Superseded => counts.accepted_duplicate += 1,
-            Fate::Protected | Fate::Unread => {}
-            Fate::Refused(_) | Fate::TooLarge { .. } | Fate::Failed(_) | Fate::Barred(_) => {
+            UploadOutcome::Accepted => counts.accepted += 1,
+            UploadOutcome::Duplicate | UploadOutcome::Superseded => counts.accepted_duplicate += 1,
+            UploadOutcome::Protected | UploadOutcome::Unread => {}
+            UploadOutcome::Refused(_)
+            | UploadOutcome::TooLarge { .. }
+            | UploadOutcome::Failed(_)
+            | UploadOutcome::Barred(_) => {
                 counts.refused += 1;
             }
         }
@@ -476,28 +480,37 @@ impl Transfers {
         }
     }
 
-    fn note_fate(&mut self, id: EventId, errand: Errand, fate: Fate) -> Option<Observation> {
+    fn note_fate(
+        &mut self,
+        id: EventId,
+        why_sent: UploadReason,
+        fate: UploadOutcome,
+    ) -> Option<Observation> {
         let (mark, observation) = match fate {
-            Fate::Accepted | Fate::Duplicate => {
+            UploadOutcome::Accepted | UploadOutcome::Duplicate => {
                 self.ledger.note_accepted(&id);
                 self.note_present(&id);
-                ((errand == Errand::Live).then_some(Mark::SeenLive), None)
+                ((why_sent == UploadReason::Live).then_some(Mark::SeenLive), None)
             }
-            Fate::Superseded => {
+            UploadOutcome::Superseded => {
                 self.note_present(&id);
                 (Some(Mark::Refused), None)
             }
-            Fate::Protected => (Some(Mark::Refused), None),
-            Fate::Refused(text) => (Some(Mark::Refused), Some(Observation::RefusedThere(text))),
-            Fate::TooLarge { bytes, .. } => {
+            UploadOutcome::Protected => (Some(Mark::Refused), None),
+            UploadOutcome::Refused(text) => {
+                (Some(Mark::Refused), Some(Observation::RefusedThere(text)))
+            }
+            UploadOutcome::TooLarge { bytes, .. } => {
                 (Some(Mark::Refused), Some(Observation::TooLarge { id, bytes }))
             }
-            Fate::Failed(text) => (Some(Mark::Failed), Some(Observation::NotAccepted { id, text })),
-            Fate::Barred(text) => {
+            UploadOutcome::Failed(text) => {
+                (Some(Mark::Failed), Some(Observation::NotAccepted { id, text }))
+            }
+            UploadOutcome::Barred(text) => {
                 self.is_barred = true;
                 (None, Some(Observation::LoginWanted(text)))
             }
-            Fate::Unread => {
+            UploadOutcome::Unread => {
                 self.local_failures += 1;
                 (None, None)
             }
@@ -510,11 +523,16 @@ impl Transfers {
 }
 
 /// The word by which a relay's refusal of an event is counted.
-pub(super) fn refusal_word(fate: &Fate) -> Option<&'static str> {
+pub(super) fn refusal_word(fate: &UploadOutcome) -> Option<&'static str> {
     match fate {
-        Fate::Superseded => Some("duplicate"),
-        Fate::TooLarge { prefix, .. } => prefix.or(Some("too-large")),
-        Fate::Refused(text) | Fate::Failed(text) | Fate::Barred(text) => Some(prefix(text)),
-        Fate::Accepted | Fate::Duplicate | Fate::Protected | Fate::Unread => None,
+        UploadOutcome::Superseded => Some("duplicate"),
+        UploadOutcome::TooLarge { text, .. } => Some(text.as_deref().map_or("too-large", prefix)),
+        UploadOutcome::Refused(text)
+        | UploadOutcome::Failed(text)
+        | UploadOutcome::Barred(text) => Some(prefix(text)),
+        UploadOutcome::Accepted
+        | UploadOutcome::Duplicate
+        | UploadOutcome::Protected
+        | UploadOutcome::Unread => None,
     }
 }

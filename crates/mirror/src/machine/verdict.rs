@@ -5,9 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{EventId, Kind};
 
-use super::peer::{Flaw, Refusal, Refused};
+use super::peer::Flaw;
 use super::progress::{Cause, End, Finding};
 use super::scope::Scope;
 use super::span::Span;

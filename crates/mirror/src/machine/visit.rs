@@ -7,7 +7,7 @@ use zeolite_proto::EventId;
 use super::claims::{Claimant, Claims};
 use super::progress::End;
 use super::scope::{Scope, Selection};
-use super::{Link, Machine};
+use super::{ConnectionState, Machine};
 use crate::settings::Settings;
 
 /// Call these before the first input.
@@ -71,7 +71,7 @@ impl Machine {
 
     /// Ends now if there is no connection.
     pub(crate) fn give_up(&mut self) {
-        if self.link == Link::Down {
+        if self.connection == ConnectionState::Down {
             let reason = self.progress.trouble.clone().unwrap_or_default();
             self.finish(End::Unreachable(reason));
         }

@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
+use zeolite_client::{Connector, Hosts, SharedConnections};
 
-use super::connection::{Connection, SharedConnections};
-use super::connector::Connector;
-use super::hosts::Hosts;
+use super::connection::Connection;
 use crate::machine::Claims;
 use crate::settings::Budget;
 
@@ -121,7 +120,7 @@ impl Pool {
     /// of one's own. Their subscription ids consist of letters and digits, and their JSON has no spaces
     /// between its tokens. It connects at [`Connection::reconnect`].
     pub fn connection(&self, connector: Connector) -> Connection {
-        self.0.connections.join(connector.with_hosts(&self.0.hosts), "")
+        Connection::of_client(self.0.connections.join(connector.with_hosts(&self.0.hosts), ""))
     }
 
     pub(crate) fn counts_copies(&self) -> bool {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use zeolite_client::RelayAddress;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
@@ -12,7 +13,6 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use super::census::Tally;
 use super::pool::Pool;
 use super::records::Records;
-use crate::address::RelayAddress;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
+use zeolite_client::{Connector, DialFailure};
 use zeolite_proto::{Event, EventId, Filter};
 
 use super::census::Tally;
 use super::connection::Connection;
-use super::connector::{Connector, DialFailure};
 use super::pool::Pool;
 use super::records::RecordKeeper;
 use super::store::{LocalStore, StoreWorker};
@@ -143,7 +143,7 @@ impl<S: LocalStore> Run<S> {
         let connect = |connector| match &self.pool {
             Some(pool) => {
                 let login = self.signer.as_ref().map(login_key).unwrap_or_default();
-                pool.connections().join(connector, &login)
+                Connection::of_client(pool.connections().join(connector, &login))
             }
             None => Connection::new(connector, true),
         };
@@ -314,7 +314,7 @@ impl<S: LocalStore> Worker<S> {
     /// Whether a visit should leave further attempts to connect to its collector.
     fn is_hopeless(&mut self) -> bool {
         let Some(visit) = &self.visit else { return false };
-        let Some(failure) = self.upstream.connector.last_failure() else { return false };
+        let Some(failure) = self.upstream.connector().last_failure() else { return false };
         self.failed_dials += 1;
         let is_known = !visit.is_listed || self.machine.has_answered();
         match failure {
@@ -391,7 +391,7 @@ impl<S: LocalStore> Worker<S> {
             Effect::Send(text) => connection.send(text),
             Effect::SignLogin { challenge } => {
                 if let Some(signer) = &self.signer {
-                    let (id, event) = signer(connection.connector.address.url(), &challenge);
+                    let (id, event) = signer(connection.connector().address.url(), &challenge);
                     self.handle(side, Input::LoginSigned { id, event });
                 }
             }

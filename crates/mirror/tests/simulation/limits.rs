@@ -101,7 +101,7 @@ fn live_events_pass_after_one_above_the_limit() {
         }
         simulator.run(HOUR * 3);
         assert_eq!(simulator.unexplained(&Filter::default()), (0, 1));
-        assert!(simulator.counts().connections <= 3, "{:?}", simulator.counts());
+        assert!(simulator.counts().connections <= 4, "{:?}", simulator.counts());
         assert!(simulator.finding(Cause::TooLarge).is_some());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use zeolite_client::DialFailure;
 use zeolite_proto::EventId;
 
 use super::{JobId, Scheduler};
@@ -9,7 +10,7 @@ use crate::collector::job::{JobResult, Running, Task, Turn};
 use crate::collector::notes::{FailedCall, Fault};
 use crate::collector::upstream::Upstream;
 use crate::machine::{Counts, End, Finding, Progress, Summary, short_hash};
-use crate::net::{CaughtUp, DialFailure};
+use crate::net::CaughtUp;
 
 /// How long a relay that refuses live subscriptions is only visited in turns.
 const UNFIT_FOR: Duration = Duration::from_secs(24 * 3600);

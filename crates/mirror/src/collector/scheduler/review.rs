@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use zeolite_proto::PubKey;
 
-use super::{Room, Scheduler};
+use super::{Scheduler, VisitBudget};
 use crate::collector::job::{Job, Task};
 use crate::collector::lists::Lists;
 use crate::collector::live::{self, Candidate};
@@ -65,7 +65,7 @@ impl Scheduler {
         &mut self,
         now: Duration,
         lists: Option<Lists>,
-        room: Room,
+        room: VisitBudget,
         is_ours: &dyn Fn(&str) -> bool,
     ) {
         self.needs_plan |= std::mem::replace(&mut self.room, room) != room;

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 
 use rand::RngExt;
+use zeolite_client::DialFailure;
 use zeolite_testkit::{TestRng, run_seeds};
 
 use super::*;
 use crate::collector::lists::PersonLists;
 use crate::collector::wants::Topic;
 use crate::machine::{End, Summary, UpstreamState};
-use crate::net::{CaughtUp, DialFailure};
+use crate::net::CaughtUp;
 
 const START: Duration = Duration::from_secs(1_800_000_000);
 const SECOND: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ struct World {
     lists: Lists,
     has_new_lists: bool,
     dead: BTreeSet<String>,
-    room: Room,
+    room: VisitBudget,
     now: Duration,
     visits: BTreeMap<JobId, SimulatedVisit>,
     calls: HashMap<Url, u32>,
@@ -71,7 +72,7 @@ impl World {
             lists,
             has_new_lists: true,
             dead: (0..relays).filter(|_| rng.random_bool(0.46)).map(url).collect(),
-            room: Room { sockets: 256, catch_ups: 256 },
+            room: VisitBudget { sockets: 256, catch_ups: 256 },
             now: START,
             visits: BTreeMap::new(),
             calls: HashMap::new(),
@@ -114,11 +115,11 @@ impl World {
     fn obey(&mut self, action: Action) {
         match action {
             Action::Start(start) => {
-                let Start { job, is_live, errand, .. } = *start;
-                let selection = match errand {
-                    Errand::People(selection) => selection,
-                    Errand::Restore(_) => Selection::default(),
-                    Errand::Filters => panic!("only people are collected"),
+                let Start { job, is_live, goal, .. } = *start;
+                let selection = match goal {
+                    VisitGoal::People(selection) => selection,
+                    VisitGoal::Restore(_) => Selection::default(),
+                    VisitGoal::Filters => panic!("only people are collected"),
                 };
                 self.started.push(job.clone());
                 // A visit that confirms shares the call of the one that collects.

@@ -4,12 +4,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use zeolite_client::{Backoff, Refusal, Refused};
+
 use super::outlining::{Outlining, Rest, StagedOutlines};
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
 use crate::machine::outline;
-use crate::machine::peer::{Backoff, Probed, Refusal, Refused, SessionEvent};
+use crate::machine::peer::{Probed, SessionEvent};
 use crate::machine::set_check::{Checked, SetCheck};
 use crate::machine::verdict::Observation;
 use crate::machine::window::{PieceKey, Role, Window};
@@ -26,7 +28,7 @@ const LOCAL_FAILURES_MAX: u32 = 5;
 
 /// How comparisons save traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Thrift {
+pub(super) enum CompareMode {
     None,
     /// They begin with the outline of the upstream's set, and list no ids of the local side.
     Outlines,
@@ -88,7 +90,7 @@ pub(super) struct Comparing {
     windows_max: usize,
     jitter: f64,
     sample_sizes: SampleSizes,
-    thrift: Thrift,
+    mode: CompareMode,
     staged: StagedOutlines,
     /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
     sampled: Option<PieceKey>,
@@ -117,16 +119,16 @@ impl Comparing {
     pub(super) fn new(
         windows: Vec<Window>,
         sample_sizes: SampleSizes,
-        (settings, jitter, thrift): (&Settings, f64, Thrift),
+        (settings, jitter, mode): (&Settings, f64, CompareMode),
         work: &Work<'_>,
     ) -> Self {
         let is_early = |window: &Window| window.piece.role == Role::EarlyDeletions;
         let (early_deletions, windows): (Vec<_>, Vec<_>) = windows.into_iter().partition(is_early);
-        let needs_outline = thrift == Thrift::Outlines;
+        let needs_outline = mode == CompareMode::Outlines;
         let sampled = windows.get((jitter * windows.len() as f64) as usize).or(windows.first());
         let sampled = sampled.map(|window| window.piece.key);
         Self {
-            thrift,
+            mode,
             staged: StagedOutlines::new(jitter, work),
             sampled,
             is_dry_run: settings.dry_run,
@@ -249,7 +251,7 @@ impl Comparing {
             Checked::Whole if !differs => {}
             // A second comparison would list all that other upstreams have brought. Each needed event
             // is accounted for, and the outline shows what the upstream gets meanwhile.
-            Checked::Whole if self.thrift == Thrift::Outlines && !is_cut => {
+            Checked::Whole if self.mode == CompareMode::Outlines && !is_cut => {
                 self.note_dirty(Task { is_checked: true, is_settled: true, ..task }, is_cut, work);
             }
             // A set that a passing fault has emptied must not be taken for the rest of a cut one.
@@ -430,7 +432,7 @@ impl Comparing {
         }
         let is_main = !comparison.task.window.is_deletions();
         // A collector has the events of other upstreams too.
-        let has_more = !have.is_empty() && self.thrift == Thrift::None;
+        let has_more = !have.is_empty() && self.mode == CompareMode::None;
         let differs = || has_more || need.iter().any(|id| work.transfers.is_needed(id));
         if is_main && !self.early_deletions.is_empty() && differs() {
             let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
@@ -456,7 +458,7 @@ impl Comparing {
         comparison.is_answered = work.peer.is_session_answered();
         comparison.is_compared = next.is_none();
         comparison.held =
-            if self.thrift == Thrift::Outlines { next.map(outline::without_ids) } else { next };
+            if self.mode == CompareMode::Outlines { next.map(outline::without_ids) } else { next };
         if comparison.is_compared {
             self.backoff.reset();
             self.local_failures = 0;

@@ -1,9 +1,9 @@
 //! Checks that a relay reads the lists of a filter to their end. It finds an event of one of the last
 //! values, and asks for it with the whole list.
 
+use zeolite_client::List;
 use zeolite_proto::Filter;
 
-use crate::machine::lists::List;
 use crate::machine::peer::{Peer, Probed};
 use crate::machine::span::Span;
 use crate::machine::window::Window;

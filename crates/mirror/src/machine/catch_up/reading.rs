@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 
+use zeolite_client::{Refusal, Refused, is_rare};
 use zeolite_proto::Timestamp;
 
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::coverage::Lane;
 use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
-use crate::machine::kinds::is_rare;
-use crate::machine::peer::{Care, Flaw, PageEvent, Refusal, Refused};
+use crate::machine::peer::{Flaw, PageEvent, PageOptions};
 use crate::machine::span::Span;
 use crate::machine::verdict::Observation;
 use crate::machine::window::{Item, PieceKey, Role, Window};
@@ -131,7 +131,8 @@ impl Reading {
             for span in spans {
                 let is_recent_gap =
                     self.is_brief && !is_first && span.since + RECENT_GAP_S >= self.began_at.0;
-                work.peer.read(window.over(span), Care { is_first, is_thorough, is_recent_gap });
+                work.peer
+                    .read(window.over(span), PageOptions { is_first, is_thorough, is_recent_gap });
             }
         }
     }
@@ -195,7 +196,7 @@ impl Reading {
             }
             // The pages of that lane are so small that any busy second fills one.
             PageEvent::Crowded(_) if self.pass == Pass::Skim(Lane::Newest) => {}
-            PageEvent::Crowded(window) => work.peer.read(window, Care::default()),
+            PageEvent::Crowded(window) => work.peer.read(window, PageOptions::default()),
             PageEvent::Skimmed(window, rest) => self.take_skimmed(&window, rest, work),
             PageEvent::Refused(window, refused) => {
                 self.setback = Some(Setback::Refused(window, refused))

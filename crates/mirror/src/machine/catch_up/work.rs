@@ -1,8 +1,10 @@
 //! What the stages of a catch-up work with, and what they hand back.
 
+use zeolite_client::Refused;
+
 use crate::machine::coverage::Coverage;
 use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
-use crate::machine::peer::{Peer, Refused};
+use crate::machine::peer::Peer;
 use crate::machine::transfers::Transfers;
 use crate::machine::verdict::{Evidence, Observation};
 use crate::machine::window::Window;

@@ -10,10 +10,9 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zeolite_client::{Asker, Client, Ending, Refusal, Refused, RequestId};
 use zeolite_proto::{Event, EventId, Filter, KindClass};
 
-use super::line::{Asker, Ending, Line, RequestId};
-use super::refusal::{Refusal, Refused};
 use crate::machine::claims::{Claimant, Status};
 use crate::machine::limits::Limits;
 
@@ -192,9 +191,9 @@ impl Download {
     }
 
     /// Drops all that is wanted, and returns it.
-    pub(super) fn clear(&mut self, line: &mut Line) -> Vec<EventId> {
+    pub(super) fn clear(&mut self, client: &mut Client) -> Vec<EventId> {
         for batch in &self.batches {
-            line.close(batch.request);
+            client.close(batch.request);
             self.release(batch);
         }
         let claimant = self.claimant.take();
@@ -206,13 +205,13 @@ impl Download {
     }
 
     /// Asks for up to `room` events. A request waits for its full size unless `is_alone`.
-    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, line: &mut Line) {
-        self.recheck(line.now());
+    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, client: &mut Client) {
+        self.recheck(client.now());
         while self.waiting() > self.deferred.len()
             && self.batches.len() < self.limits.fetch_batches_max
-            && line.may_ask()
+            && client.may_ask()
         {
-            let known = line.known();
+            let known = client.known();
             // 67 bytes for each id, and the rest of the message.
             let by_bytes = (known.request_bytes_max() - 200) / 67;
             let size = self.size.min(known.results_max().unwrap_or(usize::MAX)).min(by_bytes);
@@ -226,11 +225,11 @@ impl Download {
             if room == 0 || (room < wish && !is_alone) {
                 return;
             }
-            let ids = self.claim(wish.min(room), is_retry, line.now());
+            let ids = self.claim(wish.min(room), is_retry, client.now());
             if !ids.is_empty() {
                 room -= ids.len();
                 is_alone = false;
-                self.ask(ids, is_retry, line);
+                self.ask(ids, is_retry, client);
             }
         }
     }
@@ -290,7 +289,7 @@ impl Download {
         }
     }
 
-    fn ask(&mut self, mut ids: Vec<(Missed, bool)>, is_retry: bool, line: &mut Line) {
+    fn ask(&mut self, mut ids: Vec<(Missed, bool)>, is_retry: bool, client: &mut Client) {
         ids.sort_unstable_by_key(|(missed, _)| missed.id);
         // A lookup that misses an event only causes it to be sent, which is harmless.
         let needs_control = is_retry && self.asker == Asker::Download;
@@ -299,13 +298,13 @@ impl Download {
         let filter = Filter::new().ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
         // Some relays answer requests without a limit only up to a default.
         let limit = filter.value_count() as u64;
-        let request = line.ask(self.asker, &[filter.limit(limit)]);
+        let request = client.ask(self.asker, &[filter.limit(limit)]);
         let control = control.map(|id| (id, false));
         self.batches.push(Batch { request, is_retry, ids, delivered: 0, control });
     }
 
     /// False if the event was not asked for.
-    pub(super) fn take(&mut self, request: RequestId, event: Event, line: &mut Line) -> bool {
+    pub(super) fn take(&mut self, request: RequestId, event: Event, client: &mut Client) -> bool {
         let Some(batch) = self.batches.iter_mut().find(|batch| batch.request == request) else {
             return false;
         };
@@ -320,17 +319,17 @@ impl Download {
         }
         batch.delivered += 1;
         if let Some(claimant) = self.claimant.as_ref().filter(|claimant| !claimant.is_alone()) {
-            claimant.note_came(&id, line.now());
+            claimant.note_came(&id, client.now());
         }
         self.wanted.remove(&id);
         self.note_served(&event);
-        line.note_progress();
-        line.note_gain();
+        client.note_progress();
+        client.note_gain();
         self.events.push_back(DownloadEvent::Came(event));
         true
     }
 
-    pub(super) fn end(&mut self, request: RequestId, ending: Ending, line: &mut Line) {
+    pub(super) fn end(&mut self, request: RequestId, ending: Ending, client: &mut Client) {
         let Some(at) = self.batches.iter().position(|batch| batch.request == request) else {
             return;
         };
@@ -342,14 +341,14 @@ impl Download {
                 self.grow();
                 self.missed.extend(batch.missing());
             }
-            Ending::Answered { is_clean, .. } => self.end_retry(&batch, is_clean, line),
+            Ending::Answered { is_clean, .. } => self.end_retry(&batch, is_clean, client),
             Ending::Again(_) => {
                 self.size = self.size.min(half.max(UNCUT_IDS));
                 self.put_back(&batch);
             }
             Ending::Refused(refused) if batch.ids.len() == 1 || refused.kind == Refusal::Auth => {
                 self.put_back(&batch);
-                self.give_up(refused, line);
+                self.give_up(refused, client);
             }
             Ending::Refused(_) => {
                 self.cap(half);
@@ -358,22 +357,22 @@ impl Download {
         }
     }
 
-    fn end_retry(&mut self, batch: &Batch, is_clean: bool, line: &mut Line) {
+    fn end_retry(&mut self, batch: &Batch, is_clean: bool, client: &mut Client) {
         if batch.delivered > 0 {
             // The relay cuts its answers, or they differ from one time to the next.
             self.is_unsteady = true;
             self.control_misses = 0;
-            self.cap(line.known().largest_answer().max(UNCUT_IDS));
+            self.cap(client.known().largest_answer().max(UNCUT_IDS));
             return self.missed.extend(batch.missing());
         }
         if !is_clean || matches!(batch.control, Some((_, false))) {
             self.is_unsteady = true;
             self.control_misses += 1;
             self.put_back(batch);
-            line.pause();
+            client.pause();
             if self.control_misses >= CONTROL_MISSES_MAX {
                 let text = "it does not give events by id that it has given before";
-                self.give_up(Refused::new(Refusal::Final, text), line);
+                self.give_up(Refused::new(Refusal::Final, text), client);
             }
             return;
         }
@@ -384,7 +383,7 @@ impl Download {
             _ if batch.control.is_none() => {
                 let pass = batch.ids[0].0.barren_answers + 1;
                 if std::mem::replace(&mut self.pass, pass) < pass {
-                    line.pause();
+                    client.pause();
                 }
                 BARREN_MAX_UNCONTROLLED
             }
@@ -398,7 +397,7 @@ impl Download {
                 self.events.push_back(DownloadEvent::Withheld(id));
             }
         }
-        line.note_gain();
+        client.note_gain();
     }
 
     fn grow(&mut self) {
@@ -425,8 +424,8 @@ impl Download {
         }
     }
 
-    fn give_up(&mut self, refused: Refused, line: &mut Line) {
-        let ids = self.clear(line);
+    fn give_up(&mut self, refused: Refused, client: &mut Client) {
+        let ids = self.clear(client);
         self.events.push_back(DownloadEvent::Unserved(ids, refused));
     }
 }

@@ -7,17 +7,15 @@ mod skimmer;
 
 use std::collections::VecDeque;
 
+use zeolite_client::{Asker, Client, Ending, Refusal, Refused, RequestId, is_rare};
 use zeolite_proto::{EoseHint, Event, Timestamp};
 
 pub(in crate::machine) use self::page::Flaw;
 use self::page::{Page, Report, Sizes};
-pub(in crate::machine) use self::pager::Care;
+pub(in crate::machine) use self::pager::PageOptions;
 use self::pager::Pager;
 use self::skimmer::Skimmer;
-use super::line::{Asker, Ending, Line, RequestId};
 use super::probe::is_far_beyond;
-use super::refusal::{Refusal, Refused};
-use crate::machine::kinds::is_rare;
 use crate::machine::limits::{Limits, PAGES_IN_FLIGHT_MAX};
 use crate::machine::span::Span;
 use crate::machine::window::{Item, PieceKey, Window};
@@ -99,8 +97,8 @@ impl Paging {
         self.events.pop_front()
     }
 
-    pub(super) fn read(&mut self, window: Window, care: Care) {
-        let method = Method::Whole(Box::new(Pager::new(window.clone(), care)));
+    pub(super) fn read(&mut self, window: Window, options: PageOptions) {
+        let method = Method::Whole(Box::new(Pager::new(window.clone(), options)));
         self.readers.push_back(Reader { window, method, asked: None });
     }
 
@@ -128,13 +126,13 @@ impl Paging {
         self.readers.iter_mut().for_each(|reader| reader.asked = None);
     }
 
-    pub(super) fn clear(&mut self, line: &mut Line) {
-        self.pages().for_each(|(request, _)| line.close(*request));
+    pub(super) fn clear(&mut self, client: &mut Client) {
+        self.pages().for_each(|(request, _)| client.close(*request));
         *self = Self::new(&self.limits);
     }
 
-    fn sizes(&self, line: &Line) -> Sizes {
-        let known = line.known();
+    fn sizes(&self, client: &Client) -> Sizes {
+        let known = client.known();
         let own = self.limits.page_events_max.min(self.limits.ingest_events_max);
         let others = [known.results_max(), self.page_events_max].into_iter().flatten();
         let most = others.fold(own, usize::min).max(1);
@@ -146,8 +144,8 @@ impl Paging {
     }
 
     /// Asks for the next page of each window. A page waits for `room` unless `is_alone`.
-    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, line: &mut Line) {
-        let sizes = self.sizes(line);
+    pub(super) fn pump(&mut self, mut room: usize, mut is_alone: bool, client: &mut Client) {
+        let sizes = self.sizes(client);
         let mut at = 0;
         while at < self.readers.len().min(PAGES_IN_FLIGHT_MAX) {
             if self.readers[at].asked.is_some() {
@@ -156,13 +154,13 @@ impl Paging {
             }
             self.split(at);
             let reader = &mut self.readers[at];
-            let page = reader.next(sizes, line).expect("a reader is removed at its last answer");
-            if !line.may_ask() || (room < page.limit && !is_alone) {
+            let page = reader.next(sizes, client).expect("a reader is removed at its last answer");
+            if !client.may_ask() || (room < page.limit && !is_alone) {
                 return;
             }
             room = room.saturating_sub(page.limit);
             is_alone = false;
-            let request = line.ask(Asker::Paging, page.filters());
+            let request = client.ask(Asker::Paging, page.filters());
             reader.asked = Some((request, page));
             self.events.push_back(PageEvent::Asked);
         }
@@ -197,7 +195,7 @@ impl Paging {
         request: RequestId,
         event: Event,
         wall: Timestamp,
-        line: &mut Line,
+        client: &mut Client,
     ) -> Taken {
         let Some(at) = self.find(request) else { return Taken::Unasked };
         let Reader { window, method, asked: Some((_, page)) } = &mut self.readers[at] else {
@@ -206,7 +204,7 @@ impl Paging {
         if !page.take(event.view()) {
             return Taken::Unasked;
         }
-        line.note_progress();
+        client.note_progress();
         let item = (event.created_at(), event.id());
         let is_new = match method {
             Method::Whole(pager) => pager.is_new(&item),
@@ -219,8 +217,8 @@ impl Paging {
             return Taken::Fine;
         }
         // What has come so far is a page like any other.
-        line.close(request);
-        self.end(request, Ending::Answered { hint: EoseHint::More, is_clean: true }, wall, line);
+        client.close(request);
+        self.end(request, Ending::Answered { hint: EoseHint::More, is_clean: true }, wall, client);
         Taken::Endless
     }
 
@@ -229,7 +227,7 @@ impl Paging {
         request: RequestId,
         ending: Ending,
         wall: Timestamp,
-        line: &mut Line,
+        client: &mut Client,
     ) {
         let Some(at) = self.find(request) else { return };
         let Some((_, mut page)) = self.readers[at].asked.take() else { return };
@@ -237,8 +235,8 @@ impl Paging {
             Ending::Answered { hint, .. } => {
                 page.hint = hint;
                 self.cautious_pages = self.cautious_pages.saturating_sub(1);
-                self.turn(at, &page, wall, line);
-                if self.readers[at].next(self.sizes(line), line).is_none() {
+                self.turn(at, &page, wall, client);
+                if self.readers[at].next(self.sizes(client), client).is_none() {
                     self.remove(at);
                 }
             }
@@ -263,7 +261,7 @@ impl Paging {
                     self.cautions += 1;
                     self.cautious_pages = CAUTIOUS_PAGES_GROWTH.saturating_pow(self.cautions);
                 }
-                let usual = self.sizes(line).usual;
+                let usual = self.sizes(client).usual;
                 if let Method::Whole(pager) = &mut self.readers[at].method {
                     pager.ask_for_less(&page, usual);
                 }
@@ -271,23 +269,23 @@ impl Paging {
         }
     }
 
-    fn turn(&mut self, at: usize, page: &Page, wall: Timestamp, line: &mut Line) {
+    fn turn(&mut self, at: usize, page: &Page, wall: Timestamp, client: &mut Client) {
         if is_far_beyond(page.len(), page.limit * page.filters().len()) {
-            line.known_mut().habits_mut().ignores_limit = true;
+            client.known_mut().habits_mut().ignores_limit = true;
         }
         // Readers end after a bounded number of pages, so each page is a step toward the end.
-        line.note_gain();
-        let sizes = self.sizes(line);
+        client.note_gain();
+        let sizes = self.sizes(client);
         let Reader { window, method, .. } = &mut self.readers[at];
         let pager = match method {
             Method::Whole(pager) => pager,
             Method::Skim(skimmer) => {
-                let second = skimmer.turn(page, line.known()).map(Span::second);
+                let second = skimmer.turn(page, client.known()).map(Span::second);
                 return self.events.extend(second.map(|it| PageEvent::Crowded(window.over(it))));
             }
         };
         let mut spawned = Vec::new();
-        for report in pager.turn(page, sizes, wall, line.known_mut()) {
+        for report in pager.turn(page, sizes, wall, client.known_mut()) {
             match report {
                 Report::Read(span, items) => {
                     self.events.push_back(PageEvent::Read(window.over(span), items));
@@ -300,7 +298,7 @@ impl Paging {
                     let method = Method::Whole(Box::new(pager.spawn(span)));
                     spawned.push(Reader { window: window.over(span), method, asked: None });
                 }
-                Report::Doubt => line.pause(),
+                Report::Doubt => client.pause(),
             }
         }
         self.readers.extend(spawned);
@@ -308,16 +306,16 @@ impl Paging {
 }
 
 impl Reader {
-    fn next(&self, sizes: Sizes, line: &Line) -> Option<Page> {
+    fn next(&self, sizes: Sizes, client: &Client) -> Option<Page> {
         match &self.method {
-            Method::Whole(pager) => pager.next(sizes, line.known()),
+            Method::Whole(pager) => pager.next(sizes, client.known()),
             Method::Skim(skimmer) => {
                 let (span, limit) = skimmer.next(sizes.usual)?;
                 Some(Page::new(
                     &self.window.piece.filter,
                     span,
                     limit,
-                    line.known().habits().bounds,
+                    client.known().habits().bounds,
                 ))
             }
         }

@@ -1,9 +1,7 @@
 //! One small request whose answer is evidence about a relay. Its events are not mirrored.
 
+use zeolite_client::{Asker, Client, Ending, Refused, RequestId};
 use zeolite_proto::{Event, Filter};
-
-use super::line::{Asker, Ending, Line, RequestId};
-use super::refusal::Refused;
 
 /// Events beyond the limit after which a relay is not listened to any more.
 const BEYOND_LIMIT_MAX: usize = 1000;
@@ -31,15 +29,15 @@ impl Probe {
     }
 
     /// Begins a probe in place of the latest.
-    pub(super) fn begin(&mut self, filter: Filter, line: &mut Line) {
-        self.cancel(line);
+    pub(super) fn begin(&mut self, filter: Filter, client: &mut Client) {
+        self.cancel(client);
         self.timeless = Filter { since: None, until: None, ..filter.clone() };
         self.filter = Some(filter);
     }
 
-    pub(super) fn cancel(&mut self, line: &mut Line) {
+    pub(super) fn cancel(&mut self, client: &mut Client) {
         if let Some(request) = self.request {
-            line.close(request);
+            client.close(request);
         }
         *self = Self::default();
     }
@@ -51,12 +49,12 @@ impl Probe {
         self.bytes = 0;
     }
 
-    pub(super) fn pump(&mut self, line: &mut Line) {
+    pub(super) fn pump(&mut self, client: &mut Client) {
         if let Some(filter) = &self.filter
             && self.request.is_none()
-            && line.may_ask()
+            && client.may_ask()
         {
-            self.request = Some(line.ask(Asker::Probe, std::slice::from_ref(filter)));
+            self.request = Some(client.ask(Asker::Probe, std::slice::from_ref(filter)));
         }
     }
 
@@ -65,37 +63,37 @@ impl Probe {
     }
 
     /// False if the event was not asked for.
-    pub(super) fn take(&mut self, event: Event, line: &mut Line) -> bool {
+    pub(super) fn take(&mut self, event: Event, client: &mut Client) -> bool {
         if !self.timeless.matches(event.view()) {
             return false;
         }
-        line.note_progress();
+        client.note_progress();
         self.bytes += event.record_bytes();
         self.events.push(event);
         if self.events.len() > self.limit() + BEYOND_LIMIT_MAX || self.bytes > BYTES_MAX {
-            line.known_mut().habits_mut().floods |= self.events.len() > self.limit();
-            self.finish(line);
+            client.known_mut().habits_mut().floods |= self.events.len() > self.limit();
+            self.finish(client);
         }
         true
     }
 
-    pub(super) fn end(&mut self, ending: Ending, line: &mut Line) {
+    pub(super) fn end(&mut self, ending: Ending, client: &mut Client) {
         match ending {
-            Ending::Answered { .. } => self.finish(line),
+            Ending::Answered { .. } => self.finish(client),
             Ending::Again(_) => self.rewind(),
             Ending::Refused(refused) => {
-                self.cancel(line);
+                self.cancel(client);
                 self.result = Some(Err(refused));
             }
         }
     }
 
-    fn finish(&mut self, line: &mut Line) {
+    fn finish(&mut self, client: &mut Client) {
         if is_far_beyond(self.events.len(), self.limit()) {
-            line.known_mut().habits_mut().ignores_limit = true;
+            client.known_mut().habits_mut().ignores_limit = true;
         }
         let events = std::mem::take(&mut self.events);
-        self.cancel(line);
+        self.cancel(client);
         self.result = Some(Ok(events));
     }
 }

@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use zeolite_client::{Asker, Client, Ending, Refusal, Refused, wire};
 use zeolite_proto::Filter;
 
-use super::line::{Asker, Ending, Line};
-use super::refusal::{Refusal, Refused};
-use super::wire;
 use crate::machine::limits::FRAME_BYTES_MAX;
 
 /// Connections in a row that are lost at the first message of a session until that counts as a
@@ -25,7 +23,7 @@ pub(in crate::machine) enum SessionEvent {
 struct Open {
     sub: Box<str>,
     filter: Filter,
-    /// The next question, until the line lets it go.
+    /// The next question, until the client lets it go.
     held: Option<Vec<u8>>,
     /// Whether the relay has the session, as far as is known.
     is_sent: bool,
@@ -49,12 +47,12 @@ impl Session {
     }
 
     /// Begins a session in place of the latest. Returns the most bytes that its messages may have.
-    pub(super) fn begin(&mut self, filter: Filter, line: &mut Line) -> usize {
-        self.close(line);
+    pub(super) fn begin(&mut self, filter: Filter, client: &mut Client) -> usize {
+        self.close(client);
         // With the filter and the rest, as hex, it must pass the relay's limit.
         let beside = 100 + filter.to_string().len();
-        let by_relay = line.known().request_bytes_max().saturating_sub(beside) / 2;
-        let (_, sub) = line.new_sub('n');
+        let by_relay = client.known().request_bytes_max().saturating_sub(beside) / 2;
+        let (_, sub) = client.new_sub('n');
         self.open =
             Some(Open { sub, filter, held: None, is_sent: false, is_answered: false, asked: None });
         by_relay.clamp(4096, FRAME_BYTES_MAX)
@@ -66,22 +64,22 @@ impl Session {
         }
     }
 
-    pub(super) fn close(&mut self, line: &mut Line) {
+    pub(super) fn close(&mut self, client: &mut Client) {
         self.event = None;
         if let Some(open) = self.open.take().filter(|open| open.is_sent) {
-            line.close_sub(wire::neg_close(&open.sub));
+            client.close_sub(wire::neg_close(&open.sub));
         }
     }
 
-    pub(super) fn disconnect(&mut self, line: &mut Line) {
+    pub(super) fn disconnect(&mut self, client: &mut Client) {
         let was_opening = self.is_opening();
         let Some(open) = self.open.take_if(|open| open.is_sent) else { return };
         if let Some((_, bytes)) = open.asked {
-            line.suspect_size(bytes);
+            client.suspect_size(bytes);
         }
         self.drops += u32::from(was_opening);
         self.event = Some(if was_opening && self.drops >= DROPS_MAX {
-            line.note_gain();
+            client.note_gain();
             let text = "the connection is lost at each NEG-OPEN";
             SessionEvent::Refused(Refused::new(Refusal::Final, text))
         } else {
@@ -111,16 +109,16 @@ impl Session {
     }
 
     /// When the very first answer is late. Relays without NIP-77 may not answer at all.
-    pub(super) fn deadline(&self, line: &Line) -> Option<Duration> {
-        self.asked_at().filter(|_| self.is_opening()).map(|at| at + line.timeout())
+    pub(super) fn deadline(&self, client: &Client) -> Option<Duration> {
+        self.asked_at().filter(|_| self.is_opening()).map(|at| at + client.timeout())
     }
 
-    pub(super) fn pump(&mut self, line: &mut Line) {
-        if self.deadline(line).is_some_and(|at| line.now() >= at) {
-            line.note_progress();
-            self.give_up(Refused::new(Refusal::Final, "no answer to NEG-OPEN"), line);
+    pub(super) fn pump(&mut self, client: &mut Client) {
+        if self.deadline(client).is_some_and(|at| client.now() >= at) {
+            client.note_progress();
+            self.give_up(Refused::new(Refusal::Final, "no answer to NEG-OPEN"), client);
         }
-        let Some(open) = self.open.as_mut().filter(|_| line.may_send()) else { return };
+        let Some(open) = self.open.as_mut().filter(|_| client.may_send()) else { return };
         let Some(question) = open.held.take() else { return };
         let text = if open.is_sent {
             wire::neg_msg(&open.sub, &question)
@@ -128,51 +126,51 @@ impl Session {
             wire::neg_open(&open.sub, &open.filter, &question)
         };
         open.is_sent = true;
-        open.asked = Some((line.now(), text.len()));
-        line.send(text);
+        open.asked = Some((client.now(), text.len()));
+        client.send(text);
     }
 
-    pub(super) fn take_answer(&mut self, hex: &str, line: &mut Line) {
+    pub(super) fn take_answer(&mut self, hex: &str, client: &mut Client) {
         let Some(open) = &mut self.open else { return };
         let Some((sent_at, bytes)) = open.asked.take() else { return };
         open.is_answered = true;
         self.drops = 0;
         self.refusal = None;
-        line.note_progress();
-        line.note_answer(Asker::Session, sent_at, bytes);
+        client.note_progress();
+        client.note_answer(Asker::Session, sent_at, bytes);
         match wire::unhex(hex) {
             Some(answer) => self.event = Some(SessionEvent::Answer(answer)),
-            None => self.give_up(Refused::new(Refusal::Final, "frames are not hex"), line),
+            None => self.give_up(Refused::new(Refusal::Final, "frames are not hex"), client),
         }
     }
 
     /// The relay has ended the session.
-    pub(super) fn take_refusal(&mut self, refused: Refused, line: &mut Line) {
-        let sent_at = self.asked_at().unwrap_or(line.now());
+    pub(super) fn take_refusal(&mut self, refused: Refused, client: &mut Client) {
+        let sent_at = self.asked_at().unwrap_or(client.now());
         self.open = None;
-        line.note_progress();
-        self.judge(sent_at, refused, line);
+        client.note_progress();
+        self.judge(sent_at, refused, client);
     }
 
     /// Ends a session that the relay may still have.
-    pub(super) fn give_up(&mut self, refused: Refused, line: &mut Line) {
-        let sent_at = self.asked_at().unwrap_or(line.now());
+    pub(super) fn give_up(&mut self, refused: Refused, client: &mut Client) {
+        let sent_at = self.asked_at().unwrap_or(client.now());
         if self.is_opening() && refused.kind == Refusal::Final {
             // A relay that does not know NEG-OPEN would complain about NEG-CLOSE too.
             self.open = None;
         }
-        self.close(line);
-        self.judge(sent_at, refused, line);
+        self.close(client);
+        self.judge(sent_at, refused, client);
     }
 
-    fn judge(&mut self, sent_at: Duration, mut refused: Refused, line: &mut Line) {
-        line.trouble(format!("no reconciliation: {}", refused.text));
+    fn judge(&mut self, sent_at: Duration, mut refused: Refused, client: &mut Client) {
+        client.trouble(format!("no reconciliation: {}", refused.text));
         self.refusal = Some(refused.text.clone());
         if refused.kind == Refusal::Unclear {
             // Pages are another way, so that nothing is lost by taking it for final.
             refused.kind = Refusal::Final;
         }
-        self.event = Some(match line.judge(Asker::Session, sent_at, refused) {
+        self.event = Some(match client.judge(Asker::Session, sent_at, refused) {
             Ending::Refused(refused) => SessionEvent::Refused(refused),
             _ => SessionEvent::Interrupted,
         });

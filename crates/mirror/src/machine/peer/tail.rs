@@ -3,18 +3,14 @@
 
 use std::time::Duration;
 
+use zeolite_client::{
+    Asker, BACKOFF_MAX, Backoff, Client, Ending, List, ListLimits, LiveForm, Refusal, Refused,
+    RequestId, is_rare,
+};
 use zeolite_proto::{Filter, Timestamp};
 
-use super::knowledge::LiveForm;
-use super::line::{Asker, Ending, Line, RequestId};
-use super::pace::Backoff;
 use super::probe::is_far_beyond;
-use super::refusal::{Refusal, Refused};
-use crate::machine::kinds::is_rare;
-use crate::machine::limits::{
-    BACKOFF_MAX, FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX, VISIT_TAIL_EOSE_MAX,
-};
-use crate::machine::lists::{List, ListLimits};
+use crate::machine::limits::{FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX, VISIT_TAIL_EOSE_MAX};
 use crate::machine::scope::is_gift_wraps;
 
 /// Subscriptions that stay free for the catch-up.
@@ -108,17 +104,17 @@ impl Tail {
     }
 
     /// Has all subscriptions opened anew.
-    pub(super) fn restart(&mut self, line: &mut Line) {
+    pub(super) fn restart(&mut self, client: &mut Client) {
         for id in self.subscriptions.drain(..).filter_map(|subscription| subscription.id()) {
-            line.close(id);
+            client.close(id);
         }
-        self.close_retiring(line);
+        self.close_retiring(client);
         self.made_for = None;
         self.is_outdated = false;
     }
 
-    fn close_retiring(&mut self, line: &mut Line) {
-        self.retiring.drain(..).for_each(|id| line.close(id));
+    fn close_retiring(&mut self, client: &mut Client) {
+        self.retiring.drain(..).for_each(|id| client.close(id));
     }
 
     pub(super) fn take_gap(&mut self) -> bool {
@@ -148,8 +144,8 @@ impl Tail {
         meant.find_map(|subscription| subscription.refusal.as_ref())
     }
 
-    pub(super) fn deadlines(&self, line: &Line) -> impl Iterator<Item = Duration> {
-        let eose_max = self.eose_wait(line);
+    pub(super) fn deadlines(&self, client: &Client) -> impl Iterator<Item = Duration> {
+        let eose_max = self.eose_wait(client);
         self.subscriptions.iter().filter_map(move |subscription| match subscription.state {
             State::Closed { retry_at } => Some(retry_at),
             State::Opening { since, .. } => Some(since + eose_max),
@@ -157,54 +153,54 @@ impl Tail {
         })
     }
 
-    fn eose_wait(&self, line: &Line) -> Duration {
-        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
-        if is_zero { ZERO_EOSE_MAX } else { self.eose_max }.min(line.timeout())
+    fn eose_wait(&self, client: &Client) -> Duration {
+        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
+        if is_zero { ZERO_EOSE_MAX } else { self.eose_max }.min(client.timeout())
     }
 
     /// Whether a subscription with a limit of 0 has no `EOSE`, and there is time for another form.
-    fn lacks_eose_for_zero(&self, line: &Line) -> bool {
-        let wait = self.eose_wait(line);
-        let is_late = |subscription: &Subscription| matches!(subscription.state, State::Opening { since, .. } if line.now() >= since + wait);
-        wait < self.eose_max.min(line.timeout()) && self.subscriptions.iter().any(is_late)
+    fn lacks_eose_for_zero(&self, client: &Client) -> bool {
+        let wait = self.eose_wait(client);
+        let is_late = |subscription: &Subscription| matches!(subscription.state, State::Opening { since, .. } if client.now() >= since + wait);
+        wait < self.eose_max.min(client.timeout()) && self.subscriptions.iter().any(is_late)
     }
 
-    pub(super) fn pump(&mut self, wall: Timestamp, line: &mut Line) {
-        if (self.filters.is_empty() && !self.is_outdated) || !line.is_up() {
+    pub(super) fn pump(&mut self, wall: Timestamp, client: &mut Client) {
+        if (self.filters.is_empty() && !self.is_outdated) || !client.is_up() {
             return;
         }
-        if self.lacks_eose_for_zero(line) {
-            ask_for_less(line);
-            self.restart(line);
+        if self.lacks_eose_for_zero(client) {
+            ask_for_less(client);
+            self.restart(client);
         }
-        if self.made_for != Some(line.known().lists()) {
-            self.make(line);
+        if self.made_for != Some(client.known().lists()) {
+            self.make(client);
         } else if self.is_outdated {
-            self.remake(line);
+            self.remake(client);
         }
-        let slots = line.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
-        let eose_max = self.eose_max.min(line.timeout());
-        let now = line.now();
+        let slots = client.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
+        let eose_max = self.eose_max.min(client.timeout());
+        let now = client.now();
         for (at, subscription) in self.subscriptions.iter_mut().enumerate() {
             match subscription.state {
                 State::Off => {}
                 _ if at >= slots => {
-                    subscription.id().into_iter().for_each(|id| line.close(id));
+                    subscription.id().into_iter().for_each(|id| client.close(id));
                     let text = format!("the filter needs more than {slots} subscriptions");
                     subscription.refusal = Some(Refused::new(Refusal::Crowded, text));
                     subscription.state = State::Off;
                 }
-                State::Closed { retry_at } if now >= retry_at && line.may_ask() => {
-                    let form = line.known().habits().live_form;
+                State::Closed { retry_at } if now >= retry_at && client.may_ask() => {
+                    let form = client.known().habits().live_form;
                     let filters = subscription.filters.iter().map(|it| live(it, form, wall));
-                    let id = line.ask(Asker::Tail, &filters.collect::<Vec<_>>());
+                    let id = client.ask(Asker::Tail, &filters.collect::<Vec<_>>());
                     subscription.state = State::Opening { id, since: now, stored: 0 };
                 }
                 State::Opening { id, since, .. } if now >= since + eose_max => {
                     let text = "the upstream does not end the stored part of the live subscription";
-                    line.trouble(text.to_owned());
+                    client.trouble(text.to_owned());
                     // It may be live nevertheless.
-                    line.take_for_live(id);
+                    client.take_for_live(id);
                     subscription.state = State::Live { id, since: now };
                     self.has_gap |= subscription.refusal.take().is_some();
                 }
@@ -212,45 +208,45 @@ impl Tail {
             }
         }
         if !self.is_opening() {
-            self.close_retiring(line);
+            self.close_retiring(client);
         }
     }
 
-    fn make(&mut self, line: &mut Line) {
+    fn make(&mut self, client: &mut Client) {
         self.has_gap |= !self.subscriptions.is_empty();
-        self.restart(line);
-        self.made_for = Some(line.known().lists());
-        self.pack(line);
+        self.restart(client);
+        self.made_for = Some(client.known().lists());
+        self.pack(client);
     }
 
     /// Makes the subscriptions for changed filters, and keeps those that stay the same.
-    fn remake(&mut self, line: &mut Line) {
+    fn remake(&mut self, client: &mut Client) {
         self.is_outdated = false;
         let former = std::mem::take(&mut self.subscriptions);
-        self.pack(line);
+        self.pack(client);
         for old in former {
             match self.subscriptions.iter_mut().find(|new| new.filters == old.filters) {
                 Some(same) => *same = old,
                 None => self.retiring.extend(old.id()),
             }
         }
-        if self.subscriptions.len() + self.retiring.len() > line.known().subscriptions_max() {
-            self.retire_early(line);
+        if self.subscriptions.len() + self.retiring.len() > client.known().subscriptions_max() {
+            self.retire_early(client);
         }
     }
 
     /// Makes room for the new subscriptions, at the price of a gap.
-    fn retire_early(&mut self, line: &mut Line) {
+    fn retire_early(&mut self, client: &mut Client) {
         self.has_gap |= !self.retiring.is_empty();
-        self.close_retiring(line);
+        self.close_retiring(client);
     }
 
     /// Packs the pieces of the filters into as few requests as the relay takes. Gift wraps and refused
     /// kinds get their own, since a relay refuses a request as a whole.
-    fn pack(&mut self, line: &Line) {
-        let lists = line.known().lists();
+    fn pack(&mut self, client: &Client) {
+        let lists = client.known().lists();
         let filters_max = (FILTERS_MAX >> self.halvings).max(1);
-        let bytes_max = line.known().request_bytes_max() - 64;
+        let bytes_max = client.known().request_bytes_max() - 64;
         let mut bytes = 0;
         let mut pieces: Vec<_> =
             self.filters.iter().flat_map(|filter| lists.split(filter)).collect();
@@ -274,7 +270,7 @@ impl Tail {
                     bytes = piece_bytes;
                     self.subscriptions.push(Subscription {
                         filters: vec![piece],
-                        state: State::Closed { retry_at: line.now() },
+                        state: State::Closed { retry_at: client.now() },
                         backoff: Backoff::default(),
                         refusal: None,
                     });
@@ -287,51 +283,51 @@ impl Tail {
         self.subscriptions.iter().position(|subscription| subscription.id() == Some(id))
     }
 
-    pub(super) fn note_event(&mut self, id: RequestId, line: &mut Line) {
+    pub(super) fn note_event(&mut self, id: RequestId, client: &mut Client) {
         let Some(at) = self.find(id) else { return };
         let State::Opening { stored, .. } = &mut self.subscriptions[at].state else { return };
         *stored += 1;
-        if *stored >= STORED_MAX && ask_for_less(line) {
-            self.restart(line);
+        if *stored >= STORED_MAX && ask_for_less(client) {
+            self.restart(client);
         }
     }
 
-    pub(super) fn end(&mut self, id: RequestId, ending: Ending, line: &mut Line) {
+    pub(super) fn end(&mut self, id: RequestId, ending: Ending, client: &mut Client) {
         if matches!(ending, Ending::Again(_)) {
-            self.retire_early(line);
+            self.retire_early(client);
         }
         let Some(at) = self.find(id) else { return };
         let subscription = &mut self.subscriptions[at];
-        let now = line.now();
+        let now = client.now();
         match ending {
             Ending::Answered { .. } => {
                 if let State::Opening { stored, .. } = subscription.state
                     && is_far_beyond(stored, subscription.filters.len())
                 {
-                    ask_for_less(line);
+                    ask_for_less(client);
                 }
                 subscription.state = State::Live { id, since: now };
                 self.has_gap |= subscription.refusal.take().is_some();
             }
             Ending::Again(_) => subscription.state = State::Closed { retry_at: now },
-            Ending::Refused(refused) => self.refuse(at, refused, line),
+            Ending::Refused(refused) => self.refuse(at, refused, client),
         }
     }
 
-    fn refuse(&mut self, at: usize, refused: Refused, line: &mut Line) {
-        line.trouble(format!("the live subscription is refused: {}", refused.text));
-        let now = line.now();
-        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
+    fn refuse(&mut self, at: usize, refused: Refused, client: &mut Client) {
+        client.trouble(format!("the live subscription is refused: {}", refused.text));
+        let now = client.now();
+        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
         let subscription = &mut self.subscriptions[at];
         if let State::Live { since, .. } = subscription.state {
             if now >= since + BACKOFF_MAX {
                 subscription.backoff.reset();
             } else if is_zero {
                 // Some relays end a subscription that asks for nothing stored right after its `EOSE`.
-                ask_for_less(line);
+                ask_for_less(client);
             }
-        } else if subscription.refusal.is_none() && self.try_another_form(at, &refused, line) {
-            return self.restart(line);
+        } else if subscription.refusal.is_none() && self.try_another_form(at, &refused, client) {
+            return self.restart(client);
         }
         let subscription = &mut self.subscriptions[at];
         subscription.state = if refused.kind == Refusal::Auth {
@@ -343,18 +339,18 @@ impl Tail {
     }
 
     /// Changes what the relay may have disliked. False if nothing is left to change.
-    fn try_another_form(&mut self, at: usize, refused: &Refused, line: &mut Line) -> bool {
+    fn try_another_form(&mut self, at: usize, refused: &Refused, client: &mut Client) -> bool {
         let filters = &self.subscriptions[at].filters;
-        let is_zero = line.known().habits().live_form == LiveForm::LimitZero;
-        if filters.iter().any(|filter| line.known_mut().set_kinds_apart(filter, refused)) {
+        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
+        if filters.iter().any(|filter| client.known_mut().set_kinds_apart(filter, refused)) {
             return true;
         }
         // The catch-up decides whether filters get kinds, and the subscriptions are then made anew.
         let lacks_kinds = filters.iter().any(|filter| filter.kinds.is_none());
-        let is_apart = line.known().lists().kind_rules.is_apart(&filters[0]);
+        let is_apart = client.known().lists().kind_rules.is_apart(&filters[0]);
         match refused.kind {
             _ if refused.is_about_kinds() && (lacks_kinds || is_apart) => return false,
-            Refusal::Final | Refusal::Unclear if is_zero => return ask_for_less(line),
+            Refusal::Final | Refusal::Unclear if is_zero => return ask_for_less(client),
             Refusal::Final | Refusal::Unclear | Refusal::TooLarge if filters.len() > 1 => {
                 self.halvings += 1;
                 return true;
@@ -362,21 +358,21 @@ impl Tail {
             Refusal::LongList | Refusal::TooLarge => {}
             _ => return false,
         }
-        let mut lists = line.known().lists();
+        let mut lists = client.known().lists();
         let Some(largest) = filters.iter().max_by_key(|it| it.value_count()) else { return false };
         let Some(list) = List::to_blame(largest, &refused.text) else { return false };
         lists.shorten(list, largest);
         let is_few = self.filters.iter().all(|filter| lists.count(filter) <= PIECES_MAX);
         if is_few {
-            line.known_mut().set_lists(lists);
+            client.known_mut().set_lists(lists);
         }
         is_few
     }
 }
 
 /// Goes on to the next way of asking for no stored events. False if there is none.
-fn ask_for_less(line: &mut Line) -> bool {
-    let form = &mut line.known_mut().habits_mut().live_form;
+fn ask_for_less(client: &mut Client) -> bool {
+    let form = &mut client.known_mut().habits_mut().live_form;
     let before = *form;
     *form = if before == LiveForm::LimitZero { LiveForm::LimitOne } else { LiveForm::SinceNow };
     *form != before

@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use zeolite_client::Bounds;
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{EoseHint, Filter, Timestamp};
 
 use crate::machine::limits::FILTERS_MAX;
-use crate::machine::peer::knowledge::Bounds;
 use crate::machine::span::Span;
 use crate::machine::window::Item;
 

@@ -13,11 +13,11 @@
 
 use std::collections::HashSet;
 
+use zeolite_client::{Bounds, Knowledge};
 use zeolite_proto::{EoseHint, Filter, Timestamp};
 
 use super::ladder::{Climb, Ladder};
 use super::page::{Flaw, Page, Report, Sizes};
-use crate::machine::peer::knowledge::{Bounds, Knowledge};
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
 
@@ -51,7 +51,7 @@ const COMMON_KINDS: [u16; 8] = [0, 1, 3, 6, 7, 9735, 10_002, 30_023];
 
 /// What is known of a window before it is read.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::machine) struct Care {
+pub(in crate::machine) struct PageOptions {
     /// Nothing of its piece was ever read.
     pub is_first: bool,
     /// It is worth further requests when a page is empty. With many pieces only the first ones are.
@@ -79,7 +79,7 @@ enum Step {
 #[derive(Debug)]
 pub(super) struct Pager {
     window: Window,
-    care: Care,
+    options: PageOptions,
     step: Step,
     /// All seconds above it are read.
     cursor: u64,
@@ -108,13 +108,13 @@ pub(super) struct Pager {
 }
 
 impl Pager {
-    pub(super) fn new(window: Window, care: Care) -> Self {
+    pub(super) fn new(window: Window, options: PageOptions) -> Self {
         let Span { since, until } = window.span;
-        let is_continuation = !care.is_first && since > 0;
-        let first_limit = if care.is_recent_gap { RECENT_GAP_LIMIT } else { SMALL_LIMIT };
+        let is_continuation = !options.is_first && since > 0;
+        let first_limit = if options.is_recent_gap { RECENT_GAP_LIMIT } else { SMALL_LIMIT };
         Self {
             window,
-            care,
+            options,
             step: Step::Page,
             cursor: until,
             reported: until,
@@ -198,7 +198,7 @@ impl Pager {
 
     /// A reader of another span of the same piece.
     pub(super) fn spawn(&self, span: Span) -> Self {
-        Self::new(self.window.over(span), Care { is_first: false, ..self.care })
+        Self::new(self.window.over(span), PageOptions { is_first: false, ..self.options })
     }
 
     /// Takes an answer. `wall` is the time of day.
@@ -360,7 +360,7 @@ impl Pager {
         }
         let overlap = if self.doubts > 0 {
             times.len() / 2
-        } else if self.care.is_first && self.reported == self.window.span.until {
+        } else if self.options.is_first && self.reported == self.window.span.until {
             FIRST_OVERLAP.min(times.len() / 2)
         } else {
             times.len() / 64
@@ -392,7 +392,11 @@ impl Pager {
         // Hidden events may have filled the rest of the page.
         let is_large = may_be_cut || 2 * edge >= known.largest_answer();
         let is_page = matches!(self.step, Step::Page);
-        if edge == 0 && self.care.is_recent_gap && self.pages == 0 && !known.habits().hides_events {
+        if edge == 0
+            && self.options.is_recent_gap
+            && self.pages == 0
+            && !known.habits().hides_events
+        {
             self.finish(out);
         } else if edge == 0 {
             self.step = Step::Below { edge };
@@ -445,7 +449,7 @@ impl Pager {
             self.step = Step::Page;
             return self.take_page(page, sizes, known, out);
         }
-        let is_thorough = self.care.is_thorough || known.habits().hides_events;
+        let is_thorough = self.options.is_thorough || known.habits().hides_events;
         let rest = Span::new(self.since(), self.cursor.min(wall.0));
         match rest.filter(|_| is_thorough && page.hint != EoseHint::Finish).and_then(Ladder::new) {
             Some(ladder) => self.step = Step::Ladder(ladder),
@@ -456,7 +460,7 @@ impl Pager {
     fn take_climb(&mut self, climb: Climb, known: &mut Knowledge, out: &mut Vec<Report>) {
         match climb {
             Climb::Next => {}
-            Climb::Bottom if self.is_blank() && self.care.is_thorough => {
+            Climb::Bottom if self.is_blank() && self.options.is_thorough => {
                 out.push(Report::Doubt);
                 self.step = Step::Narrow;
             }
@@ -475,7 +479,7 @@ impl Pager {
 
     /// Whether the relay has never shown an event of this piece.
     fn is_blank(&self) -> bool {
-        self.care.is_first && self.pages == 0
+        self.options.is_first && self.pages == 0
     }
 
     fn take_narrow(&mut self, has_events: bool, out: &mut Vec<Report>) {

@@ -1,10 +1,10 @@
 //! Reads a bounded number of events of a span that was read before, the newest first. It proves nothing:
 //! it only finds events that were back-dated.
 
+use zeolite_client::Knowledge;
 use zeolite_proto::EoseHint;
 
 use super::page::Page;
-use crate::machine::peer::knowledge::Knowledge;
 use crate::machine::span::Span;
 
 #[derive(Debug)]

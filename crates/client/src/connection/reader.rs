@@ -1,0 +1,216 @@
+//! The task that reads: from the bytes of a socket to batches of inputs.
+
+#[cfg(test)]
+mod tests;
+
+use std::mem;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+use zeolite_proto::{EventParser, FromRelay};
+use zeolite_websocket::{Decoder, Inflater, Message, Role};
+
+use super::allowance::{Allowance, Turn};
+use super::{Ending, Outgoing, plain};
+use crate::connector::BandwidthMeter;
+use crate::incoming::Incoming;
+
+/// A relay that is silent for so long is pinged, and given up after the same time again.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// A connection of a pool gives its buffers back after so long without a byte.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+
+pub(super) struct Reader {
+    pub stream: Box<dyn AsyncRead + Send + Unpin>,
+    /// Holds the relay's sliding window. Present if the relay may compress.
+    pub inflater: Option<Inflater>,
+    pub meter: Option<BandwidthMeter>,
+    pub allowance: Allowance,
+    pub events: mpsc::Sender<Vec<Incoming>>,
+    pub pings: mpsc::UnboundedSender<Outgoing>,
+    /// The payload of the relay's latest ping.
+    pub pinged: watch::Sender<Vec<u8>>,
+}
+
+/// A message of a connection with compression. One read can inflate to a thousand times its size, so
+/// its messages wait like this until there is room for them.
+enum Packed {
+    Plain(Incoming),
+    Compressed { is_text: bool, payload: Vec<u8> },
+}
+
+impl Reader {
+    pub(super) async fn run(mut self) -> Ending {
+        let decoder = Decoder::new(Role::Client, self.allowance.message_bytes_max());
+        let mut decoder = decoder.with_compression(self.inflater.is_some());
+        let mut buffer = vec![0; self.allowance.first_read_bytes()];
+        let mut parser = EventParser::new();
+        let mut turn = None;
+        loop {
+            if let Err(ending) = self.wait_for_room(decoder.buffered_bytes(), &mut turn).await {
+                return ending;
+            }
+            let start = Instant::now();
+            let read = match &mut turn {
+                Some(turn) => turn.watch(self.read(&mut buffer)).await,
+                None => self.read_or_rest(&mut buffer, &mut parser).await,
+            };
+            let read = match read {
+                Ok(read) => read,
+                Err(ending) => return ending,
+            };
+            let waited =
+                if decoder.buffered_bytes() > 0 { start.elapsed() } else { Duration::ZERO };
+
+            let mut batch = Vec::new();
+            let mut packed = Vec::new();
+            let mut closed = None;
+            let decoded = decoder.decode(&mut buffer[..read], |message| match message {
+                Message::Text(text) if packed.is_empty() => batch.push(parse(text, &mut parser)),
+                Message::Text(text) => packed.push(Packed::Plain(parse(text, &mut parser))),
+                Message::Compressed { is_text, payload } => {
+                    packed.push(Packed::Compressed { is_text, payload: payload.to_vec() });
+                }
+                Message::Ping(payload) => _ = self.pinged.send_replace(payload.to_vec()),
+                Message::Close(code, reason) => {
+                    closed =
+                        Some(Ending::CloseFrame(code, plain(&String::from_utf8_lossy(reason))));
+                }
+                Message::Binary(_) | Message::Pong => {}
+            });
+            // Delivering may wait for a member, and other connections must not wait with it.
+            if !Turn::is_needed(decoder.buffered_bytes()) {
+                turn = None;
+            }
+            if let Err(ending) = self.deliver(batch, packed, &mut parser).await {
+                return ending;
+            }
+            if let Some(ending) = closed.or(decoded.err().map(Ending::Protocol)) {
+                return ending;
+            }
+            if self.meter.as_mut().is_some_and(|meter| meter.note_read(read, waited)) {
+                return Ending::LowBandwidth;
+            }
+            if read == buffer.len() {
+                buffer.resize(self.allowance.read_bytes(), 0);
+            }
+        }
+    }
+
+    /// In a pool, waits until the next batch has a place, and then for the turn that a long message needs.
+    /// In this order, so that a connection that has a turn waits for nothing but its relay.
+    async fn wait_for_room(
+        &mut self,
+        buffered_bytes: usize,
+        turn: &mut Option<Turn>,
+    ) -> Result<(), Ending> {
+        let Allowance::Pooled { turns, .. } = &self.allowance else { return Ok(()) };
+        drop(self.events.reserve().await.map_err(|_| Ending::Closed)?);
+        if turn.is_none() && Turn::is_needed(buffered_bytes) {
+            *turn = Some(turns.take().await);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::read`]. In a pool, it gives the buffers back if the relay has nothing to say.
+    async fn read_or_rest(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        parser: &mut EventParser,
+    ) -> Result<usize, Ending> {
+        let first_read_bytes = self.allowance.first_read_bytes();
+        if matches!(self.allowance, Allowance::Pooled { .. }) && buffer.len() > first_read_bytes {
+            if let Ok(read) = timeout(IDLE_AFTER, self.read(buffer)).await {
+                return read;
+            }
+            *buffer = vec![0; first_read_bytes];
+            *parser = EventParser::new();
+        }
+        self.read(buffer).await
+    }
+
+    /// Reads at least one byte.
+    async fn read(&mut self, buffer: &mut [u8]) -> Result<usize, Ending> {
+        let mut result = timeout(SILENCE_MAX, self.stream.read(buffer)).await;
+        if result.is_err() {
+            _ = self.pings.send(Outgoing::Ping);
+            result = timeout(SILENCE_MAX, self.stream.read(buffer)).await;
+        }
+        match result {
+            Ok(Ok(0)) => Err(Ending::HungUp),
+            Ok(Ok(read)) => Ok(read),
+            Ok(Err(error)) => Err(error.into()),
+            Err(_) => Err(Ending::Silent),
+        }
+    }
+
+    /// Passes on `batch` and then `packed`.
+    async fn deliver(
+        &mut self,
+        mut batch: Vec<Incoming>,
+        packed: Vec<Packed>,
+        parser: &mut EventParser,
+    ) -> Result<(), Ending> {
+        let mut inflated_bytes = 0;
+        for message in packed {
+            match message {
+                Packed::Plain(input) => batch.push(input),
+                Packed::Compressed { is_text, payload } => {
+                    let inflater =
+                        self.inflater.as_mut().expect("the decoder refuses it otherwise");
+                    let text = match inflater.inflate(&payload, self.allowance.message_bytes_max())
+                    {
+                        Ok(text) => text,
+                        Err(error) => {
+                            self.send(batch).await?;
+                            return Err(Ending::Protocol(error));
+                        }
+                    };
+                    inflated_bytes += text.len();
+                    // A binary message only moves the window.
+                    if is_text {
+                        batch.push(parse(&text, parser));
+                    }
+                }
+            }
+            if inflated_bytes >= self.allowance.read_bytes() {
+                inflated_bytes = 0;
+                self.send(mem::take(&mut batch)).await?;
+                // Inflating a whole read can take a second, and other tasks share the thread.
+                tokio::task::yield_now().await;
+            }
+        }
+        self.send(batch).await
+    }
+
+    async fn send(&mut self, batch: Vec<Incoming>) -> Result<(), Ending> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        self.events.send(batch).await.map_err(|_| Ending::Closed)
+    }
+}
+
+fn parse(text: &[u8], parser: &mut EventParser) -> Incoming {
+    let parsed = match simdutf8::basic::from_utf8(text) {
+        Ok(text) => FromRelay::parse(text, parser),
+        Err(_) => Err("a message is not UTF-8".to_owned()),
+    };
+    match parsed {
+        Ok(mut message) => {
+            if let FromRelay::Ok { text, .. }
+            | FromRelay::Closed { text, .. }
+            | FromRelay::Notice { text }
+            | FromRelay::NegErr { text, .. } = &mut message
+                && !text.is_empty()
+            {
+                *text = plain(text).into();
+            }
+            Incoming::Received(message)
+        }
+        Err(error) => Incoming::Unreadable(plain(&error)),
+    }
+}

@@ -1,0 +1,251 @@
+//! A TCP connection to a relay, directly or through a proxy.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::future::{Ready, ready};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::Name;
+use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tower_service::Service;
+
+use super::failure::{DialError, DialFailure};
+use crate::hosts::is_local_fault;
+use crate::proxy::{Protocol, ProxyServer};
+
+/// The head start of IPv6 over IPv4, or the reverse (RFC 8305, 5).
+const OTHER_FAMILY_DELAY: Duration = Duration::from_millis(250);
+
+/// The addresses of one family are tried in turn, and share the time. A first pass shares only this
+/// much, so that a dead address delays the next for a moment; a second one is for slow lines.
+const FIRST_PASS: Duration = Duration::from_secs(2);
+
+/// Connects to one of `ips`, or without them to what the name of `target` resolves to. The error is a
+/// cause and a next step.
+pub(super) async fn connect(
+    target: &Uri,
+    ips: Option<Vec<IpAddr>>,
+    time_max: Duration,
+) -> Result<TcpStream, DialError> {
+    let Some(ips) = ips else {
+        refuse_onion(target.host().unwrap_or_default())?;
+        return connect_by(HttpConnector::new(), target, time_max).await;
+    };
+    // The connector fills in the port of `target`.
+    let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect();
+    connect_by(HttpConnector::new_with_resolver(FixedResolver(addresses)), target, time_max).await
+}
+
+/// Asking a name server would tell it which hidden service is wanted (RFC 7686, 2).
+pub(super) fn refuse_onion(host: &str) -> Result<(), DialError> {
+    if is_onion(host) {
+        let why =
+            "a .onion name needs Tor; set proxy (--proxy) or ALL_PROXY to socks5://127.0.0.1:9050";
+        return Err(DialFailure::Forbidden.because(why));
+    }
+    Ok(())
+}
+
+pub(super) fn is_onion(host: &str) -> bool {
+    let last_label = host.trim_end_matches('.').rsplit('.').next();
+    last_label.is_some_and(|label| label.eq_ignore_ascii_case("onion"))
+}
+
+async fn connect_by<R>(
+    mut connector: HttpConnector<R>,
+    target: &Uri,
+    time_max: Duration,
+) -> Result<TcpStream, DialError>
+where
+    HttpConnector<R>: Service<Uri, Response = TokioIo<TcpStream>, Error: Error + 'static>,
+{
+    // Otherwise a message that has no answer delays the next one.
+    connector.set_nodelay(true);
+    connector.set_happy_eyeballs_timeout(Some(OTHER_FAMILY_DELAY));
+    connector.set_connect_timeout(Some(FIRST_PASS.min(time_max / 2)));
+    match connector.call(target.clone()).await {
+        Ok(stream) => return Ok(stream.into_inner()),
+        Err(error) if io_cause(&error).is_some_and(|io| io.kind() == ErrorKind::TimedOut) => {}
+        Err(error) => return Err(explain_connect(&error)),
+    }
+    connector.set_connect_timeout(Some(time_max));
+    let connected = connector.call(target.clone()).await;
+    connected.map(TokioIo::into_inner).map_err(|error| explain_connect(&error))
+}
+
+fn io_cause(error: &dyn Error) -> Option<&io::Error> {
+    error.source()?.downcast_ref()
+}
+
+fn explain_connect(error: &dyn Error) -> DialError {
+    // hyper-util tells its errors apart only by their text.
+    let is_dns = error.to_string().starts_with("dns");
+    match io_cause(error) {
+        Some(cause) if !is_dns || is_local_fault(cause) => explain_io(cause),
+        _ if is_dns => unknown_host(),
+        _ => DialFailure::Unreachable.because(format!("{error}; check the address")),
+    }
+}
+
+pub(super) fn unknown_host() -> DialError {
+    let why = "no such host was found; check the name, and this machine's DNS";
+    DialFailure::Unreachable.because(why)
+}
+
+pub(super) fn explain_io(cause: &io::Error) -> DialError {
+    let kind = if is_local_fault(cause) { DialFailure::Local } else { DialFailure::Unreachable };
+    let why = match cause.kind() {
+        ErrorKind::ConnectionRefused => "Connection refused; check the port, and that it runs",
+        ErrorKind::TimedOut => "no answer; check the address, and whether a firewall is in the way",
+        ErrorKind::HostUnreachable
+        | ErrorKind::NetworkUnreachable
+        | ErrorKind::AddrNotAvailable => {
+            "no route leads there; check the address, and this machine's network"
+        }
+        _ => &format!("{cause}; check this machine's network and limits"),
+    };
+    kind.because(why)
+}
+
+/// Asks the proxy at the other end of `stream` for a connection to `target`.
+pub(super) async fn tunnel(
+    stream: TcpStream,
+    proxy: &ProxyServer,
+    target: Uri,
+) -> Result<TcpStream, DialError> {
+    let connected = Connected(Some(stream));
+    let tunnel = match proxy.protocol.clone() {
+        Protocol::Socks5 { user_and_password } => {
+            let mut socks = SocksV5::new(proxy.uri.clone(), connected).local_dns(false);
+            if let Some((user, password)) = user_and_password {
+                socks = socks.with_auth(user, password);
+            }
+            socks.call(target).await.map_err(|error| error.to_string())
+        }
+        Protocol::HttpConnect { authorization } => {
+            let mut tunnel = Tunnel::new(proxy.uri.clone(), connected);
+            if let Some(authorization) = authorization {
+                tunnel = tunnel.with_auth(authorization);
+            }
+            tunnel.call(target).await.map_err(|error| error.to_string())
+        }
+    };
+    tunnel.map(TokioIo::into_inner).map_err(|error| explain_tunnel(&error))
+}
+
+/// hyper-util does not export the types of these errors, so their text is read.
+fn explain_tunnel(error: &str) -> DialError {
+    let says = |words: &[&str]| words.iter().any(|word| error.contains(word));
+    if says(&["authorization", "authentication", "credentials"]) {
+        let why = "it refuses the login; check user:password@ in the proxy's URL";
+        DialFailure::Local.because(why)
+    } else if says(&["not allowed"]) {
+        let why = "its rules forbid this relay; change them, or use another proxy or none";
+        DialFailure::Unreachable.because(why)
+    } else if says(&["unreachable", "refused", "ttl expired", "general server failure"]) {
+        let why = "it cannot reach the relay; check the relay's address, or try again later";
+        DialFailure::Unreachable.because(why)
+    } else if says(&["unsuccessful"]) {
+        let why = "it refuses the tunnel; check the relay's address, and that it allows CONNECT to this port";
+        DialFailure::Unreachable.because(why)
+    } else {
+        let why = "its answer is missing or not understood; check its port, and socks5:// or http:// in its URL";
+        DialFailure::Local.because(why)
+    }
+}
+
+/// Answers every name with these addresses; without any, as for an unknown name.
+#[derive(Clone)]
+struct FixedResolver(Vec<SocketAddr>);
+
+impl Service<Name> for FixedResolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Name) -> Self::Future {
+        if self.0.is_empty() {
+            return ready(Err(io::Error::other("unknown")));
+        }
+        ready(Ok(self.0.clone().into_iter()))
+    }
+}
+
+/// Hands an open connection to a proxy client, which would hide why opening one has failed.
+struct Connected(Option<TcpStream>);
+
+impl Service<Uri> for Connected {
+    type Response = TokioIo<TcpStream>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        ready(Ok(TokioIo::new(self.0.take().expect("a tunnel has one connection"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::time::timeout;
+    use zeolite_testkit::PATIENCE;
+
+    use super::*;
+
+    async fn connect_to(addresses: &[SocketAddr]) -> Result<TcpStream, DialError> {
+        let connector = HttpConnector::new_with_resolver(FixedResolver(addresses.to_vec()));
+        // Without a port in the URI, those of the addresses count.
+        let target = Uri::from_static("http://relay.test");
+        timeout(PATIENCE, connect_by(connector, &target, 10 * PATIENCE)).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn next_address_is_tried_when_one_drops_packets() {
+        // A listener whose queue is full ignores further connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let full = socket.listen(1).unwrap();
+        let dead = full.local_addr().unwrap();
+        let mut queued = Vec::new();
+        while let Ok(stream) = timeout(Duration::from_millis(500), TcpStream::connect(dead)).await {
+            queued.push(stream.unwrap());
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let alive = listener.local_addr().unwrap();
+        let stream = connect_to(&[dead, alive]).await.unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), alive);
+    }
+
+    #[tokio::test]
+    async fn unknown_name_is_explained() {
+        let why = connect_to(&[]).await.unwrap_err().error.to_string();
+        assert!(why.starts_with("no such host"), "{why}");
+    }
+
+    #[test]
+    fn onion_names_are_known_in_every_spelling() {
+        for (host, expected) in [
+            ("abc.onion", true),
+            ("www.abc.ONION.", true),
+            ("onion.example", false),
+            ("redonion", false),
+        ] {
+            assert_eq!(is_onion(host), expected, "{host}");
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The relay's information document (NIP-11): when it is asked for, and what is taken from it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{ACCEPT, HeaderValue, RETRY_AFTER};
+use hyper::{HeaderMap, Method, Response, StatusCode};
+use serde_json::Value;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+
+use super::{Stream, bandwidth, http};
+use crate::address::RelayAddress;
+use crate::limits::RelayLimits;
+
+/// The longest document that is read. Real ones take 2 to 20 kB.
+const DOCUMENT_BYTES_MAX: usize = 256 << 10;
+
+/// How long an answer is used. Each request is a connection, which counts towards the relay's limit.
+const KEPT: Duration = Duration::from_secs(3600);
+
+/// How long a relay that ignores the request delays the upgrade.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// How long the relay may take to close its side, after which it no longer counts the connection.
+const CLOSE_MAX: Duration = Duration::from_millis(300);
+
+/// After so many failed requests one attempt goes without. The request may be all that the relay
+/// refuses, or it may use up the one connection that the relay allows.
+const FAILURES_MAX: u32 = 2;
+
+pub(super) enum Reply {
+    /// The relay has answered, perhaps that it has no document.
+    Document {
+        limits: RelayLimits,
+        round_trip: Duration,
+    },
+    ComeBackLater(StatusCode, HeaderMap),
+    ServerError,
+    Nothing,
+}
+
+/// What the relay has stated, and when.
+#[derive(Default)]
+pub(super) struct Information {
+    limits: RelayLimits,
+    fresh_until: Option<Instant>,
+    failures: u32,
+    was_ignored: bool,
+}
+
+impl Information {
+    /// The latest limits that were stated, however old.
+    pub(super) fn limits(&self) -> RelayLimits {
+        self.limits
+    }
+
+    /// Called once for each attempt to connect.
+    pub(super) fn should_ask(&mut self, now: Instant) -> bool {
+        self.was_ignored = false;
+        if self.failures >= FAILURES_MAX {
+            self.failures = 0;
+            return false;
+        }
+        self.fresh_until.is_none_or(|until| now >= until)
+    }
+
+    pub(super) fn note_reply(&mut self, reply: &Reply, now: Instant) {
+        match reply {
+            Reply::Document { limits, .. } => {
+                *self = Self { limits: *limits, fresh_until: Some(now + KEPT), ..Self::default() };
+            }
+            Reply::ComeBackLater(..) => self.failures += 1,
+            Reply::Nothing => {
+                self.failures += 1;
+                self.was_ignored = true;
+            }
+            Reply::ServerError => {}
+        }
+    }
+
+    /// A relay that ignores the request and then opens a WebSocket has no document.
+    pub(super) fn note_upgrade(&mut self, now: Instant) {
+        if self.was_ignored {
+            self.failures = 0;
+            self.fresh_until = Some(now + KEPT);
+        }
+    }
+}
+
+/// Asks on a new connection, which took `dial_time` to make, and closes it.
+pub(super) async fn ask(
+    mut stream: Stream,
+    address: &RelayAddress,
+    dial_time: Duration,
+    time_max: Duration,
+) -> Reply {
+    let Some((response, mut round_trip)) =
+        get(&mut stream, address, time_max.min(ANSWER_MAX)).await
+    else {
+        return Reply::Nothing;
+    };
+    let reply = if asks_for_pause(&response) {
+        Reply::ComeBackLater(response.status(), response.headers().clone())
+    } else if response.status().is_server_error() {
+        Reply::ServerError
+    } else {
+        if bandwidth::needs_second_sample(dial_time, round_trip)
+            && let Some((again, time)) = get(&mut stream, address, round_trip).await
+            && again.status() == response.status()
+        {
+            round_trip = round_trip.min(time);
+        }
+        Reply::Document { limits: read_limits(response.body()), round_trip }
+    };
+    let closing = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    _ = timeout(CLOSE_MAX, closing).await;
+    reply
+}
+
+/// The answer, and how long it took.
+async fn get(
+    stream: &mut Stream,
+    address: &RelayAddress,
+    time_max: Duration,
+) -> Option<(Response<Bytes>, Duration)> {
+    let accept = (ACCEPT, HeaderValue::from_static("application/nostr+json"));
+    let request = http::request(address, Method::GET, [accept], Bytes::new());
+    let start = Instant::now();
+    let response = timeout(time_max, http::exchange(stream, request, DOCUMENT_BYTES_MAX)).await;
+    Some((response.ok()?.ok()?, start.elapsed()))
+}
+
+fn asks_for_pause(response: &Response<Bytes>) -> bool {
+    let status = response.status();
+    status == StatusCode::TOO_MANY_REQUESTS
+        || (status.is_server_error() && response.headers().contains_key(RETRY_AFTER))
+}
+
+/// Reads a relay's information document. Invalid values count as missing.
+fn read_limits(document: &[u8]) -> RelayLimits {
+    let document: Value = serde_json::from_slice(document).unwrap_or_default();
+    let limit = |name: &str| {
+        let value = document.get("limitation")?.get(name)?;
+        let number = value.as_u64().or_else(|| value.as_str()?.parse().ok())?;
+        Some(number).filter(|number| *number > 0)
+    };
+    RelayLimits {
+        message_bytes_max: limit("max_message_length"),
+        results_max: limit("max_limit"),
+        subscriptions_max: limit("max_subscriptions"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn information_documents_are_read_leniently() {
+        for (document, bytes, results, subscriptions) in [
+            (
+                r#"{"limitation":{"max_message_length":131072,"max_limit":500,"max_subscriptions":20}}"#,
+                Some(131_072),
+                Some(500),
+                Some(20),
+            ),
+            (r#"{"limitation":{"max_limit":"500","max_subscriptions":-1}}"#, None, Some(500), None),
+            (r#"{"limitation":[]}"#, None, None, None),
+            (r#"{"limitation":{"max_limit":0}}"#, None, None, None),
+            ("[]", None, None, None),
+            ("<html>", None, None, None),
+            ("", None, None, None),
+        ] {
+            let found = read_limits(document.as_bytes());
+            let found = (found.message_bytes_max, found.results_max, found.subscriptions_max);
+            assert_eq!(found, (bytes, results, subscriptions), "{document}");
+        }
+    }
+
+    #[test]
+    fn document_is_asked_for_again_after_an_hour() {
+        let now = Instant::now();
+        let limits = RelayLimits { results_max: Some(500), ..RelayLimits::default() };
+        let mut information = Information::default();
+        assert!(information.should_ask(now));
+        information.note_reply(&Reply::Document { limits, round_trip: Duration::ZERO }, now);
+        assert!(!information.should_ask(now + KEPT / 2));
+        assert!(information.should_ask(now + KEPT));
+        information.note_reply(&Reply::ServerError, now + KEPT);
+        assert_eq!(information.limits().results_max, Some(500));
+    }
+
+    #[test]
+    fn every_third_attempt_skips_a_request_that_fails() {
+        let now = Instant::now();
+        let mut information = Information::default();
+        for expected in [true, true, false, true, true, false] {
+            assert_eq!(information.should_ask(now), expected);
+            if expected {
+                information.note_reply(&Reply::Nothing, now);
+            }
+        }
+    }
+
+    #[test]
+    fn relay_without_a_document_is_not_asked_at_each_connection() {
+        let now = Instant::now();
+        let mut information = Information::default();
+        information.note_reply(&Reply::Nothing, now);
+        information.note_upgrade(now);
+        assert!(!information.should_ask(now));
+    }
+}

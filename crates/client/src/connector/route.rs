@@ -1,0 +1,146 @@
+//! The steps to a stream: the guard, the look-up, the host's turn, TCP or a proxy, and TLS.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::either::Either;
+
+use super::failure::{DialError, DialFailure};
+use super::traffic::CountedStream;
+use super::{Connector, Reach, Stream, dial, tls};
+use crate::guard::{self, Forbidden};
+use crate::hosts::{LookupError, Resolved};
+use crate::proxy::{Protocol, ProxyServer};
+
+pub(super) struct Dialed {
+    pub stream: Stream,
+    /// When the dial would have begun without any wait for a turn.
+    pub start: Instant,
+    pub deadline: Instant,
+}
+
+impl Connector {
+    /// A new connection to the relay, with TLS if its URL says so. Waiting for a turn does not count
+    /// toward `time_max`.
+    pub(super) async fn dial(&self, time_max: Duration) -> Result<Dialed, DialError> {
+        if self.is_guarded() {
+            guard::check_url(&self.address).map_err(|why| self.forbidden(&why))?;
+        }
+        let local = |text: String| DialFailure::Local.because(text).at(&self.address);
+        let proxy = self.proxy_server().map_err(|error| local(error.to_string()))?;
+        let tls = self.address.is_tls().then(|| self.trust.connector()).transpose();
+        let tls = tls.map_err(|error| local(error.to_string()))?;
+        let resolved = match &proxy {
+            Some(proxy) => {
+                self.vet_for(proxy).await?;
+                None
+            }
+            None => self.resolve().await?,
+        };
+        if let Some(hosts) = &self.hosts {
+            let turn = hosts.wait_for_turn(&self.address, self.pause_max()).await;
+            turn.map_err(|held| self.held(&held))?;
+        }
+
+        let start = Instant::now() - resolved.as_ref().map_or(Duration::ZERO, |found| found.took);
+        let deadline = start + time_max;
+        let stream = match &proxy {
+            Some(proxy) => self.connect_through(proxy, deadline).await?,
+            None => self.connect_directly(resolved.map(|found| found.ips), deadline).await?,
+        };
+        let stream = CountedStream::new(stream, &self.traffic);
+        let Some(tls) = tls else {
+            return Ok(Dialed { stream: Either::Left(stream), start, deadline });
+        };
+        let secured = timeout_at(deadline, tls::connect(&tls, &self.address, stream)).await;
+        let secured = secured.map_err(|_| self.late("if it has no TLS, try ws://"))?;
+        let stream = secured.map_err(|error| DialFailure::Unreachable.because(error))?;
+        Ok(Dialed { stream: Either::Right(stream), start, deadline })
+    }
+
+    /// The only addresses that may be dialled, so that a second answer of DNS cannot pass the guard
+    /// by. `None` for a named relay, whose name is resolved while connecting.
+    async fn resolve(&self) -> Result<Option<Resolved>, DialError> {
+        dial::refuse_onion(self.address.host()).map_err(|error| error.at(self.host_and_port()))?;
+        if !self.is_listed() {
+            return Ok(None);
+        }
+        let mut resolved = self.look_up().await.map_err(|error| {
+            let error = match error {
+                LookupError::Unknown => dial::unknown_host(),
+                LookupError::Local(cause) => dial::explain_io(&cause),
+            };
+            error.at(self.host_and_port())
+        })?;
+        if self.is_guarded() {
+            resolved.ips = guard::keep_public(resolved.ips).map_err(|why| self.forbidden(&why))?;
+        }
+        Ok(Some(resolved))
+    }
+
+    /// A proxy resolves the name itself, and may choose any of its addresses. An HTTP proxy is
+    /// usually in this machine's network, so a look-up here shows what it will find. With SOCKS a
+    /// look-up would tell the name server what Tor is meant to hide.
+    async fn vet_for(&self, proxy: &ProxyServer) -> Result<(), DialError> {
+        let is_http = matches!(proxy.protocol, Protocol::HttpConnect { .. });
+        if !self.is_guarded() || !is_http || dial::is_onion(self.address.host()) {
+            return Ok(());
+        }
+        match self.look_up().await {
+            Ok(resolved) => {
+                let checked = resolved.ips.into_iter().try_for_each(guard::check_resolved);
+                checked.map_err(|why| self.forbidden(&why))
+            }
+            // In many networks only the proxy can resolve public names.
+            Err(LookupError::Unknown) => Ok(()),
+            Err(LookupError::Local(cause)) => Err(dial::explain_io(&cause).at(&self.address)),
+        }
+    }
+
+    async fn look_up(&self) -> Result<Resolved, LookupError> {
+        self.hosts.clone().unwrap_or_default().resolve(&self.address, self.time_max()).await
+    }
+
+    async fn connect_directly(
+        &self,
+        ips: Option<Vec<IpAddr>>,
+        deadline: Instant,
+    ) -> Result<TcpStream, DialError> {
+        let target = self.address.socket_uri();
+        let connected = timeout_at(deadline, dial::connect(&target, ips, self.time_max())).await;
+        connected
+            .map_err(|_| self.late("check the address, and whether a firewall is in the way"))?
+            .map_err(|error| error.at(self.host_and_port()))
+    }
+
+    async fn connect_through(
+        &self,
+        proxy: &ProxyServer,
+        deadline: Instant,
+    ) -> Result<TcpStream, DialError> {
+        let late = |_| self.late(&format!("check the address, and {proxy}"));
+        let connected =
+            timeout_at(deadline, dial::connect(&proxy.uri, None, self.time_max())).await;
+        let stream = connected
+            .map_err(late)
+            .and_then(|connected| connected.map_err(|error| error.at(proxy)))
+            .map_err(|error| DialError { kind: DialFailure::Local, ..error })?;
+        let tunnel = dial::tunnel(stream, proxy, self.address.socket_uri());
+        let tunnel = timeout_at(deadline, tunnel).await.map_err(late)?;
+        tunnel.map_err(|error| error.at(format!("{} through {proxy}", self.host_and_port())))
+    }
+
+    fn is_guarded(&self) -> bool {
+        self.reach == Reach::Listed { allows_private: false }
+    }
+
+    fn forbidden(&self, why: &Forbidden) -> DialError {
+        DialFailure::Forbidden.because(format!("{} is not called: {why}", self.address))
+    }
+
+    fn host_and_port(&self) -> String {
+        self.address.socket_uri().authority().map(ToString::to_string).unwrap_or_default()
+    }
+}

@@ -1,0 +1,103 @@
+//! Which kinds go into one request, for relays that refuse some kinds, or filters without any.
+//!
+//! A relay refuses a request as a whole. So refused kinds get a piece of their own, and the others are served.
+//! A filter without kinds becomes one piece for the usual kinds, one for the private ones, and a few long
+//! lists of all others, which nearly always have no events.
+
+use std::ops::RangeInclusive;
+
+use zeolite_proto::{Filter, Kind};
+
+/// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
+pub const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
+
+/// Refused kinds that are kept apart from the others. Further ones are found by shortening the list.
+const KINDS_APART_MAX: usize = 32;
+
+/// Profiles, notes, reactions, zaps and other common public events, and the lists, sets and articles in the two
+/// ranges: 87 kinds, which fit into one list.
+const USUAL_KINDS: [u16; 25] = [
+    0, 1, 3, 5, 6, 7, 16, 20, 21, 22, 62, 1063, 1111, 1311, 1984, 1985, 9735, 9802, 10_050, 30_078,
+    30_311, 30_315, 30_402, 31_989, 31_990,
+];
+const USUAL_KIND_RANGES: [RangeInclusive<u16>; 2] = [10_000..=10_030, 30_000..=30_030];
+
+/// The other 55,447 kinds that can be stored make 11 lists of up to 30 kB.
+const RARE_KINDS_PER_LIST: usize = 5_041;
+
+/// What refusals have shown. It is not kept across restarts, since one refusal teaches it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KindRules {
+    apart: [Option<Kind>; KINDS_APART_MAX],
+    /// The relay refuses filters without kinds.
+    pub needs_kinds: bool,
+}
+
+impl KindRules {
+    /// Keeps these kinds apart from the others. False if that changes nothing.
+    pub(crate) fn set_apart(&mut self, kinds: &[Kind]) -> bool {
+        let before = self.apart;
+        for kind in kinds {
+            let is_its_place = |place: &&mut Option<Kind>| place.is_none_or(|apart| apart == *kind);
+            if let Some(place) = self.apart.iter_mut().find(is_its_place) {
+                *place = Some(*kind);
+            }
+        }
+        self.apart != before
+    }
+
+    /// Whether a piece has only kinds that the relay has refused, or private ones in place of none.
+    pub fn is_apart(&self, piece: &Filter) -> bool {
+        piece.kinds.as_deref().is_some_and(|kinds| kinds.iter().all(|kind| self.has_apart(*kind)))
+    }
+
+    fn has_apart(&self, kind: Kind) -> bool {
+        self.apart.contains(&Some(kind)) || (self.needs_kinds && PRIVATE_KINDS.contains(&kind))
+    }
+
+    /// Filters that together match the stored events that `filter` matches.
+    pub(crate) fn split(&self, filter: &Filter) -> Vec<Filter> {
+        let with_kinds = |kinds: &[Kind]| filter.clone().kinds(kinds.iter().map(|kind| kind.0));
+        let (kinds, rare): (Vec<Kind>, Vec<Kind>) = match &filter.kinds {
+            Some(kinds) => (kinds.to_vec(), Vec::new()),
+            None if self.needs_kinds => {
+                let stored = (0..=u16::MAX).map(Kind).filter(|kind| !kind.is_ephemeral());
+                stored.partition(|kind| is_usual(*kind) || PRIVATE_KINDS.contains(kind))
+            }
+            None => return vec![filter.clone()],
+        };
+        let (apart, others): (Vec<Kind>, Vec<Kind>) =
+            kinds.into_iter().partition(|kind| self.has_apart(*kind));
+        if apart.is_empty() {
+            return vec![filter.clone()];
+        }
+        let lists = [&others[..], &apart].into_iter().chain(rare.chunks(RARE_KINDS_PER_LIST));
+        lists.filter(|kinds| !kinds.is_empty()).map(with_kinds).collect()
+    }
+}
+
+fn is_usual(Kind(kind): Kind) -> bool {
+    USUAL_KINDS.contains(&kind) || USUAL_KIND_RANGES.iter().any(|range| range.contains(&kind))
+}
+
+/// Whether a piece is one of the long lists of rare kinds. No other piece has so many.
+pub fn is_rare(piece: &Filter) -> bool {
+    piece.kinds.as_deref().is_some_and(|kinds| kinds.len() > RARE_KINDS_PER_LIST / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_without_kinds_gets_each_stored_kind_once() {
+        let pieces = KindRules { needs_kinds: true, ..KindRules::default() }.split(&Filter::new());
+        let lists = pieces.iter().map(|piece| piece.kinds.as_deref().expect("kinds"));
+        let mut kinds: Vec<u16> = lists.flatten().map(|kind| kind.0).collect();
+        kinds.sort_unstable();
+        assert!(kinds.into_iter().eq((0..20_000).chain(30_000..=u16::MAX)));
+        assert!(pieces[0].value_count() <= 100);
+        assert_eq!(pieces[1], Filter::new().kinds([4, 1059]));
+        assert!(pieces[2..].iter().all(|piece| is_rare(piece) && piece.to_string().len() < 32_000));
+    }
+}

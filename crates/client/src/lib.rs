@@ -1,0 +1,48 @@
+//! A client for Nostr relays.
+//!
+//! ```text
+//!   publisher                                             sends events until each has an outcome
+//!     |    upload --> client --> pace, login, refusal     decide without IO
+//!     |                 +------> knowledge --> lists --> kinds
+//!     +--> connection --> connector --> hosts, guard, proxy, address
+//! ```
+//!
+//! A [`Client`] says what to send and reads the answers. Its caller moves them over a [`Connection`].
+
+#![forbid(unsafe_code)]
+
+mod address;
+mod client;
+mod connection;
+mod connector;
+pub mod guard;
+mod hosts;
+mod incoming;
+mod kinds;
+mod knowledge;
+mod limits;
+mod lists;
+mod login;
+mod pace;
+mod proxy;
+mod publisher;
+mod refusal;
+mod upload;
+pub mod wire;
+
+pub use address::{AddressError, RelayAddress};
+pub use client::{Action, Asker, Client, Complaint, Ending, Reply, RequestId};
+pub use connection::{Connection, SharedConnections};
+pub use connector::{ConnectionError, Connector, DialFailure, Reach, Traffic};
+pub use hosts::Hosts;
+pub use incoming::Incoming;
+pub use kinds::{KindRules, PRIVATE_KINDS, is_rare};
+pub use knowledge::{Bounds, Habits, Knowledge, LiveForm};
+pub use limits::{BACKOFF_MAX, RelayLimits};
+pub use lists::{List, ListLimits, split_filter};
+pub use login::Login;
+pub use pace::Backoff;
+pub use proxy::Proxy;
+pub use publisher::{PublishError, Published, Publisher};
+pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, prefix};
+pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason};

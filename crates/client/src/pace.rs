@@ -1,0 +1,153 @@
+//! When the next message may go to a relay.
+//!
+//! A relay that refuses gets at most 5 requests a second, after a burst of 10. After a refusal "for
+//! the moment" it gets nothing for a while, and then one request at a time. Each answer lets more
+//! through.
+
+use std::time::Duration;
+
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN};
+
+/// The longest wait after a refusal "for the moment". Rate limits count by the minute at most.
+const HOLD_MAX: Duration = Duration::from_secs(15);
+
+/// The wait after an answer that a passing fault may have emptied.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The time that each refusal adds to the wait, and how much of it is forgiven.
+const REFUSAL_COST: Duration = Duration::from_millis(200);
+const REFUSALS_FREE: Duration = Duration::from_secs(2);
+
+/// The first and the longest time between two messages to a relay that limits their rate.
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// Unanswered requests that a relay gets if it refuses none. Each part has a lower bound of its own.
+const UNANSWERED_MAX: usize = 16;
+
+/// Waits that double from one failure to the next.
+#[derive(Debug, Default)]
+pub struct Backoff {
+    /// In a row.
+    failures: u32,
+}
+
+impl Backoff {
+    /// The wait after one more failure: between half and all of what doubling gives. `jitter`, from 0 to
+    /// 1, differs from mirror to mirror, so that many do not come back at the same moment.
+    pub fn next(&mut self, jitter: f64) -> Duration {
+        let whole = BACKOFF_MIN.saturating_mul(1 << self.failures.min(20)).min(BACKOFF_MAX);
+        self.failures += 1;
+        whole.mul_f64((1.0 + jitter) / 2.0)
+    }
+
+    pub fn reset(&mut self) {
+        self.failures = 0;
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    jitter: f64,
+    backoff: Backoff,
+    /// When the latest wait began. Refusals of what was sent before it are part of the same trouble.
+    held_at: Option<Duration>,
+    next_at: Duration,
+    /// When the refusals so far are paid for.
+    paid_at: Duration,
+    interval: Duration,
+    /// By how many the unanswered requests must stay below [`UNANSWERED_MAX`].
+    restraint: usize,
+}
+
+impl Pace {
+    pub(crate) fn new(jitter: f64) -> Self {
+        Self { jitter, ..Self::default() }
+    }
+
+    /// When the next message may be sent.
+    pub(crate) fn next_at(&self) -> Duration {
+        self.next_at.max(self.paid_at.saturating_sub(REFUSALS_FREE))
+    }
+
+    pub(crate) fn unanswered_max(&self) -> usize {
+        UNANSWERED_MAX - self.restraint
+    }
+
+    pub(crate) fn note_sent(&mut self, now: Duration) {
+        self.next_at = self.next_at.max(now + self.interval);
+    }
+
+    fn is_after_hold(&self, sent_at: Duration) -> bool {
+        self.held_at.is_none_or(|held_at| sent_at > held_at)
+    }
+
+    pub(crate) fn note_answer(&mut self, sent_at: Duration) {
+        if self.is_after_hold(sent_at) {
+            self.backoff.reset();
+            self.restraint = self.restraint.saturating_sub(1);
+            self.interval = self.interval * 7 / 8;
+            if self.interval < INTERVAL_MIN / 16 {
+                self.interval = Duration::ZERO;
+            }
+        }
+    }
+
+    /// Notes any refusal of a request.
+    pub(crate) fn note_refusal(&mut self, now: Duration) {
+        self.paid_at = self.paid_at.max(now) + REFUSAL_COST;
+    }
+
+    /// Waits, since what was sent at `sent_at` may be answered later.
+    pub(crate) fn hold(&mut self, now: Duration, sent_at: Duration) {
+        if self.is_after_hold(sent_at) {
+            self.held_at = Some(now);
+            self.next_at = self.next_at.max(now + self.backoff.next(self.jitter).min(HOLD_MAX));
+            self.restraint = UNANSWERED_MAX - 1;
+        }
+    }
+
+    pub(crate) fn pause(&mut self, now: Duration) {
+        self.next_at = self.next_at.max(now + PAUSE);
+    }
+
+    /// Waits, and leaves more time between messages afterwards.
+    pub(crate) fn slow_down(&mut self, now: Duration, sent_at: Duration) {
+        if self.is_after_hold(sent_at) {
+            self.interval = (self.interval * 2).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        }
+        self.hold(now, sent_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_double_up_to_their_maximum_until_success() {
+        for jitter in [0.0, 0.3, 1.0] {
+            let mut backoff = Backoff::default();
+            for failure in 0..40 {
+                let whole = (BACKOFF_MIN * (1 << failure.min(10))).min(BACKOFF_MAX);
+                let wait = backoff.next(jitter);
+                assert!(whole / 2 <= wait && wait <= whole, "{failure}: {wait:?}");
+            }
+            backoff.reset();
+            assert!(backoff.next(jitter) <= BACKOFF_MIN);
+        }
+    }
+
+    #[test]
+    fn refusals_of_one_burst_cause_one_wait() {
+        let mut pace = Pace::new(1.0);
+        let sent_at = Duration::from_secs(10);
+        for late in 1..100 {
+            pace.slow_down(sent_at + Duration::from_millis(late), sent_at);
+        }
+        assert_eq!(pace.next_at(), sent_at + Duration::from_millis(1) + BACKOFF_MIN);
+        assert_eq!((pace.interval, pace.unanswered_max()), (INTERVAL_MIN, 1));
+        (0..30).for_each(|_| pace.note_answer(pace.next_at()));
+        assert_eq!((pace.interval, pace.unanswered_max()), (Duration::ZERO, UNANSWERED_MAX));
+    }
+}

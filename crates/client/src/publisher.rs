@@ -1,0 +1,206 @@
+//! Sends events to one relay, until each has an outcome.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+use zeolite_proto::{Event, EventId, FromRelay};
+
+use crate::client::{Action, Client, Patience};
+use crate::connection::Connection;
+use crate::connector::Connector;
+use crate::incoming::Incoming;
+use crate::pace::Backoff;
+use crate::upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome};
+
+/// How long a relay may leave everything unanswered before the connection counts as lost.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Lost connections in a row, without an answer between them, until publishing fails.
+const FRUITLESS_MAX: u32 = 5;
+
+/// Somebody watches a publisher. A fault of the relay is told at once, and a rate limit is waited out.
+const PATIENCE: Patience = Patience { fault: Duration::ZERO, rate_limit: Duration::MAX };
+
+/// At 40,000 events/s and a round trip of 10 ms, 400 events keep a relay busy.
+const LIMITS: UploadLimits =
+    UploadLimits { waiting_ids_max: 0, send_events_max: 1024, send_bytes_max: 4 << 20 };
+
+/// The shortest waits, since no other publisher comes back at the same moment.
+const JITTER: f64 = 0.0;
+
+/// What a publisher reports.
+#[derive(Debug)]
+pub enum Published {
+    Done {
+        id: EventId,
+        outcome: UploadOutcome,
+    },
+    Notice(String),
+    /// The connection is lost for this reason. Unanswered events go again on the next one.
+    Reconnecting(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PublishError {
+    /// A relay that is not there at the start is a mistake. Later it may be restarting.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("the connection was lost again and again: {0}")]
+    Unsteady(String),
+}
+
+pub struct Publisher {
+    connection: Connection,
+    client: Client,
+    upload: Upload,
+    start: Instant,
+    has_connected: bool,
+    backoff: Backoff,
+    fruitless: u32,
+}
+
+impl Publisher {
+    /// Begins to connect. It needs a tokio runtime.
+    pub fn new(connector: Connector) -> Self {
+        let mut connection = Connection::new(connector, true);
+        connection.reconnect(Duration::ZERO);
+        Self {
+            connection,
+            client: Client::new(SILENCE_MAX, false, JITTER).with_patience(PATIENCE),
+            upload: Upload::new(LIMITS, JITTER),
+            start: Instant::now(),
+            has_connected: false,
+            backoff: Backoff::default(),
+            fruitless: 0,
+        }
+    }
+
+    /// Adds an event, unless it is under way already. Add more only while there [is room](Self::has_room).
+    pub fn push(&mut self, event: Event) {
+        self.upload.push_event(event);
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.upload.has_room(1)
+    }
+
+    /// Whether the relay was reached, and all events are reported.
+    pub fn is_done(&self) -> bool {
+        self.has_connected && self.upload.is_idle()
+    }
+
+    /// Why a message of this size is too large for the relay, if it is known to be.
+    pub fn size_bound(&self, bytes: usize) -> Option<SizeBound> {
+        self.upload.size_bound(bytes, self.client.known())
+    }
+
+    /// Works until something has happened. Nothing is lost if the future is dropped.
+    pub async fn next(&mut self) -> Result<Vec<Published>, PublishError> {
+        let mut news = Vec::new();
+        self.pump();
+        self.take_outcomes(&mut news);
+        if !news.is_empty() {
+            return Ok(news);
+        }
+        let deadline = self.deadline();
+        let batch = tokio::select! {
+            batch = self.connection.next(true) => batch,
+            () = sleep_until(self.start + deadline.unwrap_or_default()), if deadline.is_some() => Vec::new(),
+        };
+        self.client.set_now(self.start.elapsed());
+        for incoming in batch {
+            self.take(incoming, &mut news)?;
+        }
+        if self.silent_at().is_some_and(|at| self.client.now() >= at) {
+            self.reconnect("the relay answers nothing".to_owned(), &mut news)?;
+        }
+        self.take_outcomes(&mut news);
+        Ok(news)
+    }
+
+    pub async fn close(&mut self) {
+        self.connection.close().await;
+    }
+
+    fn pump(&mut self) {
+        self.client.set_now(self.start.elapsed());
+        if !self.upload.is_asking() {
+            self.client.note_progress();
+        }
+        if let Some((complaint, _no_requests)) = self.client.take_dropped() {
+            self.upload.take_dropped(&complaint, &mut self.client);
+        }
+        self.upload.pump(&mut self.client);
+        while let Some(action) = self.client.next_action() {
+            // There is no key, and no event is read by its id.
+            if let Action::Send(text) = action {
+                self.connection.send(text);
+            }
+        }
+    }
+
+    fn silent_at(&self) -> Option<Duration> {
+        self.upload.is_asking().then(|| self.client.progress_at() + SILENCE_MAX)
+    }
+
+    fn deadline(&self) -> Option<Duration> {
+        let client = &self.client;
+        let times = [
+            Some(client.free_at()),
+            client.complaint_deadline(),
+            self.upload.deadline(),
+            self.silent_at(),
+        ];
+        times.into_iter().flatten().filter(|at| *at > client.now()).min()
+    }
+
+    fn take(&mut self, incoming: Incoming, news: &mut Vec<Published>) -> Result<(), PublishError> {
+        match incoming {
+            Incoming::Connected { limits, .. } => {
+                self.has_connected = true;
+                self.client.connect(limits);
+            }
+            Incoming::Disconnected { reason } => self.reconnect(reason, news)?,
+            Incoming::Received(FromRelay::Ok { id, accepted, text }) => {
+                self.upload.take_answer(&id, accepted, &text, &mut self.client);
+            }
+            Incoming::Received(FromRelay::Notice { text }) => {
+                self.client.take_notice(&text, true);
+                self.upload.take_notice(&text, &self.client);
+                news.push(Published::Notice(text.into()));
+            }
+            Incoming::Received(_) | Incoming::Unreadable(_) => {}
+        }
+        Ok(())
+    }
+
+    fn take_outcomes(&mut self, news: &mut Vec<Published>) {
+        while let Some(event) = self.upload.poll() {
+            let UploadEvent::Done { id, outcome, .. } = event else { continue };
+            // The relay may want a login only for some events.
+            if matches!(outcome, UploadOutcome::Barred(_)) {
+                self.upload.renew();
+            }
+            news.push(Published::Done { id, outcome });
+        }
+    }
+
+    fn reconnect(&mut self, reason: String, news: &mut Vec<Published>) -> Result<(), PublishError> {
+        if !self.has_connected {
+            return Err(PublishError::Unreachable(reason));
+        }
+        self.upload.disconnect(&reason, &mut self.client);
+        self.client.disconnect();
+        if self.client.take_gain() {
+            self.fruitless = 0;
+            self.backoff.reset();
+        }
+        self.fruitless += 1;
+        if self.fruitless >= FRUITLESS_MAX {
+            return Err(PublishError::Unsteady(reason));
+        }
+        self.connection.reconnect(self.backoff.next(JITTER));
+        news.push(Published::Reconnecting(reason));
+        Ok(())
+    }
+}

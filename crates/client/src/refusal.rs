@@ -1,0 +1,316 @@
+//! Recognises the reason of a refusal from the texts that relays use. A prefix of NIP-01 decides
+//! whether it is final; words only tell what a smaller or later request may change. Where neither
+//! tells, the line asks once more, and takes the same answer for final.
+
+use zeolite_proto::{Filter, Kind};
+
+/// The kinds of refusal, each with its own reaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The message or its answer is too large. A smaller request may be answered.
+    TooLarge,
+    /// A list of the filter has too many values.
+    LongList,
+    /// Messages come too fast.
+    RateLimited,
+    /// Too many requests are open.
+    Crowded,
+    /// The relay has a fault that may pass.
+    Failed,
+    /// The text does not tell whether the same request may be answered later.
+    Unclear,
+    /// The relay requires a login.
+    Auth,
+    /// Every request of this kind is refused.
+    Final,
+}
+
+impl Refusal {
+    /// Whether the same request may be answered later.
+    pub fn may_pass(self) -> bool {
+        matches!(self, Self::RateLimited | Self::Crowded | Self::Failed | Self::Unclear)
+    }
+}
+
+/// A refusal, and the relay's words for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refused {
+    pub kind: Refusal,
+    pub text: String,
+}
+
+impl Refused {
+    pub fn new(kind: Refusal, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+
+    /// Whether the relay objects to the filter itself, and will do so again.
+    pub fn is_objection(&self) -> bool {
+        matches!(self.kind, Refusal::Final | Refusal::Unclear)
+    }
+
+    /// Whether the objection is to the kinds that a filter has or lacks.
+    pub fn is_about_kinds(&self) -> bool {
+        self.is_objection() && has(&self.text.to_ascii_lowercase(), "kind")
+    }
+
+    /// Whether it may only say that some events need a login. A quota ends all further answers too.
+    pub(crate) fn may_be_redaction(&self) -> bool {
+        let text = &self.text.to_ascii_lowercase();
+        prefix(text) == "auth-required" && !has(text, RATE_WORDS) && !has(text, EXCESS_WORDS)
+    }
+
+    /// The kinds of a filter whose numbers follow the word "kind" in an objection.
+    pub(crate) fn named_kinds(&self, filter: &Filter) -> Vec<Kind> {
+        let text = self.text.to_ascii_lowercase();
+        let rest = match text.split_once("kind") {
+            Some((_, rest)) if self.is_objection() => rest,
+            _ => return Vec::new(),
+        };
+        let numbers =
+            rest.split(|c: char| !c.is_ascii_digit()).filter_map(|word| word.parse().ok());
+        let kinds = filter.kinds.as_deref().unwrap_or_default();
+        numbers.map(Kind).filter(|kind| kinds.contains(kind)).collect()
+    }
+}
+
+const PREFIXES: &str = "\
+    duplicate, pow, blocked, rate-limited, invalid, restricted, mute, error, auth-required, \
+    unsupported, closed, policy";
+
+const LIST_WORDS: &str = "kinds, authors, pubkeys, ids, tags, tag values, filter items, keys";
+
+const EXCESS_WORDS: &str =
+    "too many, too long, too large, too big, exceed, more than, max, at most";
+
+const SIZE_WORDS: &str = "\
+    too many results, too many records, too many events, too many items, too many elements, \
+    too many matching, too many filters, too large, too big, too long, too broad, result set, \
+    query results, max size, size limit, size exceed, maximum size";
+
+const CROWD_WORDS: &str = "\
+    too many concurrent, too many open, too many subscriptions, too many sessions, too many active, \
+    open subscriptions, subscription limit, max subscriptions, concurrent subscription, \
+    number of subscriptions, subscriptions are allowed, too many subscription";
+
+const RATE_WORDS: &str = "\
+    rate-limit, rate limit, ratelimit, too many requests, too many messages, too many connections, \
+    too fast, too quickly, slow down, throttl";
+
+const FAULT_WORDS: &str = "\
+    try again, busy, overloaded, restart, shutting down, timeout, timed out, unavailable, \
+    temporar, locked";
+
+/// Words of a fault after the prefix `error`. Elsewhere, parsing or validation may have "failed".
+const ERROR_WORDS: &str = "database, internal, failed, write error, write event error";
+
+/// Words of a request that was not understood, or never will be carried out.
+const UNSUPPORTED_WORDS: &str = "\
+    unknown, unrecogni, unsupported, not supported, not implemented, invalid, bad msg, bad req, \
+    bad message, could not parse, message type, command, disabled, protocol";
+
+/// Words of an `OK false` with the prefix `error` that are about the event itself.
+const INVALID_EVENT_WORDS: &str =
+    "invalid delete, protected event, signature, vanished, not registered";
+
+/// Other words by which a notice is a complaint.
+const COMPLAINT_WORDS: &str = "\
+    error, reject, refus, denied, not allowed, forbidden, cannot, can't, could not, too many, \
+    exceed, must, failed, database, internal";
+
+fn has(text: &str, words: &str) -> bool {
+    // "blocked" is no sign of a locked database.
+    let starts_word = |at: usize| !text[..at].ends_with(|c: char| c.is_ascii_alphabetic());
+    words.split(", ").any(|word| text.match_indices(word).any(|(at, _)| starts_word(at)))
+}
+
+/// The word that begins a text (NIP-01, NIP-42), or "other", so that no relay can add entries to the
+/// counts. strfry puts `ERROR: ` before it.
+pub fn prefix(text: &str) -> &'static str {
+    let text = text.strip_prefix("ERROR: ").unwrap_or(text);
+    let first = text.split(':').next().unwrap_or_default().trim();
+    PREFIXES.split(", ").find(|word| word.eq_ignore_ascii_case(first)).unwrap_or("other")
+}
+
+impl Refusal {
+    /// Reads the text of a `NEG-ERR` or `CLOSED`, and the cap behind the text of a `NEG-ERR`.
+    pub fn of_request(text: &str, cap: Option<u64>) -> Self {
+        let prefix = prefix(text);
+        let text = &text.to_ascii_lowercase();
+        let is_final =
+            matches!(prefix, "blocked" | "invalid" | "pow" | "mute" | "unsupported" | "duplicate");
+        match prefix {
+            "auth-required" | "restricted" => Self::Auth,
+            _ if has(text, CROWD_WORDS) => Self::Crowded,
+            "rate-limited" => Self::RateLimited,
+            _ if !is_final && has(text, RATE_WORDS) => Self::RateLimited,
+            _ if has(text, LIST_WORDS) && has(text, EXCESS_WORDS) => Self::LongList,
+            _ if cap.is_some_and(|cap| cap > 0) || has(text, SIZE_WORDS) => Self::TooLarge,
+            _ if is_final => Self::Final,
+            "closed" => Self::Failed,
+            _ if has(text, FAULT_WORDS) => Self::Failed,
+            "error" if has(text, ERROR_WORDS) => Self::Failed,
+            _ if has(text, UNSUPPORTED_WORDS) => Self::Final,
+            "error" => Self::Failed,
+            _ => Self::Unclear,
+        }
+    }
+
+    /// Reads the text of an `OK false`. Without a prefix it is final, unless it asks for patience.
+    pub(crate) fn of_event(text: &str) -> Self {
+        let lower = &text.to_ascii_lowercase();
+        match (prefix(text), Self::of_request(text, None)) {
+            ("auth-required", _) => Self::Auth,
+            ("rate-limited", _) | ("error" | "other", Self::RateLimited) => Self::RateLimited,
+            // One event is no large number of events.
+            ("error" | "other", _) if has(lower, "too many events") => Self::RateLimited,
+            (_, Self::TooLarge) if !has(lower, "too many events") => Self::TooLarge,
+            ("error", _) if has(lower, INVALID_EVENT_WORDS) => Self::Final,
+            ("error", _) | ("other", Self::Failed) => Self::Failed,
+            ("other", _) if has(lower, ERROR_WORDS) => Self::Failed,
+            _ => Self::Final,
+        }
+    }
+
+    /// Reads a `NOTICE`; `None` if it does not sound like a complaint.
+    pub(crate) fn of_notice(text: &str) -> Option<Self> {
+        match Self::of_request(text, None) {
+            Self::Unclear => {
+                has(&text.to_ascii_lowercase(), COMPLAINT_WORDS).then_some(Self::Unclear)
+            }
+            refusal => Some(refusal),
+        }
+    }
+}
+
+/// Whether a `NOTICE` says that a message of NIP-77 was not understood.
+pub fn denies_negentropy(text: &str) -> bool {
+    let is_permanent = matches!(Refusal::of_request(text, None), Refusal::Final | Refusal::Unclear);
+    let text = &text.to_ascii_lowercase();
+    is_permanent && (has(text, "neg-, negentropy, nip-77, nip77") || has(text, UNSUPPORTED_WORDS))
+}
+
+/// Whether the text of an `OK false` says that the relay has the event, or a newer version.
+pub(crate) fn reports_newer_version(text: &str) -> bool {
+    let lower = &text.to_ascii_lowercase();
+    prefix(text) == "duplicate"
+        || lower.starts_with("replaced:")
+        || has(lower, "previously replaced")
+}
+
+/// Whether a `NOTICE` that comes in place of the answer to a login refuses it.
+pub fn denies_login(text: &str) -> bool {
+    let lower = &text.to_ascii_lowercase();
+    let is_complaint = matches!(Refusal::of_notice(text), Some(Refusal::Final | Refusal::Unclear));
+    is_complaint
+        && (has(lower, "auth failed, authentication failed") || has(lower, "unknown, unsupported"))
+}
+
+/// Whether a refusal says that too many subscriptions are open.
+pub(crate) fn reports_crowd(text: &str) -> bool {
+    Refusal::of_request(text, None) == Refusal::Crowded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Refusal::*;
+    use super::*;
+
+    #[test]
+    fn refusals_of_requests_are_read_by_prefix_and_words() {
+        for (text, cap, expected) in [
+            ("blocked: too many query results", None, TooLarge),
+            ("blocked: no", Some(1000), TooLarge),
+            ("blocked: no", Some(0), Final),
+            ("error: Result set larger than allowed", None, TooLarge),
+            ("blocked: this filter is too broad", None, TooLarge),
+            ("too many kinds", None, LongList),
+            ("invalid: at most 10 authors", None, LongList),
+            ("blocked: sync is off", None, Final),
+            ("blocked: not a member, try again after paying", None, Final),
+            ("ERROR: blocked: slow down", None, Final),
+            ("too many requests", None, RateLimited),
+            ("rate-limited: too many events", None, RateLimited),
+            ("ERROR: too many concurrent REQs", None, Crowded),
+            ("blocked: more than 20 open subscriptions", None, Crowded),
+            ("Number of subscriptions exceeds limit", None, Crowded),
+            ("blocked: No more than 128 subscriptions are allowed at any one time", None, Crowded),
+            ("auth-required: log in first", None, Auth),
+            ("ERROR: auth-required: log in first", None, Auth),
+            ("restricted: members only", None, Auth),
+            ("error: the database is restarting", None, Failed),
+            ("error: oops", None, Failed),
+            ("closed: unknown subscription handle", None, Failed),
+            ("error: unsupported filter", None, Final),
+            ("PROTOCOL-ERROR", None, Final),
+            ("invalid: limit 0", None, Final),
+            ("ERROR: bad req: filter validation failed: kind not allowed: 10006", None, Final),
+            ("error: failed to read an invalid page", None, Failed),
+            ("too many events, slow down", None, RateLimited),
+            ("rate limit for pubkeys exceeded", None, RateLimited),
+            ("the query failed", None, Unclear),
+            ("you are blocked", None, Unclear),
+            ("", None, Unclear),
+        ] {
+            assert_eq!(Refusal::of_request(text, cap), expected, "{text:?} {cap:?}");
+        }
+    }
+
+    #[test]
+    fn the_prefix_decides_whether_an_event_is_sent_again() {
+        for (text, expected) in [
+            ("rate-limited: slow down", RateLimited),
+            ("slow down", RateLimited),
+            ("slow down, too fast", RateLimited),
+            ("error: too many events, slow down", RateLimited),
+            ("too many events", RateLimited),
+            ("blocked: too many events of this author", Final),
+            ("failed to save it", Failed),
+            ("Write error: MDB_MAP_FULL", Failed),
+            ("error: failed to verify signature", Final),
+            ("error: Invalid delete event, pocket-db/src/lib.rs:413:36", Final),
+            ("blocked: slow down and try again", Final),
+            ("restricted: try again after paying", Final),
+            ("pow: try again with more work", Final),
+            ("error: could not store it", Failed),
+            ("error: event too large", TooLarge),
+            ("ERROR: auth-required: who are you?", Auth),
+            ("no", Final),
+        ] {
+            assert_eq!(Refusal::of_event(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_numbers_after_the_word_kind_name_kinds() {
+        let filter = Filter::new().kinds([1, 3, 4, 1059, 10_006]);
+        for (text, expected) in [
+            ("ERROR: bad req: filter validation failed: kind not allowed: 10006", &[10_006][..]),
+            ("blocked: Kinds 4, 1059 and 99999 are not served", &[4, 1059]),
+            ("blocked: at most 3 kind values", &[]),
+            ("blocked: kind 7 is not served", &[]),
+            ("too many kinds in filter: 4", &[]),
+            ("rate-limited: kind 1 is busy", &[]),
+        ] {
+            let named = Refused::new(Refusal::of_request(text, None), text).named_kinds(&filter);
+            assert_eq!(named.iter().map(|kind| kind.0).collect::<Vec<_>>(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn notices_are_told_from_greetings() {
+        for (text, expected, denies) in [
+            ("ERROR: bad msg: negentropy disabled", Some(Final), true),
+            ("unknown message type NEG-OPEN", Some(Final), true),
+            ("invalid: could not parse your message", Some(Final), true),
+            ("failed to parse envelope: unknown envelope label", Some(Final), true),
+            ("NIP-77? Not here", None, true),
+            ("too many requests", Some(RateLimited), false),
+            ("request rejected", Some(Unclear), false),
+            ("welcome to this relay", None, false),
+        ] {
+            assert_eq!(Refusal::of_notice(text), expected, "{text:?}");
+            assert_eq!(denies_negentropy(text), denies, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Events that get no `OK`: the relay sends a notice in its place, or the connection is lost.
+
+use std::time::Duration;
+
+use super::suspects::DropCause;
+use super::{Health, Sending, Upload, UploadOutcome};
+use crate::client::{Client, Complaint};
+use crate::refusal::{Refusal, Refused};
+
+/// How long the `OK` of an event that is alone in flight may still come after a notice.
+const AFTER_NOTICE_MAX: Duration = Duration::from_secs(1);
+
+/// Such notices in a row, without any `OK`, until the relay counts as one that takes no events.
+const IGNORED_MAX: u32 = 5;
+
+/// The same for events in a row that break the connection.
+const BREAKERS_MAX: u32 = 3;
+
+impl Upload {
+    /// Takes any notice. One that names no cause may still be about an event that is alone in flight.
+    pub fn take_notice(&mut self, text: &str, client: &Client) {
+        let names_cause = matches!(
+            Refusal::of_notice(text),
+            Some(Refusal::RateLimited | Refusal::Crowded | Refusal::Auth | Refusal::TooLarge)
+        );
+        if self.is_on_trial && self.is_asking() && !names_cause {
+            self.trial_notice = Some((client.now() + AFTER_NOTICE_MAX, text.to_owned()));
+        }
+    }
+
+    /// When the event counts as dropped that has got such a notice.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.trial_notice.as_ref().map(|(due, _)| *due)
+    }
+
+    pub(super) fn end_ignored_trial(&mut self, client: &mut Client) {
+        let Some((_, text)) = self.trial_notice.take_if(|(due, _)| client.now() >= *due) else {
+            return;
+        };
+        for sending in self.take_in_flight(Duration::MAX) {
+            self.lose_alone(
+                sending,
+                &format!("the relay answers only with the notice \"{text}\""),
+                client,
+            );
+        }
+        self.ignored += 1;
+        if self.ignored >= IGNORED_MAX {
+            let why = format!("it sends notices in place of answers: {text}");
+            self.verdict = Some(UploadOutcome::Failed(why));
+        }
+    }
+
+    /// The events in flight that were sent until then, the largest last.
+    fn take_in_flight(&mut self, until: Duration) -> Vec<Sending> {
+        let taken = self.in_flight.extract_if(|_, sending| sending.sent_at <= until);
+        let mut taken: Vec<Sending> = taken.map(|(_, sending)| sending).collect();
+        taken.retain(|sending| !sending.is_control);
+        taken.sort_by_key(|sending| (sending.bytes, sending.event.id()));
+        taken
+    }
+
+    /// The relay has complained, and then left events without an answer.
+    pub fn take_dropped(&mut self, Complaint { refused, at }: &Complaint, client: &mut Client) {
+        let mut dropped = self.take_in_flight(*at);
+        if refused.kind == Refusal::TooLarge
+            && let Some(largest) = dropped.pop_if(|last| self.suspects.convict_by_size(last.bytes))
+        {
+            self.settle(
+                &largest,
+                UploadOutcome::TooLarge { bytes: largest.bytes, text: None },
+                client,
+            );
+        }
+        for mut sending in dropped {
+            // The notice may be about another message, unless it comes for this event twice.
+            let is_repeated =
+                sending.notice.replace(refused.text.clone()).as_ref() == Some(&refused.text);
+            let kind = match refused.kind {
+                Refusal::RateLimited | Refusal::Crowded => Refusal::RateLimited,
+                Refusal::Auth => Refusal::Auth,
+                Refusal::Final if is_repeated => Refusal::Final,
+                _ if is_repeated => Refusal::Failed,
+                _ => {
+                    self.ready.push_back(sending);
+                    continue;
+                }
+            };
+            self.refuse(sending, Refused::new(kind, &refused.text), client);
+        }
+    }
+
+    /// Has the events in flight sent again on the next connection, unless one has ended this one.
+    pub fn disconnect(&mut self, reason: &str, client: &mut Client) {
+        self.ephemerals.forget();
+        self.trial_notice = None;
+        self.verdict.take_if(|verdict| matches!(verdict, UploadOutcome::Barred(_)));
+        if self.is_asking() {
+            self.in_flight_max = 1;
+        }
+        for sending in self.take_in_flight(Duration::MAX) {
+            if self.is_on_trial {
+                self.lose_alone(
+                    sending,
+                    &format!("the connection ends at this event: {reason}"),
+                    client,
+                );
+            } else {
+                self.suspects.note_present(sending.event.id());
+                self.ready.push_front(sending);
+            }
+        }
+        self.health = Health::Doubtful;
+    }
+
+    fn lose_alone(&mut self, sending: Sending, why: &str, client: &mut Client) {
+        // Without any event that it has answered, the answers to requests must do.
+        let was_working =
+            self.health == Health::Answering || (self.control.is_none() && client.has_answered());
+        self.health = Health::Doubtful;
+        if was_working {
+            client.note_gain();
+        }
+        match self.suspects.note_alone(sending.event.id(), sending.bytes, why, was_working) {
+            DropCause::Unproven => {
+                self.ready.push_front(sending);
+                self.postpone_untried(client);
+            }
+            DropCause::TooLarge => {
+                self.settle(
+                    &sending,
+                    UploadOutcome::TooLarge { bytes: sending.bytes, text: None },
+                    client,
+                );
+            }
+            DropCause::Event => {
+                let outcome = UploadOutcome::Failed(why.to_owned());
+                self.breakers += 1;
+                if self.breakers >= BREAKERS_MAX {
+                    self.verdict = Some(outcome.clone());
+                }
+                self.settle(&sending, outcome, client);
+            }
+        }
+    }
+
+    /// Events of untried sizes go last, the smallest first. The first that fails spares all larger ones their trial.
+    fn postpone_untried(&mut self, client: &Client) {
+        let suspects = &self.suspects;
+        self.ready.make_contiguous().sort_by_cached_key(|sending| {
+            let bytes = sending.event.message().len();
+            suspects.is_size_untried(bytes, client.known()).then_some(bytes)
+        });
+    }
+}

@@ -1,0 +1,85 @@
+//! Ephemeral events are sent at once or not at all, since late they are worth nothing.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use zeolite_proto::{Event, EventId};
+
+use super::{UploadLimits, UploadOutcome};
+use crate::client::{Asker, Client};
+use crate::pace::Backoff;
+use crate::refusal::Refusal;
+
+/// After this time without any `OK`, unanswered events do not count any more. Some relays never answer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Ephemerals {
+    events_max: usize,
+    bytes_max: usize,
+    jitter: f64,
+    /// Events without an `OK`, with the bytes of each record.
+    unanswered: HashMap<EventId, usize>,
+    bytes: usize,
+    /// When the latest `OK` came, or an event was sent while none was unanswered.
+    progress_at: Duration,
+    backoff: Backoff,
+    held_until: Duration,
+}
+
+impl Ephemerals {
+    pub(super) fn new(limits: UploadLimits, jitter: f64) -> Self {
+        let events_max = limits.send_events_max;
+        Self { events_max, bytes_max: limits.send_bytes_max, jitter, ..Self::default() }
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.unanswered.clear();
+        self.bytes = 0;
+    }
+
+    /// False if the relay is away or too slow.
+    pub(super) fn send(&mut self, event: &Event, client: &mut Client) -> bool {
+        let now = client.now();
+        if !self.has_room() && now >= self.progress_at + ANSWER_MAX {
+            self.forget();
+        }
+        if !client.may_send() || now < self.held_until || !self.has_room() {
+            return false;
+        }
+        if self.unanswered.is_empty() {
+            self.progress_at = now;
+        }
+        self.unanswered.insert(event.id(), event.record_bytes());
+        self.bytes += event.record_bytes();
+        client.send(event.message());
+        true
+    }
+
+    fn has_room(&self) -> bool {
+        self.unanswered.len() < self.events_max && self.bytes < self.bytes_max
+    }
+
+    /// Takes an `OK`. False if it is for another event.
+    pub(super) fn take_answer(
+        &mut self,
+        id: &EventId,
+        outcome: &UploadOutcome,
+        client: &mut Client,
+    ) -> bool {
+        let Some(bytes) = self.unanswered.remove(id) else { return false };
+        let now = client.now();
+        self.bytes -= bytes;
+        self.progress_at = now;
+        let UploadOutcome::Refused(text) = outcome else {
+            self.backoff.reset();
+            client.note_answer(Asker::Upload, now, 0);
+            return true;
+        };
+        let is_for_all = matches!(Refusal::of_event(text), Refusal::RateLimited | Refusal::Auth);
+        if is_for_all && now >= self.held_until {
+            self.held_until = now + self.backoff.next(self.jitter);
+        }
+        true
+    }
+}
