@@ -16,6 +16,7 @@
 //! | `transfers` | the events under way, and why one side lacks an event |
 //! | `coverage`, `memory` | which spans were read; with the peer's habits they make the `record` |
 //! | `verdict` | what was observed, and what follows from it |
+//! | `strategy` | how much is asked and how long is waited: all that tells a collector's visit from a mirror |
 //! | `schedule` | when the next catch-up begins |
 //! | `claims` | which events other machines are fetching, if it runs in a pool (`visit`) |
 
@@ -39,6 +40,7 @@ mod scope;
 mod set_check;
 mod span;
 mod steps;
+mod strategy;
 mod transfers;
 mod verdict;
 mod visit;
@@ -62,11 +64,12 @@ pub(crate) use {claims::Claims, members::short_hash, scope::Selection, span::Spa
 use catch_up::{CatchUp, Work};
 use coverage::Coverage;
 use into_relay::IntoRelay;
-use limits::{FRUITLESS_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX};
+use limits::FRUITLESS_CONNECTIONS_MAX;
 use memory::Memory;
 use peer::Peer;
 use schedule::Schedule;
 use scope::Scope;
+use strategy::Strategy;
 use transfers::{Origin, Transfers};
 use verdict::{Evidence, Observation};
 
@@ -103,8 +106,7 @@ pub struct Machine {
     progress: Progress,
     last_comparison: ComparisonId,
     connection: ConnectionState,
-    /// A collector has made this machine, for one visit to the upstream.
-    is_visit: bool,
+    strategy: Strategy,
     is_following: bool,
     is_local_lost: bool,
     /// Times in a row that the local side was lost and nothing was moved, and the events moved by then.
@@ -130,7 +132,9 @@ impl Machine {
     pub fn new(mut settings: Settings, seed: u32) -> Self {
         settings.filter.limit = None;
         let scope = Scope::new(&settings);
+        let strategy = Strategy::of_mirror(&settings, true);
         let mut peer = Peer::new(&settings, scope.clone(), jitter(seed));
+        peer.set_strategy(&strategy);
         if settings.dir.is_down() && !settings.is_bounded() {
             peer.follow();
         }
@@ -146,7 +150,7 @@ impl Machine {
             progress: Progress::default(),
             last_comparison: ComparisonId(0),
             connection: ConnectionState::Down,
-            is_visit: false,
+            strategy,
             is_following: false,
             is_local_lost: false,
             local_losses: (0, 0),
@@ -163,7 +167,8 @@ impl Machine {
     pub fn between_relays(settings: Settings, seed: u32) -> Self {
         let machine = Self::new(settings, seed);
         let into = IntoRelay::new(&machine.settings, &machine.scope, jitter(seed));
-        Self { into: Some(Box::new(into)), is_local_lost: true, ..machine }
+        let strategy = Strategy::of_mirror(&machine.settings, false);
+        Self { into: Some(Box::new(into)), is_local_lost: true, strategy, ..machine }
     }
 
     pub fn settings(&self) -> &Settings {
@@ -226,8 +231,10 @@ impl Machine {
     }
 
     fn work(&mut self) -> (&mut CatchUp, Work<'_>) {
-        let Self { catch_up, peer, transfers, coverage, evidence, last_comparison, .. } = self;
-        (catch_up, Work { peer, transfers, coverage, evidence, last_comparison })
+        let Self {
+            catch_up, strategy, peer, transfers, coverage, evidence, last_comparison, ..
+        } = self;
+        (catch_up, Work { strategy, peer, transfers, coverage, evidence, last_comparison })
     }
 }
 
@@ -358,11 +365,9 @@ impl Machine {
     fn reconnect(&mut self, reason: String) {
         let fruitless = self.peer.disconnect(&reason);
         self.memory.set_followed(None, &self.transfers);
-        let is_silent = self.is_visit
-            && self.transfers.counts().connections >= SILENT_CONNECTIONS_MAX
+        let is_silent = self.transfers.counts().connections >= self.strategy.silent_connections_max
             && !self.peer.has_answered();
-        let may_end = self.settings.is_bounded() || self.is_visit;
-        if is_silent || (may_end && fruitless >= FRUITLESS_CONNECTIONS_MAX) {
+        if self.strategy.gives_up && (is_silent || fruitless >= FRUITLESS_CONNECTIONS_MAX) {
             return self.finish(End::Unreachable(reason));
         }
         self.peer.take_trouble();

@@ -8,6 +8,7 @@ mod comparing;
 mod list_check;
 mod offering;
 mod outlining;
+mod own_ranges;
 mod reading;
 mod work;
 
@@ -17,7 +18,7 @@ use std::time::Duration;
 use zeolite_client::{Knowledge, List, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
 use zeolite_proto::Kind;
 
-use self::comparing::{CompareMode, Comparing, SampleSizes};
+use self::comparing::{Comparing, SampleSizes};
 use self::list_check::ListCheck;
 use self::offering::Offering;
 use self::reading::Reading;
@@ -29,6 +30,7 @@ use super::peer::{DownloadEvent, PageEvent, Probed, SessionEvent};
 use super::progress::Cause;
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
+use super::strategy::{Effort, Strategy};
 use super::verdict::Observation;
 use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
@@ -77,10 +79,6 @@ pub(super) struct CatchUp {
     stopped_checks: u32,
     /// The latest check was stopped so. The catch-up is repeated, as the fault may be over before it ends.
     is_check_owed: bool,
-    /// The longest list of people among the windows whose lists are being checked.
-    checked_people: usize,
-    is_visit: bool,
-    mode: CompareMode,
     /// The pieces of this catch-up, and those of the complete ones since the latest gap or audit.
     planned: Vec<PieceKey>,
     completed: HashSet<PieceKey>,
@@ -103,9 +101,6 @@ impl CatchUp {
             paged: Vec::new(),
             stopped_checks: 0,
             is_check_owed: false,
-            checked_people: 0,
-            is_visit: false,
-            mode: CompareMode::None,
             planned: Vec::new(),
             completed: HashSet::new(),
             completed_paged: Vec::new(),
@@ -113,18 +108,11 @@ impl CatchUp {
         }
     }
 
-    /// Outlines need a store, which tells when it has lost events, and a mirror that only downloads.
-    pub(super) fn become_visit(&mut self, has_store: bool) {
-        self.is_visit = true;
-        if has_store && !self.settings.dir.is_up() && !self.settings.dry_run {
-            self.mode = CompareMode::Outlines;
+    fn effort(&self, strategy: &Strategy) -> Effort {
+        match self.occasion {
+            Occasion::Audit(_) => Effort::Full,
+            _ => strategy.effort_between_audits,
         }
-    }
-
-    /// Whether samples are small. A collector takes them at every upstream, so its full ones wait for
-    /// the audits.
-    fn is_brief(&self) -> bool {
-        self.is_visit && !matches!(self.occasion, Occasion::Audit(_))
     }
 
     pub(super) fn set_scope(&mut self, scope: Scope) {
@@ -212,10 +200,11 @@ impl CatchUp {
         }
         self.planned_for = work.peer.known().lists();
         let mut windows = self.windows(&[Role::Main]);
+        let mut people_max = 0;
         if self.scope.is_selection() {
             let people = |window: &Window| window.piece.members().map_or(0, |it| it.people.len());
             windows.sort_by_key(|window| std::cmp::Reverse(people(window)));
-            self.checked_people = windows.first().map_or(0, people);
+            people_max = windows.first().map_or(0, people);
         }
         let habits = work.peer.known().habits();
         // A check may prove nothing. A collector repeats such a one only at audits.
@@ -224,12 +213,12 @@ impl CatchUp {
             && self.stopped_checks == 0
             && habits.lists == self.planned_for;
         let is_checked = (habits.checked_lists == Some(self.planned_for) || can_wait)
-            && habits.checked_people >= self.checked_people;
+            && habits.checked_people >= people_max;
         windows.retain(|window| !is_rare(&window.piece.filter));
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
-        self.stage = Stage::Lists(ListCheck::new(&windows, self.is_brief()));
+        self.stage = Stage::Lists(ListCheck::new(&windows, self.effort(work.strategy), people_max));
     }
 
     fn windows(&self, roles: &[Role]) -> Vec<Window> {
@@ -265,7 +254,6 @@ impl CatchUp {
     }
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
-        work.peer.known_mut().note_checked_people(self.checked_people);
         // A relay may hold a request for gift wraps until a login. Early on, that wait is hidden behind
         // the downloads from other relays, and a login comes before the rest is compared.
         let mut windows =
@@ -285,19 +273,23 @@ impl CatchUp {
             windows.retain(|window| window.piece.role != Role::EarlyDeletions);
             return self.read(windows, work);
         }
+        let sizes = self.sample_sizes(work.strategy);
+        let is_first = self.occasion == Occasion::First;
         Stage::Comparing(Box::new(Comparing::new(
             windows,
-            self.sample_sizes(),
-            (&self.settings, self.jitter, self.mode),
+            sizes,
+            is_first,
+            &self.settings,
+            self.jitter,
             work,
         )))
     }
 
-    fn sample_sizes(&self) -> SampleSizes {
+    fn sample_sizes(&self, strategy: &Strategy) -> SampleSizes {
         let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
         let share = if self.occasion == Occasion::Return { 0 } else { share };
         let full = share.max(SAMPLE_EVENTS_MIN);
-        let usual = if self.is_brief() { SAMPLE_EVENTS_BRIEF } else { full };
+        let usual = if self.effort(strategy) == Effort::Brief { SAMPLE_EVENTS_BRIEF } else { full };
         let unlimited = if self.occasion == Occasion::First { full } else { usual };
         SampleSizes { usual, unlimited }
     }
@@ -323,12 +315,18 @@ impl CatchUp {
         }
         let audit_s =
             if let Occasion::Audit(seconds) = self.occasion { Some(seconds) } else { None };
-        let is_selection = self.scope.is_selection();
-        if is_selection {
+        let mut effort = Effort::Full;
+        if self.scope.is_selection() {
             work.coverage.inherit(&self.paged, work.peer.wall());
+            effort = self.effort(work.strategy);
         }
-        let reading = Reading::new(self.paged.clone(), self.settings.dry_run, audit_s, work);
-        Stage::Reading(Box::new(if is_selection { reading.of_collector() } else { reading }))
+        Stage::Reading(Box::new(Reading::new(
+            self.paged.clone(),
+            self.settings.dry_run,
+            audit_s,
+            effort,
+            work,
+        )))
     }
 
     fn offer(&self, work: &mut Work<'_>) -> Stage {

@@ -15,10 +15,13 @@ use super::interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep,
 };
 use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
-use super::peer::{DownloadEvent, PageEvent, PageOptions, Peer, PeerEvent, Room, SessionEvent};
+use super::peer::{
+    DownloadEvent, PageEvent, PageOptions, Past, Peer, PeerEvent, Room, SessionEvent,
+};
 use super::recent_ids::RecentIds;
 use super::scope::Scope;
 use super::set_check::{Checked, SetCheck};
+use super::strategy::Strategy;
 use super::transfers::refusal_word;
 use super::verdict::Observation;
 use super::window::{Item, Role, Window};
@@ -88,8 +91,10 @@ pub(super) struct IntoRelay {
 
 impl IntoRelay {
     pub(super) fn new(settings: &Settings, scope: &Scope, jitter: f64) -> Self {
+        let mut peer = Peer::new(settings, scope.main_only(), jitter);
+        peer.set_strategy(&Strategy::of_mirror(settings, false));
         Self {
-            peer: Peer::new(settings, scope.main_only(), jitter),
+            peer,
             is_source: settings.dir.is_up(),
             // The machine bounds what it asks for.
             room: Room {
@@ -448,10 +453,7 @@ impl IntoRelay {
         {
             if let Some(window) = list.window.take() {
                 let is_thorough = list.upstream.is_empty();
-                self.peer.read(
-                    window,
-                    PageOptions { is_first: true, is_thorough, ..PageOptions::default() },
-                );
+                self.peer.read(window, PageOptions { past: Past::Unread, is_thorough });
             } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
                 self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));
             }

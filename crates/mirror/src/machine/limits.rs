@@ -1,7 +1,5 @@
 //! Bounds of what a machine keeps, and of how long it waits.
 
-use std::time::Duration;
-
 /// Remembered ids that one side refuses permanently. 1 Mi entries of 18 B in tables that are at most
 /// 7/8 full and double: below 64 MB. The oldest are dropped.
 pub(super) const REFUSED_IDS_MAX: usize = 1 << 20;
@@ -42,17 +40,8 @@ pub(super) const PAGES_IN_FLIGHT_MAX: usize = 4;
 /// Hex doubles it, so 60,000 pass limits of 128 KiB.
 pub(super) const FRAME_BYTES_MAX: usize = 60_000;
 
-/// How long to wait for the `EOSE` of the live subscription before going on without it.
-pub(super) const TAIL_EOSE_MAX: Duration = Duration::from_secs(20);
-
-/// The same for a collector, which waits again at each change of its plan. nostr-rs-relay sends none.
-pub(super) const VISIT_TAIL_EOSE_MAX: Duration = Duration::from_secs(2);
-
 /// Connections in a row without any progress until a mirror that ends by itself gives up.
 pub(super) const FRUITLESS_CONNECTIONS_MAX: u32 = 5;
-
-/// Connections on which the upstream answers nothing until a collector's visit gives up.
-pub(super) const SILENT_CONNECTIONS_MAX: u64 = 2;
 
 /// Events that a machine may ask for however small its share of a pool's memory is.
 pub(super) const SHARE_EVENTS_MIN: usize = 100;

@@ -30,7 +30,7 @@ use self::download::Download;
 pub(super) use self::download::DownloadEvent;
 use self::login_prompt::LoginPrompt;
 use self::paging::Paging;
-pub(super) use self::paging::{Flaw, PageEvent, PageOptions};
+pub(super) use self::paging::{Flaw, PageEvent, PageOptions, Past};
 use self::probe::Probe;
 pub(super) use self::probe::Probed;
 use self::session::Session;
@@ -40,6 +40,7 @@ use super::claims::Claimant;
 use super::interface::Effect;
 use super::limits::SHARE_EVENTS_MIN;
 use super::scope::{Scope, is_gift_wraps};
+use super::strategy::Strategy;
 use super::window::{Role, Window};
 use crate::settings::Settings;
 
@@ -413,8 +414,13 @@ impl Peer {
         self.download.share(claimant);
     }
 
-    pub(super) fn become_visit(&mut self) {
-        self.tail.wait_less();
+    pub(super) fn set_strategy(&mut self, strategy: &Strategy) {
+        self.tail.set_eose_max(strategy.tail_eose_max);
+    }
+
+    /// Whether no other machine downloads into the same local side.
+    pub(super) fn is_alone(&self) -> bool {
+        self.download.is_alone()
     }
 
     pub(super) fn has_key(&self) -> bool {

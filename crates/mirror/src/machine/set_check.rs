@@ -9,28 +9,19 @@
 //!
 //! Where the relay refuses step 3 or ignores its `until`, a set up to that time takes its place.
 
-use std::collections::HashSet;
+mod sampler;
+mod witnesses;
 
 use zeolite_client::{Refusal, Refused};
-use zeolite_proto::{Event, EventId, Filter, Timestamp};
-use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, SetItem, Writer};
+use zeolite_proto::{Event, EventId, Filter};
+use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, Writer};
 
+pub(super) use self::sampler::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
+use self::sampler::{Sample, Sampler};
+use self::witnesses::{Next, Witnesses};
 use super::peer::{Peer, Probed, SessionEvent};
-use super::scope::private_part;
 use super::span::Span;
-use super::window::{Item, Window};
-
-/// The newest events by which a set is checked at least.
-pub(super) const SAMPLE_EVENTS_MIN: u64 = 4;
-
-/// The same for a collector between audits. Samples are duplicates, and it takes them for each piece at each relay.
-pub(super) const SAMPLE_EVENTS_BRIEF: u64 = 1;
-
-/// The same after that sample was empty. The newest events may be hidden.
-const SAMPLE_EVENTS_WIDE: u64 = 24;
-
-/// The same if the set is empty. A relay whose set is right sends none of them.
-const SAMPLE_EVENTS_EMPTY_SET: u64 = 100;
+use super::window::Window;
 
 /// A brief check takes a set for uncut if it has fewer ids, and their number is not round. No known relay
 /// cuts one below 100.
@@ -41,21 +32,12 @@ const BOTTOM_IDS_MAX: usize = 4096;
 const ANCHORS_FIRST: usize = 2;
 const ANCHORS_MAX: usize = 64;
 
-/// The largest set that is kept if one answer lists it whole.
-const WHOLE_IDS_MAX: usize = 100_000;
-
 /// Each answer divides the range by 16.
 const DESCENTS_MAX: u32 = 16;
 
 /// The limit of a request for the oldest events, and the number of such requests.
 const OLDER_EVENTS: u64 = 500;
 const OLDER_PAGES_MAX: u32 = 4;
-
-/// The oldest events of one answer that the set is asked for.
-const WITNESSES_MAX: usize = 64;
-
-/// Events in one question. They take 80 bytes each, and the smallest frame has 4,096.
-const ASKED_MAX: usize = 32;
 
 /// An event of this age may have come while the set was compared.
 const NEW_S: u64 = 600;
@@ -82,6 +64,16 @@ struct Bottom {
     ids: Vec<EventId>,
     /// They all lie below this.
     upper: Bound,
+    /// They were found by the check, and so are few.
+    is_descended: bool,
+}
+
+/// The NIP-77 session for the window.
+#[derive(Debug)]
+struct SessionState {
+    /// Whether the relay has it.
+    is_open: bool,
+    interruptions: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,9 +102,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
     Nothing,
-    Sample,
-    /// A sample of private kinds, which the relay may refuse.
-    PrivateSample,
+    Sample(Sample),
     Probe,
     Answer,
 }
@@ -120,29 +110,14 @@ enum Awaited {
 #[derive(Debug)]
 pub(super) struct SetCheck {
     window: Window,
-    /// Samples that are still to be asked for, the last first.
-    samples: Vec<(Filter, Awaited)>,
-    is_brief: bool,
-    /// The limit of a brief check's samples, once it has a reason to take wider ones.
-    wide_events: Option<u64>,
+    sampler: Sampler,
     stage: Stage,
     awaited: Awaited,
-    /// Whether the relay has a session for the window.
-    is_open: bool,
-    interruptions: u32,
+    session: SessionState,
     bottom: Option<Bottom>,
-    /// Whether the bottom was found by the check, and so is short.
-    has_descended: bool,
     /// The relay has given an event by its id.
     serves_ids: bool,
-    whole: Option<HashSet<EventId>>,
-    /// Events that were served, and of which it is open whether the set has them.
-    witnesses: Vec<Item>,
-    /// Those that it lacks.
-    suspects: Vec<Item>,
-    /// The time of the oldest event that the first set lacks, once a second one is asked.
-    oldest_suspect: Option<Timestamp>,
-    sample_refusal: Option<Refused>,
+    witnesses: Witnesses,
     /// How many refusals the relay had given when the check began.
     earlier_refusals: u64,
     /// The verdict unless a contradiction is found.
@@ -153,32 +128,15 @@ pub(super) struct SetCheck {
 impl SetCheck {
     /// `is_open` if a session for the window is under way.
     pub(super) fn new(window: Window, sample_events: u64, is_open: bool, peer: &Peer) -> Self {
-        let filter = window.filter().limit(sample_events);
-        let mut samples = Vec::new();
-        let habits = peer.known().habits();
-        // A relay that ignores limits makes every sample a large one.
-        if !habits.floods && (!habits.ignores_limit || sample_events > SAMPLE_EVENTS_MIN) {
-            let private = private_part(&filter).filter(|it| peer.is_logged_in() && *it != filter);
-            samples.extend(private.map(|private| (private, Awaited::PrivateSample)));
-            samples.push((filter, Awaited::Sample));
-        }
         Self {
+            sampler: Sampler::new(&window, sample_events, peer),
             window,
-            samples,
-            is_brief: sample_events == SAMPLE_EVENTS_BRIEF,
-            wide_events: None,
             stage: Stage::Descend { below: Bound::INFINITY, rounds: 0 },
             awaited: Awaited::Nothing,
-            is_open,
-            interruptions: 0,
+            session: SessionState { is_open, interruptions: 0 },
             bottom: None,
-            has_descended: false,
             serves_ids: false,
-            whole: None,
-            witnesses: Vec::new(),
-            suspects: Vec::new(),
-            oldest_suspect: None,
-            sample_refusal: None,
+            witnesses: Witnesses::default(),
             earlier_refusals: peer.refusals(),
             doubt: None,
             verdict: None,
@@ -190,38 +148,41 @@ impl SetCheck {
         let first = Ranges::new(answer).ok().and_then(|mut ranges| ranges.next());
         let Some(range) = first.filter(|_| self.bottom.is_none()) else { return };
         let Body::Ids(ids) = range.body else { return };
-        if range.upper.is_infinity() && ids.len() <= WHOLE_IDS_MAX {
-            self.whole = Some(ids.iter().copied().map(EventId).collect());
+        if range.upper.is_infinity() {
+            self.witnesses.note_whole_set(ids);
         }
         if range.upper.is_infinity() || !ids.is_empty() {
-            self.set_bottom(ids, range.upper);
+            self.set_bottom(ids, range.upper, false);
         }
         let is_round = ids.len().is_multiple_of(10) || ids.len() == 25;
-        if self.is_brief && range.upper.is_infinity() && ids.len() < UNCUT_IDS_MAX && !is_round {
+        if self.sampler.is_brief()
+            && range.upper.is_infinity()
+            && ids.len() < UNCUT_IDS_MAX
+            && !is_round
+        {
             self.stage = Stage::Members;
         }
     }
 
-    fn set_bottom(&mut self, ids: &[[u8; 32]], upper: Bound) {
+    fn set_bottom(&mut self, ids: &[[u8; 32]], upper: Bound, is_descended: bool) {
         let ids: Vec<_> = ids.iter().take(BOTTOM_IDS_MAX).copied().map(EventId).collect();
         self.stage = if ids.is_empty() {
             Stage::Older { until: self.window.span.until, pages: 0 }
         } else {
             Stage::Anchor { ids: ANCHORS_FIRST }
         };
-        if self.is_brief && ids.is_empty() {
-            self.wide_events = Some(SAMPLE_EVENTS_EMPTY_SET);
+        if ids.is_empty() {
+            self.sampler.note_empty_set();
         }
-        self.bottom = Some(Bottom { ids, upper });
+        self.bottom = Some(Bottom { ids, upper, is_descended });
     }
 
     /// Asks for the next sample. This may go on beside other questions of the session.
     pub(super) fn sample(&mut self, peer: &mut Peer) {
         if self.awaited == Awaited::Nothing
-            && let Some((filter, awaited)) = self.samples.pop()
+            && let Some(sample) = self.sampler.ask(peer)
         {
-            peer.probe(Filter { limit: self.wide_events.or(filter.limit), ..filter });
-            self.awaited = awaited;
+            self.awaited = Awaited::Sample(sample);
         }
     }
 
@@ -244,16 +205,18 @@ impl SetCheck {
                 Stage::Older { until, .. } => self.ask_for_older(until, peer),
                 Stage::Narrow { until, .. } => {
                     peer.begin_session(self.up_to(until));
-                    self.is_open = true;
+                    self.session.is_open = true;
                     let mut question = Writer::default();
                     question.push(&Bound::INFINITY, &Body::Ids(&[]));
                     self.ask(question, peer);
-                    self.is_open = false;
+                    self.session.is_open = false;
                 }
                 Stage::Members => self.ask_for_members(peer),
                 Stage::Confirm => {
-                    self.suspects.truncate(ANCHORS_MAX);
-                    self.probe(Filter::new().ids(self.suspects.iter().map(|(_, id)| id)), peer);
+                    self.probe(
+                        Filter::new().ids(self.witnesses.suspect_ids().take(ANCHORS_MAX)),
+                        peer,
+                    );
                 }
             }
         }
@@ -261,7 +224,7 @@ impl SetCheck {
     }
 
     fn ask(&mut self, question: Writer, peer: &mut Peer) {
-        if !std::mem::replace(&mut self.is_open, true) {
+        if !std::mem::replace(&mut self.session.is_open, true) {
             peer.begin_session(self.window.filter());
         }
         peer.ask(question.finish());
@@ -301,8 +264,8 @@ impl SetCheck {
 
     /// The relay gives none of its oldest events, so the bound above them must do.
     fn go_without_anchor(&mut self) {
-        let Some(Bottom { ids, upper }) = &self.bottom else { return };
-        self.stage = if ids.len() > ANCHORS_MAX && !self.has_descended {
+        let Some(Bottom { ids, upper, is_descended }) = &self.bottom else { return };
+        self.stage = if ids.len() > ANCHORS_MAX && !is_descended {
             Stage::Descend { below: Bound::INFINITY, rounds: 0 }
         } else {
             self.look_below(upper.timestamp.min(self.window.span.until))
@@ -310,7 +273,7 @@ impl SetCheck {
     }
 
     fn look_below(&self, until: u64) -> Stage {
-        match self.sample_refusal {
+        match self.sampler.refusal {
             Some(_) => Stage::Narrow { until, page: None },
             None => Stage::Older { until, pages: 0 },
         }
@@ -321,7 +284,7 @@ impl SetCheck {
             return self.probe(self.up_to(until).limit(OLDER_EVENTS), peer);
         }
         // The set is empty, which any event contradicts.
-        if let Some(refused) = self.sample_refusal.take() {
+        if let Some(refused) = self.sampler.refusal.take() {
             self.verdict = Some(Checked::Unproven(refused));
         } else if peer.known().habits().ignores_limit && self.witnesses.is_empty() {
             self.probe(self.window.filter().limit(1), peer);
@@ -334,36 +297,17 @@ impl SetCheck {
     }
 
     fn ask_for_members(&mut self, peer: &mut Peer) {
-        if self.oldest_suspect.is_none() {
-            let listed: HashSet<EventId> = self.bottom_ids().iter().copied().collect();
-            self.witnesses.retain(|(_, id)| !listed.contains(id));
-        }
-        if let Some(whole) = self.whole.take() {
-            self.suspects.extend(self.witnesses.drain(..).filter(|(_, id)| !whole.contains(id)));
-        }
-        self.witnesses.sort_unstable();
-        self.witnesses.dedup();
-        if !self.witnesses.is_empty() {
-            let mut question = Writer::default();
-            for item in self.witnesses.iter().take(ASKED_MAX) {
-                let (lower, upper) = around(item);
-                question.push(&lower, &Body::Skip);
-                question.push(&upper, &Body::Ids(&[]));
-            }
-            self.ask(question, peer);
-        } else if self.suspects.is_empty() {
-            self.pass(peer);
-        } else if self.oldest_suspect.is_some() {
-            self.stage = Stage::Confirm;
-        } else {
-            self.witnesses = std::mem::take(&mut self.suspects);
-            self.oldest_suspect = self.witnesses.iter().map(|(time, _)| *time).min();
-            self.is_open = false;
+        let listed = self.bottom.as_ref().map_or(&[][..], |bottom| &bottom.ids);
+        match self.witnesses.next(listed) {
+            Next::Ask(question) => self.ask(question, peer),
+            Next::AskNewSet => self.session.is_open = false,
+            Next::Confirm => self.stage = Stage::Confirm,
+            Next::Pass => self.pass(peer),
         }
     }
 
     fn pass(&mut self, peer: &Peer) {
-        self.verdict = Some(match (self.doubt.take(), self.oldest_suspect) {
+        self.verdict = Some(match (self.doubt.take(), self.witnesses.oldest_suspect()) {
             (Some(doubt), _) => Checked::Unproven(doubt),
             (None, Some(oldest)) => {
                 Checked::Outdated { is_explained: oldest.saturating_add(NEW_S) >= peer.wall() }
@@ -379,19 +323,17 @@ impl SetCheck {
     pub(super) fn take_probed(&mut self, probed: Probed, peer: &Peer) {
         let awaited = std::mem::replace(&mut self.awaited, Awaited::Nothing);
         match (awaited, probed, self.stage) {
-            (Awaited::Sample | Awaited::PrivateSample, Ok(events), _)
-                if events.is_empty() && self.is_brief && self.wide_events.is_none() =>
-            {
-                self.widen(awaited);
+            (Awaited::Sample(sample), Ok(events), _) if events.is_empty() => {
+                self.sampler.note_empty(sample, &self.window);
             }
-            (Awaited::Sample | Awaited::PrivateSample, Ok(events), _) => {
-                self.add_witnesses(&events)
-            }
-            (Awaited::PrivateSample, Err(_), _) => {}
+            (Awaited::Sample(_), Ok(events), _) => self.witnesses.add(&events, self.window.span),
+            (Awaited::Sample(Sample::Private), Err(_), _) => {}
             (_, Err(refused), _) if matches!(refused.kind, Refusal::Auth | Refusal::LongList) => {
                 self.verdict = Some(Checked::Unproven(refused));
             }
-            (Awaited::Sample, Err(refused), _) => self.sample_refusal = Some(refused),
+            (Awaited::Sample(Sample::Whole), Err(refused), _) => {
+                self.sampler.refusal = Some(refused)
+            }
             (_, Ok(events), Stage::Anchor { ids }) => {
                 match events.iter().map(|event| event.created_at().0).min() {
                     Some(oldest) => {
@@ -415,7 +357,7 @@ impl SetCheck {
                 }
                 None if !self.serves_ids => self.fail("it serves events that it does not list"),
                 // A relay may well lose the one event of a brief sample, so the check is repeated.
-                None if self.is_brief && self.doubt.is_none() => {
+                None if self.sampler.is_brief() && self.doubt.is_none() => {
                     self.verdict = Some(Checked::Outdated { is_explained: false });
                 }
                 // They were replaced or deleted meanwhile.
@@ -426,26 +368,8 @@ impl SetCheck {
         }
     }
 
-    /// Has an empty sample taken again, since a hidden event may have filled it.
-    fn widen(&mut self, sample: Awaited) {
-        self.wide_events = Some(SAMPLE_EVENTS_WIDE);
-        let whole = self.window.filter();
-        let filter = if sample == Awaited::Sample { Some(whole) } else { private_part(&whole) };
-        self.samples.extend(filter.map(|filter| (filter, sample)));
-    }
-
-    fn add_witnesses(&mut self, events: &[Event]) {
-        let is_stored = |event: &&Event| !event.kind().is_ephemeral();
-        let items = events.iter().filter(is_stored).map(|event| (event.created_at(), event.id()));
-        let mut items: Vec<Item> =
-            items.filter(|(time, _)| self.window.span.contains(time.0)).collect();
-        // Of one second, relays cut off the highest ids.
-        items.sort_unstable_by_key(|(time, id)| (*time, std::cmp::Reverse(*id)));
-        self.witnesses.extend(items.into_iter().take(WITNESSES_MAX));
-    }
-
     fn take_older(&mut self, events: &[Event], until: u64, pages: u32, peer: &Peer) {
-        self.add_witnesses(events);
+        self.witnesses.add(events, self.window.span);
         self.stage = Stage::Members;
         let times = || events.iter().map(|event| event.created_at().0);
         let Some(oldest) = times().min().filter(|_| !self.bottom_ids().is_empty()) else { return };
@@ -474,18 +398,20 @@ impl SetCheck {
             },
             // The set has grown since it was compared.
             SessionEvent::Refused(Refused { kind: Refusal::TooLarge, .. })
-                if self.oldest_suspect.is_some() =>
+                if self.witnesses.oldest_suspect().is_some() =>
             {
                 self.verdict = Some(Checked::Outdated { is_explained: false });
             }
-            SessionEvent::Refused(refused) if is_awaited && self.interruptions > 0 => {
+            SessionEvent::Refused(refused) if is_awaited && self.session.interruptions > 0 => {
                 self.verdict = Some(Checked::Unproven(refused));
             }
-            _ if self.interruptions >= INTERRUPTIONS_MAX => self.fail("its sessions end early"),
+            _ if self.session.interruptions >= INTERRUPTIONS_MAX => {
+                self.fail("its sessions end early")
+            }
             // The relay may have ended the session while nothing was asked.
             SessionEvent::Interrupted | SessionEvent::Refused(_) => {
-                self.interruptions += 1;
-                self.is_open = false;
+                self.session.interruptions += 1;
+                self.session.is_open = false;
             }
         }
     }
@@ -510,52 +436,25 @@ impl SetCheck {
                     self.doubt = Some(Refused::new(Refusal::Final, why));
                 }
             }
-            Stage::Members => self.take_members(&ranges),
+            Stage::Members => {
+                if !self.witnesses.take_answer(&ranges) {
+                    self.fail("it does not say which events it lists");
+                }
+            }
             Stage::Anchor { .. } | Stage::Older { .. } | Stage::Confirm => {}
         }
     }
 
     fn take_descent(&mut self, mut ranges: Ranges<'_>, below: Bound, rounds: u32) {
-        self.has_descended = true;
         let first = ranges.find(|range| !matches!(range.body, Body::Ids([]) | Body::Skip));
         let rounds = rounds + 1;
         match first.map(|range| (range.body, range.upper)) {
-            Some((Body::Ids(ids), upper)) => self.set_bottom(ids, upper),
-            None if below.is_infinity() => self.set_bottom(&[], below),
+            Some((Body::Ids(ids), upper)) => self.set_bottom(ids, upper, true),
+            None if below.is_infinity() => self.set_bottom(&[], below, true),
             _ if rounds >= DESCENTS_MAX => self.fail("it does not list its oldest events"),
             Some((_, upper)) => self.stage = Stage::Descend { below: upper, rounds },
             // The set has changed.
             None => self.stage = Stage::Descend { below: Bound::INFINITY, rounds },
         }
     }
-
-    fn take_members(&mut self, ranges: &Ranges<'_>) {
-        let asked = self.witnesses.len().min(ASKED_MAX);
-        let mut open = Vec::new();
-        for witness @ (time, id) in self.witnesses.drain(..asked) {
-            let item = SetItem { timestamp: time.0, id: id.0 };
-            match ranges.clone().find(|range| range.upper.is_above(&item)).map(|range| range.body) {
-                Some(Body::Ids(ids)) if ids.contains(&id.0) => {}
-                // The answer was cut before it.
-                Some(Body::Fingerprint(_)) => open.push(witness),
-                _ => self.suspects.push(witness),
-            }
-        }
-        if open.len() == asked {
-            self.fail("it does not say which events it lists");
-        }
-        self.witnesses.extend(open);
-    }
-}
-
-/// The bounds of the range that holds only this event.
-fn around((Timestamp(timestamp), EventId(id)): &Item) -> (Bound, Bound) {
-    let lower = Bound { timestamp: *timestamp, id: *id };
-    let Some(last) = id.iter().rposition(|byte| *byte < u8::MAX) else {
-        return (lower, Bound::at_time(timestamp + 1));
-    };
-    let mut upper = lower;
-    upper.id[last] += 1;
-    upper.id[last + 1..].fill(0);
-    (lower, upper)
 }

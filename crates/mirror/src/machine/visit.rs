@@ -7,6 +7,7 @@ use zeolite_proto::EventId;
 use super::claims::{Claimant, Claims};
 use super::progress::End;
 use super::scope::{Scope, Selection};
+use super::strategy::Strategy;
 use super::{ConnectionState, Machine};
 use crate::settings::Settings;
 
@@ -32,12 +33,10 @@ impl Machine {
         self.transfers.share(claimant);
     }
 
-    /// Makes this a collector's visit. It takes small samples, keeps outlines of the upstream's sets,
-    /// and ends when the upstream stays away, since the collector decides when to try again.
+    /// Makes this a collector's visit.
     pub(crate) fn become_visit(&mut self, is_listed: bool) {
-        self.is_visit = true;
-        self.peer.become_visit();
-        self.catch_up.become_visit(self.into.is_none());
+        self.strategy = Strategy::of_visit(&self.settings, self.into.is_none());
+        self.peer.set_strategy(&self.strategy);
         if self.settings.restore {
             self.transfers.list_would_send();
         }

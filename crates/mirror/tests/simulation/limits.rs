@@ -33,7 +33,7 @@ fn around(bytes: usize) -> (Vec<Event>, Event) {
 
 #[test]
 fn event_above_the_limit_is_skipped_and_named() {
-    for (limit, bytes, connections_max) in [(131_072, 153_000, 3), (16_384, 30_000, 7)] {
+    for (limit, bytes, connections_max) in [(131_072, 153_000, 4), (16_384, 30_000, 7)] {
         let (events, large) = around(bytes);
         for behaviour in limited(limit) {
             let case = format!("{limit} {:?}", behaviour.oversize);

@@ -6,6 +6,7 @@
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
 mod convergence;
+mod costs;
 mod coverage;
 mod evidence;
 mod limits;

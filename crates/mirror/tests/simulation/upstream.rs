@@ -48,6 +48,8 @@ pub(crate) struct Upstream {
     /// How many of them were refused for want of a login.
     pub refused_logins: u64,
     pub neg_opens: u64,
+    /// Bytes of its messages of NIP-77.
+    pub neg_bytes: usize,
     /// Bytes of the records of events that it accepted.
     pub accepted_bytes: usize,
     /// An event that matches no mirror's filter.
@@ -77,6 +79,7 @@ impl Upstream {
             received: 0,
             refused_logins: 0,
             neg_opens: 0,
+            neg_bytes: 0,
             accepted_bytes: 0,
             unasked: None,
             served: 0,
@@ -488,6 +491,7 @@ impl Upstream {
         let mut message = vec![0; hex.len() / 2];
         faster_hex::hex_decode(hex.as_bytes(), &mut message).expect("a mirror writes hex");
         let answer = session.reconcile(&message).expect("a mirror writes good frames");
+        self.neg_bytes += 2 * answer.len();
         send(sub.as_str(), &RelayMsg::NegMsg(sub, &answer), out);
     }
 }

@@ -1,38 +1,31 @@
 //! Comparing windows by NIP-77, in rounds, until nothing differs that is not explained. Windows that
 //! cannot be compared are left for pages.
 
-use std::collections::VecDeque;
+mod queue;
+mod setbacks;
+
 use std::time::Duration;
 
-use zeolite_client::{Backoff, Refusal, Refused};
+use zeolite_client::{Refusal, Refused};
+use zeolite_reconcile::{Body, Ranges};
 
+use self::queue::{Barrier, Preparation, Queue, Task};
+use self::setbacks::{Retries, Splits};
 use super::outlining::{Outlining, Rest, StagedOutlines};
+use super::own_ranges;
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
 use crate::machine::outline;
-use crate::machine::peer::{Probed, SessionEvent};
+use crate::machine::peer::{PageOptions, Past, Probed, SessionEvent};
 use crate::machine::set_check::{Checked, SetCheck};
+use crate::machine::strategy::CompareMode;
 use crate::machine::verdict::Observation;
 use crate::machine::window::{PieceKey, Role, Window};
 use crate::settings::Settings;
 
-/// Sessions in a row that either side ends early until NIP-77 is given up.
-const INTERRUPTIONS_MAX: u32 = 6;
-
-/// Single seconds that are too large until the upstream counts as one that refuses every size.
-const LARGE_SECONDS_MAX: u32 = 16;
-
-/// Failures of the local side in a row until the catch-up ends.
-const LOCAL_FAILURES_MAX: u32 = 5;
-
-/// How comparisons save traffic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CompareMode {
-    None,
-    /// They begin with the outline of the upstream's set, and list no ids of the local side.
-    Outlines,
-}
+/// Events that a store of hardly any must lack, by the upstream's first answer, for pages to be faster.
+const PAGED_EVENTS_MIN: usize = 5_000;
 
 /// The newest events by which each set is checked.
 #[derive(Clone, Copy, Debug)]
@@ -41,29 +34,6 @@ pub(super) struct SampleSizes {
     /// The size at a relay that ignores limits. A check leaves small samples out there, and the habit
     /// may show at any time of a catch-up.
     pub unlimited: u64,
-}
-
-#[derive(Clone, Debug)]
-struct Task {
-    window: Window,
-    /// Whether the window is a whole piece whose outline has not been taken.
-    needs_outline: bool,
-    /// Whether the upstream's set needs no check any more.
-    is_checked: bool,
-    /// Whether it is compared again only if the local side has failed on an event.
-    is_settled: bool,
-    /// Rounds in a row that found differences although nothing was moved since.
-    rounds: u32,
-    /// How many events had been moved when the latest round began.
-    moved: u64,
-}
-
-impl Task {
-    fn new(window: Window) -> Self {
-        // The check of a main window covers its deletions.
-        let is_checked = window.piece.role == Role::EarlyDeletions;
-        Self { window, needs_outline: false, is_checked, is_settled: false, rounds: 0, moved: 0 }
-    }
 }
 
 /// One window under comparison.
@@ -87,80 +57,55 @@ struct Comparison {
 #[derive(Debug)]
 pub(super) struct Comparing {
     is_dry_run: bool,
-    windows_max: usize,
-    jitter: f64,
     sample_sizes: SampleSizes,
-    mode: CompareMode,
     staged: StagedOutlines,
     /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
     sampled: Option<PieceKey>,
-    /// Deletions first, and then the newest.
-    waiting: VecDeque<Task>,
-    /// Deletions that are pulled first as soon as something differs.
-    early_deletions: Vec<Window>,
-    /// Other windows wait until the deletions are in.
-    is_at_deletions: bool,
-    /// Windows that differed. They are compared again when everything found was moved.
-    dirty: Vec<Task>,
+    queue: Queue,
     comparison: Option<Comparison>,
-    left: Vec<Window>,
-    splits: usize,
-    large_seconds: u32,
-    interruptions: u32,
-    local_failures: u32,
-    backoff: Backoff,
-    resume_at: Duration,
+    splits: Splits,
+    retries: Retries,
     health: LocalHealth,
     setback: Option<Setback>,
 }
 
 impl Comparing {
-    /// `windows` have their deletions first.
+    /// `windows` have their deletions first. `is_first` if nothing is known of the upstream.
     pub(super) fn new(
         windows: Vec<Window>,
         sample_sizes: SampleSizes,
-        (settings, jitter, mode): (&Settings, f64, CompareMode),
+        is_first: bool,
+        settings: &Settings,
+        jitter: f64,
         work: &Work<'_>,
     ) -> Self {
-        let is_early = |window: &Window| window.piece.role == Role::EarlyDeletions;
-        let (early_deletions, windows): (Vec<_>, Vec<_>) = windows.into_iter().partition(is_early);
-        let needs_outline = mode == CompareMode::Outlines;
-        let sampled = windows.get((jitter * windows.len() as f64) as usize).or(windows.first());
-        let sampled = sampled.map(|window| window.piece.key);
+        let preparation = match work.strategy.compare_mode {
+            CompareMode::Outlines => Preparation::Outline,
+            CompareMode::PagesFirst if is_first => Preparation::MaybePages,
+            _ => Preparation::None,
+        };
+        let queue = Queue::new(windows, preparation);
+        let sampled = queue.waiting.get((jitter * queue.waiting.len() as f64) as usize);
         Self {
-            mode,
-            staged: StagedOutlines::new(jitter, work),
-            sampled,
             is_dry_run: settings.dry_run,
-            windows_max: settings.limits.windows_max,
-            jitter,
             sample_sizes,
-            is_at_deletions: windows.first().is_some_and(Window::is_deletions),
-            waiting: windows
-                .into_iter()
-                .map(|it| Task { needs_outline, ..Task::new(it) })
-                .collect(),
-            early_deletions,
-            dirty: Vec::new(),
+            staged: StagedOutlines::new(jitter, work),
+            sampled: sampled.or(queue.waiting.front()).map(|task| task.window.piece.key),
+            queue,
             comparison: None,
-            left: Vec::new(),
-            splits: 0,
-            large_seconds: 0,
-            interruptions: 0,
-            local_failures: 0,
-            backoff: Backoff::default(),
-            resume_at: Duration::ZERO,
+            splits: Splits::new(settings.limits.windows_max),
+            retries: Retries::new(jitter),
             health: LocalHealth::new(work),
             setback: None,
         }
     }
 
     pub(super) fn is_at_deletions(&self) -> bool {
-        self.is_at_deletions
+        self.queue.barrier == Barrier::Deletions
     }
 
     pub(super) fn deadline(&self) -> Duration {
-        self.resume_at
+        self.retries.resume_at()
     }
 
     pub(super) fn take_setback(&mut self) -> Option<Setback> {
@@ -171,30 +116,36 @@ impl Comparing {
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> Option<Vec<Window>> {
         self.pump_comparison(work);
         while self.comparison.is_none() && self.setback.is_none() {
-            let is_next_deletions = self.waiting.front().is_some_and(|it| it.window.is_deletions());
-            if self.is_at_deletions && !is_next_deletions {
-                self.is_at_deletions = !work.is_idle();
-                if self.is_at_deletions {
+            if self.queue.is_at_barrier() {
+                if !work.is_idle() {
                     break;
                 }
+                self.queue.barrier = Barrier::None;
             }
-            if work.peer.now() < self.resume_at {
+            if work.peer.now() < self.retries.resume_at() {
                 break;
             }
-            if let Some(task) = self.waiting.pop_front() {
+            if let Some(task) = self.queue.waiting.pop_front() {
                 self.compare(task, work);
             } else if !work.is_idle() {
                 break;
             } else if !self.begin_round(work) {
-                self.left.iter().for_each(|window| self.staged.doubt(window));
+                self.queue.left.iter().for_each(|window| self.staged.doubt(window));
                 self.staged.keep(work);
-                return Some(std::mem::take(&mut self.left));
+                return Some(std::mem::take(&mut self.queue.left));
             }
         }
         None
     }
 
     fn compare(&mut self, task: Task, work: &mut Work<'_>) {
+        if task.preparation == Preparation::Pages {
+            // What the pages miss, the comparison finds. So their flaws are no evidence.
+            work.peer
+                .read(task.window.clone(), PageOptions { past: Past::Unread, is_thorough: false });
+            self.queue.barrier = Barrier::Pages;
+            return self.queue.waiting.push_front(Task::new(task.window));
+        }
         let filter = task.window.filter();
         let frame_bytes_max = work.peer.begin_session(filter.clone());
         let id = work.compare(ReconcileStep::Start { filter, frame_bytes_max });
@@ -205,7 +156,7 @@ impl Comparing {
             if work.peer.known().habits().ignores_limit { unlimited } else { usual };
         let check = (!task.is_checked)
             .then(|| SetCheck::new(task.window.clone(), sample_events, true, work.peer));
-        let outlining = task.needs_outline.then(|| {
+        let outlining = (task.preparation == Preparation::Outline).then(|| {
             let earlier = work.coverage.outline(&task.window, work.peer.wall());
             Outlining::new(
                 task.window.clone(),
@@ -251,7 +202,7 @@ impl Comparing {
             Checked::Whole if !differs => {}
             // A second comparison would list all that other upstreams have brought. Each needed event
             // is accounted for, and the outline shows what the upstream gets meanwhile.
-            Checked::Whole if self.mode == CompareMode::Outlines && !is_cut => {
+            Checked::Whole if work.strategy.compare_mode == CompareMode::Outlines && !is_cut => {
                 self.note_dirty(Task { is_checked: true, is_settled: true, ..task }, is_cut, work);
             }
             // A set that a passing fault has emptied must not be taken for the rest of a cut one.
@@ -259,7 +210,7 @@ impl Comparing {
                 self.note_dirty(Task { is_checked: !is_cut, ..task }, is_cut, work);
             }
             Checked::Outdated { is_explained: false } if self.is_dry_run && task.rounds == 0 => {
-                self.waiting.push_front(Task { rounds: 1, ..task });
+                self.queue.waiting.push_front(Task { rounds: 1, ..task });
             }
             Checked::Outdated { is_explained: false } => self.note_dirty(task, is_cut, work),
             Checked::Contradicted(how) => self.setback = Some(Setback::Contradicted(how)),
@@ -280,10 +231,10 @@ impl Comparing {
         work.transfers.begin_comparison();
         let round = self.health.end_round(work);
         if round == Round::Hopeless {
-            self.dirty.clear();
+            self.queue.dirty.clear();
             self.staged.doubt_all();
         }
-        for task in std::mem::take(&mut self.dirty) {
+        for task in std::mem::take(&mut self.queue.dirty) {
             if task.is_settled && round == Round::Clean {
                 continue;
             }
@@ -292,14 +243,14 @@ impl Comparing {
             }
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == Round::Clean;
-                self.waiting.push_back(Task { is_checked, is_settled: false, ..task });
+                self.queue.waiting.push_back(Task { is_checked, is_settled: false, ..task });
             } else if task.moved == work.transfers.moved() || round == Round::Failed {
                 let Task { window, rounds, .. } = task;
                 work.evidence.add(Observation::StillDiffers { span: window.span, rounds });
             }
             // Otherwise both sets change while they are compared, and all that was found was moved.
         }
-        !self.waiting.is_empty()
+        !self.queue.waiting.is_empty()
     }
 
     /// Has a window compared again in the next round. A dry run moves nothing and needs none.
@@ -307,7 +258,7 @@ impl Comparing {
         if !self.is_dry_run && task.window.piece.role != Role::EarlyDeletions {
             let has_moved = task.moved < work.transfers.moved();
             let rounds = if is_cut && has_moved { 0 } else { task.rounds + 1 };
-            self.dirty.push(Task { rounds, ..task });
+            self.queue.dirty.push(Task { rounds, ..task });
         }
     }
 
@@ -338,7 +289,7 @@ impl Comparing {
     /// Stages the new outline, and has the rest of the window compared.
     fn end_outlining(&mut self, rest: Rest, work: &mut Work<'_>) {
         let Some(Comparison { task, outlining, .. }) = &mut self.comparison else { return };
-        task.needs_outline = false;
+        task.preparation = Preparation::None;
         let window = task.window.clone();
         outlining.take().into_iter().for_each(|outlining| self.staged.add(outlining));
         match rest {
@@ -346,9 +297,9 @@ impl Comparing {
             Rest::Changed(span) => {
                 // A relay that begins to cut the set changes its first part.
                 let is_checked = span != window.span;
-                self.waiting.push_front(Task { is_checked, ..Task::new(window.over(span)) });
+                self.queue.waiting.push_front(Task { is_checked, ..Task::new(window.over(span)) });
             }
-            Rest::Doubted(span) => self.waiting.push_front(Task::new(window.over(span))),
+            Rest::Doubted(span) => self.queue.waiting.push_front(Task::new(window.over(span))),
             Rest::Nothing => {}
         }
         work.peer.note_gain();
@@ -385,17 +336,16 @@ impl Comparing {
     fn interrupt(&mut self, text: String, work: &mut Work<'_>) {
         let Some(Comparison { mut task, differs, .. }) = self.end_comparison(work) else { return };
         // Some relays end a session at a question that they do not expect.
-        task.needs_outline = false;
+        task.preparation = Preparation::None;
         if differs {
             // The differences found so far are being moved, and the next round finds the rest.
-            return self.dirty.push(task);
+            return self.queue.dirty.push(task);
         }
-        self.interruptions += u32::from(work.peer.is_up());
-        if self.interruptions > INTERRUPTIONS_MAX {
+        if !self.retries.note_interruption(work.peer.is_up()) {
             let text = work.peer.session_refusal().unwrap_or(text);
             self.leave(task.window, Refused::new(Refusal::Final, text), work);
         } else {
-            self.waiting.push_front(task);
+            self.queue.waiting.push_front(task);
         }
     }
 
@@ -414,7 +364,7 @@ impl Comparing {
             Err(ReconcileError::TooLarge(text)) => Refused::new(Refusal::TooLarge, text),
             Err(ReconcileError::Unsupported(text)) => Refused::new(Refusal::Final, text),
             Err(ReconcileError::Busy(text)) => {
-                self.resume_at = work.peer.now() + self.backoff.next(self.jitter);
+                self.retries.pause(work.peer.now());
                 return self.interrupt(text, work);
             }
             Err(ReconcileError::Failed(text)) => return self.fail_locally(text, work),
@@ -430,18 +380,31 @@ impl Comparing {
             comparison.held = Some(outline::question());
             return;
         }
+        let mode = work.strategy.compare_mode;
         let is_main = !comparison.task.window.is_deletions();
-        // A collector has the events of other upstreams too.
-        let has_more = !have.is_empty() && self.mode == CompareMode::None;
-        let differs = || has_more || need.iter().any(|id| work.transfers.is_needed(id));
-        if is_main && !self.early_deletions.is_empty() && differs() {
-            let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
-            self.waiting.push_front(task);
-            for window in self.early_deletions.drain(..) {
-                self.waiting.push_front(Task::new(window));
+        let needed = || need.iter().filter(|id| work.transfers.is_needed(id));
+        let mut gets_pages = false;
+        if comparison.task.preparation == Preparation::MaybePages {
+            // The first step is the local side's alone, and the second has the upstream's answer.
+            let is_answered = work.peer.is_session_answered();
+            gets_pages = is_answered
+                && is_main
+                && work.peer.is_alone()
+                && needed().nth(PAGED_EVENTS_MIN).is_some();
+            if gets_pages {
+                comparison.task.preparation = Preparation::Pages;
+            } else if is_answered || !next.as_deref().is_some_and(is_one_list) {
+                comparison.task.preparation = Preparation::None;
             }
-            self.is_at_deletions = true;
-            return;
+        }
+        // A collector has the events of other upstreams too.
+        let has_more = !have.is_empty() && mode != CompareMode::Outlines;
+        let awaits_deletions = is_main
+            && !self.queue.early_deletions.is_empty()
+            && (has_more || needed().next().is_some());
+        if gets_pages || awaits_deletions {
+            let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
+            return self.queue.put_behind_deletions(task);
         }
         let withheld =
             if comparison.task.rounds == 0 { work.transfers.count_withheld(&need) } else { 0 };
@@ -457,25 +420,25 @@ impl Comparing {
         comparison.is_cut |= down.is_cut || up.is_cut;
         comparison.is_answered = work.peer.is_session_answered();
         comparison.is_compared = next.is_none();
-        comparison.held =
-            if self.mode == CompareMode::Outlines { next.map(outline::without_ids) } else { next };
+        comparison.held = match mode {
+            CompareMode::Outlines => next.map(outline::without_ids),
+            CompareMode::OwnRanges => next.map(own_ranges::narrow),
+            CompareMode::Whole | CompareMode::PagesFirst => next,
+        };
         if comparison.is_compared {
-            self.backoff.reset();
-            self.local_failures = 0;
-            self.interruptions = 0;
+            self.retries.note_success();
         }
     }
 
     fn fail_locally(&mut self, text: String, work: &mut Work<'_>) {
         let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
-        self.local_failures += 1;
-        if self.local_failures < LOCAL_FAILURES_MAX {
-            self.resume_at = work.peer.now() + self.backoff.next(self.jitter);
-            return self.waiting.push_front(task);
+        if self.retries.note_local_failure() {
+            self.retries.pause(work.peer.now());
+            return self.queue.waiting.push_front(task);
         }
         work.evidence.add(Observation::LocalFailed(text));
-        self.waiting.clear();
-        self.dirty.clear();
+        self.queue.waiting.clear();
+        self.queue.dirty.clear();
         self.staged.doubt_all();
     }
 
@@ -492,25 +455,23 @@ impl Comparing {
 
     /// Replaces a window that is too large by its halves, the newer first, a bounded number of times.
     fn split(&mut self, window: Window, text: String, work: &mut Work<'_>) {
-        self.splits += 1;
         work.peer.note_gain();
-        let is_hopeless = self.splits >= self.windows_max
-            || self.waiting.len() >= WINDOWS_WAITING_MAX
-            || self.large_seconds >= LARGE_SECONDS_MAX;
+        let is_hopeless =
+            !self.splits.take_one() || self.queue.waiting.len() >= WINDOWS_WAITING_MAX;
         if is_hopeless {
             let text = format!("too many windows refused: {text}");
             self.leave(window, Refused::new(Refusal::Final, text), work);
         } else if let Some((older, newer)) = window.span.split(work.peer.wall()) {
             work.transfers.counts_mut().splits += 1;
-            self.waiting.push_front(Task::new(window.over(older)));
-            self.waiting.push_front(Task::new(window.over(newer)));
+            self.queue.waiting.push_front(Task::new(window.over(older)));
+            self.queue.waiting.push_front(Task::new(window.over(newer)));
         } else {
-            self.large_seconds += 1;
+            self.splits.large_seconds += 1;
             if window.piece.role == Role::EarlyDeletions {
                 return;
             }
             work.evidence.add(Observation::SecondTooLarge { second: window.span.since, text });
-            self.left.push(window);
+            self.queue.left.push(window);
         }
     }
 
@@ -523,23 +484,23 @@ impl Comparing {
     /// filter if it refuses that of deletions.
     pub(super) fn leave(&mut self, window: Window, refused: Refused, work: &mut Work<'_>) {
         let role = window.piece.role;
-        let is_left = |task: &Task| role == Role::Main || task.window.piece.role == role;
-        let (left, waiting): (VecDeque<_>, _) = self.waiting.drain(..).partition(is_left);
-        self.waiting = waiting;
-        let dirty = self.dirty.extract_if(.., |task| is_left(task));
-        let windows = left.into_iter().chain(dirty).map(|task| task.window).chain([window]);
-        self.left.extend(windows.filter(|window| window.piece.role != Role::EarlyDeletions));
-        self.interruptions = 0;
-        self.large_seconds = 0;
+        self.queue.leave(window);
+        self.retries.forget_interruptions();
+        self.splits.large_seconds = 0;
         if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key() {
             // Pages would be refused too, at some relays only after a wait for the login.
-            let left = self.left.extract_if(.., |window| window.piece.role == role);
+            let left = self.queue.left.extract_if(.., |window| window.piece.role == role);
             left.for_each(|window| self.staged.doubt(&window));
             return work.evidence.add(Observation::PrivateRefused(refused.text));
         }
         if role == Role::Main {
-            self.early_deletions.clear();
             work.evidence.add(Observation::NoNegentropy(refused));
         }
     }
+}
+
+/// Whether a first message lists the local side's ids, which it does for a set of hardly any.
+fn is_one_list(message: &[u8]) -> bool {
+    Ranges::new(message)
+        .is_ok_and(|mut ranges| ranges.all(|range| matches!(range.body, Body::Ids(_))))
 }

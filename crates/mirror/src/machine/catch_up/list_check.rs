@@ -6,6 +6,7 @@ use zeolite_proto::Filter;
 
 use crate::machine::peer::{Peer, Probed};
 use crate::machine::span::Span;
+use crate::machine::strategy::Effort;
 use crate::machine::window::Window;
 
 /// Values of a list that every relay is taken to read, unless they are of a tag: chorus reads only the first.
@@ -42,11 +43,13 @@ pub(super) struct ListCheck {
     /// The lists of which it is open whether they are read to their end.
     open: Vec<List>,
     is_asking: bool,
+    /// The longest list of people among the windows.
+    people_max: usize,
 }
 
 impl ListCheck {
-    pub(super) fn new(windows: &[Window], is_brief: bool) -> Self {
-        let find_events = if is_brief { FIND_EVENTS_BRIEF } else { FIND_EVENTS };
+    pub(super) fn new(windows: &[Window], effort: Effort, people_max: usize) -> Self {
+        let find_events = if effort == Effort::Brief { FIND_EVENTS_BRIEF } else { FIND_EVENTS };
         let mut trials = Vec::new();
         for window in windows.iter().take(PIECES_MAX) {
             let filter = &window.piece.filter;
@@ -68,7 +71,7 @@ impl ListCheck {
         // The first event that is found decides, and one of a later value proves more.
         trials.sort_by_key(|trial| trial.start);
         let open = trials.iter().map(|trial| trial.list).collect();
-        Self { open, trials, is_asking: false }
+        Self { open, trials, is_asking: false, people_max }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -78,6 +81,7 @@ impl ListCheck {
     /// True at the end.
     pub(super) fn pump(&mut self, peer: &mut Peer) -> bool {
         let Some(Trial { window, list, start, find_events, found }) = self.trials.last() else {
+            peer.known_mut().note_checked_people(self.people_max);
             return true;
         };
         if !std::mem::replace(&mut self.is_asking, true) {

@@ -8,8 +8,9 @@ use zeolite_proto::Timestamp;
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::coverage::Lane;
 use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
-use crate::machine::peer::{Flaw, PageEvent, PageOptions};
+use crate::machine::peer::{Flaw, PageEvent, PageOptions, Past};
 use crate::machine::span::Span;
+use crate::machine::strategy::Effort;
 use crate::machine::verdict::Observation;
 use crate::machine::window::{Item, PieceKey, Role, Window};
 
@@ -36,8 +37,7 @@ pub(super) struct Reading {
     is_dry_run: bool,
     /// Seconds since the latest audit, if this is one.
     audit_s: Option<u64>,
-    /// It is a collector's, between two audits, and so reads no known event if it can help it.
-    is_brief: bool,
+    effort: Effort,
     /// The time of day at the beginning. Pages do not cover what is created later.
     began_at: Timestamp,
     /// Pieces that had covered spans at the beginning.
@@ -58,6 +58,7 @@ impl Reading {
         windows: Vec<Window>,
         is_dry_run: bool,
         audit_s: Option<u64>,
+        effort: Effort,
         work: &Work<'_>,
     ) -> Self {
         let keys = windows.iter().map(|window| window.piece.key);
@@ -67,7 +68,7 @@ impl Reading {
             pass: Pass::Start,
             is_dry_run,
             audit_s,
-            is_brief: false,
+            effort,
             began_at: work.peer.wall(),
             skims: HashMap::new(),
             rests: Vec::new(),
@@ -76,10 +77,6 @@ impl Reading {
             health: LocalHealth::new(work),
             setback: None,
         }
-    }
-
-    pub(super) fn of_collector(self) -> Self {
-        Self { is_brief: self.audit_s.is_none(), ..self }
     }
 
     pub(super) fn is_at_deletions(&self) -> bool {
@@ -129,10 +126,14 @@ impl Reading {
                 role == Role::Main && at < THOROUGH_PIECES && !is_rare(&window.piece.filter);
             let spans = if is_first { vec![window.span] } else { work.coverage.unread(window) };
             for span in spans {
-                let is_recent_gap =
-                    self.is_brief && !is_first && span.since + RECENT_GAP_S >= self.began_at.0;
-                work.peer
-                    .read(window.over(span), PageOptions { is_first, is_thorough, is_recent_gap });
+                let is_recent =
+                    self.effort == Effort::Brief && span.since + RECENT_GAP_S >= self.began_at.0;
+                let past = match (is_first, is_recent) {
+                    (true, _) => Past::Unread,
+                    (false, true) => Past::JustRead,
+                    (false, false) => Past::Read,
+                };
+                work.peer.read(window.over(span), PageOptions { past, is_thorough });
             }
         }
     }
@@ -143,11 +144,11 @@ impl Reading {
             let key = window.piece.key;
             let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
             if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
-                if self.is_brief {
+                if self.effort == Effort::Brief {
                     span = work.coverage.after_newest(&window, span);
                 }
                 // Also if it seems to reach the oldest event: a page of hidden events looks the same.
-                if self.is_brief || !window.is_deletions() {
+                if self.effort == Effort::Brief || !window.is_deletions() {
                     work.evidence.add(Observation::Skimmed);
                 }
                 work.coverage.take_news(key);

@@ -5,6 +5,7 @@ use zeolite_client::Refused;
 use crate::machine::coverage::Coverage;
 use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
 use crate::machine::peer::Peer;
+use crate::machine::strategy::Strategy;
 use crate::machine::transfers::Transfers;
 use crate::machine::verdict::{Evidence, Observation};
 use crate::machine::window::Window;
@@ -14,6 +15,7 @@ const FAILING_ROUNDS_MAX: u32 = 3;
 
 /// The parts of a machine, borrowed for one call.
 pub(in crate::machine) struct Work<'a> {
+    pub strategy: &'a Strategy,
     pub peer: &'a mut Peer,
     pub transfers: &'a mut Transfers,
     pub coverage: &'a mut Coverage,

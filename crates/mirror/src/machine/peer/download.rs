@@ -134,6 +134,10 @@ impl Download {
         self.claimant = Some(claimant);
     }
 
+    pub(super) fn is_alone(&self) -> bool {
+        self.claimant.as_ref().is_none_or(|claimant| claimant.is_alone())
+    }
+
     /// Gives back the memory of a catch-up.
     pub(super) fn shrink(&mut self) {
         self.fresh.shrink_to_fit();

@@ -4,6 +4,7 @@ mod ladder;
 mod page;
 mod pager;
 mod skimmer;
+mod steadiness;
 
 use std::collections::VecDeque;
 
@@ -12,8 +13,8 @@ use zeolite_proto::{EoseHint, Event, Timestamp};
 
 pub(in crate::machine) use self::page::Flaw;
 use self::page::{Page, Report, Sizes};
-pub(in crate::machine) use self::pager::PageOptions;
 use self::pager::Pager;
+pub(in crate::machine) use self::pager::{PageOptions, Past};
 use self::skimmer::Skimmer;
 use super::probe::is_far_beyond;
 use crate::machine::limits::{Limits, PAGES_IN_FLIGHT_MAX};

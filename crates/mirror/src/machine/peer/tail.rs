@@ -10,7 +10,7 @@ use zeolite_client::{
 use zeolite_proto::{Filter, Timestamp};
 
 use super::probe::is_far_beyond;
-use crate::machine::limits::{FILTERS_MAX, PIECES_MAX, TAIL_EOSE_MAX, VISIT_TAIL_EOSE_MAX};
+use crate::machine::limits::{FILTERS_MAX, PIECES_MAX};
 use crate::machine::scope::is_gift_wraps;
 
 /// Subscriptions that stay free for the catch-up.
@@ -82,11 +82,11 @@ pub(super) struct Tail {
 
 impl Tail {
     pub(super) fn new(jitter: f64) -> Self {
-        Self { jitter, eose_max: TAIL_EOSE_MAX, ..Self::default() }
+        Self { jitter, ..Self::default() }
     }
 
-    pub(super) fn wait_less(&mut self) {
-        self.eose_max = VISIT_TAIL_EOSE_MAX;
+    pub(super) fn set_eose_max(&mut self, eose_max: Duration) {
+        self.eose_max = eose_max;
     }
 
     pub(super) fn follow(&mut self, filters: Vec<Filter>) {

@@ -18,6 +18,7 @@ use zeolite_proto::{EoseHint, Filter, Timestamp};
 
 use super::ladder::{Climb, Ladder};
 use super::page::{Flaw, Page, Report, Sizes};
+use super::steadiness::Steadiness;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
 
@@ -32,10 +33,6 @@ const RECENT_GAP_LIMIT: usize = 100;
 
 /// By how much the limit grows after a full page.
 const LIMIT_GROWTH: usize = 8;
-
-/// Disagreements of pages until the relay counts as unsteady, and agreements that make up for one.
-const DOUBTS_MAX: u32 = 3;
-const AGREEMENTS_PER_DOUBT: u32 = 8;
 
 /// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
 const STALLS_MAX: u32 = 400;
@@ -52,13 +49,30 @@ const COMMON_KINDS: [u16; 8] = [0, 1, 3, 6, 7, 9735, 10_002, 30_023];
 /// What is known of a window before it is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct PageOptions {
-    /// Nothing of its piece was ever read.
-    pub is_first: bool,
-    /// It is worth further requests when a page is empty. With many pieces only the first ones are.
+    pub past: Past,
+    /// Whether an empty page is worth further requests. With many pieces only the first ones are.
     pub is_thorough: bool,
-    /// It is the short time since a collector's latest visit. An empty page then ends it: to look below
-    /// would bring known events for each piece at each relay, and the next audit reads it again.
-    pub is_recent_gap: bool,
+}
+
+/// What was read of a window's piece before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::machine) enum Past {
+    Unread,
+    #[default]
+    Read,
+    /// The window is the short time since a collector's latest visit. An empty page ends it: to look below would
+    /// bring known events for each piece at each relay, and the next audit reads the window again.
+    JustRead,
+}
+
+/// The pages that have brought something new.
+#[derive(Debug, Default)]
+struct Advances {
+    count: u64,
+    /// Seconds that the latest spanned.
+    seconds: u64,
+    /// The latest was smaller than the relay can make them.
+    was_short: bool,
 }
 
 #[derive(Debug)]
@@ -93,14 +107,8 @@ pub(super) struct Pager {
     items: Vec<Item>,
     /// The limit of the next page, if it is not the usual one.
     limit: Option<usize>,
-    /// Pages that brought something new.
-    pages: u64,
-    /// Seconds that the latest of them spanned.
-    page_seconds: u64,
-    /// The latest of them was smaller than the relay can make them.
-    was_short: bool,
-    doubts: u32,
-    agreements: u32,
+    advances: Advances,
+    steadiness: Steadiness,
     stalls: u32,
     /// A page was asked for as if its bounds were inclusive.
     trusts_bounds: bool,
@@ -110,8 +118,9 @@ pub(super) struct Pager {
 impl Pager {
     pub(super) fn new(window: Window, options: PageOptions) -> Self {
         let Span { since, until } = window.span;
-        let is_continuation = !options.is_first && since > 0;
-        let first_limit = if options.is_recent_gap { RECENT_GAP_LIMIT } else { SMALL_LIMIT };
+        let is_continuation = options.past != Past::Unread && since > 0;
+        let first_limit =
+            if options.past == Past::JustRead { RECENT_GAP_LIMIT } else { SMALL_LIMIT };
         Self {
             window,
             options,
@@ -122,11 +131,8 @@ impl Pager {
             known: HashSet::new(),
             items: Vec::new(),
             limit: is_continuation.then_some(first_limit),
-            pages: 0,
-            page_seconds: 0,
-            was_short: false,
-            doubts: 0,
-            agreements: 0,
+            advances: Advances::default(),
+            steadiness: Steadiness::default(),
             stalls: 0,
             trusts_bounds: false,
             has_narrow_events: false,
@@ -184,10 +190,11 @@ impl Pager {
 
     /// Splits off what lies below the next few pages, to be read at the same time.
     pub(super) fn split(&mut self) -> Option<Self> {
-        let kept = self.page_seconds.checked_mul(PAGES_KEPT)?;
-        let is_steady = self.pages >= 2 && self.doubts == 0 && self.limit.is_none();
+        let kept = self.advances.seconds.checked_mul(PAGES_KEPT)?;
+        let is_steady =
+            self.advances.count >= 2 && !self.steadiness.is_doubted() && self.limit.is_none();
         let is_long = self.cursor - self.since() > kept.checked_mul(2)?;
-        if !matches!(self.step, Step::Page) || !is_steady || self.was_short || !is_long {
+        if !matches!(self.step, Step::Page) || !is_steady || self.advances.was_short || !is_long {
             return None;
         }
         let (older, newer) = self.window.span.cut(self.cursor - kept);
@@ -198,7 +205,8 @@ impl Pager {
 
     /// A reader of another span of the same piece.
     pub(super) fn spawn(&self, span: Span) -> Self {
-        Self::new(self.window.over(span), PageOptions { is_first: false, ..self.options })
+        let past = if self.options.past == Past::Unread { Past::Read } else { self.options.past };
+        Self::new(self.window.over(span), PageOptions { past, ..self.options })
     }
 
     /// Takes an answer. `wall` is the time of day.
@@ -261,7 +269,7 @@ impl Pager {
             return;
         }
         let inside = Span { since: self.since(), until: page.span.until };
-        if self.pages == 0 && page.is_ascending() && page.hint != EoseHint::Finish {
+        if self.advances.count == 0 && page.is_ascending() && page.hint != EoseHint::Finish {
             self.leave_newer_events(page, out);
         }
         if page.hint == EoseHint::Finish || page.reaches_below(self.since()) {
@@ -286,7 +294,7 @@ impl Pager {
     /// Compares the beginning of a page with the end of the one before. If they disagree, that one is
     /// asked for again.
     fn agrees(&mut self, page: &Page, known: &mut Knowledge, out: &mut Vec<Report>) -> bool {
-        if self.known.is_empty() || self.doubts >= DOUBTS_MAX {
+        if self.known.is_empty() || self.steadiness.is_unsteady() {
             return true;
         }
         let bounds = &mut known.habits_mut().bounds;
@@ -303,16 +311,12 @@ impl Pager {
             return false;
         }
         if !self.differs_before(self.until + 1, page) {
-            self.agreements += 1;
-            if self.agreements.is_multiple_of(AGREEMENTS_PER_DOUBT) {
-                self.doubts = self.doubts.saturating_sub(1);
-            }
+            self.steadiness.note_agreement();
             return true;
         }
-        self.doubts += 1;
-        self.agreements = 0;
+        self.steadiness.note_disagreement();
         out.push(Report::Doubt);
-        if self.doubts >= DOUBTS_MAX {
+        if self.steadiness.is_unsteady() {
             out.push(Report::Unread(self.window.span, Flaw::Unsteady));
         }
         self.resume_at(self.reported);
@@ -354,13 +358,13 @@ impl Pager {
         times.sort_unstable();
         let (Some(&oldest), Some(&newest)) = (times.first(), times.last()) else { return };
         if oldest < self.cursor {
-            known.habits_mut().hides_events |= self.was_short;
+            known.habits_mut().hides_events |= self.advances.was_short;
             self.report_above(self.cursor, out);
             self.cursor = oldest;
         }
-        let overlap = if self.doubts > 0 {
+        let overlap = if self.steadiness.is_doubted() {
             times.len() / 2
-        } else if self.options.is_first && self.reported == self.window.span.until {
+        } else if self.options.past == Past::Unread && self.reported == self.window.span.until {
             FIRST_OVERLAP.min(times.len() / 2)
         } else {
             times.len() / 64
@@ -368,9 +372,9 @@ impl Pager {
         self.until = times[overlap].max(self.cursor);
         self.known.extend(page.within(inside));
         self.known.retain(|(time, _)| time.0 <= self.until);
-        self.pages += 1;
-        self.page_seconds = (newest - oldest).max(1);
-        self.was_short = page.len() < page.limit.min(known.largest_answer());
+        self.advances.count += 1;
+        self.advances.seconds = (newest - oldest).max(1);
+        self.advances.was_short = page.len() < page.limit.min(known.largest_answer());
         let grown = self.limit.map(|it| if page.is_full() { it * LIMIT_GROWTH } else { it });
         self.limit = grown.filter(|limit| *limit < sizes.usual);
         self.step = Step::Page;
@@ -393,8 +397,8 @@ impl Pager {
         let is_large = may_be_cut || 2 * edge >= known.largest_answer();
         let is_page = matches!(self.step, Step::Page);
         if edge == 0
-            && self.options.is_recent_gap
-            && self.pages == 0
+            && self.options.past == Past::JustRead
+            && self.advances.count == 0
             && !known.habits().hides_events
         {
             self.finish(out);
@@ -479,7 +483,7 @@ impl Pager {
 
     /// Whether the relay has never shown an event of this piece.
     fn is_blank(&self) -> bool {
-        self.options.is_first && self.pages == 0
+        self.options.past == Past::Unread && self.advances.count == 0
     }
 
     fn take_narrow(&mut self, has_events: bool, out: &mut Vec<Report>) {
@@ -496,7 +500,7 @@ impl Pager {
         self.cursor = until;
         self.until = until;
         self.known.clear();
-        self.was_short = false;
+        self.advances.was_short = false;
         self.step = Step::Page;
     }
 

@@ -1,0 +1,34 @@
+//! Whether a relay gives the same answers where pages overlap.
+
+/// Disagreements of pages until the relay counts as unsteady, and agreements that make up for one.
+const DOUBTS_MAX: u32 = 3;
+const AGREEMENTS_PER_DOUBT: u32 = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Steadiness {
+    doubts: u32,
+    /// In a row.
+    agreements: u32,
+}
+
+impl Steadiness {
+    pub(super) fn is_doubted(&self) -> bool {
+        self.doubts > 0
+    }
+
+    pub(super) fn is_unsteady(&self) -> bool {
+        self.doubts >= DOUBTS_MAX
+    }
+
+    pub(super) fn note_agreement(&mut self) {
+        self.agreements += 1;
+        if self.agreements.is_multiple_of(AGREEMENTS_PER_DOUBT) {
+            self.doubts = self.doubts.saturating_sub(1);
+        }
+    }
+
+    pub(super) fn note_disagreement(&mut self) {
+        self.doubts += 1;
+        self.agreements = 0;
+    }
+}

@@ -1,0 +1,130 @@
+//! Events that a relay has served by `REQ`, and whether its set has them.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+
+use zeolite_proto::{Event, EventId, Timestamp};
+use zeolite_reconcile::{Body, Bound, Ranges, SetItem, Writer};
+
+use crate::machine::span::Span;
+use crate::machine::window::Item;
+
+/// The oldest events of one answer that the set is asked for.
+const WITNESSES_MAX: usize = 64;
+
+/// Events in one question. They take 80 bytes each, and the smallest frame has 4,096.
+const ASKED_MAX: usize = 32;
+
+/// The largest set that is kept if one answer lists it whole.
+const WHOLE_IDS_MAX: usize = 100_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Witnesses {
+    /// Those of which it is open whether the set has them.
+    open: Vec<Item>,
+    /// Those that the set lacks.
+    suspects: Vec<Item>,
+    /// The time of the oldest event that the first set lacks, once a second one is asked.
+    oldest_suspect: Option<Timestamp>,
+    whole_set: Option<HashSet<EventId>>,
+}
+
+/// What is to be done about the witnesses.
+pub(super) enum Next {
+    Ask(Writer),
+    /// A new set is to be asked for those that this one lacks.
+    AskNewSet,
+    /// Two sets have lacked some. Does the relay still serve them?
+    Confirm,
+    Pass,
+}
+
+impl Witnesses {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) fn oldest_suspect(&self) -> Option<Timestamp> {
+        self.oldest_suspect
+    }
+
+    pub(super) fn suspect_ids(&self) -> impl Iterator<Item = &EventId> {
+        self.suspects.iter().map(|(_, id)| id)
+    }
+
+    pub(super) fn note_whole_set(&mut self, ids: &[[u8; 32]]) {
+        if ids.len() <= WHOLE_IDS_MAX {
+            self.whole_set = Some(ids.iter().copied().map(EventId).collect());
+        }
+    }
+
+    pub(super) fn add(&mut self, events: &[Event], span: Span) {
+        let is_listed =
+            |event: &&Event| !event.kind().is_ephemeral() && span.contains(event.created_at().0);
+        let mut items: Vec<Item> =
+            events.iter().filter(is_listed).map(|event| (event.created_at(), event.id())).collect();
+        // Of one second, relays cut off the highest ids.
+        items.sort_unstable_by_key(|(time, id)| (*time, Reverse(*id)));
+        self.open.extend(items.into_iter().take(WITNESSES_MAX));
+    }
+
+    /// `listed` are ids that the first set is known to have.
+    pub(super) fn next(&mut self, listed: &[EventId]) -> Next {
+        if self.oldest_suspect.is_none() {
+            let listed: HashSet<&EventId> = listed.iter().collect();
+            self.open.retain(|(_, id)| !listed.contains(id));
+        }
+        if let Some(whole) = self.whole_set.take() {
+            self.suspects.extend(self.open.drain(..).filter(|(_, id)| !whole.contains(id)));
+        }
+        self.open.sort_unstable();
+        self.open.dedup();
+        if !self.open.is_empty() {
+            let mut question = Writer::default();
+            for item in self.open.iter().take(ASKED_MAX) {
+                let (lower, upper) = around(item);
+                question.push(&lower, &Body::Skip);
+                question.push(&upper, &Body::Ids(&[]));
+            }
+            Next::Ask(question)
+        } else if self.suspects.is_empty() {
+            Next::Pass
+        } else if self.oldest_suspect.is_some() {
+            Next::Confirm
+        } else {
+            self.open = std::mem::take(&mut self.suspects);
+            self.oldest_suspect = self.open.iter().map(|(time, _)| *time).min();
+            Next::AskNewSet
+        }
+    }
+
+    /// False if the answer tells nothing about any event that was asked for.
+    pub(super) fn take_answer(&mut self, ranges: &Ranges<'_>) -> bool {
+        let asked = self.open.len().min(ASKED_MAX);
+        let mut unanswered = Vec::new();
+        for witness @ (time, id) in self.open.drain(..asked) {
+            let item = SetItem { timestamp: time.0, id: id.0 };
+            match ranges.clone().find(|range| range.upper.is_above(&item)).map(|range| range.body) {
+                Some(Body::Ids(ids)) if ids.contains(&id.0) => {}
+                // The answer was cut before it.
+                Some(Body::Fingerprint(_)) => unanswered.push(witness),
+                _ => self.suspects.push(witness),
+            }
+        }
+        let is_informative = unanswered.len() < asked;
+        self.open.extend(unanswered);
+        is_informative
+    }
+}
+
+/// The bounds of the range that holds only this event.
+fn around((Timestamp(timestamp), EventId(id)): &Item) -> (Bound, Bound) {
+    let lower = Bound { timestamp: *timestamp, id: *id };
+    let Some(last) = id.iter().rposition(|byte| *byte < u8::MAX) else {
+        return (lower, Bound::at_time(timestamp + 1));
+    };
+    let mut upper = lower;
+    upper.id[last] += 1;
+    upper.id[last + 1..].fill(0);
+    (lower, upper)
+}

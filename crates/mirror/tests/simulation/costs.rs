@@ -1,0 +1,69 @@
+//! The default mode takes the cheaper way: pages for a first copy, and for an upload only its own ranges.
+
+use rand::{RngExt, SeedableRng};
+use zeolite_mirror::{Direction, End, Mode, Settings};
+use zeolite_proto::Filter;
+use zeolite_testkit::{TestRng, run_seeds};
+
+use crate::support::{history, mirror, once};
+use crate::upstream::Profile;
+use crate::upstream_behaviour::Behaviour;
+
+#[test]
+fn first_copy_is_read_by_pages_and_proved_by_negentropy() {
+    let events = history(6_000, 10, &[1, 7]);
+    // The second relay's pages end after the first, which the comparison makes up for.
+    let stuck = Behaviour { ignores_until: true, results_max: 500, ..Behaviour::default() };
+    for (behaviour, mode, fetched) in [
+        (Profile::Strfry.behaviour(), Mode::Auto, 0),
+        (Profile::Strfry.behaviour(), Mode::Negentropy, 6_000),
+        (stuck, Mode::Auto, 5_500),
+    ] {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let mut simulator = mirror(Settings { mode, ..once() }, behaviour, &events, rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 6_000), "{mode:?}");
+        assert_eq!(simulator.counts().need, fetched, "{mode:?}");
+        assert_eq!(simulator.machine.progress().method, Some("negentropy"));
+    }
+}
+
+#[test]
+fn store_that_lacks_only_a_part_reads_no_pages() {
+    let events = history(12_000, 10, &[1]);
+    let rng = &mut TestRng::seed_from_u64(2);
+    let mut simulator = mirror(once(), Profile::Strfry.behaviour(), &events, rng);
+    events.iter().step_by(2).for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 12_000));
+    assert_eq!(simulator.counts().pages, 0);
+}
+
+#[test]
+fn upload_of_few_events_downloads_few_ids() {
+    let events = history(10_005, 10, &[1]);
+    let (ours, theirs): (Vec<_>, Vec<_>) =
+        events.into_iter().enumerate().partition(|(at, _)| at % 2_001 == 1_000);
+    let theirs: Vec<_> = theirs.into_iter().map(|(_, event)| event).collect();
+    let rng = &mut TestRng::seed_from_u64(3);
+    let settings = Settings { dir: Direction::Up, ..once() };
+    let mut simulator = mirror(settings, Profile::Strfry.behaviour(), &theirs, rng);
+    ours.iter().for_each(|(_, event)| _ = simulator.local.store.publish(event));
+    assert_eq!((simulator.end(), simulator.counts().accepted), (End::Converged, 5));
+    assert!(simulator.upstream.neg_bytes < 40_000, "{} bytes", simulator.upstream.neg_bytes);
+}
+
+#[test]
+fn upload_sends_exactly_what_the_relay_lacks() {
+    run_seeds("upload_sends_exactly_what_the_relay_lacks", 30, |rng| {
+        let events = history(rng.random_range(0..1_500), rng.random_range(0..3), &[1]);
+        let [here, there]: [f64; 2] = [(); 2].map(|()| rng.random::<f64>().powi(3));
+        let theirs: Vec<_> =
+            events.iter().filter(|_| rng.random_bool(1.0 - there)).cloned().collect();
+        let ours: Vec<_> = events.iter().filter(|_| rng.random_bool(here)).collect();
+        let settings = Settings { dir: Direction::Up, mode: Mode::Negentropy, ..once() };
+        let mut simulator = mirror(settings, Behaviour::default(), &theirs, rng);
+        ours.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        let (_, lacking) = simulator.unexplained(&Filter::default());
+        assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, lacking as u64));
+        assert_eq!(simulator.unexplained(&Filter::default()).1, 0);
+    });
+}
