@@ -91,7 +91,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Let relays mirror each other, in all pairs: by NIP-77, then by paged REQ
+    /// Let relays mirror each other, in all pairs: by NIP-77, by paged REQ, and in the default mode
     Sync(SyncArgs),
     /// Collect one person's follows from 20 relays: events, bytes, time against strfry, restarts, kills
     Collect(CollectArgs),

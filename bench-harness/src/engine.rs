@@ -89,6 +89,8 @@ pub enum Mechanism {
     Negentropy,
     /// Page after page of REQ with `until`
     Paged,
+    /// What the sink does by default
+    Auto,
 }
 
 impl Engine {
@@ -143,7 +145,7 @@ impl Engine {
     /// Whether another relay's sync command can connect to this one. Every relay answers pages of
     /// REQ; one that speaks negentropy has a command for it.
     pub fn can_serve(&self, mechanism: Mechanism) -> bool {
-        mechanism == Mechanism::Paged || self.sync_command(mechanism).is_some()
+        mechanism != Mechanism::Negentropy || self.sync_command(mechanism).is_some()
     }
 }
 

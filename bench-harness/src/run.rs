@@ -32,7 +32,7 @@ pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
     let mut names = vec!["sync".to_owned()];
     // With any option, the user has asked for one experiment.
     if args.options == SyncOptions::default() {
-        names.push("sync-paged".to_owned());
+        names.extend(["sync-paged", "sync-auto"].map(str::to_owned));
     }
     let options = |_: &Scenario| args.options.clone();
     finish(&measure(&scenarios, &names, Some(args.events), &options, &args.common)?, &scenarios)

@@ -11,6 +11,7 @@ use crate::engine::{Mechanism, load_all};
 const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/sync.toml"),
     include_str!("../scenarios/sync-paged.toml"),
+    include_str!("../scenarios/sync-auto.toml"),
     include_str!("../scenarios/fanout-scaling.toml"),
     include_str!("../scenarios/fanout-broadcast.toml"),
     include_str!("../scenarios/churn.toml"),
