@@ -223,7 +223,8 @@ impl Client {
 
     /// Forgets the connection. A request that is larger than all answered ones may have ended it.
     pub fn disconnect(&mut self) {
-        let unanswered = self.requests.iter().filter(|it| !it.is_live && it.events == 0);
+        let unanswered =
+            self.requests.iter().filter(|request| !request.is_live && request.events == 0);
         if let Some(bytes) = unanswered.map(|request| request.bytes).max() {
             self.suspect_size(bytes);
         }
@@ -495,7 +496,8 @@ impl Client {
         self.complaint_deadline().filter(|at| self.now >= *at)?;
         let complaint = self.complaint.take()?;
         let is_dropped = |request: &Request| {
-            request.events == 0 && request.taint.as_ref().is_some_and(|it| it.refusal.is_some())
+            request.events == 0
+                && request.taint.as_ref().is_some_and(|taint| taint.refusal.is_some())
         };
         let mut replies = Vec::new();
         while let Some(request) = self.requests.iter_mut().find(|request| is_dropped(request)) {

@@ -68,7 +68,7 @@ const LISTED_CONNECT_MAX: Duration = Duration::from_secs(10);
 pub enum Reach {
     /// The operator has named it.
     Named,
-    /// It stands in a list that anybody may have written.
+    /// The relay stands in a list that anybody may have written.
     Listed { allows_private: bool },
 }
 

@@ -52,19 +52,19 @@ pub enum LiveForm {
 pub struct Habits {
     /// How its NIP-77 sets have disagreed with its answers to `REQ`.
     pub contradiction: Option<String>,
-    /// The time of day at which it has said that it does not know NIP-77, and its words.
+    /// The time of day at which the relay has said that it does not know NIP-77, and its words.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_negentropy: Option<(u64, String)>,
-    /// It reads no more values of a list than these, and does not say so.
+    /// The relay reads no more values of a list than these, and does not say so.
     pub lists: ListLimits,
     /// Lists of these sizes it has read to their end.
     pub checked_lists: Option<ListLimits>,
     /// The longest list of people that a collector has had checked.
     pub checked_people: usize,
     pub ignores_limit: bool,
-    /// It does so, and has more events than a probe can wait for.
+    /// The relay ignores limits, and has more events than a probe can wait for.
     pub floods: bool,
-    /// It applies a limit first and leaves events out afterwards.
+    /// The relay applies a limit first and leaves events out afterwards.
     pub hides_events: bool,
     pub bounds: Bounds,
     pub live_form: LiveForm,
@@ -76,7 +76,7 @@ pub struct Knowledge {
     stated: RelayLimits,
     /// Also those limits of lists that refusals have shown.
     lists: ListLimits,
-    /// Its refusal of a filter without kinds, since which such a filter gets all of them.
+    /// The relay's refusal of a filter without kinds, since which such a filter gets all of them.
     kindless_refusal: Option<Refused>,
     /// The most subscriptions that it has let be open, once it has refused one more.
     subscriptions_max: Option<usize>,

@@ -84,6 +84,11 @@ impl Login {
         self.sent == Some(*id)
     }
 
+    /// Whether a login has no `OK`, however long ago it was sent.
+    pub fn is_sent(&self) -> bool {
+        self.sent.is_some()
+    }
+
     /// Whether the first login was sent, and requests still wait for the relay's decision.
     pub fn is_unanswered(&self, now: Duration) -> bool {
         self.sent.is_some() && !self.is_accepted && self.deadline().is_some_and(|at| now < at)

@@ -46,7 +46,7 @@ pub struct UploadLimits {
 pub enum UploadReason {
     /// A comparison found it missing.
     CatchUp,
-    /// It is new.
+    /// The event is new.
     Live,
 }
 
@@ -59,7 +59,7 @@ pub enum UploadOutcome {
     Superseded,
     /// The relay, or the policy program, does not want it.
     Refused(String),
-    /// Its message has more bytes than the relay takes. `text` is that of the relay's `OK`, if any.
+    /// The event's message has more bytes than the relay takes. `text` is that of the relay's `OK`, if any.
     TooLarge {
         bytes: usize,
         text: Option<String>,
@@ -101,7 +101,7 @@ struct Sending {
     failed_after: Option<u64>,
     /// The notice after which it has stayed without an answer.
     notice: Option<String>,
-    /// It has its outcome, and is repeated only to see that the relay works.
+    /// The event has its outcome, and is repeated only to see that the relay works.
     is_control: bool,
 }
 

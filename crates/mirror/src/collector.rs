@@ -72,7 +72,7 @@ struct Collector {
     connector: Connector,
     progress: watch::Sender<Progress>,
     records: Option<Records>,
-    /// It is away while it reads.
+    /// `None` while the reader is at work.
     lists: Option<ListReader>,
     /// `None` without people.
     own: Option<Arc<OwnEvents>>,

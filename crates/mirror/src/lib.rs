@@ -1,12 +1,13 @@
 //! Mirroring: keeps a store, or a second relay, equal to an upstream relay (NIP-77).
 //!
-//! `machine` decides what to do, without any IO. `net` has the sockets and the worker that carries it
-//! out. [`Mirror::run`] puts both together. The `collector` runs many of them, for many upstreams or for
+//! `machine` decides what to do, without any IO. `net` has the worker that carries it out, on a connection of
+//! `zeolite_client`. [`Mirror::run`] puts both together. The `collector` runs many of them, for many upstreams or for
 //! people, and a [`Pool`] holds what they share.
 
 #![forbid(unsafe_code)]
 
 mod collector;
+mod limits;
 mod machine;
 mod mirror;
 mod net;
@@ -16,10 +17,11 @@ mod settings;
 
 #[doc(hidden)]
 pub use collector::PUBLIC_IDS_FILE;
+pub use limits::Limits;
 pub use machine::{
-    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Limits,
-    Machine, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, SetStep, Side,
-    Summary, UpstreamReport, UpstreamState,
+    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
+    Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, SetStep, Side, Summary,
+    UpstreamReport, UpstreamState,
 };
 pub use mirror::Mirror;
 pub use net::{

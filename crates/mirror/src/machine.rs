@@ -55,7 +55,6 @@ pub use collection::{Collection, UpstreamReport, UpstreamState};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };
-pub use limits::Limits;
 pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
 pub use record::Record;

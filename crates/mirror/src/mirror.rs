@@ -30,7 +30,7 @@ impl<S: LocalStore> Mirror<S> {
         self.into_run(None).run(stop).await.summary
     }
 
-    /// The same as one of the mirrors of a pool.
+    /// Runs as one of the mirrors of a pool.
     pub async fn run_in(mut self, pool: Pool, stop: CancellationToken) -> Summary {
         self.upstream = self.upstream.with_hosts(pool.hosts());
         let run = self.into_run(Some(pool.clone()));

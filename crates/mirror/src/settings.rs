@@ -11,7 +11,7 @@ use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{Filter, PubKey, Timestamp};
 use zeolite_settings::*;
 
-use crate::machine::Limits;
+use crate::limits::Limits;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Direction {

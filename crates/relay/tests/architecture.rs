@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 18] = [
+const MAY_USE: [(&str, &[&str]); 19] = [
     ("proto", &["zeolite-filter-index"]),
     ("bip340-batch", &[]),
     ("filter-index", &[]),

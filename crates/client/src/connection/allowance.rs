@@ -39,7 +39,7 @@ impl Allowance {
         }
     }
 
-    /// The same, until a read finds more.
+    /// The size of the buffer for reads, until a read finds more.
     pub(super) fn first_read_bytes(&self) -> usize {
         match self {
             Self::Lone => 8 << 10,

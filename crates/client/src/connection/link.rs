@@ -116,7 +116,7 @@ impl Link {
 
     async fn wait_for_room(&self) {
         loop {
-            // It is made before the check, so that no wake-up is missed.
+            // The future is made before the check, so that no wake-up is missed.
             let room = self.room.notified();
             if !self.state.lock().router.is_congested() {
                 return;

@@ -43,11 +43,11 @@ pub(super) enum Reservation {
 /// Why a member is not served any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dismissal {
-    /// The relay's limit leaves no room for it. It was told nothing, and needs another socket.
+    /// The relay's limit leaves no room for the member, which was told nothing and needs another socket.
     NoRoom,
-    /// It has too many live subscriptions to share this socket.
+    /// The member has too many live subscriptions to share this socket.
     Outgrown,
-    /// Its last input tells why.
+    /// The member's last input tells why.
     Disconnected,
 }
 
@@ -142,7 +142,7 @@ impl Router {
         if self.active().all(Seat::is_full) {
             return;
         }
-        while let Some(at) = self.seats.iter().position(|it| it.is_active() && it.is_full()) {
+        while let Some(at) = self.seats.iter().position(|seat| seat.is_active() && seat.is_full()) {
             let reason = "the local side is too slow for a connection that other mirrors share";
             self.dismiss(at, Dismissal::Disconnected, reason);
         }

@@ -110,11 +110,11 @@ impl Drop for Entry {
 /// a member in lasting trouble disconnects the others once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
-    /// Its subscriptions are closed, and it comes back to the same socket.
+    /// The member's subscriptions are closed, and it comes back to the same socket.
     Rejoin,
     /// The socket is replaced for all members.
     Replace,
-    /// It gets a socket of its own.
+    /// The member gets a socket of its own.
     Separate,
 }
 
@@ -130,9 +130,9 @@ impl Remedy {
 
 enum Place {
     None,
-    /// It joins or dials at this time.
+    /// The member joins or dials at this time.
     Due(Instant),
-    /// It waits for the socket to open.
+    /// The member waits for the socket to open.
     Waiting(Ticket),
     Connected(Ticket),
 }
@@ -169,7 +169,7 @@ impl Member {
         (applied_at.elapsed() < TROUBLE_FORGOTTEN_AFTER).then_some(remedy)
     }
 
-    /// It loses nothing if it is cancelled.
+    /// Nothing is lost if the future is dropped.
     pub(super) async fn next(
         &mut self,
         connector: &Connector,

@@ -1,6 +1,6 @@
 //! Whether compression pays on the line to a relay.
 //!
-//! It halves the bytes, and costs the relay 7 to 30 us for each event, more than reading it. So it
+//! Compression halves the bytes, and costs the relay 7 to 30 us for each event, more than reading it. So it
 //! is left out where the line is known to be fast. The address does not tell: a tunnel may end on
 //! loopback. Nor does the time of the TCP handshake, which such a tunnel answers itself. The time of an
 //! HTTP request does.

@@ -13,7 +13,7 @@ const AFTER_NOTICE_MAX: Duration = Duration::from_secs(1);
 /// Such notices in a row, without any `OK`, until the relay counts as one that takes no events.
 const IGNORED_MAX: u32 = 5;
 
-/// The same for events in a row that break the connection.
+/// Events in a row that break the connection until the relay counts as one that takes none.
 const BREAKERS_MAX: u32 = 3;
 
 impl Upload {

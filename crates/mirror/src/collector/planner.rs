@@ -49,7 +49,7 @@ pub(super) trait Experience {
 pub(super) struct Route {
     pub address: RelayAddress,
     pub is_named: bool,
-    /// It stands in a list of the people themselves, and not only in those of their follows.
+    /// The relay stands in a list of the people themselves, and not only in those of their follows.
     pub is_own: bool,
     /// Why it is never called.
     pub forbidden: Option<String>,

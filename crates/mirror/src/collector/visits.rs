@@ -8,7 +8,8 @@ use super::job::Task;
 use super::own_events::OwnEvents;
 use super::scheduler::{Action, JobId, Scheduler, Start, VisitEnd, VisitGoal};
 use super::{confirm, restore};
-use crate::machine::{Claims, Counts, End, Limits, Progress, Selection, Summary};
+use crate::limits::Limits;
+use crate::machine::{Claims, Counts, End, Progress, Selection, Summary};
 use crate::net::{
     CaughtUp, Census, Ended, LocalStore, LoginSigner, Pool, Run, SocketLease, Target, Visit,
 };

@@ -39,12 +39,12 @@ const SAMPLE_EVENTS: u64 = 16;
 pub(super) enum IntoEvent {
     /// What a store would answer.
     Input(Input),
-    /// It has refused an event, for a reason with this name.
+    /// The relay has refused an event, for a reason with this name.
     Refusal(&'static str),
     Observed(Observation),
-    /// It lists this event and does not give it.
+    /// The relay lists this event and does not give it.
     Withheld(EventId),
-    /// It may have events that the latest comparison did not see.
+    /// The relay may have events that the latest comparison did not see.
     ShowsMore,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum IntoEvent {
 struct Comparison {
     id: ComparisonId,
     filter: Filter,
-    /// It comes first, if events are taken from this relay.
+    /// The check comes first, if events are taken from this relay.
     check: Option<SetCheck>,
     intermediary: Intermediary,
     /// The largest messages that the upstream and this relay accept.
@@ -80,7 +80,7 @@ pub(super) struct IntoRelay {
     is_lost: bool,
     is_following: bool,
     comparison: Option<Comparison>,
-    /// They are compared one after the other.
+    /// Lists are compared one after the other.
     lists: VecDeque<List>,
     /// Events that it has failed on. They are not sent again before the next audit.
     failed: RecentIds,

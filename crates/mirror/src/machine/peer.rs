@@ -44,6 +44,9 @@ use super::strategy::Strategy;
 use super::window::{Role, Window};
 use crate::settings::Settings;
 
+/// How long a relay that has never answered may be silent after `NEG-OPEN` until a request shows whether it works.
+const UNPROVEN_SESSION_MAX: Duration = Duration::from_secs(2);
+
 /// What has happened at a relay.
 #[derive(Debug)]
 pub(super) enum PeerEvent {
@@ -107,6 +110,7 @@ pub(super) struct Peer {
     /// When the latest message came.
     heard_at: Duration,
     has_answered: bool,
+    first_answer_max: Option<Duration>,
     /// Whether an answer was due when the parts were pumped last.
     was_asking: bool,
     unasked: u64,
@@ -146,6 +150,7 @@ impl Peer {
             connected_at: Default::default(),
             heard_at: Duration::ZERO,
             has_answered: false,
+            first_answer_max: None,
             was_asking: false,
             unasked: 0,
             events: VecDeque::new(),
@@ -321,6 +326,13 @@ impl Peer {
         if self.is_settled() {
             self.pump_work(room);
         }
+        if self.proof_deadline().is_some_and(|at| self.now() >= at) && self.client.may_ask() {
+            let windows = self.scope.windows(Role::Main, self.known().lists());
+            if let Some(window) = windows.first() {
+                let filter = login_prompt::small(&window.piece.filter, self.wall());
+                self.client.ask(Asker::LoginPrompt, &[filter]);
+            }
+        }
         // While the socket is not read there can be no progress.
         let is_asking = self.is_asking() && room.is_read;
         if is_asking && !self.was_asking {
@@ -328,7 +340,7 @@ impl Peer {
         }
         self.was_asking = is_asking;
         if self.idle_deadline().is_some_and(|at| self.now() >= at) {
-            let text = format!("no progress for {} s", self.client.timeout().as_secs());
+            let text = format!("no progress for {} s", self.timeout().as_secs());
             self.was_asking = false;
             self.events.push_back(PeerEvent::Fault(text));
         }
@@ -384,11 +396,33 @@ impl Peer {
 
     fn is_asking(&self) -> bool {
         let is_reconciling = self.session.asked_at().is_some() && !self.session.is_opening();
-        self.client.is_asking() || self.upload.is_asking() || is_reconciling
+        let awaits_login = self.is_unproven() && self.client.login().is_sent();
+        self.client.is_asking() || self.upload.is_asking() || is_reconciling || awaits_login
+    }
+
+    /// Whether the relay has never answered, and is not waited for long.
+    fn is_unproven(&self) -> bool {
+        self.first_answer_max.is_some() && !self.has_answered
     }
 
     fn idle_deadline(&self) -> Option<Duration> {
-        self.was_asking.then(|| self.client.progress_at() + self.client.timeout())
+        self.was_asking.then(|| self.client.progress_at() + self.timeout())
+    }
+
+    /// A relay that has never answered gets more time on each connection.
+    fn timeout(&self) -> Duration {
+        match self.first_answer_max {
+            Some(first) if !self.has_answered => {
+                self.client.timeout().min(first * (self.fruitless + 1))
+            }
+            _ => self.client.timeout(),
+        }
+    }
+
+    /// When a request is to show whether the relay works at all. A set may take long, or NIP-77 be ignored.
+    fn proof_deadline(&self) -> Option<Duration> {
+        let needs_proof = self.is_unproven() && !self.client.is_asking();
+        if needs_proof { Some(self.session.asked_at()? + UNPROVEN_SESSION_MAX) } else { None }
     }
 
     /// When something here waits for time to pass.
@@ -399,6 +433,7 @@ impl Peer {
             client.login().deadline(),
             client.complaint_deadline(),
             self.idle_deadline(),
+            self.proof_deadline(),
             self.session.deadline(client),
             self.download.deadline(),
             self.upload.deadline(),
@@ -416,6 +451,7 @@ impl Peer {
 
     pub(super) fn set_strategy(&mut self, strategy: &Strategy) {
         self.tail.set_eose_max(strategy.tail_eose_max);
+        self.first_answer_max = strategy.first_answer_max;
     }
 
     /// Whether no other machine downloads into the same local side.

@@ -14,7 +14,7 @@ use super::window::PieceKey;
 /// What a mirror has learned about one upstream: how it behaves, which spans of time were read, and
 /// which events are not worth asking for.
 ///
-/// It holds only what the local side had answered when [`Machine::record`](super::Machine::record) was
+/// A record holds only what the local side had answered when [`Machine::record`](super::Machine::record) was
 /// called. Pass it to a later machine only if the local side still has all of that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -33,7 +33,7 @@ pub struct Record {
 pub(super) struct State {
     /// The time of day at which the latest audit began.
     pub audited_at: Option<u64>,
-    /// The same for the oldest of the outdated and withheld ids.
+    /// The time of day of the oldest of the outdated and withheld ids.
     pub ids_since: Option<u64>,
     /// The beginning of the ids whose presence at the upstream is checked next.
     pub present_cursor: u64,

@@ -114,7 +114,7 @@ impl Scope {
         self.of(Role::Main).any(|filter| filter.matches(event))
     }
 
-    /// The same without deletions that the filters leave out.
+    /// The scope without deletions that the filters leave out.
     pub(super) fn main_only(&self) -> Self {
         let filters = self.of(Role::Main).map(|filter| (filter.clone(), Role::Main));
         Self { filters: filters.collect(), followed: self.followed.clone() }

@@ -62,9 +62,9 @@ pub(super) enum Checked {
 struct Bottom {
     /// The oldest first. Empty if the set is.
     ids: Vec<EventId>,
-    /// They all lie below this.
+    /// The ids all lie below this.
     upper: Bound,
-    /// They were found by the check, and so are few.
+    /// The ids were found by the check, and so are few.
     is_descended: bool,
 }
 
@@ -360,7 +360,7 @@ impl SetCheck {
                 None if self.sampler.is_brief() && self.doubt.is_none() => {
                     self.verdict = Some(Checked::Outdated { is_explained: false });
                 }
-                // They were replaced or deleted meanwhile.
+                // The events were replaced or deleted meanwhile.
                 None => self.pass(peer),
             },
             (_, Err(refused), _) => self.verdict = Some(Checked::Unproven(refused)),

@@ -33,6 +33,8 @@ pub(super) struct Strategy {
     pub effort_between_audits: Effort,
     /// How long to wait for the `EOSE` of the live subscription before going on without it.
     pub tail_eose_max: Duration,
+    /// How long the upstream may take for its very first answer, if that is less than the timeout.
+    pub first_answer_max: Option<Duration>,
     /// Whether the machine ends when the upstream stays away.
     pub gives_up: bool,
     /// Connections on which the upstream answers nothing until the machine ends, if it gives up.
@@ -52,6 +54,7 @@ impl Strategy {
             compare_mode,
             effort_between_audits: Effort::Full,
             tail_eose_max: Duration::from_secs(20),
+            first_answer_max: None,
             gives_up: settings.is_bounded(),
             silent_connections_max: u64::MAX,
         }
@@ -59,7 +62,8 @@ impl Strategy {
 
     /// The collector decides when to try again, and waits for the `EOSE` at each change of its plan. Outlines need
     /// a store, which tells when it has lost events. Pages would bring what other upstreams have brought.
-    pub(super) fn of_visit(settings: &Settings, has_store: bool) -> Self {
+    /// `is_listed` unless the user has named the relay.
+    pub(super) fn of_visit(settings: &Settings, has_store: bool, is_listed: bool) -> Self {
         let compare_mode = match settings.dir {
             _ if !has_store => CompareMode::Whole,
             Direction::Up => CompareMode::OwnRanges,
@@ -70,6 +74,7 @@ impl Strategy {
             compare_mode,
             effort_between_audits: Effort::Brief,
             tail_eose_max: Duration::from_secs(2),
+            first_answer_max: is_listed.then_some(Duration::from_secs(5)),
             gives_up: true,
             silent_connections_max: 2,
         }

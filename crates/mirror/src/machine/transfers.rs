@@ -331,7 +331,7 @@ impl Transfers {
         }
         self.counts.received += 1;
         if !event.kind().is_ephemeral() {
-            // It is remembered so that it is not sent back.
+            // The id is remembered so that it is not sent back.
             if self.direction.is_up() {
                 self.ledger.note_received(&id);
             }

@@ -35,7 +35,7 @@ impl Machine {
 
     /// Makes this a collector's visit.
     pub(crate) fn become_visit(&mut self, is_listed: bool) {
-        self.strategy = Strategy::of_visit(&self.settings, self.into.is_none());
+        self.strategy = Strategy::of_visit(&self.settings, self.into.is_none(), is_listed);
         self.peer.set_strategy(&self.strategy);
         if self.settings.restore {
             self.transfers.list_would_send();

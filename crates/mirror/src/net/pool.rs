@@ -62,7 +62,7 @@ struct State {
     share: Option<HostShare>,
     /// The number of leases of each socket.
     sockets: HashMap<SocketKey, usize>,
-    /// The same for the mirrors with one upstream, which keep theirs.
+    /// The leases of the mirrors with one upstream, which keep theirs.
     kept: HashMap<SocketKey, usize>,
     collectors: usize,
 }

@@ -15,6 +15,7 @@ mod network;
 mod pairs;
 mod real_relays;
 mod refusals;
+mod released_api;
 mod samples;
 mod scenarios;
 mod simulator;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::SeedableRng;
-use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Phase, Settings};
-use zeolite_proto::{Event, Filter, PubKey};
+use zeolite_mirror::{Cause, Direction, End, Input, Machine, Mode, Phase, Settings, Side};
+use zeolite_proto::{Event, Filter, FromRelay, PubKey};
 use zeolite_testkit::{Factory, TestRng};
 
 use crate::simulator::{Simulator, WALL};
@@ -226,4 +226,34 @@ fn the_same_unknown_refusal_twice_is_final() {
     let mut simulator = mirror(once(), Behaviour::with(answer), &history(20, 600, &[1]), rng);
     assert_eq!(simulator.end(), End::Converged);
     assert!(simulator.upstream.neg_opens <= 2 && simulator.now() < COPY_TIME_MAX);
+}
+
+#[test]
+fn listed_relay_that_sends_a_challenge_and_falls_silent_costs_seconds() {
+    for settings in [once(), with_key(once()), Settings::default()] {
+        let behaviour = Behaviour { ignores: 1, ..Profile::Chorus.behaviour() };
+        let rng = &mut TestRng::seed_from_u64(10);
+        let mut simulator = mirror(settings.clone(), behaviour, &[], rng);
+        simulator.make_machine = Machine::visiting;
+        simulator.restart(settings, Duration::ZERO);
+        assert!(matches!(simulator.end(), End::Unreachable(_)));
+        assert!(simulator.now() < Duration::from_secs(25), "{:?}", simulator.now());
+    }
+}
+
+#[test]
+fn mirror_that_can_read_no_more_is_incomplete_at_once() {
+    for text in ["restricted: members only", "blocked: no"] {
+        let rng = &mut TestRng::seed_from_u64(11);
+        let mut simulator =
+            mirror(Settings::default(), Behaviour::default(), &history(5, 10, &[1]), rng);
+        simulator.run(Duration::from_secs(100));
+        assert!(!simulator.machine.progress().is_incomplete());
+        simulator.upstream.behaviour.requires_login = true;
+        let closed = FromRelay::Closed { sub: "t1".into(), text: text.into() };
+        simulator.machine.handle(simulator.now(), Side::From, Input::Received(closed));
+        simulator.run(simulator.now() + Duration::from_secs(4));
+        let progress = simulator.machine.progress();
+        assert!(progress.is_incomplete(), "{text}: {progress:#?}");
+    }
 }

@@ -101,12 +101,12 @@ impl Seat {
 
     /// The subscriptions that it has open at the relay.
     pub(super) fn open(&self) -> usize {
-        self.subscriptions.iter().filter(|it| !it.is_held()).count()
+        self.subscriptions.iter().filter(|own| !own.is_held()).count()
     }
 
     /// The subscriptions that it may keep open for long.
     pub(super) fn lasting(&self) -> usize {
-        let live = self.subscriptions.iter().filter(|it| it.purpose == Purpose::Live).count();
+        let live = self.subscriptions.iter().filter(|own| own.purpose == Purpose::Live).count();
         SUBSCRIPTIONS_EACH.max(live + 1)
     }
 
@@ -145,7 +145,7 @@ impl Seat {
 
     /// The oldest held message, which counts as sent from here on.
     pub(super) fn release(&mut self, number: u64) -> Option<String> {
-        let held = self.subscriptions.iter_mut().find(|it| it.is_held())?;
+        let held = self.subscriptions.iter_mut().find(|own| own.is_held())?;
         self.served_at = number;
         self.has_sign_of_life = false;
         match mem::replace(&mut held.stage, Stage::Opening(number)) {
@@ -156,13 +156,13 @@ impl Seat {
 
     /// Forgets a subscription. True if it was held, so that the relay does not know it.
     pub(super) fn withdraw(&mut self, sub: &str) -> bool {
-        let at = self.subscriptions.iter().position(|it| *it.sub == *sub);
+        let at = self.subscriptions.iter().position(|own| *own.sub == *sub);
         at.is_some_and(|at| self.subscriptions.remove(at).is_held())
     }
 
     /// Forgets all subscriptions, and returns the messages that close them.
     pub(super) fn close_all(&mut self) -> Vec<String> {
-        let open = self.subscriptions.drain(..).filter(|it| !it.is_held());
+        let open = self.subscriptions.drain(..).filter(|own| !own.is_held());
         let closes = open.map(|Subscription { sub, purpose, .. }| {
             let verb = if purpose == Purpose::Session { "NEG-CLOSE" } else { "CLOSE" };
             with_prefix(self.id, format!(r#"["{verb}","{sub}"]"#))
@@ -172,14 +172,14 @@ impl Seat {
 
     /// The number of its session, if the first answer of that is due.
     pub(super) fn opening_session(&self) -> Option<u64> {
-        self.subscriptions.iter().find_map(|it| match (it.purpose, &it.stage) {
+        self.subscriptions.iter().find_map(|own| match (own.purpose, &own.stage) {
             (Purpose::Session, Stage::Opening(number)) => Some(*number),
             _ => None,
         })
     }
 
     pub(super) fn forget_session(&mut self) {
-        self.subscriptions.retain(|it| it.purpose != Purpose::Session);
+        self.subscriptions.retain(|own| own.purpose != Purpose::Session);
     }
 
     pub(super) fn note_question(&mut self, sub: &str) {
@@ -188,8 +188,8 @@ impl Seat {
     }
 
     fn advance(&mut self, sub: &str, stage: Stage) {
-        let mut open = self.subscriptions.iter_mut().filter(|it| !it.is_held());
-        if let Some(subscription) = open.find(|it| *it.sub == *sub) {
+        let mut open = self.subscriptions.iter_mut().filter(|own| !own.is_held());
+        if let Some(subscription) = open.find(|own| *own.sub == *sub) {
             subscription.stage = stage;
         }
     }

@@ -18,7 +18,7 @@ const PIECES_MAX: usize = 4;
 /// The limit of the request for the last values. The newest events may be hidden.
 const FIND_EVENTS: u64 = 20;
 
-/// The same for a collector between audits. After an empty answer it asks with the full limit.
+/// That limit in a brief check. After an empty answer the full limit follows.
 const FIND_EVENTS_BRIEF: u64 = 2;
 
 /// The limit of the request with the whole list, which is for three seconds.

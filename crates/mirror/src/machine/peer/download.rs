@@ -13,8 +13,8 @@ use std::time::Duration;
 use zeolite_client::{Asker, Client, Ending, Refusal, Refused, RequestId};
 use zeolite_proto::{Event, EventId, Filter, KindClass};
 
+use crate::limits::Limits;
 use crate::machine::claims::{Claimant, Status};
-use crate::machine::limits::Limits;
 
 /// Ids in a request that few relays cut, and in one that none is expected to cut.
 const RARELY_CUT_IDS: usize = 50;
@@ -25,7 +25,7 @@ const UNCUT_IDS: usize = 5;
 const BARREN_MAX: u8 = 2;
 const BARREN_MAX_UNSTEADY: u8 = 8;
 
-/// The same for a relay that has served nothing, with a pause before each: it may be restarting.
+/// Empty answers of a relay that has served nothing, with a pause before each: it may be restarting.
 const BARREN_MAX_UNCONTROLLED: u8 = 4;
 
 /// Answers in a row without the control until the relay counts as one that serves nothing by id.

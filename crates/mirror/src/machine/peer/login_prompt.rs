@@ -83,7 +83,7 @@ impl LoginPrompt {
 }
 
 /// A request like `filter` that has hardly any answer.
-fn small(filter: &Filter, wall: Timestamp) -> Filter {
+pub(super) fn small(filter: &Filter, wall: Timestamp) -> Filter {
     let mut small = Filter { since: Some(wall), until: None, limit: Some(1), ..filter.clone() };
     for list in List::all(filter) {
         small = list.slice(&small, 0..list.len(filter).min(VALUES_MAX));

@@ -17,7 +17,8 @@ use self::pager::Pager;
 pub(in crate::machine) use self::pager::{PageOptions, Past};
 use self::skimmer::Skimmer;
 use super::probe::is_far_beyond;
-use crate::machine::limits::{Limits, PAGES_IN_FLIGHT_MAX};
+use crate::limits::Limits;
+use crate::machine::limits::PAGES_IN_FLIGHT_MAX;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, PieceKey, Window};
 

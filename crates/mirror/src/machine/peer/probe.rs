@@ -6,7 +6,7 @@ use zeolite_proto::{Event, Filter};
 /// Events beyond the limit after which a relay is not listened to any more.
 const BEYOND_LIMIT_MAX: usize = 1000;
 
-/// The same in bytes of records.
+/// Bytes of records after which a probe ends.
 const BYTES_MAX: usize = 8 << 20;
 
 /// The events of an answer, of which the times need not match, or why there is none.
@@ -15,7 +15,7 @@ pub(in crate::machine) type Probed = Result<Vec<Event>, Refused>;
 #[derive(Debug, Default)]
 pub(super) struct Probe {
     filter: Option<Filter>,
-    /// The same without `since` and `until`.
+    /// The filter without `since` and `until`.
     timeless: Filter,
     request: Option<RequestId>,
     events: Vec<Event>,

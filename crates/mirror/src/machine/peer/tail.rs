@@ -24,11 +24,11 @@ const STORED_MAX: usize = 2000;
 
 #[derive(Debug)]
 enum State {
-    /// It is to be opened at this time.
+    /// The subscription is to be opened at this time.
     Closed {
         retry_at: Duration,
     },
-    /// Its `EOSE` is due.
+    /// The `EOSE` is due.
     Opening {
         id: RequestId,
         since: Duration,
@@ -49,6 +49,8 @@ struct Subscription {
     backoff: Backoff,
     /// The relay has refused or ended it, and nothing waits for it any more.
     refusal: Option<Refused>,
+    /// The subscription was live until that refusal, and was not tried again since.
+    was_live: bool,
 }
 
 impl Subscription {
@@ -76,7 +78,7 @@ pub(super) struct Tail {
     made_for: Option<ListLimits>,
     /// How often the number of filters in a request was halved.
     halvings: u32,
-    /// A subscription has opened after a pause, in which events may have been missed.
+    /// A subscription has opened after a pause, or is lost. Events may have been missed.
     has_gap: bool,
 }
 
@@ -199,7 +201,7 @@ impl Tail {
                 State::Opening { id, since, .. } if now >= since + eose_max => {
                     let text = "the upstream does not end the stored part of the live subscription";
                     client.trouble(text.to_owned());
-                    // It may be live nevertheless.
+                    // The subscription may be live nevertheless.
                     client.take_for_live(id);
                     subscription.state = State::Live { id, since: now };
                     self.has_gap |= subscription.refusal.take().is_some();
@@ -273,6 +275,7 @@ impl Tail {
                         state: State::Closed { retry_at: client.now() },
                         backoff: Backoff::default(),
                         refusal: None,
+                        was_live: false,
                     });
                 }
             }
@@ -330,6 +333,10 @@ impl Tail {
             return self.restart(client);
         }
         let subscription = &mut self.subscriptions[at];
+        // Once the subscription is lost for good, a catch-up shows whether the relay can still be read.
+        let is_live = matches!(subscription.state, State::Live { .. });
+        let was_live = std::mem::replace(&mut subscription.was_live, is_live);
+        self.has_gap |= if is_live { refused.kind == Refusal::Auth } else { was_live };
         subscription.state = if refused.kind == Refusal::Auth {
             State::Off
         } else {

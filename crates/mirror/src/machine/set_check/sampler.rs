@@ -10,13 +10,13 @@ use crate::machine::window::Window;
 /// The newest events by which a set is checked at least.
 pub(in crate::machine) const SAMPLE_EVENTS_MIN: u64 = 4;
 
-/// The same for a brief check. Samples are duplicates, and a collector takes them for each piece at each relay.
+/// The sample of a brief check. Samples are duplicates, and a collector takes them for each piece at each relay.
 pub(in crate::machine) const SAMPLE_EVENTS_BRIEF: u64 = 1;
 
-/// The same after that sample was empty. The newest events may be hidden.
+/// The sample after a brief one was empty. The newest events may be hidden.
 const SAMPLE_EVENTS_WIDE: u64 = 24;
 
-/// The same if the set is empty. A relay whose set is right sends none of them.
+/// The sample of a brief check if the set is empty. A relay whose set is right sends none of them.
 const SAMPLE_EVENTS_EMPTY_SET: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,0 +1,22 @@
+//! What `zeolite_mirror` offers of `zeolite_client`. `just check-api` does not follow names into other crates.
+
+use std::path::Path;
+use std::time::Duration;
+
+use zeolite_mirror::{
+    AddressError, ConnectionError, Connector, Proxy, RelayAddress, RelayLimits, split_filter,
+};
+use zeolite_proto::Filter;
+
+#[test]
+fn names_of_the_client_work_as_the_mirror_released_them() -> Result<(), ConnectionError> {
+    let address: Result<RelayAddress, AddressError> = RelayAddress::parse("ws://127.0.0.1:7447");
+    let connector =
+        Connector::new(address.expect("an address"), None::<&Path>, Duration::from_secs(1))?;
+    assert!(!connector.with_proxy(Proxy::default()).address.is_tls());
+    let limits =
+        RelayLimits { message_bytes_max: None, results_max: None, subscriptions_max: None };
+    assert_eq!(limits, RelayLimits::default());
+    assert_eq!(split_filter(&Filter::new().kinds(0..150)).len(), 2);
+    Ok(())
+}
