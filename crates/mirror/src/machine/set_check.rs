@@ -145,6 +145,11 @@ impl SetCheck {
 
     /// Learns from an answer to another question of the session.
     pub(super) fn observe(&mut self, answer: &[u8]) {
+        // The set that was compared must count, since a fault that has emptied it may be over later.
+        if self.bottom.is_none() && lists_nothing(answer) {
+            self.witnesses.note_whole_set(&[]);
+            return self.set_bottom(&[], Bound::INFINITY, false);
+        }
         let first = Ranges::new(answer).ok().and_then(|mut ranges| ranges.next());
         let Some(range) = first.filter(|_| self.bottom.is_none()) else { return };
         let Body::Ids(ids) = range.body else { return };
@@ -457,4 +462,12 @@ impl SetCheck {
             None => self.stage = Stage::Descend { below: Bound::INFINITY, rounds },
         }
     }
+}
+
+/// Whether an answer has several ranges, which cover everything and are all empty.
+fn lists_nothing(answer: &[u8]) -> bool {
+    let Ok(mut ranges) = Ranges::new(answer) else { return false };
+    let last = ranges.clone().skip(1).last();
+    last.is_some_and(|last| last.upper.is_infinity())
+        && ranges.all(|range| range.body == Body::Ids(&[]))
 }

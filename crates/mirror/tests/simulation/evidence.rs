@@ -459,3 +459,23 @@ fn lists_are_checked_although_the_relay_fails_at_first() {
         assert_eq!(is_success, stored == 250, "{stored} events after {seconds} s");
     }
 }
+
+/// The store has events, so the empty set comes as many empty ranges. After a lost connection, the check meets a
+/// sound set.
+#[test]
+fn set_that_an_outage_has_emptied_is_compared_again() {
+    let events = history(400, 10, &[1]);
+    let outage = Duration::ZERO..Duration::from_secs(1);
+    let behaviour = Behaviour { outage, style: Style::NoticeAndEose, ..Behaviour::default() };
+    let settings = Settings { filter: Filter::new().kinds([1]), ..once() };
+    zeolite_testkit::run_fixed_seeds(
+        "set_that_an_outage_has_emptied_is_compared_again",
+        60,
+        |rng| {
+            let behaviour = Behaviour { drops: 6, ..behaviour.clone() };
+            let mut simulator = mirror(settings.clone(), behaviour, &events, rng);
+            events[..200].iter().for_each(|event| _ = simulator.local.store.publish(event));
+            assert!(!simulator.end().is_success() || simulator.stored() == 400);
+        },
+    );
+}
