@@ -152,10 +152,11 @@ fn command_removes_the_events_of_strangers_first_also_from_a_backup() {
             "[policy]\nauthors_only = true\naccept_mentions = true\nauthors = [\"{member}\"]\n"
         ),
     );
+    let start = now();
     let mut events = Vec::new();
     for at in 0..100 {
         for (author, age) in [(0, 10 * DAY), (1, DAY)] {
-            let draft = factory.draft(author).at(now() - age - at).tag(&["p", &member]);
+            let draft = factory.draft(author).at(start - age - at).tag(&["p", &member]);
             events.push(draft.padded_to(7_000).build());
         }
     }
