@@ -38,7 +38,8 @@ fn fill(dir: &Path, count: u64) -> Vec<Value> {
             events.push(factory.draft(author).kind(7).at(time).build());
         }
     }
-    events.extend((0..10).map(|at| factory.note(1, now() - 10 * DAY - at, "old")));
+    let long_ago = now() - 10 * DAY;
+    events.extend((0..10).map(|at| factory.note(1, long_ago - at, "old")));
     client.publish_all(&events);
     relay.stop();
     events
