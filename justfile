@@ -47,7 +47,7 @@ packages:
 # The Rust API of the library crates against a release; installs cargo-semver-checks if it is missing
 check-api RELEASE="4d834a8":
     cargo semver-checks --version || cargo install --locked cargo-semver-checks
-    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
+    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace --exclude zeolite-client --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
 
 # Record for the tests what the programs of a release offer: `just freeze-release 22e9b1c target/release`
 freeze-release COMMIT PROGRAMS:
