@@ -211,7 +211,9 @@ impl<'a> Run<'a> {
             Measure::less("source CPU, us/event", "figures.source_cpu_us_per_event"),
             Measure { head: "sink memory, MB", ..MEMORY },
         ];
-        self.pairs(&[("sync", "NIP-77"), ("sync-paged", "paged `REQ`")], &measures)
+        let mechanisms =
+            [("sync-auto", "default"), ("sync", "NIP-77"), ("sync-paged", "paged `REQ`")];
+        self.pairs(&mechanisms, &measures)
     }
 
     fn slow_line(&self) -> anyhow::Result<Table> {

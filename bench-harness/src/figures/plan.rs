@@ -44,6 +44,7 @@ const STEPS: &[Step] = &[
     Step { scenario: "query-deflate", events: Some(MILLION), rounds: 1 },
     Step { scenario: "sync", events: Some(MILLION), rounds: 1 },
     Step { scenario: "sync-paged", events: Some(MILLION), rounds: 1 },
+    Step { scenario: "sync-auto", events: Some(MILLION), rounds: 1 },
 ];
 
 pub(super) fn scenarios() -> anyhow::Result<Vec<Scenario>> {
