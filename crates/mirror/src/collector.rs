@@ -15,6 +15,7 @@
 //! - A restore sends only what `own_events` lets go, and only when the scheduler has cleared the person.
 
 mod confirm;
+mod failure;
 mod job;
 mod lists;
 mod live;
@@ -41,6 +42,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_client::Connector;
 use zeolite_proto::{PubKey, Timestamp};
 
+use self::failure::LocalFailure;
 use self::lists::{ListReader, Lists};
 use self::notes::Notes;
 use self::own_events::OwnEvents;
@@ -94,7 +96,7 @@ pub(crate) async fn run<S: LocalStore>(
     let _counted = pool.add_collector();
     let mut collector = match Collector::new(&run, &pool).await {
         Ok(collector) => collector,
-        Err(why) => return Summary { end: End::LocalFailed(why), counts: Counts::default() },
+        Err(failure) => return Summary { end: failure.into(), counts: Counts::default() },
     };
     let store = collector.records.as_ref().map(|records| records.store().clone());
     let first_seq = store.as_ref().map(|store| store.last_seq());
@@ -115,7 +117,7 @@ pub(crate) async fn run<S: LocalStore>(
 }
 
 impl Collector {
-    async fn new<S: LocalStore>(run: &Run<S>, pool: &Pool) -> Result<Self, String> {
+    async fn new<S: LocalStore>(run: &Run<S>, pool: &Pool) -> Result<Self, LocalFailure> {
         let settings = run.settings.clone();
         settings.check_people()?;
         let records = match &run.target {
@@ -124,24 +126,25 @@ impl Collector {
         };
         let lists = match &records {
             _ if settings.people.is_empty() => None,
-            Some(it) => {
-                Some(ListReader::new(it.store().clone(), &settings.people, settings.follows))
+            Some(records) => {
+                Some(ListReader::new(records.store().clone(), &settings.people, settings.follows))
             }
-            None => return Err("people are collected into a store, which keeps their lists".into()),
+            None => return Err(LocalFailure::NoStore),
         };
         let own = match &records {
             Some(records) if lists.is_some() => {
                 let store = records.store().clone();
                 let settings = settings.clone();
                 let opening = spawn_blocking(move || OwnEvents::open(store, &settings));
-                Some(Arc::new(opening.await.map_err(|error| error.to_string())?))
+                Some(Arc::new(opening.await?))
             }
             _ => None,
         };
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = settings.name.clone();
         let notes = load_notes(records.clone(), name.clone(), wall).await;
-        let login = run.signer.as_ref().and_then(|it| PubKey::from_hex(&login_key(it)).ok());
+        let login =
+            run.signer.as_ref().and_then(|signer| PubKey::from_hex(&login_key(signer)).ok());
         let now = Instant::now();
         Ok(Self {
             name,
@@ -175,8 +178,8 @@ impl Collector {
         loop {
             let is_report_due = Instant::now() >= self.report_at;
             if Instant::now() >= self.review_at {
-                if let Err(why) = self.review(is_report_due).await {
-                    return End::LocalFailed(why);
+                if let Err(failure) = self.review(is_report_due).await {
+                    return failure.into();
                 }
                 has_news = false;
                 if self.scheduler.is_done(self.now()) {
@@ -217,7 +220,7 @@ impl Collector {
         }
     }
 
-    async fn review(&mut self, is_thorough: bool) -> Result<(), String> {
+    async fn review(&mut self, is_thorough: bool) -> Result<(), LocalFailure> {
         let began = Instant::now();
         let lists = self.read_lists(is_thorough).await?;
         let (sockets, catch_ups) = self.pool.collector_budget();
@@ -233,7 +236,7 @@ impl Collector {
         Ok(())
     }
 
-    async fn count_held_events(&mut self) -> Result<(), String> {
+    async fn count_held_events(&mut self) -> Result<(), LocalFailure> {
         if let (Some(own), Some(filters)) = (&self.own, self.scheduler.take_due_count()) {
             let anyway = self.restore_anyway;
             let held = own.read(move |own| own.held_events(&filters, anyway)).await?;
@@ -242,14 +245,13 @@ impl Collector {
         Ok(())
     }
 
-    async fn read_lists(&mut self, is_thorough: bool) -> Result<Option<Lists>, String> {
+    async fn read_lists(&mut self, is_thorough: bool) -> Result<Option<Lists>, LocalFailure> {
         let Some(mut reader) = self.lists.take() else { return Ok(None) };
         let now = Timestamp(self.now().as_secs());
         let reading = spawn_blocking(move || (reader.read_if_changed(now, is_thorough), reader));
-        let failed = |why: String| format!("the stored lists cannot be read: {why}");
-        let (lists, reader) = reading.await.map_err(|error| failed(error.to_string()))?;
+        let (lists, reader) = reading.await?;
         self.lists = Some(reader);
-        lists.map_err(|error| failed(error.to_string()))
+        Ok(lists?)
     }
 
     fn report(&self, single_copies: Option<&HashMap<u32, u64>>) -> Progress {

@@ -209,6 +209,25 @@ fn filter_texts(value: &Value) -> Option<Vec<String>> {
     Some(filters.iter().map(ToString::to_string).collect())
 }
 
+/// Why the settings about people do not fit the others.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum PeopleConflict {
+    #[error("{setting} needs people; name them by their keys")]
+    NoPeople { setting: &'static str },
+    #[error("{setting} needs {other}")]
+    Needs { setting: &'static str, other: &'static str },
+    #[error("people are only collected, so leave out dir; restore sends their own events back")]
+    Direction,
+    #[error(
+        "people are found by their stored lists, so leave out live_only; since bounds the past"
+    )]
+    LiveOnly,
+    #[error("people are found by lists that must be stored first, so leave out --dry-run")]
+    DryRun,
+    #[error("people take the place of authors and #p; leave those out of the filter")]
+    FilterNamesPeople,
+}
+
 /// Reads what to mirror. An unknown member is an error, since without it the filter would match
 /// more than was meant. So is an age, which would make it another filter at each start.
 fn read_filter(text: &str) -> Result<Filter, String> {
@@ -255,7 +274,7 @@ impl Settings {
         if self.up_plugin.is_some() && !self.dir.is_up() && !self.restore {
             return Err("up_plugin needs dir = \"up\" or \"both\", or restore".to_owned());
         }
-        self.check_people()?;
+        self.check_people().map_err(|conflict| conflict.to_string())?;
         let mut seen = HashSet::new();
         self.urls.retain(|address| seen.insert(address.url().to_owned()));
         if let Some(first) = self.urls.first() {
@@ -290,9 +309,9 @@ impl Settings {
     }
 
     /// Fails if a setting about people is given without them, or one that cannot work with them.
-    pub(crate) fn check_people(&self) -> Result<(), String> {
+    pub(crate) fn check_people(&self) -> Result<(), PeopleConflict> {
         if self.restore_anyway != RestoreAnyway::None && !self.restore {
-            return Err("restore_anyway needs restore".to_owned());
+            return Err(PeopleConflict::Needs { setting: "restore_anyway", other: "restore" });
         }
         if self.people.is_empty() {
             let given = [
@@ -303,27 +322,26 @@ impl Settings {
                 ("auth_at", self.auth_at != AuthAt::default()),
             ];
             return match given.into_iter().find(|(_, is_given)| *is_given) {
-                Some((name, _)) => Err(format!("{name} needs people; name them by their keys")),
+                Some((setting, _)) => Err(PeopleConflict::NoPeople { setting }),
                 None => Ok(()),
             };
         }
         let names_people = |filter: &Filter| {
             filter.authors.is_some() || filter.tags.iter().any(|tag| tag.letter == b'p')
         };
-        let fault = if self.dir != Direction::Down {
-            "people are only collected, so leave out dir; restore sends their own events back"
+        if self.dir != Direction::Down {
+            Err(PeopleConflict::Direction)
         } else if self.live_only {
-            "people are found by their stored lists, so leave out live_only; since bounds the past"
+            Err(PeopleConflict::LiveOnly)
         } else if self.dry_run && !self.restore {
-            "people are found by lists that must be stored first, so leave out --dry-run"
+            Err(PeopleConflict::DryRun)
         } else if self.all_filters().iter().any(names_people) {
-            "people take the place of authors and #p; leave those out of the filter"
+            Err(PeopleConflict::FilterNamesPeople)
         } else if self.auth_at != AuthAt::Named && self.auth_key_file.is_none() {
-            "auth_at needs auth_key_file"
+            Err(PeopleConflict::Needs { setting: "auth_at", other: "auth_key_file" })
         } else {
-            return Ok(());
-        };
-        Err(fault.to_owned())
+            Ok(())
+        }
     }
 
     /// The upstreams that the settings name: `urls`, or else `url`.

@@ -40,7 +40,7 @@ pub(super) async fn visit<S: LocalStore>(
         match checking.await {
             Ok(true) => {}
             Ok(false) => return Ended::without_call(End::Converged),
-            Err(why) => return Ended::without_call(End::LocalFailed(why)),
+            Err(failure) => return Ended::without_call(failure.into()),
         }
     }
     run_anonymously(run, own, LocalView::WithoutUnconfirmed, stop).await

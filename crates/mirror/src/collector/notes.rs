@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn file_of_version_1_is_read() {
         let json = br#"{"version":1,"relays":{"KEY":{"failure":{"fault":{"Moved":"wss://b.example"},
-            "reason":"301","count":2,"since":5,"retry_at":9},"batches":[["Events",[7]]],"planned_on":0}}}"#;
+            "reason":"301","count":2,"since":5,"retry_at":9},"batches":[["Events",[7]],["Versions",[7]]],"planned_on":0}}}"#;
         let json = String::from_utf8_lossy(json).replace("KEY", &digest("wss://a.example"));
         let notes = Notes::read(json.as_bytes(), Duration::ZERO).expect("notes");
         let relay = notes.get("wss://a.example").expect("the relay");

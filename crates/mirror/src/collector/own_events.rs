@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use tokio::task::spawn_blocking;
 use zeolite_proto::{EventId, EventRef, Filter, PubKey, Timestamp};
 use zeolite_reconcile::{SetItem, SortedSet};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
+use super::failure::{LocalFailure, read_store};
 use super::public_ids::PublicIds;
 use crate::machine::ReconcileError;
 use crate::net::LocalSet;
@@ -158,11 +158,9 @@ impl OwnEvents {
     pub(super) async fn read<T: Send + 'static>(
         self: &Arc<Self>,
         reading: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, LocalFailure> {
         let own = Arc::clone(self);
-        let failed = |why: String| format!("the people's events cannot be read: {why}");
-        let read = spawn_blocking(move || reading(&own)).await;
-        read.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))
+        read_store(move || reading(&own)).await
     }
 }
 

@@ -40,8 +40,6 @@ pub(super) trait Experience {
     fn is_looked_up(&self, person: &PubKey) -> bool;
     fn is_down(&self, url: &str) -> bool;
     fn moved_to(&self, url: &str) -> Option<&str>;
-    /// Whether this named relay has refused filters without kinds.
-    fn needs_kinds(&self, url: &str) -> bool;
 }
 
 /// One relay of a plan.
@@ -164,11 +162,7 @@ impl<'a> Planner<'a> {
         let has_list = add(Topic::Events, &lists.write);
         let mut lacking = if has_list { vec![] } else { vec![Topic::Events] };
         if is_own && self.settings.restore {
-            for address in self.settings.upstreams() {
-                let needs_kinds = self.experience.needs_kinds(address.url());
-                let topic = if needs_kinds { Topic::Versions } else { Topic::Events };
-                self.route(address).wants.insert((topic, person));
-            }
+            self.add_to_named(Topic::Events, person);
         }
         let has_inboxes = match self.settings.inboxes {
             Inboxes::All => true,

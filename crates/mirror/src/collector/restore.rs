@@ -26,7 +26,7 @@ pub(super) async fn visit<S: LocalStore>(
     let Sendable { compared, uncompared } =
         match own.read(move |own| Sendable::find(own, &settings)).await {
             Ok(sendable) => sendable,
-            Err(why) => return Ended::without_call(End::LocalFailed(why)),
+            Err(failure) => return Ended::without_call(failure.into()),
         };
     let mut ended = run.with_store(|store| Restored { store, own, ids: compared }).run(stop).await;
     if ended.summary.end == End::DryRun {

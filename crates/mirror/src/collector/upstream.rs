@@ -11,7 +11,7 @@ use super::job::{Job, Task};
 use super::notes::{Fault, RelayNotes};
 use super::planner::Route;
 use super::wants::{Topic, Wants, count_people};
-use crate::machine::{Cause, Finding, UpstreamReport, UpstreamState};
+use crate::machine::{UpstreamReport, UpstreamState};
 
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
@@ -22,8 +22,6 @@ pub(super) struct Upstream {
     pub is_named: bool,
     pub is_own: bool,
     pub is_open: bool,
-    /// The relay has refused a filter for its lack of kinds, as some indexers do.
-    pub needs_kinds: bool,
     pub forbidden: Option<String>,
     /// The people whose events go back there once they are cleared.
     pub restores: Wants,
@@ -59,7 +57,6 @@ impl Upstream {
             is_named: route.is_named,
             is_own: false,
             is_open: false,
-            needs_kinds: false,
             forbidden: None,
             restores: Wants::new(),
             is_ours: true,
@@ -114,21 +111,6 @@ impl Upstream {
         } else {
             self.jobs.remove(&task);
         }
-    }
-
-    /// True the first time that the relay has refused to be collected, and has named kinds as the reason.
-    /// The job then begins anew, with the wants of the next plan.
-    pub(super) fn learn_need_of_kinds(&mut self, now: Duration) -> bool {
-        let Some(job) = self.jobs.get_mut(&Task::Collect) else { return false };
-        let is_about_kinds =
-            |finding: &Finding| finding.cause == Cause::Refused && finding.what.contains("kind");
-        if self.needs_kinds || !job.findings().iter().any(is_about_kinds) {
-            return false;
-        }
-        self.needs_kinds = true;
-        job.result = None;
-        job.due_at = now;
-        true
     }
 
     /// The jobs that decide its state. A relay that refuses to confirm has withheld nothing from the copy.

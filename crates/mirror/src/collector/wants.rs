@@ -4,7 +4,6 @@
 //! of a batch stays valid. New people form new batches.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{Filter, Kind, PubKey};
@@ -23,21 +22,16 @@ const SPARE_BATCHES_LEFT: usize = 1;
 
 const DELETIONS: [u16; 2] = [Kind::DELETION.0, Kind::VANISH.0];
 
-/// The replaceable kinds that indexers keep: profiles, contact lists, and the lists and sets of NIP-51.
-const INDEXED_KINDS: [RangeInclusive<u16>; 5] =
-    [0..=0, 3..=3, 10_000..=10_030, 10_050..=10_050, 30_000..=30_030];
-
 /// What is wanted of a person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Topic {
     /// Their lists of relays.
     Lists,
-    /// Their own events.
+    /// Their own events. Notes on disk may have the other name.
+    #[serde(alias = "Versions")]
     Events,
     Mentions,
     GiftWraps,
-    /// Their deletions, profile and lists: what a restore needs of an indexer.
-    Versions,
 }
 
 pub(super) type Want = (Topic, PubKey);
@@ -160,10 +154,6 @@ impl Selector {
                 .filter(|it| it.kinds.as_ref().is_none_or(|kinds| kinds.contains(&Kind::GIFT_WRAP)))
                 .map(|template| template.kinds([Kind::GIFT_WRAP.0]).tag('p', people))
                 .collect(),
-            Topic::Versions => {
-                let kinds = INDEXED_KINDS.into_iter().flatten().chain(DELETIONS);
-                vec![Filter::new().authors(people).kinds(kinds)]
-            }
         };
         // The newest lists are on the write relays, whatever else is collected there.
         if topic == Topic::Lists || (topic == Topic::Events && !self.is_unfiltered()) {

@@ -28,10 +28,6 @@ impl Experience for Known {
     fn moved_to(&self, url: &str) -> Option<&str> {
         self.moved.iter().find(|(from, _)| *from == url).map(|(_, to)| *to)
     }
-
-    fn needs_kinds(&self, _: &str) -> bool {
-        false
-    }
 }
 
 fn settings() -> Settings {

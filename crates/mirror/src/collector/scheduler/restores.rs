@@ -93,12 +93,11 @@ impl Scheduler {
         self.restores.cleared.clear();
         self.restores.is_judged = false;
         let own = self.own_wants();
-        let versions: Wants = own.iter().map(|(_, person)| (Topic::Versions, *person)).collect();
         for (task, job) in self.upstreams.values_mut().flat_map(|upstream| &mut upstream.jobs) {
             match task {
                 Task::Confirm => job.repeat(&own, now),
                 Task::Collect if self.settings.restore && job.visit.is_none() => {
-                    job.added.extend(own.union(&versions).filter(|want| job.wants.contains(want)));
+                    job.added.extend(own.intersection(&job.wants));
                 }
                 _ => {}
             }

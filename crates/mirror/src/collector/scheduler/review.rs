@@ -45,10 +45,6 @@ impl Experience for Known<'_> {
         upstream.map_or_else(|| self.failure(url).is_some(), Upstream::is_down)
     }
 
-    fn needs_kinds(&self, url: &str) -> bool {
-        self.scheduler.upstreams.get(url).is_some_and(|upstream| upstream.needs_kinds)
-    }
-
     fn moved_to(&self, url: &str) -> Option<&str> {
         let is_recent = |failure: &&Failure| self.now.as_secs() < failure.retry_at;
         match &self.failure(url).filter(is_recent)?.fault {
@@ -71,11 +67,6 @@ impl Scheduler {
         self.needs_plan |= std::mem::replace(&mut self.room, room) != room;
         self.needs_plan |= now >= self.planned_at + PLAN_AGE_MAX;
         self.end_lookups(now);
-        if self.settings.restore {
-            for upstream in self.upstreams.values_mut().filter(|upstream| upstream.is_named) {
-                self.needs_plan |= upstream.learn_need_of_kinds(now);
-            }
-        }
         if let Some(lists) = lists.filter(|lists| *lists != self.lists) {
             self.set_lists(lists);
         }

@@ -1,0 +1,32 @@
+//! Why a collector cannot go on, whatever its relays do.
+
+use tokio::task::spawn_blocking;
+use zeolite_store::ReadError;
+
+use crate::machine::End;
+use crate::settings::PeopleConflict;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LocalFailure {
+    #[error(transparent)]
+    Settings(#[from] PeopleConflict),
+    #[error("people are collected into a store, which keeps their lists")]
+    NoStore,
+    #[error("the store cannot be read: {0}")]
+    Read(#[from] ReadError),
+    #[error("the store cannot be read: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+impl From<LocalFailure> for End {
+    fn from(failure: LocalFailure) -> Self {
+        Self::LocalFailed(failure.to_string())
+    }
+}
+
+/// Reads the store on a thread that may block.
+pub(super) async fn read_store<T: Send + 'static>(
+    reading: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
+) -> Result<T, LocalFailure> {
+    Ok(spawn_blocking(reading).await??)
+}
