@@ -73,7 +73,7 @@ pub enum Ending {
         hint: EoseHint,
         is_clean: bool,
     },
-    /// The same request may be answered later. The client waits meanwhile.
+    /// The relay may answer this request later. The client waits meanwhile.
     Again(Refusal),
     Refused(Refused),
 }

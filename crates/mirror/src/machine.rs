@@ -69,6 +69,7 @@ use peer::Peer;
 use schedule::Schedule;
 use scope::Scope;
 use strategy::Strategy;
+pub(crate) use strategy::Subject;
 use transfers::{Origin, Transfers};
 use verdict::{Evidence, Observation};
 

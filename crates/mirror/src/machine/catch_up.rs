@@ -30,7 +30,7 @@ use super::peer::{DownloadEvent, PageEvent, Probed, SessionEvent};
 use super::progress::Cause;
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
-use super::strategy::{Effort, Strategy};
+use super::strategy::{Effort, Strategy, Subject};
 use super::verdict::Observation;
 use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
@@ -129,9 +129,9 @@ impl CatchUp {
         self.has_succeeded
     }
 
-    pub(super) fn note_result(&mut self, is_success: bool) {
+    pub(super) fn note_result(&mut self, is_success: bool, subject: Subject) {
         self.has_succeeded = is_success;
-        if is_success && self.scope.is_selection() {
+        if is_success && subject == Subject::People {
             self.completed.extend(self.planned.drain(..));
             self.completed_paged.append(&mut self.paged);
         }
@@ -200,15 +200,17 @@ impl CatchUp {
         }
         self.planned_for = work.peer.known().lists();
         let mut windows = self.windows(&[Role::Main]);
+        let is_for_people = work.strategy.subject == Subject::People;
         let mut people_max = 0;
-        if self.scope.is_selection() {
-            let people = |window: &Window| window.piece.members().map_or(0, |it| it.people.len());
+        if is_for_people {
+            let people =
+                |window: &Window| window.piece.members().map_or(0, |members| members.people.len());
             windows.sort_by_key(|window| std::cmp::Reverse(people(window)));
             people_max = windows.first().map_or(0, people);
         }
         let habits = work.peer.known().habits();
         // A check may prove nothing. A collector repeats such a one only at audits.
-        let can_wait = self.scope.is_selection()
+        let can_wait = is_for_people
             && matches!(self.occasion, Occasion::Return | Occasion::Addition)
             && self.stopped_checks == 0
             && habits.lists == self.planned_for;
@@ -316,7 +318,7 @@ impl CatchUp {
         let audit_s =
             if let Occasion::Audit(seconds) = self.occasion { Some(seconds) } else { None };
         let mut effort = Effort::Full;
-        if self.scope.is_selection() {
+        if work.strategy.subject == Subject::People {
             work.coverage.inherit(&self.paged, work.peer.wall());
             effort = self.effort(work.strategy);
         }

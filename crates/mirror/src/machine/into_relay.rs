@@ -333,7 +333,8 @@ impl IntoRelay {
         match step {
             ReconcileStep::Start { filter, frame_bytes_max } => {
                 let window = Window::new(&filter, Role::Main).filter(|_| self.is_source);
-                let check = window.map(|it| SetCheck::new(it, SAMPLE_EVENTS, false, &self.peer));
+                let check =
+                    window.map(|window| SetCheck::new(window, SAMPLE_EVENTS, false, &self.peer));
                 let needs_check = check.is_some();
                 self.comparison = Some(Comparison {
                     id,

@@ -15,13 +15,13 @@ mod probe;
 mod receive;
 mod session;
 mod tail;
+mod work;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_client::{
-    Action, Asker, Backoff, Client, Knowledge, Refusal, Refused, RelayLimits, Upload, UploadEvent,
+    Action, Asker, Backoff, Client, Knowledge, Refusal, RelayLimits, Upload, UploadEvent,
     UploadLimits, wire,
 };
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
@@ -36,12 +36,10 @@ pub(super) use self::probe::Probed;
 use self::session::Session;
 pub(super) use self::session::SessionEvent;
 use self::tail::Tail;
-use super::claims::Claimant;
 use super::interface::Effect;
 use super::limits::SHARE_EVENTS_MIN;
-use super::scope::{Scope, is_gift_wraps};
-use super::strategy::Strategy;
-use super::window::{Role, Window};
+use super::scope::Scope;
+use super::window::Role;
 use crate::settings::Settings;
 
 /// How long a relay that has never answered may be silent after `NEG-OPEN` until a request shows whether it works.
@@ -440,179 +438,6 @@ impl Peer {
         ];
         let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(client));
         deadlines.filter(|at| self.is_up() && *at > self.now()).min()
-    }
-}
-
-/// The work.
-impl Peer {
-    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
-        self.download.share(claimant);
-    }
-
-    pub(super) fn set_strategy(&mut self, strategy: &Strategy) {
-        self.tail.set_eose_max(strategy.tail_eose_max);
-        self.first_answer_max = strategy.first_answer_max;
-    }
-
-    /// Whether no other machine downloads into the same local side.
-    pub(super) fn is_alone(&self) -> bool {
-        self.download.is_alone()
-    }
-
-    pub(super) fn has_key(&self) -> bool {
-        self.has_key
-    }
-
-    pub(super) fn set_scope(&mut self, scope: Scope) {
-        self.scope = scope;
-    }
-
-    pub(super) fn is_changing_tail(&self) -> bool {
-        self.tail.is_changing()
-    }
-
-    pub(super) fn is_live_refused(&self) -> bool {
-        self.tail.is_refused()
-    }
-
-    /// Gives back the memory of a catch-up.
-    pub(super) fn shrink(&mut self) {
-        self.download.shrink();
-        self.events.shrink_to_fit();
-    }
-
-    /// Subscribes to new events, on this connection and on all later ones.
-    pub(super) fn follow(&mut self) {
-        self.tail.follow(self.scope.live_filters());
-    }
-
-    /// The time of day until which every new event has arrived, if the live subscription is whole.
-    pub(super) fn followed_until(&self) -> Option<Timestamp> {
-        self.tail.is_whole().then(|| self.wall_at(self.heard_at))
-    }
-
-    /// The relay's words if it has left events out of an answer for want of a login.
-    pub(super) fn redaction(&self) -> Option<&str> {
-        self.client.redaction()
-    }
-
-    pub(super) fn live_refusal(&self) -> Option<&Refused> {
-        // A collector's refused gift wraps have a note of their own.
-        self.tail.refusal(|filter| !self.scope.is_selection() || !is_gift_wraps(filter))
-    }
-
-    /// Begins a NIP-77 session. Returns the most bytes that its messages may have.
-    pub(super) fn begin_session(&mut self, filter: Filter) -> usize {
-        self.session.begin(filter, &mut self.client)
-    }
-
-    pub(super) fn ask(&mut self, question: Vec<u8>) {
-        self.session.ask(question);
-    }
-
-    pub(super) fn is_session_answered(&self) -> bool {
-        self.session.is_answered()
-    }
-
-    /// The relay's words when it ended the latest session.
-    pub(super) fn session_refusal(&self) -> Option<String> {
-        self.session.refusal()
-    }
-
-    /// Ends the session, and the probe that belongs to it.
-    pub(super) fn close_session(&mut self) {
-        self.session.close(&mut self.client);
-        self.probe.cancel(&mut self.client);
-    }
-
-    pub(super) fn probe(&mut self, filter: Filter) {
-        self.probe.begin(filter, &mut self.client);
-    }
-
-    /// False if there is no room for the id.
-    pub(super) fn fetch(&mut self, id: EventId) -> bool {
-        self.download.push(id)
-    }
-
-    /// Asks whether the relay has an event. False if there is no room for the id.
-    pub(super) fn look_up(&mut self, id: EventId) -> bool {
-        self.lookup.push(id)
-    }
-
-    pub(super) fn read(&mut self, window: Window, options: PageOptions) {
-        self.paging.read(window, options);
-    }
-
-    pub(super) fn skim(&mut self, window: Window, budget: usize) {
-        self.paging.skim(window, budget);
-    }
-
-    /// Has an event of the local side read and sent. False if there is no room for the id.
-    pub(super) fn send_stored(&mut self, id: EventId) -> bool {
-        self.upload.push(id)
-    }
-
-    pub(super) fn take_stored(&mut self, ids: &[EventId], found: Vec<Option<Event>>) {
-        self.upload.take_read(ids, found);
-    }
-
-    pub(super) fn send(&mut self, event: Event) {
-        self.upload.push_event(event);
-    }
-
-    /// True if it was sent.
-    pub(super) fn send_ephemeral(&mut self, event: &Event) -> bool {
-        self.upload.send_ephemeral(event, &mut self.client)
-    }
-
-    /// Whether the events that wait to be sent stay below this multiple of their bound.
-    pub(super) fn may_queue(&self, times: usize) -> bool {
-        self.upload.has_room(times)
-    }
-
-    /// Ids that wait to be fetched, and events that a catch-up waits to be sent.
-    pub(super) fn waiting(&self) -> (usize, usize) {
-        (self.download.waiting(), self.upload.catch_up_events())
-    }
-
-    /// Whether there is room for what another answer or page may list.
-    pub(super) fn has_room(&self) -> bool {
-        let (down, up) = self.waiting();
-        down.max(up) <= self.waiting_ids_max / 2
-    }
-
-    pub(super) fn is_paging(&self) -> bool {
-        !self.paging.is_idle()
-    }
-
-    /// Whether everything that a catch-up has asked for is done.
-    pub(super) fn is_idle(&self) -> bool {
-        self.download.is_idle()
-            && self.lookup.is_idle()
-            && self.paging.is_idle()
-            && self.upload.catch_up_events() == 0
-    }
-
-    pub(super) fn stop_paging(&mut self) {
-        self.paging.clear(&mut self.client);
-    }
-
-    pub(super) fn stop_fetching(&mut self) {
-        self.download.clear(&mut self.client);
-    }
-
-    /// Drops what a catch-up has asked for, but for the events that are being fetched or sent.
-    pub(super) fn cancel(&mut self) {
-        self.close_session();
-        self.stop_paging();
-        self.lookup.clear(&mut self.client);
-        self.upload.clear_waiting();
-    }
-
-    pub(super) fn cancel_all(&mut self) {
-        self.cancel();
-        self.stop_fetching();
-        self.upload.clear();
     }
 }
 

@@ -5,6 +5,7 @@ use zeolite_proto::Event;
 use super::into_relay::IntoEvent;
 use super::peer::{DownloadEvent, PageEvent, PeerEvent, SessionEvent};
 use super::progress::{Cause, End};
+use super::strategy::Subject;
 use super::transfers::Origin;
 use super::verdict::Observation;
 use super::{ConnectionState, Machine};
@@ -67,7 +68,8 @@ impl Machine {
             }
             PeerEvent::LoggedIn => self.logged_in(),
             // A collector's key is for all relays, and it reads each as far as that relay lets it.
-            PeerEvent::LoginRefused { is_served: true, .. } if self.scope.is_selection() => {}
+            PeerEvent::LoginRefused { is_served: true, .. }
+                if self.strategy.subject == Subject::People => {}
             PeerEvent::LoginRefused { text, is_served: true } => self.refused_login = Some(text),
             PeerEvent::LoginRefused { text, .. } if self.settings.is_bounded() => {
                 self.evidence.add(Observation::LoginRefused(text.clone()));
@@ -105,7 +107,7 @@ impl Machine {
 
     fn take_page(&mut self, event: PageEvent) {
         // Refused gift wraps are tried by pages too, whatever the method for all else.
-        let is_compared = self.scope.is_selection()
+        let is_compared = self.strategy.subject == Subject::People
             && self.evidence.first(Cause::NoNegentropy).is_none()
             && self.evidence.first(Cause::Contradicted).is_none();
         if !is_compared || self.progress.method.is_none() {

@@ -79,11 +79,6 @@ impl Scope {
         scope
     }
 
-    /// Whether a collector has selected it, by people.
-    pub(super) fn is_selection(&self) -> bool {
-        self.followed.is_some()
-    }
-
     /// Whether it has every filter of the other.
     pub(super) fn includes(&self, other: &Self) -> bool {
         other.filters.iter().all(|filter| self.filters.contains(filter))
@@ -159,7 +154,9 @@ impl Scope {
     }
 
     pub(super) fn has_private_kinds(&self) -> bool {
-        self.of(Role::Main).chain(self.of(Role::Private)).any(|it| private_part(it).is_some())
+        self.of(Role::Main)
+            .chain(self.of(Role::Private))
+            .any(|filter| private_part(filter).is_some())
     }
 
     /// Whether deletions by the authors of mirrored events are left behind.
@@ -167,9 +164,10 @@ impl Scope {
         let is_stored = |filter: &Filter| {
             filter.kinds.iter().flatten().any(|kind| !kind.is_ephemeral() && *kind != Kind::VANISH)
         };
-        !self.is_selection()
-            && self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
-            && !self.of(Role::Main).any(|it| it.authors.is_none() && admits(it, Kind::DELETION))
+        let has_all_deletions =
+            |filter: &Filter| filter.authors.is_none() && admits(filter, Kind::DELETION);
+        self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
+            && !self.of(Role::Main).any(has_all_deletions)
     }
 }
 
@@ -184,7 +182,8 @@ pub(super) fn is_gift_wraps(filter: &Filter) -> bool {
 
 /// The filter with only its private kinds; `None` if it has none.
 pub(super) fn private_part(filter: &Filter) -> Option<Filter> {
-    let kinds: Box<[Kind]> = PRIVATE_KINDS.into_iter().filter(|it| admits(filter, *it)).collect();
+    let kinds: Box<[Kind]> =
+        PRIVATE_KINDS.into_iter().filter(|kind| admits(filter, *kind)).collect();
     (!kinds.is_empty()).then(|| Filter { kinds: Some(kinds), ..filter.clone() })
 }
 
@@ -202,7 +201,7 @@ fn deletions(filter: &Filter, with_vanish: bool) -> Option<Filter> {
         }
         Filter { authors: filter.authors.clone(), kinds: Some(kinds.into()), ..Filter::default() }
     } else {
-        let kinds = [Kind::DELETION, Kind::VANISH].into_iter().filter(|it| admits(filter, *it));
+        let kinds = [Kind::DELETION, Kind::VANISH].into_iter().filter(|kind| admits(filter, *kind));
         Filter { kinds: Some(kinds.collect()), ..filter.clone() }
     };
     (!deletions.matches_nothing()).then_some(deletions)

@@ -42,7 +42,7 @@ impl Machine {
         self.peer.pump(self.transfers.room());
         self.is_stale |= self.take_peer_events();
         let is_settled =
-            self.peer.is_settled() && self.into.as_ref().is_none_or(|it| it.is_settled());
+            self.peer.is_settled() && self.into.as_ref().is_none_or(|into| into.is_settled());
         if self.connection != ConnectionState::Up || !is_settled {
             return;
         }
@@ -109,7 +109,7 @@ impl Machine {
             self.evidence.add(Observation::LoginRefused(text.clone()));
         }
         let end = self.conclude();
-        self.catch_up.note_result(end.is_success());
+        self.catch_up.note_result(end.is_success(), self.strategy.subject);
         if self.settings.is_bounded() {
             return self.finish(end);
         }
@@ -133,13 +133,14 @@ impl Machine {
     /// Publishes the findings, and returns the result.
     fn conclude(&mut self) -> End {
         let mut evidence = self.evidence.clone();
-        if let Some(refused) = self.peer.live_refusal() {
+        if let Some(refused) = self.peer.live_refusal(self.strategy.subject) {
             evidence.add(Observation::LiveRefused(refused.text.clone()));
         }
         if let Some(text) = self.peer.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
         }
-        let (end, findings) = conclude(&self.settings, &self.scope, &evidence);
+        let (end, findings) =
+            conclude(&self.settings, self.strategy.subject, &self.scope, &evidence);
         self.progress.findings = findings;
         end
     }

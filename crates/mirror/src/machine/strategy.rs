@@ -26,8 +26,18 @@ pub(super) enum Effort {
     Brief,
 }
 
+/// What a machine copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// The filters of the settings, which never change.
+    Filters,
+    /// A collector's selections of people, which change while the machine runs.
+    People,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Strategy {
+    pub subject: Subject,
     pub compare_mode: CompareMode,
     /// Audits always have the full effort.
     pub effort_between_audits: Effort,
@@ -51,6 +61,7 @@ impl Strategy {
             _ => CompareMode::Whole,
         };
         Self {
+            subject: Subject::Filters,
             compare_mode,
             effort_between_audits: Effort::Full,
             tail_eose_max: Duration::from_secs(20),
@@ -63,7 +74,12 @@ impl Strategy {
     /// The collector decides when to try again, and waits for the `EOSE` at each change of its plan. Outlines need
     /// a store, which tells when it has lost events. Pages would bring what other upstreams have brought.
     /// `is_listed` unless the user has named the relay.
-    pub(super) fn of_visit(settings: &Settings, has_store: bool, is_listed: bool) -> Self {
+    pub(super) fn of_visit(
+        settings: &Settings,
+        subject: Subject,
+        has_store: bool,
+        is_listed: bool,
+    ) -> Self {
         let compare_mode = match settings.dir {
             _ if !has_store => CompareMode::Whole,
             Direction::Up => CompareMode::OwnRanges,
@@ -71,6 +87,7 @@ impl Strategy {
             _ => CompareMode::Whole,
         };
         Self {
+            subject,
             compare_mode,
             effort_between_audits: Effort::Brief,
             tail_eose_max: Duration::from_secs(2),

@@ -12,6 +12,7 @@ use super::peer::Flaw;
 use super::progress::{Cause, End, Finding};
 use super::scope::Scope;
 use super::span::Span;
+use super::strategy::Subject;
 use crate::settings::{Direction, Mode, Settings};
 
 /// Observations of one cause that are kept. Further ones are only counted.
@@ -181,6 +182,7 @@ impl Evidence {
 /// The result, and all that its user should know, the gravest first.
 pub(super) fn conclude(
     settings: &Settings,
+    subject: Subject,
     scope: &Scope,
     evidence: &Evidence,
 ) -> (End, Vec<Finding>) {
@@ -188,14 +190,14 @@ pub(super) fn conclude(
         Cause::NoNegentropy | Cause::LargeSet => settings.mode == Mode::Negentropy,
         Cause::PrivateKinds => settings.dir.is_down() && scope.has_private_kinds(),
         // Many relays in a list have nothing of its author.
-        Cause::NothingShown if scope.is_selection() => false,
+        Cause::NothingShown if subject == Subject::People => false,
         Cause::NothingShown => settings.dir.is_down() && !evidence.has_events,
         _ => true,
     };
     let observed = evidence.observed.iter().filter(|(cause, _)| is_worth_telling(**cause));
     let mut findings: Vec<Finding> =
         observed.map(|(cause, observed)| describe(*cause, observed, settings)).collect();
-    if settings.dir != Direction::Up && scope.lacks_deletions() {
+    if subject == Subject::Filters && settings.dir != Direction::Up && scope.lacks_deletions() {
         let what = "deletions are not copied, since the filter's kinds leave out 5".to_owned();
         let advice = "add 5 to the kinds, or events that their authors delete stay here";
         findings.push(Finding::new(Cause::NoDeletions, false, 1, what, advice));
@@ -209,7 +211,7 @@ fn end(settings: &Settings, evidence: &Evidence, findings: &[Finding]) -> End {
         return if settings.dry_run { End::DryRun } else { End::Converged };
     };
     let logins = evidence.kept(Cause::Login);
-    let refused = logins.iter().find(|it| matches!(it, Observation::LoginRefused(_)));
+    let refused = logins.iter().find(|login| matches!(login, Observation::LoginRefused(_)));
     match refused.or(evidence.kept(gravest.cause).first()) {
         Some(
             Observation::LoginWanted(text)
@@ -365,7 +367,8 @@ mod tests {
     fn judge(settings: &Settings, observations: &[Observation]) -> (End, Vec<Cause>) {
         let mut evidence = Evidence::default();
         observations.iter().cloned().for_each(|observation| evidence.add(observation));
-        let (end, findings) = conclude(settings, &Scope::new(settings), &evidence);
+        let (end, findings) =
+            conclude(settings, Subject::Filters, &Scope::new(settings), &evidence);
         (end, findings.iter().map(|finding| finding.cause).collect())
     }
 

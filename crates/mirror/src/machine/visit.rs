@@ -7,7 +7,7 @@ use zeolite_proto::EventId;
 use super::claims::{Claimant, Claims};
 use super::progress::End;
 use super::scope::{Scope, Selection};
-use super::strategy::Strategy;
+use super::strategy::{Strategy, Subject};
 use super::{ConnectionState, Machine};
 use crate::settings::Settings;
 
@@ -19,9 +19,11 @@ impl Machine {
     pub fn visiting(settings: Settings, seed: u32) -> Self {
         let stored = settings.all_filters().to_vec();
         let mut machine = Self::new(settings, seed);
-        machine.become_visit(true);
         if stored.iter().all(|filter| filter.authors.is_some()) {
+            machine.become_visit(Subject::People, true);
             machine.select(&Selection { live: stored.clone(), stored });
+        } else {
+            machine.become_visit(Subject::Filters, true);
         }
         machine
     }
@@ -34,8 +36,8 @@ impl Machine {
     }
 
     /// Makes this a collector's visit.
-    pub(crate) fn become_visit(&mut self, is_listed: bool) {
-        self.strategy = Strategy::of_visit(&self.settings, self.into.is_none(), is_listed);
+    pub(crate) fn become_visit(&mut self, subject: Subject, is_listed: bool) {
+        self.strategy = Strategy::of_visit(&self.settings, subject, self.into.is_none(), is_listed);
         self.peer.set_strategy(&self.strategy);
         if self.settings.restore {
             self.transfers.list_would_send();

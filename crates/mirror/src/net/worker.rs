@@ -26,7 +26,7 @@ use super::records::RecordKeeper;
 use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
-    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, Selection, Side, Summary,
+    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, Selection, Side, Subject, Summary,
 };
 use crate::settings::Settings;
 
@@ -168,7 +168,9 @@ impl<S: LocalStore> Run<S> {
             machine.share(own.unwrap_or_else(|| pool.claims()));
         }
         if let Some(visit) = &self.visit {
-            machine.become_visit(visit.is_listed);
+            let subject =
+                if visit.selection.is_some() { Subject::People } else { Subject::Filters };
+            machine.become_visit(subject, visit.is_listed);
         }
         Worker {
             machine,

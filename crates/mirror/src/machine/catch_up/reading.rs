@@ -120,7 +120,9 @@ impl Reading {
     }
 
     fn read(&self, role: Role, work: &mut Work<'_>) {
-        for (at, window) in self.windows.iter().filter(|it| it.piece.role == role).enumerate() {
+        for (at, window) in
+            self.windows.iter().filter(|window| window.piece.role == role).enumerate()
+        {
             let is_first = self.is_dry_run || !work.coverage.has(window.piece.key);
             let is_thorough =
                 role == Role::Main && at < THOROUGH_PIECES && !is_rare(&window.piece.filter);

@@ -249,7 +249,8 @@ impl Download {
                 self.fresh.pop_front().map(|id| Missed { id, barren_answers: 0 })
             };
             let Some(missed) = next else { break };
-            match claimant.as_ref().map_or(Status::Free, |it| it.claim(&missed.id, now)) {
+            match claimant.as_ref().map_or(Status::Free, |claimant| claimant.claim(&missed.id, now))
+            {
                 Status::Free => ids.push((missed, false)),
                 Status::Claimed => self.defer(missed, is_retry, now),
                 status => self.note_settled(missed.id, status),

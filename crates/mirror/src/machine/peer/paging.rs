@@ -283,7 +283,9 @@ impl Paging {
             Method::Whole(pager) => pager,
             Method::Skim(skimmer) => {
                 let second = skimmer.turn(page, client.known()).map(Span::second);
-                return self.events.extend(second.map(|it| PageEvent::Crowded(window.over(it))));
+                return self
+                    .events
+                    .extend(second.map(|span| PageEvent::Crowded(window.over(span))));
             }
         };
         let mut spawned = Vec::new();

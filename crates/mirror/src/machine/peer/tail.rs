@@ -102,7 +102,8 @@ impl Tail {
 
     /// Whether there are subscriptions, and the relay refuses each.
     pub(super) fn is_refused(&self) -> bool {
-        !self.subscriptions.is_empty() && self.subscriptions.iter().all(|it| it.refusal.is_some())
+        !self.subscriptions.is_empty()
+            && self.subscriptions.iter().all(|subscription| subscription.refusal.is_some())
     }
 
     /// Has all subscriptions opened anew.
@@ -142,7 +143,10 @@ impl Tail {
 
     /// Why not every new event arrives.
     pub(super) fn refusal(&self, is_meant: impl Fn(&Filter) -> bool) -> Option<&Refused> {
-        let mut meant = self.subscriptions.iter().filter(|it| it.filters.iter().any(&is_meant));
+        let mut meant = self
+            .subscriptions
+            .iter()
+            .filter(|subscription| subscription.filters.iter().any(&is_meant));
         meant.find_map(|subscription| subscription.refusal.as_ref())
     }
 
@@ -194,7 +198,8 @@ impl Tail {
                 }
                 State::Closed { retry_at } if now >= retry_at && client.may_ask() => {
                     let form = client.known().habits().live_form;
-                    let filters = subscription.filters.iter().map(|it| live(it, form, wall));
+                    let filters =
+                        subscription.filters.iter().map(|filter| live(filter, form, wall));
                     let id = client.ask(Asker::Tail, &filters.collect::<Vec<_>>());
                     subscription.state = State::Opening { id, since: now, stored: 0 };
                 }
@@ -366,7 +371,9 @@ impl Tail {
             _ => return false,
         }
         let mut lists = client.known().lists();
-        let Some(largest) = filters.iter().max_by_key(|it| it.value_count()) else { return false };
+        let Some(largest) = filters.iter().max_by_key(|filter| filter.value_count()) else {
+            return false;
+        };
         let Some(list) = List::to_blame(largest, &refused.text) else { return false };
         lists.shorten(list, largest);
         let is_few = self.filters.iter().all(|filter| lists.count(filter) <= PIECES_MAX);

@@ -336,7 +336,9 @@ impl Pager {
     /// Has the events from the newest of this page on read by another reader.
     fn leave_newer_events(&mut self, page: &Page, out: &mut Vec<Report>) {
         let extent = page.extent(self.window.span);
-        if let Some(newest) = extent.map(|it| it.until).filter(|newest| *newest > self.since()) {
+        if let Some(newest) =
+            extent.map(|extent| extent.until).filter(|newest| *newest > self.since())
+        {
             let (older, newer) = self.window.span.cut(newest);
             out.push(Report::Spawn(newer));
             self.window.span = older;
@@ -375,7 +377,8 @@ impl Pager {
         self.advances.count += 1;
         self.advances.seconds = (newest - oldest).max(1);
         self.advances.was_short = page.len() < page.limit.min(known.largest_answer());
-        let grown = self.limit.map(|it| if page.is_full() { it * LIMIT_GROWTH } else { it });
+        let grown =
+            self.limit.map(|limit| if page.is_full() { limit * LIMIT_GROWTH } else { limit });
         self.limit = grown.filter(|limit| *limit < sizes.usual);
         self.step = Step::Page;
     }
