@@ -10,7 +10,7 @@ use zeolite_testkit::{Factory, TestRng, run_seeds};
 use crate::simulator::WALL;
 use crate::store::parse;
 use crate::support::{HOUR, history, mirror, note, once};
-use crate::upstream_behaviour::Behaviour;
+use crate::upstream_behaviour::{Behaviour, Negentropy};
 
 const DAY_S: u64 = 24 * 3600;
 const SECOND: Duration = Duration::from_secs(1);
@@ -43,6 +43,22 @@ fn restart_downloads_under_one_percent() {
             assert!(!simulator.machine.progress().is_incomplete());
         }
     }
+}
+
+#[test]
+fn audit_finds_back_dated_events_in_each_second_that_is_too_large_to_compare() {
+    let negentropy = Negentropy::Supported { cap: 2, states_cap: true, frame_bytes_max: 0 };
+    let seconds = [WALL - 90 * DAY_S, WALL - 60 * DAY_S, WALL - 30 * DAY_S];
+    let crowd = |second: &u64| [1, 2, 3].map(|bytes| note(*second, bytes));
+    let events: Vec<Event> = seconds.iter().flat_map(crowd).collect();
+    let mut rng = rng();
+    let mut simulator = mirror(Settings::default(), Behaviour::with(negentropy), &events, &mut rng);
+    simulator.run(HOUR / 2);
+    for second in seconds {
+        simulator.upstream.store.publish(&note(second, 4));
+    }
+    simulator.run(HOUR * 4);
+    assert_eq!(simulator.stored(), 12);
 }
 
 #[test]

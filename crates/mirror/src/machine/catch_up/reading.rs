@@ -142,7 +142,7 @@ impl Reading {
 
     fn skim(&mut self, lane: Lane, work: &mut Work<'_>) {
         let elapsed_s = self.audit_s.unwrap_or(0);
-        for window in self.windows.clone() {
+        for window in one_per_piece(&self.windows) {
             let key = window.piece.key;
             let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
             if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
@@ -278,4 +278,18 @@ impl Reading {
             Err(error) => work.evidence.add(Observation::LocalFailed(error.into_text())),
         }
     }
+}
+
+/// A piece has one place at which its skim goes on. So the windows that NIP-77 has left of it are skimmed as one.
+fn one_per_piece(windows: &[Window]) -> Vec<Window> {
+    let mut merged: Vec<Window> = Vec::new();
+    let mut places: HashMap<PieceKey, usize> = HashMap::new();
+    for window in windows {
+        let place = *places.entry(window.piece.key).or_insert(merged.len());
+        match merged.get_mut(place) {
+            Some(first) => first.span = first.span.hull(window.span),
+            None => merged.push(window.clone()),
+        }
+    }
+    merged
 }
