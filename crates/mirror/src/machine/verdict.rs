@@ -325,6 +325,9 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::Refused => {
             "try again later, or with a filter that names kinds and authors that the relay serves"
         }
+        Cause::IgnoresUntil | Cause::DenseSecond if settings.mode == Mode::Req => {
+            "leave out --mode req, since NIP-77 needs no pages; or mirror fewer kinds or authors at a time"
+        }
         Cause::IgnoresUntil | Cause::DenseSecond => {
             "mirror fewer kinds or authors at a time, or import an export of that relay"
         }

@@ -80,6 +80,22 @@ fn first_copy_is_complete_and_waits_for_nothing() {
     assert_eq!(slow, []);
 }
 
+/// chorus takes a limit above 100 only for a span of less than two hours.
+#[test]
+fn crowded_second_is_read_from_a_relay_that_refuses_large_pages_of_long_spans() {
+    for (crowd, is_proven) in [(130, true), (613, true), (600, false)] {
+        let mut events = history(400, 20_000, &[1]);
+        let second = events[200].created_at().0;
+        events.extend((0..crowd).map(|bytes| note(second, bytes + 1)).skip(1));
+        let rng = &mut TestRng::seed_from_u64(12);
+        let mut simulator = mirror(once(), Profile::Chorus.behaviour(), &events, rng);
+        // An answer of a round size may be cut.
+        assert_eq!(simulator.end() == End::Converged, is_proven, "{crowd}");
+        assert_copied(&simulator, &Filter::default(), &events, "chorus");
+        assert!(simulator.now() < COPY_TIME_MAX, "{crowd}: {:?}", simulator.now());
+    }
+}
+
 #[test]
 fn live_mirror_catches_up_at_once_and_follows() {
     let events = history(300, 600, &KINDS);

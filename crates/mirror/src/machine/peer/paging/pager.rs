@@ -43,6 +43,11 @@ const ITEMS_MAX: usize = 64 * 1024;
 /// Pages that a span keeps when the older part of it is split off.
 const PAGES_KEPT: u64 = 8;
 
+/// The span of a page for a crowded second, and the failures in a row after which one is asked for. chorus
+/// takes a large limit only for less than two hours.
+const SHORT_SPAN_S: u64 = 7_000;
+const FAILURES_BEFORE_SHORT_SPAN: u32 = 2;
+
 /// Kinds that most relays hold, for a filter that is narrower than one without kinds.
 const COMMON_KINDS: [u16; 8] = [0, 1, 3, 6, 7, 9735, 10_002, 30_023];
 
@@ -80,6 +85,8 @@ enum Step {
     Page,
     /// The second of the cursor again, without `since`: does the answer reach older events?
     Reach,
+    /// A short span that ends with the second of the cursor, since the relay fails on large pages of long ones.
+    ShortSpan,
     /// A page without `since` from below the second of the cursor, of which so many events have come.
     Below {
         edge: usize,
@@ -110,6 +117,8 @@ pub(super) struct Pager {
     advances: Advances,
     steadiness: Steadiness,
     stalls: u32,
+    /// Pages in a row on which the relay has failed.
+    failures: u32,
     /// A page was asked for as if its bounds were inclusive.
     trusts_bounds: bool,
     has_narrow_events: bool,
@@ -134,6 +143,7 @@ impl Pager {
             advances: Advances::default(),
             steadiness: Steadiness::default(),
             stalls: 0,
+            failures: 0,
             trusts_bounds: false,
             has_narrow_events: false,
         }
@@ -163,6 +173,9 @@ impl Pager {
                 page(filter, since, self.until, self.limit.unwrap_or(sizes.usual).min(sizes.most))
             }
             Step::Reach => page(filter, open, self.cursor, sizes.most.min(self.known.len() + 2)),
+            Step::ShortSpan => {
+                page(filter, self.cursor.saturating_sub(SHORT_SPAN_S), self.cursor, sizes.most)
+            }
             Step::Below { .. } => {
                 // Only an event shows how the relay reads bounds, and all events may lie on them.
                 let may_be_exclusive = habits.bounds == Bounds::Unknown && self.is_blank();
@@ -184,6 +197,12 @@ impl Pager {
     pub(super) fn ask_for_less(&mut self, page: &Page, usual: usize) {
         if let Step::Ladder(ladder) = &mut self.step {
             return ladder.go_single();
+        }
+        self.failures += 1;
+        let at_cursor = self.known.iter().filter(|(time, _)| time.0 == self.cursor).count();
+        let is_crowded = 2 * at_cursor > usual && matches!(self.step, Step::Page | Step::Reach);
+        if is_crowded && self.failures >= FAILURES_BEFORE_SHORT_SPAN {
+            self.step = Step::ShortSpan;
         }
         self.limit = Some((page.limit / 2).min(usual).max(SMALL_LIMIT).max(2 * self.known.len()));
     }
@@ -224,6 +243,7 @@ impl Pager {
         let extent = page.extent(inside);
         let bounds = &mut known.habits_mut().bounds;
         self.stalls += 1;
+        self.failures = 0;
         self.trusts_bounds |= !page.is_widened;
         if self.stalls > STALLS_MAX {
             self.give_up(Flaw::Unsteady, out);
@@ -237,6 +257,7 @@ impl Pager {
         } else {
             match &mut self.step {
                 Step::Page | Step::Reach => self.take_page(page, sizes, known, out),
+                Step::ShortSpan => self.take_short_span(page, known, out),
                 Step::Below { edge } => {
                     let edge = *edge;
                     self.take_below(page, edge, (sizes, wall), known, out);
@@ -421,6 +442,21 @@ impl Pager {
             let edge = if is_large { edge } else { 0 };
             self.go_below(Step::Below { edge }, out);
         }
+    }
+
+    fn take_short_span(&mut self, page: &Page, known: &Knowledge, out: &mut Vec<Report>) {
+        if page.ignores_until() {
+            return self.give_up(Flaw::IgnoresUntil, out);
+        }
+        let second = Span::second(self.cursor);
+        let has_known =
+            self.known.iter().all(|item| !second.contains(item.0.0) || page.contains(item));
+        let may_be_cut = page.is_full() || known.is_cap(page.len());
+        if !has_known || (may_be_cut && !page.reaches_below(self.cursor)) {
+            out.push(Report::Unread(second, Flaw::Dense));
+        }
+        self.limit = None;
+        self.go_below(Step::Page, out);
     }
 
     /// Goes on with the second before that of the cursor.
