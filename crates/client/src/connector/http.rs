@@ -59,5 +59,5 @@ pub(super) fn explain(address: &RelayAddress, error: &hyper::Error) -> Connectio
         // A TLS server answers plain text with an alert, or with nothing.
         "check the port and that the relay runs, or try wss://"
     };
-    ConnectionError(format!("{address} {what}; {next_step}"))
+    ConnectionError(format!("{address} {what}; unless it has answered before, {next_step}"))
 }
