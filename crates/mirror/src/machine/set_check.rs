@@ -35,9 +35,8 @@ const ANCHORS_MAX: usize = 64;
 /// Each answer divides the range by 16.
 const DESCENTS_MAX: u32 = 16;
 
-/// The limit of a request for the oldest events, and the number of such requests.
+/// The limit of the request for the oldest events.
 const OLDER_EVENTS: u64 = 500;
-const OLDER_PAGES_MAX: u32 = 4;
 
 /// An event of this age may have come while the set was compared.
 const NEW_S: u64 = 600;
@@ -88,7 +87,6 @@ enum Stage {
     },
     Older {
         until: u64,
-        pages: u32,
     },
     /// A set up to this time. `page` is the size of an answer that has ignored it and may be cut.
     Narrow {
@@ -172,7 +170,7 @@ impl SetCheck {
     fn set_bottom(&mut self, ids: &[[u8; 32]], upper: Bound, is_descended: bool) {
         let ids: Vec<_> = ids.iter().take(BOTTOM_IDS_MAX).copied().map(EventId).collect();
         self.stage = if ids.is_empty() {
-            Stage::Older { until: self.window.span.until, pages: 0 }
+            Stage::Older { until: self.window.span.until }
         } else {
             Stage::Anchor { ids: ANCHORS_FIRST }
         };
@@ -207,7 +205,7 @@ impl SetCheck {
                     self.ask(question, peer);
                 }
                 Stage::Anchor { ids } => self.ask_for_anchors(ids, peer, is_withheld),
-                Stage::Older { until, .. } => self.ask_for_older(until, peer),
+                Stage::Older { until } => self.ask_for_older(until, peer),
                 Stage::Narrow { until, .. } => {
                     peer.begin_session(self.up_to(until));
                     self.session.is_open = true;
@@ -280,7 +278,7 @@ impl SetCheck {
     fn look_below(&self, until: u64) -> Stage {
         match self.sampler.refusal {
             Some(_) => Stage::Narrow { until, page: None },
-            None => Stage::Older { until, pages: 0 },
+            None => Stage::Older { until },
         }
     }
 
@@ -349,10 +347,8 @@ impl SetCheck {
                     None => self.go_without_anchor(),
                 }
             }
-            (_, Ok(events), Stage::Older { until, pages }) => {
-                self.take_older(&events, until, pages, peer);
-            }
-            (_, Err(_), Stage::Older { until, .. }) if !self.bottom_ids().is_empty() => {
+            (_, Ok(events), Stage::Older { until }) => self.take_older(&events, until, peer),
+            (_, Err(_), Stage::Older { until }) if !self.bottom_ids().is_empty() => {
                 self.stage = Stage::Narrow { until, page: None };
             }
             (_, Ok(events), Stage::Confirm) => match events.first() {
@@ -373,7 +369,7 @@ impl SetCheck {
         }
     }
 
-    fn take_older(&mut self, events: &[Event], until: u64, pages: u32, peer: &Peer) {
+    fn take_older(&mut self, events: &[Event], until: u64, peer: &Peer) {
         self.witnesses.add(events, self.window.span);
         self.stage = Stage::Members;
         let times = || events.iter().map(|event| event.created_at().0);
@@ -381,12 +377,6 @@ impl SetCheck {
         if times().filter(|time| *time > until.max(1)).count() > 1 {
             let may_be_cut = oldest <= until && peer.known().is_cap(events.len());
             self.stage = Stage::Narrow { until, page: may_be_cut.then_some(events.len()) };
-        } else if events.len() == 1 || oldest <= self.window.span.since.max(1) {
-            // An answer of one event is not cut.
-        } else if pages < OLDER_PAGES_MAX {
-            self.stage = Stage::Older { until: oldest - 1, pages: pages + 1 };
-        } else {
-            self.doubt = Some(Refused::new(Refusal::Final, "its oldest events cannot be found"));
         }
     }
 
