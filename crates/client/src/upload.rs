@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Kind, TagStr};
 
+use self::dropped::SKIPPED_AFTER;
 use self::ephemerals::Ephemerals;
 pub use self::suspects::SizeBound;
 use self::suspects::Suspects;
@@ -151,6 +152,10 @@ pub struct Upload {
     is_on_trial: bool,
     /// When that event counts as dropped, and the notice that has come for it.
     trial_notice: Option<(Duration, String)>,
+    /// When the latest of the answered events was sent.
+    answered_sent_at: Duration,
+    /// When the events from before are sent again, unless another `OK` comes.
+    repeat_at: Option<Duration>,
     suspects: Suspects,
     health: Health,
     /// The smallest event that the relay has accepted.
@@ -308,6 +313,7 @@ impl Upload {
     /// Reads and sends as much as there is room for.
     pub fn pump(&mut self, client: &mut Client) {
         self.end_ignored_trial(client);
+        self.repeat_skipped(client);
         if let Some(outcome) = self.verdict.clone() {
             for id in std::mem::take(&mut self.waiting) {
                 self.finish(id, UploadReason::CatchUp, outcome.clone());
@@ -403,6 +409,8 @@ impl Upload {
         };
         client.note_progress();
         self.health = Health::Answering;
+        self.repeat_at = self.is_asking().then(|| client.now() + SKIPPED_AFTER);
+        self.answered_sent_at = self.answered_sent_at.max(sending.sent_at);
         self.trial_notice = None;
         self.ignored = 0;
         if sending.is_control {

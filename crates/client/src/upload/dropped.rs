@@ -1,16 +1,20 @@
-//! Events that get no `OK`: the relay sends a notice in its place, or the connection is lost.
+//! Events that get no `OK`: the relay sends a notice in its place, skips it, or the connection is lost.
 
 use std::time::Duration;
 
 use super::suspects::DropCause;
-use super::{Health, Sending, Upload, UploadOutcome};
+use super::{Health, IN_FLIGHT_START, Sending, Upload, UploadEvent, UploadOutcome};
 use crate::client::{Client, Complaint};
 use crate::refusal::{Refusal, Refused};
 
 /// How long the `OK` of an event that is alone in flight may still come after a notice.
 const AFTER_NOTICE_MAX: Duration = Duration::from_secs(1);
 
-/// Such notices in a row, without any `OK`, until the relay counts as one that takes no events.
+/// How long after the latest `OK` the earlier events without one count as skipped. nostr-rs-relay drops an `OK`
+/// while 128 others wait to be sent.
+pub(super) const SKIPPED_AFTER: Duration = Duration::from_secs(2);
+
+/// Notices in place of answers in a row, without any `OK`, until the relay counts as one that takes no events.
 const IGNORED_MAX: u32 = 5;
 
 /// Events in a row that break the connection until the relay counts as one that takes none.
@@ -28,9 +32,24 @@ impl Upload {
         }
     }
 
-    /// When the event counts as dropped that has got such a notice.
+    /// When an event counts as dropped after such a notice, or as skipped.
     pub fn deadline(&self) -> Option<Duration> {
-        self.trial_notice.as_ref().map(|(due, _)| *due)
+        self.trial_notice.as_ref().map(|(due, _)| *due).or(self.repeat_at)
+    }
+
+    /// Sends skipped events once more, and leaves them in flight, so that a late `OK` still counts.
+    pub(super) fn repeat_skipped(&mut self, client: &mut Client) {
+        if self.repeat_at.take_if(|due| client.now() >= *due).is_none() || !client.may_send() {
+            return;
+        }
+        let in_flight = self.in_flight.values();
+        let mut skipped: Vec<&Sending> =
+            in_flight.filter(|sending| sending.sent_at <= self.answered_sent_at).collect();
+        skipped.sort_by_key(|sending| sending.event.id());
+        for sending in skipped.into_iter().take(IN_FLIGHT_START) {
+            client.send(sending.event.message());
+            self.events.push_back(UploadEvent::Sent);
+        }
     }
 
     pub(super) fn end_ignored_trial(&mut self, client: &mut Client) {
@@ -94,6 +113,7 @@ impl Upload {
     pub fn disconnect(&mut self, reason: &str, client: &mut Client) {
         self.ephemerals.forget();
         self.trial_notice = None;
+        self.repeat_at = None;
         self.verdict.take_if(|verdict| matches!(verdict, UploadOutcome::Barred(_)));
         if self.is_asking() {
             self.in_flight_max = 1;

@@ -146,6 +146,17 @@ fn upload_is_complete_whatever_the_words_for_outdated_events() {
 }
 
 #[test]
+fn upload_does_not_wait_long_for_answers_that_the_relay_has_dropped() {
+    let rng = &mut TestRng::seed_from_u64(13);
+    let settings = Settings { dir: Direction::Up, ..once() };
+    let mut simulator = mirror(settings, Profile::NostrRsRelay.behaviour(), &[], rng);
+    history(1_000, 600, &[1]).iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!(simulator.end(), End::Converged);
+    assert_eq!(simulator.unexplained(&Filter::default()).1, 0);
+    assert!(simulator.now() < COPY_TIME_MAX, "{:?}", simulator.now());
+}
+
+#[test]
 fn lack_of_negentropy_is_remembered_for_a_day() {
     let silent = Behaviour::with(Negentropy::Silent);
     for behaviour in [Profile::Khatru.behaviour(), Profile::Chorus.behaviour(), silent] {
