@@ -35,8 +35,8 @@ const ANCHORS_MAX: usize = 64;
 /// Each answer divides the range by 16.
 const DESCENTS_MAX: u32 = 16;
 
-/// The limit of the request for the oldest events.
-const OLDER_EVENTS: u64 = 500;
+/// The limit of the request for the oldest events. chorus refuses a higher one.
+const OLDER_EVENTS: u64 = 100;
 
 /// An event of this age may have come while the set was compared.
 const NEW_S: u64 = 600;

@@ -3,7 +3,7 @@
 use serde_json::json;
 use zeolite_proto::{ClientMsg, Event, Filter, SubId};
 
-use super::profile::{Replies, StoreTexts, is_private, kinds};
+use super::profile::{Profile, Replies, StoreTexts, is_private, kinds};
 use super::{Reaction, Upstream};
 use crate::simulator::WALL;
 
@@ -17,6 +17,7 @@ const TEXTS: StoreTexts = StoreTexts {
 
 impl Upstream {
     pub(super) fn chorus(&mut self, message: ClientMsg, out: &mut Replies) {
+        let has_negentropy = self.behaviour.profile == Some(Profile::ChorusNegentropy);
         match message {
             ClientMsg::Req(sub, filters) => self.chorus_query(sub, filters, out),
             ClientMsg::Close(sub) if self.live.remove(&sub).is_some() => {}
@@ -33,6 +34,12 @@ impl Upstream {
                 out.ok(&login, true, "");
             }
             ClientMsg::Event(event) => self.store_event(&event, &TEXTS, out),
+            ClientMsg::NegOpen(sub, filter, hex) if has_negentropy => {
+                let mut events = self.newest(&as_looked_up(&filter), u64::MAX);
+                events.retain(|event| !is_private(event.kind().0));
+                self.begin_session(&sub, &events, 1 << 20, &hex, &mut out.0);
+            }
+            ClientMsg::NegMsg(sub, hex) if has_negentropy => self.reconcile(&sub, &hex, &mut out.0),
             ClientMsg::NegOpen(sub, ..) | ClientMsg::NegMsg(sub, _) => {
                 out.send(&json!(["NEG-ERR", sub.as_str(), "blocked: Negentropy sync is disabled"]));
             }

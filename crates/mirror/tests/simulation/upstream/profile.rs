@@ -24,12 +24,14 @@ pub(crate) enum Profile {
     NostrRsRelay,
     Nostream,
     Chorus,
+    /// With `enable_negentropy`.
+    ChorusNegentropy,
     Rnostr,
     Nosflare,
 }
 
 impl Profile {
-    pub(crate) const DEFAULTS: [Self; 12] = [
+    pub(crate) const DEFAULTS: [Self; 13] = [
         Self::Strfry,
         Self::Strfry111,
         Self::Khatru,
@@ -40,6 +42,7 @@ impl Profile {
         Self::NostrRsRelay,
         Self::Nostream,
         Self::Chorus,
+        Self::ChorusNegentropy,
         Self::Rnostr,
         Self::Nosflare,
     ];
@@ -50,7 +53,7 @@ impl Profile {
             Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => (Some(500), Some(200)),
             Self::Pyramid => (Some(500), Some(2_000)),
             Self::Nostream => (Some(5_000), Some(10)),
-            Self::Chorus => (None, Some(128)),
+            Self::Chorus | Self::ChorusNegentropy => (None, Some(128)),
             Self::Rnostr => (Some(300), Some(20)),
             _ => (None, None),
         };
@@ -60,7 +63,7 @@ impl Profile {
             Self::Pyramid => (512_000, Some(10_000)),
             Self::NostrRsRelay => (262_144, None),
             Self::Nostream | Self::Rnostr => (524_288, Some(524_288)),
-            Self::Chorus => (1_048_576, Some(1_048_576)),
+            Self::Chorus | Self::ChorusNegentropy => (1_048_576, Some(1_048_576)),
             Self::Nosflare => (usize::MAX, None),
         };
         Behaviour {
@@ -121,7 +124,10 @@ impl Upstream {
         if profile == Profile::Nosflare {
             self.rate = RateCounter::default();
         }
-        if matches!(profile, Profile::Nostream | Profile::Chorus | Profile::Nosflare) {
+        if matches!(
+            profile,
+            Profile::Nostream | Profile::Chorus | Profile::ChorusNegentropy | Profile::Nosflare
+        ) {
             self.challenge_once(&mut out);
         }
         out.0
@@ -144,7 +150,7 @@ impl Upstream {
             | Profile::PurplePages => self.khatru(profile, message, &mut out),
             Profile::NostrRsRelay => self.nostr_rs_relay(message, &mut out),
             Profile::Nostream => self.nostream(message, &mut out),
-            Profile::Chorus => self.chorus(message, &mut out),
+            Profile::Chorus | Profile::ChorusNegentropy => self.chorus(message, &mut out),
             Profile::Rnostr => self.rnostr(message, &mut out),
             Profile::Nosflare => self.nosflare(message, &mut out),
         }
