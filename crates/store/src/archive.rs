@@ -1,13 +1,17 @@
 //! Keeps replaced and deleted events for the operator.
 //!
-//! No query can find them: they have tables of their own, which only [`ArchiveWalk`] reads. Events of authors
+//! No query can find them: they have tables of their own, which [`ArchiveWalk`] reads. Events of authors
 //! who vanish or are banned are hidden at once, and leave in slices, as `archive_wipes` says.
+
+mod versions;
 
 use std::ops::Bound;
 
 use heed::{RoTxn, RwTxn};
 use zeolite_proto::{EventId, EventRef, Kind, PubKey, Seq, Timestamp};
 
+pub(crate) use self::versions::KeptAuthors;
+pub use self::versions::VersionKeeper;
 use crate::Store;
 use crate::deletion::recipients;
 use crate::error::ReadError;

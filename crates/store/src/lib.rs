@@ -57,7 +57,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use zeolite_proto::{EventId, Seq};
 
-pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk};
+pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper};
 pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
@@ -111,6 +111,7 @@ struct Inner {
     head: HeadCell,
     own_urls: OwnUrls,
     options: Options,
+    kept_authors: archive::KeptAuthors,
     /// As of the last commit.
     free_space: Mutex<FreeSpace>,
     /// Set from a failed commit until writes work again.
@@ -190,6 +191,7 @@ impl Store {
             head: HeadCell::new(head),
             own_urls,
             options,
+            kept_authors: archive::KeptAuthors::default(),
             free_space: Mutex::default(),
             failure: ArcSwapOption::empty(),
             skipped: Skipped::default(),

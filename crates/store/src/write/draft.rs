@@ -137,12 +137,17 @@ impl<'a> Draft<'a> {
         match (&outcome, address) {
             (Outcome::Stored, address) => {
                 if let Some(location) = replaced {
-                    self.remove(location, RemovalCause::Replaced);
+                    self.replace(location, &view.pubkey());
                 }
                 if is_own_vanish {
                     self.vanish(Vanish { author: view.pubkey(), until: view.created_at() });
                 }
                 self.push(arrival.event.into_inner(), address);
+            }
+            (Outcome::Superseded, _)
+                if self.snapshot.inner.kept_authors.contains(&view.pubkey()) =>
+            {
+                self.changes.archived.push((ArchiveCause::Replaced, arrival.event.into_inner()));
             }
             // A deletion by id deletes older versions too. It could not when it came before its
             // target.
@@ -380,6 +385,14 @@ impl<'a> Draft<'a> {
         self.allowance = removal_cost_max(self.snapshot);
     }
 
+    fn replace(&mut self, location: Location, author: &PubKey) {
+        if self.snapshot.inner.kept_authors.contains(author) {
+            self.remove_as(location, RemovalCause::Replaced, Some(ArchiveCause::Replaced));
+        } else {
+            self.remove(location, RemovalCause::Replaced);
+        }
+    }
+
     fn remove(&mut self, location: Location, cause: RemovalCause) {
         let archive_as = match cause {
             RemovalCause::Replaced => Some(ArchiveCause::Replaced),
@@ -387,6 +400,15 @@ impl<'a> Draft<'a> {
             RemovalCause::Vanished | RemovalCause::Expired | RemovalCause::Evicted => None,
         };
         let archive_as = archive_as.filter(|_| self.snapshot.inner.options.archive);
+        self.remove_as(location, cause, archive_as);
+    }
+
+    fn remove_as(
+        &mut self,
+        location: Location,
+        cause: RemovalCause,
+        archive_as: Option<ArchiveCause>,
+    ) {
         match location {
             Location::Draft(at) => {
                 if let Some(event) = self.events[at].1.take() {

@@ -2,9 +2,9 @@
 
 use crate::test_store::{TestStore, archived_in};
 use serde_json::{Value, json};
-use zeolite_proto::{EventId, Outcome, PubKey, Seq};
+use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Seq};
 use zeolite_store::ArchiveCause::{Deleted, Replaced};
-use zeolite_store::{ArchiveCause, ArchivePart, Options, Store};
+use zeolite_store::{ArchiveCause, ArchivePart, Options, Store, VersionKeeper};
 use zeolite_testkit::{Factory, Universe};
 
 const NOW: u64 = 2_000;
@@ -221,4 +221,30 @@ fn a_full_store_archives_nothing() {
     assert_eq!(test.admit(&[request], NOW), [Outcome::Stored]);
     test.commit_all();
     check(&test, &[]);
+}
+
+#[test]
+fn keeper_archives_the_replaced_versions_of_its_authors_in_either_order() {
+    for batch_events in [1, 10] {
+        let factory = &mut Factory::unsigned(1);
+        let [late, old, new, newest] = [50, 100, 200, 300].map(|at| profile(factory, 0, at));
+        let others = [100, 200].map(|at| profile(factory, 1, at));
+        let mut test = TestStore::new(Options { map_bytes: 1 << 28, ..Options::default() });
+        let kept = author(factory, 0);
+        let keeper = VersionKeeper::new(test.store(), &[kept]);
+        for batch in [&old, &new, &late, &late, &others[0], &others[1]]
+            .map(Clone::clone)
+            .chunks(batch_events)
+        {
+            test.admit(batch, NOW);
+        }
+        drop(keeper);
+        test.admit(&[newest], NOW);
+        test.commit_all();
+        check(&test, &[(Replaced, &late), (Replaced, &old)]);
+        let mut found = Vec::new();
+        let mut sink = |event: EventRef<'_>| found.push(event.id().to_string());
+        test.store().replaced_versions(&kept, &mut |_| true, &mut sink).expect("the archive");
+        assert_eq!(found, [id(&late), id(&old)]);
+    }
 }

@@ -1,0 +1,85 @@
+//! Authors whose replaced versions go to the archive, also in a store that archives nothing else.
+
+use std::collections::HashMap;
+use std::ops::Bound;
+
+use parking_lot::RwLock;
+use zeolite_proto::{EventId, EventRef, PubKey, Timestamp};
+
+use super::{ArchiveCause, Owner, id_of_key, is_being_wiped, verified};
+use crate::Store;
+use crate::error::ReadError;
+
+/// Each author, with the number of [`VersionKeeper`]s that name it.
+#[derive(Default)]
+pub(crate) struct KeptAuthors(RwLock<HashMap<PubKey, usize>>);
+
+impl KeptAuthors {
+    pub(crate) fn contains(&self, author: &PubKey) -> bool {
+        self.0.read().contains_key(author)
+    }
+}
+
+/// While this exists, the store archives every version of these authors' events that a newer one replaces,
+/// whichever of the two arrives first.
+pub struct VersionKeeper {
+    store: Store,
+    authors: Vec<PubKey>,
+}
+
+impl VersionKeeper {
+    pub fn new(store: &Store, authors: &[PubKey]) -> Self {
+        let mut kept = store.0.kept_authors.0.write();
+        for author in authors {
+            *kept.entry(*author).or_default() += 1;
+        }
+        Self { store: store.clone(), authors: authors.to_vec() }
+    }
+}
+
+impl Drop for VersionKeeper {
+    fn drop(&mut self) {
+        let mut kept = self.store.0.kept_authors.0.write();
+        for author in &self.authors {
+            kept.entry(*author).and_modify(|keepers| *keepers -= 1);
+        }
+        kept.retain(|_, keepers| *keepers > 0);
+    }
+}
+
+impl Store {
+    /// Passes on an author's replaced versions from the archive, the oldest first. It reads only the
+    /// events whose ids `is_wanted` accepts, and skips damaged ones.
+    pub fn replaced_versions(
+        &self,
+        author: &PubKey,
+        is_wanted: &mut dyn FnMut(&EventId) -> bool,
+        sink: &mut dyn FnMut(EventRef<'_>),
+    ) -> Result<(), ReadError> {
+        let tables = &self.0.tables;
+        let txn = self.0.env.read_txn()?;
+        if !tables.archive_index.exists() {
+            return Ok(());
+        }
+        let owner = Owner::author(author);
+        let first = owner.key(Timestamp(0), &EventId([0; 32]));
+        let last = owner.key(Timestamp(u64::MAX), &EventId([0xff; 32]));
+        let range = (Bound::Included(&first[..]), Bound::Included(&last[..]));
+        for entry in tables.archive_index.range(&txn, &range)? {
+            let id = id_of_key(entry?.0)?;
+            if !is_wanted(&id) {
+                continue;
+            }
+            match verified(tables, &txn, &id) {
+                Ok(Some((ArchiveCause::Replaced, event)))
+                    if !is_being_wiped(tables, &txn, event)? =>
+                {
+                    sink(event);
+                }
+                Ok(_) | Err(ReadError::DamagedEntry(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
