@@ -62,12 +62,21 @@ impl<'a> Setting<'a> {
             set: Box::new(move |value| read(value).map(|value| *field = value)),
         }
     }
+
+    /// Has the value fill a second field too. Used by [`settings!`].
+    #[doc(hidden)]
+    pub fn also<T: 'static>(self, field: &'a mut T, read: fn(&Value) -> T) -> Self {
+        let mut set_first = self.set;
+        let set = Box::new(move |value: &Value| set_first(value).map(|()| *field = read(value)));
+        Self { set, ..self }
+    }
 }
 
 /// Defines a struct whose fields are settings. Each has its explanation for users, name, type,
 /// default as in the file, and form. Without a default it is not set.
 ///
-/// `fields` are not settings, and have Rust values. `tables` are structs with settings.
+/// `fields` are not settings, and have Rust values. `tables` are structs with settings. `=> field: read`
+/// after a form fills one of the `fields` from the same value.
 #[macro_export]
 macro_rules! settings {
     (@default $form:expr) => { Default::default() };
@@ -75,7 +84,7 @@ macro_rules! settings {
         ($form.read)(&$crate::Value::from($default)).expect("the default is valid")
     };
     (pub struct $table:ident {
-        $($(#[doc = $help:literal])+ $name:ident: $type:ty $(= $default:expr)?, $form:expr;)+
+        $($(#[doc = $help:literal])+ $name:ident: $type:ty $(= $default:expr)?, $form:expr $(=> $second:ident: $read:expr)?;)+
         $(fields { $($(#[doc = $about:literal])* $field:ident: $field_type:ty = $value:expr;)+ })?
         $(tables { $($inner:ident: $inner_type:ty;)+ })?
     }) => {
@@ -104,7 +113,7 @@ macro_rules! settings {
                     None$(.or(Some($crate::Value::from($default))))?,
                     $form,
                     &mut self.$name,
-                )),+];
+                )$(.also(&mut self.$second, $read))?),+];
                 let settings = settings.into_iter();
                 $($(let settings = settings.chain(self.$inner.settings(stringify!($inner)));)+)?
                 settings.collect()

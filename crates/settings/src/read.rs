@@ -15,7 +15,7 @@ pub use addresses::{relay_url, socket_address};
 pub use durations::{age, duration};
 pub use files::text_file;
 pub use filters::filter;
-pub use keys::{event_id, pubkey};
+pub use keys::{event_id, pubkey, relay_hints};
 pub(crate) use numbers::integer_digits;
 pub use numbers::{kind, size};
 pub use times::{date, time};

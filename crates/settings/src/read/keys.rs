@@ -12,8 +12,9 @@ const PREFIXES: [&str; 5] = ["npub", "nprofile", "note", "nevent", "naddr"];
 /// What may stand before a code that is not part of a link.
 const SCHEMES: [&str; 6] = ["", "@", "nostr:", "nostr://", "web+nostr:", "web+nostr://"];
 
-/// Types of the entries of an `naddr`.
+/// Types of the entries of an `naddr`, an `nevent` or an `nprofile`.
 const IDENTIFIER: u8 = 0;
+const RELAY: u8 = 1;
 const AUTHOR: u8 = 2;
 const KIND: u8 = 3;
 
@@ -50,6 +51,21 @@ pub fn event_id(text: &str) -> Result<EventId, ValueError> {
              the event's id or nevent",
         )),
     }
+}
+
+/// The relays that the `nprofile`, `nevent` or `naddr` codes in a text name, as they are written.
+pub fn relay_hints(text: &str) -> Vec<String> {
+    let text = text.to_ascii_lowercase();
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let codes =
+        words.filter(|word| matches!(prefix_of(word), Some("nprofile" | "nevent" | "naddr")));
+    let mut hints = Vec::new();
+    for code in codes.filter_map(|code| CheckedHrpstring::new::<Bech32>(code).ok()) {
+        let entries: Vec<u8> = code.byte_iter().collect();
+        let urls = entries_of_type(&entries, RELAY).filter_map(|url| str::from_utf8(url).ok());
+        hints.extend(urls.map(str::to_owned));
+    }
+    hints
 }
 
 pub(super) fn entity(text: &str) -> Result<Entity, ValueError> {
@@ -106,13 +122,19 @@ fn decode_address(code: &str) -> Option<String> {
     Some(format!("{kind}:{author}:{identifier}"))
 }
 
-fn find_entry(mut entries: &[u8], wanted: u8) -> Option<&[u8]> {
-    loop {
-        let ([entry_type, length], rest) = entries.split_first_chunk()?;
-        let (value, rest) = rest.split_at_checked(usize::from(*length))?;
-        if *entry_type == wanted {
-            return Some(value);
+fn find_entry(entries: &[u8], wanted: u8) -> Option<&[u8]> {
+    entries_of_type(entries, wanted).next()
+}
+
+fn entries_of_type(mut entries: &[u8], wanted: u8) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        loop {
+            let ([entry_type, length], rest) = entries.split_first_chunk()?;
+            let (value, rest) = rest.split_at_checked(usize::from(*length))?;
+            entries = rest;
+            if *entry_type == wanted {
+                return Some(value);
+            }
         }
-        entries = rest;
-    }
+    })
 }
