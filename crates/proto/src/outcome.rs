@@ -58,6 +58,11 @@ pub struct Reason {
 }
 
 impl Reason {
+    /// Refuses a protected event (NIP-70) that a mirror or a file has brought.
+    pub fn protected() -> Self {
+        Self::blocked("protected events come from their authors")
+    }
+
     /// A reason with a text that never changes or that was made for the occasion.
     pub fn new(prefix: Prefix, text: impl Into<Cow<'static, str>>) -> Self {
         Self { prefix, text: text.into() }

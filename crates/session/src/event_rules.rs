@@ -102,7 +102,7 @@ fn check_protection(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(),
             Publisher::Client(_) => {
                 Err(restricted("only its author may publish a protected event"))
             }
-            Publisher::Carrier => Err(Reason::blocked("protected events come from their authors")),
+            Publisher::Carrier => Err(Reason::protected()),
         };
     }
     let is_repost = matches!(event.kind(), REPOST | GENERIC_REPOST);
