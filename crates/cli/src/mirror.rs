@@ -158,7 +158,7 @@ impl Run<'_> {
             settings.into_iter().map(prepare).collect::<anyhow::Result<_>>()?;
         let stop = terminal::stop_on_signal(runtime)?;
         runtime.spawn(zeolite_relay::ignore_hangups());
-        let reporter = Reporter::new(self.cli.json, statuses.clone(), self.start);
+        let reporter = Reporter::new(self.cli, statuses.clone(), self.start);
         for status in &statuses {
             runtime.spawn(reporter.clone().watch(status.clone()));
         }

@@ -28,7 +28,7 @@ pub struct CollectHandle {
 
 impl CollectHandle {
     /// The phase and the counts of all relays together. With people or several URLs, its `collection`
-    /// has the outcome of each relay.
+    /// has the outcome of each person and relay.
     pub fn progress(&self) -> Progress {
         self.progress.borrow().clone()
     }
@@ -48,8 +48,8 @@ impl CollectHandle {
         self.result().await
     }
 
-    /// Waits for the end of a collection with [`CollectOptions::once`]. Fails if no relay has answered,
-    /// or if one that has could not be read completely. Dead relays are no failure.
+    /// Waits for the end of a collection with [`CollectOptions::once`]. Fails unless each named relay
+    /// was read, and each named person from one of their write relays. An unread follow is no failure.
     pub async fn wait_until_done(&self) -> Result<(), Error> {
         if !self.is_once {
             return Err(Error::Collect("it has no end; set CollectOptions::once".to_owned()));

@@ -15,7 +15,10 @@
 //! - A restore sends only what `own_events` lets go, and only when the scheduler has cleared the person.
 
 mod confirm;
+mod context;
+mod facts;
 mod failure;
+mod history;
 mod job;
 mod lists;
 mod live;
@@ -26,6 +29,7 @@ mod public_ids;
 mod restore;
 mod scheduler;
 mod upstream;
+mod urls;
 mod visits;
 mod wants;
 
@@ -42,6 +46,8 @@ use tokio_util::sync::CancellationToken;
 use zeolite_client::Connector;
 use zeolite_proto::{PubKey, Timestamp};
 
+use self::context::ContextReader;
+use self::facts::Facts;
 use self::failure::LocalFailure;
 use self::lists::{ListReader, Lists};
 use self::notes::Notes;
@@ -64,6 +70,9 @@ const REST_FACTOR: u32 = 8;
 /// The time between two reports, and between two searches for lists that are gone.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
+/// The time between two readings of the people's names and numbers of events, while no person is added.
+const FACTS_EVERY: Duration = Duration::from_secs(60);
+
 /// How fast the notes are rewritten at most. Those of 5,000 relays take 2 MB.
 const SAVED_BYTES_PER_S: usize = 200_000;
 
@@ -76,6 +85,8 @@ struct Collector {
     records: Option<Records>,
     /// `None` while the reader is at work.
     lists: Option<ListReader>,
+    /// `None` without `context`, and while the reader is at work.
+    context: Option<ContextReader>,
     /// `None` without people.
     own: Option<Arc<OwnEvents>>,
     restore_anyway: RestoreAnyway,
@@ -83,6 +94,7 @@ struct Collector {
     start: (Duration, Instant),
     review_at: Instant,
     report_at: Instant,
+    facts_at: Instant,
     save_at: Instant,
     has_warned: bool,
 }
@@ -105,6 +117,10 @@ pub(crate) async fn run<S: LocalStore>(
     let end = collector.collect(&mut visits, &stop).await;
     visits.stop(&mut collector.scheduler).await;
     collector.save().await;
+    if end == End::Stopped {
+        // The report can do without names if the store cannot be read.
+        _ = collector.read_facts().await;
+    }
     let mut single_copies = None;
     if let (Some(census), Some(store), Some(after)) = (census, store, first_seq) {
         let counting = spawn_blocking(move || census.single_copies(&store, after));
@@ -124,22 +140,24 @@ impl Collector {
             Target::Store(store) if !settings.dry_run || settings.restore => store.records(),
             _ => None,
         };
-        let lists = match &records {
+        let own = match &records {
             _ if settings.people.is_empty() => None,
             Some(records) => {
-                Some(ListReader::new(records.store().clone(), &settings.people, settings.follows))
-            }
-            None => return Err(LocalFailure::NoStore),
-        };
-        let own = match &records {
-            Some(records) if lists.is_some() => {
                 let store = records.store().clone();
                 let settings = settings.clone();
                 let opening = spawn_blocking(move || OwnEvents::open(store, &settings));
                 Some(Arc::new(opening.await?))
             }
-            _ => None,
+            None => return Err(LocalFailure::NoStore),
         };
+        let mut lists = None;
+        let mut context = None;
+        if let (Some(records), Some(own)) = (&records, &own) {
+            let store = records.store();
+            lists = Some(ListReader::new(store.clone(), &settings, Arc::clone(&own.history)));
+            context =
+                settings.context.then(|| ContextReader::new(store.clone(), settings.all_filters()));
+        }
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = settings.name.clone();
         let notes = load_notes(records.clone(), name.clone(), wall).await;
@@ -156,9 +174,11 @@ impl Collector {
             progress: run.progress.clone(),
             records,
             lists,
+            context,
             start: (wall, now),
             review_at: now,
             report_at: now,
+            facts_at: now,
             save_at: now,
             has_warned: false,
         })
@@ -183,7 +203,10 @@ impl Collector {
                 }
                 has_news = false;
                 if self.scheduler.is_done(self.now()) {
-                    return self.scheduler.end();
+                    return self
+                        .read_facts()
+                        .await
+                        .map_or_else(End::from, |()| self.scheduler.end());
                 }
             }
             let began = Instant::now();
@@ -229,6 +252,12 @@ impl Collector {
         let had_caught_up = self.scheduler.has_caught_up();
         self.scheduler.review(self.now(), lists, VisitBudget { sockets, catch_ups }, &is_ours);
         self.count_held_events().await?;
+        self.search_context().await?;
+        if !self.scheduler.has_read_people(self.now()) {
+            self.facts_at = began;
+        } else if began >= self.facts_at {
+            self.read_facts().await?;
+        }
         if self.scheduler.has_caught_up() != had_caught_up {
             self.report_at = Instant::now();
         }
@@ -242,6 +271,32 @@ impl Collector {
             let held = own.read(move |own| own.held_events(&filters, anyway)).await?;
             self.scheduler.note_held_events(held);
         }
+        Ok(())
+    }
+
+    async fn read_facts(&mut self) -> Result<(), LocalFailure> {
+        if let Some(own) = &self.own {
+            let subjects = self.scheduler.subjects();
+            let facts = own.read(move |own| Facts::read(own, &subjects)).await?;
+            self.scheduler.note_facts(facts);
+        }
+        self.facts_at = Instant::now() + FACTS_EVERY;
+        Ok(())
+    }
+
+    async fn search_context(&mut self) -> Result<(), LocalFailure> {
+        let now = self.now();
+        let Some(mut reader) = self.context.take_if(|_| self.scheduler.is_context_due(now)) else {
+            return Ok(());
+        };
+        let everybody = self.scheduler.subjects().everybody;
+        let reading =
+            spawn_blocking(move || (reader.read(&everybody, Timestamp(now.as_secs())), reader));
+        let (missing, mut reader) = reading.await?;
+        if !self.scheduler.search_context(&missing?, now) {
+            reader.forget();
+        }
+        self.context = Some(reader);
         Ok(())
     }
 

@@ -20,8 +20,8 @@ pub use collector::PUBLIC_IDS_FILE;
 pub use limits::Limits;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
-    Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record, SetStep, Side, Summary,
-    UpstreamReport, UpstreamState,
+    PersonReport, PersonState, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record,
+    SetStep, Side, Summary, UpstreamReport, UpstreamState,
 };
 pub use mirror::Mirror;
 pub use net::{

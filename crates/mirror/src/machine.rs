@@ -49,9 +49,9 @@ mod window;
 use std::time::Duration;
 
 use zeolite_client::RelayLimits;
-use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
+use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, Timestamp};
 
-pub use collection::{Collection, UpstreamReport, UpstreamState};
+pub use collection::{Collection, PersonReport, PersonState, UpstreamReport, UpstreamState};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };
@@ -414,6 +414,13 @@ impl Machine {
                     *self.transfers.counts_mut().refused_here.entry(outcome.name()).or_default() +=
                         1
                 }
+            }
+            if let (Outcome::Blocked(reason), None) = (outcome, &self.into) {
+                self.evidence.add(if *reason == Reason::protected() {
+                    Observation::Protected
+                } else {
+                    Observation::RefusedHere(reason.to_string())
+                });
             }
             if has_failed {
                 self.coverage.forget(Span::second(entry.created_at));

@@ -79,6 +79,8 @@ pub enum RestoreAnyway {
     /// A restore sends events that no relay is known to have served without a login.
     Unconfirmed,
     All,
+    /// A restore sends lists that have lost most of the entries of an earlier version.
+    Shrunk,
 }
 
 impl RestoreAnyway {
@@ -90,6 +92,10 @@ impl RestoreAnyway {
     pub(crate) fn ignores_unread(self) -> bool {
         matches!(self, Self::Unread | Self::All)
     }
+
+    pub(crate) fn sends_shrunk_lists(self) -> bool {
+        matches!(self, Self::Shrunk | Self::All)
+    }
 }
 
 settings! { pub struct Settings {
@@ -98,18 +104,23 @@ settings! { pub struct Settings {
     /// Several upstreams in place of one; an event that many have is downloaded once.
     urls: Vec<RelayAddress>, list(address());
     /// Collect the events of these people from the relays in their lists; the upstreams provide the lists.
-    people: Vec<PubKey>, list(pubkey());
+    people: Vec<PubKey>, list(pubkey()) => relay_hints: read_relay_hints;
     /// Also collect everybody in the people's contact lists.
     follows: bool = false, switch();
     /// Whose mentions and gift wraps are collected: everybody's, the people's without their follows, or nobody's.
     inboxes: Inboxes = "all", one_of(&[
         ("all", Inboxes::All), ("people", Inboxes::People), ("none", Inboxes::None)]);
+    /// Also fetch the notes that collected ones answer, repost or quote, and the profiles of all authors.
+    context: bool = false, switch();
+    /// Relays never to call, whatever the lists say; a URL without a path stands for its whole host.
+    blocked_relays: Vec<RelayAddress>, list(address());
     /// Put the people's own public events back on their write relays where they are missing.
     restore: bool = false, switch();
-    /// Restore although a relay is unread, or also events that are not confirmed as readable without a login, or both.
+    /// Restore although a relay is unread, also events that are not confirmed as readable without a login, also lists that have shrunk, or all of that.
     restore_anyway: RestoreAnyway = "none", one_of(&[
         ("none", RestoreAnyway::None), ("unread", RestoreAnyway::Unread),
-        ("unconfirmed", RestoreAnyway::Unconfirmed), ("all", RestoreAnyway::All)]);
+        ("unconfirmed", RestoreAnyway::Unconfirmed), ("shrunk", RestoreAnyway::Shrunk),
+        ("all", RestoreAnyway::All)]);
     /// Also call relays in lists whose addresses are private, loopback or link-local.
     allow_private: bool = false, switch();
     /// The name in metrics and logs; unless it is given, the first host or "people", with a suffix if that is taken.
@@ -136,6 +147,8 @@ settings! { pub struct Settings {
     full: bool = false, switch();
     /// Accept this upstream's events without checking their signatures.
     trust: bool = false, switch();
+    /// Store the events of all authors, although policy.authors_only lets only members write.
+    all_authors: bool = false, switch();
     /// Pull requests to vanish also when the filter's kinds leave them out.
     vanish: bool = false, switch();
     /// Seconds between two audits, which find back-dated events.
@@ -158,6 +171,8 @@ settings! { pub struct Settings {
         /// Count the differences and move nothing. Implies `once`. With `restore`, the people are still
         /// collected, since that decides what would be sent: use a copy of a store that must not change.
         dry_run: bool = false;
+        /// The relays that the `nprofile` of a person names. They count if the person has no relay list.
+        relay_hints: Vec<(PubKey, String)> = Vec::new();
         /// Bounds that tests lower.
         limits: Limits = Limits::default();
     }
@@ -179,6 +194,17 @@ fn is_name_char(c: char) -> bool {
 
 fn address() -> Form<RelayAddress> {
     from_reader("a ws or wss URL", RelayAddress::read)
+}
+
+/// Takes a valid value of `people`.
+fn read_relay_hints(people: &Value) -> Vec<(PubKey, String)> {
+    let person = from_reader("a person", |text| Ok((read::pubkey(text)?, read::relay_hints(text))));
+    let people: Vec<(PubKey, Vec<String>)> = (list(person).read)(people).unwrap_or_default();
+    let mut hints = Vec::new();
+    for (person, urls) in people {
+        hints.extend(urls.into_iter().map(|url| (person, url)));
+    }
+    hints
 }
 
 fn filter() -> Form<Filter> {
@@ -275,6 +301,11 @@ impl Settings {
             return Err("up_plugin needs dir = \"up\" or \"both\", or restore".to_owned());
         }
         self.check_people().map_err(|conflict| conflict.to_string())?;
+        if let Some(both) = self.upstreams().iter().find(|url| self.blocked_relays.contains(url)) {
+            return Err(format!(
+                "{both} is an upstream and in blocked_relays; leave out one of them"
+            ));
+        }
         let mut seen = HashSet::new();
         self.urls.retain(|address| seen.insert(address.url().to_owned()));
         if let Some(first) = self.urls.first() {
@@ -317,6 +348,8 @@ impl Settings {
             let given = [
                 ("follows", self.follows),
                 ("inboxes", self.inboxes != Inboxes::default()),
+                ("context", self.context),
+                ("blocked_relays", !self.blocked_relays.is_empty()),
                 ("restore", self.restore),
                 ("allow_private", self.allow_private),
                 ("auth_at", self.auth_at != AuthAt::default()),

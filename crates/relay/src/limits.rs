@@ -513,6 +513,10 @@ pub(crate) const MEMBERS_PERIOD: Duration = Duration::from_millis(250);
 /// [`MEMBERS_PERIOD`], a former member's subscriptions end within 0.35 s and the time to read the lists.
 pub(crate) const FORMER_MEMBERS_PERIOD: Duration = Duration::from_millis(100);
 
+/// How long a mirror's events wait for the members to be computed anew. 400,000 follows take a few seconds, and the pause nine
+/// times as long.
+pub(crate) const MEMBERS_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// The pause after members were computed, in multiples of the time that it took: a member who keeps
 /// changing a list costs a tenth of a core.
 pub(crate) const MEMBERS_REST_FACTOR: u32 = 9;

@@ -189,6 +189,12 @@ series! {
     mirror_upstreams: Configured = "zeolite_mirror_upstreams",
     /// the people whom a collector collects, with their follows
     mirror_people: Configured = "zeolite_mirror_people",
+    /// the people who cannot be read from any of their relays. By `who`: those that are `named`, and
+    /// their `follows`
+    mirror_people_unread: Configured = "zeolite_mirror_people_unread",
+    /// 1 while a collector cannot read an `upstream` that its settings name. A series appears when
+    /// that first happens
+    mirror_upstream_unread: Configured = "zeolite_mirror_upstream_unread",
     /// upstreams of a collector that are connected or being dialled
     mirror_sockets: Configured = "zeolite_mirror_sockets",
     /// bytes on the sockets of a collector. By `direction`: `down` from its upstreams, `up` to them

@@ -15,6 +15,8 @@ tests:
       - { series: 'zeolite_policy_faults_total', values: 0x388 1x12 }
       - { series: 'zeolite_mirror_connected', values: 1x385 0x15 }
       - { series: 'zeolite_mirror_live', values: 1x300 0x100 }
+      - { series: 'zeolite_mirror_upstream_unread', values: 0x385 1x15 }
+      - { series: 'zeolite_mirror_people_unread{who="follows"}', values: 3x400 }
       - { series: 'zeolite_cluster_not_ready', values: 0x387 1x13 }
       - { series: 'zeolite_cluster_unreachable_nodes', values: 0x387 1x13 }
       - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0+9x400 }
@@ -44,6 +46,8 @@ tests:
       - { series: 'zeolite_policy_faults_total', values: 0+1x400 }
       - { series: 'zeolite_mirror_connected', values: 0x400 }
       - { series: 'zeolite_mirror_live', values: 0x400 }
+      - { series: 'zeolite_mirror_upstream_unread{mirror="pair"}', values: 1x400 }
+      - { series: 'zeolite_mirror_people_unread{mirror="people",who="named"}', values: 1x400 }
       - { series: 'zeolite_cluster_not_ready', values: 1x400 }
       - { series: 'zeolite_cluster_unreachable_nodes', values: 1x400 }
       - { series: 'zeolite_publish_seconds_bucket{le="0.1"}', values: 0x400 }
@@ -58,4 +62,16 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 14 }]
+        exp_samples: [{ value: 16 }]
+  - name: of two upstreams, only the unread one is named
+    interval: 1m
+    input_series:
+      - { series: 'zeolite_mirror_connected{mirror="a.example"}', values: 1x400 }
+      - { series: 'zeolite_mirror_live{mirror="a.example"}', values: 0x400 }
+      - { series: 'zeolite_mirror_upstream_unread{mirror="a.example",upstream="wss://a.example"}', values: 0x400 }
+      - { series: 'zeolite_mirror_upstream_unread{mirror="a.example",upstream="wss://b.example"}', values: 1x400 }
+    promql_expr_test:
+      - expr: count by (alertname, upstream) (ALERTS{alertstate="firing"})
+        eval_time: 390m
+        exp_samples:
+          - { labels: '{alertname="ZeoliteUpstreamUnread",upstream="wss://b.example"}', value: 1 }

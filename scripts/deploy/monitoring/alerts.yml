@@ -86,15 +86,35 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is not connected to {{ $labels.mirror }}"
+          summary: "{{ $labels.instance }} has no connection for the mirror {{ $labels.mirror }}"
           description: The log has the reason. The mirror catches up when the upstream is back.
 
+      - alert: ZeoliteUpstreamUnread
+        expr: zeolite_mirror_upstream_unread == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot read {{ $labels.upstream }}"
+          description: zeolite-relay status and the log have the reason. The mirror keeps trying.
+
+      - alert: ZeolitePersonUnread
+        expr: zeolite_mirror_people_unread{who="named"} > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} can read none of the relays of {{ $value }} of the people that it backs up"
+          description: zeolite-relay status and the log name the person and the relays.
+
       - alert: ZeoliteMirrorBehind
-        expr: zeolite_mirror_live == 0
+        # The two alerts above name the cause, where they apply.
+        expr: >-
+          zeolite_mirror_live == 0
+          unless ignoring (upstream) zeolite_mirror_upstream_unread == 1
+          unless ignoring (who) zeolite_mirror_people_unread{who="named"} > 0
         for: 6h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has not caught up with {{ $labels.mirror }}"
+          summary: "The mirror {{ $labels.mirror }} of {{ $labels.instance }} has not caught up"
           description: The first copy of a large relay can take this long. Check that zeolite_mirror_events_total rises, and whether zeolite_mirror_findings names a failure.
 
       - alert: ZeoliteNodeNotReady

@@ -15,6 +15,9 @@ use super::{Exit, terminal};
 /// The upstreams of one mirror that get a line. A collector may have thousands.
 const UPSTREAM_LINES_MAX: usize = 20;
 
+/// Unread follows that are shown by name.
+const FOLLOWS_NAMED_MAX: usize = 5;
+
 pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let stats = open_to_read(config)?.stats()?;
     let relay = RunningRelay::find(&config.db)?.map(|relay| relay.status());
@@ -95,6 +98,11 @@ fn collector_totals(mirror: &MirrorSummary, collector: &CollectorSummary) -> Vec
             "people: {people}; {people_without_list} without a relay list, {people_not_live} not \
              followed live"
         ));
+    }
+    if !collector.unread_follows.is_empty() {
+        let unread = &collector.unread_follows;
+        let named = unread[..unread.len().min(FOLLOWS_NAMED_MAX)].join(", ");
+        lines.push(format!("follows that cannot be read: {}, such as {named}", unread.len()));
     }
     let counts: Vec<_> =
         mirror.counts_by_state().map(|(state, count)| format!("{count} {state}")).collect();

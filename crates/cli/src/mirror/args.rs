@@ -61,6 +61,8 @@ const USAGE: &str = "zeolite-mirror [OPTIONS] --from <URL> <--db <DIR>|--into <U
 const FROM_HELP: &str = "Relay to mirror, ws:// or wss://; may be repeated. With --people, a relay that \
                          has their relay lists";
 
+const VERBOSE_HELP: &str = "With --people, add all counts, relays and notes to the summary";
+
 /// The settings of `[upstreams]`, and their flags.
 const BUDGET_FLAGS: [(&str, &str); 2] =
     [("sockets_max", "sockets"), ("memory_bytes_max", "memory")];
@@ -106,7 +108,7 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
         _ if is_switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
         "restore_anyway" => arg.num_args(0..=1).default_missing_value("all"),
         "filter" => arg.action(ArgAction::Append),
-        "people" => arg.action(ArgAction::Append).num_args(1..),
+        "people" | "blocked_relays" => arg.action(ArgAction::Append).num_args(1..),
         _ => arg,
     }
 }
@@ -122,6 +124,7 @@ pub(crate) fn command() -> clap::Command {
                 arg
             }
         })
+        .arg(Arg::new("verbose").long("verbose").action(ArgAction::SetTrue).help(VERBOSE_HELP))
         .mut_group("local", |group| group.required(false))
         .args(flag_settings(&mut Settings::default()).into_iter().map(setting_arg))
         .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg))
@@ -159,6 +162,7 @@ pub(super) struct CommandLine {
     /// The values of `--set`, and then the settings that `--sockets` and `--memory` stand for.
     pub(super) set: Vec<String>,
     pub(super) json: bool,
+    pub(super) verbose: bool,
     pub(super) listen: Option<SocketAddr>,
 }
 
@@ -194,6 +198,7 @@ impl CommandLine {
             config: matches.get_one("config").cloned(),
             set,
             json: matches.get_flag("json"),
+            verbose: matches.get_flag("verbose"),
             listen: matches.get_one("listen").copied(),
             mirror: has_upstream.then_some(settings),
         })
@@ -208,7 +213,6 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
     let mut mirror = Settings {
         once: matches.get_flag("once"),
         dry_run: matches.get_flag("dry_run"),
-        people: read_people(matches)?,
         ..Settings::default()
     };
     let lists = matches.get_many::<Vec<RelayAddress>>("from").into_iter().flatten();
@@ -218,10 +222,11 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
         _ => mirror.urls = urls,
     }
     let filters: Vec<&str> = texts(matches, "filter").collect();
+    check_people(matches)?;
     for Setting { name, mut set, .. } in flag_settings(&mut mirror) {
         let given = texts(matches, name).next().map(Value::from);
         let value = match name {
-            "people" => None,
+            "people" | "blocked_relays" if given.is_some() => Some(joined(matches, name)),
             "filter" if filters.len() > 1 => None,
             "filters" if filters.len() > 1 && given.is_some() => {
                 return Err("give either --filter or --filters".to_owned());
@@ -236,9 +241,17 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
     Ok(mirror)
 }
 
-fn read_people(matches: &ArgMatches) -> Result<Vec<PubKey>, String> {
+/// All values of a flag that takes a list and may be repeated, as one list.
+fn joined(matches: &ArgMatches, name: &str) -> Value {
+    let lists = texts(matches, name).map(|text| {
+        let inner = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        inner.unwrap_or(text)
+    });
+    lists.collect::<Vec<_>>().join("\n").into()
+}
+
+fn check_people(matches: &ArgMatches) -> Result<(), String> {
     let form = list(pubkey());
-    let mut people = Vec::new();
     for text in texts(matches, "people") {
         let keys: Vec<PubKey> =
             (form.read)(&text.into()).map_err(|why| format!("--people {why}"))?;
@@ -246,9 +259,8 @@ fn read_people(matches: &ArgMatches) -> Result<Vec<PubKey>, String> {
         if keys.is_empty() {
             return Err("--people names nobody; give a public key, such as npub1...".to_owned());
         }
-        people.extend(keys);
     }
-    Ok(people)
+    Ok(())
 }
 
 /// Returns `--sockets` and `--memory` as values of `--set`.

@@ -1,6 +1,7 @@
 //! `--restore --dry-run`. What a restore sends depends on the deletions and newer versions that it
 //! collects first. So the dry run collects too, into a temporary copy of the people's events.
 
+use std::collections::HashMap;
 use std::fs::{self, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -8,13 +9,13 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::Context;
 use tempfile::TempDir;
 use zeolite_mirror::{Collection, Inboxes, PUBLIC_IDS_FILE, Settings};
-use zeolite_proto::{Event, EventId, Filter, Verified};
+use zeolite_proto::{Event, EventId, Filter, PubKey, Verified};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir;
 use zeolite_relay::mirrors::MirroredStore;
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::system::clock;
-use zeolite_store::{Scan, SliceBudget, Store, Writer};
+use zeolite_store::{Scan, SliceBudget, Store, VersionKeeper, Writer};
 
 use crate::commands::terminal;
 
@@ -27,7 +28,7 @@ const CONTENT_CHARS_MAX: usize = 60;
 /// Leaves out what has no bearing on a restore.
 pub(super) fn without_others(mirror: Settings) -> Settings {
     if mirror.restore {
-        Settings { follows: false, inboxes: Inboxes::None, ..mirror }
+        Settings { follows: false, inboxes: Inboxes::None, context: false, ..mirror }
     } else {
         mirror
     }
@@ -61,8 +62,9 @@ impl TemporaryCopy {
         config.auth.members_only = false;
         if let Some(original) = original {
             let restoring = mirrors.iter().filter(|mirror| mirror.restore);
-            let filter = Filter::new().authors(restoring.flat_map(|mirror| &mirror.people));
-            copy_events(original, filter, &config)?;
+            let people: Vec<PubKey> =
+                restoring.flat_map(|mirror| &mirror.people).copied().collect();
+            copy_events(original, &people, &config)?;
             match fs::copy(original.dir().join(PUBLIC_IDS_FILE), config.db.join(PUBLIC_IDS_FILE)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 copied => _ = copied.with_context(|| format!("copy {PUBLIC_IDS_FILE}"))?,
@@ -95,14 +97,15 @@ impl TemporaryCopy {
     }
 }
 
-fn copy_events(original: &Store, filter: Filter, config: &Config) -> anyhow::Result<()> {
-    let (_store, admitter, committer) =
-        data_dir::open(&config.db, data_dir::store_options(config))?;
+fn copy_events(original: &Store, people: &[PubKey], config: &Config) -> anyhow::Result<()> {
+    let (copy, admitter, committer) = data_dir::open(&config.db, data_dir::store_options(config))?;
     let mut writer = Writer::new(admitter, committer);
-    let mut scan = Scan::of_everything(original, &[filter]);
+    let mut scan = Scan::of_everything(original, &[Filter::new().authors(people)]);
+    let mut newest = HashMap::new();
     let mut batch = Vec::new();
     let mut written = Ok(Vec::new());
     scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, event| {
+        newest.extend(event.address().map(|address| (address, event.created_at())));
         batch.push(Verified::trusted(Event::from_stored(event)));
         if batch.len() == BATCH_EVENTS {
             written = writer.insert(std::mem::take(&mut batch), clock::now());
@@ -111,6 +114,18 @@ fn copy_events(original: &Store, filter: Filter, config: &Config) -> anyhow::Res
     })?;
     written?;
     writer.insert(batch, clock::now())?;
+    // The replaced versions show whether a list has shrunk. Without a newer one, a version would come back.
+    let _keeper = VersionKeeper::new(&copy, people);
+    for person in people {
+        let mut versions = Vec::new();
+        original.replaced_versions(person, &mut |_| true, &mut |version| {
+            let stored = version.address().and_then(|address| newest.get(&address));
+            if stored.is_some_and(|created_at| *created_at > version.created_at()) {
+                versions.push(Verified::trusted(Event::from_stored(version)));
+            }
+        })?;
+        writer.insert(versions, clock::now())?;
+    }
     Ok(())
 }
 

@@ -47,6 +47,7 @@ impl MirrorOutcome {
         report.state =
             if self.is_dead() { UpstreamState::Dead } else { end.state(self.findings()) };
         report.reason = (report.state != UpstreamState::Complete).then(|| end.to_string());
+        report.is_unread = !end.is_success();
         report.has_answered = counts.connections > 0;
         report.method = self.progress.method;
         report.stored = counts.stored;
@@ -69,14 +70,8 @@ impl RunOutcome {
         self.mirrors.iter().all(MirrorOutcome::is_dead)
     }
 
-    /// A dead upstream is no failure of the run, unless all are dead or it was to get events.
     fn failures(&self) -> Vec<&MirrorOutcome> {
-        let are_all_dead = self.are_all_dead();
-        let unsuccessful = self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success());
-        let is_excused = |mirror: &MirrorOutcome| {
-            mirror.is_dead() && !mirror.settings.dir.is_up() && !mirror.settings.restore
-        };
-        unsuccessful.filter(|mirror| are_all_dead || !is_excused(mirror)).collect()
+        self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success()).collect()
     }
 
     /// The end of the only mirror, or one for all.
@@ -113,6 +108,12 @@ impl RunOutcome {
             total.people += part.people;
             total.people_without_list += part.people_without_list;
             total.urls_left_out += part.urls_left_out;
+            total.urls_malformed += part.urls_malformed;
+            total.named_people.extend_from_slice(&part.named_people);
+            total.follows_read += part.follows_read;
+            total.unread_follows.extend_from_slice(&part.unread_follows);
+            total.context_stored += part.context_stored;
+            total.context_missing += part.context_missing;
             total.bytes_received += part.bytes_received;
             total.bytes_sent += part.bytes_sent;
             total.held_back += part.held_back;

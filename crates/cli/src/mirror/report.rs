@@ -2,6 +2,7 @@
 
 mod collection;
 mod json;
+mod people;
 mod text;
 
 use std::collections::HashSet;
@@ -13,6 +14,8 @@ use indicatif::ProgressBar;
 use zeolite_mirror::{Cause, Counts, End, Phase, Progress};
 use zeolite_relay::mirrors::MirrorStatus;
 
+use self::people::Detail;
+use super::args::CommandLine;
 use super::outcome::RunOutcome;
 use crate::commands::terminal;
 
@@ -32,26 +35,28 @@ enum Form {
 #[derive(Clone)]
 pub(super) struct Reporter {
     form: Form,
+    detail: Detail,
     statuses: Arc<[MirrorStatus]>,
     start: Instant,
 }
 
 impl Reporter {
-    pub(super) fn new(is_json: bool, statuses: Vec<MirrorStatus>, start: Instant) -> Self {
+    pub(super) fn new(cli: &CommandLine, statuses: Vec<MirrorStatus>, start: Instant) -> Self {
         // The figures of a collector leave little room for a bar.
         let template = if statuses.iter().any(|status| status.settings.is_collector()) {
             "{elapsed:>3} {bar:6} {wide_msg}"
         } else {
             "[{elapsed_precise}] {wide_bar} {pos}/{len} {msg}"
         };
-        let form = if is_json {
+        let form = if cli.json {
             Form::Json
         } else if std::io::stderr().is_terminal() {
             Form::Bar(terminal::progress_bar(Some(0), template))
         } else {
             Form::Lines
         };
-        Self { form, statuses: statuses.into(), start }
+        let detail = if cli.verbose { Detail::Verbose } else { Detail::Short };
+        Self { form, detail, statuses: statuses.into(), start }
     }
 
     /// Shows the progress of one of the mirrors until it is gone.
@@ -62,6 +67,7 @@ impl Reporter {
         let mut told = HashSet::new();
         // A collector that stays live has no summary for a long time.
         let mut owes_overview = !status.settings.once && !status.settings.dry_run;
+        let is_short = self.detail == Detail::Short && !status.settings.people.is_empty();
         while status.progress.changed().await.is_ok() {
             let progress = status.progress.borrow_and_update().clone();
             let is_due = last.is_none_or(|(phase, shown)| {
@@ -71,8 +77,15 @@ impl Reporter {
             if let (Phase::Live, Some(found)) = (progress.phase, &progress.collection)
                 && std::mem::take(&mut owes_overview)
             {
-                let overview = collection::overview(found, true);
-                self.tell(&format!("{}: caught up\n{overview}", status.settings.name));
+                let mut lines = vec![format!("{}: caught up", status.settings.name)];
+                lines.extend(people::verdicts(found, self.detail));
+                if is_short {
+                    lines.extend(people::advice(found, &progress.findings));
+                    told.extend(progress.findings.iter().map(|finding| finding.cause.name()));
+                } else {
+                    lines.push(collection::overview(found, true));
+                }
+                self.tell(&lines.join("\n"));
             }
             self.tell_notes(&prefix, &progress, &mut told);
             match &self.form {
@@ -158,7 +171,7 @@ impl Reporter {
         if let Form::Bar(bar) = &self.form {
             bar.finish_and_clear();
         }
-        terminal::say(text::summary(outcome, self.seconds()));
+        terminal::say(text::summary(outcome, self.seconds(), self.detail));
         Ok(())
     }
 

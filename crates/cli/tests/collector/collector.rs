@@ -5,7 +5,7 @@ use std::ops::Deref;
 use serde_json::Value;
 use zeolite_testkit::{CommandOutput, RelayProcess, eventually, ids_of};
 
-use crate::support::Mirror;
+use crate::support::{Mirror, finding};
 
 pub(crate) struct Collector(Mirror);
 
@@ -25,6 +25,16 @@ impl Collector {
         let ran = self.once(flags);
         assert_eq!(ran.code, 0, "{flags}: {}\n{}", ran.stderr, ran.json());
         ran.json()
+    }
+
+    /// A run that must end with exit code 1, and with a failure of this cause. Returns the summary.
+    #[track_caller]
+    pub(crate) fn fail(&self, flags: &str, cause: &str) -> Value {
+        let ran = self.once(flags);
+        let summary = ran.json();
+        let has_failure = finding(&summary, cause).is_some_and(|found| found["failure"] == true);
+        assert!(ran.code == 1 && has_failure, "{flags}: {}\n{summary}", ran.stderr);
+        summary
     }
 
     /// Runs with these arguments and no others.

@@ -6,6 +6,7 @@ use crate::collector::{Collector, entry};
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::login_policy::LoginPolicy;
 use crate::people::{ALICE, BOB, People};
+use crate::support::finding;
 use crate::tcp_server::{Head, TcpServer, answer};
 use crate::upstream::{Fault, Upstream};
 
@@ -17,7 +18,7 @@ fn listed_loopback_relay_sees_no_connection_without_allow_private() {
     let index = Upstream::holding(&[people.relay_list(ALICE, &[&home.url, &by_name])]);
     let collector = Collector::new();
     let flags = format!("--people {} --from {}", people.key(ALICE), index.url);
-    let summary = collector.collect(&flags);
+    let summary = collector.fail(&flags, "person_unread");
     assert_eq!(entry(&summary, &home.url)["state"], "refused");
     let ran = collector.line(&format!("--db db --once {flags}"));
     assert!(ran.stderr.contains("next: add --allow-private"), "{}", ran.stderr);
@@ -84,7 +85,7 @@ fn many_paths_of_one_host_are_cut() {
     for person in &follows {
         index.hold([&people.relay_list(*person, &[format!("{}/{person}", host.url)])]);
     }
-    index.hold([&people.contact_list(ALICE, &follows)]);
+    index.hold([&people.contact_list(ALICE, &follows), &people.note(ALICE)]);
     let summary = Collector::new().collect(&format!("{} --follows", people.alice_from(&index.url)));
     let paths: BTreeSet<String> = host.seen().connections.iter().cloned().collect();
     assert!((1..=16).contains(&paths.len()), "{paths:?}");
@@ -128,4 +129,43 @@ fn trust_does_not_reach_a_listed_relay() {
     let summary = collector.once(&flags).json();
     assert!(!home.take_served().is_empty(), "{summary}");
     assert_eq!(collector.has([&hers, &his]), [false, true], "{summary}");
+}
+
+#[test]
+fn badly_typed_url_is_mended_or_malformed_and_never_called_private() {
+    let mut people = People::new();
+    let notes = people.notes(ALICE, 2);
+    let home = Upstream::holding(&notes[..1]);
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[format!("wss://{} ", home.url)])]);
+    index.hold([&notes[1]]);
+    let collector = Collector::new();
+    collector.collect(&people.alice_from(&index.url));
+    assert_eq!(collector.has([&notes[0]]), [true]);
+
+    index.hold([&people.relay_list(ALICE, &["wss://npub1notahost", "relay", "wss://my relay"])]);
+    let flags = format!("--people {} --from {}", people.key(ALICE), index.url);
+    let collector = Collector::new();
+    assert_eq!(collector.collect(&flags)["urls_malformed"], 3);
+    let ran = collector.line(&format!("--db db --once --verbose {flags}"));
+    assert!(!ran.stderr.contains("--allow-private"), "{}", ran.stderr);
+}
+
+#[test]
+fn encrypted_list_of_blocked_relays_is_noted_until_the_user_names_relays_never_to_call() {
+    let mut people = People::new();
+    let [home, unwanted] = [Upstream::holding(&[people.note(ALICE)]), Upstream::start()];
+    let index = Upstream::holding(&[
+        people.relay_list(ALICE, &[&home]),
+        people.relay_list(BOB, &[&home, &unwanted]),
+        people.contact_list(ALICE, &[BOB]),
+        people.with_content(ALICE, 10_006, "AkHq7Zl0yW2c9xq1tL0mFQ=="),
+    ]);
+    let flags = format!("{} --follows", people.alice_from(&index.url));
+    let summary = Collector::new().collect(&format!("{flags} --blocked-relays {}", unwanted.url));
+    assert!(
+        !unwanted.was_called() && finding(&summary, "block_list_unread").is_none(),
+        "{summary}"
+    );
+    let ran = Collector::new().line(&format!("--db db --once {flags}"));
+    assert!(unwanted.was_called() && ran.stderr.contains("--blocked-relays"), "{}", ran.stderr);
 }

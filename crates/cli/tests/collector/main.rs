@@ -17,7 +17,11 @@ mod support;
 mod tcp_server;
 
 mod collector;
+mod context;
 mod guards;
+mod guide;
+mod guides;
+mod history;
 mod live;
 mod people;
 mod reports;
@@ -27,3 +31,4 @@ mod routing;
 mod tables;
 mod upstream;
 mod upstreams;
+mod verdicts;

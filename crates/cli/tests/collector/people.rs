@@ -33,6 +33,15 @@ impl People {
         self.factory.draft(author).at(self.clock).kind(kind).tags(tags).build()
     }
 
+    pub(crate) fn with_content(&mut self, author: usize, kind: u16, content: &str) -> Value {
+        self.clock += 1;
+        self.factory.draft(author).at(self.clock).kind(kind).content(content).build()
+    }
+
+    pub(crate) fn profile(&mut self, author: usize, name: &str) -> Value {
+        self.with_content(author, 0, &json!({"name": name}).to_string())
+    }
+
     pub(crate) fn note(&mut self, author: usize) -> Value {
         self.event(author, 1, json!([]))
     }

@@ -38,7 +38,7 @@ fn run_ends_with_what_was_found_where_and_lists_the_dead() {
     assert!(progress["sockets"].is_u64() && progress["relays"]["behind"].is_u64(), "{progress}");
     assert!(progress.get("upstreams").is_none(), "{progress}");
 
-    let ran = Collector::new().line(&format!("--db db --once {flags}"));
+    let ran = Collector::new().line(&format!("--db db --once --verbose {flags}"));
     assert_eq!(ran.count("of the new events were on one relay only"), 21);
     let (_, found) = ran.stderr.split_once("found where:\n").expect("it has the table");
     assert!(found.lines().nth(1).is_some_and(|row| row.ends_with(&large.url)), "{found}");

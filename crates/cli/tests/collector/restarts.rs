@@ -12,12 +12,16 @@ use crate::people::{ALICE, BOB, People};
 use crate::upstream::{Upstream, dead_server};
 
 #[test]
-fn dead_listed_relay_is_left_alone_by_the_next_run_unless_it_is_full() {
+fn dead_relay_of_a_follow_is_left_alone_by_the_next_run_unless_it_is_full() {
     let mut people = People::new();
     let dead = dead_server();
-    let index = Upstream::holding(&[people.relay_list(ALICE, &[dead.url()])]);
+    let index = Upstream::holding(&[
+        people.note(ALICE),
+        people.contact_list(ALICE, &[BOB]),
+        people.relay_list(BOB, &[dead.url()]),
+    ]);
     let collector = Collector::new();
-    let flags = people.alice_from(&index.url);
+    let flags = format!("{} --follows", people.alice_from(&index.url));
     for (more, is_called) in [("", true), ("", false), ("--full", true)] {
         let before = dead.log().len();
         let summary = collector.collect(&format!("{flags} {more}"));

@@ -157,3 +157,53 @@ fn collected_events_pass_the_rules_of_the_store() {
     assert_eq!(collector.has(events.each_ref()), [true, false]);
     assert_eq!(summary["blocked"], 1, "{summary}");
 }
+
+#[test]
+fn without_a_list_the_relays_of_the_contact_list_and_of_an_nprofile_are_asked() {
+    let mut people = People::new();
+    let notes = people.notes(ALICE, 2);
+    let [in_contacts, in_code] = [&notes[..1], &notes[1..]].map(Upstream::holding);
+    let relays = json!({&in_contacts.url: {"read": true, "write": true}});
+    let index = Upstream::holding(&[people.with_content(ALICE, 3, &relays.to_string())]);
+    let code = nprofile(&people.key(ALICE), &in_code.url);
+    let collector = Collector::new();
+    collector.collect(&format!("--people {code} --from {} --allow-private", index.url));
+    assert_eq!(collector.has([&notes[0], &notes[1]]), [true; 2]);
+}
+
+/// NIP-19, by an independent library.
+fn nprofile(key: &str, relay: &str) -> String {
+    use nostr_sdk::prelude::{Nip19Profile, PublicKey, RelayUrl, ToBech32};
+    let relays = [RelayUrl::parse(relay).expect("a URL")];
+    Nip19Profile::new(PublicKey::from_hex(key).expect("a key"), relays).to_bech32().expect("a code")
+}
+
+#[test]
+fn profiles_come_from_the_indexer_whatever_their_age() {
+    let mut people = People::new();
+    let profiles = [ALICE, BOB].map(|person| people.profile(person, "somebody"));
+    let home = Upstream::start();
+    let index = Upstream::holding(&[ALICE, BOB].map(|person| people.relay_list(person, &[&home])));
+    index.hold(profiles.iter().chain([&people.contact_list(ALICE, &[BOB])]));
+    let collector = Collector::new();
+    collector.collect(&format!("{} --follows --since 1d", people.alice_from(&index.url)));
+    assert_eq!(collector.has(profiles.each_ref()), [true; 2]);
+}
+
+#[test]
+fn mentions_have_upper_case_tags_and_for_follows_no_contact_lists_unless_the_filter_asks() {
+    let mut people = People::new();
+    let [to_alice, to_bob] = [ALICE, BOB].map(|person| json!([["P", people.key(person)]]));
+    let comments = [to_alice, to_bob].map(|tags| people.event(STRANGER, 1111, tags));
+    let lists = [people.contact_list(3, &[ALICE]), people.contact_list(4, &[BOB])];
+    let home = Upstream::holding(&[&comments[..], &lists].concat());
+    let index = Upstream::holding(&[ALICE, BOB].map(|person| people.relay_list(person, &[&home])));
+    index.hold([&people.contact_list(ALICE, &[BOB])]);
+    let collector = Collector::new();
+    let flags = format!("{} --follows", people.alice_from(&index.url));
+    collector.collect(&flags);
+    assert_eq!(collector.has(comments.each_ref()), [true; 2]);
+    assert_eq!(collector.has(lists.each_ref()), [true, false]);
+    collector.collect(&format!(r#"{flags} --filter {{"kinds":[1,3]}}"#));
+    assert_eq!(collector.has(lists.each_ref()), [true; 2]);
+}

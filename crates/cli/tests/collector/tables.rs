@@ -123,7 +123,7 @@ fn set_changes_a_table_and_full_applies_to_it() {
 }
 
 #[test]
-fn dead_table_is_listed_and_fails_the_run_only_if_all_are_dead() {
+fn dead_table_is_listed_and_fails_the_run() {
     let upstream = Upstream::holding(&notes(4, BASE, 5));
     let dead = dead_server();
     let run = |url: &str| {
@@ -136,7 +136,7 @@ fn dead_table_is_listed_and_fails_the_run_only_if_all_are_dead() {
         let all_dead = scope.spawn(|| run(&format!("{}/other", dead.url())));
         (run(&upstream.url), all_dead.join().expect("the run ends"))
     });
-    assert_eq!(one_dead.code, 0, "{one_dead:?}");
+    assert_eq!(one_dead.code, 1, "{one_dead:?}");
     assert!(one_dead.stderr.contains(&format!("dead:\n  {}: ", dead.url())), "{one_dead:?}");
     assert_eq!(all_dead.code, 1, "{all_dead:?}");
     assert!(all_dead.stderr.contains("no relay has answered"), "{all_dead:?}");

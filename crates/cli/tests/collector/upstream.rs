@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use zeolite_testkit::{Ids, id_of};
 
 use crate::support::{Relay, ids_at, publish};
-use crate::tcp_server::{Head, TcpServer, forward};
+use crate::tcp_server::{Head, TcpServer, answer, forward};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Fault {
@@ -25,6 +25,8 @@ pub(crate) enum Fault {
     Stalls,
     /// A filter without kinds is refused, in the words of purplepag.es.
     NeedsKinds,
+    /// A filter for mentions is refused, and one for authors is served.
+    RefusesTags,
 }
 
 /// What the proxy has seen. The test's own requests go past it.
@@ -207,6 +209,9 @@ impl Proxy {
             // The relay closes this request, and `inspect_answer` changes its words.
             message[2]["kinds"] = "no list".into();
         }
+        if self.fault == Fault::RefusesTags && message[2]["#p"].is_array() {
+            message[2]["kinds"] = "no list".into();
+        }
         let asks_for_ids = message[0] == "REQ" && message[2]["ids"].is_array();
         self.seen().requests_for_ids += usize::from(asks_for_ids);
         !(asks_for_ids && self.fault == Fault::Stalls)
@@ -240,5 +245,14 @@ pub(crate) fn dead_server() -> TcpServer {
     TcpServer::start(|_, log| async move {
         log.note("connected");
         Ok(())
+    })
+}
+
+/// A reverse proxy whose relay is down. Its log has an entry for each request.
+pub(crate) fn bad_gateway() -> TcpServer {
+    TcpServer::start(|mut client, log| async move {
+        Head::read(&mut client).await?;
+        log.note("asked");
+        answer(&mut client, "502 Bad Gateway", "").await
     })
 }

@@ -170,6 +170,32 @@ fn unchanged_collector_stays_connected_through_a_reload_and_a_removed_one_ends_i
 }
 
 #[test]
+fn history_of_new_follows_is_stored_although_it_is_faster_than_their_membership() {
+    let mut factory = Factory::new(7);
+    let home = Relay::start("");
+    let mut events = Vec::new();
+    for author in 0..=30 {
+        events.push(factory.note(author, BASE, "history"));
+        events.push(relay_list(&mut factory, author, BASE, &[&home.url]));
+    }
+    publish(&home.url, &events);
+    let policy = format!("[policy]\nauthors_only = true\nfollows_of = ['{}']\n", factory.pubkey(0));
+    let table = table(&mut factory, 1, &home.url);
+    let collecting = Collecting::start(&format!("{policy}{table}follows = true"));
+    collecting.relay.await_metric(LIVE, 1);
+    let mut follows = Vec::new();
+    for author in 1..=30 {
+        follows.push(json!(["p", factory.pubkey(author)]));
+        let list = factory.draft(0).kind(3).at(BASE + author as u64).tags(json!(follows)).build();
+        publish(&collecting.relay.url, &[list]);
+        std::thread::sleep(std::time::Duration::from_millis(70));
+    }
+    eventually("all are here", || ids_at(&collecting.relay.url).is_superset(&ids_of(&events)));
+    let blocked = "zeolite_mirror_events_total{mirror=\"people\",outcome=\"blocked\"}";
+    assert_eq!(collecting.relay.metric(blocked), 0);
+}
+
+#[test]
 fn two_tables_share_the_connection_to_their_upstream() {
     let upstream = Relay::start("");
     let table = |kind: u16| {

@@ -112,3 +112,34 @@ fn live_only_mirror_with_two_filters_copies_new_matches_alone() {
     publish(&upstream.url, &events);
     eventually("the new matches are there", || ids_at(&relay.url) == ids_of(&events[1..]));
 }
+
+#[test]
+fn copy_without_the_protected_events_says_so_and_names_the_cure() {
+    let mut factory = Factory::new(90);
+    let protected = factory.draft(0).kind(9).at(BASE).tag(&["-"]).build();
+    let upstream = upstream(Behaviour::default(), &[protected, factory.note(0, BASE, "open")]);
+    let mirror = Mirror::new();
+    let summary = mirror.ok(&upstream.url, "--once");
+    let note = finding(&summary, "protected").expect("the run has the note");
+    assert!(note["count"] == 1 && note["advice"].to_string().contains("--trust"), "{note}");
+    let summary = mirror.ok(&upstream.url, "--once --trust");
+    assert!(finding(&summary, "protected").is_none() && mirror.ids().len() == 2, "{summary}");
+}
+
+#[test]
+fn key_that_reads_no_private_messages_of_others_gets_a_note() {
+    let mut factory = Factory::new(91);
+    let recipient = factory.pubkey(1);
+    let wrap = factory.draft(0).kind(1059).at(BASE).tag(&["p", &recipient]).build();
+    for is_privileged in [false, true] {
+        let keys = if is_privileged { format!("'{KEY}'") } else { String::new() };
+        let old = Relay::start(&format!("[auth]\nprompted = true\nprivileged_pubkeys = [{keys}]"));
+        publish(&old.url, &[wrap.clone(), factory.note(0, BASE, "open")]);
+        let mirror = Mirror::new();
+        mirror.0.write_private("key", NSEC);
+        let summary = mirror.ok(&old.url, "--once --auth-key-file key");
+        assert_eq!(mirror.ids().len(), if is_privileged { 2 } else { 1 });
+        let advice = finding(&summary, "private_kinds").map(|note| note["advice"].to_string());
+        assert_eq!(advice.is_some_and(|text| text.contains("privileged_pubkeys")), !is_privileged);
+    }
+}

@@ -19,6 +19,8 @@ pub struct CollectOptions {
     people: Vec<PubKey>,
     follows: bool,
     inboxes: Inboxes,
+    context: bool,
+    blocked_relays: Vec<String>,
     filter: Filter,
     since: Option<Timestamp>,
     once: bool,
@@ -27,7 +29,7 @@ pub struct CollectOptions {
 }
 
 impl CollectOptions {
-    /// Takes the relays that are asked for the people's lists, and for the people who have none. Without
+    /// Takes the relays that are asked for the people's lists and events, and for follows without a list. Without
     /// [`people`](Self::people), these relays are copied.
     pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         Self {
@@ -35,6 +37,8 @@ impl CollectOptions {
             people: Vec::new(),
             follows: false,
             inboxes: Inboxes::default(),
+            context: false,
+            blocked_relays: Vec::new(),
             filter: Filter::new(),
             since: None,
             once: false,
@@ -56,6 +60,20 @@ impl CollectOptions {
     /// Sets whose mentions and gift wraps are collected. By default everybody's are.
     pub fn inboxes(self, inboxes: Inboxes) -> Self {
         Self { inboxes, ..self }
+    }
+
+    /// Sets whether the notes that collected ones answer, repost or quote are fetched too, with the
+    /// profiles of their authors.
+    pub fn context(self, context: bool) -> Self {
+        Self { context, ..self }
+    }
+
+    /// Sets relays that are never called, whatever the lists say. A URL without a path stands for its host.
+    pub fn blocked_relays(self, urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+        Self {
+            blocked_relays: urls.into_iter().map(|url| url.as_ref().to_owned()).collect(),
+            ..self
+        }
     }
 
     /// Sets which events are collected. The filter has no `limit`, and with people neither `authors` nor
@@ -112,6 +130,8 @@ impl CollectOptions {
             people: self.people,
             follows: self.follows,
             inboxes: self.inboxes,
+            context: self.context,
+            blocked_relays: self.blocked_relays.iter().map(parse).collect::<Result<_, _>>()?,
             filter: Filter { since: self.filter.since.max(self.since), ..self.filter },
             once: self.once,
             allow_private: self.allow_private,

@@ -73,7 +73,8 @@ fn loopback_relay_in_a_list_is_not_called_by_default() {
     WsClient::connect(&index).publish_all(&[relay_list(0, &home)]);
     let (_dir, db) = open();
     let collect = db.collect(CollectOptions::new([&index]).people([person(0)]).once(true)).unwrap();
-    done(&runtime, &collect).unwrap();
+    let error = done(&runtime, &collect).unwrap_err().to_string();
+    assert!(error.contains("allow_private"), "{error}");
     assert_eq!(db.count(Filter::new().kinds([10002])).unwrap(), 1);
     assert!(note_times(&db).is_empty());
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::notes::listed_wait_s;
-use super::wants::Wants;
+use super::wants::{Want, Wants};
 use crate::machine::{Cause, End, Finding, Progress, UpstreamState};
 
 /// The jobs of one relay have a machine each, and share a connection.
@@ -12,9 +12,34 @@ pub(super) enum Task {
     /// Asks a named upstream for lists. It must not wait behind a long download.
     Lookup,
     Collect,
+    /// Asks only for the people's own events, where collecting has failed. The relay may have refused no more
+    /// than a filter for mentions.
+    Authors,
+    /// Fetches what collected events refer to. It has no wants.
+    Context,
     /// Reads the named people's events without a login, to learn which of them are public.
     Confirm,
     Restore,
+}
+
+impl Task {
+    /// Whether the verdict on the people depends on it.
+    pub(super) fn collects(self) -> bool {
+        matches!(self, Self::Lookup | Self::Collect | Self::Authors)
+    }
+
+    /// Whether it may find a deletion or a newer version that a restore must know.
+    pub(super) fn precedes_restore(self) -> bool {
+        self.collects() || self == Self::Confirm
+    }
+}
+
+/// Whether a relay has served something completely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading<'a> {
+    Done,
+    Waiting,
+    Failed(&'a str),
 }
 
 /// The result of a catch-up.
@@ -111,6 +136,31 @@ impl Job {
 
     pub(super) fn has_failed(&self) -> bool {
         self.result.as_ref().is_some_and(|result| !result.is_complete())
+    }
+
+    /// How its latest turn has ended.
+    pub(super) fn reading(&self) -> Reading<'_> {
+        match &self.result {
+            None => Reading::Waiting,
+            Some(result) if result.is_complete() => Reading::Done,
+            Some(result) => Reading::Failed(result.reason.as_deref().unwrap_or_default()),
+        }
+    }
+
+    /// The same for one want, which may be younger than that turn. `None` if the job does not have it.
+    pub(super) fn reading_of(&self, want: &Want) -> Option<Reading<'_>> {
+        if !self.wants.contains(want) {
+            return None;
+        }
+        Some(match self.reading() {
+            Reading::Done if self.is_open(want) => Reading::Waiting,
+            reading => reading,
+        })
+    }
+
+    /// Whether a want waits for a visit, or for the end of one.
+    pub(super) fn is_open(&self, want: &Want) -> bool {
+        self.added.contains(want) || self.visit.iter().any(|visit| visit.pending.contains(want))
     }
 
     /// Has a whole turn begin now, if the job has any of these wants.

@@ -1,11 +1,17 @@
 //! The people of a collector and their lists, as the store has them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use serde_json::{Map, Value};
 use zeolite_proto::{Event, EventRef, Filter, PubKey, Seq, Timestamp};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
-/// NIP-02, NIP-65, NIP-51 and NIP-17.
+use super::history::History;
+use crate::settings::Settings;
+
+/// NIP-01, NIP-02, NIP-65, NIP-51 and NIP-17.
+pub(super) const PROFILE: u16 = 0;
 pub(super) const CONTACTS: u16 = 3;
 pub(super) const RELAYS: u16 = 10_002;
 pub(super) const BLOCKED_RELAYS: u16 = 10_006;
@@ -20,7 +26,7 @@ pub(super) const LIST_URLS_MAX: usize = 24;
 const BLOCKED_URLS_MAX: usize = 1000;
 
 /// Longer entries are no URLs of relays.
-const URL_BYTES_MAX: usize = 256;
+pub(super) const URL_BYTES_MAX: usize = 256;
 
 /// The relays of one person, as they are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,13 +35,21 @@ pub(super) struct PersonLists {
     pub read: Vec<String>,
     pub inbox: Vec<String>,
     pub blocked: Vec<String>,
+    /// Whether further blocked relays are encrypted (NIP-51).
+    pub hides_blocked: bool,
+    /// For a person without write relays, those that contact lists and an `nprofile` name.
+    pub hinted_write: Vec<String>,
+    pub hinted_read: Vec<String>,
+    /// For a named person, the write relays of replaced lists.
+    pub former: Vec<String>,
     /// Entries beyond the bounds.
     pub left_out: u64,
 }
 
 impl PersonLists {
-    fn add(&mut self, list: &Event) {
+    pub(super) fn add(&mut self, list: &Event) {
         let kind = list.kind().0;
+        self.hides_blocked |= kind == BLOCKED_RELAYS && !list.content().trim().is_empty();
         for tag in list.tags() {
             let [name, url, rest @ ..] = &tag[..] else { continue };
             let marker = rest.first().map(|marker| marker.trim().to_ascii_lowercase());
@@ -58,6 +72,27 @@ impl PersonLists {
             self.left_out += u64::from(is_left_out);
         }
     }
+
+    /// Before NIP-65, apps kept the relays in the content of the contact list:
+    /// `{"wss://relay.example":{"read":true,"write":true}}`.
+    fn add_relays_of_contact_list(&mut self, list: &Event) {
+        let relays: Map<String, Value> = serde_json::from_str(list.content()).unwrap_or_default();
+        for (url, uses) in relays {
+            if uses["write"] != false {
+                add_hint(&mut self.hinted_write, &url);
+            }
+            if uses["read"] != false {
+                add_hint(&mut self.hinted_read, &url);
+            }
+        }
+    }
+}
+
+fn add_hint(hints: &mut Vec<String>, url: &str) {
+    let is_usable = !url.is_empty() && url.len() <= URL_BYTES_MAX;
+    if is_usable && hints.len() < LIST_URLS_MAX && !hints.iter().any(|hint| hint == url) {
+        hints.push(url.to_owned());
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,16 +108,33 @@ pub(super) struct ListReader {
     store: Store,
     people: BTreeSet<PubKey>,
     has_follows: bool,
-    /// Everybody, and the lists that were read; `None` before the first reading.
-    read: Option<(BTreeSet<PubKey>, Vec<Seq>)>,
+    /// The relays in the people's `nprofile`s.
+    hints: Vec<(PubKey, String)>,
+    history: Arc<History>,
+    /// `None` before the first reading.
+    latest: Option<ReadLists>,
     /// The log has no other list that counts up to here.
     checked: Seq,
 }
 
+/// What a reading depends on.
+struct ReadLists {
+    everybody: BTreeSet<PubKey>,
+    without_list: BTreeSet<PubKey>,
+    seqs: Vec<Seq>,
+}
+
 impl ListReader {
-    pub(super) fn new(store: Store, people: &[PubKey], has_follows: bool) -> Self {
-        let people = people.iter().copied().collect();
-        Self { store, people, has_follows, read: None, checked: Seq::ZERO }
+    pub(super) fn new(store: Store, settings: &Settings, history: Arc<History>) -> Self {
+        Self {
+            store,
+            people: settings.people.iter().copied().collect(),
+            has_follows: settings.follows,
+            hints: settings.relay_hints.clone(),
+            history,
+            latest: None,
+            checked: Seq::ZERO,
+        }
     }
 
     /// The lists, if they have changed since the last call. `is_thorough` also finds lists that are gone
@@ -92,8 +144,11 @@ impl ListReader {
         now: Timestamp,
         is_thorough: bool,
     ) -> Result<Option<Lists>, ReadError> {
-        let Some((everybody, seqs)) = &self.read else { return self.read(now).map(Some) };
+        let Some(ReadLists { everybody, without_list, seqs }) = &self.latest else {
+            return self.read(now).map(Some);
+        };
         let counts = |event: EventRef<'_>| match event.kind().0 {
+            CONTACTS if without_list.contains(&event.pubkey()) => true,
             CONTACTS => self.has_follows && self.people.contains(&event.pubkey()),
             kind => RELAY_LIST_KINDS.contains(&kind) && everybody.contains(&event.pubkey()),
         };
@@ -104,7 +159,7 @@ impl ListReader {
                 has_new = counts(it);
                 !has_new
             })?;
-        if has_new || (is_thorough && self.lacks_any(seqs)?) {
+        if has_new || self.history.refresh()? || (is_thorough && self.lacks_any(seqs)?) {
             return self.read(now).map(Some);
         }
         self.checked = checked;
@@ -134,9 +189,16 @@ impl ListReader {
             state.map(drop)
         };
         let mut keys = self.people.clone();
+        let mut hints = self.hints.clone();
         if self.has_follows {
             scan(Filter::new().authors(&self.people).kinds([CONTACTS]), &mut |list| {
-                keys.extend(list.tag_values("p").filter_map(|key| PubKey::from_hex(key).ok()));
+                for tag in list.tags() {
+                    let [name, key, rest @ ..] = &tag[..] else { continue };
+                    if let ("p", Ok(key)) = (name.as_str(), PubKey::from_hex(key)) {
+                        keys.insert(key);
+                        hints.extend(rest.first().map(|url| (key, url.clone())));
+                    }
+                }
             })?;
         }
         let mut everybody: BTreeMap<_, _> =
@@ -144,7 +206,20 @@ impl ListReader {
         scan(Filter::new().authors(&keys).kinds(RELAY_LIST_KINDS), &mut |list| {
             everybody.entry(list.pubkey()).or_default().add(&list);
         })?;
-        self.read = Some((keys, seqs));
+        let without_list = everybody.iter().filter(|(_, lists)| lists.write.is_empty());
+        let without_list: BTreeSet<PubKey> = without_list.map(|(person, _)| *person).collect();
+        for (person, url) in hints.iter().filter(|(person, _)| without_list.contains(person)) {
+            add_hint(&mut everybody.entry(*person).or_default().hinted_write, url);
+        }
+        scan(Filter::new().authors(&without_list).kinds([CONTACTS]), &mut |list| {
+            everybody.entry(list.pubkey()).or_default().add_relays_of_contact_list(&list);
+        })?;
+        // After the lists, so that a version which one of them has replaced is among these.
+        self.history.refresh()?;
+        for person in &self.people {
+            everybody.entry(*person).or_default().former = self.history.former_relays(person);
+        }
+        self.latest = Some(ReadLists { everybody: keys, without_list, seqs });
         self.checked = checked;
         Ok(Lists { people: self.people.clone(), everybody })
     }
@@ -152,7 +227,7 @@ impl ListReader {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
     use zeolite_proto::EventParser;
     use zeolite_testkit::Factory;
 

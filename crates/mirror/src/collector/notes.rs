@@ -1,7 +1,7 @@
 //! What a collector keeps on disk beside the records of its upstreams: their failures, and its batches.
 //! Losing it costs some calls and comparisons, and no event.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,7 @@ pub(super) fn listed_wait_s(count: u32) -> u64 {
     (MINUTE_S << (2 * count.saturating_sub(1).min(10))).min(WAIT_MAX_S)
 }
 
-/// The same for an upstream that the operator has named. It doubles from a second to a minute, and then
+/// The same for a named upstream, or a write relay of a named person. It doubles from a second to a minute, and then
 /// is an eighth of the outage.
 fn named_wait_s(count: u32, outage_s: u64) -> u64 {
     (1 << count.min(6)).min(MINUTE_S).max(outage_s / 8).min(WAIT_MAX_S)
@@ -99,11 +99,14 @@ pub(super) struct Notes {
     version: u32,
     /// By a hash of the URL, which may hold a secret.
     relays: BTreeMap<String, RelayNotes>,
+    /// A hash for each relay that was read to the end for a person who has left it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former: BTreeSet<u64>,
 }
 
 impl Default for Notes {
     fn default() -> Self {
-        Self { version: VERSION, relays: BTreeMap::new() }
+        Self { version: VERSION, relays: BTreeMap::new(), former: BTreeSet::new() }
     }
 }
 
@@ -122,7 +125,9 @@ impl Notes {
         Some(notes)
     }
 
-    pub(super) fn forget_failures(&mut self) {
+    /// Has every relay called again.
+    pub(super) fn forget_calls(&mut self) {
+        self.former.clear();
         self.relays.values_mut().for_each(|relay| relay.failure = None);
     }
 

@@ -12,6 +12,7 @@ use zeolite_reconcile::{SetItem, SortedSet};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
 use super::failure::{LocalFailure, read_store};
+use super::history::History;
 use super::public_ids::PublicIds;
 use crate::machine::ReconcileError;
 use crate::net::LocalSet;
@@ -49,6 +50,8 @@ pub(super) enum Hold {
     Unconfirmed,
     /// The event is replaceable, and the filters would hide a newer version.
     UncheckedVersion,
+    /// The event is a list that has lost most of its entries.
+    ShrunkList,
 }
 
 /// The stored events that a restore does not send, for each [`Hold`].
@@ -57,6 +60,7 @@ pub(super) struct HeldEvents {
     pub private: u64,
     pub unconfirmed: Vec<EventId>,
     pub unchecked_versions: Vec<EventId>,
+    pub shrunk_lists: Vec<EventId>,
 }
 
 pub(super) struct OwnEvents {
@@ -65,6 +69,7 @@ pub(super) struct OwnEvents {
     /// The filters of the settings.
     templates: Vec<Filter>,
     pub public_ids: PublicIds,
+    pub history: Arc<History>,
 }
 
 impl OwnEvents {
@@ -74,8 +79,14 @@ impl OwnEvents {
             people: settings.people.iter().copied().collect(),
             templates: settings.all_filters().to_vec(),
             public_ids: PublicIds::open(store.dir()),
+            history: Arc::new(History::new(store.clone(), &settings.people)),
             store,
         }
+    }
+
+    /// Whether the settings narrow what is collected.
+    pub(super) fn is_filtered(&self) -> bool {
+        !self.templates.contains(&Filter::default())
     }
 
     fn is_restorable(&self, event: EventRef<'_>) -> bool {
@@ -101,6 +112,8 @@ impl OwnEvents {
             && !self.templates.iter().any(is_checked)
         {
             Some(Hold::UncheckedVersion)
+        } else if !anyway.sends_shrunk_lists() && self.history.shrunk(event).is_some() {
+            Some(Hold::ShrunkList)
         } else {
             None
         }
@@ -117,6 +130,7 @@ impl OwnEvents {
             Some(Hold::Private) => held.private += 1,
             Some(Hold::Unconfirmed) => held.unconfirmed.push(event.id()),
             Some(Hold::UncheckedVersion) => held.unchecked_versions.push(event.id()),
+            Some(Hold::ShrunkList) => held.shrunk_lists.push(event.id()),
             None => {}
         })?;
         Ok(held)
@@ -145,13 +159,33 @@ impl OwnEvents {
         filters: &[Filter],
         mut found: impl FnMut(EventRef<'_>),
     ) -> Result<(), ReadError> {
-        let now = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-        let mut scan = Scan::of_everything(&self.store, filters);
-        scan.slice(now, SliceBudget::UNLIMITED, &mut |_, event| {
-            found(event);
-            true
-        })?;
+        Scan::of_everything(&self.store, filters).slice(
+            now(),
+            SliceBudget::UNLIMITED,
+            &mut |_, event| {
+                found(event);
+                true
+            },
+        )?;
         Ok(())
+    }
+
+    /// Whether `is_wanted` accepts a stored event of the filter. Blocks.
+    pub(super) fn has_match(
+        &self,
+        filter: Filter,
+        is_wanted: impl Fn(EventRef<'_>) -> bool,
+    ) -> Result<bool, ReadError> {
+        let mut is_found = false;
+        Scan::of_everything(&self.store, &[filter]).slice(
+            now(),
+            SliceBudget::UNLIMITED,
+            &mut |_, event| {
+                is_found = is_wanted(event);
+                !is_found
+            },
+        )?;
+        Ok(is_found)
     }
 
     /// Reads the store on a thread that may block.
@@ -162,6 +196,10 @@ impl OwnEvents {
         let own = Arc::clone(self);
         read_store(move || reading(&own)).await
     }
+}
+
+fn now() -> Timestamp {
+    Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
 }
 
 #[cfg(test)]

@@ -2,13 +2,15 @@
 //!
 //! | of a person | is asked for at |
 //! |---|---|
-//! | lists | the named upstreams |
-//! | events | the `write` relays of kind 10002 |
+//! | lists and the profile | the named upstreams |
+//! | events | the `write` relays of kind 10002; for a named person also the named upstreams, and former relays once |
 //! | mentions | its `read` relays |
 //! | gift wraps | the relays of kind 10050 |
 //!
-//! Where a person has no relay that can be called, the named upstreams take its place. For a restore they
-//! are asked for the people's events in any case, since they may have newer versions.
+//! Without a list, hints take its place. Where a person has no listed relay that can be called, the named
+//! upstreams are asked too.
+
+mod context;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -16,10 +18,12 @@ use std::sync::Arc;
 
 use zeolite_client::RelayAddress;
 use zeolite_client::guard::{check_url, host_key};
-use zeolite_proto::{PubKey, relay_url_without_query};
+use zeolite_proto::PubKey;
 
+pub(super) use self::context::{Asked, ContextRoutes, route_context};
 use super::lists::{Lists, PersonLists};
-use super::wants::{Topic, Wants, count_people};
+use super::urls::read_entry;
+use super::wants::{Topic, Want, Wants, count_people};
 use crate::settings::{Inboxes, Settings};
 
 /// URLs of one host that are called. Most paths in lists are invented, and show what the root does, so
@@ -39,7 +43,11 @@ pub(super) trait Experience {
     /// Whether this person's lists were asked for. Until then nobody knows whom not to call.
     fn is_looked_up(&self, person: &PubKey) -> bool;
     fn is_down(&self, url: &str) -> bool;
+    /// False if the relay refuses this collector, or is left alone after a failure.
+    fn may_ask(&self, url: &str) -> bool;
     fn moved_to(&self, url: &str) -> Option<&str>;
+    /// Whether a relay that this person has left was read to the end.
+    fn has_read_former(&self, url: &str, person: &PubKey) -> bool;
 }
 
 /// One relay of a plan.
@@ -49,36 +57,56 @@ pub(super) struct Route {
     pub is_named: bool,
     /// The relay stands in a list of the people themselves, and not only in those of their follows.
     pub is_own: bool,
+    /// The relay is a write relay of a named person.
+    pub is_home: bool,
     /// Why it is never called.
     pub forbidden: Option<String>,
     /// Whether anybody may call it, so that what it serves without a login is public.
     pub is_open: bool,
     pub wants: Wants,
+    /// The wants for a named person's events that no current list sends there.
+    pub unlisted: Wants,
+    /// The wants that a named upstream must serve, beside the lists.
+    pub required: Wants,
     /// The people whose events are confirmed there.
     pub confirms: Wants,
     /// The people whose events are put back there.
     pub restores: Wants,
 }
 
+/// The relays of which one must serve a person's events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sources {
+    pub relays: BTreeSet<Url>,
+    /// Whether they are from the person's relay list. Otherwise they are hints, or the named upstreams.
+    pub are_listed: bool,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub routes: BTreeMap<Url, Route>,
+    /// For everybody whose lists were looked up.
+    pub sources: BTreeMap<PubKey, Sources>,
     /// For a restore, the write relays of each named person, also those that may not be called.
     pub write_relays: BTreeMap<PubKey, BTreeSet<Url>>,
     pub people: u64,
     pub people_without_list: u64,
     pub urls_left_out: u64,
+    pub urls_malformed: u64,
 }
 
 impl Route {
-    fn new(address: RelayAddress, is_named: bool) -> Self {
+    pub(super) fn new(address: RelayAddress, is_named: bool) -> Self {
         Self {
             address,
             is_named,
             is_own: false,
+            is_home: false,
             forbidden: None,
             is_open: false,
             wants: Wants::new(),
+            unlisted: Wants::new(),
+            required: Wants::new(),
             confirms: Wants::new(),
             restores: Wants::new(),
         }
@@ -93,14 +121,7 @@ pub(super) fn named_only(settings: &Settings) -> Plan {
 }
 
 pub(super) fn plan(settings: &Settings, lists: &Lists, experience: &dyn Experience) -> Plan {
-    let people_lists = lists.people.iter().filter_map(|person| lists.everybody.get(person));
-    let mut planner = Planner {
-        settings,
-        experience,
-        plan: named_only(settings),
-        blocked: Blocked::of(people_lists.flat_map(|lists| &lists.blocked)),
-        entries: HashMap::new(),
-    };
+    let mut planner = Planner::new(settings, lists, experience);
     // The people's own lists may forbid the relays of their follows.
     let is_ready = lists.people.iter().all(|person| experience.is_looked_up(person));
     for (person, own) in &lists.everybody {
@@ -115,21 +136,13 @@ pub(super) fn plan(settings: &Settings, lists: &Lists, experience: &dyn Experien
     Plan { people: lists.everybody.len() as u64, ..planner.plan }
 }
 
-/// Reads an entry of a list. People leave out the scheme, and add blanks and queries.
-pub(super) fn read_url(entry: &str) -> Option<RelayAddress> {
-    let entry = entry.trim();
-    let is_bare = !entry.contains("://") && entry.contains('.');
-    let url = if is_bare { format!("wss://{entry}") } else { entry.to_owned() };
-    RelayAddress::parse(&relay_url_without_query(&url)?).ok()
-}
-
 /// Relays never to call. An entry without a path stands for all URLs of its host.
 #[derive(Default)]
 struct Blocked(HashSet<(String, String)>);
 
 impl Blocked {
-    fn of<'a>(entries: impl IntoIterator<Item = &'a String>) -> Self {
-        let addresses = entries.into_iter().filter_map(|entry| read_url(entry));
+    fn of<'a>(entries: impl IntoIterator<Item = &'a str>) -> Self {
+        let addresses = entries.into_iter().flat_map(|entry| read_entry(entry, true));
         Self(addresses.map(|address| (host_key(&address), address.path())).collect())
     }
 
@@ -143,95 +156,180 @@ struct Planner<'a> {
     settings: &'a Settings,
     experience: &'a dyn Experience,
     plan: Plan,
+    /// By the people's lists, and by the settings.
     blocked: Blocked,
-    /// The relay of each entry that was met; `None` if it is no URL.
-    entries: HashMap<&'a str, Option<RelayAddress>>,
+    excluded: Blocked,
+    /// The relays of each entry that was met.
+    entries: HashMap<&'a str, Vec<RelayAddress>>,
+}
+
+/// Whose lists are being planned.
+struct Owner {
+    is_named: bool,
+    blocked: Blocked,
+}
+
+/// The relays of one list.
+#[derive(Default)]
+struct Routed {
+    /// Also those that may not be called.
+    relays: BTreeSet<Url>,
+    /// Whether one of them can be called.
+    is_served: bool,
 }
 
 impl<'a> Planner<'a> {
+    fn new(settings: &'a Settings, lists: &Lists, experience: &'a dyn Experience) -> Self {
+        let people_lists = lists.people.iter().filter_map(|person| lists.everybody.get(person));
+        Self {
+            settings,
+            experience,
+            plan: named_only(settings),
+            blocked: Blocked::of(people_lists.flat_map(|lists| &lists.blocked).map(String::as_str)),
+            excluded: Blocked::of(settings.blocked_relays.iter().map(RelayAddress::url)),
+            entries: HashMap::new(),
+        }
+    }
+
     fn add_to_named(&mut self, topic: Topic, person: PubKey) {
         for address in self.settings.upstreams() {
             self.route(address).wants.insert((topic, person));
         }
     }
 
-    fn add_person(&mut self, person: PubKey, lists: &'a PersonLists, is_own: bool) {
+    fn add_person(&mut self, person: PubKey, lists: &'a PersonLists, is_named: bool) {
         self.plan.urls_left_out += lists.left_out;
-        let blocked = Blocked::of(&lists.blocked);
-        let mut add = |topic, entries| self.add_list((topic, person), entries, &blocked, is_own);
-        let has_list = add(Topic::Events, &lists.write);
-        let mut lacking = if has_list { vec![] } else { vec![Topic::Events] };
-        if is_own && self.settings.restore {
-            self.add_to_named(Topic::Events, person);
-        }
+        let owner =
+            Owner { is_named, blocked: Blocked::of(lists.blocked.iter().map(String::as_str)) };
+        let has_list = self.add_events(person, lists, &owner);
         let has_inboxes = match self.settings.inboxes {
             Inboxes::All => true,
-            Inboxes::People => is_own,
+            Inboxes::People => is_named,
             Inboxes::None => false,
         };
         if has_inboxes {
-            if !self.add_list((Topic::Mentions, person), &lists.read, &blocked, is_own) {
-                lacking.push(Topic::Mentions);
+            let mentions = if is_named { Topic::Mentions } else { Topic::FollowMentions };
+            if !self.add_list((mentions, person), &lists.read, &owner).is_served {
+                self.add_list((mentions, person), &lists.hinted_read, &owner);
+                self.add_to_named(mentions, person);
             }
             // Most people have no list for gift wraps, since they get none (NIP-17).
-            let has_inbox =
-                self.add_list((Topic::GiftWraps, person), &lists.inbox, &blocked, is_own);
-            if !has_inbox && !has_list {
-                lacking.push(Topic::GiftWraps);
+            let inbox = self.add_list((Topic::GiftWraps, person), &lists.inbox, &owner);
+            if !inbox.is_served && !has_list {
+                self.add_to_named(Topic::GiftWraps, person);
             }
         }
         self.plan.people_without_list += u64::from(!has_list);
-        for topic in lacking {
-            self.add_to_named(topic, person);
-        }
     }
 
-    /// False if none of the relays can be called.
-    fn add_list(
-        &mut self,
-        want: (Topic, PubKey),
-        entries: &'a [String],
-        blocked: &Blocked,
-        is_own: bool,
-    ) -> bool {
-        let restores = self.settings.restore && is_own && want.0 == Topic::Events;
-        let mut is_served = false;
-        for entry in entries {
-            let Some(address) = self.read(entry) else { continue };
-            let is_down = self.experience.is_down(address.url());
-            if restores {
-                self.plan.write_relays.entry(want.1).or_default().insert(address.url().into());
-            }
-            let route = self.route(&address);
-            if route.forbidden.is_some() || (blocked.has(&address) && !route.is_named) {
-                continue;
-            }
-            route.wants.insert(want);
-            route.restores.extend(restores.then_some(want));
-            route.is_own |= is_own;
-            is_served |= !is_down;
+    /// False if no write relay of the person's list can be called.
+    fn add_events(&mut self, person: PubKey, lists: &'a PersonLists, owner: &Owner) -> bool {
+        let want = (Topic::Events, person);
+        let Routed { mut relays, is_served } = self.add_list(want, &lists.write, owner);
+        let are_listed = !relays.is_empty();
+        if !are_listed {
+            self.add_to_named(Topic::Contacts, person);
+            relays = self.add_list(want, &lists.hinted_write, owner).relays;
         }
+        if relays.is_empty() {
+            relays.extend(self.settings.upstreams().iter().map(|address| address.url().into()));
+        }
+        if !is_served {
+            self.add_to_named(Topic::Events, person);
+        }
+        let sources = Sources { relays, are_listed };
+        if owner.is_named {
+            self.add_named_person(person, &sources);
+            self.add_former(want, &lists.former, owner);
+        }
+        self.plan.sources.insert(person, sources);
         is_served
     }
 
-    /// The relay that an entry leads to, after redirects. A relay that is never called redirects nowhere.
-    fn read(&mut self, entry: &'a str) -> Option<RelayAddress> {
-        if let Some(address) = self.entries.get(entry) {
-            return address.clone();
+    fn add_named_person(&mut self, person: PubKey, sources: &Sources) {
+        let want = (Topic::Events, person);
+        let restores = self.settings.restore && sources.are_listed;
+        for url in &sources.relays {
+            let route = self.plan.routes.get_mut(url).expect("each source has a route");
+            route.is_home = true;
+            if restores && route.wants.contains(&want) {
+                route.restores.insert(want);
+            }
         }
-        let mut address = read_url(entry);
+        if restores {
+            self.plan.write_relays.insert(person, sources.relays.clone());
+        }
+        for address in self.settings.upstreams() {
+            let route = self.route(address);
+            route.required.insert(want);
+            if route.wants.insert(want) {
+                route.unlisted.insert(want);
+            }
+        }
+    }
+
+    /// A former relay may have another owner by now, so it does not count as the person's own.
+    fn add_former(&mut self, want: Want, entries: &'a [String], owner: &Owner) {
+        for address in entries.iter().flat_map(|entry| self.read(entry)).collect::<Vec<_>>() {
+            let is_barred = self.forbid(&address).is_some() || owner.blocked.has(&address);
+            if is_barred || self.experience.has_read_former(address.url(), &want.1) {
+                continue;
+            }
+            let route = self.route(&address);
+            if route.wants.insert(want) {
+                route.unlisted.insert(want);
+            }
+        }
+    }
+
+    fn add_list(&mut self, want: Want, entries: &'a [String], owner: &Owner) -> Routed {
+        let mut routed = Routed::default();
+        for entry in entries {
+            for address in self.read(entry) {
+                routed.relays.insert(address.url().into());
+                let is_down = self.experience.is_down(address.url());
+                let route = self.route(&address);
+                if route.forbidden.is_some() || (owner.blocked.has(&address) && !route.is_named) {
+                    continue;
+                }
+                route.wants.insert(want);
+                route.is_own |= owner.is_named;
+                routed.is_served |= !is_down;
+            }
+        }
+        routed
+    }
+
+    /// The relays that an entry leads to.
+    fn read(&mut self, entry: &'a str) -> Vec<RelayAddress> {
+        if let Some(addresses) = self.entries.get(entry) {
+            return addresses.clone();
+        }
+        let written = read_entry(entry, self.settings.allow_private);
+        let addresses: Vec<_> =
+            written.into_iter().map(|address| self.follow_redirects(address)).collect();
+        self.plan.urls_left_out += u64::from(addresses.is_empty());
+        self.plan.urls_malformed += u64::from(addresses.is_empty());
+        self.entries.insert(entry, addresses.clone());
+        addresses
+    }
+
+    /// A relay that is never called redirects nowhere.
+    fn follow_redirects(&self, mut address: RelayAddress) -> RelayAddress {
         for _ in 0..REDIRECTS_MAX {
-            let source = address.as_ref().filter(|it| self.forbid(it).is_none());
-            let target = source.and_then(|it| self.experience.moved_to(it.url()));
-            let Some(target) = target.and_then(read_url) else { break };
-            address = Some(target);
+            let target = self.experience.moved_to(address.url());
+            match target.and_then(|url| read_entry(url, self.settings.allow_private).pop()) {
+                Some(target) if self.forbid(&address).is_none() => address = target,
+                _ => break,
+            }
         }
-        self.plan.urls_left_out += u64::from(address.is_none());
-        self.entries.insert(entry, address.clone());
         address
     }
 
     fn forbid(&self, address: &RelayAddress) -> Option<String> {
+        if self.excluded.has(address) {
+            return Some("blocked_relays says never to call it".to_owned());
+        }
         if self.blocked.has(address) {
             return Some("the people's list of kind 10006 says never to call it".to_owned());
         }
@@ -275,7 +373,10 @@ impl<'a> Planner<'a> {
     fn bound_hosts(&mut self) {
         let mut hosts: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for url in self.listed_by_rank() {
-            hosts.entry(host_key(&self.plan.routes[&url].address)).or_default().push(url);
+            let route = &self.plan.routes[&url];
+            if !route.wants.is_empty() {
+                hosts.entry(host_key(&route.address)).or_default().push(url);
+            }
         }
         for urls in hosts.into_values().filter(|urls| urls.len() > HOST_URLS_MAX) {
             let best = &self.plan.routes[&urls[0]].address;
@@ -284,7 +385,16 @@ impl<'a> Planner<'a> {
             let others = urls.into_iter().filter(|url| **url != *root.url());
             let mut wants = BTreeSet::new();
             for url in others.skip(HOST_URLS_MAX - 1) {
-                wants.extend(self.plan.routes.remove(&url).into_iter().flat_map(|it| it.wants));
+                let removed = self.plan.routes.remove(&url).into_iter();
+                for want in removed.flat_map(|route| route.wants) {
+                    let sources = self.plan.sources.get_mut(&want.1);
+                    if let (Topic::Events, Some(sources)) = (want.0, sources)
+                        && sources.relays.remove(&url)
+                    {
+                        sources.relays.insert(root.url().into());
+                    }
+                    wants.insert(want);
+                }
                 self.plan.urls_left_out += 1;
             }
             let root = self.route(&root);

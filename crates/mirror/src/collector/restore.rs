@@ -11,7 +11,7 @@ use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, Timestamp};
 use zeolite_store::ReadError;
 
 use super::own_events::OwnEvents;
-use super::planner::read_url;
+use super::urls::read_entry;
 use crate::machine::{End, ReconcileError};
 use crate::net::{Ended, LocalSet, LocalStore, Run};
 use crate::settings::Settings;
@@ -74,7 +74,7 @@ fn vanished_until(
 ) -> Result<HashMap<PubKey, Timestamp>, ReadError> {
     let authors = filters.iter().flat_map(|filter| filter.authors.iter().flatten());
     let requests = Filter::new().authors(authors).kinds([Kind::VANISH.0]);
-    let is_relay = |name: &str| read_url(name).is_some_and(|named| named == *relay);
+    let is_relay = |name: &str| read_entry(name, true).contains(relay);
     let mut vanished = HashMap::new();
     own.scan(&[requests], |request| {
         if Event::from_stored(request).tag_values("relay").any(is_relay) {

@@ -3,6 +3,8 @@
 //! [`Scheduler::review`] plans anew after changes, which takes a while with thousands of relays.
 //! [`Scheduler::actions`] says what to do. The results of visits come back by the methods in `results`.
 
+mod context;
+mod people;
 mod report;
 mod restores;
 mod results;
@@ -18,10 +20,12 @@ use zeolite_client::RelayAddress;
 use zeolite_proto::{Filter, PubKey};
 
 pub(super) use self::results::VisitEnd;
+use super::context::filters as context_filters;
+use super::facts::Facts;
 use super::job::{Job, Task, Turn};
 use super::lists::Lists;
 use super::notes::Notes;
-use super::planner::Url;
+use super::planner::{Sources, Url};
 use super::upstream::Upstream;
 use super::wants::{Batches, Selector, Wants};
 use crate::machine::{Counts, Selection};
@@ -80,6 +84,8 @@ pub(super) struct Scheduler {
     seed: u64,
     room: VisitBudget,
     lists: Lists,
+    sources: BTreeMap<PubKey, Sources>,
+    facts: Facts,
     upstreams: BTreeMap<Url, Upstream>,
     last_number: u32,
     /// The notes about relays that are not among the upstreams.
@@ -93,6 +99,7 @@ pub(super) struct Scheduler {
     planned_at: Duration,
     totals: report::Totals,
     restores: restores::Restores,
+    context: context::ContextSearch,
     /// The counts of the visits that have ended.
     counts: Counts,
     /// When a relay has last answered.
@@ -110,7 +117,7 @@ impl Scheduler {
         seed: u64,
     ) -> Self {
         if settings.full {
-            notes.forget_failures();
+            notes.forget_calls();
         }
         Self {
             selector: Selector::new(&settings, login),
@@ -118,6 +125,8 @@ impl Scheduler {
             seed,
             room: VisitBudget::default(),
             lists: Lists::default(),
+            sources: BTreeMap::new(),
+            facts: Facts::default(),
             upstreams: BTreeMap::new(),
             last_number: 0,
             notes,
@@ -128,6 +137,7 @@ impl Scheduler {
             planned_at: Duration::ZERO,
             totals: report::Totals::default(),
             restores: restores::Restores::default(),
+            context: context::ContextSearch::default(),
             counts: Counts::default(),
             answered_at: None,
             has_caught_up: false,
@@ -180,11 +190,15 @@ impl Scheduler {
         self.needs_plan || !self.looking_up.is_empty() || self.upstreams.values().any(is_owed)
     }
 
+    fn owes_anything(&self, now: Duration) -> bool {
+        self.owes_context() || self.owes(|_| true, now)
+    }
+
     /// Whether a run that ends by itself has nothing left to do. Review first.
     pub(super) fn is_done(&self, now: Duration) -> bool {
         let is_idle = || !self.upstreams.values().any(Upstream::is_visited);
         self.settings.is_bounded()
-            && (self.local_failure.is_some() || (is_idle() && !self.owes(|_| true, now)))
+            && (self.local_failure.is_some() || (is_idle() && !self.owes_anything(now)))
     }
 
     /// What to do now. `take_socket` is asked for the socket of each visit before it is started.
@@ -235,14 +249,17 @@ impl Scheduler {
                 };
                 let id = (Url::clone(url), *task);
                 let is_live = visit.turn == Turn::Live;
-                // One that is not chosen any more ends its catch-up first.
-                let is_spare = is_live && live.is_none() && visit.has_caught_up;
+                // One that is not chosen any more, or whose people have left the relay, ends its catch-up first.
+                let has_wants = !has_people || !wants.is_empty();
+                let is_spare = is_live && (live.is_none() || !has_wants) && visit.has_caught_up;
+                let is_barred =
+                    upstream.forbidden.is_some() || (*task == Task::Restore && !has_wants);
                 if visit.is_stopping {
                     continue;
-                } else if is_spare || !upstream.is_ours || (has_people && wants.is_empty()) {
+                } else if is_spare || is_barred || !upstream.is_ours {
                     visit.is_stopping = true;
                     actions.push(Action::Stop(id));
-                } else if is_live && has_people && std::mem::take(has_news) {
+                } else if is_live && has_people && has_wants && std::mem::take(has_news) {
                     let followed = live.clone().unwrap_or_default();
                     let batches = &mut upstream.notes.batches;
                     let selection = self.selector.select(batches, wants, wants, &followed);
@@ -260,9 +277,9 @@ impl Scheduler {
     /// The jobs that should begin, the most urgent first.
     fn due_jobs(&self, now: Duration) -> Vec<(JobId, Turn)> {
         // Most events are confirmed as they are collected.
-        let may_confirm = !self.owes(|task| matches!(task, Task::Lookup | Task::Collect), now);
+        let may_confirm = !self.owes(Task::collects, now);
         // A restore must know the deletions and the newer versions that other relays have.
-        let may_restore = self.settings.restore && !self.owes(|task| task != Task::Restore, now);
+        let may_restore = self.settings.restore && !self.owes(Task::precedes_restore, now);
         let mut due = Vec::new();
         for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.may_call(now)) {
             for (task, job) in &upstream.jobs {
@@ -291,7 +308,10 @@ impl Scheduler {
             VisitGoal::Filters
         } else if id.1 == Task::Restore {
             VisitGoal::Restore(self.selector.restored(&job.wants))
-        } else if id.1 == Task::Confirm {
+        } else if id.1 == Task::Context {
+            let targets = self.context.routes.get(&id.0).map_or(&[][..], |(_, targets)| targets);
+            VisitGoal::People(Selection { exact: context_filters(targets), ..Selection::default() })
+        } else if matches!(id.1, Task::Authors | Task::Confirm) {
             // The batches in the notes are those of all who are collected there.
             let mut batches = Batches::default();
             VisitGoal::People(self.selector.select(
@@ -305,6 +325,7 @@ impl Scheduler {
             let due = if turn == Turn::Added { &job.added } else { &job.wants };
             let live = job.live.as_ref().filter(|_| turn == Turn::Live).unwrap_or(&nothing);
             self.has_new_notes = true;
+            self.context.ended_at = None;
             VisitGoal::People(self.selector.select(
                 &mut upstream.notes.batches,
                 &job.wants,

@@ -7,10 +7,10 @@ use zeolite_client::RelayAddress;
 use zeolite_client::guard::host_key;
 use zeolite_proto::{EventId, Timestamp};
 
-use super::job::{Job, Task};
+use super::job::{Job, Reading, Task};
 use super::notes::{Fault, RelayNotes};
 use super::planner::Route;
-use super::wants::{Topic, Wants, count_people};
+use super::wants::{Topic, Want, Wants, count_people};
 use crate::machine::{UpstreamReport, UpstreamState};
 
 #[derive(Clone, Debug)]
@@ -21,8 +21,12 @@ pub(super) struct Upstream {
     pub host: String,
     pub is_named: bool,
     pub is_own: bool,
+    pub is_home: bool,
     pub is_open: bool,
     pub forbidden: Option<String>,
+    /// As in [`Route`].
+    pub unlisted: Wants,
+    required: Wants,
     /// The people whose events go back there once they are cleared.
     pub restores: Wants,
     /// Whether this process calls it, and not another node.
@@ -34,6 +38,8 @@ pub(super) struct Upstream {
     pub has_answered: bool,
     /// A call has failed in a run that makes only one.
     pub is_given_up: bool,
+    /// Why its last visit has failed, if no want was left to ask again for.
+    pub unfinished: Option<String>,
     pub method: Option<&'static str>,
     pub people: u64,
     /// The events of its visits that have ended.
@@ -43,21 +49,18 @@ pub(super) struct Upstream {
 }
 
 impl Upstream {
-    pub(super) fn new(number: u32, route: &Route, mut notes: RelayNotes) -> Self {
-        // The operator may have started the program because the upstream is back.
-        if let Some(failure) = &mut notes.failure
-            && (route.is_named || !route.restores.is_empty())
-        {
-            failure.retry_at = 0;
-        }
-        Self {
+    pub(super) fn new(number: u32, route: &Route, notes: RelayNotes) -> Self {
+        let mut upstream = Self {
             number,
             address: route.address.clone(),
             host: host_key(&route.address),
             is_named: route.is_named,
             is_own: false,
+            is_home: false,
             is_open: false,
             forbidden: None,
+            unlisted: Wants::new(),
+            required: Wants::new(),
             restores: Wants::new(),
             is_ours: true,
             is_planned: true,
@@ -65,23 +68,43 @@ impl Upstream {
             notes,
             has_answered: false,
             is_given_up: false,
+            unfinished: None,
             method: None,
             people: 0,
             stored: 0,
             sent: 0,
             would_send: Vec::new(),
+        };
+        if route.is_named {
+            upstream.end_wait();
+        }
+        upstream
+    }
+
+    /// The user may have started the program because the relay is back.
+    fn end_wait(&mut self) {
+        if let Some(failure) = &mut self.notes.failure
+            && !self.is_given_up
+        {
+            failure.retry_at = 0;
         }
     }
 
     /// Takes its part of a new plan. Without people there is one job, which needs no wants.
     pub(super) fn follow(&mut self, route: Route, has_people: bool) {
         self.is_planned = true;
+        if route.is_home && !self.is_home {
+            self.end_wait();
+        }
+        self.is_home = route.is_home;
         self.is_own = route.is_own;
+        self.unlisted = route.unlisted;
+        self.required = route.required;
         self.is_open = route.is_open;
         self.forbidden = route.forbidden;
         self.people = count_people(&route.wants) as u64;
         let (lists, events): (Wants, Wants) =
-            route.wants.into_iter().partition(|(topic, _)| *topic == Topic::Lists);
+            route.wants.into_iter().partition(|(topic, _)| topic.is_lookup());
         if !has_people {
             self.jobs.entry(Task::Collect).or_default();
             return;
@@ -99,9 +122,25 @@ impl Upstream {
         self.is_planned = false;
         self.people = 0;
         self.restores.clear();
-        for task in [Task::Lookup, Task::Collect, Task::Confirm, Task::Restore] {
+        self.unlisted.clear();
+        for task in self.jobs.keys().copied().collect::<Vec<_>>() {
             self.set_job(task, Wants::new());
         }
+    }
+
+    /// Has the people's own events asked for alone, for as long as collecting fails at a relay that answers.
+    pub(super) fn review_authors(&mut self) {
+        let mut authors = Wants::new();
+        if let Some(job) = self.jobs.get(&Task::Collect).filter(|job| job.has_failed())
+            && self.has_answered
+        {
+            let events = job.wants.iter().filter(|(topic, _)| *topic == Topic::Events);
+            authors = if self.is_named { self.required.clone() } else { events.copied().collect() };
+            if authors == job.wants {
+                authors.clear();
+            }
+        }
+        self.set_job(Task::Authors, authors);
     }
 
     /// A job without wants is dropped, once its visit has ended.
@@ -113,9 +152,50 @@ impl Upstream {
         }
     }
 
-    /// The jobs that decide its state. A relay that refuses to confirm has withheld nothing from the copy.
+    /// The jobs that decide its state. A relay that refuses the others has withheld nothing more from the copy.
     pub(super) fn reported_jobs(&self) -> impl Iterator<Item = &Job> {
-        self.jobs.iter().filter(|(task, _)| **task != Task::Confirm).map(|(_, job)| job)
+        [Task::Lookup, Task::Collect, Task::Restore]
+            .into_iter()
+            .filter_map(|task| self.jobs.get(&task))
+    }
+
+    /// Whether it has served a person's own events. `is_once` if the run ends by itself.
+    pub(super) fn reading(&self, want: &Want, is_once: bool) -> Reading<'_> {
+        let of_job = |task| self.jobs.get(&task).and_then(|job| job.reading_of(want));
+        let reading = match (of_job(Task::Collect), of_job(Task::Authors)) {
+            (Some(Reading::Failed(_)), Some(second)) => second,
+            (Some(first), _) => first,
+            (None, _) => Reading::Failed("the person's list of kind 10006 says never to call it"),
+        };
+        self.with_outage(reading, is_once)
+    }
+
+    /// A collector that stays has stopped reading a relay that fails. For one run, it is enough to have read it.
+    fn with_outage<'u>(&'u self, reading: Reading<'u>, is_once: bool) -> Reading<'u> {
+        let is_to_be_tried =
+            self.notes.failure.as_ref().is_some_and(|failure| failure.retry_at == 0);
+        match self.outage() {
+            _ if !self.is_ours => Reading::Waiting,
+            Some(why) if self.forbidden.is_some() => Reading::Failed(why),
+            Some(_) if is_to_be_tried || (is_once && reading == Reading::Done) => reading,
+            Some(why) => Reading::Failed(why),
+            None => reading,
+        }
+    }
+
+    /// Why a named upstream has not served what the settings name, if that is so.
+    pub(super) fn why_unread(&self, is_once: bool) -> Option<&str> {
+        if !self.is_named {
+            return None;
+        }
+        // Only a collector without people has no job that looks up lists.
+        let main = self.jobs.get(&Task::Lookup).or_else(|| self.jobs.get(&Task::Collect))?;
+        let of_people = self.required.iter().map(|want| self.reading(want, is_once));
+        [self.with_outage(main.reading(), is_once)].into_iter().chain(of_people).find_map(
+            |reading| {
+                if let Reading::Failed(why) = reading { Some(why) } else { None }
+            },
+        )
     }
 
     /// Why it may not be called, or why the latest call has failed.
@@ -161,7 +241,9 @@ impl Upstream {
             Some(failure) => (UpstreamState::Dead, Some(&failure.reason)),
             None => {
                 let worst = self.reported_jobs().map(Job::state).max_by_key(|(state, _)| *state);
-                worst.unwrap_or((UpstreamState::Complete, None))
+                let unfinished =
+                    self.unfinished.as_deref().map(|why| (UpstreamState::Behind, Some(why)));
+                worst.or(unfinished).unwrap_or((UpstreamState::Complete, None))
             }
         }
     }
@@ -180,6 +262,7 @@ impl Upstream {
             is_named: self.is_named,
             state,
             reason: reason.map(str::to_owned),
+            is_unread: self.why_unread(is_once).is_some(),
             has_answered: self.has_answered,
             method: self.method,
             people: self.people,

@@ -13,7 +13,7 @@ use crate::machine::{Claims, Counts, End, Progress, Selection, Summary};
 use crate::net::{
     CaughtUp, Census, Ended, LocalStore, LoginSigner, Pool, Run, SocketLease, Target, Visit,
 };
-use crate::settings::{Direction, Settings};
+use crate::settings::{Direction, Mode, Settings};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -71,7 +71,14 @@ impl<S: LocalStore> Visits<S> {
         let limits = Limits { waiting_ids_max, ..settings.limits.clone() };
         let (caught_up, catch_ups) = mpsc::unbounded_channel();
         Self {
-            settings: Settings { urls: Vec::new(), people: Vec::new(), limits, ..settings },
+            settings: Settings {
+                urls: Vec::new(),
+                people: Vec::new(),
+                relay_hints: Vec::new(),
+                blocked_relays: Vec::new(),
+                limits,
+                ..settings
+            },
             connector: upstream,
             target,
             signer,
@@ -128,6 +135,10 @@ impl<S: LocalStore> Visits<S> {
                 settings.up_plugin = None;
                 settings.restore = false;
                 settings.dry_run = false;
+                // The ids of the context are known, so there is nothing to compare.
+                if start.job.1 == Task::Context {
+                    settings.mode = Mode::Req;
+                }
             }
             VisitGoal::Restore(filters) => {
                 settings.dir = Direction::Up;
@@ -167,6 +178,7 @@ impl<S: LocalStore> Visits<S> {
         let visit = Visit {
             is_listed: !is_named,
             record_name: selected.is_some().then(|| self.record_name(job.1)),
+            keeps_record: job.1 != Task::Context,
             tally: self.census.as_ref().filter(|_| selected.is_some()).map(|it| it.tally(number)),
             claims: is_confirming.then(|| Arc::clone(&self.confirming)),
             selection: selected,

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{Filter, Kind, PubKey};
 
-use super::lists::{CONTACTS, RELAY_LIST_KINDS};
+use super::lists::{CONTACTS, PROFILE, RELAY_LIST_KINDS};
 use crate::machine::{Selection, short_hash};
 use crate::settings::Settings;
 
@@ -22,16 +22,35 @@ const SPARE_BATCHES_LEFT: usize = 1;
 
 const DELETIONS: [u16; 2] = [Kind::DELETION.0, Kind::VANISH.0];
 
+/// The kinds that address the people whom they tag: notes, replies, messages, reposts, reactions, reports,
+/// zaps, articles and invitations. The contact lists that tag a popular person are 100 times as large.
+const MENTION_KINDS: [u16; 36] = [
+    1, 4, 6, 7, 8, 9, 11, 16, 17, 20, 21, 22, 42, 1059, 1063, 1068, 1111, 1222, 1244, 1311, 1617,
+    1618, 1621, 1984, 1985, 4550, 9321, 9735, 9802, 30_023, 30_311, 30_402, 31_922, 31_923, 31_925,
+    34_235,
+];
+
 /// What is wanted of a person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Topic {
-    /// Their lists of relays.
+    /// Their profile, and their lists of relays.
     Lists,
     /// Their own events. Notes on disk may have the other name.
     #[serde(alias = "Versions")]
     Events,
     Mentions,
     GiftWraps,
+    /// Mentions, without the lists that name the person.
+    FollowMentions,
+    /// The contact list of a person without a relay list, since it may name relays.
+    Contacts,
+}
+
+impl Topic {
+    /// Whether it is asked for in order to find the person's relays.
+    pub(super) fn is_lookup(self) -> bool {
+        matches!(self, Self::Lists | Self::Contacts)
+    }
 }
 
 pub(super) type Want = (Topic, PubKey);
@@ -149,15 +168,22 @@ impl Selector {
             _ if people.is_empty() => return Vec::new(),
             Topic::Lists => Vec::new(),
             Topic::Events => templates.map(|template| template.authors(people)).collect(),
-            Topic::Mentions => templates.map(|template| template.tag('p', people)).collect(),
+            Topic::Contacts => vec![Filter::new().authors(people).kinds([CONTACTS])],
+            Topic::Mentions => templates.flat_map(|template| mentions(template, people)).collect(),
+            Topic::FollowMentions => templates
+                .map(|template| {
+                    if template.kinds.is_some() { template } else { template.kinds(MENTION_KINDS) }
+                })
+                .flat_map(|template| mentions(template, people))
+                .collect(),
             Topic::GiftWraps => templates
                 .filter(|it| it.kinds.as_ref().is_none_or(|kinds| kinds.contains(&Kind::GIFT_WRAP)))
                 .map(|template| template.kinds([Kind::GIFT_WRAP.0]).tag('p', people))
                 .collect(),
         };
-        // The newest lists are on the write relays, whatever else is collected there.
+        // The newest profiles and lists are on the write relays, whatever else is collected there.
         if topic == Topic::Lists || (topic == Topic::Events && !self.is_unfiltered()) {
-            let lists = RELAY_LIST_KINDS.into_iter().chain(DELETIONS);
+            let lists = RELAY_LIST_KINDS.into_iter().chain(DELETIONS).chain([PROFILE]);
             filters.push(Filter::new().authors(people).kinds(lists));
             let followers: Vec<_> =
                 people.iter().filter(|it| self.followers.contains(it)).collect();
@@ -168,6 +194,15 @@ impl Selector {
         }
         filters
     }
+}
+
+/// `P` names the author of the root of a comment's thread (NIP-22), and the sender of a zap (NIP-57).
+fn mentions(template: Filter, people: &[PubKey]) -> Vec<Filter> {
+    let mut filters = vec![template.clone().tag('p', people)];
+    if template.tags.iter().all(|tag| tag.letter != b'P') {
+        filters.push(template.tag('P', people));
+    }
+    filters
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! A catch-up: its stages, and how it is planned anew when the upstream shows a limit.
 //!
 //! ```text
-//!   list check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id)
+//!   list check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id) --> privilege check
 //! ```
 
 mod comparing;
@@ -9,6 +9,7 @@ mod list_check;
 mod offering;
 mod outlining;
 mod own_ranges;
+mod privilege_check;
 mod reading;
 mod work;
 
@@ -21,6 +22,7 @@ use zeolite_proto::Kind;
 use self::comparing::{Comparing, SampleSizes};
 use self::list_check::ListCheck;
 use self::offering::Offering;
+use self::privilege_check::PrivilegeCheck;
 use self::reading::Reading;
 use self::work::Setback;
 pub(super) use self::work::Work;
@@ -61,6 +63,7 @@ enum Stage {
     Comparing(Box<Comparing>),
     Reading(Box<Reading>),
     Offering(Offering),
+    Privileges(PrivilegeCheck),
 }
 
 pub(super) struct CatchUp {
@@ -231,6 +234,7 @@ impl CatchUp {
     /// Does what can be done now. True when the catch-up ends, once.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
         loop {
+            let is_last_stage = matches!(self.stage, Stage::Privileges(_));
             let next = match &mut self.stage {
                 Stage::Idle => None,
                 Stage::Lists(check) => check.pump(work.peer).then(|| self.compare(work)),
@@ -239,11 +243,15 @@ impl CatchUp {
                 }
                 Stage::Reading(reading) => reading.pump(work).then(|| self.offer(work)),
                 Stage::Offering(offering) => offering.pump(work).then_some(Stage::Idle),
+                Stage::Privileges(check) => check.is_done().then_some(Stage::Idle),
             };
             match next {
                 Some(stage) => self.stage = stage,
                 None if self.take_setback(work) => continue,
                 None => return false,
+            }
+            if !self.is_running() && !is_last_stage {
+                self.stage = self.check_privileges(work);
             }
             if self.is_running() {
                 continue;
@@ -337,6 +345,14 @@ impl CatchUp {
         }
         let windows = self.paged.iter().filter(|window| !window.is_deletions());
         Stage::Offering(Offering::new(windows.cloned().collect(), work))
+    }
+
+    fn check_privileges(&self, work: &mut Work<'_>) -> Stage {
+        if work.strategy.subject == Subject::People || !self.settings.dir.is_down() {
+            return Stage::Idle;
+        }
+        let check = PrivilegeCheck::begin(&self.windows(&[Role::Main]), work);
+        check.map_or(Stage::Idle, Stage::Privileges)
     }
 
     /// Reacts to the setback of the stage. False if there is none.
@@ -454,6 +470,7 @@ impl CatchUp {
     pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
         match &mut self.stage {
             Stage::Comparing(comparing) => comparing.take_probed(probed, work),
+            Stage::Privileges(check) => check.take(&probed, work),
             Stage::Lists(check) => {
                 work.peer.note_gain();
                 if probed.as_ref().is_err_and(|refused| refused.kind.may_pass()) {
@@ -507,7 +524,7 @@ impl CatchUp {
             Stage::Comparing(comparing) => comparing.reconciled(id, result, work),
             Stage::Reading(reading) => reading.reconciled(id, result, work),
             Stage::Offering(offering) => offering.reconciled(id, result, work),
-            Stage::Idle | Stage::Lists(_) => {}
+            Stage::Idle | Stage::Lists(_) | Stage::Privileges(_) => {}
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The report of a mirror with many upstreams.
 
-use zeolite_proto::{EventId, Timestamp};
+use zeolite_proto::{EventId, PubKey, Timestamp};
 
 /// What a mirror with several upstreams, or with people, has found where.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,17 @@ pub struct Collection {
     pub upstreams: Vec<UpstreamReport>,
     /// Entries of lists that are no URLs, or that exceed the bounds of a list or of a host.
     pub urls_left_out: u64,
+    /// Those of them that are no URLs of relays.
+    pub urls_malformed: u64,
+    /// The people whom the settings name.
+    pub named_people: Vec<PersonReport>,
+    /// The number of follows who were read.
+    pub follows_read: u64,
+    /// The follows none of whose relays could be read.
+    pub unread_follows: Vec<PersonReport>,
+    /// New events that came as [context](crate::Settings::context), and the notes that no relay had.
+    pub context_stored: u64,
+    pub context_missing: u64,
     /// Upstreams that another node of the cluster calls. They are not in `upstreams`.
     pub upstreams_elsewhere: u64,
     /// Upstreams that are connected or being dialled.
@@ -41,6 +52,59 @@ impl Collection {
     }
 }
 
+/// One person of a [`Collection`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PersonReport {
+    pub key: PubKey,
+    /// The name in the profile, shortened and without control characters. Anybody can take any name.
+    pub name: Option<String>,
+    pub state: PersonState,
+    /// Why the person is unread.
+    pub reason: Option<String>,
+    /// The person's stored events. Only those of named people are counted.
+    pub events: Option<u64>,
+    /// The person's write relays, or those that take their place, and how many of them were read.
+    pub relays: u64,
+    pub relays_read: u64,
+}
+
+impl PersonReport {
+    /// The name with the beginning of the npub, or else the whole npub.
+    pub fn label(&self) -> String {
+        let npub = self.key.to_npub();
+        match &self.name {
+            Some(name) => format!("{name} ({}..)", &npub[..NPUB_CHARS_SHOWN]),
+            None => npub,
+        }
+    }
+}
+
+/// Enough to tell two people with one name apart.
+const NPUB_CHARS_SHOWN: usize = 13;
+
+/// Whether a person's own events were collected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PersonState {
+    /// One of the person's write relays was read completely.
+    Read,
+    /// None was so far, and one has yet to have its turn, here or at another node of the cluster.
+    Waiting,
+    Unread,
+}
+
+impl PersonState {
+    /// The name in reports.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Waiting => "waiting",
+            Self::Unread => "unread",
+        }
+    }
+}
+
 /// One upstream of a [`Collection`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -52,6 +116,9 @@ pub struct UpstreamReport {
     pub state: UpstreamState,
     /// Why it is behind, refused or dead.
     pub reason: Option<String>,
+    /// For a named upstream, whether it has failed to serve what the settings name: their filters, or the
+    /// lists and the named people's events. A refusal of anything else shows only in `state`.
+    pub is_unread: bool,
     /// Whether it has answered in this run. A refused relay that has not was never called.
     pub has_answered: bool,
     /// How differences are found, "negentropy" or "req", once that is known.

@@ -310,7 +310,7 @@ impl IntoRelay {
             UploadOutcome::Accepted => (Outcome::Stored, None),
             UploadOutcome::Duplicate => (Outcome::Duplicate, None),
             UploadOutcome::Superseded => (Outcome::Superseded, None),
-            UploadOutcome::Protected => (blocked(), None),
+            UploadOutcome::Protected => (blocked(), Some(Observation::Protected)),
             UploadOutcome::Refused(text) => (blocked(), Some(Observation::RefusedThere(text))),
             UploadOutcome::TooLarge { bytes, .. } => {
                 (blocked(), Some(Observation::TooLarge { id, bytes }))

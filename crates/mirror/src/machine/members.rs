@@ -19,7 +19,7 @@ impl Members {
     pub(super) fn of(filter: &Filter) -> Option<Self> {
         let timeless = Filter { since: None, until: None, limit: None, ..filter.clone() };
         let mut json = serde_json::to_value(timeless).ok()?;
-        let list = if filter.authors.is_some() { "authors" } else { "#p" };
+        let list = ["authors", "#p", "#P"].into_iter().find(|list| json.get(list).is_some())?;
         let keys = json.get_mut(list)?.take();
         let people = keys.as_array()?.iter().filter_map(Value::as_str).map(short_hash).collect();
         Some(Self { shape: short_hash(json.to_string()), people })

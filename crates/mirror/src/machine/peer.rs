@@ -24,7 +24,7 @@ use zeolite_client::{
     Action, Asker, Backoff, Client, Knowledge, Refusal, RelayLimits, Upload, UploadEvent,
     UploadLimits, wire,
 };
-use zeolite_proto::{Event, EventId, Filter, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, PubKey, Timestamp};
 
 use self::download::Download;
 pub(super) use self::download::DownloadEvent;
@@ -88,6 +88,8 @@ pub(super) struct Peer {
     /// Effects of the machine, and the actions of the client that came before them.
     effects: VecDeque<Effect>,
     login_prompt: LoginPrompt,
+    /// The author of the latest login.
+    login_key: Option<PubKey>,
     tail: Tail,
     probe: Probe,
     session: Session,
@@ -125,6 +127,7 @@ impl Peer {
             client,
             effects: [Effect::Reconnect { after: Duration::ZERO }].into(),
             login_prompt: LoginPrompt::default(),
+            login_key: None,
             tail: Tail::new(jitter),
             probe: Probe::default(),
             session: Session::default(),
@@ -305,7 +308,14 @@ impl Peer {
         self.client.refusals()
     }
 
+    /// `None` unless the mirror is logged in.
+    pub(super) fn login_key(&self) -> Option<PubKey> {
+        if self.is_logged_in() { self.login_key } else { None }
+    }
+
     pub(super) fn send_login(&mut self, id: EventId, event: &str) {
+        let login: serde_json::Value = serde_json::from_str(event).unwrap_or_default();
+        self.login_key = login["pubkey"].as_str().and_then(|key| PubKey::from_hex(key).ok());
         if self.is_up() {
             self.client.login_mut().note_sent(id);
             self.client.send(wire::auth(event));

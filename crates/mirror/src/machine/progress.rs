@@ -98,10 +98,8 @@ impl Finding {
             _ => UpstreamState::Behind,
         }
     }
-}
 
-impl Finding {
-    pub(super) fn new(
+    pub(crate) fn new(
         cause: Cause,
         is_failure: bool,
         count: u64,
@@ -141,6 +139,20 @@ pub enum Cause {
     UncheckedVersions,
     /// The upstream refuses some kinds, and serves the others.
     RefusedKinds,
+    /// Protected events (NIP-70) were not copied.
+    Protected,
+    /// The rules of the local side refuse events.
+    RefusedHere,
+    /// None of a named person's relays was read. This is a failure.
+    PersonUnread,
+    /// A named relay does not answer. This is a failure.
+    RelayUnread,
+    /// None of the relays of some follows was read.
+    FollowsUnread,
+    /// A named person's list of blocked relays is encrypted.
+    BlockListUnread,
+    /// A named person's list has lost most of the entries of an earlier version.
+    ShrunkList,
 }
 
 impl Cause {
@@ -170,6 +182,13 @@ impl Cause {
             Self::HeldBack => "held_back",
             Self::UncheckedVersions => "unchecked_versions",
             Self::RefusedKinds => "refused_kinds",
+            Self::Protected => "protected",
+            Self::RefusedHere => "refused_here",
+            Self::PersonUnread => "person_unread",
+            Self::RelayUnread => "relay_unread",
+            Self::FollowsUnread => "follows_unread",
+            Self::BlockListUnread => "block_list_unread",
+            Self::ShrunkList => "shrunk_list",
         }
     }
 }

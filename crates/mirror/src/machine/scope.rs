@@ -16,6 +16,8 @@ pub(crate) struct Selection {
     pub stored: Vec<Filter>,
     /// The part of it that is followed live.
     pub live: Vec<Filter>,
+    /// Filters that are copied without the deletions of their authors.
+    pub exact: Vec<Filter>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -60,7 +62,9 @@ impl Scope {
             members.extend(people.into_iter().map(|person| (shape, person)));
         }
         let followed = Followed { filters: live.live_filters(), members };
-        Self { followed: Some(Arc::new(followed)), ..Self::of_people(&selection.stored) }
+        let mut filters = Self::of_people(&selection.stored).filters;
+        filters.extend(selection.exact.iter().map(|filter| (filter.clone(), Role::Main)));
+        Self { filters, followed: Some(Arc::new(followed)) }
     }
 
     /// Deletions are not pulled first, which would double the comparisons of every small piece.

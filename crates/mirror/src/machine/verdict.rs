@@ -58,6 +58,8 @@ pub(super) enum Observation {
     LoginRefused(String),
     /// Events were read without a login.
     Anonymous,
+    /// The upstream shows the mirror's key no private event of other people.
+    Unprivileged,
     /// The upstream refuses the gift wraps of a collector's people.
     PrivateRefused(String),
     /// The upstream has shown at least one event, or none for a whole piece.
@@ -80,6 +82,10 @@ pub(super) enum Observation {
     },
     /// The upstream does not want an event.
     RefusedThere(String),
+    /// The local side has refused an event because it is protected (NIP-70).
+    Protected,
+    /// The rules of the store refuse an event.
+    RefusedHere(String),
 }
 
 impl Observation {
@@ -99,7 +105,7 @@ impl Observation {
             Self::Contradicted(_) => Cause::Contradicted,
             Self::Withheld(_) | Self::Redacted(_) => Cause::Withheld,
             Self::LoginWanted(_) | Self::LoginRefused(_) => Cause::Login,
-            Self::Anonymous | Self::PrivateRefused(_) => Cause::PrivateKinds,
+            Self::Anonymous | Self::Unprivileged | Self::PrivateRefused(_) => Cause::PrivateKinds,
             Self::ShowedEvents => return None,
             Self::ShowedNothing => Cause::NothingShown,
             Self::Skimmed => Cause::PastNotRead,
@@ -108,6 +114,8 @@ impl Observation {
             Self::TooLarge { .. } => Cause::TooLarge,
             Self::NotAccepted { .. } => Cause::NotAccepted,
             Self::RefusedThere(_) => Cause::RefusedThere,
+            Self::Protected => Cause::Protected,
+            Self::RefusedHere(_) => Cause::RefusedHere,
         })
     }
 
@@ -141,7 +149,11 @@ impl Evidence {
         self.is_changed = true;
         let observed = self.observed.entry(cause).or_default();
         let is_repeated = observed.kept.contains(&observation);
-        if !is_repeated || matches!(cause, Cause::Withheld | Cause::RefusedThere) {
+        let counts_events = matches!(
+            cause,
+            Cause::Withheld | Cause::RefusedThere | Cause::Protected | Cause::RefusedHere
+        );
+        if !is_repeated || counts_events {
             observed.count += observation.count();
         }
         if !is_repeated && observed.kept.len() < KEPT_MAX {
@@ -155,7 +167,12 @@ impl Evidence {
         let lasts = |cause| {
             matches!(
                 cause,
-                Cause::TooLarge | Cause::NotAccepted | Cause::RefusedThere | Cause::PrivateKinds
+                Cause::TooLarge
+                    | Cause::NotAccepted
+                    | Cause::RefusedThere
+                    | Cause::PrivateKinds
+                    | Cause::Protected
+                    | Cause::RefusedHere
             )
         };
         self.observed.retain(|cause, _| lasts(*cause));
@@ -243,6 +260,10 @@ fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settin
             format!("skipped {events} above the other relay's limit: {}", names.join(", "))
         }
         Cause::RefusedThere => format!("the other side refuses {events}: {}", say(&kept[0])),
+        Cause::Protected => {
+            format!("the copy lacks {events} that only the author may publish (NIP-70)")
+        }
+        Cause::RefusedHere => format!("the rules here refuse {events}: {}", say(&kept[0])),
         Cause::PrivateKinds => say(&kept[kept.len() - 1]),
         _ if *count > 1 => format!("{} (and {} more of this kind)", say(&kept[0]), count - 1),
         _ => say(&kept[0]),
@@ -296,6 +317,11 @@ fn say(observation: &Observation) -> String {
             "private messages (kinds 4 and 1059) need a login at most relays, and there was none"
                 .into()
         }
+        Observation::Unprivileged => {
+            "the copy lacks the private messages (kinds 4 and 1059) of other people, if the \
+             upstream has any: it shows none to this key"
+                .into()
+        }
         Observation::PrivateRefused(text) => format!("gift wraps are refused: \"{text}\""),
         Observation::ShowedNothing => "the upstream has shown no event at all".into(),
         Observation::Skimmed => {
@@ -308,8 +334,10 @@ fn say(observation: &Observation) -> String {
         Observation::NotAccepted { id, text } => {
             format!("the event {id} was not taken: \"{text}\"")
         }
-        Observation::RefusedThere(text) => format!("\"{text}\""),
-        Observation::Withheld(_) | Observation::ShowedEvents => String::new(),
+        Observation::RefusedThere(text) | Observation::RefusedHere(text) => format!("\"{text}\""),
+        Observation::Withheld(_) | Observation::ShowedEvents | Observation::Protected => {
+            String::new()
+        }
     }
 }
 
@@ -345,7 +373,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::TooLarge => "raise that relay's limit for messages, or do without these events",
         Cause::RefusedThere => "change the rules that refuse them, or do without these events",
         Cause::Withheld | Cause::PrivateKinds if has_key => {
-            "a login shows only that key's messages; to move a relay whole, import its export"
+            "to move a relay whole, add the key to its auth.privileged_pubkeys, or import its export"
         }
         Cause::Withheld => "they are usually private messages: log in with --auth-key-file",
         Cause::PrivateKinds => {
@@ -356,8 +384,21 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
             "copy these kinds from another relay, or leave them out of the filter"
         }
         Cause::PastNotRead => "--full reads everything again",
+        Cause::Protected => {
+            "if you trust that relay, name it with --from, add --trust, and copy into a store (--db)"
+        }
+        Cause::RefusedHere => {
+            "change those rules, or do without these events; --all-authors lifts policy.authors_only"
+        }
         // No observation has these causes. A collector gives its own advice.
-        Cause::NotRestored | Cause::HeldBack | Cause::UncheckedVersions => "",
+        Cause::NotRestored
+        | Cause::HeldBack
+        | Cause::UncheckedVersions
+        | Cause::PersonUnread
+        | Cause::RelayUnread
+        | Cause::FollowsUnread
+        | Cause::BlockListUnread
+        | Cause::ShrunkList => "",
     }
 }
 
@@ -398,6 +439,9 @@ mod tests {
             (Observation::TooLarge { id, bytes: 200_000 }, true),
             (Observation::RefusedThere("blocked".into()), true),
             (Observation::Anonymous, true),
+            (Observation::Unprivileged, true),
+            (Observation::Protected, true),
+            (Observation::RefusedHere("blocked".into()), true),
             (Observation::ShowedNothing, true),
             (Observation::Skimmed, true),
         ] {

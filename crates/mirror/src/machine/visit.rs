@@ -21,7 +21,7 @@ impl Machine {
         let mut machine = Self::new(settings, seed);
         if stored.iter().all(|filter| filter.authors.is_some()) {
             machine.become_visit(Subject::People, true);
-            machine.select(&Selection { live: stored.clone(), stored });
+            machine.select(&Selection { live: stored.clone(), stored, exact: Vec::new() });
         } else {
             machine.become_visit(Subject::Filters, true);
         }
@@ -58,6 +58,10 @@ impl Machine {
         if self.catch_up.is_running() && !scope.includes(&self.scope) {
             let (catch_up, mut work) = self.work();
             catch_up.cancel(&mut work);
+        }
+        // The store may take the events of new people that it has refused as those of strangers.
+        if !self.scope.includes(&scope) {
+            self.transfers.forget_blocked();
         }
         self.peer.set_scope(scope.clone());
         if !self.settings.is_bounded() {

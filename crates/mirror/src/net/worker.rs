@@ -69,6 +69,8 @@ pub(crate) struct Visit {
     pub selection: Option<watch::Receiver<(u64, Selection)>>,
     /// Names the record in place of the filters.
     pub record_name: Option<String>,
+    /// False if no later visit has the same filters.
+    pub keeps_record: bool,
     pub tally: Option<Tally>,
     /// The ids under way in place of the pool's, if it matters that this visit gets an event itself.
     pub claims: Option<Arc<Claims>>,
@@ -286,6 +288,9 @@ pub(super) async fn until(deadline: Option<Instant>) {
 
 impl<S: LocalStore> Worker<S> {
     async fn load_record(&mut self) {
+        if self.visit.as_ref().is_some_and(|visit| !visit.keeps_record) {
+            return;
+        }
         let records = self.store.as_ref().and_then(StoreWorker::records);
         let Some(records) = records.filter(|_| !self.machine.settings().dry_run) else { return };
         let login = self.signer.as_ref().map(login_key).unwrap_or_default();

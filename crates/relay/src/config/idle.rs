@@ -36,7 +36,10 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
             ));
         }
         let Some(needed) = needed_by(key) else { continue };
-        if is_default(key, value) || is_on(resolved, &needed) {
+        // A collector archives the replaced versions of its people in any case.
+        let is_used_by_people = needed == "store.archive"
+            && resolved.config.mirror.iter().any(|mirror| !mirror.people.is_empty());
+        if is_default(key, value) || is_on(resolved, &needed) || is_used_by_people {
             continue;
         }
         let consequence = match key.as_str() {

@@ -5,11 +5,12 @@ mod file;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use zeolite_policy::{Follows, Moderation, Policy, Rules};
-use zeolite_proto::Timestamp;
+use zeolite_proto::{Seq, Timestamp};
 
 use self::file::ModerationFile;
 use crate::data_dir::invitations::ledger::Change;
@@ -24,6 +25,8 @@ pub struct PolicyState {
     invitations: Invitations,
     /// Locked for each change of `current`.
     changing: Mutex<ModerationFile>,
+    /// The followed keys in force reflect the log up to this `Seq`.
+    follows_checked: AtomicU64,
 }
 
 impl PolicyState {
@@ -39,7 +42,12 @@ impl PolicyState {
             floor,
         };
         let current = ArcSwap::from_pointee(policy);
-        Ok(Self { current, invitations, changing: Mutex::new(file) })
+        Ok(Self {
+            current,
+            invitations,
+            changing: Mutex::new(file),
+            follows_checked: AtomicU64::new(0),
+        })
     }
 
     /// Fails if a file gives access back to a key that has lost it. Else it restores what the files lack,
@@ -100,6 +108,14 @@ impl PolicyState {
         let _turn = self.changing.lock();
         let (policy, follows) = (self.current.load(), Arc::new(follows));
         self.current.store(Arc::new(Policy { follows, ..Policy::clone(&policy) }));
+    }
+
+    pub(crate) fn follows_checked(&self) -> Seq {
+        Seq(self.follows_checked.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_follows_checked(&self, checked: Seq) {
+        self.follows_checked.store(checked.0, Ordering::Release);
     }
 
     /// Sets the time up to which events are refused because the store was too large.

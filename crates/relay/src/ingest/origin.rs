@@ -73,6 +73,8 @@ pub(super) enum SenderId {
 pub(crate) struct Upstream {
     kind: UpstreamKind,
     signatures: SignatureRecord,
+    /// Whether `policy.authors_only`, and with it the quota of non-members, leaves its events alone.
+    admits_all_authors: bool,
 }
 
 enum UpstreamKind {
@@ -105,14 +107,23 @@ impl Upstream {
 
     /// Another relay of the same mirror, with its own record of signatures.
     pub(crate) fn sibling(&self, url: &str) -> Self {
-        match self.kind {
+        let sibling = match self.kind {
             UpstreamKind::Collected(_) => Self::collected(url),
             _ => Self::relay(url),
-        }
+        };
+        sibling.with_all_authors(self.admits_all_authors)
+    }
+
+    pub(crate) fn with_all_authors(self, admits_all_authors: bool) -> Self {
+        Self { admits_all_authors, ..self }
+    }
+
+    pub(crate) fn admits_all_authors(&self) -> bool {
+        self.admits_all_authors
     }
 
     fn new(kind: UpstreamKind) -> Self {
-        Self { kind, signatures: SignatureRecord::default() }
+        Self { kind, signatures: SignatureRecord::default(), admits_all_authors: false }
     }
 
     pub(crate) fn is_node(&self) -> bool {
@@ -258,6 +269,7 @@ impl Origin {
             Source::Client { conn, .. } => {
                 Some(SenderGroup::of(&client_group(conn.client.address).to_string()))
             }
+            Source::Mirror(batch, _) if batch.upstream.admits_all_authors => None,
             Source::Mirror(batch, _) => match &batch.upstream.kind {
                 UpstreamKind::Relay(url)
                 | UpstreamKind::Collected(url)

@@ -1,13 +1,21 @@
-//! The metrics that only a collector has. No label names an upstream, since strangers choose those.
+//! The metrics that only a collector has. No label names a relay of a list, since strangers choose those.
+
+use std::collections::{HashMap, HashSet};
 
 use metrics::{Counter, Gauge};
-use zeolite_mirror::{Collection, UpstreamState};
+use zeolite_mirror::{Collection, PersonState, UpstreamState};
 
-use crate::metrics::Metrics;
+use crate::metrics::{GaugeMaker, Metrics};
 
 pub(super) struct CollectorSeries {
     upstreams: Vec<(UpstreamState, Gauge)>,
+    name: String,
+    /// By the URLs of the named upstreams that were ever unread.
+    unread_upstreams: HashMap<String, Gauge>,
+    unread_upstream_maker: GaugeMaker,
     people: Gauge,
+    unread_named: Gauge,
+    unread_follows: Gauge,
     sockets: Gauge,
     bytes_down: Counter,
     bytes_up: Counter,
@@ -24,7 +32,13 @@ impl CollectorSeries {
             (*state, metrics.gauge(&metrics.mirror_upstreams, &[mirror, ("state", state.name())]))
         };
         let bytes = |way| metrics.counter(&metrics.mirror_bytes, &[mirror, ("direction", way)]);
+        let unread = |who| metrics.gauge(&metrics.mirror_people_unread, &[mirror, ("who", who)]);
         Self {
+            name: name.to_owned(),
+            unread_upstreams: HashMap::new(),
+            unread_upstream_maker: metrics.gauges(&metrics.mirror_upstream_unread),
+            unread_named: unread("named"),
+            unread_follows: unread("follows"),
             upstreams: UpstreamState::ALL.iter().map(by_state).collect(),
             people: metrics.gauge(&metrics.mirror_people, &[mirror]),
             sockets: metrics.gauge(&metrics.mirror_sockets, &[mirror]),
@@ -39,6 +53,11 @@ impl CollectorSeries {
         for (state, gauge) in &self.upstreams {
             gauge.set(collection.count(*state) as f64);
         }
+        self.show_unread_upstreams(collection);
+        let named = collection.named_people.iter();
+        self.unread_named
+            .set(named.filter(|person| person.state == PersonState::Unread).count() as f64);
+        self.unread_follows.set(collection.unread_follows.len() as f64);
         self.people.set(collection.people as f64);
         self.sockets.set(collection.sockets as f64);
         self.bytes_down.increment(collection.bytes_received.saturating_sub(self.counted_down));
@@ -46,13 +65,27 @@ impl CollectorSeries {
         self.counted_down = collection.bytes_received;
         self.counted_up = collection.bytes_sent;
     }
+
+    fn show_unread_upstreams(&mut self, collection: &Collection) {
+        let unread = collection.upstreams.iter().filter(|upstream| upstream.is_unread);
+        let unread: HashSet<&str> = unread.map(|upstream| upstream.url.as_str()).collect();
+        for url in &unread {
+            let labels = [("mirror", self.name.as_str()), ("upstream", url)];
+            let gauge = self.unread_upstreams.entry((*url).to_owned());
+            gauge.or_insert_with(|| self.unread_upstream_maker.make(&labels));
+        }
+        for (url, gauge) in &self.unread_upstreams {
+            gauge.set(f64::from(unread.contains(url.as_str())));
+        }
+    }
 }
 
 /// A series cannot be removed, so the gauges become NaN, as those of any mirror do.
 impl Drop for CollectorSeries {
     fn drop(&mut self) {
         let by_state = self.upstreams.iter().map(|(_, gauge)| gauge);
-        for gauge in by_state.chain([&self.people, &self.sockets]) {
+        let others = [&self.people, &self.unread_named, &self.unread_follows, &self.sockets];
+        for gauge in by_state.chain(self.unread_upstreams.values()).chain(others) {
             gauge.set(f64::NAN);
         }
     }

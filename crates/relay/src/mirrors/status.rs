@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use metrics::Gauge;
 use tokio::sync::watch;
-use zeolite_mirror::{
-    Cause, Counts, Direction, Finding, Phase, Progress, Settings, UpstreamReport, UpstreamState,
-};
+use zeolite_mirror::{Cause, Counts, Direction, Finding, Phase, Progress, Settings, UpstreamState};
 
 use super::collector_series::CollectorSeries;
 use crate::limits::COLLECTOR_WARNING_EVERY;
@@ -203,25 +201,16 @@ fn is_connected(progress: &Progress) -> bool {
 }
 
 /// Whether there is nothing for the operator to do. Some relay in a stranger's list is always in
-/// trouble, so a collector is judged by the upstreams that its settings name, and by its restore.
+/// trouble, so a collector has failures only for the upstreams and the people that its settings name.
 pub(crate) fn is_live(progress: &Progress) -> bool {
-    if progress.phase != Phase::Live {
-        return false;
-    }
-    let Some(collection) = &progress.collection else { return !progress.is_incomplete() };
-    let is_read = |upstream: &UpstreamReport| {
-        matches!(upstream.state, UpstreamState::Complete | UpstreamState::Live)
-    };
-    let mut named = collection.upstreams.iter().filter(|upstream| upstream.is_named);
-    let is_restored = progress.findings.iter().all(|finding| finding.cause != Cause::NotRestored);
-    is_connected(progress) && named.all(is_read) && is_restored
+    progress.phase == Phase::Live && is_connected(progress) && !progress.is_incomplete()
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use zeolite_mirror::Collection;
+    use zeolite_mirror::{Collection, UpstreamReport};
 
     use super::*;
 
@@ -241,11 +230,10 @@ mod tests {
     }
 
     #[test]
-    fn collector_is_judged_by_its_named_upstreams() {
+    fn collector_is_connected_unless_all_its_upstreams_fail() {
         use UpstreamState::{Behind, Complete, Dead, Live, Refused};
         for (progress, expected) in [
             (collector(&[Live, Complete], &[Dead, Refused, Behind]), [true, true]),
-            (collector(&[Live, Dead], &[Live]), [true, false]),
             (collector(&[Refused], &[Dead]), [false, false]),
             (collector(&[], &[Dead]), [false, false]),
             (collector(&[], &[]), [true, true]),

@@ -23,6 +23,7 @@ use crate::ingest::{EventGate, Upstream, Verification};
 use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, VERIFIER_KEYS_MAX};
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
+use crate::upkeep::members::await_current_members;
 
 #[derive(Clone)]
 pub struct MirroredStore {
@@ -49,12 +50,11 @@ struct Submitted {
 impl MirroredStore {
     pub fn new(core: &Core, mirror: &Settings) -> Self {
         let url = mirror.url.url();
-        if mirror.is_collector() && core.role().is_relay() {
-            let verifier = Some(Arc::new(Verifier::new(VERIFIER_KEYS_MAX)));
-            Self { verifier, ..Self::with_upstream(core, Upstream::collected(url), mirror.trust) }
-        } else {
-            Self::with_upstream(core, Upstream::relay(url), mirror.trust)
-        }
+        let yields = mirror.is_collector() && core.role().is_relay();
+        let upstream = if yields { Upstream::collected(url) } else { Upstream::relay(url) };
+        let upstream = upstream.with_all_authors(mirror.all_authors);
+        let verifier = yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX)));
+        Self { verifier, ..Self::with_upstream(core, upstream, mirror.trust) }
     }
 
     pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
@@ -119,7 +119,13 @@ impl MirroredStore {
         verification: &Verification,
         admitted_at: Option<Timestamp>,
     ) -> Submitted {
-        let policy = app.policy.current();
+        if !self.upstream.is_node() && !self.upstream.admits_all_authors() {
+            await_current_members(&self.store, &app.policy).await;
+        }
+        let mut policy = Arc::clone(&app.policy.current());
+        if self.upstream.admits_all_authors() && policy.rules.authors_only {
+            policy = Arc::new(policy.without_authors_only());
+        }
         let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
         let gate = EventGate::new(config, publisher).with_policy(&policy, &self.store);
         let mut refusals = Vec::with_capacity(events.len());
@@ -195,7 +201,10 @@ impl LocalStore for MirroredStore {
             return None;
         }
         let link = self.link.borrow();
-        let rules = format!("{} {}", link.rules.digest, self.is_trusted);
+        let mut rules = format!("{} {}", link.rules.digest, self.is_trusted);
+        if self.upstream.admits_all_authors() {
+            rules += " all authors";
+        }
         Some(Records::new(self.store.clone(), &rules, link.rules.evicts))
     }
 

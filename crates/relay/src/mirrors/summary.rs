@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use zeolite_mirror::{
-    Cause, Collection, Finding, Progress, Settings, UpstreamReport, UpstreamState,
+    Cause, Collection, Finding, PersonReport, Progress, Settings, UpstreamReport, UpstreamState,
 };
 
 use super::MirrorStatus;
@@ -21,7 +21,7 @@ pub struct MirrorSummary {
     pub last_trouble: Option<String>,
     /// What its latest catch-up has left incomplete, with the next step.
     pub missing: Vec<String>,
-    /// What its restore holds back, with the next step.
+    /// What its restore holds back, or would, with the next step.
     #[serde(default)]
     pub held_back: Vec<String>,
     /// `None` unless the mirror is a collector.
@@ -40,6 +40,8 @@ pub struct CollectorSummary {
     pub people: u64,
     pub people_without_list: u64,
     pub people_not_live: u64,
+    /// The [labels](PersonReport::label) of the follows who could be read nowhere.
+    pub unread_follows: Vec<String>,
     pub urls_left_out: u64,
     pub upstreams_elsewhere: u64,
     pub sockets: u64,
@@ -75,10 +77,9 @@ impl MirrorSummary {
         // A copy, since the mirror cannot report while its progress is borrowed.
         let progress = mirror.progress.borrow().clone();
         let failures = progress.findings.iter().filter(|finding| finding.is_failure);
-        let holds = progress
-            .findings
-            .iter()
-            .filter(|finding| matches!(finding.cause, Cause::HeldBack | Cause::UncheckedVersions));
+        let holds = progress.findings.iter().filter(|finding| {
+            matches!(finding.cause, Cause::HeldBack | Cause::UncheckedVersions | Cause::ShrunkList)
+        });
         let with_advice = |finding: &Finding| format!("{}; next: {}", finding.what, finding.advice);
         let mut summary = Self {
             name: mirror.settings.name.clone(),
@@ -116,6 +117,7 @@ impl CollectorSummary {
             people: collection.people,
             people_without_list: collection.people_without_list,
             people_not_live: collection.people_not_live,
+            unread_follows: collection.unread_follows.iter().map(PersonReport::label).collect(),
             urls_left_out: collection.urls_left_out,
             upstreams_elsewhere: collection.upstreams_elsewhere,
             sockets: collection.sockets,

@@ -12,7 +12,7 @@ use zeolite_proto::Seq;
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
 use crate::data_dir::policy::PolicyState;
-use crate::limits::{MEMBERS_PERIOD, MEMBERS_REST_FACTOR};
+use crate::limits::{MEMBERS_PERIOD, MEMBERS_REST_FACTOR, MEMBERS_WAIT_MAX};
 use crate::system::clock;
 
 /// The stored contact lists from which the members in force were computed.
@@ -44,6 +44,7 @@ impl ContactLists {
             }
         }
         policy.set_follows(follows);
+        policy.set_follows_checked(checked);
         Ok(Self { seqs, checked })
     }
 
@@ -77,6 +78,7 @@ impl ContactLists {
             *self = Self::load(store, policy)?;
         } else {
             self.checked = checked;
+            policy.set_follows_checked(checked);
         }
         Ok(())
     }
@@ -84,5 +86,28 @@ impl ContactLists {
     fn has_removed(&self, store: &Store) -> Result<bool, ReadError> {
         let snapshot = store.snapshot()?;
         self.seqs.iter().try_fold(false, |any, seq| Ok(any || snapshot.get(*seq)?.is_none()))
+    }
+}
+
+/// Waits until the members in force reflect the contact lists that are stored. A mirror brings the events of
+/// a new follow right after the list, and would not offer them again soon.
+pub(crate) async fn await_current_members(store: &Store, policy: &PolicyState) {
+    if policy.current().rules.follows_of.is_empty() {
+        return;
+    }
+    // Read in this order, the follows are at least as new as `checked`.
+    let checked = policy.follows_checked();
+    let follows = Arc::clone(&policy.current().follows);
+    let mut newest_list = Seq::ZERO;
+    // The thread of the members reports a store that cannot be read.
+    _ = store.read_log(checked, Seq(u64::MAX), SliceBudget::UNLIMITED, &mut |seq, event| {
+        if follows.depends_on(event) {
+            newest_list = seq;
+        }
+        true
+    });
+    let start = Instant::now();
+    while policy.follows_checked() < newest_list && start.elapsed() < MEMBERS_WAIT_MAX {
+        tokio::time::sleep(MEMBERS_PERIOD / 10).await;
     }
 }

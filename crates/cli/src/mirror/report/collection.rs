@@ -16,11 +16,15 @@ pub(super) fn brief(collection: &Collection) -> String {
         0 => String::new(),
         count => counted(count, "person", "people") + ", ",
     };
-    let relays = counted(collection.upstreams.len() as u64, "relay", "relays");
-    format!("{people}{}, {relays}{}", HumanBytes(collection.bytes_received), states(collection))
+    format!("{people}{}, {}", HumanBytes(collection.bytes_received), relays(collection))
 }
 
-fn counted(count: u64, one: &str, many: &str) -> String {
+/// As in "3 relays: 2 complete, 1 dead".
+pub(super) fn relays(collection: &Collection) -> String {
+    counted(collection.upstreams.len() as u64, "relay", "relays") + &states(collection)
+}
+
+pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", noun(count, one, many))
 }
 
@@ -55,6 +59,7 @@ fn totals(collection: &Collection, knows_bytes: bool) -> Vec<String> {
         (collection.people_without_list, "without a usable relay list"),
         (relay_count, relays.as_str()),
         (collection.urls_left_out, "entries of lists left out: no URLs, or too many"),
+        (collection.urls_malformed, "of them malformed"),
     ];
     let rows = rows.into_iter().filter(|(count, _)| *count > 0);
     let mut lines: Vec<String> = rows.map(|(count, what)| format!("{count:>12} {what}")).collect();
@@ -94,7 +99,6 @@ fn sources(collection: &Collection) -> Vec<String> {
 /// The relays in this state with their reasons: named ones first, then those with the most people.
 fn failures(collection: &Collection, state: UpstreamState) -> Vec<String> {
     let mut failed: Vec<_> = collection.upstreams.iter().filter(|it| it.state == state).collect();
-    // Those that have answered decide the exit code.
     failed.sort_by_key(|it| Reverse((it.is_named, it.has_answered, it.people)));
     bounded_list(format!("{}:", state.name()), &failed, |upstream| {
         let reason = upstream.reason.as_deref().map(|reason| format!(": {}", one_line(reason)));
@@ -118,17 +122,21 @@ fn bounded_list(
     lines
 }
 
-fn advice(collection: &Collection) -> Vec<String> {
-    let upstreams = &collection.upstreams;
-    let mut lines = Vec::new();
-    let private = upstreams.iter().filter(|upstream| is_skipped_as_private(upstream)).count();
-    if private > 0 {
-        lines.push(format!(
+pub(super) fn private_addresses(collection: &Collection) -> Option<String> {
+    let skipped = collection.upstreams.iter().filter(|upstream| is_skipped_as_private(upstream));
+    let count = skipped.count() as u64;
+    (count > 0).then(|| {
+        format!(
             "note: lists name {} at private addresses, where nothing is called\n  \
              next: add --allow-private if you trust these lists with your network",
-            counted(private as u64, "relay", "relays")
-        ));
-    }
+            counted(count, "relay", "relays")
+        )
+    })
+}
+
+fn advice(collection: &Collection) -> Vec<String> {
+    let upstreams = &collection.upstreams;
+    let mut lines = Vec::from_iter(private_addresses(collection));
     if collection.people_without_list > 0 {
         lines.push(format!(
             "note: for {} no relay list (kind 10002) names a relay that can be read, so the named \

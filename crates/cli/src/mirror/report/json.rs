@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use zeolite_mirror::{Collection, Counts, Finding, Progress, UpstreamReport, UpstreamState};
+use zeolite_mirror::{
+    Collection, Counts, Finding, PersonReport, Progress, UpstreamReport, UpstreamState,
+};
 use zeolite_proto::EventId;
 
 use super::moved;
@@ -56,7 +58,7 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> Value {
     counts().for_each(|counts| add_counts(&mut report, counts));
     if let Some(collection) = outcome.collection() {
         add_collection(&mut report, &collection);
-        report["single_copies"] = collection.single_copies.into();
+        add_results(&mut report, &collection);
         report["upstreams"] = upstreams.into();
         report["held_back_ids"] = in_hex(&collection.held_back_ids);
         if !outcome.knows_bytes() {
@@ -80,7 +82,7 @@ fn part_of_summary(mirror: &MirrorOutcome) -> Value {
     add_counts(&mut report, &mirror.summary.counts);
     if let Some(collection) = mirror.collection() {
         add_collection(&mut report, collection);
-        report["single_copies"] = collection.single_copies.into();
+        add_results(&mut report, collection);
     }
     report
 }
@@ -114,10 +116,34 @@ fn add_collection(report: &mut Value, collection: &Collection) {
     report["bytes_received"] = collection.bytes_received.into();
     report["bytes_sent"] = collection.bytes_sent.into();
     report["urls_left_out"] = collection.urls_left_out.into();
+    report["urls_malformed"] = collection.urls_malformed.into();
+    report["follows_read"] = collection.follows_read.into();
+    report["context_stored"] = collection.context_stored.into();
+    report["context_missing"] = collection.context_missing.into();
     report["held_back"] = collection.held_back.into();
     report["kept_private"] = collection.kept_private.into();
     let states = UpstreamState::ALL.iter();
     report["relays"] = states.map(|state| (state.name(), collection.count(*state))).collect();
+}
+
+/// Adds what only a summary has.
+fn add_results(report: &mut Value, collection: &Collection) {
+    report["single_copies"] = collection.single_copies.into();
+    report["named_people"] = collection.named_people.iter().map(person).collect();
+    report["unread_follows"] = collection.unread_follows.iter().map(person).collect();
+}
+
+fn person(person: &PersonReport) -> Value {
+    json!({
+        "pubkey": person.key.to_string(),
+        "npub": person.key.to_npub(),
+        "name": person.name,
+        "state": person.state.name(),
+        "reason": person.reason,
+        "events": person.events,
+        "relays": person.relays,
+        "relays_read": person.relays_read,
+    })
 }
 
 fn sum_by_reason<'c>(
@@ -136,6 +162,7 @@ fn upstream(upstream: &UpstreamReport) -> Value {
         "named": upstream.is_named,
         "state": upstream.state.name(),
         "reason": upstream.reason,
+        "unread": upstream.is_unread,
         "method": upstream.method,
         "people": upstream.people,
         "stored": upstream.stored,

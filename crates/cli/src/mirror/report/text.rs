@@ -1,7 +1,8 @@
 //! The lines of progress and the summary, for people.
 
-use zeolite_mirror::{Finding, Progress, Summary};
+use zeolite_mirror::{Collection, End, Finding, Progress, Summary};
 
+use super::people::{self, Detail};
 use super::{collection, moved};
 use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
 
@@ -36,12 +37,21 @@ pub(super) fn one_line(text: &str) -> String {
     if line.len() < text.len() { line + "..." } else { line }
 }
 
-pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> String {
+pub(super) fn summary(outcome: &RunOutcome, seconds: f64, detail: Detail) -> String {
     let has_several = outcome.mirrors.len() > 1;
     let mut lines = Vec::new();
     let mut findings = Vec::new();
+    let mut is_short = false;
     for mirror in &outcome.mirrors {
         let MirrorOutcome { settings, summary, .. } = mirror;
+        if let Some(collection) = mirror.collection().filter(|_| !settings.people.is_empty()) {
+            lines.extend(people::verdicts(collection, detail));
+            if detail == Detail::Short {
+                lines.extend(short_part(mirror, collection));
+                is_short = true;
+                continue;
+            }
+        }
         lines.push(if has_several || settings.is_collector() {
             format!("{}: {}", settings.name, one_line(&summary.end.to_string()))
         } else {
@@ -55,19 +65,41 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> String {
         let end = one_line(&outcome.end().to_string());
         lines.push(format!("all {} mirrors: {end}", outcome.mirrors.len()));
     }
-    let moved: u64 = outcome.mirrors.iter().map(|mirror| moved(&mirror.summary.counts)).sum();
-    lines.push(format!("{:>12.0} events/s in {seconds:.2} s", moved as f64 / seconds));
-    if let Some(found) = outcome.collection() {
-        lines.push(collection::overview(&found, outcome.knows_bytes()));
+    if !is_short {
+        let moved: u64 = outcome.mirrors.iter().map(|mirror| moved(&mirror.summary.counts)).sum();
+        lines.push(format!("{:>12.0} events/s in {seconds:.2} s", moved as f64 / seconds));
+        lines.extend(
+            outcome.collection().map(|found| collection::overview(&found, outcome.knows_bytes())),
+        );
     }
     lines.extend(findings);
     lines.join("\n")
 }
 
+/// What follows the verdicts on a collector's people, unless the summary is verbose.
+fn short_part(mirror: &MirrorOutcome, collection: &Collection) -> Vec<String> {
+    let Summary { end, counts } = &mirror.summary;
+    let mut lines = vec![format!("{:>12} stored", counts.stored)];
+    lines.extend(rows_of_people(mirror));
+    lines.extend(people::advice(collection, mirror.findings()));
+    let end = match end {
+        // The failures above have the reason.
+        End::Incomplete(_) => "incomplete".to_owned(),
+        end => one_line(&end.to_string()),
+    };
+    lines.push(format!("{}: {end}", mirror.settings.name));
+    lines
+}
+
 fn count_rows(mirror: &MirrorOutcome) -> Vec<String> {
     let MirrorOutcome { settings, summary: Summary { counts, .. }, .. } = mirror;
+    let offered = if settings.dry_run {
+        "offered: missing here"
+    } else {
+        "offered: missing here at the start"
+    };
     let down = [
-        (counts.need, "offered: missing here"),
+        (counts.need, offered),
         (counts.received, "received"),
         (counts.stored, "stored"),
         (counts.duplicate, "duplicates"),
@@ -97,26 +129,30 @@ fn count_rows(mirror: &MirrorOutcome) -> Vec<String> {
     let shown = rows.chain(refused).enumerate().filter(|(at, (count, _))| *count > 0 || *at == 0);
     let mut lines: Vec<String> =
         shown.map(|(_, (count, what))| format!("{count:>12} {what}")).collect();
-    if settings.restore {
-        lines.extend(restore_rows(mirror));
-    }
+    lines.extend(rows_of_people(mirror));
     lines
 }
 
-fn restore_rows(mirror: &MirrorOutcome) -> Vec<String> {
+/// The counts of the context and of a restore.
+fn rows_of_people(mirror: &MirrorOutcome) -> Vec<String> {
     let Some(collection) = mirror.collection() else { return Vec::new() };
-    let mut lines = Vec::new();
-    if mirror.settings.dry_run {
-        let missing: usize = collection.upstreams.iter().map(|it| it.would_send.len()).sum();
-        lines.push(format!("{missing:>12} would be restored"));
-    } else {
-        lines.push(format!("{:>12} restored", mirror.summary.counts.accepted));
-    }
-    let others = [
-        (collection.held_back, "held back"),
-        (collection.kept_private, "private or protected, never restored"),
+    let mut rows = vec![
+        (collection.context_stored, "came as context"),
+        (collection.context_missing, "notes of the context were on no relay"),
     ];
-    let shown = others.into_iter().filter(|(count, _)| *count > 0);
-    lines.extend(shown.map(|(count, what)| format!("{count:>12} {what}")));
-    lines
+    rows.retain(|(count, _)| *count > 0);
+    if mirror.settings.restore {
+        rows.push(if mirror.settings.dry_run {
+            let missing = collection.upstreams.iter().map(|relay| relay.would_send.len() as u64);
+            (missing.sum(), "would be restored")
+        } else {
+            (mirror.summary.counts.accepted, "restored")
+        });
+        let others = [
+            (collection.held_back, "held back"),
+            (collection.kept_private, "private or protected, never restored"),
+        ];
+        rows.extend(others.into_iter().filter(|(count, _)| *count > 0));
+    }
+    rows.iter().map(|(count, what)| format!("{count:>12} {what}")).collect()
 }

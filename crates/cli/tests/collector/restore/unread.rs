@@ -115,9 +115,9 @@ fn indexer_that_wants_kinds_is_asked_for_profiles_lists_and_deletions() {
 fn version_that_a_filter_has_picked_is_not_restored() {
     let mut people = People::new();
     let note = people.note(ALICE);
-    let old = people.event(ALICE, 0, json!([]));
+    let old = people.event(ALICE, 10_000, json!([]));
     let homes = [Upstream::holding(&[note.clone(), old.clone()]), Upstream::start()];
-    let new = people.event(ALICE, 0, json!([]));
+    let new = people.event(ALICE, 10_000, json!([]));
     let index = Upstream::holding(&[new, people.relay_list(ALICE, &homes)]);
     let flags =
         format!("{} --restore --until {}", people.alice_from(&index.url), old["created_at"]);

@@ -13,6 +13,7 @@ const INDEXER: &str = "wss://indexer.example.org";
 struct Known {
     not_looked_up: Vec<PubKey>,
     down: Vec<&'static str>,
+    read_former: Vec<&'static str>,
     moved: Vec<(&'static str, &'static str)>,
 }
 
@@ -23,6 +24,14 @@ impl Experience for Known {
 
     fn is_down(&self, url: &str) -> bool {
         self.down.contains(&url)
+    }
+
+    fn may_ask(&self, url: &str) -> bool {
+        !self.is_down(url)
+    }
+
+    fn has_read_former(&self, url: &str, _: &PubKey) -> bool {
+        self.read_former.contains(&url)
     }
 
     fn moved_to(&self, url: &str) -> Option<&str> {
@@ -62,10 +71,10 @@ fn each_topic_goes_to_its_list_and_a_person_without_one_to_the_named_upstreams()
     };
     let plan = plan_for(&settings(), mine, PersonLists::default(), &Known::default());
     assert_eq!(asked(&plan, Topic::Lists, ME), [INDEXER]);
-    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://w.example.org"]);
+    assert_eq!(asked(&plan, Topic::Events, ME), [INDEXER, "wss://w.example.org"]);
     assert_eq!(asked(&plan, Topic::Mentions, ME), ["wss://r.example.org"]);
     assert_eq!(asked(&plan, Topic::GiftWraps, ME), ["wss://i.example.org"]);
-    for topic in [Topic::Lists, Topic::Events, Topic::Mentions, Topic::GiftWraps] {
+    for topic in [Topic::Lists, Topic::Events, Topic::FollowMentions, Topic::GiftWraps] {
         assert_eq!(asked(&plan, topic, FOLLOW), [INDEXER]);
     }
     assert_eq!((plan.people, plan.people_without_list, plan.urls_left_out), (2, 1, 1));
@@ -91,7 +100,7 @@ fn own_blocks_hold_for_everybody_and_those_of_a_follow_only_for_that_follow() {
     let mine = PersonLists { blocked: texts(&["wss://BAD.example.org./"]), ..writes_to(&urls) };
     let theirs = PersonLists { blocked: texts(&["wss://good.example.org"]), ..writes_to(&urls) };
     let plan = plan_for(&settings(), mine, theirs, &Known::default());
-    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://good.example.org"]);
+    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://good.example.org", INDEXER]);
     assert_eq!(asked(&plan, Topic::Events, FOLLOW), [INDEXER]);
     assert!(plan.routes[urls[0]].forbidden.is_some());
 }
@@ -110,10 +119,10 @@ fn private_addresses_are_forbidden_also_after_a_redirect_unless_allowed() {
     let private = "ws://127.0.0.1:7447";
     let known = Known { moved: vec![("wss://a.example.org", private)], ..Known::default() };
     for entry in [private, "wss://a.example.org"] {
-        for (allow_private, expected) in [(false, INDEXER), (true, private)] {
+        for (allow_private, expected) in [(false, &[INDEXER][..]), (true, &[private, INDEXER])] {
             let settings = Settings { allow_private, ..settings() };
             let plan = plan_for(&settings, writes_to(&[entry]), PersonLists::default(), &known);
-            assert_eq!(asked(&plan, Topic::Events, ME), [expected]);
+            assert_eq!(asked(&plan, Topic::Events, ME), expected);
             assert_eq!(plan.routes[private].forbidden.is_none(), allow_private);
         }
     }
@@ -122,10 +131,28 @@ fn private_addresses_are_forbidden_also_after_a_redirect_unless_allowed() {
 #[test]
 fn person_whose_relays_are_all_down_is_also_asked_for_at_the_named_upstreams() {
     let known = Known { down: vec!["wss://a.example.org"], ..Known::default() };
-    let theirs = writes_to(&["wss://a.example.org", "wss://b.example.org"]);
-    let plan = plan_for(&settings(), writes_to(&["wss://a.example.org"]), theirs, &known);
-    assert_eq!(asked(&plan, Topic::Events, ME), ["wss://a.example.org", INDEXER]);
+    let plan_of = |urls| plan_for(&settings(), PersonLists::default(), writes_to(urls), &known);
+    let plan = plan_of(&["wss://a.example.org"]);
+    assert_eq!(asked(&plan, Topic::Events, FOLLOW), ["wss://a.example.org", INDEXER]);
+    let plan = plan_of(&["wss://a.example.org", "wss://b.example.org"]);
     assert!(!asked(&plan, Topic::Events, FOLLOW).contains(&INDEXER));
+}
+
+#[test]
+fn former_relay_is_asked_until_it_was_read_and_is_neither_a_source_nor_restored() {
+    let [current, former, read] =
+        ["wss://a.example.org", "wss://b.example.org", "wss://c.example.org"];
+    let mine = PersonLists {
+        former: texts(&[current, former, read, "ws://10.0.0.1"]),
+        ..writes_to(&[current])
+    };
+    let known = Known { read_former: vec![read], ..Known::default() };
+    let settings = Settings { restore: true, ..settings() };
+    let plan = plan_for(&settings, mine, PersonLists::default(), &known);
+    assert_eq!(asked(&plan, Topic::Events, ME), [current, former, INDEXER]);
+    assert_eq!(plan.sources[&ME].relays, [current.into()].into());
+    assert!(plan.routes[current].unlisted.is_empty());
+    assert!(plan.routes[former].restores.is_empty() && !plan.routes[former].is_own);
 }
 
 #[test]
@@ -164,6 +191,10 @@ fn any_lists_give_bounded_hosts_no_forbidden_wants_and_a_place_for_everybody() {
                 *urls_of_host.entry(host_key(&route.address)).or_default() += 1;
             }
             assert!(urls_of_host.values().all(|urls| *urls <= HOST_URLS_MAX), "{urls_of_host:?}");
+            for (person, sources) in &plan.sources {
+                let is_planned = |url: &Url| plan.routes.contains_key(url);
+                assert!(sources.relays.iter().all(is_planned), "{person}: {sources:?}");
+            }
             assert!(lists.everybody.keys().all(|it| !asked(&plan, Topic::Events, *it).is_empty()));
         },
     );

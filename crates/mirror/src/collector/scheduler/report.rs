@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use super::Scheduler;
+use super::people::{Verdicts, enumerate};
+use crate::collector::job::{Job, Reading, Task};
 use crate::collector::upstream::Upstream;
-use crate::machine::{Cause, Collection, End, Finding, Phase, Progress, UpstreamState};
+use crate::machine::{Cause, Collection, End, Finding, Phase, Progress};
 
 /// The numbers of the latest plan.
 #[derive(Clone, Copy, Debug, Default)]
@@ -14,6 +16,7 @@ pub(super) struct Totals {
     pub people_without_list: u64,
     pub people_not_live: u64,
     pub urls_left_out: u64,
+    pub urls_malformed: u64,
 }
 
 impl Scheduler {
@@ -41,10 +44,50 @@ impl Scheduler {
             Phase::CatchUp
         };
         progress.trouble = self.named_failure();
-        progress.findings.extend(self.restore_failure());
-        progress.findings.extend(self.findings());
-        progress.findings.extend(self.restore_notes());
+        progress.findings = self.findings();
         progress
+    }
+
+    /// The failures first.
+    fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.findings_of_people(&self.judge_people());
+        findings.extend(self.restore_failure());
+        findings.extend(self.findings_of_relays());
+        findings.extend(self.unanswering_relays());
+        findings.extend(self.restore_notes());
+        findings.sort_by_key(|finding| !finding.is_failure);
+        findings
+    }
+
+    /// Why the collector is incomplete by this relay: it is named and unread, or has failed on a restore.
+    fn why_failing<'u>(&self, upstream: &'u Upstream) -> Option<&'u str> {
+        let is_once = self.settings.is_bounded();
+        match upstream.jobs.get(&Task::Restore).map(Job::reading) {
+            Some(Reading::Failed(why))
+                if upstream.has_answered && (is_once || upstream.is_named) =>
+            {
+                Some(why)
+            }
+            _ => upstream.why_unread(is_once),
+        }
+    }
+
+    /// The failing relays whose visits have left no finding that says why.
+    fn unanswering_relays(&self) -> Option<Finding> {
+        let is_unexplained = |upstream: &&Upstream| {
+            let mut findings = upstream.reported_jobs().flat_map(Job::findings);
+            !findings.any(|finding| finding.is_failure)
+        };
+        let describe = |upstream: &Upstream| {
+            Some(format!("{} ({})", upstream.shown(), self.why_failing(upstream)?))
+        };
+        let relays: Vec<String> = self.ours().filter(is_unexplained).filter_map(describe).collect();
+        if relays.is_empty() {
+            return None;
+        }
+        let what = format!("{} could not be read", enumerate(&relays));
+        let advice = "check the URL and run it again when the relay is back, or leave it out";
+        Some(Finding::new(Cause::RelayUnread, true, relays.len() as u64, what, advice))
     }
 
     /// Why a named upstream cannot be called. The reason names it.
@@ -54,16 +97,14 @@ impl Scheduler {
         failures.filter(|failure| failure.retry_at > 0).map(|it| it.reason.clone()).next()
     }
 
-    /// One finding for each cause. Some relay in somebody's list is always at fault, so a collector that
-    /// stays is incomplete only by its named upstreams and by its store.
-    fn findings(&self) -> Vec<Finding> {
+    /// One finding for each cause. Some relay in somebody's list is always at fault, so its failures are notes.
+    fn findings_of_relays(&self) -> Vec<Finding> {
         let mut merged: BTreeMap<(Reverse<bool>, Cause), (Finding, u64)> = BTreeMap::new();
         for upstream in self.ours() {
             let mut counted = Vec::new();
-            for finding in upstream.reported_jobs().flat_map(|job| job.findings()) {
-                let is_grave = upstream.is_named
-                    || self.settings.is_bounded()
-                    || finding.cause == Cause::LocalFailure;
+            let is_failing = self.why_failing(upstream).is_some();
+            for finding in upstream.reported_jobs().flat_map(Job::findings) {
+                let is_grave = is_failing || finding.cause == Cause::LocalFailure;
                 let is_failure = finding.is_failure && is_grave;
                 let key = (Reverse(is_failure), finding.cause);
                 let (sum, relays) = merged.entry(key).or_insert_with(|| {
@@ -111,9 +152,11 @@ impl Scheduler {
         };
         let mut upstreams: Vec<_> = self.ours().map(report).collect();
         upstreams.sort_by_key(|report| (!report.is_named, Reverse(report.people)));
-        let Totals { people, people_without_list, people_not_live, urls_left_out } = self.totals;
+        let Totals { people, people_without_list, people_not_live, urls_left_out, urls_malformed } =
+            self.totals;
+        let Verdicts { named, follows_read, unread_follows } = self.judge_people();
         let held = &self.restores.held;
-        let held_back = [&held.unconfirmed[..], &held.unchecked_versions];
+        let held_back = [&held.unconfirmed[..], &held.unchecked_versions, &held.shrunk_lists];
         Collection {
             held_back: held_back.iter().map(|ids| ids.len() as u64).sum(),
             held_back_ids: if self.settings.dry_run { held_back.concat() } else { Vec::new() },
@@ -122,6 +165,12 @@ impl Scheduler {
             people_without_list,
             people_not_live,
             urls_left_out,
+            urls_malformed,
+            named_people: named,
+            follows_read,
+            unread_follows,
+            context_stored: self.context.stored,
+            context_missing: self.context.missing_notes,
             upstreams_elsewhere: (self.upstreams.len() - upstreams.len()) as u64,
             upstreams,
             sockets: self.upstreams.values().filter(|it| it.is_visited()).count() as u64,
@@ -130,36 +179,20 @@ impl Scheduler {
         }
     }
 
-    /// The result of a run that is done: it is complete if every relay that has answered was read
-    /// completely, and one has. A relay that was to get events must have answered, and a restore must
-    /// have been made for each person.
+    /// The result of a run that is done. What the settings name must have been read: each upstream, and each
+    /// person from one of their write relays. A restore must have been made for each person.
     pub(in crate::collector) fn end(&self) -> End {
         if let Some(why) = &self.local_failure {
             return End::LocalFailed(why.clone());
         }
-        let has_any_answered = self.ours().any(|upstream| upstream.has_answered);
-        if has_any_answered && let Some(failure) = self.restore_failure() {
-            return End::Incomplete(failure.what);
-        }
-        let needs_all = has_any_answered && self.settings.dir.is_up();
-        let is_incomplete = |upstream: &&Upstream| match upstream.state().0 {
-            _ if !upstream.is_planned => false,
-            UpstreamState::Complete | UpstreamState::Live => false,
-            UpstreamState::Behind => true,
-            UpstreamState::Refused | UpstreamState::Dead => upstream.has_answered || needs_all,
-        };
-        let incomplete: Vec<&Upstream> = self.ours().filter(is_incomplete).collect();
-        if let Some(first) = incomplete.first() {
-            let why = format!("{}: {}", first.shown(), first.state().1.unwrap_or_default());
-            return End::Incomplete(match incomplete.len() {
-                1 => why,
-                relays => format!("{relays} relays were not read completely, such as {why}"),
-            });
-        }
-        if !has_any_answered {
+        if !self.ours().any(|upstream| upstream.has_answered) {
             let why = self.named_failure().unwrap_or_default();
             return End::Unreachable(format!("no relay has answered; {why}"));
         }
-        if self.settings.dry_run { End::DryRun } else { End::Converged }
+        match self.findings().into_iter().find(|finding| finding.is_failure) {
+            Some(failure) => End::Incomplete(failure.what),
+            None if self.settings.dry_run => End::DryRun,
+            None => End::Converged,
+        }
     }
 }

@@ -13,15 +13,13 @@ use std::time::Duration;
 use zeolite_proto::{Filter, PubKey};
 
 use super::Scheduler;
+use super::people::enumerate;
 use crate::collector::job::Task;
 use crate::collector::own_events::HeldEvents;
 use crate::collector::planner::Url;
 use crate::collector::upstream::Upstream;
 use crate::collector::wants::{Topic, Wants};
 use crate::machine::{Cause, Finding};
-
-/// Unread relays of one person that a finding names.
-const NAMED_RELAYS_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Restores {
@@ -58,7 +56,7 @@ impl Scheduler {
         if now >= self.restores.next_round_at {
             self.begin_round(now);
         }
-        if !self.settings.restore || self.owes(|task| task != Task::Restore, now) {
+        if !self.settings.restore || self.owes(Task::precedes_restore, now) {
             return;
         }
         let mut newly_cleared = Wants::new();
@@ -143,7 +141,7 @@ impl Scheduler {
         let mut jobs = upstream.jobs.iter().filter(|(task, _)| match task {
             Task::Lookup | Task::Collect => true,
             Task::Confirm => self.must_confirm(upstream),
-            Task::Restore => false,
+            Task::Authors | Task::Context | Task::Restore => false,
         });
         upstream.outage().or_else(|| jobs.find_map(|(_, job)| job.why_unread()))
     }
@@ -220,13 +218,5 @@ impl Scheduler {
             findings.push(Finding { cause, is_failure: false, count, what, advice });
         }
         findings
-    }
-}
-
-fn enumerate(relays: &[String]) -> String {
-    let (named, others) = relays.split_at(relays.len().min(NAMED_RELAYS_MAX));
-    match others.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
     }
 }

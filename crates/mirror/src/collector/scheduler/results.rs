@@ -6,7 +6,7 @@ use zeolite_client::DialFailure;
 use zeolite_proto::EventId;
 
 use super::{JobId, Scheduler};
-use crate::collector::job::{JobResult, Running, Task, Turn};
+use crate::collector::job::{JobResult, Reading, Running, Task, Turn};
 use crate::collector::notes::{FailedCall, Fault};
 use crate::collector::upstream::Upstream;
 use crate::machine::{Counts, End, Finding, Progress, Summary, short_hash};
@@ -121,8 +121,14 @@ impl Scheduler {
         }
         let rotation = self.rotation(&id.0);
         let has_people = self.has_people();
-        let is_optional = id.1 == Task::Confirm
-            && self.upstreams.get(&id.0).is_some_and(|upstream| !self.must_confirm(upstream));
+        let is_optional = self.upstreams.get(&id.0).is_some_and(|upstream| match id.1 {
+            Task::Confirm => !self.must_confirm(upstream),
+            Task::Context => upstream.has_answered,
+            _ => false,
+        });
+        if id.1 == Task::Context {
+            self.context.stored += counts.stored;
+        }
         let Some(upstream) = self.upstreams.get_mut(&id.0) else { return };
         upstream.stored += counts.stored;
         upstream.sent += counts.accepted;
@@ -154,6 +160,15 @@ impl Scheduler {
             job.due_at = now;
         }
         if has_people && job.wants.is_empty() {
+            if id.1 == Task::Collect {
+                upstream.unfinished = match job.reading() {
+                    _ if end == End::Stopped && !has_caught_up => {
+                        Some("its visit was cut off".to_owned())
+                    }
+                    Reading::Failed(why) => Some(why.to_owned()),
+                    Reading::Done | Reading::Waiting => None,
+                };
+            }
             upstream.jobs.remove(&id.1);
         }
         self.needs_plan |= was_down != upstream.is_down() || !upstream.is_planned;
@@ -189,7 +204,12 @@ impl Scheduler {
                 && !upstream.is_visited();
             // The other jobs of a relay fail together with the first.
             if (**other == *url || is_beside) && upstream.may_call(now) {
-                let call = FailedCall { now, is_named: upstream.is_named, is_online, jitter };
+                let call = FailedCall {
+                    now,
+                    is_named: upstream.is_named || upstream.is_home,
+                    is_online,
+                    jitter,
+                };
                 upstream.notes.fail(fault.clone(), reason.to_owned(), call);
                 upstream.is_given_up = is_once;
             }

@@ -1,18 +1,20 @@
 //! Planning anew: whose lists are known, which relay is asked for whom, and which ones stay connected.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::time::Duration;
 
 use zeolite_proto::PubKey;
 
 use super::{Scheduler, VisitBudget};
-use crate::collector::job::{Job, Task};
+use crate::collector::job::{Job, Reading, Task};
 use crate::collector::lists::Lists;
 use crate::collector::live::{self, Candidate};
 use crate::collector::notes::{Failure, Fault};
-use crate::collector::planner::{self, Experience, Url};
+use crate::collector::planner::{self, Experience, Route, Url};
 use crate::collector::upstream::Upstream;
 use crate::collector::wants::{Topic, Wants, count_people};
+use crate::machine::short_hash;
 
 /// How long a person waits for further named upstreams once one has answered, or for another node.
 const LOOKUP_GRACE: Duration = Duration::from_secs(15);
@@ -23,9 +25,9 @@ const PLAN_AGE_MAX: Duration = Duration::from_secs(600);
 /// The part of the sockets that never stays connected, so that all other relays get their turns.
 const ROTATION_DIVISOR: usize = 4;
 
-struct Known<'a> {
-    scheduler: &'a Scheduler,
-    now: Duration,
+pub(super) struct Known<'a> {
+    pub scheduler: &'a Scheduler,
+    pub now: Duration,
 }
 
 impl Known<'_> {
@@ -43,6 +45,19 @@ impl Experience for Known<'_> {
     fn is_down(&self, url: &str) -> bool {
         let upstream = self.scheduler.upstreams.get(url);
         upstream.map_or_else(|| self.failure(url).is_some(), Upstream::is_down)
+    }
+
+    fn may_ask(&self, url: &str) -> bool {
+        match self.scheduler.upstreams.get(url) {
+            Some(upstream) => {
+                upstream.outage().is_none() && (upstream.is_named || !upstream.is_down())
+            }
+            None => self.failure(url).is_none_or(|failure| self.now.as_secs() >= failure.retry_at),
+        }
+    }
+
+    fn has_read_former(&self, url: &str, person: &PubKey) -> bool {
+        self.scheduler.notes.former.contains(&self.scheduler.former_key(url, person))
     }
 
     fn moved_to(&self, url: &str) -> Option<&str> {
@@ -67,6 +82,7 @@ impl Scheduler {
         self.needs_plan |= std::mem::replace(&mut self.room, room) != room;
         self.needs_plan |= now >= self.planned_at + PLAN_AGE_MAX;
         self.end_lookups(now);
+        self.end_former_relays();
         if let Some(lists) = lists.filter(|lists| *lists != self.lists) {
             self.set_lists(lists);
         }
@@ -78,12 +94,13 @@ impl Scheduler {
             let is_source = upstream.is_named || !upstream.restores.is_empty();
             let is_ours = is_ours(&upstream.host) || (self.settings.restore && is_source);
             self.needs_plan |= std::mem::replace(&mut upstream.is_ours, is_ours) != is_ours;
+            upstream.review_authors();
         }
         if std::mem::take(&mut self.needs_plan) && !self.settings.is_bounded() {
             self.choose_live(now);
         }
         self.review_restores(now);
-        self.has_caught_up |= self.settings.live_only || !self.owes(|_| true, now);
+        self.has_caught_up |= self.settings.live_only || !self.owes_anything(now);
     }
 
     fn set_lists(&mut self, lists: Lists) {
@@ -107,10 +124,7 @@ impl Scheduler {
         let lookups: Vec<&Job> = callable.filter_map(|it| it.jobs.get(&Task::Lookup)).collect();
         let ended = self.looking_up.extract_if(|person, deadline| {
             let want = (Topic::Lists, *person);
-            let is_open = |job: &&&Job| {
-                job.added.contains(&want) || job.visit.iter().any(|it| it.pending.contains(&want))
-            };
-            let open = lookups.iter().filter(is_open).count();
+            let open = lookups.iter().filter(|job| job.is_open(&want)).count();
             if open < lookups.len() || lookups.is_empty() {
                 deadline.get_or_insert(now + LOOKUP_GRACE);
             }
@@ -126,14 +140,53 @@ impl Scheduler {
         }
     }
 
-    fn plan(&mut self, now: Duration) {
+    /// Other filters need another reading.
+    fn former_key(&self, url: &str, person: &PubKey) -> u64 {
+        let filters = self.settings.all_filters().iter().map(ToString::to_string);
+        short_hash(format!("{url} {person} {}", filters.collect::<String>()))
+    }
+
+    /// Notes the former relays that were read to the end, so that no later plan has them.
+    fn end_former_relays(&mut self) {
+        let mut read = Vec::new();
+        for (url, upstream) in self.upstreams.iter().filter(|(_, upstream)| !upstream.is_named) {
+            let is_read = |want: &&_| upstream.reading(want, true) == Reading::Done;
+            read.extend(
+                upstream
+                    .unlisted
+                    .iter()
+                    .filter(is_read)
+                    .map(|(_, person)| self.former_key(url, person)),
+            );
+        }
+        if !read.is_empty() {
+            self.notes.former.extend(read);
+            self.has_new_notes = true;
+            self.needs_plan = true;
+        }
+    }
+
+    pub(super) fn plan(&mut self, now: Duration) {
         let has_people = self.has_people();
-        let plan = if has_people {
+        let mut plan = if has_people {
             planner::plan(&self.settings, &self.lists, &Known { scheduler: self, now })
         } else {
             planner::named_only(&self.settings)
         };
+        for (url, (address, _)) in &self.context.routes {
+            plan.routes
+                .entry(Url::clone(url))
+                .or_insert_with(|| Route::new(address.clone(), false));
+        }
+        // A person may go back to a relay, and leave it again.
+        for person in &self.lists.people {
+            for url in plan.sources.get(person).into_iter().flat_map(|sources| &sources.relays) {
+                self.notes.former.remove(&self.former_key(url, person));
+            }
+        }
         self.planned_at = now;
+        self.sources = plan.sources;
+        self.totals.urls_malformed = plan.urls_malformed;
         self.restores.set_write_relays(plan.write_relays);
         self.totals.people = plan.people;
         self.totals.people_without_list = plan.people_without_list;
@@ -195,15 +248,22 @@ impl Scheduler {
     fn choose_for_people(&mut self, slots: usize, now: Duration) {
         let nothing = Wants::new();
         let mut urls: Vec<Url> = Vec::new();
-        let mut candidates = Vec::new();
+        let mut offers = Vec::new();
         for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.is_ours && !it.is_down()) {
             if let Some(job) = upstream.jobs.get(&Task::Collect).filter(|it| now >= it.unfit_until)
             {
-                let followed = job.live.as_ref().unwrap_or(&nothing);
+                // New events are expected only where a list says so.
+                let wants = if upstream.unlisted.is_empty() {
+                    Cow::Borrowed(&job.wants)
+                } else {
+                    Cow::Owned(&job.wants - &upstream.unlisted)
+                };
                 urls.push(Url::clone(url));
-                candidates.push(Candidate { wants: &job.wants, followed });
+                offers.push((wants, job.live.as_ref().unwrap_or(&nothing)));
             }
         }
+        let candidates: Vec<Candidate<'_>> =
+            offers.iter().map(|(wants, followed)| Candidate { wants, followed }).collect();
         let chosen = live::choose(&candidates, slots);
         let elsewhere = self.upstreams.values().filter(|upstream| !upstream.is_ours);
         let elsewhere =
@@ -214,7 +274,13 @@ impl Scheduler {
 
         let mut chosen = urls.into_iter().zip(chosen).peekable();
         for (url, upstream) in &mut self.upstreams {
-            let wants = chosen.next_if(|(of, _)| of == url).map(|(_, wants)| wants);
+            let mut wants = chosen.next_if(|(of, _)| of == url).map(|(_, wants)| wants);
+            // A named upstream that is connected for the lists needs no further socket.
+            if let Some(wants) = &mut wants
+                && upstream.jobs.get(&Task::Lookup).is_some_and(|job| job.live.is_some())
+            {
+                wants.extend(&upstream.unlisted);
+            }
             if let Some(job) = upstream.jobs.get_mut(&Task::Collect) {
                 job.set_live(wants.filter(|wants| !wants.is_empty()));
             }

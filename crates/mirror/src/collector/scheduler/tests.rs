@@ -202,6 +202,10 @@ fn authors(filters: &[Filter]) -> impl Iterator<Item = PubKey> {
 fn one_run_reads_each_of_5000_relays_once_and_the_next_spares_the_dead() {
     run_seeds("one_run_reads_each_of_5000_relays_once_and_the_next_spares_the_dead", 1, |rng| {
         let mut world = World::new(2000, 5000, true, rng);
+        // The named person's relays are called at each start, and one must answer.
+        for url in &world.lists.everybody[&person(0)].write {
+            world.dead.remove(url);
+        }
         world.run(HOUR);
         assert_eq!(world.scheduler.end(), End::Converged);
         assert!(world.reachable().iter().all(|pair| world.readings.get(pair) == Some(&1)));
@@ -233,8 +237,11 @@ fn living_relays_take_turns_all_day_while_dead_ones_are_called_ever_less() {
             let readings = world.readings[&(url.clone(), person)];
             assert!(is_connected || readings >= 23, "{url} was read {readings} times");
         }
+        let own = &world.lists.everybody[&person(0)].write;
         for url in &world.dead {
-            assert!((5..=7).contains(&world.calls[url.as_str()]), "{url}");
+            let expected = if own.contains(url) { 24..=60 } else { 5..=7 };
+            let calls = world.calls[url.as_str()];
+            assert!(expected.contains(&calls), "{url} was called {calls} times");
         }
     });
 }
@@ -250,6 +257,10 @@ fn everybody_is_live_on_two_living_relays_also_after_one_dies() {
                 let living = reachable.iter().filter(|(_, of)| of == person).count();
                 let mut live = world.live_relays(*person);
                 live.retain(|url| !world.dead.contains(*url));
+                // The named relay may follow a named person beside the listed ones.
+                if world.lists.people.contains(person) && living > 0 {
+                    live.retain(|url| *url != INDEXER);
+                }
                 assert_eq!(live.len(), living.clamp(1, 2), "{live:?}");
                 assert_eq!(live == [INDEXER], living == 0);
             }

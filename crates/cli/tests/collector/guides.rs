@@ -1,0 +1,104 @@
+//! The pages on backing up people and on a personal relay, as they are written.
+
+use serde_json::{Value, json};
+use zeolite_proto::PubKey;
+use zeolite_testkit::{eventually, free_port, id_of, ids_of, now};
+
+use crate::guide::Guide;
+use crate::people::{ALICE, BOB, People, STRANGER};
+use crate::support::ids_at;
+use crate::tcp_server::TcpServer;
+use crate::upstream::{Upstream, dead_server};
+
+/// Alice, who has answered a stranger, and her follows, two of whom have only a dead relay.
+struct Network {
+    people: People,
+    npub: String,
+    index: Upstream,
+    home: Upstream,
+    /// What a collector with context must find, beside the lists.
+    notes: Vec<Value>,
+    old_contacts: Value,
+    _dead: TcpServer,
+}
+
+impl Network {
+    fn new() -> Self {
+        let mut people = People::new();
+        let [index, home] = [(); 2].map(|()| Upstream::start());
+        let dead = dead_server();
+        let parent = people.note(STRANGER);
+        let reply = people.event(ALICE, 1, json!([["e", id_of(&parent), "", "root"]]));
+        let notes = vec![parent, reply, people.note(BOB), people.addressed_to(ALICE, 1)];
+        home.hold(&notes);
+        let old_contacts = people.contact_list(ALICE, &[BOB]);
+        home.hold([&old_contacts]);
+        index.hold(&[
+            people.contact_list(ALICE, &[BOB, 3, 4]),
+            people.relay_list(ALICE, &[&*home.url, &index.url]),
+            people.relay_list(BOB, &[&home]),
+        ]);
+        for (follow, name) in [(3, "Dan"), (4, "Paula")] {
+            index.hold(&[people.relay_list(follow, &[dead.url()]), people.profile(follow, name)]);
+        }
+        let npub = PubKey::from_hex(&people.key(ALICE)).expect("a key").to_npub();
+        Self { people, npub, index, home, notes, old_contacts, _dead: dead }
+    }
+}
+
+#[test]
+fn page_on_backing_up_people_works() {
+    let network = Network::new();
+    let mut guide = Guide::new(
+        include_str!("../../../../docs/collecting.md"),
+        &[
+            ("--people npub1..", &format!("--people {}", network.npub)),
+            ("\"npub1..\"", &format!("\"{}\"", network.npub)),
+            ("wss://indexer.example", &format!("{} --allow-private", network.index.url)),
+        ],
+    );
+    guide.follow();
+    let stored = ids_of(&guide.dir.ok("export --db copy").json_lines());
+    assert!(stored.is_superset(&ids_of(&network.notes)));
+    let old_lists = std::fs::read_to_string(guide.dir.path("old-lists.jsonl")).expect("the file");
+    assert!(old_lists.contains(&id_of(&network.old_contacts)), "{old_lists}");
+    assert!(network.index.ids().contains(&id_of(&network.notes[1])), "her reply is restored");
+}
+
+#[test]
+fn personal_relay_fills_itself_and_only_its_owner_writes() {
+    let Network { mut people, npub, index, home, notes, _dead, .. } = Network::new();
+    let mut guide = Guide::new(
+        include_str!("../../../../docs/personal-relay.md"),
+        &[
+            ("npub1..", &npub),
+            ("7447", &free_port().to_string()),
+            ("\"wss://indexer.example\"]", &format!("\"{}\"]\nallow_private = true", index.url)),
+        ],
+    );
+    guide.follow();
+    let relay = &guide.servers[0];
+    assert!(!relay.log().contains("WARN"), "{}", relay.log());
+    people.skip_to(now());
+    let new = people.note(BOB);
+    home.hold([&new]);
+    eventually("an app reads all", || {
+        ids_at(&relay.url).is_superset(&ids_of(notes.iter().chain([&new])))
+    });
+
+    let mut app = relay.client();
+    app.publish(&people.note(ALICE));
+    let others = [
+        people.note(BOB),
+        people.relay_list(STRANGER, &[&home]),
+        people.addressed_to(ALICE, 1),
+        people.addressed_to(ALICE, 1059),
+    ];
+    for event in others {
+        let (is_accepted, _) = app.try_publish(&event).expect("the relay answers");
+        assert!(!is_accepted, "{event}");
+    }
+    let before = ids_at(&relay.url);
+    guide.servers.clear();
+    assert!(ids_at(&guide.dir.serve("my-relay --config relay.toml").url).is_superset(&before));
+}

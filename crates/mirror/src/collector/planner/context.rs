@@ -1,0 +1,78 @@
+//! Which relays are asked for the missing context in one round. Hints are written by strangers as lists are,
+//! so they pass the same guard and the same bounds.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use zeolite_client::RelayAddress;
+use zeolite_client::guard::host_key;
+
+use super::{Experience, HOST_URLS_MAX, Planner, URLS_MAX, Url};
+use crate::collector::context::{Missing, Target};
+use crate::collector::lists::Lists;
+use crate::settings::Settings;
+
+/// Relays that are asked for one target in a round. More of them send more copies, and need fewer rounds.
+const ROUND_RELAYS_MAX: usize = 3;
+
+pub(in crate::collector) type ContextRoutes = BTreeMap<Url, (RelayAddress, Vec<Target>)>;
+
+/// What the rounds of one search have asked.
+#[derive(Debug, Default)]
+pub(in crate::collector) struct Asked {
+    relays: HashMap<Target, Vec<Url>>,
+    /// The URLs of each host that the collector calls, also for its people.
+    hosts: HashMap<String, BTreeSet<Url>>,
+    urls: usize,
+}
+
+impl Asked {
+    /// Counts a relay that the plan has.
+    pub(in crate::collector) fn add_planned(&mut self, address: &RelayAddress) {
+        let urls = self.hosts.entry(host_key(address)).or_default();
+        self.urls += usize::from(urls.insert(address.url().into()));
+    }
+
+    /// The relay's URL, unless calling it would exceed a bound.
+    fn admit(&mut self, address: &RelayAddress) -> Option<Url> {
+        let urls = self.hosts.entry(host_key(address)).or_default();
+        if !urls.contains(address.url()) && urls.len() < HOST_URLS_MAX && self.urls < URLS_MAX {
+            urls.insert(address.url().into());
+            self.urls += 1;
+        }
+        urls.get(address.url()).cloned()
+    }
+}
+
+/// Gives each target the likeliest relays that were not asked for it. Empty if there are none left.
+pub(in crate::collector) fn route_context(
+    settings: &Settings,
+    lists: &Lists,
+    experience: &dyn Experience,
+    missing: &[Missing],
+    asked: &mut Asked,
+) -> ContextRoutes {
+    let mut planner = Planner::new(settings, lists, experience);
+    let mut routes = ContextRoutes::new();
+    for Missing { target, relays } in missing {
+        let mut candidates: Vec<RelayAddress> =
+            relays.iter().flat_map(|entry| planner.read(entry)).collect();
+        candidates.retain(|address| planner.forbid(address).is_none());
+        // The named relays hold many lists and profiles, and often nothing else.
+        let place = if target.profile().is_some() { 0 } else { candidates.len() };
+        candidates.splice(place..place, settings.upstreams().iter().cloned());
+        let mut chosen = 0;
+        for address in candidates {
+            if chosen == ROUND_RELAYS_MAX || !experience.may_ask(address.url()) {
+                continue;
+            }
+            let Some(url) = asked.admit(&address) else { continue };
+            let earlier = asked.relays.entry(target.clone()).or_default();
+            if !earlier.contains(&url) {
+                earlier.push(Url::clone(&url));
+                routes.entry(url).or_insert_with(|| (address, Vec::new())).1.push(target.clone());
+                chosen += 1;
+            }
+        }
+    }
+    routes
+}

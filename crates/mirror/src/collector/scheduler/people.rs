@@ -1,0 +1,197 @@
+//! The verdict on each person: were their own events read?
+//!
+//! A person is read when one of their write relays has served all their events. Without a relay list, the
+//! relays that take its place must also have had some.
+
+use std::time::Duration;
+
+use zeolite_proto::PubKey;
+
+use super::Scheduler;
+use crate::collector::facts::{Facts, Subjects};
+use crate::collector::job::{Reading, Task};
+use crate::collector::planner::Sources;
+use crate::collector::wants::Topic;
+use crate::machine::{Cause, Finding, PersonReport, PersonState};
+
+/// People whom a finding names, and relays that a reason names.
+const NAMED_MAX: usize = 5;
+
+const NOT_FOUND: &str = "no relay list (kind 10002) and no notes were found";
+
+#[derive(Debug, Default)]
+pub(super) struct Verdicts {
+    pub named: Vec<PersonReport>,
+    pub follows_read: u64,
+    pub unread_follows: Vec<PersonReport>,
+}
+
+impl Scheduler {
+    /// Whether all people have had their turn at their relays.
+    pub(in crate::collector) fn has_read_people(&self, now: Duration) -> bool {
+        !self.owes(Task::collects, now)
+    }
+
+    pub(in crate::collector) fn subjects(&self) -> Subjects {
+        let without_list = self.sources.iter().filter(|(_, sources)| !sources.are_listed);
+        Subjects {
+            named: self.lists.people.iter().copied().collect(),
+            everybody: self.lists.everybody.keys().copied().collect(),
+            without_list: without_list.map(|(person, _)| *person).collect(),
+        }
+    }
+
+    pub(in crate::collector) fn note_facts(&mut self, facts: Facts) {
+        self.facts = facts;
+    }
+
+    pub(super) fn judge_people(&self) -> Verdicts {
+        let mut verdicts = Verdicts::default();
+        for person in self.lists.everybody.keys() {
+            let report = self.judge(person);
+            match report.state {
+                _ if self.lists.people.contains(person) => verdicts.named.push(report),
+                PersonState::Read => verdicts.follows_read += 1,
+                PersonState::Unread => verdicts.unread_follows.push(report),
+                PersonState::Waiting => {}
+            }
+        }
+        verdicts.unread_follows.sort_by_cached_key(|follow| {
+            (follow.name.is_none(), follow.name.as_deref().map(str::to_lowercase))
+        });
+        verdicts
+    }
+
+    fn judge(&self, person: &PubKey) -> PersonReport {
+        let mut report = PersonReport {
+            key: *person,
+            name: self.facts.names.get(person).cloned(),
+            state: PersonState::Waiting,
+            reason: None,
+            events: self.facts.events.get(person).copied(),
+            relays: 0,
+            relays_read: 0,
+        };
+        let Some(Sources { relays, are_listed }) = self.sources.get(person) else { return report };
+        let mut failures = Vec::new();
+        for url in relays {
+            let Some(upstream) = self.upstreams.get(url) else {
+                failures.push(format!("{url} (it is blocked, or the lists name too many URLs)"));
+                continue;
+            };
+            match upstream.reading(&(Topic::Events, *person), self.settings.is_bounded()) {
+                Reading::Done => report.relays_read += 1,
+                Reading::Failed(why) => failures.push(format!("{} ({why})", upstream.shown())),
+                Reading::Waiting => {}
+            }
+        }
+        report.relays = relays.len() as u64;
+        let is_found =
+            if *are_listed { Some(true) } else { self.facts.is_found.get(person).copied() };
+        let have_all_had_turns = report.relays_read + failures.len() as u64 == report.relays;
+        if report.relays_read > 0 && is_found == Some(true) {
+            report.state = PersonState::Read;
+        } else if have_all_had_turns && report.relays_read == 0 {
+            report.state = PersonState::Unread;
+            let prefix = if *are_listed { "" } else { "no relay list (kind 10002) was found; " };
+            report.reason = Some(format!("{prefix}{}", enumerate(&failures)));
+        } else if have_all_had_turns && is_found == Some(false) {
+            report.state = PersonState::Unread;
+            report.reason = Some(NOT_FOUND.to_owned());
+        }
+        report
+    }
+
+    /// The failure comes first, if there is one.
+    pub(super) fn findings_of_people(&self, verdicts: &Verdicts) -> Vec<Finding> {
+        let findings = [
+            unread_people(&verdicts.named),
+            self.shrunk_lists(),
+            self.unread_block_lists(),
+            unread_follows(&verdicts.unread_follows),
+        ];
+        findings.into_iter().flatten().collect()
+    }
+
+    fn shrunk_lists(&self) -> Option<Finding> {
+        let shrunk = &self.facts.shrunk_lists;
+        let list = shrunk.first()?;
+        let mut what = format!(
+            "the list of kind {} of {} has shrunk from {} entries to {}",
+            list.kind.0,
+            self.judge(&list.author).label(),
+            list.earlier_entries,
+            list.entries
+        );
+        if shrunk.len() > 1 {
+            what += &format!(" (and {} more have)", shrunk.len() - 1);
+        }
+        let advice = "`zeolite-relay export --archived` has the earlier versions; a restore sends the \
+                      short one only with --restore-anyway=shrunk";
+        Some(Finding::new(Cause::ShrunkList, false, shrunk.len() as u64, what, advice))
+    }
+
+    fn unread_block_lists(&self) -> Option<Finding> {
+        let is_hidden = |person: &&PubKey| {
+            self.lists.everybody.get(person).is_some_and(|lists| lists.hides_blocked)
+        };
+        let labels: Vec<String> = self
+            .lists
+            .people
+            .iter()
+            .filter(is_hidden)
+            .map(|person| self.judge(person).label())
+            .collect();
+        if labels.is_empty() || !self.settings.blocked_relays.is_empty() {
+            return None;
+        }
+        let count = labels.len() as u64;
+        let what = format!(
+            "the list of blocked relays (kind 10006) of {} is encrypted and could not be read, so those relays may be called",
+            enumerate(&labels)
+        );
+        Some(Finding::new(
+            Cause::BlockListUnread,
+            false,
+            count,
+            what,
+            "name relays never to call with --blocked-relays",
+        ))
+    }
+}
+
+fn unread_people(named: &[PersonReport]) -> Option<Finding> {
+    let unread: Vec<&PersonReport> =
+        named.iter().filter(|person| person.state == PersonState::Unread).collect();
+    let first = unread.first()?;
+    let reason = first.reason.as_deref().unwrap_or_default();
+    let mut what = format!("{} could not be read: {reason}", first.label());
+    if unread.len() > 1 {
+        what += &format!(" (and {} more could not)", unread.len() - 1);
+    }
+    let advice = if reason == NOT_FOUND {
+        "check the key, and name a relay that has its list or its notes with --from"
+    } else {
+        "run it again when one of these relays can be read; --from adds a relay that has a newer list"
+    };
+    Some(Finding::new(Cause::PersonUnread, true, unread.len() as u64, what, advice))
+}
+
+fn unread_follows(unread: &[PersonReport]) -> Option<Finding> {
+    if unread.is_empty() {
+        return None;
+    }
+    let labels: Vec<String> = unread.iter().map(PersonReport::label).collect();
+    let what = format!("these follows could be read nowhere: {}", enumerate(&labels));
+    let advice = "name a relay that has their newer lists or their notes with --from";
+    Some(Finding::new(Cause::FollowsUnread, false, unread.len() as u64, what, advice))
+}
+
+/// The first few, and the number of the others.
+pub(super) fn enumerate(items: &[String]) -> String {
+    let (named, others) = items.split_at(items.len().min(NAMED_MAX));
+    match others.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}

@@ -1,0 +1,48 @@
+//! Finds out whether a login shows the private messages of other people. A relay gives no sign that it
+//! leaves them out, and a user who moves a relay must know.
+
+use zeolite_proto::{Event, Filter, PubKey};
+
+use super::Work;
+use crate::machine::peer::Probed;
+use crate::machine::scope::private_part;
+use crate::machine::verdict::Observation;
+use crate::machine::window::Window;
+
+/// The newest private events that are looked at.
+const SAMPLE_EVENTS: u64 = 20;
+
+#[derive(Debug)]
+pub(super) struct PrivilegeCheck {
+    login: PubKey,
+    is_done: bool,
+}
+
+impl PrivilegeCheck {
+    /// `None` without a login, or if no window has the private events of everybody.
+    pub(super) fn begin(windows: &[Window], work: &mut Work<'_>) -> Option<Self> {
+        let login = work.peer.login_key()?;
+        let is_broad = |filter: &Filter| {
+            filter.ids.is_none() && filter.authors.is_none() && filter.tags.is_empty()
+        };
+        let filters = windows.iter().map(Window::filter).filter(is_broad);
+        let private = filters.filter_map(|filter| private_part(&filter)).next()?;
+        work.peer.probe(private.limit(SAMPLE_EVENTS));
+        Some(Self { login, is_done: false })
+    }
+
+    pub(super) fn take(&mut self, probed: &Probed, work: &mut Work<'_>) {
+        let key = self.login.to_string();
+        let is_of_others = |event: &Event| {
+            event.pubkey() != self.login && event.tag_values("p").all(|named| named != key)
+        };
+        if !probed.iter().flatten().any(is_of_others) {
+            work.evidence.add(Observation::Unprivileged);
+        }
+        self.is_done = true;
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
+    }
+}
