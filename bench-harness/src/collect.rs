@@ -4,7 +4,7 @@
 //! ```text
 //! world --> relays (real) --+--> race against strfry
 //!       |                   +--> network, behind a meter <-- collector --> rows --> table
-//!       +-> simulated relays -------^                          ^-- kills
+//!       +-> simulated relays -------^                          ^-- kills, verdicts
 //! ```
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
@@ -14,6 +14,7 @@ mod network;
 mod race;
 mod relays;
 mod simulation;
+mod verdicts;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -72,6 +73,7 @@ pub(crate) fn measure(launcher: &Launcher, args: &CollectArgs) -> anyhow::Result
     table.rows.extend(network.one_more_follow(&collector)?);
     table.rows.extend(network.live_phase(&collector)?.rows_if_all_are_live());
     drop((network, relays));
+    table.rows.extend(verdicts::run(&rig, events)?);
     if args.kills > 0 {
         // The rows so far are kept if the kills are interrupted.
         table.write(&rig.out, REAL)?;

@@ -42,6 +42,9 @@ fn collector_finds_all_events_on_real_relays_also_after_kills() {
     for measure in ["reachable events found", "reachable events found after", "notes", "3 kills"] {
         assert_eq!(verdict(&rig, REAL, measure), Verdict::Met, "{measure}");
     }
+    for measure in ["25 follows on", "unread follows", "right exit codes"] {
+        assert_eq!(verdict(&rig, REAL, measure), Verdict::Met, "{measure}");
+    }
     assert_eq!(verdict(&rig, REAL, "time against `strfry sync`"), Verdict::None);
     assert_no_stores(&rig.path("out"));
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use procfs::process::FDTarget;
 use serde_json::Value;
-use zeolite_loadgen::world::{INDEXER, World};
+use zeolite_loadgen::world::{INDEXER, PubKey, World};
 
 use crate::bench::{Ids, export_ids};
 use crate::instance::Instance;
@@ -40,6 +40,8 @@ pub(super) struct Peaks {
 /// A run with `--once` that has ended.
 pub(super) struct Finished {
     pub(super) seconds: f64,
+    /// When the first report had all the events that the run has stored.
+    pub(super) last_stored_seconds: f64,
     /// Whether the exit code was 0.
     pub(super) is_success: bool,
     pub(super) summary: Value,
@@ -56,9 +58,15 @@ pub(super) struct Following<'a> {
 impl<'a> Collector<'a> {
     /// An empty store. All settings but those of the world are the program's defaults.
     pub(super) fn new(rig: &'a Rig, world: &World) -> anyhow::Result<Self> {
-        let follower = world.follower().to_string();
+        let mut collector = Self::of(rig, world, world.follower())?;
+        collector.command.push("--follows".to_owned());
+        Ok(collector)
+    }
+
+    /// Like [`Self::new`], for one person without their follows.
+    pub(super) fn of(rig: &'a Rig, world: &World, person: PubKey) -> anyhow::Result<Self> {
         let mut command = vec![rig.mirror.to_string_lossy().into_owned()];
-        command.extend(["--people", &follower, "--follows", "--allow-private"].map(str::to_owned));
+        command.extend(["--people", &person.to_string(), "--allow-private"].map(str::to_owned));
         command
             .extend(["--from", world.url(INDEXER), "--db", "{dir}", "--json"].map(str::to_owned));
         Ok(Self { launcher: rig.launcher.clone(), store: rig.instance(&rig.zeolite)?, command })
@@ -94,7 +102,13 @@ impl<'a> Collector<'a> {
         if !status.success() {
             eprintln!("The collector ended with {status}: {}", summary["findings"]);
         }
-        Ok(Finished { seconds, is_success: status.success(), summary, peaks })
+        let reports = fs::read_to_string(self.store.dir().join(REPORTS))?;
+        let mut reports =
+            reports.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let whole = reports.find(|report| report["stored"] == summary["stored"]);
+        let last_stored_seconds =
+            whole.and_then(|report| report["seconds"].as_f64()).unwrap_or(0.0);
+        Ok(Finished { seconds, last_stored_seconds, is_success: status.success(), summary, peaks })
     }
 
     /// Starts it, and returns when every upstream has had its first turn.

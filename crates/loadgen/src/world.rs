@@ -12,6 +12,7 @@ mod client;
 mod meter;
 mod oracle;
 mod port;
+mod profile;
 mod simulator;
 
 use rand::seq::IndexedRandom;
@@ -19,12 +20,14 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rand_distr::Zipf;
 use rustc_hash::{FxHashMap, FxHashSet};
-use zeolite_proto::{Event, EventId, Kind, PubKey, TagStr};
+pub use zeolite_proto::PubKey;
+use zeolite_proto::{Event, EventId, Kind, TagStr};
 
 pub use self::client::{publish, served};
 pub use self::meter::{Delivery, Meter, Purpose, Traffic};
 pub use self::oracle::{Judgement, short_id};
 pub use self::port::Port;
+pub use self::profile::Profile;
 pub use self::simulator::{Behaviour, SimulatedRelay};
 use crate::corpus::{Author, Generator, SEED, Shape, Unsigned, on_all_cores};
 use crate::drivers::now;
@@ -32,6 +35,7 @@ use crate::drivers::now;
 /// The number of the relay that holds all lists, and the events and mentions of people without one.
 pub const INDEXER: usize = 0;
 
+const PROFILE: u16 = 0;
 const CONTACTS: u16 = 3;
 const RELAY_LIST: u16 = 10_002;
 const INBOX_LIST: u16 = 10_050;
@@ -79,6 +83,8 @@ pub struct World {
     numbers: FxHashMap<PubKey, usize>,
     /// The follower, and then the people in the follower's contact list.
     collected: Vec<usize>,
+    /// The relay that only an older list of the follower names.
+    former: Option<usize>,
     /// The events of each relay.
     held: Vec<Vec<Event>>,
     rng: ChaCha8Rng,
@@ -109,6 +115,7 @@ impl World {
             people: people.collect(),
             numbers,
             collected,
+            former: None,
             rng: ChaCha8Rng::seed_from_u64(SEED),
         };
         world.choose_relays();
@@ -155,6 +162,26 @@ impl World {
             .find(|number| !self.collected.contains(number) && has_list(*number))?;
         self.collected.push(newcomer);
         Some((self.people[newcomer].author.pubkey, self.place(self.contact_list())))
+    }
+
+    /// Adds a relay that the follower has left, with so many old notes, and returns its number. One of the
+    /// present write relays still has the list that names it.
+    pub fn add_former_relay(&mut self, url: String, notes: usize) -> usize {
+        let follower = &self.people[self.collected[0]];
+        let list =
+            follower.sign(LISTS_TIME - 1, RELAY_LIST, &[vec!["r".to_owned(), url.clone()]], "");
+        let note = |age| follower.sign(LISTS_TIME - 2 - age, 1, &[], &format!("old note {age}"));
+        self.held.push((0..notes as u64).map(note).collect());
+        let stale = follower.write[0];
+        self.held[stale].retain(|event| event.view().address() != list.view().address());
+        self.held[stale].push(list);
+        self.urls.push(url);
+        *self.former.insert(self.urls.len() - 1)
+    }
+
+    /// The write relays in a person's list.
+    pub fn write_relays(&self, person: PubKey) -> &[usize] {
+        self.numbers.get(&person).map_or(&[], |number| &self.people[*number].write)
     }
 
     /// Notes of this moment by collected people, each on all write relays of its author.
@@ -292,10 +319,10 @@ fn push_new(relays: &mut Vec<usize>, relay: usize) {
     }
 }
 
-/// The keys in an event's `p` tags.
+/// The keys in an event's `p` and `P` tags.
 fn mentions(event: &Event) -> impl Iterator<Item = PubKey> {
     event.view().letter_tags().filter_map(|tag| match tag {
-        (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
+        (b'p' | b'P', TagStr::Hex(key)) => Some(PubKey(*key)),
         _ => None,
     })
 }

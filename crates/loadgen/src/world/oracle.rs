@@ -1,11 +1,13 @@
 //! What a collector must find in a world. It shares no code with the collector's planner.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use zeolite_proto::{Event, EventId, Filter, Kind, PubKey};
 
-use super::{CONTACTS, INBOX_LIST, INDEXER, Person, RELAY_LIST, World, mentions};
+use super::{
+    CONTACTS, INBOX_LIST, INDEXER, MENTIONING, PROFILE, Person, RELAY_LIST, World, mentions,
+};
 use crate::corpus::{EffectiveBuilder, Fate};
 use crate::drivers::now;
 
@@ -36,17 +38,19 @@ impl World {
             people.filter(|person| is_here(person)).map(|person| person.author.pubkey).collect()
         };
         let mut filters = Vec::new();
+        if relay == INDEXER || Some(relay) == self.former {
+            filters.push(Filter::new().authors([self.follower()]));
+        }
         if relay == INDEXER {
-            filters.push(Filter::new().authors([self.follower()]).kinds([CONTACTS]));
             for keys in keys(&|_| true).chunks(KEYS_MAX) {
-                filters.push(Filter::new().authors(keys).kinds([RELAY_LIST, INBOX_LIST]));
+                filters.push(Filter::new().authors(keys).kinds([PROFILE, RELAY_LIST, INBOX_LIST]));
             }
         }
         for keys in keys(&|person| person.outboxes().contains(&relay)).chunks(KEYS_MAX) {
             filters.push(Filter::new().authors(keys));
         }
         for keys in keys(&|person| person.mention_relays().contains(&relay)).chunks(KEYS_MAX) {
-            filters.push(Filter::new().tag('p', keys));
+            filters.extend(['p', 'P'].map(|tag| Filter::new().tag(tag, keys).kinds(MENTIONING)));
         }
         for keys in keys(&|person| person.inbox.contains(&relay)).chunks(KEYS_MAX) {
             filters.push(Filter::new().tag('p', keys).kinds([Kind::GIFT_WRAP.0]));
@@ -88,6 +92,27 @@ impl World {
         };
         judgement.unwanted.extend(stored.iter().filter(|id| !all.get(id).is_some_and(is_wanted)));
         judgement
+    }
+
+    /// The follows whose own events none of these relays serves: no write relay is among them, or there is no
+    /// list and the indexer has nothing but a profile and lists.
+    pub fn unread_follows(&self, readable: &[usize]) -> BTreeSet<PubKey> {
+        let is_content =
+            |event: &&Event| !matches!(event.kind().0, PROFILE | CONTACTS | 10_000..20_000);
+        let is_read = |person: &Person| {
+            if !person.write.is_empty() {
+                return person.write.iter().any(|relay| readable.contains(relay));
+            }
+            let mut held = readable.iter().flat_map(|relay| &self.held[*relay]).filter(is_content);
+            held.any(|event| event.pubkey() == person.author.pubkey)
+        };
+        let follows = self.collected[1..].iter().map(|number| &self.people[*number]);
+        follows.filter(|person| !is_read(person)).map(|person| person.author.pubkey).collect()
+    }
+
+    /// The people in the follower's contact list.
+    pub fn followed_keys(&self) -> impl Iterator<Item = PubKey> {
+        self.collected[1..].iter().map(|number| self.people[*number].author.pubkey)
     }
 
     /// The short ids of the events that are by a person or mention them.

@@ -21,7 +21,7 @@ use zeolite_proto::{ClientMsg, Event, EventParser, Filter};
 use zeolite_websocket::{Decoder, Message as Frame, Opcode, Role, push_frame};
 
 use super::meter::{Counter, MESSAGE_BYTES_MAX, READ_BYTES, read_head};
-use super::{Meter, Port};
+use super::{Meter, Port, Profile};
 use crate::corpus::SEED;
 
 /// The share of dead entries in relay lists, by a public study.
@@ -100,6 +100,7 @@ impl Behaviour {
 /// the newer events.
 pub struct SimulatedRelay {
     behaviour: Behaviour,
+    profile: Profile,
     /// The newest first.
     events: Mutex<Vec<Event>>,
     news: broadcast::Sender<Event>,
@@ -116,11 +117,24 @@ impl SimulatedRelay {
         behaviour: Behaviour,
         events: &[Event],
     ) -> io::Result<()> {
+        Self::start_as(meter, relay, port, behaviour, Profile::Open, events)
+    }
+
+    /// Like [`start`](Self::start), with the refusals of a profile.
+    pub fn start_as(
+        meter: &Meter,
+        relay: usize,
+        port: &Port,
+        behaviour: Behaviour,
+        profile: Profile,
+        events: &[Event],
+    ) -> io::Result<()> {
         if behaviour == Behaviour::Closed {
             return Ok(());
         }
         let simulator = Arc::new(Self {
             behaviour,
+            profile,
             events: Mutex::default(),
             news: broadcast::Sender::new(NEWS_MAX),
             requests: Mutex::new((Instant::now(), 0)),
@@ -215,6 +229,10 @@ impl Session {
         let mut news = self.relay.news.subscribe();
         let mut decoder = Decoder::new(Role::Server, MESSAGE_BYTES_MAX);
         let mut buffer = vec![0; READ_BYTES];
+        if self.relay.profile.sends_challenge() {
+            self.say(&json!(["AUTH", "0f3a9c5e7b1d2846"]));
+            client.write_all(&std::mem::take(&mut self.output)).await?;
+        }
         let mut is_open = true;
         while is_open {
             tokio::select! {
@@ -247,7 +265,9 @@ impl Session {
     fn answer(&mut self, text: &str) {
         const TOO_FAST: &str = "rate-limited: slow down";
         let has_nip77 = self.relay.behaviour.has_nip77();
+        let profile = self.relay.profile;
         match ClientMsg::parse(text, &mut EventParser::new()) {
+            _ if profile == Profile::Mute => {}
             Ok(ClientMsg::Event(event)) => {
                 self.say(&json!(["OK", event.id().to_string(), true, ""]));
                 self.relay.add(std::slice::from_ref(&event));
@@ -256,7 +276,10 @@ impl Session {
             Ok(ClientMsg::Req(id, _)) if self.relay.is_over_limit() => {
                 self.say(&json!(["CLOSED", id.as_str(), TOO_FAST]));
             }
-            Ok(ClientMsg::Req(id, filters)) => self.subscribe(id.as_str(), filters),
+            Ok(ClientMsg::Req(id, filters)) => match profile.refusal(&filters) {
+                Some(text) => self.say(&json!(["CLOSED", id.as_str(), text])),
+                None => self.subscribe(id.as_str(), filters),
+            },
             Ok(ClientMsg::Close(id)) => _ = self.subscriptions.remove(id.as_str()),
             Ok(ClientMsg::NegOpen(id, ..)) if has_nip77 && self.relay.is_over_limit() => {
                 self.say(&json!(["NEG-ERR", id.as_str(), TOO_FAST]));
@@ -268,7 +291,7 @@ impl Session {
             Ok(ClientMsg::NegClose(id)) if has_nip77 => {
                 self.reconciliations.remove(id.as_str());
             }
-            _ => self.say(&json!(["NOTICE", "error: unknown command"])),
+            _ => self.say(&json!(["NOTICE", profile.unknown_message()])),
         }
     }
 

@@ -1,0 +1,87 @@
+//! What real relays refuse, in their own words.
+
+use zeolite_proto::Filter;
+
+/// strfry's defaults for `filterValidation`.
+const STRFRY_FILTERS_MAX: usize = 3;
+const STRFRY_KINDS_MAX: usize = 3;
+
+/// The software and the settings that a simulated relay imitates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Profile {
+    /// It serves every filter.
+    #[default]
+    Open,
+    /// A khatru that only paying members may read.
+    Paid,
+    /// It sends a challenge, and then nothing.
+    Mute,
+    /// strfry with `filterValidation`, which takes few filters and few kinds in each.
+    StrfryValidating,
+    /// A khatru that wants kinds in every filter, as purplepag.es does.
+    NeedsKinds,
+    /// A khatru with the policy `AntiSyncBots`, which wants authors where notes would match.
+    NeedsAuthors,
+}
+
+impl Profile {
+    /// Whether anybody can get an author's events from it.
+    pub fn serves_authors(self) -> bool {
+        !matches!(self, Self::Paid | Self::Mute)
+    }
+
+    /// Whether anybody can get all that it has.
+    pub fn serves_all(self) -> bool {
+        self.serves_authors() && self != Self::NeedsAuthors
+    }
+
+    pub(super) fn sends_challenge(self) -> bool {
+        !self.serves_authors()
+    }
+
+    /// The notice for a message of NIP-77, where that is off.
+    pub(super) fn unknown_message(self) -> &'static str {
+        match self {
+            Self::Open | Self::Mute => "error: unknown command",
+            Self::StrfryValidating => "ERROR: bad msg: negentropy disabled",
+            Self::Paid | Self::NeedsKinds | Self::NeedsAuthors => {
+                "failed to parse envelope: unknown envelope label"
+            }
+        }
+    }
+
+    /// The text with which it closes a subscription.
+    pub(super) fn refusal(self, filters: &[Filter]) -> Option<String> {
+        let text = match self {
+            Self::Paid => "auth-required: only paying members can read",
+            Self::NeedsKinds if filters.iter().any(|filter| filter.kinds.is_none()) => {
+                "blocked: filters must specify at least one kind"
+            }
+            Self::NeedsAuthors if filters.iter().any(scrapes_notes) => {
+                "blocked: an author must be specified to get their kind:1 notes"
+            }
+            Self::StrfryValidating => {
+                return invalidity(filters)
+                    .map(|why| format!("ERROR: bad req: filter validation failed: {why}"));
+            }
+            _ => return None,
+        };
+        Some(text.to_owned())
+    }
+}
+
+fn scrapes_notes(filter: &Filter) -> bool {
+    let has_notes = filter.kinds.as_ref().is_none_or(|kinds| kinds.iter().any(|kind| kind.0 == 1));
+    has_notes && filter.authors.is_none()
+}
+
+fn invalidity(filters: &[Filter]) -> Option<String> {
+    if filters.len() > STRFRY_FILTERS_MAX {
+        return Some(format!("invalid number of filters: {}", filters.len()));
+    }
+    let mut counts = filters.iter().filter_map(|filter| Some(filter.kinds.as_ref()?.len()));
+    counts
+        .find(|count| *count > STRFRY_KINDS_MAX)
+        .map(|count| format!("too many kinds in filter: {count}"))
+}
