@@ -30,7 +30,7 @@ pub struct ProgramFile {
 
 impl ProgramFile {
     pub fn of(command: &str) -> Option<Self> {
-        let path = PathBuf::from(command);
+        let path = zeolite_settings::read::path(command).ok()?;
         let modified = modified(&path)?;
         Some(Self { path, modified, checked: Instant::now() })
     }

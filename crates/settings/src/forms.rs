@@ -89,7 +89,7 @@ pub fn text_if(accepts: &str, is_valid: fn(&str) -> bool) -> Form<String> {
 }
 
 pub fn path() -> Form<PathBuf> {
-    parsed("a path, relative to the working directory")
+    from_reader("a path, relative to the working directory or to ~", read::path)
 }
 
 pub fn switch() -> Form<bool> {

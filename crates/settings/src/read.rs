@@ -9,6 +9,7 @@ mod files;
 mod filters;
 mod keys;
 mod numbers;
+mod paths;
 mod times;
 
 pub use addresses::{relay_url, socket_address};
@@ -18,6 +19,7 @@ pub use filters::filter;
 pub use keys::{event_id, pubkey, relay_hints};
 pub(crate) use numbers::integer_digits;
 pub use numbers::{kind, size};
+pub use paths::path;
 pub use times::{date, time};
 
 /// Why a text is refused, and what to write instead.

@@ -1,5 +1,7 @@
 //! Warns of settings that are valid, and do not do what their author expects.
 
+use std::path::Path;
+
 use zeolite_settings::{Setting, Table, Value, text};
 
 use super::{Config, Resolved};
@@ -26,13 +28,21 @@ const NEEDS: [(&str, &str); 15] = [
 
 pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
     let mut warnings = Vec::new();
+    if resolved.config.invites.enabled && resolved.config.relay.pubkey.is_some() {
+        warnings.push(format!(
+            "{}: with relay.pubkey, Jumble and fevela find neither invitations nor members; name the \
+             operator in relay.contact instead",
+            resolved.source(&["relay.pubkey"])
+        ));
+    }
     for (key, value) in &resolved.values {
         let Some(source) = resolved.sources.get(key) else { continue };
         let is_path = key == "db" || key.ends_with("_file");
-        if is_path && text(value).is_some_and(|path| path.starts_with("~/")) {
+        let is_below_tilde = |path: String| path.starts_with("~/") && Path::new(&path).exists();
+        if is_path && text(value).is_some_and(is_below_tilde) {
             warnings.push(format!(
-                "{source}: {key} is below a directory that is named ~; for the home directory, \
-                 write its whole path"
+                "{source}: {key} is below a directory that is named ~; to use the home directory, \
+                 stop the relay and move it there"
             ));
         }
         let Some(needed) = needed_by(key) else { continue };

@@ -53,7 +53,8 @@ pub fn load(
     set: &[String],
     flags: &[(&str, Option<&String>)],
 ) -> anyhow::Result<Resolved> {
-    let variable = || std::env::var_os(FILE_VARIABLE).map(PathBuf::from);
+    let variable =
+        || std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from);
     let file = file.map(Path::to_owned).or_else(variable);
     load_with(file.as_deref(), std::env::vars_os(), set, flags)
 }

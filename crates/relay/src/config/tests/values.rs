@@ -124,7 +124,6 @@ fn settings_without_effect_give_a_warning() {
     }
     assert_eq!(read("negentropy = { enabled = 'no', items_max = 5 }").warnings.len(), 1);
     assert_eq!(read("negentropy.items_max = 5").warnings, [""; 0]);
-    assert_eq!(read("db = '~/relay'").warnings.len(), 1);
     assert_eq!(read(&read("").to_toml()).warnings, [""; 0]);
 }
 
