@@ -225,7 +225,7 @@ page-picture:
 page-library:
     scripts/page/library/build.sh
 
-# Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; then the manual's private relay. Needs Node and npm. Browsers: `just check-clients chromium firefox`
+# Client libraries against the relay: nostr-tools, NDK, Nostrify, applesauce, nostr-fetch; then a private relay. Needs Node and npm. Browsers: `just check-clients chromium firefox`
 check-clients *CLIENTS:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay {{CLIENTS}}
     node scripts/clients/private-relay.test.mjs target/debug/zeolite-relay

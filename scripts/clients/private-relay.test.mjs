@@ -1,4 +1,4 @@
-// "A private relay" of docs/rules.md as it is written, with nostr-tools, @welshman/util and Alby's SDK as the clients.
+// The relay of `zeolite-relay init private`, with nostr-tools, @welshman/util and Alby's SDK as the clients.
 //
 //   npm install --prefix scripts/clients
 //   node scripts/clients/private-relay.test.mjs target/debug/zeolite-relay
@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict'
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -56,12 +56,6 @@ async function freePort() {
   const { port } = server.address()
   await once(server.close(), 'close')
   return port
-}
-
-function documentedConfig() {
-  const page = readFileSync(new URL('../../docs/rules.md', import.meta.url), 'utf8')
-  const [, block] = page.match(/^#+ A private relay\n[^]*?^```toml\n([^]*?)^```/m)
-  return block.replaceAll('npub1...', npubEncode(admin.pubkey)).replaceAll('wss://relay.example', url)
 }
 
 function step(name, run) {
@@ -198,7 +192,7 @@ async function remoteUser(transport, pool = new SimplePool()) {
 }
 
 before(async () => {
-  writeFileSync(join(dir, 'relay.toml'), documentedConfig())
+  execFileSync(program, ['init', 'private', '--domain', url, '--owner', npubEncode(admin.pubkey)], { cwd: dir, stdio: 'ignore' })
   const child = spawn(program, ['--config', 'relay.toml', '--listen', address], { cwd: dir, stdio: ['ignore', 'ignore', 'pipe'] })
   child.stderr.on('data', text => { log += text })
   const exited = once(child, 'exit')

@@ -12,6 +12,8 @@ services:
     restart: unless-stopped
     # `zeolite-relay config --example` explains all settings. Each has a variable.
     environment:
+      # For the file of `docker compose run --rm relay init`, write CONFIG=/data/relay.toml into .env.
+      ZEOLITE_CONFIG: ${CONFIG:-}
       ZEOLITE_RELAY_URLS: wss://${DOMAIN:?write DOMAIN=relay.example into .env}
       # The subnet below.
       ZEOLITE_CLIENTS_TRUSTED_PROXIES: 172.30.74.0/24

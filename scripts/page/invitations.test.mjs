@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict'
 import { after, test } from 'node:test'
+import jsQR from 'jsqr'
 import { PHONE, browser, checkPhone, newUser, privateRelay, scan, startRelay, visit } from './support.mjs'
 
 const admin = newUser()
@@ -19,7 +20,7 @@ function extensionOf(user) {
   return { sign, drafts }
 }
 
-const linkOf = (relay, code) => `${relay.http}/#invite=${encodeURIComponent(code)}`
+const linkOf = (relay, code) => `${relay.http}/?r=${encodeURIComponent(relay.url)}&c=${encodeURIComponent(code)}`
 const isMember = async (relay, user) => (await relay.admin('listmembers', user.pubkey)).includes(user.pubkey)
 const rowOf = user => `#view li:has(> div > [title="${user.npub}"])`
 
@@ -63,14 +64,18 @@ test('an administrator invites, the guest scans and joins with one signature, an
     assert.equal(await page.evaluate('shared.url'), url)
 
     const requests = []
-    const watch = page => page.on('request', request => requests.push(request.url().split('#')[0], JSON.stringify(request.headers())))
+    const watch = page => page.on('request', request => request.isNavigationRequest() || requests.push(request.url(), request.headers().referer))
     await visit(relay, { ...PHONE, ...CLIPBOARD, url, signer: guestExtension, prepare: watch }, async guestTab => {
-      await guestTab.see('The Allotment is a relay')
+      await guestTab.see('Ada invites you to The Allotment')
+      assert.doesNotMatch(await guestTab.page.locator('header').innerText(), /running/)
+      await guestTab.see('What is not private', '#join-offer')
       await checkPhone(guestTab.page, 'join')
-      await guestTab.page.getByText('I have no signer').click()
+      await guestTab.page.getByText('I have no signer, or').click()
+      for (const name of ['Nostash', 'Amber', 'nos2x']) await guestTab.page.getByRole('link', { name, exact: true }).waitFor()
+      await checkPhone(guestTab.page, 'join-newcomer')
       await guestTab.page.getByText('Join in a Nostr app').click()
       const forApps = new URL(await copied(guestTab, 'Copy the invitation for apps'))
-      assert.deepEqual([forApps.host, ...forApps.searchParams], ['', ['r', relay.url], ['c', made.claim]])
+      assert.deepEqual([...forApps.searchParams], [['r', relay.url], ['c', made.claim]])
       await checkPhone(guestTab.page, 'join-help')
       await guestTab.click('Join')
       await guestTab.see('Welcome!')
@@ -79,7 +84,7 @@ test('an administrator invites, the guest scans and joins with one signature, an
       assert.equal(guestTab.page.url(), `${relay.http}/`)
     })
     assert.deepEqual(guestExtension.drafts.map(({ kind, tags }) => [kind, tags]), [[28934, [['claim', made.claim]]]])
-    assert.ok(!`${requests}${relay.log()}`.includes(made.claim), 'the code is in a request or in the log')
+    assert.ok(!`${requests}${relay.log()}`.includes(made.claim), 'the code is in a further URL or in the log')
 
     await click('Invitations')
     await see('1 of 1 used', '#view li:has-text("Used up")')
@@ -114,7 +119,7 @@ test('a deleted invitation keeps its members, and a revoked one takes them along
     await see('The link no longer works.', '#view li:has-text("Deleted")')
     assert.equal(await page.getByRole('img', { name: 'QR code' }).count(), 0)
     await checkPhone(page, 'invitations')
-    await join(relay, made.link, newUser(), 'invalid invite code')
+    await visit(relay, { url: made.link }, tab => tab.see('This invitation is not valid'))
     await click('Revoke')
     await see('removes 2 members', '#confirm')
     await checkPhone(page, 'revoke')
@@ -149,24 +154,103 @@ test('a removed member can join again, and a banned one cannot', async t => {
   })
 })
 
-test('an expired code, a wrong one and too many attempts are each explained', async t => {
+test('an expired link, a used one and a wrong one say so before anybody signs', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const expired = await relay.admin('createclaim', '', '1')
+  const used = await relay.admin('createclaim', '1d', '1')
+  await join(relay, linkOf(relay, used), newUser(), 'Welcome!')
+  while ((await relay.admin('listclaims')).includes(expired));
+  await visit(relay, PHONE, async ({ page, click, see }) => {
+    for (const [code, end] of [[used, 'is used up'], ['a-code-that-nobody-made', 'is not valid'], [expired, 'has expired']]) {
+      await page.goto(linkOf(relay, code))
+      await see(`This invitation ${end}`)
+      assert.equal(await page.getByRole('button', { name: 'Join', exact: true }).count(), 0)
+    }
+    await checkPhone(page, 'join-expired')
+    await click('I am a member already')
+    await see('Log in as a member')
+  })
+})
+
+test('a link that ends while it is open, and too many attempts, are each explained', async t => {
   const relay = await startRelay(t, `${privateRelay(admin)}invites.wrong_codes_per_min = 2`)
-  const code = await relay.admin('createclaim', '', '1')
-  while ((await relay.admin('listclaims')).includes(code));
-  const extension = extensionOf(newUser())
-  await visit(relay, { ...PHONE, url: linkOf(relay, code), signer: extension }, async ({ page, click, see }) => {
+  const code = await relay.admin('createclaim')
+  await visit(relay, { ...PHONE, url: linkOf(relay, code), signer: newUser() }, async ({ page, click, see }) => {
     const attempt = async () => {
       await click('Join')
       return page.locator('#join-status.error').textContent()
     }
-    assert.match(await attempt(), /is expired\. Ask the person who invited you/)
+    await see('Invited by')
+    await relay.admin('deleteclaim', code)
+    assert.match(await attempt(), /invalid invite code\. Ask the person who invited you/)
     await checkPhone(page, 'join-refused')
-    await page.goto(linkOf(relay, 'a-code-that-nobody-made'))
-    await page.locator('#join-status:empty').waitFor({ state: 'attached' })
     for (let attempts = 0; /did not let you in/.test(await attempt()); attempts++) assert.ok(attempts < 20)
     await see('too many attempts')
-    assert.deepEqual(extension.drafts.at(-1).tags, [['claim', 'a-code-that-nobody-made']])
   })
+})
+
+test('a member logs in, has the newest notes on the first screen, and leaves', async t => {
+  const relay = await startRelay(t)
+  const guest = newUser()
+  await relay.publish(admin.event(0, '{"name": "Ada"}'), admin.event(1, 'The beans are up.'), admin.event(9, 'Who has the key to the shed?'))
+  await relay.reload(privateRelay(admin))
+  await visit(relay, { ...PHONE, signer: guest }, async ({ page, click, see }) => {
+    await see('What is not private', 'section:has(#newest)')
+    await checkPhone(page, 'private')
+    await click('Log in as a member')
+    await see('This key is not a member')
+    await relay.admin('allowpubkey', guest.pubkey)
+    await click('Log in as a member')
+    for (const text of ['The beans are up.', 'the shed', 'Ada']) await see(text, '#notes')
+    const top = await page.evaluate('scrollY + document.querySelector("#notes li").getBoundingClientRect().top')
+    assert.ok(top < PHONE.viewport.height - 150, `the first note is ${top} px down`)
+    await checkPhone(page, 'member')
+
+    await page.getByText('Leave this relay').click()
+    await click('End my membership')
+    await see('You have left this relay.')
+    await see('Log in as a member')
+    assert.equal(await page.locator('#notes li').count(), 0)
+    await checkPhone(page, 'left')
+  })
+  assert.ok(!(await isMember(relay, guest)))
+})
+
+test('a member can leave a relay that everybody may read, and a listed key is told why it cannot', async t => {
+  const relay = await startRelay(t, privateRelay(admin).replace('auth.members_only = true', ''))
+  const guest = newUser()
+  await relay.admin('allowpubkey', guest.pubkey)
+  for (const [signer, result] of [[guest, 'You have left'], [admin, 'You are still a member: only the operator']]) {
+    await visit(relay, { signer }, async ({ page, click, see }) => {
+      await page.getByText('Leave this relay').click()
+      await click('End my membership')
+      await see(result)
+    })
+  }
+})
+
+test("the header's button puts the administrators' part first", async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  await visit(relay, { ...PHONE, signer: admin }, async ({ page, click, see }) => {
+    await click('Administrators: invite somebody')
+    await see('Make an invitation')
+    assert.equal(await page.locator('main > section:visible h2').first().textContent(), 'Administration')
+    await checkPhone(page, 'administrator')
+  })
+})
+
+test('the QR code that `invite` prints can be scanned', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const { stdout, stderr } = await relay.run('invite')
+  const lines = stderr.split('\n').filter(line => line.includes('█'))
+  // Each character is two modules, one above the other, and each module gets four by four pixels.
+  const [width, height] = [4 * lines[0].length, 8 * lines.length]
+  const pixels = new Uint8ClampedArray(4 * width * height).map((_, at) => {
+    const [x, y] = [Math.floor(at / 4) % width, Math.floor(at / 4 / width)]
+    const isLight = (y % 8 < 4 ? '█▀' : '█▄').includes(lines[Math.floor(y / 8)][Math.floor(x / 4)])
+    return isLight || at % 4 === 3 ? 255 : 0
+  })
+  assert.equal(jsQR(pixels, width, height, { inversionAttempts: 'dontInvert' })?.data, stdout.trim())
 })
 
 test('a refusing or wrong extension is explained, and an unreachable relay is tried again without a new signature', async t => {

@@ -62,6 +62,7 @@ export async function startRelay(t, config = '') {
       const { stdout } = await promisify(execFile)(process.env.RELAY, ['admin', '--db', join(dir, 'db'), ...words])
       return stdout.trim()
     },
+    run: command => promisify(execFile)(process.env.RELAY, [command, '--db', join(dir, 'db')]),
     reload(config) {
       writeFileSync(file, config)
       return promisify(execFile)(process.env.RELAY, ['reload', '--db', join(dir, 'db')])

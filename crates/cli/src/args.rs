@@ -1,9 +1,15 @@
 //! The command line: parsed here, without any IO.
 
+mod admin_help;
+mod membership;
+
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use zeolite_policy::{Method, methods};
+
+use self::admin_help::admin_help;
+use self::membership::{INIT_HELP, INVITE_HELP};
+pub use self::membership::{InitArgs, InviteArgs, RelayPurpose};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -27,6 +33,8 @@ pub struct Cli {
 const EXAMPLES: &str = "\
 Examples:
   zeolite-relay                                        serve on ws://127.0.0.1:7447, store in ./zeolite-data
+  zeolite-relay init                                   configure a public, private or personal relay
+  zeolite-relay invite --expires 2d                    print a link by which one person can join
   zeolite-relay --listen 0.0.0.0:7447 --db /srv/relay  serve elsewhere
   zeolite-relay --temporary --seed events.jsonl        serve a test on a free port, and print the URL
   zeolite-relay status                                 show whether it runs, and how it is doing
@@ -39,7 +47,7 @@ Examples:
   zeolite-relay retention --dry-run                    show what the configured retention would remove
   zeolite-relay admin banpubkey npub1... spam          ban an author on a running relay
   zeolite-relay reload --config zeolite.toml           apply a changed configuration
-  zeolite-relay config --example > zeolite.toml        begin a configuration file
+  zeolite-relay config --example                       show every setting, explained
 
 Settings: flags win over environment variables (ZEOLITE_DB, ZEOLITE_LIMITS_FILTERS_MAX, ...), those
 over the file named by --config or ZEOLITE_CONFIG, and that over the defaults. `zeolite-relay config`
@@ -48,8 +56,8 @@ shows every setting and where its value came from.
 While a relay uses the store, every command works except compact, repair and retention. import,
 delete and admin go through that relay.
 
-A mistake in the configuration file is only a warning for admin, backup, check, export, scan, stats,
-status and delete --dry-run, if it is certain which store is meant.
+A mistake in the configuration file is only a warning for admin, backup, check, export, invite,
+members, scan, stats, status and delete --dry-run, if it is certain which store is meant.
 
 Exit codes:
   0  done
@@ -172,6 +180,14 @@ pub enum Command {
         /// Directory for shared data, such as /usr/local/share or ~/.local/share
         dir: PathBuf,
     },
+    /// Write the configuration of a public, a private or a personal relay
+    #[command(display_order = 0, after_long_help = INIT_HELP)]
+    Init(InitArgs),
+    /// Make an invitation to the running relay, and print its link and QR code
+    #[command(after_long_help = INVITE_HELP)]
+    Invite(InviteArgs),
+    /// Print the members of the running relay, and who invited whom
+    Members,
 }
 
 const RELOAD_HELP: &str = "\
@@ -261,42 +277,6 @@ uses; --dry-run also works beside one.
 
 Example:
   zeolite-relay retention --dry-run --config zeolite.toml";
-
-fn admin_help() -> String {
-    let method = |method: &Method| format!("\n  {} {}", method.name, method.params);
-    let methods: String = methods().map(method).collect();
-    format!("Methods:{methods}\n  listupstreams\n\n{ADMIN_HELP}")
-}
-
-const ADMIN_HELP: &str = "\
-Methods for invitations, with invites.enabled:
-  createclaim [CODE] [LIFETIME] [USES]  makes an invite code; '' or no CODE: a random one
-  listclaims                            the codes that can be used
-  listinvitations [CODE]                all codes, with link, maker, state and uses
-  deleteclaim CODE                      nobody else can join by it
-  revokeclaim CODE                      also removes who came by it, and whom they invited
-
-A method says on standard error what it has changed, or why nothing did. It fails if something else
-overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to
-block a trusted proxy, a node, or with --url your own address.
-
-A name, description or icon that is set here overrides the configuration. An empty one ('') gives it
-back.
-
-On the relay's machine, run this as the relay's user or as root, with its --config or --db. That
-needs no key.
-
-From elsewhere, --url must be one of the relay's relay.urls, and your public key one of its
-admin.pubkeys. The secret key, 64 hex digits or nsec1..., is read from the file named by --key, which
-only you may read (chmod 600), or from the variable ZEOLITE_ADMIN_KEY. It is sent nowhere.
-
-With a key and without --url, the request goes to the relay that runs on the store. If there is none, it
-goes to the address of the setting listen, by default ws://127.0.0.1:7447.
-
-Examples:
-  zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam
-  zeolite-relay admin --config /etc/zeolite/relay.toml createclaim '' 2d 1
-  zeolite-relay admin --url wss://relay.example --key ./admin.key listbannedpubkeys";
 
 #[derive(Args, Debug)]
 pub struct AdminArgs {

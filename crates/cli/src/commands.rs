@@ -8,7 +8,10 @@ mod disk;
 mod export;
 mod filters;
 mod import;
+mod init;
+mod invite;
 mod manuals;
+mod members;
 mod mistakes;
 mod repair;
 mod retention;
@@ -72,6 +75,10 @@ pub fn main(cli: Cli) -> ExitCode {
         Ok(Some(args)) => return finish(PROGRAM, temporary::main(&args)),
         Err(mistake) => return finish(PROGRAM, Err(anyhow::Error::msg(mistake))),
     }
+    // Its file need not exist yet.
+    if let Some(Command::Init(args)) = &cli.command {
+        return finish(PROGRAM, init::main(args, &cli.settings));
+    }
     let Settings { db, config, set } = &cli.settings;
     let flags =
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
@@ -133,6 +140,9 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Backup(args)) => backup::backup(args, config),
         Some(Command::Repair(args)) => repair::run(args, config),
         Some(Command::Admin(args)) => admin::run(args, config),
+        Some(Command::Init(_)) => unreachable!("init runs without a configuration"),
+        Some(Command::Invite(args)) => invite::run(args, config),
+        Some(Command::Members) => members::run(config),
         Some(Command::Config { example }) => {
             let text = if *example { config::example() } else { resolved.to_toml() };
             terminal::print_verbatim(text.trim_end()).map(|()| Exit::Done)

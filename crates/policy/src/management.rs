@@ -19,6 +19,8 @@ pub struct Method {
     pub name: &'static str,
     /// The parameters as `--help` shows them. No behaviour depends on this text.
     pub params: &'static str,
+    /// What it does, for `--help`.
+    pub about: &'static str,
     pub(crate) scope: Scope,
     run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
 }
@@ -80,10 +82,11 @@ use Scope::{Local, Replicated};
 const fn method(
     name: &'static str,
     params: &'static str,
+    about: &'static str,
     scope: Scope,
     run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
 ) -> Method {
-    Method { name, params, scope, run }
+    Method { name, params, about, scope, run }
 }
 
 /// Every method that [`manage`] carries out.
@@ -93,99 +96,183 @@ pub fn methods() -> impl Iterator<Item = &'static Method> {
 
 /// The [`methods`] except those for roles, in the order of the NIP.
 pub static METHODS: [Method; 24] = [
-    method("supportedmethods", "", Local(None), |_, params| {
+    method("supportedmethods", "", "lists the methods of this relay", Local(None), |_, params| {
         let names = methods().map(|method| method.name);
         Ok(Answer(names.filter(|name| *name != params.method).collect()))
     }),
-    method("banpubkey", "KEY [REASON]", Replicated(Key), |state, params| {
-        let key = params.pubkey()?;
-        state.allowed_pubkeys.remove(&key);
-        state.banned_pubkeys.insert(key, params.reason());
-        if state.roles().holders().contains_key(&key) {
-            state.change_roles(|roles| {
-                roles.remove_all_of(&key);
-                Ok(())
-            })?;
-        }
-        Ok(RemoveAuthor(key))
-    }),
-    method("unbanpubkey", "KEY", Replicated(Key), |state, params| {
+    method(
+        "banpubkey",
+        "KEY [REASON]",
+        "bans an author, and removes their events",
+        Replicated(Key),
+        |state, params| {
+            let key = params.pubkey()?;
+            state.allowed_pubkeys.remove(&key);
+            state.banned_pubkeys.insert(key, params.reason());
+            if state.roles().holders().contains_key(&key) {
+                state.change_roles(|roles| {
+                    roles.remove_all_of(&key);
+                    Ok(())
+                })?;
+            }
+            Ok(RemoveAuthor(key))
+        },
+    ),
+    method("unbanpubkey", "KEY", "lifts a ban", Replicated(Key), |state, params| {
         state.banned_pubkeys.remove(&params.pubkey()?);
         Ok(Done)
     }),
-    method("listbannedpubkeys", "", Local(None), |state, _| {
+    method("listbannedpubkeys", "", "lists the banned authors", Local(None), |state, _| {
         Ok(list("pubkey", &state.banned_pubkeys))
     }),
-    method("allowpubkey", "KEY [REASON]", Replicated(Key), |state, params| {
-        let key = params.pubkey()?;
-        state.banned_pubkeys.remove(&key);
-        state.allowed_pubkeys.insert(key, params.reason());
-        Ok(Done)
-    }),
-    method("unallowpubkey", "KEY", Replicated(Key), |state, params| {
-        state.allowed_pubkeys.remove(&params.pubkey()?);
-        Ok(Done)
-    }),
-    method("listallowedpubkeys", "", Local(None), |state, _| {
+    method(
+        "allowpubkey",
+        "KEY [REASON]",
+        "makes a key a member",
+        Replicated(Key),
+        |state, params| {
+            let key = params.pubkey()?;
+            state.banned_pubkeys.remove(&key);
+            state.allowed_pubkeys.insert(key, params.reason());
+            Ok(Done)
+        },
+    ),
+    method(
+        "unallowpubkey",
+        "KEY",
+        "removes an allowed or invited member; their events stay",
+        Replicated(Key),
+        |state, params| {
+            state.allowed_pubkeys.remove(&params.pubkey()?);
+            Ok(Done)
+        },
+    ),
+    method("listallowedpubkeys", "", "lists the keys of allowpubkey", Local(None), |state, _| {
         Ok(list("pubkey", &state.allowed_pubkeys))
     }),
-    method("listeventsneedingmoderation", "", Local(None), |_, _| Ok(ListReports)),
-    method("allowevent", "ID [REASON]", Replicated(Id), |state, params| {
-        let id = params.event()?;
-        state.banned_events.remove(&id);
-        state.allowed_events.insert(id, params.reason());
-        Ok(Done)
+    method(
+        "listeventsneedingmoderation",
+        "",
+        "lists reported events that nobody has decided on",
+        Local(None),
+        |_, _| Ok(ListReports),
+    ),
+    method(
+        "allowevent",
+        "ID [REASON]",
+        "keeps a reported event, or lifts its ban",
+        Replicated(Id),
+        |state, params| {
+            let id = params.event()?;
+            state.banned_events.remove(&id);
+            state.allowed_events.insert(id, params.reason());
+            Ok(Done)
+        },
+    ),
+    method(
+        "banevent",
+        "ID [REASON]",
+        "removes an event, and keeps it out",
+        Replicated(Id),
+        |state, params| {
+            let id = params.event()?;
+            state.allowed_events.remove(&id);
+            state.banned_events.insert(id, params.reason());
+            Ok(RemoveEvent(id))
+        },
+    ),
+    method("listbannedevents", "", "lists the banned events", Local(None), |state, _| {
+        Ok(list("id", &state.banned_events))
     }),
-    method("banevent", "ID [REASON]", Replicated(Id), |state, params| {
-        let id = params.event()?;
-        state.allowed_events.remove(&id);
-        state.banned_events.insert(id, params.reason());
-        Ok(RemoveEvent(id))
-    }),
-    method("listbannedevents", "", Local(None), |state, _| Ok(list("id", &state.banned_events))),
-    method("changerelayname", "TEXT", Replicated(Text), |state, params| {
-        state.relay_name = unless_empty(params.text()?);
-        Ok(ChangeDocument)
-    }),
-    method("changerelaydescription", "TEXT", Replicated(Text), |state, params| {
-        state.relay_description = unless_empty(params.text()?);
-        Ok(ChangeDocument)
-    }),
-    method("changerelayicon", "URL", Replicated(Text), |state, params| {
+    method(
+        "changerelayname",
+        "TEXT",
+        "sets the relay's name",
+        Replicated(Text),
+        |state, params| {
+            state.relay_name = unless_empty(params.text()?);
+            Ok(ChangeDocument)
+        },
+    ),
+    method(
+        "changerelaydescription",
+        "TEXT",
+        "sets the relay's description",
+        Replicated(Text),
+        |state, params| {
+            state.relay_description = unless_empty(params.text()?);
+            Ok(ChangeDocument)
+        },
+    ),
+    method("changerelayicon", "URL", "sets the relay's icon", Replicated(Text), |state, params| {
         state.relay_icon = unless_empty(params.image_url()?);
         Ok(ChangeDocument)
     }),
-    method("allowkind", "KIND", Replicated(Kind), |state, params| {
+    method("allowkind", "KIND", "lets a kind in", Replicated(Kind), |state, params| {
         let kind = params.kind()?;
         state.disallowed_kinds.remove(&kind);
         state.allowed_kinds.insert(kind);
         Ok(Done)
     }),
-    method("disallowkind", "KIND", Replicated(Kind), |state, params| {
-        let kind = params.kind()?;
-        state.allowed_kinds.remove(&kind);
-        state.disallowed_kinds.insert(kind);
-        Ok(Done)
+    method(
+        "disallowkind",
+        "KIND",
+        "refuses new events of a kind",
+        Replicated(Kind),
+        |state, params| {
+            let kind = params.kind()?;
+            state.allowed_kinds.remove(&kind);
+            state.disallowed_kinds.insert(kind);
+            Ok(Done)
+        },
+    ),
+    method("listallowedkinds", "", "lists the kinds of allowkind", Local(None), |state, _| {
+        Ok(Answer(json!(state.allowed_kinds)))
     }),
-    method("listallowedkinds", "", Local(None), |state, _| Ok(Answer(json!(state.allowed_kinds)))),
-    method("listdisallowedkinds", "", Local(None), |state, _| {
-        Ok(Answer(json!(state.disallowed_kinds)))
-    }),
-    method("blockip", "RANGE [REASON]", Replicated(Range), |state, params| {
-        let network = params.network()?;
-        state.blocked_networks.insert(network, params.reason());
-        Ok(Disconnect(network))
-    }),
-    method("unblockip", "RANGE", Replicated(Range), |state, params| {
+    method(
+        "listdisallowedkinds",
+        "",
+        "lists the kinds of disallowkind",
+        Local(None),
+        |state, _| Ok(Answer(json!(state.disallowed_kinds))),
+    ),
+    method(
+        "blockip",
+        "RANGE [REASON]",
+        "disconnects and blocks an address or a range",
+        Replicated(Range),
+        |state, params| {
+            let network = params.network()?;
+            state.blocked_networks.insert(network, params.reason());
+            Ok(Disconnect(network))
+        },
+    ),
+    method("unblockip", "RANGE", "lifts a block", Replicated(Range), |state, params| {
         state.blocked_networks.remove(&params.network()?);
         Ok(Done)
     }),
-    method("listblockedips", "", Local(None), |state, _| Ok(list("ip", &state.blocked_networks))),
-    method("listtopauthors", "", Local(None), |_, _| Ok(FollowUp::ListTopAuthors)),
-    method("listtopclients", "", Local(None), |_, _| Ok(FollowUp::ListTopClients)),
-    method("listmembers", "[KEY]", Local(Some(Key)), |_, params| {
-        Ok(FollowUp::ListMembers(params.values.first().map(|_| params.pubkey()).transpose()?))
+    method("listblockedips", "", "lists the blocked addresses", Local(None), |state, _| {
+        Ok(list("ip", &state.blocked_networks))
     }),
+    method(
+        "listtopauthors",
+        "",
+        "lists the authors who have lately stored most",
+        Local(None),
+        |_, _| Ok(FollowUp::ListTopAuthors),
+    ),
+    method("listtopclients", "", "lists the addresses with most traffic", Local(None), |_, _| {
+        Ok(FollowUp::ListTopClients)
+    }),
+    method(
+        "listmembers",
+        "[KEY]",
+        "lists the members, or one, with the reason",
+        Local(Some(Key)),
+        |_, params| {
+            Ok(FollowUp::ListMembers(params.values.first().map(|_| params.pubkey()).transpose()?))
+        },
+    ),
 ];
 
 /// Carries out a request's body. An error is a text for the administrator, and changes nothing.

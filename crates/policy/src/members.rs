@@ -132,6 +132,24 @@ impl Members<'_> {
         (!self.is_denied(key)).then_some(membership)
     }
 
+    /// Guests are counted without a walk, since there may be a million.
+    pub(crate) fn count(&self) -> usize {
+        let Self { rules, moderation, follows } = self;
+        let is_guest = |key: &&PubKey| moderation.guests.get(key).is_some();
+        let listed =
+            rules.authors.iter().chain(&rules.follows_of).chain(moderation.allowed_pubkeys.keys());
+        let listed: HashSet<&PubKey> = listed.filter(|key| !follows.contains(key)).collect();
+        let others = listed.into_iter().chain(follows.followed.keys());
+        let others = others.filter(|key| !is_guest(key) && !self.is_denied(key)).count();
+        let denied: HashSet<&PubKey> = rules
+            .authors_denied
+            .iter()
+            .chain(moderation.banned_pubkeys.keys())
+            .filter(is_guest)
+            .collect();
+        others + moderation.guests.count().saturating_sub(denied.len())
+    }
+
     /// Up to `max` members who are named by the configuration or an administrator, or were invited.
     /// The order is the same on all nodes, and a new guest comes last.
     pub(crate) fn named(&self, max: usize) -> Vec<PubKey> {

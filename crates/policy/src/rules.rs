@@ -282,6 +282,11 @@ impl Policy {
         self.members().list(only)
     }
 
+    /// The number of members, also of those that [`Self::list_members`] leaves out.
+    pub fn member_count(&self) -> usize {
+        self.members().count()
+    }
+
     pub(crate) fn members(&self) -> Members<'_> {
         Members { rules: &self.rules, moderation: &self.moderation, follows: &self.follows }
     }

@@ -17,6 +17,7 @@
 //! Invitations (NIP-43) change the members too: `claims` has the methods for codes, `membership` the
 //! requests of clients, and `announcer` signs the lists.
 
+mod access;
 mod action;
 mod announcer;
 mod auth;
@@ -24,7 +25,9 @@ mod claims;
 mod dry_run;
 mod enforcer;
 mod guards;
+mod links;
 mod membership;
+mod preview;
 mod reports;
 mod summary;
 mod upstreams;
@@ -41,6 +44,7 @@ use zeolite_policy::{FollowUp, manage, methods};
 use zeolite_proto::{PubKey, Seq};
 use zeolite_store::{ArchivePart, Store};
 
+pub use self::access::{AccessSummary, Audience};
 use self::action::Action;
 pub(crate) use self::announcer::{Announcer, is_signed_by_relay};
 use self::auth::AdminAuth;
@@ -113,6 +117,7 @@ pub(crate) struct Admin {
     store: Store,
     auth: AdminAuth,
     mirrors: Vec<MirrorStatus>,
+    readers: Audience,
     invites: InviteRules,
     protected: Protected,
     announcer: Arc<Announcer>,
@@ -134,6 +139,7 @@ impl Admin {
             app: Arc::clone(core.app()),
             store: core.store().clone(),
             invites: InviteRules::new(config, own_urls.first().cloned().unwrap_or_default()),
+            readers: Audience::of_readers(config),
             protected: Protected::new(config),
             announcer,
             auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),

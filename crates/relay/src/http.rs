@@ -46,7 +46,7 @@ use crate::server::Core;
 
 pub(crate) struct HttpState {
     config: Config,
-    monitor: Monitor,
+    pub(crate) monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
     pub(crate) admin: Arc<Admin>,
     auth: Arc<AuthService>,
@@ -98,7 +98,7 @@ impl HttpState {
             ..config.auth.clone()
         };
         Self {
-            monitor: Monitor::of_relay(core, node),
+            monitor: Monitor::of_relay(core, node, Arc::clone(&admin)),
             mirrors,
             admin,
             auth: AuthService::new(terms, config.private_kinds()),

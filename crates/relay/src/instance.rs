@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
 use crate::http::tls::{Certificate, TlsTasks};
-use crate::http::{self, HttpState, Monitor};
+use crate::http::{self, HttpState};
 use crate::ingest::plugin::try_program;
 use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
 use crate::mirrors::{self, MirrorStatus};
@@ -109,10 +109,6 @@ impl Relay {
             Node::start(&config, identity, core, enforcer.clone(), Arc::clone(&key))
         });
         let node = node.transpose()?;
-        if let Some(listener) = metrics_listener {
-            tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
-            core.spawn(Monitor::of_relay(core, node.clone()).serve(listener));
-        }
         let mirrors = prepare_mirrors(core, node.as_deref().and_then(Node::host_share))?;
         core.spawn(watch_clients(Arc::clone(core.app()), &config));
         if config.auth.members_only {
@@ -120,6 +116,10 @@ impl Relay {
         }
         let announcer = Announcer::start(&config, core, key, node.clone());
         let http = HttpState::new(config, addr, core, mirrors, enforcer, announcer, node);
+        if let Some(listener) = metrics_listener {
+            tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
+            core.spawn(http.monitor.clone().serve(listener));
+        }
         Ok((Arc::new(http), listener))
     }
 

@@ -77,6 +77,12 @@ series! {
     connections: Gauge = "zeolite_connections",
     /// the limit on connections: `server.connections_max`, or what the limit on open files allows
     connections_max: Gauge = "zeolite_connections_max",
+    /// 1 for those who may do an `action`, `read` or `write`. By `who`: `everyone`, `logged_in`, `members`
+    access: Configured = "zeolite_access",
+    /// members, by the configuration, by administrators, by invitations and by follows
+    members: Gauge = "zeolite_members",
+    /// invitations by which somebody can still join
+    invitations_open: Gauge = "zeolite_invitations_open",
     /// connections that were refused: beyond a limit, or from a blocked address
     connections_refused: Counter = "zeolite_connections_refused_total",
     /// log lines that could not be written in time, or at all

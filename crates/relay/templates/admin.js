@@ -357,6 +357,7 @@ async function logIn() {
 
 function showLogin() {
   $('views').hidden = false
+  $('admin-shortcut').remove()
   $('admin').scrollIntoView()
   $('login').textContent = 'Log out'
   $('login').onclick = logOut
@@ -367,5 +368,9 @@ function showLogin() {
 
 if ($('login')) {
   $('login').onclick = () => attempt(logIn)
+  $('admin-shortcut').onclick = () => {
+    $('session').after($('administration'))
+    attempt(logIn)
+  }
   $('login-remote').onclick = () => attempt(() => currentRemoteSigner('admin').then(logIn))
 }

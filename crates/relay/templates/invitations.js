@@ -3,7 +3,7 @@
 // Each request costs a signature. So the view asks for the list once, and applies its own changes to it.
 
 /// <reference path="./page.d.ts" />
-/* global HTTP_URL, askConfirmation, attempt, button, copyField, element, folded, fromTemplate, invitationForApps */
+/* global RELAY_URL, askConfirmation, attempt, button, copyField, element, folded, fromTemplate, invitationForApps */
 /* global loadLibrary, manage, nowInSeconds, person, plural, qrCode, rows, shortCode, shortTime */
 
 /**
@@ -64,13 +64,24 @@ function invitationForm(onMade) {
     submit.disabled = true
     await attempt(async () => {
       const claim = await manage('createclaim', '', String(lifetimeS ?? 'any'), String(usesMax ?? ''))
-      const link = `${form.dataset.pageUrl || HTTP_URL}#invite=${encodeURIComponent(claim)}`
+      const link = invitationLink(form.dataset.relayUrl || RELAY_URL, claim)
       const now = nowInSeconds()
       await onMade({ claim, link, state: 'open', created_at: now, expires_at: lifetimeS && now + lifetimeS, uses: 0, uses_max: usesMax })
     })
     submit.disabled = false
   }
   return form
+}
+
+/**
+ * As `src/admin/links.rs` makes it.
+ * @param {string} relayUrl
+ * @param {string} code
+ * @returns {string}
+ */
+function invitationLink(relayUrl, code) {
+  const url = relayUrl.replace(/\/+$/, '')
+  return `${url.replace('ws', 'http')}/?r=${encodeURIComponent(url.replace(/^wss:\/\//, ''))}&c=${encodeURIComponent(code)}`
 }
 
 /**
@@ -95,7 +106,7 @@ async function invitationCard(invitation) {
       element('p.muted', `${who} can join with it ${until}. Whoever has the link can use it.`),
       copyField('the link', link),
       'share' in navigator && button('Share the link', share, 'primary'),
-      folded('For Nostr apps', () => invitationForApps(claim)),
+      folded('For Nostr apps', () => invitationForApps(link, claim)),
     ),
   )
   card.tabIndex = -1

@@ -1,28 +1,42 @@
-// The page behind the link of an invitation, `#invite=CODE` (NIP-43).
+// The page behind the link of an invitation, `?r=RELAY&c=CODE` or `#invite=CODE` (NIP-43).
 //
-// The code is a secret. Browsers send no fragment, and the page puts the code only into the signed
-// request and into texts that no browser would fetch.
+// The code is a secret. The page sends it only to this relay, and takes it out of the address bar after the join.
 
 /// <reference path="./page.d.ts" />
-/* global $, copyField, currentRemoteSigner, element, nowInSeconds, publish, showStatus, sign */
+/* global $, HTTP_URL, copyField, currentRemoteSigner, element, names, nowInSeconds, person, publish, showStatus, sign */
 
 const INVITE_PREFIX = '#invite='
 const CODE_CHARS_MAX = 128
 /** A retry needs no new signature while the request is younger. The relay allows five minutes. */
 const JOIN_REUSE_S_MAX = 120
+const PREVIEW_MS_MAX = 10_000
+
+/** By the state that the relay names. @type {Record<string, string>} */
+const INVITATION_ENDS = {
+  expired: 'This invitation has expired',
+  used: 'This invitation is used up',
+  invalid: 'This invitation is not valid',
+}
 
 const joinButtons = /** @type {HTMLButtonElement[]} */ ([$('join-button'), $('join-remote')])
+const anonymousTitle = $('join-title').textContent
 
 /** The invitation that is shown, and its request if the relay has not judged it. @type {{ code: string, request?: SignedEvent } | undefined} */
 let openInvitation
 
+/** @returns {string | undefined} The code in the page's address, still escaped. */
+function escapedInviteCode() {
+  if (location.hash.startsWith(INVITE_PREFIX)) return location.hash.slice(INVITE_PREFIX.length)
+  return location.search.match(/[?&]c=([^&]*)/)?.[1].replaceAll('+', ' ')
+}
+
 /**
- * @param {string} fragment
+ * @param {string} escaped
  * @returns {string | undefined} Nothing if the relay cannot have made this link.
  */
-function readInviteCode(fragment) {
+function readInviteCode(escaped) {
   try {
-    const code = decodeURIComponent(fragment.slice(INVITE_PREFIX.length))
+    const code = decodeURIComponent(escaped)
     return code && [...code].length <= CODE_CHARS_MAX && !/[\p{Cc}\p{Bidi_C}]/u.test(code) ? code : undefined
   } catch {
     return undefined
@@ -30,37 +44,67 @@ function readInviteCode(fragment) {
 }
 
 /**
- * What apps with NIP-43 take. Flotilla reads `r` and `c` of any URL; with this scheme, no browser or link preview sends them to a server.
+ * What apps with NIP-43 take.
+ * @param {string} link
  * @param {string} code
  * @returns {HTMLElement}
  */
-export function invitationForApps(code) {
-  const text = `nostr-invite:?${new URLSearchParams({ r: $('url').textContent, c: code })}`
+export function invitationForApps(link, code) {
   return element('div.stack',
     element('p.muted', 'For an app that asks for an invite link, such as Flotilla:'),
-    copyField('the invitation for apps', text),
-    element('p.muted', 'For an app that asks for a relay and a code:'),
+    copyField('the invitation for apps', link),
+    element('p.muted', 'For an app that asks for a relay and a code, such as Jumble:'),
     copyField('the address', $('url').textContent),
     copyField('the code', code),
   )
 }
 
-/** @param {'offer' | 'damaged' | 'done' | undefined} step Nothing for the ordinary page. */
+/** @param {'offer' | 'damaged' | 'ended' | 'done' | undefined} step Nothing for the ordinary page. */
 function showJoinStep(step) {
   document.body.classList.toggle('joining', step !== undefined)
   $('join').hidden = step === undefined
-  for (const name of ['offer', 'damaged', 'done']) $(`join-${name}`).hidden = name !== step
+  for (const name of ['offer', 'damaged', 'ended', 'done']) $(`join-${name}`).hidden = name !== step
 }
 
-function showInvitation() {
-  const isInvitation = location.hash.startsWith(INVITE_PREFIX)
-  const code = isInvitation ? readInviteCode(location.hash) : undefined
-  openInvitation = code === undefined ? undefined : { code }
-  joinButtons.forEach(control => (control.disabled = false))
+/**
+ * @param {string} code
+ * @returns {Promise<{ state: string, inviter?: string, name?: string }>} If the relay does not say, the request to join will.
+ */
+function previewInvitation(code) {
+  const options = { headers: { 'Invite-Code': encodeURIComponent(code) }, signal: AbortSignal.timeout(PREVIEW_MS_MAX) }
+  return fetch(`${HTTP_URL}?invitation`, options).then(response => response.json()).catch(() => ({ state: 'unknown' }))
+}
+
+async function showInvitation() {
+  const escaped = escapedInviteCode()
+  const code = escaped === undefined ? undefined : readInviteCode(escaped)
+  const invitation = code === undefined ? undefined : { code }
+  openInvitation = invitation
+  if (!invitation) return showJoinStep(escaped === undefined ? undefined : 'damaged')
+
+  joinButtons.forEach(control => (control.disabled = true))
   showStatus($('join-status'), '')
-  $('join-apps').replaceChildren(code === undefined ? '' : invitationForApps(code))
-  if (code !== undefined) showJoinStep('offer')
-  else showJoinStep(isInvitation ? 'damaged' : undefined)
+  $('join-title').textContent = anonymousTitle
+  $('join-inviter').replaceChildren()
+  const link = `${HTTP_URL}?${new URLSearchParams({ r: $('url').textContent, c: invitation.code })}`
+  $('join-apps').replaceChildren(invitationForApps(link, invitation.code))
+  showJoinStep('offer')
+  const { state, inviter, name } = await previewInvitation(invitation.code)
+  if (invitation !== openInvitation) return
+  joinButtons.forEach(control => (control.disabled = false))
+  if (state in INVITATION_ENDS) {
+    $('join-end').textContent = INVITATION_ENDS[state]
+    showJoinStep('ended')
+  } else if (inviter) {
+    names.set(inviter, name ?? '')
+    if (name) $('join-title').replaceChildren(element('bdi', name), ` invites you to ${document.title}`)
+    $('join-inviter').replaceChildren('Invited by ', person(inviter))
+  }
+}
+
+/** The code has done its work, and may be good for others. */
+function forgetInviteCode() {
+  history.replaceState(null, '', location.pathname)
 }
 
 /** @param {string} reason The relay's answer to the request. */
@@ -69,8 +113,7 @@ function showWelcome(reason) {
   $('join-address').replaceChildren(copyField("the relay's address", $('url').textContent))
   showJoinStep('done')
   $('join-result').focus()
-  // The code has done its work, and may be good for others.
-  history.replaceState(null, '', location.pathname + location.search)
+  forgetInviteCode()
 }
 
 /**
@@ -121,5 +164,9 @@ async function join(signer) {
 $('join-button').onclick = () => join('any')
 $('join-remote').onclick = () => join('remote')
 $('join-leave').onclick = showInvitation
+$('join-skip').onclick = () => {
+  forgetInviteCode()
+  showInvitation()
+}
 addEventListener('hashchange', showInvitation)
 showInvitation()

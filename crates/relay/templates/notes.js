@@ -1,12 +1,15 @@
-// The newest notes. The page queries them as an ordinary client, and never asks for a login to do so.
+// The newest notes. The page queries them as an ordinary client. On a private relay, member.js starts that after a login.
 //
 // A new event only triggers the next query, and the subscription is closed until then. So a busy relay
 // sends a visitor one short answer every few seconds, and the relay alone decides what is newest.
 
 /// <reference path="./page.d.ts" />
-/* global element, findTag, folded, names, person, richText, subscribe */
+/* global $, element, findTag, folded, names, person, richText, subscribe */
 
-const NOTES_SHOWN = 6
+/** @typedef {{ kinds: number[], limit: number }} NotesQuery */
+
+/** @type {NotesQuery} */
+const PUBLIC_NOTES = { kinds: [1], limit: 6 }
 const NOTE_CHARS_MAX = 280
 const NOTE_LINES_MAX = 6
 const WARNING_CHARS_MAX = 60
@@ -93,13 +96,14 @@ function drawNotes(list, notes) {
 
 /**
  * Passes the newest notes to `show`, and waits until they may be out of date.
+ * @param {NotesQuery} query
  * @param {(notes: NostrEvent[]) => void} show
  * @returns {Promise<string | undefined>} The reason, if the relay refused or the connection was lost.
  */
-function watchNotes(show) {
-  const newest = { kinds: [1], until: Math.floor(Date.now() / 1000) + NOTE_AHEAD_S_MAX, limit: NOTES_SHOWN }
+function watchNotes({ kinds, limit }, show) {
+  const newest = { kinds, until: Math.floor(Date.now() / 1000) + NOTE_AHEAD_S_MAX, limit }
   // Notes, deletions (NIP-09) and requests to vanish (NIP-62) from now on.
-  const changes = { kinds: [1, 5, 62], limit: 0 }
+  const changes = { kinds: [...kinds, 5, 62], limit: 0 }
   return new Promise(resolve => {
     /** @type {NostrEvent[]} */
     const notes = []
@@ -125,16 +129,17 @@ function watchNotes(show) {
   })
 }
 
-/** Keeps the list up to date while the page is visible and "Keep updating" is checked. */
-async function followNotes() {
-  const list = document.getElementById('notes')
-  const status = document.getElementById('notes-status')
-  const emptyHint = document.getElementById('no-notes')
-  // The relay leaves them out where visitors see no notes.
-  if (!list || !status || !emptyHint) return
-
+/**
+ * Keeps the list up to date while the page is visible, unless "Keep updating" is cleared.
+ * @param {NotesQuery} query
+ * @returns {Promise<string>} The relay's reason, once it does not let this connection read.
+ */
+export async function followNotes(query) {
+  const list = $('notes')
+  const status = $('notes-status')
+  const emptyHint = $('no-notes')
   let hasAnswer = false
-  const isWanted = () => !hasAnswer || (!document.hidden && document.querySelector('#refresh:checked') !== null)
+  const isWanted = () => !hasAnswer || (!document.hidden && document.querySelector('#refresh:not(:checked)') === null)
   /** @param {NostrEvent[]} notes */
   const show = notes => {
     hasAnswer = true
@@ -143,17 +148,18 @@ async function followNotes() {
     emptyHint.hidden = notes.length > 0
   }
   for (;;) {
-    const refusal = isWanted() ? await watchNotes(show) : undefined
-    // The operator has changed the rules since the page was loaded.
-    if (refusal?.startsWith('auth-required:')) {
+    const refusal = isWanted() ? await watchNotes(query, show) : undefined
+    if (refusal && /^(auth-required|restricted):/.test(refusal)) {
       list.replaceChildren()
       emptyHint.hidden = true
-      status.textContent = 'Reading notes on this relay needs a login.'
-      return
+      return refusal
     }
     if (refusal) status.textContent = 'The notes cannot be loaded at the moment. The page keeps trying.'
     await new Promise(resolve => setTimeout(resolve, refusal ? NOTES_RETRY_MS : NOTES_PAUSE_MS))
   }
 }
 
-followNotes()
+// The relay leaves the list out where visitors see no notes. A refusal means that its rules have changed since.
+if (document.getElementById('notes') && !document.getElementById('member-login')) {
+  followNotes(PUBLIC_NOTES).then(() => ($('notes-status').textContent = 'Reading notes on this relay needs a login.'))
+}

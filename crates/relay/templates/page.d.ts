@@ -22,7 +22,7 @@ interface Signer {
 }
 
 /** What the user connects a signer for. */
-type Purpose = 'login' | 'admin' | 'join'
+type Purpose = 'login' | 'admin' | 'join' | 'leave'
 
 type Library = typeof import('../../../scripts/page/library/entry.mjs')
 
@@ -36,13 +36,17 @@ interface Window {
 // nostr.js
 
 declare const HTTP_URL: string
+declare const RELAY_URL: string
 declare const SOCKET_URL: string
+declare function authenticate(): Promise<void>
+declare function disconnect(): void
 declare function findTag(event: NostrEvent, name: string): string[] | undefined
 declare function isHex32(text: string): boolean
 declare function manage(method: string, ...params: string[]): Promise<any>
 declare function nowInSeconds(): number
 declare function publish(event: SignedEvent): Promise<{ isAccepted: boolean; reason: string }>
 declare function refuseSecret(text: string): void
+declare function storedEvents(filter: object): Promise<NostrEvent[]>
 declare function subscribe(
   filters: object[],
   handler: { EVENT(event: NostrEvent): void; EOSE(): void; CLOSED(reason: string): void },
@@ -91,5 +95,7 @@ declare const signerRefusal: typeof import('./remote-signer.js').signerRefusal
 
 declare const currentRemoteSigner: typeof import('./signer.js').currentRemoteSigner
 declare const sign: typeof import('./signer.js').sign
+
+declare const followNotes: typeof import('./notes.js').followNotes
 
 declare const invitationForApps: typeof import('./join.js').invitationForApps

@@ -11,8 +11,8 @@ const SESSION_ITEM = `signer ${HTTP_URL}`
 /** Signers show the name, and each character makes the QR code finer. */
 const CLIENT_NAME_CHARS_MAX = 30
 
-/** The kinds that the page signs: logins (NIP-42), admin requests (NIP-98) and joins (NIP-43). */
-const SIGNED_KINDS = { login: [22242], admin: [22242, 27235], join: [22242, 28934] }
+/** The kinds that the page signs: logins (NIP-42), admin requests (NIP-98), joins and leaves (NIP-43). */
+const SIGNED_KINDS = { login: [22242], admin: [22242, 27235], join: [22242, 28934], leave: [22242, 28936] }
 
 const signerDialog = /** @type {HTMLDialogElement} */ ($('signer'))
 const bunkerInput = /** @type {HTMLInputElement} */ ($('bunker-address'))
@@ -53,6 +53,7 @@ function draftJson({ kind, tags, content, created_at }) {
  */
 function purposeOf(kind) {
   if (kind === 27235) return 'admin'
+  if (kind === 28936) return 'leave'
   return kind === 28934 ? 'join' : 'login'
 }
 

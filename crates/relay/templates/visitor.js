@@ -28,7 +28,7 @@ $('copy').onclick = async () => {
 
 function explainInvitationLink() {
   const text = 'You have opened an invitation, but this relay takes none at the moment. Tell the person who invited you.'
-  $('no-invitations').textContent = location.hash.startsWith('#invite=') ? text : ''
+  $('no-invitations').textContent = location.hash.startsWith('#invite=') || new URLSearchParams(location.search).has('c') ? text : ''
 }
 
 if ($('no-invitations')) {

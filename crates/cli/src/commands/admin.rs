@@ -14,7 +14,9 @@ use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
 use zeolite_policy::{FollowUp, Moderation, encode_params, manage};
 use zeolite_proto::Kind;
+use zeolite_settings::read;
 
+use super::invite::terms;
 use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
 use zeolite_relay::config::Config;
@@ -28,11 +30,15 @@ const KEY_VARIABLE: &str = "ZEOLITE_ADMIN_KEY";
 /// HTTP authorisation (NIP-98).
 const HTTP_AUTH: Kind = Kind(27_235);
 
+/// One less than the shortest code that a relay takes.
+const LIFETIME_CHARS_MAX: usize = 11;
+
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = Relay::find(args, config)?;
-    let request = body(&args.method, &args.params)?;
+    let params = with_empty_code(args);
+    let request = body(&args.method, &params)?;
     // `None` for a request that only the relay may understand.
     let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes()).ok();
     if args.dry_run {
@@ -56,7 +62,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
     let Success { result, message } = relay.ask(&request)?.map_err(anyhow::Error::msg)?;
     if args.method == "createclaim" {
-        print_invitation(&relay, result.as_str().or(args.params.first().map(String::as_str)))?;
+        print_invitation(&relay, result.as_str().or(params.first().map(String::as_str)))?;
         return Ok(Exit::Done);
     }
     print(result)?;
@@ -69,6 +75,19 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// `createclaim 2d` leaves out the code. No lifetime that people write is as long as a code must be.
+fn with_empty_code(args: &AdminArgs) -> Vec<String> {
+    let is_lifetime = |text: &String| {
+        let has_unit = text.contains(char::is_alphabetic);
+        text == "any" || (has_unit && text.len() <= LIFETIME_CHARS_MAX && read::age(text).is_ok())
+    };
+    let mut params = args.params.clone();
+    if args.method == "createclaim" && params.len() < 3 && params.first().is_some_and(is_lifetime) {
+        params.insert(0, String::new());
+    }
+    params
+}
+
 /// Prints the code for scripts, and says its link and its end.
 fn print_invitation(relay: &Relay, code: Option<&str>) -> anyhow::Result<()> {
     let code = code.context("the relay has not said which code it made; see listclaims")?;
@@ -77,17 +96,7 @@ fn print_invitation(relay: &Relay, code: Option<&str>) -> anyhow::Result<()> {
     let listed = relay.ask(&json!({ "method": "listinvitations", "params": [code] }));
     let Ok(Ok(Success { result: listed, .. })) = listed else { return Ok(()) };
     let Some(link) = listed[0]["link"].as_str() else { return Ok(()) };
-    let expires_at = listed[0]["expires_at"].as_i64();
-    let end = match expires_at.and_then(|second| jiff::Timestamp::from_second(second).ok()) {
-        Some(time) => format!("until {time}"),
-        None => "until it is deleted".to_owned(),
-    };
-    let who = match listed[0]["uses_max"].as_u64() {
-        None => "anybody".to_owned(),
-        Some(1) => "one person".to_owned(),
-        Some(uses) => format!("{uses} people"),
-    };
-    terminal::say(format_args!("With this link {who} can join, {end}:"));
+    terminal::say(terms(&listed[0]));
     terminal::say(link);
     Ok(())
 }

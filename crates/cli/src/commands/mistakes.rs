@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use anyhow::anyhow;
 use zeolite_relay::config::{self, Resolved};
-use zeolite_settings::read::text_file;
+use zeolite_settings::read::{self, text_file};
 use zeolite_store::DATA_FILE;
 
 use super::terminal;
@@ -66,6 +66,8 @@ fn need(command: Option<&Command>) -> Need {
             | Command::Backup(_)
             | Command::Check
             | Command::Export(_)
+            | Command::Invite(_)
+            | Command::Members
             | Command::Scan(_)
             | Command::Stats
             | Command::Status { .. },
@@ -101,7 +103,7 @@ fn is_store(dir: &Path) -> bool {
 fn names_a_store(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let mut words = lines.flat_map(|line| line.split(['"', '\'', '='])).map(str::trim);
-    words.any(|word| !word.is_empty() && is_store(Path::new(word)))
+    words.any(|word| !word.is_empty() && read::path(word).is_ok_and(|dir| is_store(&dir)))
 }
 
 fn read_db(text: &str) -> Db {
@@ -128,7 +130,7 @@ fn read_db(text: &str) -> Db {
 
 fn db_of_toml(text: &str) -> Option<PathBuf> {
     let table: toml::Table = text.parse().ok()?;
-    table.get("db")?.as_str().filter(|db| !db.is_empty()).map(Into::into)
+    read::path(table.get("db")?.as_str().filter(|db| !db.is_empty())?).ok()
 }
 
 /// True for `db`, and for mistakes such as `bd`, `DB`, `store.db` and `db_path`.

@@ -6,7 +6,8 @@ use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::{
-    CollectorSummary, MirrorSummary, RelayStatus, RunningRelay, UpstreamSummary,
+    AccessSummary, Audience, CollectorSummary, MirrorSummary, RelayStatus, RunningRelay,
+    UpstreamSummary,
 };
 
 use super::store::open_to_read;
@@ -50,6 +51,9 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         if relay.is_some() {
             lines.push(("health", fault.clone().unwrap_or_else(|| "ok".to_owned())));
         }
+        lines.extend(
+            status.and_then(|status| status.access.as_ref()).into_iter().flat_map(access_lines),
+        );
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
@@ -72,6 +76,25 @@ fn relay_lines(status: &RelayStatus) -> [Line; 3] {
         ("address", url.clone()),
         ("clients", format!("{clients} of at most {clients_max}")),
     ]
+}
+
+fn access_lines(access: &AccessSummary) -> Vec<Line> {
+    let who = |audience| match audience {
+        Audience::Members => "only members",
+        Audience::LoggedIn => "everyone, after a login",
+        _ => "everyone",
+    };
+    let mut lines =
+        vec![("read", who(access.read).to_owned()), ("write", who(access.write).to_owned())];
+    if access.write == Audience::Members {
+        let invitations = match access.open_invitations {
+            None => "invitations are off".to_owned(),
+            Some(1) => "1 open invitation".to_owned(),
+            Some(count) => format!("{count} open invitations"),
+        };
+        lines.push(("members", format!("{}; {invitations}", HumanCount(access.members as u64))));
+    }
+    lines
 }
 
 fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {

@@ -2,96 +2,231 @@
 //!
 //! | block | what happens |
 //! |---|---|
-//! | `sh` | Each line runs and must succeed. One that ends with `# keeps running` starts a server |
-//! | `#> text` in it | The line before must print this, now or soon. Numbers and `..` stand for anything |
-//! | `sh not-run` | nothing |
-//! | `toml FILE` | The text is appended to the file |
+//! | `sh` | Each command runs and must succeed. One that ends with `# keeps running` starts a server |
+//! | `#> text` in it | The command before must print this. Numbers and `..` stand for anything |
+//! | `toml` | The relay must accept it as its configuration |
+//! | `sh not-run`, `toml not-run` | nothing |
+//!
+//! The page finds the Debian package installed below a temporary directory, with a free port for 7447. Only
+//! `systemctl`, and the tools that need the user `zeolite`, are stand-ins.
 
+use std::collections::VecDeque;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir};
+use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, free_port};
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
+const PACKAGED_CONFIGURATION: &str = include_str!("../../../../scripts/deploy/relay.toml");
+
+const STAND_INS: [(&str, &str); 3] = [
+    ("zeolitectl", r#"exec zeolite-relay --config "$ROOT/etc/zeolite/relay.toml" "$@""#),
+    ("install", r#"shift 7; mkdir -p "$1""#),
+    ("chown", ""),
+];
+
+struct Block {
+    /// The heading above it.
+    section: String,
+    info: String,
+    body: String,
+}
 
 pub(crate) struct Guide {
-    text: String,
+    /// Those that have yet to run.
+    blocks: VecDeque<Block>,
+    /// The variables that earlier commands have set.
+    assignments: String,
+    port: u16,
     /// They stand before the directory, so that they end before it is removed.
     pub(crate) servers: Vec<RelayProcess>,
     pub(crate) dir: TestDir,
+    /// The standard output of the commands so far.
+    pub(crate) printed: String,
 }
 
 impl Guide {
-    /// Each pair has a placeholder of the page, and what the reader puts in its place.
+    /// Each pair has a placeholder in the commands of the page, and what the reader puts in its place.
     pub(crate) fn new(page: &str, values: &[(&str, &str)]) -> Self {
-        let mut text = page.to_owned();
-        for (placeholder, value) in values {
-            assert!(text.contains(placeholder), "the page has no {placeholder}");
-            text = text.replace(placeholder, value);
+        let dir = TestDir::new(RELAY);
+        let port = free_port();
+        let localise = |text: &str| {
+            let text = text.replace("7447", &port.to_string());
+            ["/etc/", "/var/"]
+                .iter()
+                .fold(text, |text, top| text.replace(top, &dir.path(&top[1..]).to_string_lossy()))
+        };
+        for name in ["bin", "etc/zeolite", "etc/cron.daily", "var/lib/zeolite"] {
+            fs::create_dir_all(dir.path(name)).expect("a directory");
         }
-        Self { text, servers: Vec::new(), dir: TestDir::new(RELAY) }
+        dir.write("etc/zeolite/relay.toml", localise(PACKAGED_CONFIGURATION));
+        for (name, script) in STAND_INS {
+            let name = format!("bin/{name}");
+            dir.write(&name, format!("#!/bin/sh\n{script}\n"));
+            fs::set_permissions(dir.path(&name), Permissions::from_mode(0o700)).expect("our file");
+        }
+        for (placeholder, _) in values {
+            assert!(page.contains(placeholder), "the page has no {placeholder}");
+        }
+        let fill_in = |line: &str| {
+            let values = if line.starts_with("#>") { &[] } else { values };
+            values.iter().fold(line.to_owned(), |line, (placeholder, value)| {
+                line.replace(placeholder, value)
+            }) + "\n"
+        };
+        let blocks = read_blocks(&localise(page).lines().map(fill_in).collect::<String>());
+        Self {
+            blocks,
+            assignments: String::new(),
+            port,
+            servers: Vec::new(),
+            dir,
+            printed: String::new(),
+        }
     }
 
-    /// Runs all blocks of the page.
+    /// Runs all remaining blocks.
     #[track_caller]
     pub(crate) fn follow(&mut self) {
-        let text = self.text.clone();
-        for block in text.split("```").skip(1).step_by(2) {
-            let (info, body) = block.split_once('\n').expect("a block has lines");
-            match info.split_once(' ') {
-                None if info == "sh" => self.run(body),
-                Some(("toml", file)) => {
-                    let before = std::fs::read_to_string(self.dir.path(file)).unwrap_or_default();
-                    self.dir.write(file, before + body);
+        while let Some(block) = self.blocks.pop_front() {
+            self.run_block(&block);
+        }
+    }
+
+    /// Runs the blocks before this heading.
+    #[track_caller]
+    pub(crate) fn follow_until(&mut self, heading: &str) {
+        assert!(
+            self.blocks.iter().any(|block| block.section == heading),
+            "no block is below {heading:?}"
+        );
+        while let Some(block) = self.blocks.pop_front_if(|block| block.section != heading) {
+            self.run_block(&block);
+        }
+    }
+
+    #[track_caller]
+    fn run_block(&mut self, block: &Block) {
+        match block.info.as_str() {
+            "sh" => read_commands(&block.body)
+                .iter()
+                .for_each(|(command, samples)| self.run(command, samples)),
+            "toml" => {
+                self.dir.write("block.toml", &block.body);
+                self.dir.ok("config --config block.toml");
+            }
+            info => {
+                assert!(!info.is_empty(), "a block below {:?} names no language", block.section)
+            }
+        }
+    }
+
+    /// Runs a command, which must print lines that resemble the samples.
+    #[track_caller]
+    pub(crate) fn run(&mut self, command: &str, samples: &[&str]) {
+        match command.split_once('=') {
+            _ if command.ends_with("# keeps running") => {
+                self.servers.push(RelayProcess::start(&mut self.shell(&format!("exec {command}"))));
+            }
+            Some((name, _)) if name.chars().all(char::is_alphanumeric) => {
+                self.assignments += &format!("{command}\n")
+            }
+            _ => match command {
+                "systemctl enable --now zeolite-relay" | "systemctl start zeolite-relay" => {
+                    self.run("zeolitectl # keeps running", &[])
                 }
-                _ => {}
-            }
+                "systemctl stop zeolite-relay" => {
+                    let mut service = self.servers.pop().expect("the service runs");
+                    service.signal("TERM");
+                    assert!(service.wait().success());
+                }
+                _ => self.printed += &self.run_until_it_prints(command, samples),
+            },
         }
     }
 
+    /// A server may still be at work, so a command that only looks at one gets further tries.
     #[track_caller]
-    fn run(&mut self, script: &str) {
-        let mut lines = script.lines().map(str::trim).peekable();
-        while let Some(line) = lines.next() {
-            let mut expected = Vec::new();
-            while let Some(output) = lines.next_if(|line| line.starts_with("#>")) {
-                expected.push(output["#>".len()..].trim());
-            }
-            if line.ends_with("# keeps running") {
-                self.servers.push(RelayProcess::start(&mut self.shell(&format!("exec {line}"))));
-            } else {
-                self.run_until_it_prints(line, &expected);
-            }
-        }
-    }
-
-    /// A server may still be at work, so a line beside one gets further tries.
-    #[track_caller]
-    fn run_until_it_prints(&self, line: &str, expected: &[&str]) {
+    fn run_until_it_prints(&self, command: &str, samples: &[&str]) -> String {
+        let only_looks = command.starts_with("curl") || command.contains(" status");
         let start = Instant::now();
         loop {
-            let ran = CommandOutput::of(&mut self.shell(line));
-            assert_eq!(ran.code, 0, "{line}: {ran:?}");
+            let ran = CommandOutput::of(&mut self.shell(command));
             let printed = || ran.stdout.lines().chain(ran.stderr.lines());
-            let is_missing = |sample: &&&str| !printed().any(|line| resembles(line, sample));
-            let Some(missing) = expected.iter().find(is_missing) else { return };
-            let may_come = !self.servers.is_empty() && start.elapsed() < PATIENCE;
-            assert!(may_come, "{line} does not print {missing:?}: {ran:?}");
+            let missing =
+                samples.iter().find(|sample| !printed().any(|line| resembles(line, sample)));
+            if ran.code == 0 && missing.is_none() {
+                return ran.stdout;
+            }
+            assert!(
+                only_looks && start.elapsed() < PATIENCE,
+                "{command} fails, or does not print {missing:?}: {ran:?}"
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
     }
 
-    fn shell(&self, line: &str) -> Command {
+    fn shell(&self, command: &str) -> Command {
         let programs = Path::new(RELAY).parent().expect("a directory").display();
-        let path = format!("{programs}:{}", std::env::var("PATH").expect("a PATH"));
-        let mut command = self.dir.command_of("sh", "-c");
-        command.arg(line).env("PATH", path);
-        command
+        let path = format!(
+            "{}:{programs}:{}",
+            self.dir.path("bin").display(),
+            std::env::var("PATH").expect("a PATH")
+        );
+        let mut shell = self.dir.command_of("bash", "-o pipefail -c");
+        shell.arg(format!("{}{command}", self.assignments));
+        shell
+            .env("PATH", path)
+            .env("ROOT", self.dir.path(""))
+            .env("ZEOLITE_LISTEN", format!("127.0.0.1:{}", self.port));
+        shell
     }
 }
 
+fn read_blocks(page: &str) -> VecDeque<Block> {
+    let mut blocks = VecDeque::new();
+    let mut section = "";
+    let mut lines = page.lines();
+    while let Some(line) = lines.next() {
+        if line.starts_with('#') {
+            section = line.trim_start_matches('#').trim();
+        } else if let Some(info) = line.trim_start().strip_prefix("```") {
+            let body = lines.by_ref().take_while(|line| line.trim() != "```");
+            blocks.push_back(Block {
+                section: section.to_owned(),
+                info: info.to_owned(),
+                body: body.collect::<Vec<_>>().join("\n"),
+            });
+        }
+    }
+    blocks
+}
+
+/// Each command, with the samples of its output.
+fn read_commands(script: &str) -> Vec<(String, Vec<&str>)> {
+    let mut commands = Vec::new();
+    let mut lines = script.lines().peekable();
+    while let Some(line) = lines.next() {
+        let mut command = line.trim().to_owned();
+        while command.ends_with(['\\', '&', '|'])
+            || (command.contains("<<'END'") && !command.ends_with("\nEND"))
+        {
+            command = format!("{command}\n{}", lines.next().expect("the command has an end"));
+        }
+        let mut samples = Vec::new();
+        while let Some(sample) = lines.next_if(|line| line.starts_with("#>")) {
+            samples.push(&sample["#>".len()..]);
+        }
+        commands.push((command, samples));
+    }
+    commands
+}
+
 fn resembles(mut line: &str, sample: &str) -> bool {
-    let mut pieces = sample.split("..").flat_map(|piece| piece.split(|c: char| c.is_ascii_digit()));
+    let is_free = |c: char| c.is_ascii_digit() || c.is_whitespace() || c == ',';
+    let mut pieces = sample.split("..").flat_map(|piece| piece.split(is_free));
     pieces.all(|piece| line.split_once(piece).map(|(_, rest)| line = rest).is_some())
 }

@@ -1,8 +1,8 @@
-//! The pages on backing up people and on a personal relay, as they are written.
+//! The pages on backing up people, and on a personal and a private relay, as they are written.
 
 use serde_json::{Value, json};
 use zeolite_proto::PubKey;
-use zeolite_testkit::{eventually, free_port, id_of, ids_of, now};
+use zeolite_testkit::{eventually, id_of, ids_of, now};
 
 use crate::guide::Guide;
 use crate::people::{ALICE, BOB, People, STRANGER};
@@ -70,12 +70,11 @@ fn personal_relay_fills_itself_and_only_its_owner_writes() {
     let Network { mut people, npub, index, home, notes, _dead, .. } = Network::new();
     let mut guide = Guide::new(
         include_str!("../../../../docs/personal-relay.md"),
-        &[
-            ("npub1..", &npub),
-            ("7447", &free_port().to_string()),
-            ("\"wss://indexer.example\"]", &format!("\"{}\"]\nallow_private = true", index.url)),
-        ],
+        &[("npub1..", &npub), ("wss://indexer.example", &index.url)],
     );
+    guide.follow_until("2. Start it");
+    // All relays of the test are on loopback.
+    guide.run("echo allow_private = true >> relay.toml", &[]);
     guide.follow();
     let relay = &guide.servers[0];
     assert!(!relay.log().contains("WARN"), "{}", relay.log());
@@ -100,5 +99,28 @@ fn personal_relay_fills_itself_and_only_its_owner_writes() {
     }
     let before = ids_at(&relay.url);
     guide.servers.clear();
-    assert!(ids_at(&guide.dir.serve("my-relay --config relay.toml").url).is_superset(&before));
+    assert!(ids_at(&guide.dir.serve("zeolite-data --config relay.toml").url).is_superset(&before));
+}
+
+#[test]
+fn page_on_a_private_relay_works() {
+    let mut people = People::new();
+    let [owner, guest] =
+        [ALICE, BOB].map(|person| PubKey::from_hex(&people.key(person)).expect("a key").to_npub());
+    let page = include_str!("../../../../docs/private-relay.md");
+    let mut guide = Guide::new(page, &[("npub1..", &owner), ("GUEST_NPUB", &guest)]);
+    guide.follow_until("See and remove members");
+    let link = guide.printed.lines().last().expect("invite prints the link");
+    people.skip_to(now());
+    let join = people.event(BOB, 28_934, json!([["claim", link]]));
+    let mut app = guide.servers[0].client();
+    assert!(app.try_publish(&join).expect("an answer").0);
+    guide.dir.write_lines(
+        "profiles.jsonl",
+        &[people.profile(ALICE, "Ada"), people.profile(BOB, "Grace")],
+    );
+    guide.run("zeolitectl import profiles.jsonl", &[]);
+    guide.follow();
+    assert_eq!(guide.servers[0].metric("zeolite_members"), 1);
+    guide.run("test -s var/backups/zeolite/first/members.jsonl", &[]);
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::json;
+use zeolite_proto::PubKey;
 use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, now};
 
 use crate::released_stores::released;
@@ -28,7 +29,7 @@ fn command_prints_the_code_and_its_link_and_the_log_has_no_code() {
     let relay = serve(&dir, "db");
     let made = dir.ok("admin --db db createclaim");
     let code = made.stdout.trim();
-    assert!(made.stderr.contains(&format!("http://{}/#invite={code}", relay.addr)), "{made:?}");
+    assert!(made.stderr.contains(&format!("&c={code}\n")), "{made:?}");
     assert!(join(&relay, 1, code).starts_with("info: welcome"));
     assert!(join(&relay, 2, &format!("{code}x")).starts_with("restricted:"));
     let chosen = dir.ok("admin --db db createclaim chosen-for-one 2d 1");
@@ -41,6 +42,126 @@ fn command_prints_the_code_and_its_link_and_the_log_has_no_code() {
     eventually("the log has the last request", || relay.log().contains("deleteclaim"));
     let log = relay.log();
     assert!(log.contains("a member has joined") && !log.contains(code) && !log.contains("chosen-"));
+}
+
+#[test]
+fn invite_prints_a_link_that_every_method_and_a_join_take_for_its_code() {
+    let dir = test_dir();
+    let relay = serve(&dir, "db");
+    let made = dir.ok("invite --db db --expires 2d");
+    assert!(made.stderr.contains('█') && made.stderr.contains("one person can join"), "{made:?}");
+    let link = made.stdout.trim();
+    let listed = dir.ok(&format!("admin --db db listinvitations {link}")).json();
+    let lifetime = listed["expires_at"]
+        .as_u64()
+        .zip(listed["created_at"].as_u64())
+        .map(|(end, start)| end - start);
+    assert_eq!((&listed["link"], lifetime), (&json!(link), Some(2 * 86_400)));
+    assert!(join(&relay, 1, link).starts_with("info: welcome"));
+    assert!(join(&relay, 2, link).contains("used up"));
+    assert_eq!(dir.ok(&format!("admin --db db revokeclaim {link}")).json()["members"], 1);
+
+    let made = dir.ok("invite --db db --expires never --uses any");
+    assert!(made.stderr.contains("anybody can join, until it is deleted"), "{made:?}");
+    dir.ok(&format!("admin --db db deleteclaim {}", made.stdout));
+    assert_eq!(dir.ok("admin --db db listclaims").stdout.trim(), "");
+}
+
+#[test]
+fn createclaim_takes_a_lifetime_without_a_code() {
+    let dir = test_dir();
+    let _relay = serve(&dir, "db");
+    let made = dir.ok("admin --db db createclaim 2d 3");
+    assert!(made.stdout.trim().len() > 20 && made.stderr.contains("3 people"), "{made:?}");
+    assert!(dir.run("admin --db db createclaim 1234").stderr.contains("12 to 128 characters"));
+}
+
+#[test]
+fn invite_says_why_it_cannot() {
+    let dir = test_dir();
+    for (line, code, advice) in [
+        ("invite --db db", 1, "start the relay"),
+        ("invite --db db --expires 2", 2, "with its unit"),
+        ("invite --db db --uses 0", 2, "1 or more"),
+    ] {
+        let ran = dir.run(line);
+        assert!(ran.code == code && ran.stderr.contains(advice), "{line}: {ran:?}");
+    }
+    let _public = dir.serve("db");
+    assert!(dir.run("invite --db db").stderr.contains("takes no invitations"));
+}
+
+#[test]
+fn members_status_and_metrics_show_who_is_in_and_who_invited_whom() {
+    let dir = test_dir();
+    let mut factory = Factory::new(1);
+    let ada = factory.pubkey(0);
+    dir.write("a.toml", format!("{CONFIG}invites.by_members = true\npolicy.authors = ['{ada}']\nauth.members_only = true\nauth.prompted = true"));
+    let relay = dir.serve("db --config a.toml");
+    let log_in = |factory: &mut Factory, author| {
+        let mut client = relay.client();
+        let challenge = client.challenge();
+        client.login(factory, author, &challenge);
+        client
+    };
+    let mut client = log_in(&mut factory, 0);
+    client.publish(&factory.draft(0).kind(0).content(r#"{"name":"Ada\n"}"#).build());
+    // As Jumble and fevela ask.
+    let key = relay.document()["pubkey"].take();
+    let invitation =
+        client.query("code", &json!({"kinds": [28_935], "authors": [key], "limit": 1})).remove(0);
+    let code = invitation["tags"][1][1].as_str().expect("a code");
+    for guest in [1, 2] {
+        assert!(join(&relay, guest, code).starts_with("info:"));
+    }
+    log_in(&mut factory, 1)
+        .publish(&factory.draft(1).kind(0).content(r#"{"name":"Grace"}"#).build());
+    dir.ok(&format!("admin --db db banpubkey {}", factory.pubkey(2)));
+    eventually("the signed list has the guest", || {
+        let lists = log_in(&mut factory, 1)
+            .query("members", &json!({"kinds": [13_534], "authors": [key], "limit": 1}));
+        json!(lists).to_string().contains(&factory.pubkey(1))
+    });
+
+    let table = dir.ok("members --db db").stdout;
+    let rows: Vec<Vec<&str>> =
+        table.lines().map(|line| line.split_whitespace().collect()).collect();
+    let npub = PubKey::from_hex(&ada).expect("a key").to_npub();
+    assert_eq!(rows.len(), 3, "{table}");
+    assert_eq!(rows[1], ["Ada", &npub, "-", "listed", "in", "policy.authors"]);
+    assert!(rows[2][0] == "Grace" && rows[2][2].starts_with("20"), "{table}");
+    assert_eq!(rows[2][3..], ["invited", "by", "Ada", &format!("({}..)", &npub[..13])]);
+
+    let status = dir.ok("status --db db").stdout;
+    assert!(
+        status.contains(
+            "read     only members\nwrite    only members\nmembers  2; 1 open invitation\n"
+        ),
+        "{status}"
+    );
+    for (series, value) in [
+        ("zeolite_members", 2),
+        ("zeolite_invitations_open", 1),
+        (r#"zeolite_access{action="read",who="members"}"#, 1),
+        (r#"zeolite_access{action="write",who="everyone"}"#, 0),
+    ] {
+        assert_eq!(relay.metric(series), value, "{series}");
+    }
+}
+
+#[test]
+fn preview_of_a_code_is_limited_as_a_join_is() {
+    let dir = test_dir();
+    dir.write("a.toml", format!("{CONFIG}invites.wrong_codes_per_min = 2"));
+    let relay = dir.serve("db --config a.toml");
+    let code = dir.ok("admin --db db createclaim").stdout.trim().to_owned();
+    let preview = |code: &str| relay.get("/?invitation", &format!("Invite-Code: {code}\r\n"));
+    assert!(preview(&code).contains(r#""state":"open""#));
+    for _ in 0..2 {
+        assert!(preview("a-code-that-nobody-made").ends_with(r#"{"state":"invalid"}"#));
+    }
+    assert!(preview(&code).ends_with(r#"{"state":"unknown"}"#));
+    assert!(join(&relay, 1, &code).starts_with("rate-limited:"));
 }
 
 #[test]

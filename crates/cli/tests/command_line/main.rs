@@ -16,6 +16,7 @@ mod failing_disk;
 mod files;
 mod import;
 mod import_outcomes;
+mod init;
 mod invitations;
 mod kept_ephemerals;
 mod late_logins;

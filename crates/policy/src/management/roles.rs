@@ -16,24 +16,42 @@ const DEFINITION: &str = "ID [LABEL] [DESCRIPTION] [HUE] [ORDER]";
 pub(super) const FIRST_NUMBER: usize = 3;
 
 pub(super) static ROLE_METHODS: [Method; 5] = [
-    method("createrole", DEFINITION, Replicated(RoleId), |state, params| {
-        let id = params.role_id(0)?;
-        let role = params.role()?;
-        state.change_roles(|roles| roles.create(id, role))?;
-        Ok(Done)
-    }),
-    method("editrole", DEFINITION, Replicated(RoleId), |state, params| {
-        let id = params.role_id(0)?;
-        let role = params.role()?;
-        state.change_roles(|roles| roles.edit(id, role))?;
-        Ok(Done)
-    }),
-    method("deleterole", "ID", Replicated(RoleId), |state, params| {
-        let id = params.role_id(0)?;
-        state.change_roles(|roles| roles.delete(&id))?;
-        Ok(Done)
-    }),
-    method("assignrole", "KEY ID", Replicated(Holder), |state, params| {
+    method(
+        "createrole",
+        DEFINITION,
+        "makes a role, which is a label without rights",
+        Replicated(RoleId),
+        |state, params| {
+            let id = params.role_id(0)?;
+            let role = params.role()?;
+            state.change_roles(|roles| roles.create(id, role))?;
+            Ok(Done)
+        },
+    ),
+    method(
+        "editrole",
+        DEFINITION,
+        "replaces all texts and numbers of a role",
+        Replicated(RoleId),
+        |state, params| {
+            let id = params.role_id(0)?;
+            let role = params.role()?;
+            state.change_roles(|roles| roles.edit(id, role))?;
+            Ok(Done)
+        },
+    ),
+    method(
+        "deleterole",
+        "ID",
+        "takes a role from all, and removes it",
+        Replicated(RoleId),
+        |state, params| {
+            let id = params.role_id(0)?;
+            state.change_roles(|roles| roles.delete(&id))?;
+            Ok(Done)
+        },
+    ),
+    method("assignrole", "KEY ID", "gives a key a role", Replicated(Holder), |state, params| {
         let key = params.pubkey()?;
         let id = params.role_id(1)?;
         if state.banned_pubkeys.contains_key(&key) {
@@ -42,12 +60,18 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
         state.change_roles(|roles| roles.assign(key, id))?;
         Ok(Done)
     }),
-    method("unassignrole", "KEY ID", Replicated(Holder), |state, params| {
-        let key = params.pubkey()?;
-        let id = params.role_id(1)?;
-        state.change_roles(|roles| roles.unassign(&key, &id))?;
-        Ok(Done)
-    }),
+    method(
+        "unassignrole",
+        "KEY ID",
+        "takes a role from a key",
+        Replicated(Holder),
+        |state, params| {
+            let key = params.pubkey()?;
+            let id = params.role_id(1)?;
+            state.change_roles(|roles| roles.unassign(&key, &id))?;
+            Ok(Done)
+        },
+    ),
 ];
 
 impl Params<'_> {

@@ -4,13 +4,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use zeolite_proto::PubKey;
 use zeolite_settings::read;
 use zeolite_settings::secrets::{SECRET_KEY, has_secret};
 
-use super::{Admin, Reply};
+use super::{Admin, Reply, links};
 use crate::data_dir::invitations::LedgerTurn;
 use crate::data_dir::invitations::ledger::{
     AsText, Change, Claim, ClaimId, ClaimState, ClaimTerms, Ledger,
@@ -22,9 +21,6 @@ pub(super) const METHODS: [&str; 5] =
     ["createclaim", "listclaims", "deleteclaim", "revokeclaim", "listinvitations"];
 
 const UNKNOWN_CODE: &str = "there is no such invite code; listinvitations shows those there are";
-
-/// What a link escapes of a code (RFC 3986).
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 impl Admin {
     /// `method` is one of [`METHODS`]. `admin` is `None` for the control socket.
@@ -55,7 +51,7 @@ impl Admin {
                 Ok(Reply::bare(open.map(|(terms, ..)| json!(terms.code)).collect()))
             }
             _ => {
-                let only = text(params, 0);
+                let only = text(params, 0).map(|text| code_of(&turn.ledger, text));
                 let claims = self.newest_claims(&turn.ledger);
                 let claims =
                     claims.filter(|it| only.as_ref().is_none_or(|code| *code == it.0.code));
@@ -111,7 +107,7 @@ impl Admin {
         }
         let mut terms = self.invites.new_claim(admin, clock::now_ms());
         let mut result = json!(terms.code);
-        if let Some(code) = text(params, 0) {
+        if let Some(code) = text(params, 0).map(|text| code_of(&turn.ledger, text)) {
             check_chosen(&code)?;
             if turn.ledger.claim(&code).is_some() {
                 return Err("this code exists or has existed; choose another".to_owned());
@@ -148,12 +144,9 @@ impl Admin {
     }
 
     fn claim_entry(&self, terms: &ClaimTerms, claim: &Claim, state: ClaimState) -> Value {
-        // Browsers send no fragment, so the code reaches no log of a proxy.
-        let page = self.invites.url.replacen("ws", "http", 1);
-        let code = utf8_percent_encode(&terms.code, RESERVED);
         let mut entry = json!({
             "claim": terms.code,
-            "link": format!("{}/#invite={code}", page.trim_end_matches('/')),
+            "link": links::link(&self.invites.url, &terms.code),
             "state": state,
             "created_at": terms.at_ms / 1_000,
             "uses": claim.uses(),
@@ -181,8 +174,14 @@ fn text(params: &[Value], at: usize) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
+/// The text, or the code in it if it is a link. A chosen code may look like one.
+pub(super) fn code_of(ledger: &Ledger, text: String) -> String {
+    if ledger.claim(&text).is_some() { text } else { links::code_in(&text).unwrap_or(text) }
+}
+
 fn known_code(ledger: &Ledger, params: &[Value]) -> Result<String, String> {
-    let code = text(params, 0).ok_or("parameter 1 must be an invite code")?;
+    let code =
+        code_of(ledger, text(params, 0).ok_or("parameter 1 must be an invite code or its link")?);
     ledger.claim(&code).ok_or(UNKNOWN_CODE)?;
     Ok(code)
 }

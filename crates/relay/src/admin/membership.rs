@@ -14,6 +14,7 @@ use zeolite_proto::{Kind, Prefix, PubKey, Reason};
 
 use super::Admin;
 use super::action::Action;
+use super::claims::code_of;
 use crate::config::{Config, InvitesConfig};
 use crate::data_dir::invitations::LedgerTurn;
 use crate::data_dir::invitations::ledger::{AsText, Change, ClaimState, ClaimTerms};
@@ -26,13 +27,18 @@ const INVALID_CODE: &str = "that is an invalid invite code";
 pub(super) struct InviteRules {
     pub(super) settings: InvitesConfig,
     admins: BTreeSet<PubKey>,
+    /// Whom the page names for an invitation that was made in the shell.
+    pub(super) operator: Option<PubKey>,
     /// The URL that welcomes and links name.
     pub(super) url: String,
 }
 
 impl InviteRules {
     pub(super) fn new(config: &Config, url: String) -> Self {
-        Self { settings: config.invites.clone(), admins: config.admin.pubkeys.clone(), url }
+        let admins = config.admin.pubkeys.clone();
+        let only_admin = if admins.len() == 1 { admins.first().copied() } else { None };
+        let operator = config.relay.pubkey.or(only_admin);
+        Self { settings: config.invites.clone(), admins, operator, url }
     }
 
     pub(super) fn may_invite(&self, policy: &Policy, key: &PubKey) -> bool {
@@ -91,6 +97,7 @@ impl Admin {
 
     pub(crate) fn join(&self, key: PubKey, code: &str, address: IpAddr) -> OkText {
         let turn = self.app.policy.invitations().turn();
+        let code = &code_of(&turn.ledger, code.to_owned());
         // The same key may have joined while this request waited.
         if let Some(answer) = self.answer_join_at_once(&key, code) {
             return answer;
@@ -148,7 +155,7 @@ impl Admin {
     }
 
     /// A node that is catching up cannot say that a code or a member does not exist.
-    fn check_up_to_date(&self) -> Result<(), Reason> {
+    pub(super) fn check_up_to_date(&self) -> Result<(), Reason> {
         if self.node.as_ref().is_some_and(|node| node.is_catching_up()) {
             return Err(Reason::error("this node is catching up with the others; try again"));
         }

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use zeolite_store::Store;
 
 use super::{Answer, content, empty, text};
+use crate::admin::{Admin, Audience};
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::{
@@ -35,16 +36,24 @@ pub struct Monitor {
     /// The mirrors of `zeolite-mirror`. `/health` shows their states.
     mirrors: Vec<MirrorStatus>,
     node: Option<Arc<Node>>,
+    /// `None` for `zeolite-mirror`.
+    admin: Option<Arc<Admin>>,
 }
 
 impl Monitor {
-    pub(crate) fn of_relay(core: &Core, node: Option<Arc<Node>>) -> Self {
-        Self { node, ..Self::new(&core.app().metrics, Some(core), None) }
+    pub(crate) fn of_relay(core: &Core, node: Option<Arc<Node>>, admin: Arc<Admin>) -> Self {
+        Self { node, admin: Some(admin), ..Self::new(&core.app().metrics, Some(core), None) }
     }
 
     pub fn new(metrics: &Arc<Metrics>, core: Option<&Core>, mirror: Option<MirrorStatus>) -> Self {
         let core = core.map(|core| (Arc::clone(core.app()), core.store().clone()));
-        Self { metrics: Arc::clone(metrics), core, mirrors: Vec::from_iter(mirror), node: None }
+        Self {
+            metrics: Arc::clone(metrics),
+            core,
+            mirrors: Vec::from_iter(mirror),
+            node: None,
+            admin: None,
+        }
     }
 
     /// Has `/health` show these mirrors, one a line.
@@ -138,6 +147,16 @@ impl Monitor {
             let (events, lag) = app.search_progress();
             metrics.search_events.set(events as f64);
             metrics.search_lag_events.set(lag as f64);
+        }
+        if let Some(access) = self.admin.as_ref().map(|admin| admin.access()) {
+            metrics.members.set(access.members as f64);
+            metrics.invitations_open.set(access.open_invitations.unwrap_or(0) as f64);
+            for (action, allowed) in [("read", access.read), ("write", access.write)] {
+                for (audience, who) in Audience::ALL {
+                    let gauge = metrics.gauge(&metrics.access, &[("action", action), ("who", who)]);
+                    gauge.set(f64::from(audience == allowed));
+                }
+            }
         }
         let node = self.node.as_deref();
         metrics.cluster_not_ready.set(f64::from(node.and_then(Node::fault).is_some()));

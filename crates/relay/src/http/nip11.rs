@@ -59,12 +59,14 @@ pub(super) fn document(
         "created_at_upper_limit": limits.created_at_future_s_max,
         "default_limit": query.default_limit,
     });
+    // Jumble and fevela look for invitations and members under `pubkey`, where NIP-43 has `self`.
+    let pubkey = if config.invites.enabled { relay.pubkey.or(own_key) } else { relay.pubkey };
     let document = json!({
         "name": relay.name,
         "description": description(config, relay),
         "banner": relay.banner,
         "icon": relay.icon,
-        "pubkey": relay.pubkey.map(|key| key.to_string()),
+        "pubkey": pubkey,
         "self": own_key,
         "contact": relay.contact,
         "supported_nips": supported_nips(config, rules),
@@ -95,7 +97,9 @@ fn description(config: &Config, relay: &RelayConfig) -> Option<String> {
 /// Says that the relay is private, and how to get in. It names no member.
 pub(super) fn private_notice(config: &Config) -> String {
     let RelayConfig { contact, pubkey, payments_url, .. } = &config.relay;
-    let contact = contact.as_deref().map(|uri| uri.trim_start_matches("mailto:").to_owned());
+    let contact = contact
+        .as_deref()
+        .map(|uri| uri.trim_start_matches("mailto:").trim_start_matches("nostr:").to_owned());
     let operator = contact.or(pubkey.map(|key| key.to_npub()));
     let way_in = match (payments_url, operator) {
         (Some(url), _) => format!("see {url}"),

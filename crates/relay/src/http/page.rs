@@ -174,7 +174,9 @@ fn links(texts: &RelayConfig) -> Vec<(String, String)> {
     let contact = texts.contact.clone();
     let npub = texts.pubkey.map(|key| key.to_npub());
     let links = [
-        contact.map(|uri| (uri.trim_start_matches("mailto:").to_owned(), uri)),
+        contact.map(|uri| {
+            (uri.trim_start_matches("mailto:").trim_start_matches("nostr:").to_owned(), uri)
+        }),
         npub.map(|npub| (format!("{}…{}", &npub[..12], &npub[57..]), format!("nostr:{npub}"))),
         texts.terms_of_service.clone().map(|url| ("Terms of service".to_owned(), url)),
         texts.payments_url.clone().map(|url| ("Payments".to_owned(), url)),

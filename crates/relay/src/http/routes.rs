@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `POST` with the media type of NIP-86 | `admin` |
 //! | the path of the cluster | `cluster` |
+//! | `GET` with the header `Invite-Code` | `admin`, for the page |
 //! | `/metrics`, `/health` | `monitor` |
 //! | WebSocket handshake | `upgrade` |
 //! | `GET` that accepts the information document | `nip11` |
@@ -17,12 +18,13 @@ use std::time::Duration;
 use fastwebsockets::upgrade::is_upgrade_request;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body, Incoming};
-use hyper::header::{self, HeaderMap};
+use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use percent_encoding::percent_decode;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -59,6 +61,9 @@ pub(super) async fn serve(
                     answer_admin(http, address, request).await
                 } else if http.config.cluster.is_on() && request.uri().path() == cluster::PATH {
                     answer_node(http, request).await
+                } else if let Some(code) = previewed_code(http, &request) {
+                    let client = http.config.clients.client_behind(address, request.headers());
+                    answer_preview(http, code, client).await
                 } else {
                     let answer = answer(app, http, address, &mut request, guard, upgrading);
                     if let Some(limit) = send_limit(app, http, address, &request) {
@@ -161,6 +166,27 @@ async fn answer_admin(http: &Arc<HttpState>, peer: IpAddr, request: Request<Inco
     let mut answer = content("application/json", body.into());
     *answer.status_mut() = status;
     with_close(with_cors(answer))
+}
+
+/// The invite code whose state the page asks for. A header keeps it out of the logs of proxies.
+fn previewed_code(http: &HttpState, request: &Request<Incoming>) -> Option<String> {
+    let escaped = request.headers().get("invite-code")?;
+    let is_meant = http.config.invites.enabled
+        && request.method() == Method::GET
+        && http.paths.contain(request.uri().path());
+    is_meant.then(|| percent_decode(escaped.as_bytes()).decode_utf8_lossy().into_owned())
+}
+
+async fn answer_preview(http: &Arc<HttpState>, code: String, client: IpAddr) -> Answer {
+    let state = Arc::clone(http);
+    let preview =
+        tokio::task::spawn_blocking(move || state.admin.preview_invitation(&code, client));
+    let Ok(preview) = preview.await else {
+        return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
+    };
+    let mut answer = content("application/json", preview.to_string().into());
+    answer.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    with_close(answer)
 }
 
 async fn answer_node(http: &Arc<HttpState>, request: Request<Incoming>) -> Answer {

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::HttpState;
+use crate::admin::AccessSummary;
 use crate::mirrors::summary::MirrorSummary;
 use crate::mirrors::{MirrorStatus, upload_warning};
 use crate::server::AppState;
@@ -23,6 +24,9 @@ pub struct RelayStatus {
     /// What leaves a members-only relay through its mirrors.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// `None` from a relay of a release without it.
+    #[serde(default)]
+    pub access: Option<AccessSummary>,
 }
 
 impl HttpState {
@@ -37,6 +41,7 @@ impl HttpState {
             clients: app.registry.len(),
             clients_max: app.registry.connections_max(),
             mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
+            access: Some(self.admin.access()),
             warnings: self.mirrors.iter().filter_map(warning).collect(),
         }
     }

@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
+pub use crate::admin::{AccessSummary, Audience};
 pub use crate::http::status::RelayStatus;
 use crate::ingest::{Upstream, Verification};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};

@@ -205,7 +205,12 @@ fn codes_end_by_deletion_use_and_age() {
     ] {
         assert_eq!(join(&relay, DAVE, code), text);
         let entry = &command(&relay, "listinvitations", json!([code]))[0];
-        let link = format!("http://{}/#invite={}", relay.addr, code.replace(' ', "%20"));
+        let link = format!(
+            "http://{}/?r=ws%3A%2F%2F127.0.0.1%3A{}&c={}",
+            relay.addr,
+            relay.addr.port(),
+            code.replace(' ', "%20")
+        );
         assert_eq!((&entry["state"], &entry["link"]), (&json!(state), &json!(link)));
     }
     assert!(is_member(&relay, BOB));

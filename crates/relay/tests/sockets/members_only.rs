@@ -150,7 +150,7 @@ fn page_and_document_say_how_to_get_in_and_show_nothing_of_the_store() {
     assert_eq!(document["description"], format!("Our garden.\n\n{notice}"));
     assert_eq!(document["limitation"]["auth_required"], true);
     let page = relay.get("/", "");
-    assert!(page.contains(notice) && !page.contains(r#"id="notes-status""#), "{page}");
+    assert!(page.contains(notice) && !page.contains("a secret"), "{page}");
 }
 
 #[test]

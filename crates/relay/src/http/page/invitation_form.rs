@@ -9,9 +9,9 @@ use crate::config::Config;
 const LIFETIMES_S: [u64; 4] = [3_600, 86_400, 7 * 86_400, 30 * 86_400];
 
 pub(super) struct InvitationForm {
-    /// The link of a new code is this URL and a fragment, as in `listinvitations`, which would cost another
+    /// The page makes the link of a new code from this URL, as `listinvitations` does, which would cost another
     /// signature. It is empty if the browser's URL must do.
-    pub(super) page_url: String,
+    pub(super) relay_url: String,
     pub(super) lifetimes: Vec<Lifetime>,
 }
 
@@ -31,11 +31,7 @@ impl InvitationForm {
             text: seconds.map_or_else(|| "Any time".to_owned(), duration),
             is_default: seconds == default_s,
         });
-        let page_url = config
-            .relay
-            .urls
-            .first()
-            .map(|url| format!("{}/", url.trim_end_matches('/').replacen("ws", "http", 1)));
-        Self { page_url: page_url.unwrap_or_default(), lifetimes: lifetimes.collect() }
+        let relay_url = config.relay.urls.first().cloned().unwrap_or_default();
+        Self { relay_url, lifetimes: lifetimes.collect() }
     }
 }

@@ -25,6 +25,7 @@ const COMMON: &str = concat!(
     include_str!("../../../templates/signer.js"),
     include_str!("../../../templates/admin.js"),
     include_str!("../../../templates/notes.js"),
+    include_str!("../../../templates/member.js"),
 );
 
 const INVITATIONS: &str = concat!(

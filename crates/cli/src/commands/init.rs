@@ -1,0 +1,77 @@
+//! `init`: writes the configuration of a public, a private or a personal relay, and says what to do next.
+
+mod answers;
+mod site;
+mod steps;
+mod template;
+
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use tempfile::NamedTempFile;
+use zeolite_relay::config;
+
+use self::answers::{Answers, confirm};
+use self::site::Site;
+use super::{Exit, terminal};
+use crate::args::{InitArgs, Settings};
+
+/// The settings that the new file takes over from flags, variables and the old file.
+const KEPT_SETTINGS: [&str; 3] = ["db", "listen", "clients.trusted_proxies"];
+
+/// The outer error is one of usage, after which nothing was written.
+pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyhow::Result<Exit>> {
+    let is_kept =
+        |pair: &String| KEPT_SETTINGS.contains(&pair.split('=').next().unwrap_or_default().trim());
+    ensure!(
+        settings.set.iter().all(is_kept),
+        "init takes --set only for {}; change other settings in the file afterwards",
+        KEPT_SETTINGS.join(", ")
+    );
+    let site = Site::find(settings)?;
+    let file = site.file.display();
+    let is_replaced = site.file.exists();
+    if is_replaced && !args.force {
+        let question = format!("{file} exists. Replace it, and keep the old one beside it?");
+        ensure!(
+            confirm(&question)?,
+            "{file} exists; name another file with --config, or replace it with --force"
+        );
+    }
+    let answers = Answers::collect(args)?;
+    Ok(write(&site, &template::render(&answers, &site), is_replaced).and_then(|()| {
+        terminal::print(steps::describe(&answers, &site))?;
+        Ok(Exit::Done)
+    }))
+}
+
+/// The file appears whole, and only if a relay would take it.
+fn write(site: &Site, text: &str, is_replaced: bool) -> anyhow::Result<()> {
+    let file = &site.file;
+    let unwritable =
+        || format!("cannot write {}; use sudo, or name another file with --config", file.display());
+    fs::create_dir_all(site.directory()).with_context(unwritable)?;
+    let mut draft = NamedTempFile::new_in(site.directory()).with_context(unwritable)?;
+    draft.write_all(text.as_bytes()).with_context(unwritable)?;
+    config::load_without_environment(Some(draft.path()), &[], &[])?;
+    // The service reads it as another user, and it has no secret.
+    draft.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    draft.as_file().sync_all().with_context(unwritable)?;
+    if is_replaced {
+        let old = free_name(file);
+        fs::copy(file, &old).with_context(unwritable)?;
+        terminal::say(format_args!("the old configuration is in {}", old.display()));
+        draft.persist(file).with_context(unwritable)?;
+    } else {
+        draft.persist_noclobber(file).with_context(unwritable)?;
+    }
+    Ok(())
+}
+
+fn free_name(file: &Path) -> PathBuf {
+    let mut names = (1..).map(|number| file.with_added_extension(format!("old{number}")));
+    names.find(|name| !name.exists()).expect("the numbers have no end")
+}

@@ -1,0 +1,130 @@
+//! The text of the configuration that `init` writes.
+
+use toml::Value;
+
+use super::answers::Answers;
+use super::site::Site;
+use crate::args::RelayPurpose;
+
+pub(super) fn render(answers: &Answers, site: &Site) -> String {
+    let owner = Value::from(answers.owner.to_npub());
+    let (title, own_part) = match answers.purpose {
+        RelayPurpose::Public => ("A public relay: everyone may read and write.", PUBLIC.to_owned()),
+        RelayPurpose::Private => {
+            ("A private relay: only invited members may read and write.", private(&owner))
+        }
+        RelayPurpose::Personal => (
+            "A personal relay: it fills itself, and only you may write.",
+            personal(answers, &owner),
+        ),
+    };
+    let db = Value::from(site.db.to_string_lossy().as_ref());
+    let listen = Value::from(site.listen.to_string());
+    let name = Value::from(answers.name.as_str());
+    let url = Value::from(answers.address.url());
+    let proxies = Value::from(site.trusted_proxies.clone());
+    format!(
+        r#"# {title}
+# `zeolite-relay config --example` explains all settings. After a change, run `reload`.
+
+# The directory with the events, the members and the relay's key. `backup` copies it.
+db = {db}
+# The address to which the reverse proxy connects.
+listen = {listen}
+
+[relay]
+# What people see in their apps and on the relay's page.
+name = {name}
+# description = "For those who grow their own food."
+# How to reach you: an npub or an email address.
+contact = {owner}
+# The public address. Logins and invitations name it.
+urls = [{url}]
+
+[admin]
+# These keys may ban and invite, also on the relay's page.
+pubkeys = [{owner}]
+
+[clients]
+# The reverse proxy, which names the address of each client. Otherwise all share one address.
+trusted_proxies = {proxies}
+# The limits for each address.
+connections_max = 100
+events_per_s = 20
+queries_per_s = 200
+bytes_per_s = "1 MB"
+sent_bytes_per_s = "5 MB"
+
+{own_part}"#
+    )
+}
+
+const PUBLIC: &str = r#"[store]
+# Above this size the oldest events are removed. Keep it well below the size of the disk.
+events_bytes_max = "20 GiB"
+"#;
+
+fn private(owner: &Value) -> String {
+    format!(
+        r#"[policy]
+# Only members may write. These keys need no invitation.
+authors_only = true
+authors = [{owner}]
+
+[auth]
+# Only members may read, after a login. Most apps also send each post to the person's other
+# relays, and upload pictures unencrypted to a public server: that is not private.
+members_only = true
+
+[invites]
+# People join by a link, which `invite` prints.
+enabled = true
+# Lets every member invite, and not only administrators.
+# by_members = true
+
+[live]
+# A signer's answer waits so long for a phone that has switched apps.
+ephemeral_keep_s = 120
+
+[store]
+# Above this size the oldest events are removed. Without it, all stay.
+# events_bytes_max = "20 GiB"
+"#
+    )
+}
+
+fn personal(answers: &Answers, owner: &Value) -> String {
+    let indexers = Value::from(Vec::from_iter(answers.indexer.iter().map(|indexer| indexer.url())));
+    format!(
+        r#"[policy]
+# Only you may write. Others cannot even send you a message here.
+authors_only = true
+authors = [{owner}]
+stranger_events_bytes_max = 0
+
+[auth]
+# Lets only you read, after a login. Otherwise anybody can read the public events.
+# members_only = true
+
+[store]
+# Above this size the oldest events are removed. Without it, all stay.
+# events_bytes_max = "20 GiB"
+
+# Yours stay in any case.
+[[retention]]
+authors = [{owner}]
+
+[[mirror]]
+# These relays provide the relay lists, which lead to everything else.
+urls = {indexers}
+people = [{owner}]
+follows = true
+# Also the notes that these people answer, repost or quote.
+context = true
+# Your mentions and messages, and not those of your follows.
+inboxes = "people"
+# Stores what it collects, although only you may write.
+all_authors = true
+"#
+    )
+}

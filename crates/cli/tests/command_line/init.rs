@@ -1,0 +1,145 @@
+//! `init`, and paths that begin with `~`.
+
+use std::fs::{self, File};
+use std::io::Write;
+
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use zeolite_testkit::{CommandOutput, TestDir};
+
+use crate::support::test_dir;
+
+/// NIP-19's examples.
+const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
+
+fn settings(dir: &TestDir, file: &str) -> toml::Table {
+    let printed = dir.ok(&format!("config --config {file}"));
+    assert_eq!(printed.stderr, "", "it has no warning");
+    printed.stdout.parse().expect("TOML")
+}
+
+/// Runs the program on a terminal at which these lines are typed.
+fn typing(dir: &TestDir, line: &str, typed: &str) -> CommandOutput {
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
+    grantpt(&terminal).and_then(|()| unlockpt(&terminal)).expect("it is ours");
+    let name = ptsname(&terminal, Vec::new()).expect("it has a name");
+    let input = File::open(name.to_str().expect("UTF-8")).expect("its other end");
+    let mut terminal = File::from(terminal);
+    terminal.write_all(typed.as_bytes()).expect("it takes input");
+    CommandOutput::of(dir.command(line).stdin(input))
+}
+
+#[test]
+fn each_purpose_gives_a_whole_configuration_with_limits_and_the_next_steps() {
+    for (purpose, members_write, members_read, last_step) in [
+        ("public", false, false, "status"),
+        ("private", true, true, "invite"),
+        ("personal --from indexer.example", true, false, "status"),
+    ] {
+        let dir = test_dir();
+        let steps =
+            dir.ok(&format!("init {purpose} --domain https://Club.example/ --owner {NPUB}")).stdout;
+        assert!(
+            steps.contains("club.example {\n         reverse_proxy 127.0.0.1:7447\n"),
+            "{steps}"
+        );
+        assert!(
+            steps.ends_with(&format!("relay.toml {last_step}\n"))
+                || steps.contains("installed service"),
+            "{steps}"
+        );
+        let settings = settings(&dir, "relay.toml");
+        assert!(settings["db"].as_str().is_some_and(|db| db.starts_with('/')));
+        assert_eq!(settings["relay"]["urls"][0].as_str(), Some("wss://club.example"));
+        assert_eq!(settings["relay"]["name"].as_str(), Some("club.example"));
+        assert_eq!(settings["admin"]["pubkeys"][0].as_str(), Some(NPUB));
+        assert_eq!(settings["clients"]["trusted_proxies"][0].as_str(), Some("127.0.0.1"));
+        assert_eq!(settings["clients"]["events_per_s"].as_integer(), Some(20));
+        assert_eq!(settings["policy"]["authors_only"].as_bool(), Some(members_write));
+        assert_eq!(settings["auth"]["members_only"].as_bool(), Some(members_read));
+    }
+}
+
+#[test]
+fn file_is_replaced_only_on_request_and_then_keeps_its_store_and_a_copy() {
+    let dir = test_dir();
+    let old = "db = '/srv/events'\nlisten = '127.0.0.1:8000'\n";
+    dir.write("relay.toml", old);
+    let line = format!("init private --domain club.example --owner {NPUB}");
+    let refused = dir.run(&line);
+    assert!(refused.code == 2 && refused.stderr.contains("--force"), "{refused:?}");
+    assert_eq!(typing(&dir, &line, "\n").code, 2);
+    assert_eq!(fs::read_to_string(dir.path("relay.toml")).unwrap(), old);
+
+    assert_eq!(typing(&dir, &line, "y\n").code, 0);
+    assert!(dir.ok(&format!("{line} --force")).stdout.contains("reverse_proxy 127.0.0.1:8000"));
+    assert_eq!(settings(&dir, "relay.toml")["db"].as_str(), Some("/srv/events"));
+    assert_eq!(fs::read_to_string(dir.path("relay.toml.old1")).unwrap(), old);
+    assert!(dir.path("relay.toml.old2").exists());
+}
+
+#[test]
+fn terminal_is_asked_again_after_a_wrong_answer() {
+    let dir = test_dir();
+    let ran = typing(
+        &dir,
+        "init",
+        &format!("secret\nPrivate\nclub.example\n{NSEC}\n{NPUB}\nThe \"Plot\"\n"),
+    );
+    assert_eq!((ran.code, ran.stderr.matches("That does not work").count()), (0, 2), "{ran:?}");
+    assert!(!ran.stderr.contains(&NSEC[5..20]), "{ran:?}");
+    assert_eq!(settings(&dir, "relay.toml")["relay"]["name"].as_str(), Some("The \"Plot\""));
+}
+
+#[test]
+fn wrong_or_missing_flag_is_named_and_nothing_is_written() {
+    let dir = test_dir();
+    for (flags, advice) in [
+        (String::new(), "public, private or personal is missing"),
+        (format!("private --owner {NPUB}"), "--domain is missing"),
+        (format!("private --domain me@club.example --owner {NPUB}"), "--domain: "),
+        (format!("private --domain club.example --owner {NSEC}"), "secret key"),
+        (format!("personal --domain club.example --owner {NPUB}"), "--from is missing"),
+        (format!("public --domain club.example --owner {NPUB} --set log=warn"), "in the file"),
+    ] {
+        let ran = dir.run(&format!("init {flags}"));
+        assert!(ran.code == 2 && ran.stderr.contains(advice), "{flags}: {ran:?}");
+        assert!(!ran.stderr.contains(&NSEC[5..20]) && !dir.path("relay.toml").exists());
+    }
+}
+
+#[test]
+fn container_keeps_its_store_and_trusts_the_host() {
+    let image = include_str!("../../../../scripts/deploy/Containerfile");
+    let variables = image
+        .lines()
+        .find_map(|line| line.strip_prefix("ENV PATH=/bin "))
+        .expect("it sets variables");
+    let dir = test_dir();
+    let mut command = dir.command(&format!("init private --domain club.example --owner {NPUB}"));
+    let ran = CommandOutput::of(
+        command.envs(variables.split(' ').filter_map(|pair| pair.split_once('='))),
+    );
+    assert!(ran.stdout.contains("-e ZEOLITE_CONFIG="), "{ran:?}");
+    let settings = settings(&dir, "relay.toml");
+    assert_eq!(settings["db"].as_str(), Some("/data/relay"));
+    assert_eq!(settings["clients"]["trusted_proxies"][0].as_str(), Some("172.17.0.1"));
+}
+
+#[test]
+fn tilde_is_the_home_directory_unless_a_store_is_below_a_directory_of_that_name() {
+    let dir = test_dir();
+    let at_home = |line: &str| CommandOutput::of(dir.command(line).env("HOME", dir.path("home")));
+    dir.write("empty.ndjson", "");
+    dir.write("a.toml", "db = '~/relay'");
+    assert_eq!(at_home("import --config a.toml empty.ndjson").code, 0);
+    assert!(dir.path("home/relay/data.mdb").exists() && !dir.path("~").exists());
+    dir.write("broken.toml", "db = '~/relay'\nlisen = 1");
+    assert_eq!(at_home("stats --config broken.toml").code, 0);
+    let ran = at_home("config --set log_file=~ada/relay.log");
+    assert!(ran.code == 2 && ran.stderr.contains("write the whole path"), "{ran:?}");
+
+    dir.ok("import --db ./~/old empty.ndjson");
+    let ran = at_home("stats --set db=~/old");
+    assert!(ran.code == 0 && ran.stderr.contains("a directory that is named ~"), "{ran:?}");
+}

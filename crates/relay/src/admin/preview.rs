@@ -1,0 +1,53 @@
+//! What the page may tell the holder of an invite code before they sign anything.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+use zeolite_proto::{Filter, PubKey, profile_name};
+use zeolite_store::{Scan, SliceBudget};
+
+use super::Admin;
+use crate::data_dir::invitations::ledger::ClaimState;
+use crate::system::clock;
+
+impl Admin {
+    /// `state` is `open`, `expired`, `used`, `invalid`, or `unknown` if the relay does not say now. An open
+    /// invitation has the `inviter` and their `name`, where those are known. Blocks.
+    ///
+    /// A wrong code counts against the same limit as in a request to join.
+    pub(crate) fn preview_invitation(&self, code: &str, address: IpAddr) -> Value {
+        let turn = self.app.policy.invitations().turn();
+        if !self.app.wrong_codes.has_room(address) {
+            return json!({ "state": "unknown" });
+        }
+        let Some((terms, claim)) = turn.ledger.claim(code) else {
+            self.app.wrong_codes.pay(address);
+            let is_certain = self.check_up_to_date().is_ok();
+            return json!({ "state": if is_certain { "invalid" } else { "unknown" } });
+        };
+        let policy = self.app.policy.current();
+        let state = claim.state(clock::now_ms(), |key| self.invites.may_invite(&policy, key));
+        let inviter = terms.inviter().or(self.invites.operator);
+        drop(turn);
+        match state {
+            ClaimState::Open => {
+                let name = inviter.and_then(|key| self.name_of(key));
+                json!({ "state": state, "inviter": inviter, "name": name })
+            }
+            ClaimState::Expired | ClaimState::Used => json!({ "state": state }),
+            ClaimState::Deleted | ClaimState::Revoked | ClaimState::Orphaned => {
+                json!({ "state": "invalid" })
+            }
+        }
+    }
+
+    fn name_of(&self, key: PubKey) -> Option<String> {
+        let mut name = None;
+        let mut scan = Scan::of_everything(&self.store, &[Filter::new().authors([key]).kinds([0])]);
+        let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, profile| {
+            name = profile_name(&profile.content());
+            false
+        });
+        scanned.ok().and(name)
+    }
+}
