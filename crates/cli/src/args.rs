@@ -4,6 +4,7 @@ mod admin_help;
 mod membership;
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -11,10 +12,15 @@ use self::admin_help::admin_help;
 use self::membership::{INIT_HELP, INVITE_HELP};
 pub use self::membership::{InitArgs, InviteArgs, RelayPurpose};
 
+/// What `--version` prints after the name of either program.
+pub(crate) static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{} (store format {})", env!("CARGO_PKG_VERSION"), zeolite_store::FORMAT_VERSION)
+});
+
 #[derive(Debug, Parser)]
 #[command(
     name = "zeolite-relay",
-    version,
+    version = VERSION.as_str(),
     about = "A Nostr relay that stores in one directory and needs no configuration.",
     after_long_help = EXAMPLES,
     after_help = "Without a command it serves. See --help for examples and exit codes.",

@@ -14,7 +14,7 @@ use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read};
 #[derive(Debug, Parser)]
 #[command(
     name = "zeolite-mirror",
-    version,
+    version = crate::args::VERSION.as_str(),
     about = "Keeps a store or a relay equal to other relays, or collects the events of people.",
     after_long_help = HELP.trim_end(),
     after_help = "See --help for examples and exit codes.",

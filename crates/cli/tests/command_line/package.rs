@@ -1,7 +1,8 @@
-//! The script that the Debian package runs after it is installed.
+//! What packages rely on: the version, and the script that runs after an installation.
 
 use std::fs;
 
+use zeolite_store::FORMAT_VERSION;
 use zeolite_testkit::CommandOutput;
 
 use crate::policy_program::write_with_mode;
@@ -25,4 +26,11 @@ fn newer_package_leaves_running_services_alone() {
     let calls = fs::read_to_string(dir.path("calls")).unwrap();
     assert!(calls.contains("systemctl daemon-reload"), "{calls}");
     assert!(!calls.contains("zeolitectl") && !calls.contains("start"), "{calls}");
+}
+
+#[test]
+fn version_names_the_format_of_the_store() {
+    let expected =
+        format!("zeolite-relay {} (store format {FORMAT_VERSION})\n", env!("CARGO_PKG_VERSION"));
+    assert_eq!(test_dir().ok("--version").stdout, expected);
 }

@@ -34,6 +34,9 @@ const CORRECTED: &[(&str, &str)] = &[
     ("exit zeolite-relay import broken.ndjson: 0", "exit zeolite-relay import broken.ndjson: 1"),
 ];
 
+/// NIP-11 wants a URL there. Releases gave a name, or a URL that did not exist.
+const NEEDS_REPOSITORY: &str = "member NIP-11: .software";
+
 fn corrected(line: &str) -> &str {
     CORRECTED.iter().find(|(wrong, _)| *wrong == line).map_or(line, |(_, right)| right)
 }
@@ -41,12 +44,16 @@ fn corrected(line: &str) -> &str {
 #[test]
 fn nothing_that_a_release_offered_has_vanished() {
     let today = observe::interface(TODAY, JUSTFILE);
+    let is_excused =
+        |line: &str| line == NEEDS_REPOSITORY && env!("CARGO_PKG_REPOSITORY").is_empty();
     let mut vanished = Vec::new();
     let mut unused: BTreeSet<_> = GONE.iter().map(|gone| gone.ending).collect();
     for release in releases() {
         let name = release.file_name().unwrap().display();
         let lines = read(&release.join("interface.txt"));
-        for line in lines.lines().map(corrected).filter(|line| !today.contains(*line)) {
+        for line in
+            lines.lines().map(corrected).filter(|line| !today.contains(*line) && !is_excused(line))
+        {
             match GONE.iter().find(|gone| line.ends_with(gone.ending)) {
                 Some(gone) if release.ends_with(FIRST_RELEASE) => _ = unused.remove(gone.ending),
                 _ => vanished.push(format!("{name}: {line}")),

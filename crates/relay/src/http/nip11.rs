@@ -9,9 +9,8 @@ use zeolite_proto::{Kind, PubKey};
 
 use crate::config::{Config, Fee, FeePurpose, RelayConfig};
 
-/// NIP-11 asks for the URL of the project. While `Cargo.toml` has none, its name stands in.
-const SOFTWARE: &str =
-    if env!("CARGO_PKG_REPOSITORY").is_empty() { "zeolite" } else { env!("CARGO_PKG_REPOSITORY") };
+/// NIP-11 asks for the URL of the project, which `Cargo.toml` may lack.
+const SOFTWARE: &str = env!("CARGO_PKG_REPOSITORY");
 
 /// NIPs that are supported with every configuration.
 const SUPPORTED_NIPS: [u16; 10] = [1, 2, 9, 11, 40, 42, 45, 62, 70, 91];
@@ -70,7 +69,7 @@ pub(super) fn document(
         "self": own_key,
         "contact": relay.contact,
         "supported_nips": supported_nips(config, rules),
-        "software": SOFTWARE,
+        "software": (!SOFTWARE.is_empty()).then_some(SOFTWARE),
         "version": env!("CARGO_PKG_VERSION"),
         "limitation": without_nulls(limitation),
         "terms_of_service": relay.terms_of_service,

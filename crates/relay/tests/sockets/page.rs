@@ -48,10 +48,10 @@ fn rules_are_described_in_sentences() {
 fn project_is_linked_only_if_the_manifest_names_a_repository() {
     let relay = relay(|_| {});
     let (software, footer) = match env!("CARGO_PKG_REPOSITORY") {
-        "" => ("zeolite", "zeolite".to_owned()),
-        url => (url, format!("<a href=\"{url}\">zeolite</a>")),
+        "" => (None, "zeolite".to_owned()),
+        url => (Some(url), format!("<a href=\"{url}\">zeolite</a>")),
     };
-    assert_eq!(relay.document()["software"], software);
+    assert_eq!(relay.document()["software"].as_str(), software);
     check_page(&relay, &[&format!("\">{footer} {}</footer>", env!("CARGO_PKG_VERSION"))]);
 }
 
