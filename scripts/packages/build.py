@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""Pack a built zeolite-relay into a Python wheel and an npm package, and print their paths.
+"""Pack the built programs into a Python wheel and npm packages, and print their paths.
 
-It needs Python 3.11 and binutils. For a program of another processor, name its strip in the
-variable STRIP. The same program and sources give the same bytes.
+npm gets one package for the platform of the programs, and one that depends on those of all
+platforms in the folder of --out. So build all platforms into one folder.
+
+It needs Python 3.11, Cargo and binutils. For programs of another processor, name its strip in the
+variable STRIP. The same programs and sources give the same bytes.
 """
 
 import argparse
@@ -19,12 +22,16 @@ import tarfile
 import tempfile
 import tomllib
 import zipfile
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from notices import FILE_NAME as NOTICES_FILE
+from notices import notices
 from platforms import PackagingError, Platform, platform_of, run_tool
 
 NAME = "zeolite-relay"
+PROGRAMS = (NAME, "zeolite-mirror")
 MODULE = "zeolite_relay"
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -53,6 +60,14 @@ class File:
     mode: int = 0o644
 
 
+@dataclass(frozen=True)
+class Build:
+    platform: Platform
+    # The content of each program, by its name.
+    programs: dict[str, bytes]
+    notices: str
+
+
 def read_project() -> Project:
     workspace = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["workspace"]["package"]
     relay = tomllib.loads((ROOT / "crates/relay/Cargo.toml").read_text("utf-8"))["package"]
@@ -67,6 +82,14 @@ def read_project() -> Project:
 def licences(folder: str) -> list[File]:
     paths = sorted(ROOT.glob("LICENSE-*"))
     return [File(f"{folder}/{path.name}", path.read_bytes()) for path in paths]
+
+
+def third_party_notices(folder: str, build: Build) -> File:
+    return File(f"{folder}/{NOTICES_FILE}", build.notices.encode())
+
+
+def program_files(folder: str, build: Build) -> list[File]:
+    return [File(f"{folder}/{name}", content, 0o755) for name, content in build.programs.items()]
 
 
 def stripped(program: Path) -> bytes:
@@ -95,12 +118,12 @@ def record_line(file: File) -> str:
     return f"{file.path},sha256={digest.decode()},{len(file.content)}"
 
 
-def write_wheel(project: Project, platform: Platform, program: bytes, out: Path) -> Path:
+def write_wheel(project: Project, build: Build, out: Path) -> Path:
     version = python_version(project.version)
     stem = f"{MODULE}-{version}"
-    tag = f"py3-none-{platform.wheel_tag}"
+    tag = f"py3-none-{build.platform.wheel_tag}"
     info = f"{stem}.dist-info"
-    texts = licences(f"{info}/licenses")
+    texts = [*licences(f"{info}/licenses"), third_party_notices(f"{info}/licenses", build)]
     metadata = [
         "Metadata-Version: 2.4",
         f"Name: {NAME}",
@@ -116,8 +139,8 @@ def write_wheel(project: Project, platform: Platform, program: bytes, out: Path)
     files = [
         File(f"{MODULE}/__init__.py", (HERE / "python" / MODULE / "__init__.py").read_bytes()),
         File(f"{MODULE}/py.typed", b""),
-        # pip puts the program itself on PATH, so no wrapper stands between it and a signal.
-        File(f"{stem}.data/scripts/{NAME}", program, 0o755),
+        # pip puts the programs themselves on PATH, so no wrapper stands between them and a signal.
+        *program_files(f"{stem}.data/scripts", build),
         *texts,
         text_file(f"{info}/METADATA", metadata),
         text_file(f"{info}/WHEEL", wheel),
@@ -134,30 +157,50 @@ def write_wheel(project: Project, platform: Platform, program: bytes, out: Path)
     return path
 
 
-def write_npm_package(project: Project, platform: Platform, program: bytes, out: Path) -> Path:
-    manifest = {
+def write_npm_platform(project: Project, build: Build, out: Path) -> Path:
+    fields = {"name": f"{NAME}-{build.platform.npm_suffix}", **build.platform.npm_fields}
+    files = [*program_files("package/bin", build), third_party_notices("package", build)]
+    return write_npm_package(project, fields, files, out)
+
+
+def write_npm_launcher(project: Project, out: Path) -> Path:
+    """Name only the platforms that were built: anybody could publish under the other names."""
+    ending = f"-{project.version}.tgz"
+    built = sorted(path.name.removesuffix(ending) for path in out.glob(f"{NAME}-*{ending}"))
+    fields = {
         "name": NAME,
+        "bin": {name: f"bin/{name}" for name in PROGRAMS},
+        "main": "index.cjs",
+        "types": "types.d.ts",
+        "optionalDependencies": dict.fromkeys(built, project.version),
+    }
+    launcher = (HERE / "npm/launch.sh").read_text("utf-8")
+    files = [
+        File("package/index.cjs", (HERE / "npm/index.cjs").read_bytes()),
+        File("package/types.d.ts", (HERE / "npm/types.d.ts").read_bytes()),
+        *(File(f"package/bin/{name}", launcher.encode(), 0o755) for name in PROGRAMS),
+    ]
+    return write_npm_package(project, fields, files, out)
+
+
+def write_npm_package(
+    project: Project, fields: Mapping[str, object], content: list[File], out: Path
+) -> Path:
+    manifest = {
+        **fields,
         "version": project.version,
         "description": project.description,
         "license": project.license,
-        # npm links to the program itself, as pip installs it.
-        "bin": {NAME: f"bin/{NAME}"},
-        "main": "index.cjs",
-        "types": "types.d.ts",
-        **platform.npm_fields,
     }
     if project.repository:
         manifest["repository"] = project.repository
     files = [
         text_file("package/package.json", [json.dumps(manifest, indent=2)]),
-        File("package/index.cjs", (HERE / "npm/index.cjs").read_bytes()),
-        File("package/types.d.ts", (HERE / "npm/types.d.ts").read_bytes()),
-        File(f"package/bin/{NAME}", program, 0o755),
+        *content,
         *licences("package"),
     ]
 
-    system = "-".join(platform.npm_fields["os"] + platform.npm_fields["cpu"])
-    path = out / f"{NAME}-{project.version}-{system}.tgz"
+    path = out / f"{fields['name']}-{project.version}.tgz"
     with (
         gzip.GzipFile(path, "wb", COMPRESSION_LEVEL, mtime=0) as compressed,
         tarfile.TarFile(fileobj=compressed, mode="w") as archive,
@@ -172,16 +215,21 @@ def write_npm_package(project: Project, platform: Platform, program: bytes, out:
 
 
 def build(programs: Path, out: Path) -> list[Path]:
-    path = programs / NAME
-    if not path.is_file():
-        raise PackagingError(f"{path} is missing: run `cargo build --release`, or name its folder")
+    paths = [programs / name for name in PROGRAMS]
+    for path in paths:
+        if not path.is_file():
+            advice = "run `cargo build --release`, or name its folder"
+            raise PackagingError(f"{path} is missing: {advice}")
     project = read_project()
-    platform = platform_of(path)
-    program = stripped(path)
+    # The programs may need different versions of the system. Its numbers have equal lengths.
+    platform = max(map(platform_of, paths), key=lambda platform: platform.wheel_tag)
+    contents = {path.name: stripped(path) for path in paths}
+    built = Build(platform, contents, notices(platform.rust_target))
     out.mkdir(parents=True, exist_ok=True)
     return [
-        write_wheel(project, platform, program, out),
-        write_npm_package(project, platform, program, out),
+        write_wheel(project, built, out),
+        write_npm_platform(project, built, out),
+        write_npm_launcher(project, out),
     ]
 
 
@@ -192,7 +240,7 @@ def main() -> None:
         nargs="?",
         type=Path,
         default=ROOT / "target/release",
-        help="the folder of the built program (default: target/release)",
+        help="the folder of the built programs (default: target/release)",
     )
     parser.add_argument(
         "--out",

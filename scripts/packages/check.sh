@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the wheel and the npm package, installs them from their files without Rust on PATH, and runs
+# Builds the wheel and the npm packages, installs them from their files without Rust on PATH, and runs
 # the examples of docs/testing.md. All that it installs is in target/packages-check.
 #
 #   scripts/packages/check.sh [PROGRAMS_DIR]      default: target/release
@@ -46,14 +46,19 @@ is_clean() {
     ! compgen -G "$TMPDIR/zeolite-temporary-*" >/dev/null
 }
 
+check_notices() {
+  grep -q 'OpenLDAP Public License' "$1/THIRD-PARTY-NOTICES.txt" || fail "$1 lacks the licence of LMDB"
+}
+
 check_wheel() {
   cd "$run/pytest"
   local pip=("$run/venv/bin/pip" --quiet --disable-pip-version-check)
   "${pip[@]}" install --no-index "$run"/dist/*.whl
   "${pip[@]}" install --no-compile --requirement requirements.txt
-  local packed=("$run"/dist/*.tgz) version
-  version=$("$run/venv/bin/zeolite-relay" --version)
-  [[ ${packed[0]} == */"${version/ /-}"-* ]] || fail "the program is $version, unlike Cargo.toml; build it again"
+  local version
+  read -r _ version _ < <("$run/venv/bin/zeolite-relay" --version)
+  [ -f "$run/dist/zeolite-relay-$version.tgz" ] || fail "the program is $version, unlike Cargo.toml; build it again"
+  check_notices "$run"/venv/lib/*/site-packages/zeolite_relay-*/licenses
   "$run/venv/bin/pytest" --quiet --rootdir . -p no:cacheprovider
   "$run/venv/bin/pytest" --quiet -p no:cacheprovider "$here/test_build.py"
   is_clean || fail "pytest left a relay or its store"
@@ -62,13 +67,14 @@ check_wheel() {
 check_npm_package() {
   cd "$run/vitest"
   npm install --save-dev --no-package-lock --ignore-scripts --prefer-offline --no-audit --no-fund "$run"/dist/*.tgz
+  check_notices node_modules/zeolite-relay-*-*
   # `--no` keeps npx from asking the registry for a package that is not installed.
   npx --no -- vitest run --testTimeout 60000
   is_clean || fail "vitest left a relay or its store"
 }
 
 check_npx() {
-  local code=0 url
+  local code=0 copies=0 url
   npx --no -- zeolite-relay --temporary --db real 2>/dev/null || code=$?
   [ "$code" = 2 ] || fail "npx ended with $code instead of the program's exit code 2"
 
@@ -76,9 +82,16 @@ check_npx() {
   npx --no -- zeolite-relay --temporary --seed "$run/pytest/seed.jsonl" >"$run/url" &
   local npx=$!
   read -r url <"$run/url" || true
+  local mirror failed=
+  for mirror in "$run/venv/bin/zeolite-mirror" node_modules/.bin/zeolite-mirror; do
+    "$mirror" --from "$url" --db "$run/copy-$copies" --once --json | grep '"stored":1,.*"success":true' >/dev/null ||
+      failed=$mirror
+    copies=$((copies + 1))
+  done
   kill "$npx" || fail "npx did not start the relay"
   wait "$npx" || true
   [[ $url == ws://127.0.0.1:* ]] || fail "npx printed '$url' instead of a URL"
+  [ -z "$failed" ] || fail "$failed has not copied the relay"
   # npx may end before the relay does.
   local deadline=$((SECONDS + 60))
   until is_clean; do
@@ -90,4 +103,4 @@ check_npx() {
 check_wheel
 check_npm_package
 check_npx
-echo "the wheel and the npm package work"
+echo "the wheel and the npm packages work"

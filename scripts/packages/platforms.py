@@ -34,6 +34,17 @@ class Platform:
     # The fields os, cpu and libc of package.json.
     npm_fields: dict[str, list[str]]
 
+    @property
+    def npm_suffix(self) -> str:
+        """The end of its npm package's name, from `process.platform` and `process.arch`."""
+        return "-".join(self.npm_fields["os"] + self.npm_fields["cpu"])
+
+    @property
+    def rust_target(self) -> str:
+        machine = "x86_64" if self.npm_fields["cpu"] == ["x64"] else "aarch64"
+        is_linux = self.npm_fields["os"] == ["linux"]
+        return f"{machine}-unknown-linux-gnu" if is_linux else f"{machine}-apple-darwin"
+
 
 def run_tool(*command: str | Path) -> str:
     """Run a tool of binutils, and return its output."""

@@ -11,11 +11,13 @@ import zipfile
 from dataclasses import replace
 
 import build
+import notices
 import platforms
 import pytest
 
 X86_64_HEADER = bytes(18) + struct.pack("<H", 62)
 LINUX = platforms.Platform("manylinux_2_34_x86_64", {"os": ["linux"], "cpu": ["x64"]})
+BUILD = build.Build(LINUX, {"zeolite-relay": b"x", "zeolite-mirror": b"y"}, "notices")
 
 
 def needs(library):
@@ -63,7 +65,7 @@ def test_versions_are_spelled_for_python():
 
 
 def test_record_lists_every_file_with_its_hash(tmp_path):
-    with zipfile.ZipFile(build.write_wheel(build.read_project(), LINUX, b"x", tmp_path)) as wheel:
+    with zipfile.ZipFile(build.write_wheel(build.read_project(), BUILD, tmp_path)) as wheel:
         *names, record = wheel.namelist()
         *rows, own_row = csv.reader(wheel.read(record).decode().splitlines())
         assert own_row == [record, "", ""]
@@ -77,23 +79,50 @@ def test_record_lists_every_file_with_its_hash(tmp_path):
 @pytest.mark.parametrize("repository", ["", "https://git.example/relay"])
 def test_repository_is_named_only_if_it_is_set(tmp_path, repository):
     project = replace(build.read_project(), repository=repository)
-    with zipfile.ZipFile(build.write_wheel(project, LINUX, b"x", tmp_path)) as wheel:
+    with zipfile.ZipFile(build.write_wheel(project, BUILD, tmp_path)) as wheel:
         metadata = next(wheel.read(it) for it in wheel.namelist() if it.endswith("METADATA"))
-    with tarfile.open(build.write_npm_package(project, LINUX, b"x", tmp_path)) as package:
+    with tarfile.open(build.write_npm_platform(project, BUILD, tmp_path)) as package:
         manifest = json.load(package.extractfile("package/package.json"))
     assert (b"Project-URL" in metadata) == bool(repository)
     assert manifest.get("repository") == (repository or None)
 
 
-@pytest.mark.parametrize("write", [build.write_wheel, build.write_npm_package])
+@pytest.mark.parametrize("write", [build.write_wheel, build.write_npm_platform])
 def test_another_time_and_place_give_the_same_bytes(tmp_path, monkeypatch, write):
-    first = write(build.read_project(), LINUX, b"x", tmp_path)
+    first = write(build.read_project(), BUILD, tmp_path)
     (tmp_path / "other").mkdir()
     monkeypatch.setattr(time, "time", lambda: 2_000_000_000.0)
-    second = write(build.read_project(), LINUX, b"x", tmp_path / "other")
+    second = write(build.read_project(), BUILD, tmp_path / "other")
     assert first.read_bytes() == second.read_bytes()
 
 
 def test_missing_program_is_explained(tmp_path):
     with pytest.raises(platforms.PackagingError, match="cargo build"):
         build.build(tmp_path, tmp_path)
+
+
+def test_launcher_depends_on_the_platforms_that_were_built(tmp_path):
+    project = build.read_project()
+    mac = platforms.Platform("macosx_11_0_arm64", {"os": ["darwin"], "cpu": ["arm64"]})
+    for platform in [LINUX, mac]:
+        build.write_npm_platform(project, replace(BUILD, platform=platform), tmp_path)
+        launcher = build.write_npm_launcher(project, tmp_path)
+    with tarfile.open(launcher) as package:
+        manifest = json.load(package.extractfile("package/package.json"))
+    names = ["zeolite-relay-darwin-arm64", "zeolite-relay-linux-x64"]
+    assert manifest["optionalDependencies"] == dict.fromkeys(names, project.version)
+
+
+def crate(folder, licence):
+    manifest = str(folder / "Cargo.toml")
+    return {"name": "a", "license": licence, "authors": ["Ada <a@b>"], "manifest_path": manifest}
+
+
+def test_crate_without_a_file_gets_the_text_of_its_licence_beside_bundled_ones(tmp_path):
+    (tmp_path / "vendor").mkdir()
+    (tmp_path / "vendor/LICENSE").write_text("bundled")
+    bundled, own = notices.licence_texts(crate(tmp_path, "MIT"))
+    assert bundled == "bundled"
+    assert own.startswith("Copyright (c) Ada\n\nPermission is hereby")
+    with pytest.raises(platforms.PackagingError, match="no text"):
+        notices.licence_texts(crate(tmp_path, "Zlib"))

@@ -1,11 +1,22 @@
-// Finds the program zeolite-relay of this package, and runs it for tests.
+// Finds the program zeolite-relay in the package of this platform, and runs it for tests.
 // CommonJS can be both required and imported.
 
 const { spawn } = require("node:child_process");
 const { once } = require("node:events");
+const process = require("node:process");
 const { createInterface } = require("node:readline");
 
-const program = require.resolve("./bin/zeolite-relay");
+/** @returns {string} */
+function findProgram() {
+  const name = `zeolite-relay-${process.platform}-${process.arch}`;
+  try {
+    return require.resolve(`${name}/bin/zeolite-relay`);
+  } catch (cause) {
+    throw new Error(`the package ${name} is missing; install it too, and do not omit optional dependencies`, { cause });
+  }
+}
+
+const program = findProgram();
 
 /** @type {typeof import("./types").temporaryRelay} */
 async function temporaryRelay(...args) {
