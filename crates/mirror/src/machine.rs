@@ -1,4 +1,4 @@
-//! Decides what a mirror does, without any IO. `docs/architecture.md` shows the parts.
+//! Decides what a mirror does, without any IO. `docs/internals/mirror.md` shows the parts.
 //!
 //! Carry out each [`Effect`] that [`Machine::poll`] returns until it returns `None`. Then wait for the
 //! next [`Input`], pass it to [`Machine::handle`] and poll again. Several inputs may be handled before
@@ -21,6 +21,7 @@
 //! | `claims` | which events other machines are fetching, if it runs in a pool (`visit`) |
 
 mod catch_up;
+mod cause;
 mod claims;
 mod collection;
 mod coverage;
@@ -51,11 +52,12 @@ use std::time::Duration;
 use zeolite_client::RelayLimits;
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, Timestamp};
 
+pub use cause::Cause;
 pub use collection::{Collection, PersonReport, PersonState, UpstreamReport, UpstreamState};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };
-pub use progress::{Cause, Counts, End, Finding, Phase, Progress, Summary};
+pub use progress::{Counts, End, Finding, Phase, Progress, Summary};
 pub use recent_ids::RecentIds;
 pub use record::Record;
 pub(crate) use {claims::Claims, members::short_hash, scope::Selection, span::Span};

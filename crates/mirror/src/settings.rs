@@ -112,7 +112,7 @@ settings! { pub struct Settings {
         ("all", Inboxes::All), ("people", Inboxes::People), ("none", Inboxes::None)]);
     /// Also fetch the notes that collected ones answer, repost or quote, and the profiles of all authors.
     context: bool = false, switch();
-    /// Relays never to call, whatever the lists say; a URL without a path stands for its whole host.
+    /// Relays never to connect to, whatever the lists say; a URL without a path stands for its whole host.
     blocked_relays: Vec<RelayAddress>, list(address());
     /// Put the people's own public events back on their write relays where they are missing.
     restore: bool = false, switch();
@@ -121,7 +121,7 @@ settings! { pub struct Settings {
         ("none", RestoreAnyway::None), ("unread", RestoreAnyway::Unread),
         ("unconfirmed", RestoreAnyway::Unconfirmed), ("shrunk", RestoreAnyway::Shrunk),
         ("all", RestoreAnyway::All)]);
-    /// Also call relays in lists whose addresses are private, loopback or link-local.
+    /// Also connect to relays in lists whose addresses are private, loopback or link-local.
     allow_private: bool = false, switch();
     /// The name in metrics and logs; unless it is given, the first host or "people", with a suffix if that is taken.
     name: String, text_if("1 to 64 letters, digits, dots, dashes, colons and underscores", |text| {

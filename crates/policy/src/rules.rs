@@ -233,7 +233,7 @@ impl Policy {
         matches!(event.kind(), Kind::DELETION | Kind::VANISH) || self.judge_stranger(event).is_ok()
     }
 
-    /// The same policy for a source whose authors need not be members. Bans and all other rules stay.
+    /// A copy of the policy for a source whose authors need not be members. Bans and all other rules stay.
     pub fn without_authors_only(&self) -> Self {
         let rules = Arc::new(Rules { authors_only: false, ..Rules::clone(&self.rules) });
         Self { rules, ..self.clone() }

@@ -1,4 +1,4 @@
-//! The way of each event into the relay, from clients and from mirrors. `docs/architecture.md` shows the
+//! The way of each event into the relay, from clients and from mirrors. `docs/internals/relay.md` shows the
 //! stages.
 //!
 //! A verifier takes what is queued at the moment as one slice. Slices are numbered, and admitted in this

@@ -1,7 +1,7 @@
 //! The metrics at `/metrics`, in Prometheus' text format.
 //!
 //! The table below declares each series once: its help text, field, type and name. A test compares
-//! the table with `docs/monitoring.md`. All series exist from the start, with labels from a fixed
+//! the table with `docs/reference/metrics.md`. All series exist from the start, with labels from a fixed
 //! set, so no client can create one.
 
 pub(crate) mod activity;
@@ -440,10 +440,10 @@ mod tests {
     }
 
     #[test]
-    fn monitoring_page_describes_every_series() {
+    fn reference_lists_every_metric() {
         let rows: String =
             TABLE.iter().map(|(name, help)| format!("| `{name}` |{help} |\n")).collect();
-        let page = include_str!("../../../docs/monitoring.md");
-        assert!(page.contains(&rows), "docs/monitoring.md lacks this table:\n{rows}");
+        let table = format!("| metric | meaning |\n|---|---|\n{rows}");
+        zeolite_testkit::check_tables("docs/reference/metrics.md", &[table]);
     }
 }

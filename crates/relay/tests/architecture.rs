@@ -268,7 +268,11 @@ fn exists(path: &str) -> bool {
 
 #[test]
 fn paths_in_documents_exist() {
-    for document in ["architecture.md", "threat-model.md"] {
+    let internals =
+        ["relay", "mirror", "invariants", "decisions"].map(|name| format!("internals/{name}.md"));
+    for document in
+        internals.iter().map(String::as_str).chain(["architecture.md", "reference/threat-model.md"])
+    {
         let text = read(&crates_dir().join("../docs").join(document));
         let outside_blocks: String = text.split("```").step_by(2).collect();
         let quoted = outside_blocks.split('`').skip(1).step_by(2);

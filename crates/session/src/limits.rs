@@ -24,7 +24,7 @@ settings! { pub struct SessionLimits {
     filter_values_max: usize = 400_000, integer(1, 100_000_000);
     /// Tags of one event.
     // A follow list has one of 73 bytes for each key, so the default message holds 7,177. The work
-    // that `docs/threat-model.md` promises for one event holds up to this number.
+    // that `docs/reference/threat-model.md` promises for one event holds up to this number.
     event_tags_max: usize = 7_200, integer(1, 1_000_000);
     /// Unicode characters in the content of one event.
     // Half of the default message, so that text which doubles in JSON still fits.

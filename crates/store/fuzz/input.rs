@@ -5,7 +5,7 @@ use zeolite_proto::{EventParser, Timestamp, Verified};
 use zeolite_store::{Admitted, Committer, Durability, Options, Work, open};
 use zeolite_testkit::Factory;
 
-/// The most steps of one call, as `docs/threat-model.md` promises them.
+/// The most steps of one call, as `docs/reference/threat-model.md` promises them.
 const ADMITTER_MAX: Steps = Steps { lookups: 8_192, keys: 8_192, tags: 32_768, rows: 0 };
 const COMMITTER_MAX: Steps = Steps { lookups: 0, keys: 65_536, tags: 0, rows: 4_096 };
 

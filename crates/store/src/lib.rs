@@ -30,7 +30,7 @@
 //! | `writer` | drives both |
 //! | `maintenance` | check, statistics, copies, and saving a damaged store |
 //!
-//! The bytes on disk are described in `docs/store-format.md`.
+//! The bytes on disk are described in `docs/internals/store-format.md`.
 
 mod archive;
 mod deletion;

@@ -1,4 +1,4 @@
-//! The LMDB tables, listed once. `docs/store-format.md` says how to add one.
+//! The LMDB tables, listed once. `docs/internals/store-format.md` says how to add one.
 //!
 //! Opening for writing creates the tables that are missing; a reader of an older format goes without
 //! them. Copies hold all tables, `stats` lists all of them, and `check` looks at the form of every
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_every_table() {
-        let page = include_str!("../../../docs/store-format.md");
+        let page = include_str!("../../../docs/internals/store-format.md");
         for name in NAMES {
             assert!(page.contains(&format!("\n| `{name}` |")), "{name} has no row");
         }

@@ -29,7 +29,7 @@ pub enum RelayPurpose {
     Public,
     /// Only invited members may read and write
     Private,
-    /// It collects your events and those of your follows, and only you may write
+    /// The relay collects your events and those of your follows, and only you may write
     Personal,
 }
 

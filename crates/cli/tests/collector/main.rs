@@ -16,11 +16,13 @@ mod support;
 #[path = "../mirror/tcp_server.rs"]
 mod tcp_server;
 
+// The guides need the same relays and people, and a program of their own would take long to link.
+#[path = "../guides/mod.rs"]
+mod guides;
+
 mod collector;
 mod context;
 mod guards;
-mod guide;
-mod guides;
 mod history;
 mod live;
 mod people;

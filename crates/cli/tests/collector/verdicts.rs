@@ -9,7 +9,7 @@ use crate::people::{ALICE, BOB, People, STRANGER};
 use crate::support::finding;
 use crate::upstream::{Fault, Upstream, bad_gateway, dead_server};
 
-/// It takes a payment before it lets anybody read.
+/// A relay that takes a payment before it lets anybody read.
 fn paid_relay() -> FakeRelay {
     let why = Some("restricted: this is a paid relay");
     FakeRelay::start(Behaviour { closed: why, neg_error: why, ..Behaviour::default() })

@@ -55,6 +55,9 @@ fn each_purpose_gives_a_whole_configuration_with_limits_and_the_next_steps() {
         assert_eq!(settings["admin"]["pubkeys"][0].as_str(), Some(NPUB));
         assert_eq!(settings["clients"]["trusted_proxies"][0].as_str(), Some("127.0.0.1"));
         assert_eq!(settings["clients"]["events_per_s"].as_integer(), Some(20));
+        assert_eq!(settings["clients"]["sent_bytes_per_s"].as_str(), Some("5 MB"));
+        let has_size = settings["store"]["events_bytes_max"].as_str() != Some("any");
+        assert!(has_size || members_write, "strangers could fill the disk");
         assert_eq!(settings["policy"]["authors_only"].as_bool(), Some(members_write));
         assert_eq!(settings["auth"]["members_only"].as_bool(), Some(members_read));
     }

@@ -10,12 +10,12 @@ const STRFRY_KINDS_MAX: usize = 3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Profile {
-    /// It serves every filter.
+    /// A relay that serves every filter.
     #[default]
     Open,
     /// A khatru that only paying members may read.
     Paid,
-    /// It sends a challenge, and then nothing.
+    /// A relay that sends a challenge, and then nothing.
     Mute,
     /// strfry with `filterValidation`, which takes few filters and few kinds in each.
     StrfryValidating,

@@ -147,7 +147,7 @@ impl Job {
         }
     }
 
-    /// The same for one want, which may be younger than that turn. `None` if the job does not have it.
+    /// The reading of one want, which may be younger than that turn. `None` if the job does not have it.
     pub(super) fn reading_of(&self, want: &Want) -> Option<Reading<'_>> {
         if !self.wants.contains(want) {
             return None;

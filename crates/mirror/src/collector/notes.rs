@@ -50,7 +50,7 @@ pub(super) fn listed_wait_s(count: u32) -> u64 {
     (MINUTE_S << (2 * count.saturating_sub(1).min(10))).min(WAIT_MAX_S)
 }
 
-/// The same for a named upstream, or a write relay of a named person. It doubles from a second to a minute, and then
+/// The wait for a named upstream, or a write relay of a named person, doubles from a second to a minute, and then
 /// is an eighth of the outage.
 fn named_wait_s(count: u32, outage_s: u64) -> u64 {
     (1 << count.min(6)).min(MINUTE_S).max(outage_s / 8).min(WAIT_MAX_S)

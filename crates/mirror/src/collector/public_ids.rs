@@ -1,7 +1,7 @@
 //! The ids of the people's events that a relay has served without a login, in a file beside the store.
 //!
 //! The file is an allow list that only grows. Whatever it lacks, by damage or because another program
-//! has stored the event, is not restored. `docs/store-format.md` has its format.
+//! has stored the event, is not restored. `docs/internals/store-format.md` has its format.
 
 use std::collections::HashSet;
 use std::fs::{self, File, OpenOptions};

@@ -191,11 +191,11 @@ impl Upstream {
         // Only a collector without people has no job that looks up lists.
         let main = self.jobs.get(&Task::Lookup).or_else(|| self.jobs.get(&Task::Collect))?;
         let of_people = self.required.iter().map(|want| self.reading(want, is_once));
-        [self.with_outage(main.reading(), is_once)].into_iter().chain(of_people).find_map(
-            |reading| {
-                if let Reading::Failed(why) = reading { Some(why) } else { None }
-            },
-        )
+        let mut readings = [self.with_outage(main.reading(), is_once)].into_iter().chain(of_people);
+        readings.find_map(|reading| match reading {
+            Reading::Failed(why) => Some(why),
+            Reading::Done | Reading::Waiting => None,
+        })
     }
 
     /// Why it may not be called, or why the latest call has failed.

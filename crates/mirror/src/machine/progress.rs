@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use super::cause::Cause;
 use super::collection::{Collection, UpstreamState};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,89 +108,6 @@ impl Finding {
         advice: &'static str,
     ) -> Self {
         Self { cause, is_failure, count, what, advice }
-    }
-}
-
-/// Why events are missing, or may be. The causes before `Contradicted` make a mirror incomplete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Cause {
-    Login,
-    NoNegentropy,
-    LargeSet,
-    LocalFailure,
-    Refused,
-    IgnoresUntil,
-    Unsteady,
-    EmptyAnswers,
-    DenseSecond,
-    NotAccepted,
-    Contradicted,
-    NotLive,
-    TooLarge,
-    RefusedThere,
-    Withheld,
-    NothingShown,
-    PrivateKinds,
-    NoDeletions,
-    PastNotRead,
-    /// Nothing of a person was restored. This is a failure.
-    NotRestored,
-    HeldBack,
-    UncheckedVersions,
-    /// The upstream refuses some kinds, and serves the others.
-    RefusedKinds,
-    /// Protected events (NIP-70) were not copied.
-    Protected,
-    /// The rules of the local side refuse events.
-    RefusedHere,
-    /// None of a named person's relays was read. This is a failure.
-    PersonUnread,
-    /// A named relay does not answer. This is a failure.
-    RelayUnread,
-    /// None of the relays of some follows was read.
-    FollowsUnread,
-    /// A named person's list of blocked relays is encrypted.
-    BlockListUnread,
-    /// A named person's list has lost most of the entries of an earlier version.
-    ShrunkList,
-}
-
-impl Cause {
-    /// The name in reports and metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Login => "login",
-            Self::NoNegentropy => "no_negentropy",
-            Self::LargeSet => "large_set",
-            Self::LocalFailure => "local_failure",
-            Self::Refused => "refused",
-            Self::IgnoresUntil => "ignores_until",
-            Self::Unsteady => "unsteady",
-            Self::EmptyAnswers => "empty_answers",
-            Self::DenseSecond => "dense_second",
-            Self::NotAccepted => "not_accepted",
-            Self::Contradicted => "contradicted",
-            Self::NotLive => "not_live",
-            Self::TooLarge => "too_large",
-            Self::RefusedThere => "refused_there",
-            Self::Withheld => "withheld",
-            Self::NothingShown => "nothing_shown",
-            Self::PrivateKinds => "private_kinds",
-            Self::NoDeletions => "no_deletions",
-            Self::PastNotRead => "past_not_read",
-            Self::NotRestored => "not_restored",
-            Self::HeldBack => "held_back",
-            Self::UncheckedVersions => "unchecked_versions",
-            Self::RefusedKinds => "refused_kinds",
-            Self::Protected => "protected",
-            Self::RefusedHere => "refused_here",
-            Self::PersonUnread => "person_unread",
-            Self::RelayUnread => "relay_unread",
-            Self::FollowsUnread => "follows_unread",
-            Self::BlockListUnread => "block_list_unread",
-            Self::ShrunkList => "shrunk_list",
-        }
     }
 }
 

@@ -2,9 +2,10 @@
 
 use zeolite_proto::Event;
 
+use super::cause::Cause;
 use super::into_relay::IntoEvent;
 use super::peer::{DownloadEvent, PageEvent, PeerEvent, SessionEvent};
-use super::progress::{Cause, End};
+use super::progress::End;
 use super::strategy::Subject;
 use super::transfers::Origin;
 use super::verdict::Observation;

@@ -4,8 +4,9 @@
 use zeolite_client::prefix;
 
 use super::catch_up::Occasion;
+use super::cause::Cause;
 use super::interface::Effect;
-use super::progress::{Cause, End, Phase, Summary};
+use super::progress::{End, Phase, Summary};
 use super::schedule::Due;
 use super::verdict::{Observation, conclude};
 use super::{ConnectionState, Machine};

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{EventId, Kind};
 
+use super::cause::Cause;
 use super::peer::Flaw;
-use super::progress::{Cause, End, Finding};
+use super::progress::{End, Finding};
 use super::scope::Scope;
 use super::span::Span;
 use super::strategy::Subject;

@@ -1,4 +1,4 @@
-//! The records of mirrors, in a directory beside the store. `docs/store-format.md` has their format.
+//! The records of mirrors, in a directory beside the store. `docs/internals/store-format.md` has their format.
 //!
 //! A record is never trusted beyond what the store holds. It names the store's latest events, so an
 //! older copy of the store or another store is recognised. Whoever removes events that a mirror should

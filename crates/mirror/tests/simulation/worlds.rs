@@ -15,7 +15,7 @@ use crate::store::parse;
 use crate::support::{ids, mirror, once};
 use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 
-/// What `docs/mirroring.md` promises: the requests that are under way, and then five a second.
+/// What `docs/reference/mirror.md` promises: the requests that are under way, and then five a second.
 const REFUSALS_PER_SECOND_MAX: usize = 20;
 
 const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
@@ -139,7 +139,7 @@ fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Even
         && page.all(|event| behaviour.hidden.contains(&event.id()))
 }
 
-/// The cases that `docs/mirroring.md` lists as beyond any client. `wanted` are the upstream's matches.
+/// The cases that `docs/internals/completeness.md` lists as beyond any client. `wanted` are the upstream's matches.
 fn is_undetectable(
     simulator: &Simulator<'_>,
     filter: &Filter,

@@ -1,6 +1,6 @@
 //! The tables of the configuration file, except those that belong to other crates.
 //!
-//! The variables, `config --example` and the list in `docs/configuration.md` come from them as well.
+//! The variables, `config --example` and the list in `docs/reference/settings.md` come from them as well.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -190,24 +190,23 @@ fn the_example_explains_the_defaults() {
     assert!(lines.len() > 90, "{example}");
 }
 
-/// `docs/configuration.md` has a Markdown table for each table of the file.
 #[test]
-fn the_manual_lists_every_setting() {
-    let mut tables: BTreeMap<String, String> = BTreeMap::new();
-    for setting in Config::with_arrays(|_| 1).settings("") {
+fn reference_lists_every_setting() {
+    let mut config = Config::with_arrays(|_| 1);
+    let settings = config.settings("");
+    let row = |setting: &Setting<'_>| {
+        let name = setting.key.replace(".0.", ".");
         let default = match &setting.default {
+            _ if name == "mirror.url" => "this or `mirror.urls`".to_owned(),
             _ if setting.is_required => "required".to_owned(),
             Some(value) => format!("`{value}`"),
             None => "not set".to_owned(),
         };
-        let name = setting.key.replace(".0.", ".");
-        let row = format!("| `{name}` | {default} | {} | {} |\n", setting.accepts, setting.help);
-        tables.entry(setting.table).or_default().push_str(&row);
-    }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
-    let manual = std::fs::read_to_string(path).expect("the manual");
-    for rows in tables.values() {
-        let expected = format!("| key | default | accepts | meaning |\n|---|---|---|---|\n{rows}");
-        assert!(manual.contains(&expected), "put this into docs/configuration.md:\n{expected}");
-    }
+        format!("| `{name}` | {default} | {} | {} |\n", setting.accepts, setting.help)
+    };
+    let tables = settings.chunk_by(|one, other| one.table == other.table).map(|table| {
+        let rows: String = table.iter().map(row).collect();
+        format!("| key | default | accepts | meaning |\n|---|---|---|---|\n{rows}")
+    });
+    zeolite_testkit::check_tables("docs/reference/settings.md", &tables.collect::<Vec<_>>());
 }

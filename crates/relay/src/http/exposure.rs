@@ -65,14 +65,4 @@ mod tests {
         let text = warning(&config, "0.0.0.0:1".parse().unwrap()).unwrap();
         assert!(text.contains("clients.events_per_s") && !text.contains("sent_bytes"), "{text}");
     }
-
-    #[test]
-    fn walkthrough_sets_every_limit() {
-        let page = repository_file("docs/walkthrough.md");
-        let (_, rest) = page.split_once("cat > /etc/zeolite/relay.toml <<'END'\n").unwrap();
-        let config = config(rest.split_once("\nEND\n").unwrap().0);
-        assert_eq!(warning(&config, "0.0.0.0:1".parse().unwrap()), None);
-        assert!(config.clients.sent_bytes_per_s.is_some_and(|rate| rate <= 10_000_000));
-        assert!(config.store.events_bytes_max.is_some());
-    }
 }

@@ -140,7 +140,7 @@ fn page_and_document_say_how_to_get_in_and_show_nothing_of_the_store() {
         (activity, relay.document())
     };
     let before = shown();
-    client_as(&relay, &[ALICE]).publish(&note(ALICE, "a secret"));
+    client_as(&relay, &[ALICE]).publish(&note(ALICE, "the beans are up"));
     let (activity, document) = shown();
     assert_eq!((&activity, &document), (&before.0, &before.1));
     assert_eq!(activity["figures"], json!([]));
@@ -150,7 +150,7 @@ fn page_and_document_say_how_to_get_in_and_show_nothing_of_the_store() {
     assert_eq!(document["description"], format!("Our garden.\n\n{notice}"));
     assert_eq!(document["limitation"]["auth_required"], true);
     let page = relay.get("/", "");
-    assert!(page.contains(notice) && !page.contains("a secret"), "{page}");
+    assert!(page.contains(notice) && !page.contains("the beans are up"), "{page}");
 }
 
 #[test]

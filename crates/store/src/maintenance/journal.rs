@@ -1,5 +1,5 @@
 //! Appends to the journal of removals, which the mirrors of a store create and read.
-//! `docs/store-format.md` has its format.
+//! `docs/internals/store-format.md` has its format.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! Events out of a damaged data file, without LMDB, which trusts what it reads.
 //!
 //! The tree of the log is walked as far as it is sound. For other parts every page of the file is looked at,
-//! as `docs/store-format.md` says. That may bring back events that were removed.
+//! as `docs/internals/store-format.md` says. That may bring back events that were removed.
 
 use std::io;
 use std::ops::{ControlFlow, Range};

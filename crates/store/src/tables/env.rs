@@ -201,7 +201,7 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     // SAFETY: the flags are those of `flags_of` or READ_ONLY; none of them (unlike NO_LOCK or
     // WRITE_MAP) lets safe code break LMDB's isolation.
     unsafe { options.flags(flags) };
-    // SAFETY: the files of a store directory are changed through LMDB only; `docs/store-format.md`
+    // SAFETY: the files of a store directory are changed through LMDB only; `docs/internals/store-format.md`
     // says so to operators. Writers exclude each other by the lock file, and LMDB keeps readers and
     // the writer apart by its own lock file.
     let env = unsafe { options.open(dir)? };

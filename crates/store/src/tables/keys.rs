@@ -83,7 +83,7 @@ impl Family {
         })
     }
 
-    /// Its name, as `docs/store-format.md` has it.
+    /// Its name, as `docs/internals/store-format.md` has it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Id => "id",

@@ -1,4 +1,4 @@
-//! What a quiet store writes. `docs/store-format.md` lists the pages.
+//! What a quiet store writes. `docs/internals/store-format.md` lists the pages.
 
 use zeolite_store::Options;
 use zeolite_testkit::Factory;

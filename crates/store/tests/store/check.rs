@@ -1,6 +1,6 @@
 //! A sound store is clean; each kind of damage is found and named.
 //!
-//! Tables are changed by their bytes, as `docs/store-format.md` describes them.
+//! Tables are changed by their bytes, as `docs/internals/store-format.md` describes them.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 

@@ -84,7 +84,8 @@ mod tests {
 
     #[test]
     fn documentation_lists_the_classes_in_order() {
-        let page = include_str!("../../../../../docs/store-format.md").replace("\n  ", " ");
+        let page =
+            include_str!("../../../../../docs/internals/store-format.md").replace("\n  ", " ");
         assert!(page.contains(&OWN_CLASSES.map(|kind| kind.to_string()).join(", ")));
     }
 }

@@ -1,4 +1,4 @@
-//! The work for one event under the limits of a real relay, as `docs/threat-model.md` promises it.
+//! The work for one event under the limits of a real relay, as `docs/reference/threat-model.md` promises it.
 
 use zeolite_proto::{Timestamp, Verified};
 use zeolite_store::Options;

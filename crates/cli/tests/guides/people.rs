@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use zeolite_proto::PubKey;
 use zeolite_testkit::{eventually, id_of, ids_of, now};
 
-use crate::guide::Guide;
+use super::guide::Guide;
 use crate::people::{ALICE, BOB, People, STRANGER};
 use crate::support::ids_at;
 use crate::tcp_server::TcpServer;

@@ -41,7 +41,7 @@ pub(crate) struct Guide {
     /// The variables that earlier commands have set.
     assignments: String,
     port: u16,
-    /// They stand before the directory, so that they end before it is removed.
+    /// The servers stand before the directory, so that they end before it is removed.
     pub(crate) servers: Vec<RelayProcess>,
     pub(crate) dir: TestDir,
     /// The standard output of the commands so far.

@@ -1,0 +1,5 @@
+//! The commands of the manual's guides, as they are written.
+
+mod guide;
+mod people;
+mod relays;

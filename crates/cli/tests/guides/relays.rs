@@ -1,0 +1,109 @@
+//! The pages on running, copying, moderating, monitoring and backing up a relay.
+
+use serde_json::{Value, json};
+use zeolite_proto::PubKey;
+use zeolite_testkit::{Factory, eventually, free_port, ids_of, now};
+
+use super::guide::Guide;
+use crate::support::{Relay, ids_at, publish};
+
+/// NIP-19's example of a secret key, and its public key.
+const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
+const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+
+const START: &str = "systemctl start zeolite-relay";
+
+/// Notes of this moment by one author.
+fn notes(author: usize, text: &str) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    (0..20).map(|number| factory.note(author, now(), &format!("{text} {number}"))).collect()
+}
+
+fn npub(author: usize) -> String {
+    PubKey::from_hex(&Factory::new(1).pubkey(author)).expect("a key").to_npub()
+}
+
+#[test]
+fn page_on_a_public_relay_works() {
+    let mut factory = Factory::new(1);
+    let profile = factory.draft(2).kind(0).build();
+    let upstream = Relay::start("");
+    publish(&upstream.url, std::slice::from_ref(&profile));
+    let page = include_str!("../../../../docs/walkthrough.md");
+    let (_, spammer) = page.split_once("spammer=").expect("it names a key");
+    let metrics_port = free_port().to_string();
+    let values = [
+        ("npub1..", NPUB),
+        ("wss://upstream.example", &upstream.url),
+        ("7448", &metrics_port),
+        (&spammer[..64], &factory.pubkey(1)),
+    ];
+    let mut guide = Guide::new(page, &values);
+    let mut kept = notes(0, "hello");
+    guide.dir.write_lines("strfry.ndjson", &[kept.clone(), notes(1, "spam")].concat());
+    guide.follow();
+    kept.push(profile);
+    eventually("the spam is gone, and the profile is here", || {
+        ids_at(&guide.servers[0].url) == ids_of(&kept)
+    });
+    guide.run(
+        &format!("curl -sS http://127.0.0.1:{metrics_port}/metrics"),
+        &["zeolite_mirror_live"],
+    );
+}
+
+#[test]
+fn page_on_copying_a_relay_works() {
+    let privileged = format!("[auth]\nprompted = true\nprivileged_pubkeys = ['{NPUB}']");
+    let [source, other, old] = ["", "", &privileged].map(Relay::start);
+    let events = notes(0, "hello");
+    publish(&source.url, &events);
+    let wrap = Factory::new(1).draft(0).kind(1059).tags(json!([["p", "ab".repeat(32)]])).build();
+    publish(&old.url, std::slice::from_ref(&wrap));
+    let values = [
+        ("wss://relay.example", &*source.url),
+        ("wss://other.example", &other.url),
+        ("wss://old.example", &old.url),
+    ];
+    let mut guide = Guide::new(include_str!("../../../../docs/mirroring.md"), &values);
+    guide.dir.write_private("mirror.key", NSEC);
+    guide.follow();
+    let stored = |db: &str| ids_of(&guide.dir.ok(&format!("export --db {db}")).json_lines());
+    assert_eq!(
+        [stored("copy"), stored("recent"), ids_at(&other.url)],
+        [(); 3].map(|()| ids_of(&events))
+    );
+    assert_eq!(stored("new"), ids_of([&wrap]));
+}
+
+#[test]
+fn page_on_moderation_works() {
+    let mut guide =
+        Guide::new(include_str!("../../../../docs/moderation.md"), &[("npub1..", &npub(1))]);
+    guide.run(START, &[]);
+    let url = guide.servers[0].url.clone();
+    let kept = notes(0, "hello");
+    publish(&url, &[kept.clone(), notes(1, "buy"), notes(2, "visit spam.example")].concat());
+    guide.follow();
+    eventually("only the good notes are left", || ids_at(&url) == ids_of(&kept));
+}
+
+#[test]
+fn page_on_monitoring_works() {
+    let mut guide = Guide::new(include_str!("../../../../docs/monitoring.md"), &[]);
+    guide.run(START, &[]);
+    guide.follow();
+    assert_eq!(guide.printed, "ok\n");
+}
+
+#[test]
+fn page_on_backup_and_repair_works() {
+    let mut guide = Guide::new(include_str!("../../../../docs/backup.md"), &[]);
+    guide.run(START, &[]);
+    let [early, late] = [notes(0, "before the backup"), notes(0, "after it")];
+    publish(&guide.servers[0].url, &early);
+    guide.follow_until("Restore");
+    publish(&guide.servers[0].url, &late);
+    guide.follow();
+    assert_eq!(ids_at(&guide.servers[0].url), ids_of(early.iter().chain(&late)));
+}
