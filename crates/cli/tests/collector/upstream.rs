@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
 use serde_json::Value;
@@ -27,6 +28,8 @@ pub(crate) enum Fault {
     NeedsKinds,
     /// A filter for mentions is refused, and one for authors is served.
     RefusesTags,
+    /// Each message to the client takes a millisecond or more.
+    Slow,
 }
 
 /// What the proxy has seen. The test's own requests go past it.
@@ -191,6 +194,9 @@ impl Proxy {
             while let Some(message) = from_relay.next().await {
                 if let Some(mut message) = parse(message?) {
                     self.inspect_answer(&mut message);
+                    if self.fault == Fault::Slow {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
                     to_client.send(Message::text(message.to_string())).await?;
                 }
             }

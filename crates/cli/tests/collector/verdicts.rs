@@ -82,7 +82,8 @@ fn named_relay_is_asked_for_the_named_people_whatever_their_lists_say() {
 fn visit_is_finished_although_it_brings_a_list_without_that_relay() {
     let mut people = People::new();
     let notes = people.notes(ALICE, 3000);
-    let [old_home, new_home] = [Upstream::without_negentropy(), Upstream::start()];
+    let old_home = Upstream::with(Fault::Slow, "[negentropy]\nenabled = false");
+    let new_home = Upstream::start();
     old_home.hold(&notes);
     let index = Upstream::holding(&[people.relay_list(ALICE, &[&old_home])]);
     old_home.hold([&people.relay_list(ALICE, &[&new_home])]);
