@@ -517,3 +517,22 @@ fn endless_page_ends_the_connection() {
     });
     assert!(is_given_up);
 }
+
+/// The upstream cuts an answer before it takes out what it hides, so that no answer shows the limit.
+#[test]
+fn events_behind_hidden_ones_are_not_taken_for_withheld() {
+    for seed in 0..10 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let mut factory = Factory::unsigned(seed);
+        let events: Vec<Event> = (0..46)
+            .map(|age| parse(&factory.draft(0).kind(1).at(WALL - 100 - age).build()))
+            .collect();
+        let hidden = events[1..41].iter().map(|event| event.id()).collect();
+        let behaviour = Behaviour { hidden, results_max: 20, ..Behaviour::default() };
+        let settings = settings(Direction::Down, Mode::Negentropy);
+        let mut simulator = Simulator::new(settings, behaviour, &mut rng);
+        events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        simulator.run(MINUTE);
+        assert_eq!(simulator.stored(), 6, "seed {seed}");
+    }
+}

@@ -17,7 +17,7 @@ use crate::limits::Limits;
 use crate::machine::claims::{Claimant, Status};
 
 /// Ids in a request that few relays cut, and in one that none is expected to cut.
-const RARELY_CUT_IDS: usize = 50;
+const RARELY_CUT_IDS: usize = 20;
 const UNCUT_IDS: usize = 5;
 
 /// Answers with nothing but the control until the ids count as withheld. The second number is for a
