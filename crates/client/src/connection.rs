@@ -71,7 +71,7 @@ enum Ending {
     Dripping,
     #[error(transparent)]
     Protocol(FrameError),
-    #[error("the line has little bandwidth; connecting again with compression")]
+    #[error("the network link has little bandwidth; connecting again with compression")]
     LowBandwidth,
     #[error("a task of the connection failed")]
     Panicked,

@@ -364,7 +364,7 @@ async fn load_notes(records: Option<Records>, name: String, now: Duration) -> No
             Err(error) if error.kind() == ErrorKind::NotFound => return Notes::default(),
             Err(error) => error.to_string(),
         };
-        let what = "a collector cannot use its notes, and calls every relay again";
+        let what = "a collector cannot use its notes, and connects to every relay again";
         tracing::warn!(mirror = %name, why, "{what}");
         Notes::default()
     });

@@ -131,7 +131,7 @@ fn collector_totals(mirror: &MirrorSummary, collector: &CollectorSummary) -> Vec
         mirror.counts_by_state().map(|(state, count)| format!("{count} {state}")).collect();
     let mut relays = format!("relays: {}", counts.join(", "));
     if collector.upstreams_elsewhere > 0 {
-        relays += &format!("; other nodes call {}", collector.upstreams_elsewhere);
+        relays += &format!("; other nodes connect to {}", collector.upstreams_elsewhere);
     }
     if collector.urls_left_out > 0 {
         relays += &format!("; {} left out of lists", collector.urls_left_out);

@@ -137,7 +137,7 @@ impl Connector {
     }
 
     fn forbidden(&self, why: &Forbidden) -> DialError {
-        DialFailure::Forbidden.because(format!("{} is not called: {why}", self.address))
+        DialFailure::Forbidden.because(format!("not connecting to {}: {why}", self.address))
     }
 
     fn host_and_port(&self) -> String {

@@ -68,7 +68,7 @@ impl CollectOptions {
         Self { context, ..self }
     }
 
-    /// Sets relays that are never called, whatever the lists say. A URL without a path stands for its host.
+    /// Sets relays never to connect to, whatever the lists say. A URL without a path stands for its host.
     pub fn blocked_relays(self, urls: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         Self {
             blocked_relays: urls.into_iter().map(|url| url.as_ref().to_owned()).collect(),
@@ -92,7 +92,7 @@ impl CollectOptions {
         Self { once, ..self }
     }
 
-    /// Sets whether relays in lists are called although their addresses are private, loopback or
+    /// Sets whether to connect to relays in lists whose addresses are private, loopback or
     /// link-local. Anybody can write such a list, so leave this off outside tests and closed networks.
     pub fn allow_private(self, allow_private: bool) -> Self {
         Self { allow_private, ..self }

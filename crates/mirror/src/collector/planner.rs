@@ -328,10 +328,10 @@ impl<'a> Planner<'a> {
 
     fn forbid(&self, address: &RelayAddress) -> Option<String> {
         if self.excluded.has(address) {
-            return Some("blocked_relays says never to call it".to_owned());
+            return Some("blocked_relays forbids connecting to it".to_owned());
         }
         if self.blocked.has(address) {
-            return Some("the people's list of kind 10006 says never to call it".to_owned());
+            return Some("the people's list of kind 10006 forbids connecting to it".to_owned());
         }
         let checked = if self.settings.allow_private { Ok(()) } else { check_url(address) };
         checked.err().map(|why| why.to_string())

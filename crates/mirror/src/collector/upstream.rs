@@ -165,7 +165,9 @@ impl Upstream {
         let reading = match (of_job(Task::Collect), of_job(Task::Authors)) {
             (Some(Reading::Failed(_)), Some(second)) => second,
             (Some(first), _) => first,
-            (None, _) => Reading::Failed("the person's list of kind 10006 says never to call it"),
+            (None, _) => {
+                Reading::Failed("the person's list of kind 10006 forbids connecting to it")
+            }
         };
         self.with_outage(reading, is_once)
     }

@@ -127,7 +127,7 @@ pub(super) fn private_addresses(collection: &Collection) -> Option<String> {
     let count = skipped.count() as u64;
     (count > 0).then(|| {
         format!(
-            "note: lists name {} at private addresses, where nothing is called\n  \
+            "note: lists name {} at private addresses, to which the mirror does not connect\n  \
              next: add --allow-private if you trust these lists with your network",
             counted(count, "relay", "relays")
         )
@@ -147,7 +147,7 @@ fn advice(collection: &Collection) -> Vec<String> {
     if upstreams.iter().any(|it| it.state == UpstreamState::Dead && !it.is_named) {
         lines.push(
             "note: a dead relay of a list is left alone for a while, longer after each failure\n  \
-             next: --full calls it at once"
+             next: --full connects to it at once"
                 .to_owned(),
         );
     }

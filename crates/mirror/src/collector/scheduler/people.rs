@@ -147,7 +147,7 @@ impl Scheduler {
         }
         let count = labels.len() as u64;
         let what = format!(
-            "the list of blocked relays (kind 10006) of {} is encrypted and could not be read, so those relays may be called",
+            "the list of blocked relays (kind 10006) of {} is encrypted and could not be read, so the mirror may connect to those relays",
             enumerate(&labels)
         );
         Some(Finding::new(
@@ -155,7 +155,7 @@ impl Scheduler {
             false,
             count,
             what,
-            "name relays never to call with --blocked-relays",
+            "name the relays to avoid with --blocked-relays",
         ))
     }
 }

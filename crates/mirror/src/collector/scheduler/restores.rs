@@ -172,7 +172,7 @@ impl Scheduler {
                 "publish a relay list, or add a relay that has it with --from",
             ),
             Obstacle::Unreachable(relays) => (
-                format!("no write relay can be called: {}", enumerate(relays)),
+                format!("cannot connect to any write relay: {}", enumerate(relays)),
                 "run it again when one is back, or publish a list with other relays",
             ),
             Obstacle::Unread(relays) => (
