@@ -31,7 +31,7 @@ Examples:
   zeolite-bench sync --direction up                      the source runs the command
   zeolite-bench sync --missing 1                         the sink lacks the newest 1 % only
   zeolite-bench sync --mechanism paged                   only without NIP-77
-  zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow line, and with the bytes moved
+  zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow link, and with the bytes moved
   STRFRY_BIN=/path/to/strfry zeolite-bench sync";
 
 const COLLECT_EXAMPLES: &str = "\
@@ -287,10 +287,10 @@ pub struct SyncOptions {
     /// Per cent of the events that the sink lacks, the newest [default: 100; 20 on each side for both]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100))]
     pub missing: Option<u64>,
-    /// Puts a line with this delay between source and sink, and counts the bytes on it
+    /// Puts a network link with this delay between source and sink, and counts the bytes on it
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     pub round_trip_ms: Option<u64>,
-    /// Puts a line with this bandwidth in each direction between them, and counts the bytes on it
+    /// Puts a network link with this bandwidth in each direction between them, and counts the bytes on it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub mbit_per_s: Option<u64>,
 }

@@ -175,7 +175,8 @@ impl<'a> PrivateRelay<'a> {
         Ok(serde_json::from_str(&self.instance.get("/", "application/nostr+json")?)?)
     }
 
-    fn list_row(&self) -> anyhow::Result<Row> {
+    /// Gives the row, and the list that it describes.
+    fn list_row(&self) -> anyhow::Result<(Row, MemberList)> {
         let limit = self.document()?["limitation"]["max_message_length"].as_u64();
         let limit = usize::try_from(limit.context("the relay names no limit for messages")?)?;
         let list = self.await_list()?;
@@ -183,7 +184,7 @@ impl<'a> PrivateRelay<'a> {
             format!("signed list of {} members", count(self.members.len())),
             format!("{} bytes, with {} members", count(list.bytes), count(list.keys.len())),
         );
-        Ok(row.requiring(format!("at most {} bytes", count(limit)), list.bytes <= limit))
+        Ok((row.requiring(format!("at most {} bytes", count(limit)), list.bytes <= limit), list))
     }
 }
 
@@ -220,11 +221,22 @@ pub(crate) fn measure(launcher: &Launcher, args: &MembersArgs) -> anyhow::Result
         rig.circumstances()?,
     );
     table.rows = cost_rows(&relays);
-    for relay in &relays {
-        table.rows.push(relay.list_row()?);
-    }
+    table.rows.extend(list_rows(&relays)?);
+    table.page_columns =
+        vec![format!("{FEW} members"), format!("{} members", count(many)), "ratio".to_owned()];
     let report = table.write(&rig.out, NAME)?;
     Ok((table, report))
+}
+
+fn list_rows([small, large]: &[PrivateRelay<'_>; 2]) -> anyhow::Result<[Row; 2]> {
+    let (small_row, small_list) = small.list_row()?;
+    let (large_row, large_list) = large.list_row()?;
+    let bytes = [count(small_list.bytes), count(large_list.bytes), "-".to_owned()];
+    let keys = [count(small_list.keys.len()), count(large_list.keys.len()), "-".to_owned()];
+    Ok([
+        small_row.shown_in_columns("signed list, bytes", bytes),
+        large_row.shown_in_columns("signed list, members in it", keys),
+    ])
 }
 
 fn cost_rows(relays: &[PrivateRelay<'_>; 2]) -> Vec<Row> {
@@ -232,7 +244,10 @@ fn cost_rows(relays: &[PrivateRelay<'_>; 2]) -> Vec<Row> {
         let [few_ms, many_ms] = relays.each_ref().map(|relay| cost(relay).as_secs_f64() * 1e3);
         let ratio = many_ms / few_ms;
         let result = format!("{ratio:.2}: {} ms to {} ms", number(many_ms, 3), number(few_ms, 3));
-        Row::new(measure, result).aiming_at(format!("at most {RATIO_MAX}"), ratio <= RATIO_MAX)
+        let cells = [number(few_ms, 3), number(many_ms, 3), number(ratio, 2)];
+        Row::new(measure, result)
+            .aiming_at(format!("at most {RATIO_MAX}"), ratio <= RATIO_MAX)
+            .shown_in_columns(format!("{measure}, ms"), cells)
     };
     vec![
         row("login, median", |relay| relay.logins.percentile(50)),

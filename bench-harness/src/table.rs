@@ -1,4 +1,4 @@
-//! The results of a run, each beside its target.
+//! The results of a run. Its report has each beside its target; the page of figures has only numbers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,6 +27,10 @@ pub struct Row {
     pub result: String,
     pub target: String,
     pub verdict: Verdict,
+    /// Its lines on the page of figures, each a name and then one number in a cell. Without them, the page
+    /// has `measure` and `result`.
+    #[serde(default)]
+    page_lines: Option<Vec<Vec<String>>>,
 }
 
 impl Row {
@@ -36,7 +40,28 @@ impl Row {
             result: result.into(),
             target: String::new(),
             verdict: Verdict::None,
+            page_lines: None,
         }
+    }
+
+    /// Adds a line on the page of figures.
+    pub(crate) fn shown_as(self, name: impl Into<String>, value: String) -> Self {
+        self.shown_in_columns(name, [value])
+    }
+
+    pub(crate) fn shown_in_columns(
+        mut self,
+        name: impl Into<String>,
+        values: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let line = [name.into()].into_iter().chain(values).collect();
+        self.page_lines.get_or_insert_default().push(line);
+        self
+    }
+
+    /// Leaves the row off the page of figures.
+    pub(crate) fn only_in_report(self) -> Self {
+        Self { page_lines: Some(Vec::new()), ..self }
     }
 
     pub(crate) fn aiming_at(self, target: impl Into<String>, is_met: bool) -> Self {
@@ -60,6 +85,9 @@ pub struct Table {
     pub rows: Vec<Row>,
     /// A table with a line for each upstream that answers, with its heads. Only the report shows it.
     pub upstreams: Vec<Vec<String>>,
+    /// The heads of the columns of numbers on the page of figures, if there are several.
+    #[serde(default)]
+    pub(crate) page_columns: Vec<String>,
 }
 
 impl Table {
@@ -107,7 +135,28 @@ impl Table {
             let cells = [row.measure.as_str(), &row.result, &row.target, verdict];
             lines.push(cells.map(str::to_owned).to_vec());
         }
-        format!("    {}\n\n{}\n\n{}", self.command, self.about, markdown(&lines, 4).trim_end())
+        self.below_command(&markdown(&lines, 4))
+    }
+
+    /// The table as the page of figures has it.
+    pub(crate) fn page_markdown(&self) -> String {
+        let mut heads = vec!["measure".to_owned()];
+        heads.extend_from_slice(&self.page_columns);
+        if self.page_columns.is_empty() {
+            heads.push("result".to_owned());
+        }
+        let mut lines = vec![heads];
+        for row in &self.rows {
+            match &row.page_lines {
+                Some(own) => lines.extend_from_slice(own),
+                None => lines.push(vec![row.measure.clone(), row.result.clone()]),
+            }
+        }
+        self.below_command(&markdown(&lines, 1))
+    }
+
+    fn below_command(&self, table: &str) -> String {
+        format!("    {}\n\n{}\n\n{}", self.command, self.about, table.trim_end())
     }
 }
 
@@ -132,5 +181,14 @@ mod tests {
         table.rows.push(Row::new("events", "9 of 10").requiring("all", false));
         assert!(table.check().is_err_and(|error| error.to_string().ends_with(": events")));
         assert_eq!(table.markdown().matches("MISSED").count(), 2);
+    }
+
+    #[test]
+    fn page_has_the_numbers_of_a_row_and_no_target() {
+        let time = Row::new("time", "2 s, complete").aiming_at("under 1 s", false);
+        let check = Row::new("check", "passed").only_in_report();
+        let rows = vec![time.shown_as("seconds", "2".to_owned()), check];
+        let page = Table { rows, ..Table::default() }.page_markdown();
+        assert!(page.ends_with("| measure | result |\n|---|---:|\n| seconds | 2 |"), "{page}");
     }
 }

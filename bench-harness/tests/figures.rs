@@ -63,6 +63,24 @@ fn page_has_the_text_of_its_template() {
 }
 
 #[test]
+fn page_has_no_target_and_one_number_in_a_cell() {
+    for word in ["target", "| met |", "MISSED"] {
+        assert!(!PAGE.contains(word), "{word}");
+    }
+    let cells = |line: &'static str| line.split('|').map(str::trim);
+    for table in blocks(PAGE).filter(|block| block.starts_with('|')) {
+        let lines: Vec<&str> = table.lines().collect();
+        for line in &lines[2..] {
+            let numeric = cells(lines[1]).zip(cells(line)).filter(|(rule, _)| rule.ends_with(':'));
+            for (_, cell) in numeric {
+                let digits = cell.trim_end_matches(" %").replace(',', "");
+                assert!(["", "-"].contains(&cell) || digits.parse::<f64>().is_ok(), "{line}");
+            }
+        }
+    }
+}
+
+#[test]
 fn benchmark_folder_has_two_pages_and_their_pictures() {
     let links = PAGE.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
     let mut expected: BTreeSet<&str> = links.filter(|link| link.ends_with(".svg")).collect();
@@ -126,7 +144,7 @@ fn section_about_collecting_is_renewed_alone_unless_a_result_is_wrong() {
             let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
             let changed: Vec<_> = pairs.filter(|(new, old)| new != old).collect();
             assert_eq!(changed.len(), 1);
-            assert!(changed[0].0.contains("| simulate-collect | 7 | 8 | MISSED |"));
+            assert!(changed[0].0.contains("| simulate-collect | 7 |\n"));
         }
     }
 }

@@ -59,7 +59,8 @@ fn costs_and_sizes_are_measured_and_reach_the_page() {
     figures.args(["figures", "--only-members", "--docs"]).arg(rig.path("docs"));
     assert_success(&figures.arg("--from").arg(rig.path("out")).output().unwrap());
     let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-    assert!(page.contains(&format!("| signed list of 300 members | {} |", lists[1].result)));
+    assert!(page.contains("| measure | 100 members | 300 members | ratio |"));
+    assert!(page.contains("| signed list, members in it | 100 | "));
 }
 
 #[test]

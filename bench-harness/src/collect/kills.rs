@@ -73,7 +73,9 @@ pub(super) fn run(rig: &Rig, kills: u32, events: usize) -> anyhow::Result<Row> {
     }
     let result =
         format!("{equal} of {stores} stores have the same {} events", count(expected.len()));
-    let row = Row::new(format!("{kills} kills at random moments, in a small world"), result);
+    let row = Row::new(format!("{kills} kills at random moments, in a small world"), result)
+        .shown_as("kills at random moments", count(kills as usize))
+        .shown_as("stores that differ after them", count(stores - equal));
     Ok(row.requiring("the same final set", is_right && equal == stores))
 }
 

@@ -11,6 +11,7 @@ use zeolite_loadgen::world::{
 
 use super::collector::{Collector, Peaks};
 use crate::bench::Ids;
+use crate::results::number;
 use crate::table::{Row, Table, count, megabytes};
 
 const COPIES_MAX: f64 = 1.2;
@@ -85,13 +86,20 @@ impl Network {
             Copies::of(own.flat_map(|traffic| &traffic.deliveries), Purpose::Stored)
         };
         let by_nip77 = copies(true);
+        let by_pages = copies(false);
         let end = format!("{:.1} s, {}", run.seconds, exit_text(run.is_success));
         table.rows.extend([
-            found_row("reachable events found", &judgement),
-            Row::new("`--once` from all relays", end).requiring("exit code 0", run.is_success),
+            found_row("reachable events found", &judgement)
+                .shown_as("events that can be reached", count(judgement.reachable))
+                .shown_as("of these, missing", count(judgement.missing.len())),
+            Row::new("`--once` from all relays", end)
+                .requiring("exit code 0", run.is_success)
+                .shown_as("first run with `--once`, seconds", number(run.seconds, 1)),
             Row::new("event bytes from NIP-77 upstreams, to distinct bytes", by_nip77.text())
-                .aiming_at(format!("at most {COPIES_MAX}"), by_nip77.ratio() <= COPIES_MAX),
-            Row::new("the same from paged upstreams", copies(false).text()),
+                .aiming_at(format!("at most {COPIES_MAX}"), by_nip77.ratio() <= COPIES_MAX)
+                .shown_as("downloads of each event, by NIP-77", number(by_nip77.ratio(), 2)),
+            Row::new("the same from paged upstreams", by_pages.text())
+                .shown_as("downloads of each event, by pages", number(by_pages.ratio(), 2)),
         ]);
 
         let heads = ["upstream", "what it is", "state", "down", "up", "events", "stored"];
@@ -133,7 +141,9 @@ impl Network {
             megabytes(first.bytes.sent),
             run.seconds,
         );
-        let row = Row::new("bytes of a restart, to those of the first run", result);
+        let row = Row::new("bytes of a restart, to those of the first run", result)
+            .shown_as("second run, seconds", number(run.seconds, 1))
+            .shown_as("second run, % of the first run's bytes", number(percent, 2));
         if !run.is_success {
             return Ok(row.requiring("exit code 0", false));
         }
@@ -161,7 +171,9 @@ impl Network {
         );
         Ok([
             Row::new("events received after one more follow", result)
-                .aiming_at("only that person's", others.is_empty()),
+                .aiming_at("only that person's", others.is_empty())
+                .shown_as("one more follow: events by or about that person", count(own.len()))
+                .shown_as("one more follow: other events downloaded", count(others.len())),
             found_row("reachable events found after it", &self.judge(&collector.stored()?)),
         ])
     }
@@ -209,8 +221,11 @@ impl LivePhase {
     pub(super) fn rows(&self) -> [Row; 2] {
         let stored = format!("{} of {}", self.stored, self.reachable);
         [
-            Row::new("notes published while it follows, stored", stored),
-            Row::new("event bytes of live subscriptions, to distinct bytes", self.copies.text()),
+            Row::new("notes published while it follows, stored", stored)
+                .shown_as("live: notes published", count(self.reachable))
+                .shown_as("live: notes stored at once", count(self.stored)),
+            Row::new("event bytes of live subscriptions, to distinct bytes", self.copies.text())
+                .shown_as("live: downloads of each note", number(self.copies.ratio(), 2)),
         ]
     }
 
@@ -286,5 +301,7 @@ pub(super) fn found_row(measure: &str, judgement: &Judgement) -> Row {
         count(judgement.reachable),
         count(judgement.unwanted.len())
     );
-    Row::new(measure, result).requiring("all, and none unwanted", is_exact(judgement))
+    Row::new(measure, result)
+        .requiring("all, and none unwanted", is_exact(judgement))
+        .only_in_report()
 }

@@ -1,7 +1,7 @@
 //! The time of the collector against that of `strfry sync` from each upstream in turn.
 //!
 //! Only relays with NIP-77 that are neither slow nor rate-limited run, and no meter stands between. strfry
-//! is given the plan, as the fewest filters, and calls no dead relay. The collector starts from the
+//! is given the plan, as the fewest filters, and connects to no dead relay. The collector starts from the
 //! follower's key, and finds the other ports closed.
 
 use std::process::Stdio;
@@ -15,6 +15,7 @@ use super::network::found_row;
 use super::relays::{Quirk, Relays};
 use crate::bench::export_ids;
 use crate::engine::{Installed, Mechanism};
+use crate::results::number;
 use crate::rig::{Rig, STRFRY};
 use crate::table::{Row, count};
 
@@ -61,7 +62,10 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, world: &World) -> anyhow::
     let judgement = world.judge(&stored, &upstreams);
     let is_met = are_complete && judgement.missing.is_empty() && speedup >= SPEEDUP_MIN;
     Ok(vec![
-        Row::new(measure, result).aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met),
+        Row::new(measure, result)
+            .aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met)
+            .shown_as("only the fast relays with NIP-77, seconds", number(ours.seconds, 2))
+            .shown_as("the same by `strfry sync`, seconds", number(peer.seconds, 1)),
         found_row("reachable events found in that run", &judgement),
     ])
 }

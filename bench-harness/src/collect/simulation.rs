@@ -7,6 +7,7 @@ use zeolite_loadgen::world::{Behaviour, Meter, Port, SimulatedRelay, World};
 use super::collector::Collector;
 use super::network::{Network, Upstream};
 use crate::cli::SimulateCollectArgs;
+use crate::results::number;
 use crate::rig::Rig;
 use crate::table::{Row, Table, count, megabytes};
 
@@ -62,12 +63,15 @@ pub(super) fn run(rig: &Rig, args: &SimulateCollectArgs, events: usize) -> anyho
     );
     let open = format!("{} with `--once`, {} live", once.sockets, following.sockets);
     table.rows.extend([
-        Row::new("peak of private memory", memory).aiming_at(
-            format!("under {}", megabytes(PRIVATE_BYTES_MAX)),
-            peaks.private_bytes < PRIVATE_BYTES_MAX,
-        ),
+        Row::new("peak of private memory", memory)
+            .aiming_at(
+                format!("under {}", megabytes(PRIVATE_BYTES_MAX)),
+                peaks.private_bytes < PRIVATE_BYTES_MAX,
+            )
+            .shown_as("peak of private memory, MB", number(peaks.private_bytes as f64 / 1e6, 0)),
         Row::new("peak of open sockets", open)
-            .requiring(format!("at most {sockets}"), peaks.sockets <= sockets as usize),
+            .requiring(format!("at most {sockets}"), peaks.sockets <= sockets as usize)
+            .shown_as("peak of open sockets", count(peaks.sockets)),
     ]);
     Ok(table)
 }

@@ -12,6 +12,7 @@ use zeolite_loadgen::world::{
 use super::EVENTS_PER_AUTHOR;
 use super::collector::{Collector, Finished};
 use super::network::found_row;
+use crate::results::number;
 use crate::rig::Rig;
 use crate::table::{Row, count};
 
@@ -73,13 +74,17 @@ pub(super) fn run(rig: &Rig, events: usize) -> anyhow::Result<Vec<Row>> {
     let idle = first.seconds - first.last_stored_seconds;
     let aim = format!("at most {IDLE_SECONDS_MAX} s");
     Ok(vec![
-        found_row(&format!("{among}: reachable events found"), &judgement),
+        found_row(&format!("{among}: reachable events found"), &judgement)
+            .shown_as("mixed relays: events that can be reached", count(judgement.reachable))
+            .shown_as("mixed relays: of these, missing", count(judgement.missing.len())),
         unread_row(&unread, [&first, &second])?,
         stage.exit_codes(rig, &unread, [&first, &second])?,
         Row::new("time from the last stored event to the end", format!("{idle:.1} s"))
-            .aiming_at(&aim, idle <= IDLE_SECONDS_MAX),
+            .aiming_at(&aim, idle <= IDLE_SECONDS_MAX)
+            .shown_as("mixed relays: seconds from the last event to the end", number(idle, 1)),
         Row::new("time of a second run", format!("{:.1} s", second.seconds))
-            .aiming_at(&aim, second.seconds <= IDLE_SECONDS_MAX),
+            .aiming_at(&aim, second.seconds <= IDLE_SECONDS_MAX)
+            .shown_as("mixed relays: second run, seconds", number(second.seconds, 1)),
     ])
 }
 
@@ -163,7 +168,7 @@ impl Stage {
         let all = runs.len() + cases.len();
         let failing = cases.iter().filter(|(.., is_success)| !is_success).count();
         let result = format!("{right} of {all}, of which {failing} must fail");
-        Ok(Row::new("right exit codes", result).requiring("all", right == all))
+        Ok(Row::new("right exit codes", result).requiring("all", right == all).only_in_report())
     }
 }
 
@@ -186,5 +191,7 @@ fn unread_row(expected: &BTreeSet<PubKey>, runs: [&Finished; 2]) -> anyhow::Resu
     );
     let is_right = !expected.is_empty() && omitted.is_empty() && accused.is_empty();
     Ok(Row::new("unread follows that both runs list", result)
-        .requiring("all, and none wrongly", is_right))
+        .requiring("all, and none wrongly", is_right)
+        .shown_as("mixed relays: follows who cannot be read", count(expected.len()))
+        .shown_as("mixed relays: of these, not reported", count(omitted.len())))
 }

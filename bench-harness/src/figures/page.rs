@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 
 use super::plan::SYNC_SLOW;
-use super::tables::{Measure, Rows, Table, rounded};
+use super::tables::{Measure, Pair, Rows, Table, rounded};
 use super::{OURS, PEER, parts};
 use crate::report::{Group, groups};
 use crate::results::{Results, number};
@@ -12,7 +12,7 @@ use crate::{engine, plot};
 
 pub(super) const TEMPLATE: &str = include_str!("../../figures.md.in");
 
-const ANSWERS: Measure = Measure::more("answers/s", "figures.answers_per_s");
+const ANSWERS: Measure = Measure::more("queries/s", "figures.answers_per_s");
 const ANSWER_CPU: Measure = Measure::less("relay CPU, us", "figures.relay_cpu_us_per_answer");
 const EOSE: Measure = Measure::milliseconds("p50, ms", "latencies.eose.p50_us");
 const READS: [Measure; 3] = [ANSWERS, ANSWER_CPU, EOSE];
@@ -140,7 +140,7 @@ impl<'a> Run<'a> {
             ("fan-out", self.fan_out()?),
             ("broadcast", broadcast.compare(&broadcast.cases(), &[last, delivery_cpu])?),
             ("mirroring", self.mirroring()?),
-            ("slow line", self.slow_line()?),
+            ("slow link", self.slow_link()?),
             ("queries", query.compare_with_mean(&questions, &READS)?),
             ("counts", query.compare(&questions, &[COUNT])?),
             ("compressed", deflate.compare_with_mean(&compressed, &READS)?),
@@ -156,13 +156,16 @@ impl<'a> Run<'a> {
     }
 
     fn summary(&self) -> anyhow::Result<Table> {
-        let ingest = self.rows("ingest");
-        let transfer = self.rows("transfer");
+        let (query, questions) = self.questions("query")?;
+        let copied = Pair::new(
+            self.rows("sync-auto").value(PEER, OURS, RATE)?,
+            self.rows("sync").value(PEER, PEER, RATE)?,
+            RATE,
+        );
         let lines = [
-            ("ingest over 4 sockets, events/s", ingest.pair("4x200 new", RATE)?),
-            ("import, events/s", transfer.pair("import", RATE)?),
-            ("store without the search index, bytes/event", transfer.pair("import", STORE_BYTES)?),
-            ("idle connection, bytes", self.rows("connections").pair("n=15000", IDLE_BYTES)?),
+            ("events that clients publish, a second", self.rows("ingest").pair("4x200 new", RATE)?),
+            ("queries answered, a second", query.mean(&questions, ANSWERS)?),
+            ("events copied from strfry, a second", copied),
         ];
         let mut table = Table::new(["", OURS, PEER, "ratio"], 1);
         for (what, pair) in lines {
@@ -216,7 +219,7 @@ impl<'a> Run<'a> {
         self.pairs(&mechanisms, &measures)
     }
 
-    fn slow_line(&self) -> anyhow::Result<Table> {
+    fn slow_link(&self) -> anyhow::Result<Table> {
         let measures = [
             SECONDS,
             Measure::megabytes("MB down", "figures.down_bytes"),
@@ -227,18 +230,16 @@ impl<'a> Run<'a> {
 
     /// A line for each source and sink of these scenarios, each with the name of its mechanism.
     fn pairs(&self, scenarios: &[(&'a str, &str)], measures: &[Measure]) -> anyhow::Result<Table> {
-        let heads = ["source → sink", "by", "events"].into_iter();
+        let heads = ["source → sink", "by", "events", "missing"].into_iter();
         let mut table = Table::new(heads.chain(measures.iter().map(|measure| measure.head)), 2);
         for (scenario, mechanism) in scenarios {
             let rows = self.rows(scenario);
             ensure!(!rows.groups.is_empty(), "{scenario} was not measured");
             for Group { case: source, engine: sink, .. } in &rows.groups {
                 let arrived = rows.value(source, sink, Measure::more("", "figures.events"))?;
-                let mut events = number(arrived, 0);
-                if let Some(count) = rows.find(source, sink, Measure::less("", "figures.lacking")) {
-                    events += &format!(" (lacks {})", number(count, 0));
-                }
-                let mut cells = vec![format!("{source} → {sink}"), (*mechanism).to_owned(), events];
+                let missing = rows.find(source, sink, Measure::less("", "figures.lacking"));
+                let mut cells = vec![format!("{source} → {sink}"), (*mechanism).to_owned()];
+                cells.extend([number(arrived, 0), number(missing.unwrap_or(0.0), 0)]);
                 for measure in measures {
                     cells.push(rounded(rows.value(source, sink, *measure)?));
                 }

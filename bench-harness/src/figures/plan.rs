@@ -7,7 +7,7 @@ use anyhow::Context;
 use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncOptions};
 use crate::scenario::{self, Scenario};
 
-/// The scenario `sync` over the line of `just bench-sync-slow`.
+/// The scenario `sync` over the network link of `just bench-sync-slow`.
 pub(super) const SYNC_SLOW: &str = "sync-slow";
 const ROUND_TRIP_MS: u64 = 100;
 const MBIT_PER_S: u64 = 20;
@@ -56,7 +56,7 @@ pub(super) fn scenarios() -> anyhow::Result<Vec<Scenario>> {
         let mut scenario = found.with_context(|| format!("no scenario is called {name}"))?.clone();
         if step.scenario == SYNC_SLOW {
             scenario.name = SYNC_SLOW.to_owned();
-            scenario.title = "Mirroring over a slow line".to_owned();
+            scenario.title = "Mirroring over a slow network link".to_owned();
             scenario.summary.clear();
             scenario.plot.clear();
         }

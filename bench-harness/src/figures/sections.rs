@@ -65,7 +65,7 @@ impl Section {
         for &name in self.tables() {
             let Some(table) = Table::read(folder, name)? else { return Ok(None) };
             table.check().context("the documents stay as they are")?;
-            values.push((name, table.markdown()));
+            values.push((name, table.page_markdown()));
         }
         Ok(Some(engine::fill(self.find(TEMPLATE)?, &values)))
     }

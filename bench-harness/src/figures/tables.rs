@@ -51,6 +51,14 @@ pub(super) struct Pair {
 }
 
 impl Pair {
+    pub(super) fn new(ours: f64, peer: f64, measure: Measure) -> Self {
+        let ratio = match measure.better {
+            Better::More => ours / peer,
+            Better::Less => peer / ours,
+        };
+        Self { ours, peer, ratio }
+    }
+
     pub(super) fn cells(self) -> [String; 3] {
         [self.ours, self.peer, self.ratio].map(rounded)
     }
@@ -81,13 +89,7 @@ impl<'a> Rows<'a> {
     }
 
     pub(super) fn pair(&self, case: &str, measure: Measure) -> anyhow::Result<Pair> {
-        let ours = self.value(case, OURS, measure)?;
-        let peer = self.value(case, PEER, measure)?;
-        let ratio = match measure.better {
-            Better::More => ours / peer,
-            Better::Less => peer / ours,
-        };
-        Ok(Pair { ours, peer, ratio })
+        Ok(Pair::new(self.value(case, OURS, measure)?, self.value(case, PEER, measure)?, measure))
     }
 
     /// The geometric means over the cases.

@@ -28,13 +28,12 @@ fn main() {
     let backends: Vec<_> =
         Backend::ALL.into_iter().filter(|backend| backend.is_available()).collect();
     println!(
-        "Time for one signature in us, each by another key, and how many times as fast as \
-         libsecp256k1; fastest of {rounds} rounds. The last back end is the one that this \
-         processor uses.\n"
+        "Time for one signature in us, each by another key; fastest of {rounds} rounds. The last \
+         back end is the one that this processor uses, and the ratio is to it.\n"
     );
     let heads: String = backends.iter().map(|backend| format!(" {} |", name(*backend))).collect();
-    println!("| batch | libsecp256k1 |{heads} saved, us |");
-    println!("|---:|---:|{}---:|", "---:|".repeat(backends.len()));
+    println!("| batch | libsecp256k1 |{heads} ratio | saved, us |");
+    println!("|---:|---:|{}---:|---:|", "---:|".repeat(backends.len()));
     for &len in lens {
         let mut columns = vec![libsecp256k1(&signed)];
         columns.extend(backends.iter().map(|backend| batches(&signed, len, *backend)));
@@ -47,9 +46,9 @@ fn main() {
             }
         }
         let library = best[0];
-        let cells: String =
-            best[1..].iter().map(|us| format!(" {us:.1} ({:.1}) |", library / us)).collect();
-        println!("| {len} | {library:.1} |{cells} {:.1} |", library - best[backends.len()]);
+        let used = best[backends.len()];
+        let cells: String = best.iter().map(|us| format!(" {us:.1} |")).collect();
+        println!("| {len} |{cells} {:.1} | {:.1} |", library / used, library - used);
     }
 }
 

@@ -31,14 +31,15 @@ fn main() {
     let is_short = std::env::args().any(|arg| arg == "--short");
     let cases = if is_short { &CASES[..3] } else { &CASES };
     println!(
-        "Time of initiator + responder for sets of {ITEMS} items in memory, in frames of {} kB; \
+        "Time of the initiator and of the responder for sets of {ITEMS} items in memory, in frames of {} kB; \
          fastest of {ROUNDS} rounds.\n",
         FRAME_BYTES_MAX / 1000
     );
     println!(
-        "| sets | differences | zeolite, ms | negentropy, ms | saved for each difference, us |"
+        "| sets | differences | zeolite, ms: initiator | responder | negentropy, ms: initiator | \
+         responder | saved for each difference, us |"
     );
-    println!("|---|---:|---:|---:|---:|");
+    println!("|---|---:|---:|---:|---:|---:|---:|");
     let mut rng = ChaCha8Rng::seed_from_u64(1);
     let mut all = random_items(&mut rng, ITEMS);
     all.sort_unstable();
@@ -101,7 +102,7 @@ impl Times {
 impl fmt::Display for Times {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
-        write!(f, "{:.2} + {:.2}", ms(self.initiator), ms(self.responder))
+        write!(f, "{:.2} | {:.2}", ms(self.initiator), ms(self.responder))
     }
 }
 
