@@ -147,7 +147,7 @@ fuzz-reconcile:
 fuzz-costs:
     cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs
 
-# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about 45 minutes, needs strfry
+# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about an hour, needs strfry
 [group('more benchmarks')]
 figures *ARGS: build-programs
     target/release/zeolite-bench figures {{ARGS}}

@@ -15,7 +15,7 @@ Examples:
   zeolite-bench run                                everything small, under 10 minutes
   zeolite-bench run fanout ingest --rounds 5       two sets of scenarios, five rounds
   zeolite-bench run query --engine-file mine.toml --engine mine,zeolite
-  zeolite-bench figures                            all that the documents quote, about 45 minutes
+  zeolite-bench figures                            all that the documents quote, about an hour
 
 zeolite must be built (`cargo build --release`). Other relays are found on PATH or by a variable:
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process
@@ -64,7 +64,7 @@ pub(crate) const MEMBERS_ROUNDS: u32 = 20;
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 30 GB of
-disk, and takes about 45 minutes on two cores. The tables of README.md are copied from the page. If a measurement fails,
+disk, and takes about an hour on two cores. The tables of README.md are copied from the page. If a measurement fails,
 the documents stay as they are, and the exit code is 1.
 
 Examples:
