@@ -41,8 +41,14 @@ pub fn now() -> u64 {
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !holds() {
+    loop {
+        let asked = Instant::now();
+        if holds() {
+            return;
+        }
         assert!(start.elapsed() < PATIENCE, "it never came to be: {what}");
-        std::thread::sleep(Duration::from_millis(20));
+        // A check that starts a process would otherwise take a core from what it waits for.
+        let pause = 3 * asked.elapsed();
+        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(150)));
     }
 }

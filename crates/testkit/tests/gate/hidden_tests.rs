@@ -79,6 +79,17 @@ fn no_test_is_ignored() {
 }
 
 #[test]
+fn programs_keep_their_unit_tests_in_their_libraries() {
+    for package in packages() {
+        let in_programs =
+            |place: &String| place.contains("/src/bin/") || place.contains("/src/main.rs");
+        let mut hidden = find_lines(&package.join("src"), marks_a_test);
+        hidden.retain(in_programs);
+        assert!(hidden.is_empty(), "`test = false` of [[bin]] hides these: {hidden:#?}");
+    }
+}
+
+#[test]
 fn library_with_unit_tests_has_them_switched_on() {
     for package in packages() {
         let manifest = read(&package.join("Cargo.toml"));

@@ -1,7 +1,5 @@
 //! The world in which collectors are measured, its oracle and its meter.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
 use std::collections::HashSet;
 use std::net::TcpStream;
 

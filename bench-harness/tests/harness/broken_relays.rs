@@ -1,13 +1,9 @@
 //! A relay that breaks gives an error row with the reason, and the run continues with the others.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use support::{Rig, assert_no_stores, assert_success};
+use crate::support::{Rig, assert_no_stores, assert_success};
 use zeolite_bench::results::Record;
 use zeolite_testkit::skip;
 
@@ -40,7 +36,7 @@ fn broken_relays_are_error_rows_and_the_run_goes_on() {
     let test = test.display();
     rig.engine("exits", "echo no license >&2; exit 7");
     rig.engine("sleeps", "exec sleep 60");
-    let name = "broken_relays_are_error_rows_and_the_run_goes_on";
+    let name = "broken_relays::broken_relays_are_error_rows_and_the_run_goes_on";
     let dies = format!("DYING_RELAY_PORT={{port}} exec {test} --exact {name} --nocapture");
     rig.engine("dies", &dies);
     rig.good_engine("good");
@@ -77,7 +73,8 @@ fn stores_are_filled_over_sockets_without_an_import_command() {
     let rig = Rig::new();
     rig.engine("exits", "echo no room >&2; exit 7");
     let starts = rig.path("starts");
-    let serve = format!("exec {} load null-server --listen 127.0.0.1:{{port}}", support::BENCH);
+    let serve =
+        format!("exec {} load null-server --listen 127.0.0.1:{{port}}", crate::support::BENCH);
     rig.engine("good", &format!("echo up >> {}; {serve}", starts.display()));
     rig.scenario(30, 200, "corpus = { events = 300, import = true }");
     assert_success(&rig.command(&["exits", "good"]).output().unwrap());
@@ -111,7 +108,8 @@ fn absent_relays_are_skipped_by_name() {
 fn a_relay_with_a_memory_limit_runs_in_a_control_group() {
     let rig = Rig::new();
     let groups = rig.path("groups");
-    let serve = format!("exec {} load null-server --listen 127.0.0.1:{{port}}", support::BENCH);
+    let serve =
+        format!("exec {} load null-server --listen 127.0.0.1:{{port}}", crate::support::BENCH);
     rig.engine("good", &format!("cat /proc/self/cgroup > {}; {serve}", groups.display()));
     let corpus = "corpus = { events = 100, import = true, memory_percent = 25 }";
     rig.scenario(30, 200, corpus);
@@ -130,7 +128,8 @@ fn a_relay_with_a_memory_limit_runs_in_a_control_group() {
 fn a_relay_is_killed_and_started_again_while_the_load_goes_on() {
     let rig = Rig::new();
     let starts = rig.path("starts");
-    let serve = format!("exec {} load null-server --listen 127.0.0.1:{{port}}", support::BENCH);
+    let serve =
+        format!("exec {} load null-server --listen 127.0.0.1:{{port}}", crate::support::BENCH);
     rig.engine("good", &format!("echo up >> {}; {serve}", starts.display()));
     rig.scenario(30, 20, "kill_at_s = [0]");
     assert_success(&rig.command(&["good"]).output().unwrap());
@@ -145,7 +144,7 @@ fn report_is_written_again_only_with_all_of_its_scenarios() {
     assert_success(&rig.command(&["exits"]).output().unwrap());
     let page = rig.page();
     std::fs::remove_file(rig.path("out/report.md")).unwrap();
-    let mut report = std::process::Command::new(support::BENCH);
+    let mut report = std::process::Command::new(crate::support::BENCH);
     let refused = report.arg("report").arg(rig.path("out")).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--scenario-file"), "{refused:?}");
     assert_success(&report.arg("--scenario-file").arg(rig.path("tiny.toml")).output().unwrap());

@@ -1,8 +1,6 @@
 //! Checks what docs/architecture.md says about the crates and the relay's modules, from their
 //! manifests and sources.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,14 +1,10 @@
 //! Ctrl-C leaves no process behind, and neither does the death of the harness itself.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use support::{Rig, assert_no_stores};
+use crate::support::{Rig, assert_no_stores};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

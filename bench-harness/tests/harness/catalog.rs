@@ -1,7 +1,5 @@
 //! The engine and scenario files that come along fit each other.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -83,7 +81,7 @@ fn runs_are_chosen_by_set() {
 /// The harness measures relays from outside: it links the load generator and nothing of a relay.
 #[test]
 fn the_harness_links_no_relay() {
-    let manifest: toml::Table = include_str!("../Cargo.toml").parse().unwrap();
+    let manifest: toml::Table = include_str!("../../Cargo.toml").parse().unwrap();
     let dependencies = manifest["dependencies"].as_table().unwrap().keys();
     let ours: Vec<&String> = dependencies.filter(|name| name.starts_with("zeolite-")).collect();
     assert_eq!(ours, ["zeolite-loadgen"]);
@@ -91,7 +89,7 @@ fn the_harness_links_no_relay() {
 
 #[test]
 fn the_documented_example_is_an_engine() {
-    let page = include_str!("../../docs/benchmarks/method.md");
+    let page = include_str!("../../../docs/benchmarks/method.md");
     let example = page.split("```toml").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let engine = Engine::parse(example).unwrap();
     assert!(engine.can_serve(Mechanism::Negentropy));

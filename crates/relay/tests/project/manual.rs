@@ -1,7 +1,5 @@
 //! Checks that the manual has no dead link and no page that a reader cannot reach.
 
-#![allow(missing_docs, reason = "a test crate has no callers")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

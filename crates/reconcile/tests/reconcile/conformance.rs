@@ -1,9 +1,7 @@
 //! Sessions with the negentropy crate, in both roles, over sets of every shape.
 
-mod support;
-
-use support::peers::{Ours, Theirs};
-use support::{Pair, assert_exact, difference, pairs, session};
+use crate::support::peers::{Ours, Theirs};
+use crate::support::{Pair, assert_exact, difference, pairs, session};
 
 /// 0 is no limit; 4096 the least one; the others what relays use.
 const FRAME_LIMITS: [usize; 4] = [0, 4_096, 60_000, 500_000];

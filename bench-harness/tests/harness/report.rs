@@ -1,7 +1,5 @@
 //! The report of fixed data, byte for byte, and what `cmp` says of two folders.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
 use std::fs;
 
 use zeolite_bench::cmp;
@@ -13,8 +11,8 @@ use zeolite_bench::results::{
 use zeolite_bench::scenario::Scenario;
 use zeolite_loadgen::report::{Cost, Latency, Percentile, Report, Status};
 
-const GOLDEN: &str = include_str!("golden/report.md");
-const SCENARIO: &str = include_str!("golden/scenario.toml");
+const GOLDEN: &str = include_str!("../golden/report.md");
+const SCENARIO: &str = include_str!("../golden/scenario.toml");
 
 fn identity(name: &str) -> Identity {
     let profile = "durable".to_owned();

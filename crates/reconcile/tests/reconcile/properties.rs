@@ -1,14 +1,12 @@
 //! Properties that hold for any sets, messages and peers.
 
-mod support;
-
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
+use crate::support::peers::{Ours, limit};
+use crate::support::{assert_exact, session};
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
-use support::peers::{Ours, limit};
-use support::{assert_exact, session};
 use zeolite_reconcile::{
     Body, Bound, Edge, Fingerprint, FrameLimit, Initiator, Ranges, ReconcileError, Response, Set,
     SetItem, SortedSet, Sum, Writer, respond,
@@ -321,8 +319,8 @@ fn a_session_ends_if_the_peer_lists_nothing() {
 fn a_session_ends_if_the_set_changes_at_any_time() {
     use rand::{RngExt, SeedableRng};
     let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(3);
-    let ours = support::random_items(&mut rng, 3_000, 1_000, 50_000);
-    let stable = support::random_items(&mut rng, 3_000, 1_000, 50_000);
+    let ours = crate::support::random_items(&mut rng, 3_000, 1_000, 50_000);
+    let stable = crate::support::random_items(&mut rng, 3_000, 1_000, 50_000);
     let mut changing = stable.clone();
     let set: SortedSet = ours.iter().copied().collect();
     let mut initiator = Initiator::new(limit(4_096));
@@ -333,7 +331,7 @@ fn a_session_ends_if_the_set_changes_at_any_time() {
         let answer = loop {
             // Also between the ranges of one message.
             let time = rng.random_range(1_000..60_000);
-            changing.extend(support::random_items(&mut rng, 1, time, 10));
+            changing.extend(crate::support::random_items(&mut rng, 1, time, 10));
             let other: SortedSet = changing.iter().copied().collect();
             let answer = response.advance(&other, &message, limit(4_096), &mut || true);
             if let Some(answer) = answer.expect("a good message") {

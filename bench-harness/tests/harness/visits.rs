@@ -1,14 +1,10 @@
 //! Small forms of `visits` and `day` against the relay that `cargo test --workspace` builds.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use support::{BENCH, Rig, assert_no_stores, assert_success};
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success};
 use zeolite_bench::results::Results;
 
 const COLUMNS: &str = "column = []\n\

@@ -1,7 +1,5 @@
 //! The slow line passes every byte on, counts it, and is never faster than it should be.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};

@@ -1,15 +1,11 @@
 //! A small form of `members`, with the programs that `cargo test --workspace` builds.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use support::{BENCH, Rig, assert_no_stores, assert_success};
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success};
 use zeolite_bench::members::NAME;
 use zeolite_bench::table::{Table, Verdict};
 

@@ -1,12 +1,8 @@
 //! Relays run with private kinds in the scenarios that ask for them, and only there.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::fs;
 
-use support::{BENCH, Rig, assert_success};
+use crate::support::{BENCH, Rig, assert_success};
 use zeolite_bench::engine::{self, Engine};
 
 /// An engine that copies its configuration to `seen` when it starts.

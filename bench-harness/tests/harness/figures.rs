@@ -1,20 +1,16 @@
 //! The figures in the README are those of the page that `zeolite-bench figures` writes.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::support::{BENCH, Rig, assert_success};
 use serde_json::json;
-use support::{BENCH, Rig, assert_success};
 
-const README: &str = include_str!("../../README.md");
-const PAGE: &str = include_str!("../../docs/benchmarks/README.md");
-const TEMPLATE: &str = include_str!("../figures.md.in");
+const README: &str = include_str!("../../../README.md");
+const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
+const TEMPLATE: &str = include_str!("../../figures.md.in");
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -1,12 +1,10 @@
 //! Frames that end within a split. The rest must start where the last range that was written ends;
 //! a fault of older peers loses items there, and a repetition finds them.
 
-mod support;
-
 use std::collections::BTreeSet;
 
-use support::peers::{CutShort, Initiates, Ours, Responds, Theirs};
-use support::{assert_exact, difference, numbered, pairs, session};
+use crate::support::peers::{CutShort, Initiates, Ours, Responds, Theirs};
+use crate::support::{assert_exact, difference, numbered, pairs, session};
 use zeolite_reconcile::{SetItem, SortedSet};
 
 /// Twelve groups of 32 items that differ, then 40 items which only the first set has. The frame of
@@ -138,7 +136,7 @@ fn repetition_converges_with_a_peer_that_has_the_fault() {
 fn an_empty_rest_is_listed() {
     let (first, second) = groups_and_a_tail();
     let first: SortedSet = first.into_iter().collect();
-    let mut initiator = zeolite_reconcile::Initiator::new(support::peers::limit(4_096));
+    let mut initiator = zeolite_reconcile::Initiator::new(crate::support::peers::limit(4_096));
     let mut message = initiator.start(&first).expect("memory can be read");
     let responder = Ours::new(&second, 4_096);
     loop {

@@ -1,15 +1,11 @@
 //! Small forms of `collect` and `simulate-collect`, with the programs that `cargo test --workspace` builds.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
-mod support;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use support::{BENCH, Rig, assert_no_stores, assert_success};
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success};
 use zeolite_bench::collect::table::{Table, Verdict};
 use zeolite_bench::collect::{REAL, SIMULATED};
 

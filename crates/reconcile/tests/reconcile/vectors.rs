@@ -1,9 +1,7 @@
 //! The vectors of the protocol: numbers, fingerprints, first messages, and what a responder
 //! answers.
 
-mod support;
-
-use support::peers::limit;
+use crate::support::peers::limit;
 use zeolite_reconcile::{
     Body, Bound, Fingerprint, FrameLimit, FrameLimitError, Initiator, Ranges, SetItem, SortedSet,
     Sum, Writer, respond,

@@ -1,7 +1,5 @@
 //! The corpus `messenger-v1`: the gift wraps that a relay for messengers receives.
 
-#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
-
 use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
 use std::sync::LazyLock;

@@ -1,0 +1,15 @@
+//! The harness from outside: small runs of its commands, and the pages that it writes.
+
+#![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
+
+mod broken_relays;
+mod catalog;
+mod collect;
+mod figures;
+mod interruption;
+mod line;
+mod members;
+mod private_kinds;
+mod report;
+mod support;
+mod visits;

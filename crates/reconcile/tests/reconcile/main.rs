@@ -1,0 +1,9 @@
+//! Whole sessions. Tests that count allocations or read the fuzzer's files are programs of their own.
+
+mod conformance;
+mod cut_frames;
+mod intermediary;
+mod properties;
+#[path = "../support/mod.rs"]
+mod support;
+mod vectors;
