@@ -15,7 +15,7 @@ use crate::subscriptions::{Mailbox, Predicate, Subscriptions};
 
 impl Db {
     /// Observes every later change of matching events. A replacement matches if either version does.
-    /// Limits have no effect.
+    /// Limits have no effect. An event that is added and removed within one write is not reported.
     pub fn observe(&self, filters: impl AsRef<[Filter]>) -> Result<Observer, Error> {
         Ok(self.observer(supported(&filters)?, Box::new(|_| true)))
     }

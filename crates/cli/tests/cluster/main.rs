@@ -49,8 +49,8 @@ impl Cluster {
     fn new(nats: Option<&Nats>, config: &str) -> Self {
         let (dir, ports) = (test_dir(), [(); 3].map(|()| free_port()));
         let nodes = ports.map(|port| format!("ws://127.0.0.1:{port}"));
-        let nats = nats.map(Nats::urls).unwrap_or_default();
-        let cluster = format!("[cluster]\nnodes = {nodes:?}\nnats = {nats:?}\nkey_file = 'key'");
+        let nats = nats.map(|nats| format!("nats = {:?}", nats.urls())).unwrap_or_default();
+        let cluster = format!("[cluster]\nnodes = {nodes:?}\n{nats}\nkey_file = 'key'");
         // Pings would keep a client waiting for ever.
         let relay = format!("relay.urls = ['{PUBLIC_URL}']\nserver.ping_s = 3600");
         dir.write("all.toml", format!("{relay}\n{cluster}\n{config}"));

@@ -5,8 +5,9 @@ use std::net::TcpListener;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
-use zeolite_testkit::{PATIENCE, eventually};
+use zeolite_testkit::{PATIENCE, TestDir, eventually};
 
 use super::Cluster;
 use super::nats::{CONFIG, Nats};
@@ -70,14 +71,54 @@ fn denied_subjects_are_logged_with_the_next_step() {
     }
 }
 
+/// The block of the guide that begins with this text, without its first line.
+fn block_of_the_guide(beginning: &str) -> &'static str {
+    let page = include_str!("../../../../docs/cluster-nats.md");
+    let block = page.split("```").find(|block| block.starts_with(beginning));
+    block.and_then(|block| block.split_once('\n')).expect("the page has the block").1
+}
+
+/// Writes an authority, and a certificate of it for 127.0.0.1.
+fn write_certificates(dir: &TestDir) {
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.distinguished_name.push(DnType::CommonName, "the test's authority");
+    let authority_key = KeyPair::generate().expect("a key");
+    let authority = CertifiedIssuer::self_signed(authority, authority_key).expect("an authority");
+    let key = KeyPair::generate().expect("a key");
+    let server = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
+    dir.write("ca.pem", authority.pem());
+    dir.write("cert.pem", server.signed_by(&key, &authority).expect("a certificate").pem());
+    dir.write_private("key.pem", key.serialize_pem());
+}
+
 #[test]
-fn documented_permissions_are_enough() {
-    let mut page = include_str!("../../../../docs/cluster.md").split("```nats\n");
-    let block = page.find(|block| block.starts_with("permissions")).expect("the page has them");
-    let (permissions, _) = block.split_once("```").expect("the block ends");
-    let Some((_nats, cluster)) = with_permissions(permissions) else { return };
-    let cluster = cluster.started();
+fn configuration_and_permissions_of_the_guide_work() {
+    let Some(mut nats) = Nats::new() else { return };
+    write_certificates(&nats.dir);
+    let user = nkeys::KeyPair::new_user();
+    nats.dir.write_private("nats.key", user.seed().expect("it is a whole key"));
+    let folder = nats.dir.path("").display().to_string();
+    let permissions = block_of_the_guide("nats\npermissions");
+    let users = format!("{{ user: local }}, {{ nkey: {}, {permissions} }}", user.public_key());
+    // Flags give each server its name, ports and store. The test itself comes as `local`, without TLS.
+    let server = block_of_the_guide("nats\nserver_name")
+        .replace("{ nkey: U... }", &users)
+        .replace("store_dir: \"/var/lib/nats\", ", "")
+        .replace("10.0.0.", "127.0.0.")
+        .replace("/etc/nats/", &folder);
+    let additions = "host: 127.0.0.1\nallow_non_tls: true\nno_auth_user: local";
+    nats.dir.write("nats.conf", format!("{server}{additions}"));
+    nats.start_all();
+
+    let mut settings = block_of_the_guide("toml").replace("/etc/zeolite/", &folder);
+    for (machine, port) in (1..).zip(nats.ports) {
+        settings =
+            settings.replace(&format!("10.0.0.{machine}:4222"), &format!("127.0.0.1:{port}"));
+    }
+    let cluster = Cluster::new(None, &settings).started();
     cluster.assert_all_kinds_cross_once();
     cluster.run(0, "admin changerelayname permitted");
     assert!((0..3).all(|node| !cluster[node].log().contains("NATS denies")));
+    nats.ask("STREAM.INFO.events");
 }

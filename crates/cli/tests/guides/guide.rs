@@ -5,15 +5,17 @@
 //! | `sh` | Each command runs and must succeed. One that ends with `# keeps running` starts a server |
 //! | `#> text` in it | The command before must print this. Numbers and `..` stand for anything |
 //! | `toml` | The relay must accept it as its configuration |
-//! | `sh not-run`, `toml not-run` | nothing |
+//! | any language with `not-run` | nothing |
+//! | `text`, `json` | nothing: it shows output |
+//! | `rust` | nothing here. The tests of `zeolite-db` find it in the examples |
 //!
 //! The page finds the Debian package installed below a temporary directory, with a free port for 7447. Only
-//! `systemctl`, and the tools that need the user `zeolite`, are stand-ins.
+//! `systemctl`, `cargo run` of an example, and the tools that need the user `zeolite` are stand-ins.
 
 use std::collections::VecDeque;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -22,7 +24,8 @@ use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, free_port}
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 const PACKAGED_CONFIGURATION: &str = include_str!("../../../../scripts/deploy/relay.toml");
 
-const STAND_INS: [(&str, &str); 3] = [
+const STAND_INS: [(&str, &str); 4] = [
+    ("cargo", r#"example=$5; shift 6; exec "$EXAMPLES/$example" "$@""#),
     ("zeolitectl", r#"exec zeolite-relay --config "$ROOT/etc/zeolite/relay.toml" "$@""#),
     ("install", r#"shift 7; mkdir -p "$1""#),
     ("chown", ""),
@@ -51,8 +54,11 @@ pub(crate) struct Guide {
 impl Guide {
     /// Each pair has a placeholder in the commands of the page, and what the reader puts in its place.
     pub(crate) fn new(page: &str, values: &[(&str, &str)]) -> Self {
+        Self::on_port(free_port(), page, values)
+    }
+
+    pub(crate) fn on_port(port: u16, page: &str, values: &[(&str, &str)]) -> Self {
         let dir = TestDir::new(RELAY);
-        let port = free_port();
         let localise = |text: &str| {
             let text = text.replace("7447", &port.to_string());
             ["/etc/", "/var/"]
@@ -118,9 +124,8 @@ impl Guide {
                 self.dir.write("block.toml", &block.body);
                 self.dir.ok("config --config block.toml");
             }
-            info => {
-                assert!(!info.is_empty(), "a block below {:?} names no language", block.section)
-            }
+            "text" | "json" | "rust" => {}
+            info => assert!(info.ends_with(" not-run"), "{info:?} below {:?}", block.section),
         }
     }
 
@@ -180,10 +185,16 @@ impl Guide {
         shell.arg(format!("{}{command}", self.assignments));
         shell
             .env("PATH", path)
+            .env("EXAMPLES", examples())
             .env("ROOT", self.dir.path(""))
             .env("ZEOLITE_LISTEN", format!("127.0.0.1:{}", self.port));
         shell
     }
+}
+
+/// Where `cargo test --workspace` puts the examples of all crates.
+pub(crate) fn examples() -> PathBuf {
+    Path::new(RELAY).with_file_name("examples")
 }
 
 fn read_blocks(page: &str) -> VecDeque<Block> {
