@@ -67,8 +67,8 @@ impl Feed {
     }
 
     /// Calls `wake` when [`Self::poll`] may have a difference, and not again until the feed was read.
-    /// It runs on the writer's thread, or at once if the feed is unread. It must be quick, and may read
-    /// the database but not write.
+    /// `wake` runs on the writer's thread, or at once if the feed is unread. It must be quick, and may
+    /// read the database but not write.
     pub fn on_change(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.signal.set_callback(Arc::new(wake));
     }
