@@ -2,22 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::{BENCH, Rig, assert_no_stores, assert_success};
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
 use zeolite_bench::collect::table::{Table, Verdict};
 use zeolite_bench::collect::{REAL, SIMULATED};
-
-/// `None` if only this package was built.
-fn mirror() -> Option<PathBuf> {
-    let mirror = Path::new(BENCH).with_file_name("zeolite-mirror");
-    if !mirror.is_file() {
-        zeolite_testkit::skip("zeolite-mirror is not built: run `cargo test --workspace`");
-        return None;
-    }
-    Some(mirror)
-}
 
 fn bench(rig: &Rig, words: &str) -> Command {
     let mut command = Command::new(BENCH);
@@ -32,7 +21,7 @@ fn verdict(rig: &Rig, name: &str, measure: &str) -> Verdict {
 
 #[test]
 fn collector_finds_all_events_on_real_relays_also_after_kills() {
-    let Some(_) = mirror() else { return };
+    let Some(_) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
     assert_success(&bench(&rig, "collect 1000 --kills 3 --engine zeolite").output().unwrap());
     for measure in ["reachable events found", "reachable events found after", "notes", "3 kills"] {
@@ -47,7 +36,7 @@ fn collector_finds_all_events_on_real_relays_also_after_kills() {
 
 #[test]
 fn collector_finds_all_events_on_more_simulated_upstreams_than_sockets() {
-    let Some(_) = mirror() else { return };
+    let Some(_) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
     let words = "simulate-collect --upstreams 60 --authors 30 --sockets 24 --timeout-s 5";
     assert_success(&bench(&rig, words).output().unwrap());
@@ -58,7 +47,7 @@ fn collector_finds_all_events_on_more_simulated_upstreams_than_sockets() {
 
 #[test]
 fn collector_that_leaves_out_mentions_fails_the_run() {
-    let Some(mirror) = mirror() else { return };
+    let Some(mirror) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
     let script = rig.path("mirror");
     fs::write(&script, format!("#!/bin/sh\nexec {} --inboxes none \"$@\"\n", mirror.display()))

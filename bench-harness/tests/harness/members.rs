@@ -2,22 +2,12 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{BENCH, Rig, assert_no_stores, assert_success};
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
 use zeolite_bench::members::NAME;
 use zeolite_bench::table::{Table, Verdict};
-
-/// `None` if only this package was built.
-fn relay() -> Option<PathBuf> {
-    let relay = Path::new(BENCH).with_file_name("zeolite-relay");
-    if !relay.is_file() {
-        zeolite_testkit::skip("zeolite-relay is not built: run `cargo test --workspace`");
-        return None;
-    }
-    Some(relay)
-}
 
 /// Runs the benchmark against relays with these flags.
 fn bench(rig: &Rig, relay: &Path, flags: &str) -> Output {
@@ -32,7 +22,7 @@ fn bench(rig: &Rig, relay: &Path, flags: &str) -> Output {
 
 #[test]
 fn costs_and_sizes_are_measured_and_reach_the_page() {
-    let Some(relay) = relay() else { return };
+    let Some(relay) = built("zeolite-relay") else { return };
     let rig = Rig::new();
     // A message of this size holds the members of the small relay, and not those of the large one.
     let flags = "--set limits.message_bytes_max=22000 --set limits.content_chars_max=1000";
@@ -61,7 +51,7 @@ fn costs_and_sizes_are_measured_and_reach_the_page() {
 
 #[test]
 fn relay_that_lets_former_members_read_fails_the_run() {
-    let Some(relay) = relay() else { return };
+    let Some(relay) = built("zeolite-relay") else { return };
     let rig = Rig::new();
     let output = bench(&rig, &relay, "--set auth.members_only=false --set auth.prompted=true");
     let error = String::from_utf8_lossy(&output.stderr);

@@ -80,3 +80,13 @@ pub(crate) fn assert_no_stores(out: &Path) {
     let directories = entries.filter(|entry| entry.file_type().unwrap().is_dir());
     assert_eq!(directories.count(), 0);
 }
+
+/// A program of another package. Reports a skip and gives `None` if only this package was built.
+pub(crate) fn built(name: &str) -> Option<PathBuf> {
+    let program = Path::new(BENCH).with_file_name(name);
+    if !program.is_file() {
+        zeolite_testkit::skip(&format!("{name} is not built: run `cargo test --workspace`"));
+        return None;
+    }
+    Some(program)
+}
