@@ -4,6 +4,9 @@
 //! over the store, in slices. The thread of a running relay sends them to the admitter; the
 //! `retention` command removes them itself, or counts them.
 
+mod date_walk;
+#[cfg(test)]
+mod tests;
 mod thread;
 
 use std::collections::HashSet;
@@ -17,6 +20,7 @@ use zeolite_store::{
     event_bytes,
 };
 
+use self::date_walk::DateWalk;
 pub(crate) use self::thread::RetentionThread;
 use super::strangers::{Listed, listed_in_file};
 use crate::data_dir::exempt;
@@ -48,8 +52,9 @@ pub struct Pass<'a> {
 /// Before these there is nothing that may go for the store's size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Start {
-    /// By `created_at`.
+    /// By `created_at`, among the events up to `seen`. Later arrivals may have any date.
     time: Timestamp,
+    seen: Seq,
     /// By arrival.
     after: Seq,
 }
@@ -185,6 +190,11 @@ impl SizeFates<'_> {
             false => retention.fate(event, now),
         }
     }
+
+    /// Whether the event is too new to go by its date.
+    fn is_new(&self, event: EventRef<'_>) -> bool {
+        SizePlan::new(u64::MAX, self.pass.now).by_date(event, Fate::Free, 0) != SizeStep::Goes
+    }
 }
 
 /// Its functions return false if [`Remove`] ended the pass.
@@ -279,8 +289,7 @@ impl Run<'_, '_> {
         {
             return Ok(false);
         }
-        Ok(self.size_by_date(&mut plan, &fates)?
-            && self.size_by_arrival(&mut plan, &fates, cutoff)?)
+        Ok(plan.left_bytes() == 0 || self.size_of_oldest(&mut plan, &fates, cutoff)?)
     }
 
     /// Removes events of non-members in their order, until `excess` bytes are free.
@@ -338,35 +347,9 @@ impl Run<'_, '_> {
         })
     }
 
-    /// Removes the oldest events that are not new.
-    fn size_by_date(&mut self, plan: &mut SizePlan, fates: &SizeFates<'_>) -> anyhow::Result<bool> {
-        let pass = self.pass;
-        let mut walk = OldestFirst::new(pass.store, pass.from.time);
-        if plan.left_bytes() > 0
-            && !self.slices(Cause::Size, |slice, report| {
-                let mut is_enough = false;
-                let has_more = walk.slice(SLICE, &mut |seq, event| {
-                    match plan.by_date(event, fates.of(event), event_bytes(event)) {
-                        SizeStep::Goes => slice.push(seq, event),
-                        SizeStep::Stays => {}
-                        SizeStep::Enough => is_enough = true,
-                    }
-                    !is_enough
-                })?;
-                slice.floor = plan.floor();
-                report.floor = plan.floor();
-                Ok(has_more && !is_enough)
-            })?
-        {
-            return Ok(false);
-        }
-        self.report.next.time = plan.next_from().unwrap_or(pass.from.time);
-        Ok(true)
-    }
-
-    /// Removes the new events that came first. Those from `cutoff` on are counted already, but a dry
-    /// run still finds them.
-    fn size_by_arrival(
+    /// Removes the oldest events that are not new, and while there are none, the new ones that came
+    /// first. Those from `cutoff` on are counted already, but a dry run still finds them.
+    fn size_of_oldest(
         &mut self,
         plan: &mut SizePlan,
         fates: &SizeFates<'_>,
@@ -374,10 +357,15 @@ impl Run<'_, '_> {
     ) -> anyhow::Result<bool> {
         let pass = self.pass;
         let through = pass.store.snapshot()?.ceiling();
-        if plan.left_bytes() == 0 || self.report.next.after >= through {
-            return Ok(true);
-        }
+        let mut walk = DateWalk::new(fates)?;
         self.slices(Cause::Size, |slice, report| {
+            let has_more = walk.fill(plan, slice)?;
+            walk.save(&mut report.next);
+            report.floor = report.floor.max(plan.floor());
+            slice.floor = report.floor;
+            if has_more || plan.left_bytes() == 0 {
+                return Ok(has_more);
+            }
             let after = report.next.after;
             report.next.after = pass.store.read_log(after, through, SLICE, &mut |seq, event| {
                 let is_counted = pass.is_dry && cutoff.is_some_and(|at| event.created_at() >= at);

@@ -63,8 +63,6 @@ impl RetentionThread {
         if !has_work || self.start.recv().is_err() {
             return;
         }
-        // Events that came in while the floor rose may be below it, so the first search begins at
-        // the oldest.
         let mut from = Start::default();
         let mut was_above = false;
         loop {
