@@ -113,6 +113,9 @@ series! {
     jobs: JobCounters = "zeolite_jobs_total",
     /// how long one slice of a read of the store took; others wait meanwhile
     query_slice_seconds: Histogram = "zeolite_query_slice_seconds",
+    /// work for `REQ`, `COUNT`, searches and NIP-77: index groups opened, entries walked over and
+    /// events looked up, removed ones included
+    query_steps: Counter = "zeolite_query_steps_total",
     /// requests above a rate limit (`clients.*`). By `what`: `events` and `queries` that were
     /// refused, times that reading paused for `bytes`, times that writing paused for `sent_bytes`
     over_budget: OverBudgetCounters = "zeolite_over_budget_total",

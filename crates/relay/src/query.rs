@@ -16,8 +16,9 @@ pub(crate) mod withheld;
 use std::sync::Arc;
 use std::time::Instant;
 
+use metrics::Counter;
 use zeolite_proto::{Filter, SubId};
-use zeolite_store::{ScanOptions, SliceBudget, Store};
+use zeolite_store::{ScanOptions, SliceBudget, Store, Work};
 
 pub(crate) use self::inline::{Inline, InlineQueries};
 pub(crate) use self::job::{Job, JobOwner, JobStatus};
@@ -45,6 +46,7 @@ pub(crate) struct QueryContext {
     pub(crate) budget: SliceBudget,
     /// On their way to an outbox; empty between slices.
     pub(crate) frames: Vec<u8>,
+    pub(crate) steps: StepCounter,
 }
 
 impl QueryContext {
@@ -59,7 +61,27 @@ impl QueryContext {
             eose_hint,
             budget: SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX },
             frames: Vec::new(),
+            steps: StepCounter::default(),
         }
+    }
+}
+
+/// Adds the work of reads to a metric. The default has none.
+#[derive(Clone, Default)]
+pub(crate) struct StepCounter(Option<Counter>);
+
+impl StepCounter {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        Self(Some(metrics.query_steps.clone()))
+    }
+
+    /// `read` must not send its answer: a client that has the answer finds the steps counted.
+    fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
+        let (result, work) = Work::measure(read);
+        if let Some(counter) = &self.0 {
+            counter.increment(work.read_steps());
+        }
+        result
     }
 }
 

@@ -32,6 +32,7 @@ use crate::tables::meta::Meta;
 use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRun, DiskRuns, RunKeys, Walk};
 use crate::tables::tree::TreeTxn;
+use crate::work::Step;
 
 /// A consistent view of the store. Short-lived: LMDB cannot use pages again that it might show.
 pub struct Snapshot<'s> {
@@ -92,6 +93,7 @@ impl<'s> Snapshot<'s> {
 
     /// The same, but with events that are still to be removed for a request to vanish.
     pub(crate) fn with_vanished(&self, seq: Seq) -> Result<Option<Stored<'_>>, ReadError> {
+        Step::Read.count(1);
         match self.head.find(seq) {
             InHead::Removed => Ok(None),
             InHead::Event(event) => Ok(Some(event.into())),
@@ -130,6 +132,7 @@ impl<'s> Snapshot<'s> {
         id: &EventId,
         read: impl Fn(Seq) -> Result<Option<T>, ReadError>,
     ) -> Result<Option<T>, ReadError> {
+        Step::Read.count(1);
         for run in self.head.runs.iter().rev() {
             if let Some(found) = self.find_in_keys(run.keys_of_id(id), &read)? {
                 return Ok(Some(found));
@@ -242,12 +245,14 @@ impl<'s> Snapshot<'s> {
     /// The entries of a range, in memory and on disk, from the lowest one up.
     pub(crate) fn forward<T: InRun>(&self, range: Range<T>) -> Result<Walk<'_, T>, ReadError> {
         let (on_disk, in_head) = self.runs_with(&range);
+        Step::Read.count(1);
         Walk::forward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head)
     }
 
     /// The same from the highest one down.
     pub(crate) fn backward<T: InRun>(&self, range: Range<T>) -> Result<Walk<'_, T>, ReadError> {
         let (on_disk, in_head) = self.runs_with(&range);
+        Step::Read.count(1);
         Walk::backward(&self.inner.tables, &self.txn, range.clone(), on_disk, in_head)
     }
 

@@ -177,7 +177,7 @@ impl Job {
 impl Query {
     fn slice(&mut self, context: &mut QueryContext, now: Timestamp) -> anyhow::Result<JobStatus> {
         let Self { subscription, viewer, ephemeral_seq, scan, .. } = self;
-        let QueryContext { store, options, eose_hint, budget, frames, .. } = context;
+        let QueryContext { store, options, eose_hint, budget, frames, steps, .. } = context;
         let slice_bytes = subscription.conn.outbox.long_slice_bytes();
         let scan = scan.get_or_insert_with(|| {
             #[cfg(feature = "search")]
@@ -198,12 +198,14 @@ impl Query {
             push_event(frames, subscription, event);
             frames.len() < slice_bytes
         };
-        let (state, stored_seq) = match scan {
-            StoredScan::Plain(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
-            StoredScan::WithKept(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
-            #[cfg(feature = "search")]
-            StoredScan::Search(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
-        };
+        let (state, stored_seq) = steps.measure(|| {
+            anyhow::Ok(match scan {
+                StoredScan::Plain(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+                StoredScan::WithKept(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+                #[cfg(feature = "search")]
+                StoredScan::Search(scan) => (scan.slice(now, *budget, sink)?, scan.ceiling()),
+            })
+        })?;
         let ScanState::Done { complete } = state else {
             // A parked search would keep old files of the index on the disk.
             if subscription.search.is_some() && frames.is_empty() {
@@ -237,7 +239,8 @@ impl Count {
         }
         let new = || StoredCount::new(&context.store, filters, viewer);
         let stored = stored.get_or_insert_with(new);
-        match stored.slice(now, SliceBudget { events_max: usize::MAX, ..context.budget }) {
+        let budget = SliceBudget { events_max: usize::MAX, ..context.budget };
+        match context.steps.measure(|| stored.slice(now, budget)) {
             Ok(None) => return JobStatus::More,
             Ok(Some(total)) => conn.outbox.reply(&RelayMsg::Count(sub, total, stored.hll())),
             Err(error) => {

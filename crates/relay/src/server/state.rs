@@ -29,7 +29,7 @@ use crate::live::recent::EphemeralCount;
 use crate::live::waiting::WaitingChanges;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
-use crate::query::{InlineQueries, KeptSource, QueryContext, QueryScheduler};
+use crate::query::{InlineQueries, KeptSource, QueryContext, QueryScheduler, StepCounter};
 
 /// What connections, requests and mirrors share. It keeps the store open.
 pub struct AppState {
@@ -92,7 +92,7 @@ impl AppState {
         } else {
             None
         };
-        let queries = query_context(config, &store, &policy, kept_ephemerals.as_ref());
+        let queries = query_context(config, &store, &policy, kept_ephemerals.as_ref(), metrics);
         let search_kinds = config.search.kinds.iter().copied();
         let events_max = config.server.ingest_events_max;
         let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
@@ -135,8 +135,8 @@ impl AppState {
 
     /// What a query worker needs. Unlike the queries on a socket's thread, it can search.
     pub(super) fn worker_context(&self, config: &Config) -> QueryContext {
-        let context =
-            query_context(config, &self.store, &self.policy, self.kept_ephemerals.as_ref());
+        let kept = self.kept_ephemerals.as_ref();
+        let context = query_context(config, &self.store, &self.policy, kept, &self.metrics);
         #[cfg(feature = "search")]
         let context = QueryContext { search: self.search.clone(), ..context };
         context
@@ -164,11 +164,16 @@ fn query_context(
     store: &Store,
     policy: &Arc<PolicyState>,
     kept_ephemerals: Option<&Arc<KeptEphemerals>>,
+    metrics: &Metrics,
 ) -> QueryContext {
     let kept = kept_ephemerals.map(|events| KeptSource {
         events: Arc::clone(events),
         policy: Arc::clone(policy),
         store: store.clone(),
     });
-    QueryContext { kept, ..QueryContext::new(&config.query, store) }
+    QueryContext {
+        kept,
+        steps: StepCounter::new(metrics),
+        ..QueryContext::new(&config.query, store)
+    }
 }

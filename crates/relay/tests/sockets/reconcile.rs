@@ -287,3 +287,23 @@ fn reconciliation_ends_when_its_client_has_spent_its_budget() {
     let answers = answers.count();
     assert!((9..60).contains(&answers), "{answers} messages for 21 and 1 each");
 }
+
+#[test]
+fn steps_of_each_read_are_counted_when_its_answer_arrives() {
+    let relay = relay(|_| {});
+    let mut client = relay.client();
+    client.publish_all(&events()[..50]);
+    let mut counted = 0;
+    let mut assert_counted = |request: &str| {
+        let steps = relay.metric("zeolite_query_steps_total") - counted;
+        assert!((50..150).contains(&steps), "{request} took {steps} steps");
+        counted += steps;
+    };
+    client.query("q", &json!({}));
+    assert_counted("REQ");
+    client.send(&json!(["COUNT", "c", {}]));
+    assert_eq!(client.recv()[0], "COUNT");
+    assert_counted("COUNT");
+    reconcile(&mut client, &json!({}), [], 0);
+    assert_counted("NEG-OPEN");
+}

@@ -13,6 +13,7 @@ use tantivy::query::BitSetDocSet;
 use tantivy::schema::IndexRecordOption;
 use tantivy::{BitSet, DocId, DocSet, TERMINATED, Term};
 use zeolite_proto::{Filter, Seq, Timestamp};
+use zeolite_store::Work;
 
 use super::Result;
 use super::rank::{Rank, Ranker, Signals, phrase_terms};
@@ -113,6 +114,7 @@ impl Segment {
         let mut docs = BitSet::with_max_value(self.reader.max_doc());
         for key in list {
             let mut postings = self.postings(&keys.term(*key), false)?;
+            Work::count_skimmed(postings.doc_freq() as usize);
             while postings.doc() != TERMINATED {
                 docs.insert(postings.doc());
                 postings.advance();
@@ -216,6 +218,7 @@ impl<'a> Walk<'a> {
                 self.doc = next;
             }
         }
+        Work::count_skimmed(steps);
     }
 
     /// Offers the matches among consecutive entries, and returns the steps that it took. Common words

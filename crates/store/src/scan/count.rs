@@ -19,6 +19,7 @@ use crate::limits::{
 };
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::{RemovedEvents, Snapshot};
+use crate::work::Step;
 
 /// A slice of [`count`]: long enough to make a snapshot's cost small, short enough that no read
 /// transaction grows old.
@@ -262,6 +263,7 @@ fn unseen<'t>(
     let (mut unseen, mut expired) = (snapshot.removed(), Vec::new());
     for key in snapshot.forward(expires.bottom(Timestamp(0))..expires.above(now))? {
         let seq = key?.seq();
+        Step::Read.count(1);
         if !unseen.contains(seq)? {
             expired.push(seq);
         }

@@ -13,6 +13,7 @@ use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::runs::RunKeys;
+use crate::work::Step;
 
 /// The events at the positions of their seqs or ids.
 pub(crate) type EventBatch<'s> = [Option<Stored<'s>>; READ_BATCH_EVENTS];
@@ -38,6 +39,7 @@ impl Snapshot<'_> {
             }
             return Ok(events);
         };
+        Step::Read.count(seqs.len());
         // The processor follows a longer record by itself.
         let lines = match extent {
             Extent::Beginning => 4,
@@ -89,6 +91,8 @@ impl Snapshot<'_> {
         mut visit: impl FnMut(Seq, EventRef<'_>),
     ) -> Result<(), ReadError> {
         let seqs = self.likely_seqs(ids)?;
+        // A key and a record for each.
+        Step::Read.count(2 * ids.len());
         let values =
             self.txn.log_values::<READ_BATCH_EVENTS>(&seqs[..ids.len()], self.head.last_seq);
         let values = values.unwrap_or([None; _]);

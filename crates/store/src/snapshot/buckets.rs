@@ -14,6 +14,7 @@ use crate::sums::change::Change;
 use crate::sums::table::retain;
 use crate::sums::{Bucket, ItemKey, SumItem, Sums, Tallies};
 use crate::tables::keys::{FIVE_BYTES_MAX, Group, IndexKey, Prefix, TimelineEntry};
+use crate::work::Step;
 
 /// The limit for entries for which memory is reserved before they are read. A damaged table may
 /// claim more.
@@ -69,6 +70,7 @@ impl Snapshot<'_> {
         for entry in self.forward(low.range_to(end))? {
             out.push(entry?);
         }
+        Step::Read.count(out.len());
         if !is_right(out) {
             let mut removed = self.removed();
             retain(out, |entry| Ok(!removed.contains(entry.seq())?))?;

@@ -11,6 +11,7 @@ use crate::head::run::InRun;
 use crate::limits::SIEVED_KEYS_MAX;
 use crate::tables::keys::{Group, IndexKey, Span};
 use crate::tables::runs::RunKeys;
+use crate::work::Step;
 
 /// Where a span ends in each run on disk; `None` if the run has only older events.
 pub(crate) type Places<'t> = [Option<RunKeys<'t>>];
@@ -60,6 +61,7 @@ impl Snapshot<'_> {
         while out.len() < end {
             let start = out.len();
             let has_more = self.push_greatest(&span, &places, end - start, out)?;
+            Step::Read.count(1 + out.len() - start);
             if let Some(lowest) = out[start..].last() {
                 // A caller that continues after a key from outside the range would never end.
                 if !span.keys.contains(lowest) {
@@ -102,6 +104,7 @@ impl Snapshot<'_> {
         budget: &mut usize,
         mut visit: impl FnMut(Seq),
     ) -> Result<bool, ReadError> {
+        Step::Read.count(1);
         let mut is_whole = true;
         self.for_each_run(span, &self.locate(from_ref(span))?, |_, keys| {
             let mut pieces = keys.pieces(span)?;
@@ -109,6 +112,7 @@ impl Snapshot<'_> {
                 is_whole = piece.len() <= *budget;
                 if is_whole {
                     *budget -= piece.len();
+                    Step::Skim.count(piece.len());
                     piece.for_each_seq(&mut visit);
                 }
             }

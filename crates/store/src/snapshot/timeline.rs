@@ -5,6 +5,7 @@ use zeolite_proto::{EventId, Seq, Timestamp};
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::tables::keys::{FIVE_BYTES_MAX, TimelineEntry};
+use crate::work::Step;
 
 /// Where a walk backwards in time continues: after this entry, which need not exist.
 ///
@@ -36,15 +37,16 @@ impl Snapshot<'_> {
         max: usize,
         out: &mut Vec<TimelineEntry>,
     ) -> Result<(), ReadError> {
-        let filled = out.len() + max;
+        let start = out.len();
         let mut entries = self.forward(*after..*end)?.into_iter();
-        while out.len() < filled
+        while out.len() < start + max
             && let Some(entry) = entries.next().transpose()?
         {
             if entry > *after && entry.seq() <= self.ceiling {
                 out.push(entry);
             }
         }
+        Step::Read.count(out.len() - start);
         Ok(())
     }
 
@@ -111,6 +113,7 @@ impl Snapshot<'_> {
             }
             out.push(entry);
         }
+        Step::Read.count(out.len() - start);
         if let Some(cut) = cut {
             let whole = out[start..].partition_point(|entry| entry.time() > cut);
             out.truncate(start + whole);

@@ -131,6 +131,7 @@ impl<'r> Simulation<'r> {
             eose_hint: true,
             budget,
             frames: Vec::new(),
+            steps: Default::default(),
         };
         let mut simulation = Self {
             store,

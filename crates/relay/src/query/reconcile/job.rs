@@ -93,7 +93,7 @@ impl ReconcileJob {
         }
         // The lock is free, since a connection has one running job.
         let mut set = reconciliation.set.lock();
-        let answer = self.advance(&mut set, context, now);
+        let answer = context.steps.measure(|| self.advance(&mut set, context, now));
         if !reconciliation.is_active() {
             *set = ItemSet::None;
         }
@@ -268,6 +268,7 @@ mod tests {
             eose_hint: false,
             budget,
             frames: Vec::new(),
+            steps: Default::default(),
         };
         let is_unfinished =
             |_: &u32| matches!(job.run(&mut context, Timestamp(0)), JobStatus::More);

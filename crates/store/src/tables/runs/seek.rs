@@ -12,6 +12,7 @@ use crate::error::ReadError;
 use crate::limits::CACHE_LINE_BYTES;
 use crate::tables::keys::{Classes, IndexKey, Prefix, Sieve, Span};
 use crate::tables::tree::{Row, TreeTxn};
+use crate::work::Step;
 
 /// Where the keys of a span end in a run.
 #[derive(Clone, Copy)]
@@ -173,6 +174,7 @@ impl Piece<'_> {
             end = at;
         }
         sieve.count_tested(self.positions.end - end);
+        Step::Skim.count(self.positions.end - end);
     }
 
     pub(crate) fn for_each_seq(&self, visit: impl FnMut(Seq)) {
