@@ -15,7 +15,8 @@ use super::rows::{self, RowTables};
 use super::{NAMES, Tables, upgrade};
 use crate::error::OpenError;
 use crate::limits::{
-    MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX,
+    MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, PAGE_BYTES, READERS_MAX,
+    UNWRITTEN_BYTES_MAX,
 };
 use crate::options::{Durability, Options};
 use crate::system::{private_file, try_lock};
@@ -209,15 +210,25 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     Ok(env)
 }
 
+/// A file keeps the page size of the system that created it, up to 32 KiB.
+pub(crate) fn page_bytes(env: &Env) -> usize {
+    env.unnamed_database_stat().page_size as usize
+}
+
+/// The size of the file, with free pages.
+pub(crate) fn file_bytes(env: &Env) -> usize {
+    (env.info().last_page_number + 1).saturating_mul(page_bytes(env))
+}
+
 /// Reading a mapped page that is not in the file would kill the process. A writer adds the few
 /// pages that may be missing.
 fn check_length(env: &Env, dir: &Path, flags: EnvFlags) -> Result<(), OpenError> {
     let path = dir.join(DATA_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
     let found = fs::metadata(&path).map_err(io)?.len();
-    let page_bytes = u64::from(env.unnamed_database_stat().page_size);
-    let expected = (env.info().last_page_number as u64 + 1) * page_bytes;
-    if found + UNWRITTEN_BYTES_MAX < expected {
+    let expected = file_bytes(env) as u64;
+    let unwritten_max = UNWRITTEN_BYTES_MAX * (page_bytes(env) / PAGE_BYTES) as u64;
+    if found + unwritten_max < expected {
         return Err(OpenError::Truncated { found, expected });
     }
     if found < expected && !flags.contains(EnvFlags::READ_ONLY) {

@@ -9,7 +9,7 @@ use heed::MdbError;
 
 use super::Tables;
 use super::data_file::DataFile;
-use super::env::Env;
+use super::env::{Env, page_bytes};
 use super::page::u64_at;
 use super::residency::Residency;
 use crate::error::OpenError;
@@ -20,8 +20,9 @@ const ATTEMPTS: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct Map {
-    /// `None` if it is not known, or pages are of another size. Then LMDB does every search.
+    /// `None` if it is not known. Then LMDB does every search.
     pub(super) address: Option<usize>,
+    pub(crate) page_bytes: usize,
     /// What the first damaged page means to an operator.
     damage: OnceLock<String>,
     pub(super) residency: Residency,
@@ -31,7 +32,7 @@ impl Map {
     /// LMDB does not tell the address. It follows from that of the catalog's one page, whose number
     /// both the meta page and the page itself must give.
     pub(crate) fn locate(env: &Env, tables: &Tables) -> Result<Self, OpenError> {
-        let mut map = Self::default();
+        let mut map = Self { page_bytes: page_bytes(env), ..Self::default() };
         let (Some(catalog), Some(file)) = (tables.catalog, data_file(env)?) else { return Ok(map) };
         for _ in 0..ATTEMPTS {
             let txn = env.read_txn()?;
@@ -42,10 +43,11 @@ impl Map {
             let Some(page) = file.page(number) else { break };
             if u64_at(&page, 0) != Some(number) {
                 map.note_damage(number);
-            } else if page.len() == PAGE_BYTES && lists_tables(&page) {
-                let address = description.as_ptr().expose_provenance();
-                let page_address = address - address % PAGE_BYTES;
-                map.address = page_address.checked_sub(number as usize * PAGE_BYTES);
+            } else if let Some(offset) = offset_of_meta(&page) {
+                // The map is aligned to the system's pages, which may be smaller than those of the file.
+                let in_file = number as usize * map.page_bytes + offset;
+                let address = description.as_ptr().expose_provenance().checked_sub(in_file);
+                map.address = address.filter(|address| address.is_multiple_of(PAGE_BYTES));
             }
             break;
         }
@@ -78,7 +80,7 @@ pub(super) fn check_catalog(env: &Env) -> Result<(), OpenError> {
         && let Some(commit) = file.commits().first()
         && let Some(page) = file.page(commit.catalog.page)
         && u64_at(&page, 0) != Some(commit.catalog.page)
-        && !lists_tables(&page)
+        && offset_of_meta(&page).is_none()
     {
         return Err(OpenError::Lmdb(heed::Error::Mdb(MdbError::Corrupted)));
     }
@@ -90,12 +92,12 @@ pub(crate) fn data_file(env: &Env) -> Result<Option<DataFile>, OpenError> {
     if usize::BITS != 64 {
         return Ok(None);
     }
-    let page_bytes = env.unnamed_database_stat().page_size as usize;
-    let file = DataFile::with_page_bytes(env.path(), page_bytes);
+    let file = DataFile::with_page_bytes(env.path(), page_bytes(env));
     file.map(Some).map_err(|source| OpenError::Io { path: env.path().into(), source })
 }
 
-/// Whether the page has the description of `meta`, a table of every format.
-fn lists_tables(page: &[u8]) -> bool {
-    DataFile::likely_nodes(page).any(|node| node.key == b"meta")
+/// Where the page has the description of `meta`, a table of every format.
+fn offset_of_meta(page: &[u8]) -> Option<usize> {
+    let node = DataFile::likely_nodes(page).find(|node| node.key == b"meta")?;
+    Some(page.len() - node.rest.len())
 }

@@ -20,7 +20,7 @@ use crate::options::Exempt;
 use crate::system::ReadAhead;
 
 /// About how many bytes an event takes in a store: its record, its index keys and its timeline
-/// entry.
+/// entry. It assumes pages of 4 KiB in every file, so a size limit keeps the same events on every machine.
 pub fn event_bytes(event: EventRef<'_>) -> u64 {
     let keys = KEYS_PER_PLAIN_EVENT + event.letter_tags().count();
     record_bytes(event.record()) + (keys * INDEX_ENTRY_BYTES + TIMELINE_ENTRY_BYTES_STORED) as u64

@@ -4,7 +4,7 @@
 //! batch of seqs goes down level by level, so that their waits overlap, and sorted keys start from the
 //! leaf of the one before. `just bench-tree` compares the two.
 //!
-//! A search returns `None` wherever a page is not as expected, and on machines with other pages.
+//! A search returns `None` wherever a page is not as expected, and where words have 32 bits.
 //! Then the caller asks LMDB, unless the page lacks its own number: LMDB would trust such a page, and
 //! crash or find nothing. The number shares a cache line with the fields that a search reads anyway.
 
@@ -19,7 +19,7 @@ use super::map::Map;
 use super::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 use super::{Table, Tables};
 use crate::error::ReadError;
-use crate::limits::{PAGE_BYTES, PREFETCHED_RECORD_BYTES_MAX, REMEMBERED_LEAVES};
+use crate::limits::{PREFETCHED_RECORD_BYTES_MAX, REMEMBERED_LEAVES};
 use crate::system::prefetch;
 
 /// LMDB describes a table in so many bytes where words have 64 bits: the depth of its tree is at 6,
@@ -28,6 +28,23 @@ const DESCRIPTION_BYTES: usize = 48;
 
 /// A key and its value.
 pub(crate) type Row<'t> = (&'t [u8], &'t [u8]);
+
+/// Evaluates `$search`, an `Option`, with the [`Tree`] of a table. The search is compiled for each size of
+/// pages that LMDB makes, so that its bounds are constants.
+macro_rules! search {
+    ($txn:ident.$table:ident, |$tree:ident| $search:expr) => {
+        search!($txn.$table, |$tree| $search, [4_096, 8_192, 16_384, 32_768])
+    };
+    ($txn:ident.$table:ident, |$tree:ident| $search:expr, [$($page_bytes:literal),*]) => {
+        match $txn.map.page_bytes {
+            $($page_bytes => {
+                let tree = $txn.tree::<$page_bytes>(&$txn.$table, &$txn.tables.$table);
+                tree.and_then(|$tree| $search)
+            })*
+            _ => None,
+        }
+    };
+}
 
 /// A read transaction, and the roots of the trees that were searched in it.
 pub(crate) struct TreeTxn<'e> {
@@ -78,7 +95,7 @@ impl<'e> TreeTxn<'e> {
         seqs: &[Seq],
         last: Seq,
     ) -> Option<[Option<&[u8]>; N]> {
-        self.tree(&self.log, &self.tables.log)?.values(seqs, last)
+        search!(self.log, |tree| tree.values(seqs, last))
     }
 
     /// Comes after a search that returned `None`. Fails if LMDB must not be asked instead.
@@ -88,13 +105,8 @@ impl<'e> TreeTxn<'e> {
 
     /// Fails unless the page in which LMDB has found this key of the log has its own number.
     pub(crate) fn check_page_of_log_key(&self, key: &[u8]) -> Result<(), ReadError> {
-        let table = &self.tables.log;
-        if let Some(tree) = self.tree(&self.log, table)
-            && let Some(offset) = key.as_ptr().addr().checked_sub(tree.root.map_address)
-            && let Some(page) = tree.page((offset / PAGE_BYTES) as u64)
-            && tree.checked(page).is_none()
-        {
-            return self.check_searched_pages(table);
+        if search!(self.log, |tree| tree.is_on_sound_page(key)) == Some(false) {
+            return self.check_searched_pages(&self.tables.log);
         }
         Ok(())
     }
@@ -104,8 +116,7 @@ impl<'e> TreeTxn<'e> {
         let table = &self.tables.index_runs;
         let (run, family) = (usize::from(key[3]), usize::from(key[4]));
         let leaf = &self.leaves[(5 * run + family) % REMEMBERED_LEAVES];
-        let tree = self.tree(&self.index_runs, table);
-        if let Some(row) = tree.and_then(|tree| tree.row_below(key, leaf)) {
+        if let Some(row) = search!(self.index_runs, |tree| tree.row_below(key, leaf)) {
             return Ok(Some(row));
         }
         self.check_searched_pages(table)?;
@@ -115,15 +126,18 @@ impl<'e> TreeTxn<'e> {
     /// The value of `id_filters` under `key`. `next` is a greater key, with no other between them.
     pub(super) fn filter_row(&self, key: &[u8], next: &[u8]) -> Result<Option<&[u8]>, ReadError> {
         let table = &self.tables.id_filters;
-        let tree = self.tree(&self.id_filters, table);
-        if let Some(value) = tree.and_then(|tree| tree.get(key, next)) {
+        if let Some(value) = search!(self.id_filters, |tree| tree.get(key, next)) {
             return Ok(value);
         }
         self.check_searched_pages(table)?;
         Ok(table.get(&self.txn, key)?)
     }
 
-    fn tree(&self, root: &OnceCell<Option<Root>>, table: &Table) -> Option<Tree<'_>> {
+    fn tree<const PAGE_BYTES: usize>(
+        &self,
+        root: &OnceCell<Option<Root>>,
+        table: &Table,
+    ) -> Option<Tree<'_, PAGE_BYTES>> {
         let root = (*root.get_or_init(|| self.find_root(table)))?;
         Some(Tree { root, map: self.map, has_met_damage: &self.has_met_damage })
     }
@@ -135,10 +149,10 @@ impl<'e> TreeTxn<'e> {
             return None;
         }
         let info = self.env.info();
-        let pages = (info.last_page_number + 1).min(info.map_size / PAGE_BYTES);
+        let file_bytes = (info.last_page_number + 1).saturating_mul(self.map.page_bytes);
         Some(Root {
             map_address,
-            map_bytes: pages * PAGE_BYTES,
+            map_bytes: file_bytes.min(info.map_size),
             number: u64_at(description, 40)?,
             depth: u16_at(description, 6)?,
         })
@@ -156,7 +170,7 @@ struct Root {
 
 /// A table as the transaction `'t` has it.
 #[derive(Clone, Copy)]
-struct Tree<'t> {
+struct Tree<'t, const PAGE_BYTES: usize> {
     root: Root,
     map: &'t Map,
     has_met_damage: &'t Cell<bool>,
@@ -164,13 +178,13 @@ struct Tree<'t> {
 
 /// A page of the log's tree, which has the seqs from `first` to before `end`.
 #[derive(Clone, Copy)]
-struct Subtree<'t> {
-    page: Page<'t>,
+struct Subtree<'t, const PAGE_BYTES: usize> {
+    page: Page<'t, PAGE_BYTES>,
     first: u64,
     end: u64,
 }
 
-impl<'t> Tree<'t> {
+impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
     /// `number` is that of a page which this tree refers to.
     #[allow(unsafe_code, reason = "LMDB gives out values, but not its pages")]
     #[inline]
@@ -188,13 +202,13 @@ impl<'t> Tree<'t> {
 
     /// It reads nothing of the page.
     #[inline]
-    fn page(self, number: u64) -> Option<Page<'t>> {
+    fn page(self, number: u64) -> Option<Page<'t, PAGE_BYTES>> {
         self.bytes(number, 0, PAGE_BYTES)?.try_into().ok().map(Page)
     }
 
     /// The page, if it has its own number. This comes before anything of it is believed.
     #[inline]
-    fn checked(self, page: Page<'t>) -> Option<Page<'t>> {
+    fn checked(self, page: Page<'t, PAGE_BYTES>) -> Option<Page<'t, PAGE_BYTES>> {
         let number = ((page.0.as_ptr().addr() - self.root.map_address) / PAGE_BYTES) as u64;
         if u64_at(page.0, 0)? == number {
             return Some(page);
@@ -202,6 +216,13 @@ impl<'t> Tree<'t> {
         self.map.note_damage(number);
         self.has_met_damage.set(true);
         None
+    }
+
+    /// Whether the page with these bytes has its own number. `None` if they are not in the map.
+    #[inline]
+    fn is_on_sound_page(self, bytes: &[u8]) -> Option<bool> {
+        let offset = bytes.as_ptr().addr().checked_sub(self.root.map_address)?;
+        Some(self.checked(self.page((offset / PAGE_BYTES) as u64)?).is_some())
     }
 
     #[inline]
@@ -309,7 +330,12 @@ impl<'t> Tree<'t> {
     }
 
     #[inline]
-    fn child(self, branch: Subtree<'t>, seq: Seq, last: Seq) -> Option<Subtree<'t>> {
+    fn child(
+        self,
+        branch: Subtree<'t, PAGE_BYTES>,
+        seq: Seq,
+        last: Seq,
+    ) -> Option<Subtree<'t, PAGE_BYTES>> {
         self.checked(branch.page)?;
         let at = branch.position(BRANCH, seq, last)?;
         let node = branch.page.node(at)?;
@@ -324,7 +350,12 @@ impl<'t> Tree<'t> {
 /// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard to
 /// predict, so the processor waits for all of them at once.
 #[inline]
-fn touch_likely_nodes(subtrees: &[Subtree<'_>], flags: u16, seqs: &[Seq], last: Seq) -> Option<()> {
+fn touch_likely_nodes<const PAGE_BYTES: usize>(
+    subtrees: &[Subtree<'_, PAGE_BYTES>],
+    flags: u16,
+    seqs: &[Seq],
+    last: Seq,
+) -> Option<()> {
     let mut sum = 0;
     for (subtree, seq) in subtrees.iter().zip(seqs) {
         let at = subtree.likely_position(subtree.page.nodes(flags)?, *seq, last);
@@ -334,7 +365,7 @@ fn touch_likely_nodes(subtrees: &[Subtree<'_>], flags: u16, seqs: &[Seq], last: 
     Some(())
 }
 
-impl Subtree<'_> {
+impl<const PAGE_BYTES: usize> Subtree<'_, PAGE_BYTES> {
     /// Seqs are given one after the other, so the nodes of a page have about equal shares of them.
     #[inline]
     fn likely_position(&self, nodes: usize, seq: Seq, last: Seq) -> usize {
@@ -366,9 +397,9 @@ impl Subtree<'_> {
 }
 
 #[derive(Clone, Copy)]
-struct Page<'t>(&'t [u8; PAGE_BYTES]);
+struct Page<'t, const PAGE_BYTES: usize>(&'t [u8; PAGE_BYTES]);
 
-impl<'t> Page<'t> {
+impl<'t, const PAGE_BYTES: usize> Page<'t, PAGE_BYTES> {
     /// The number of nodes, if the page has these flags and is not empty.
     #[inline]
     fn nodes(self, flags: u16) -> Option<usize> {

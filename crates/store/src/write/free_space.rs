@@ -6,10 +6,14 @@ use crate::Inner;
 use crate::head::Head;
 use crate::limits::{
     ENTRIES_PER_BLOCK, FREE_PAGES_PER_BLOCK, FREE_PAGES_PER_REMOVAL_COST, INDEX_ENTRY_BYTES,
-    PAGE_BYTES, REMOVAL_COST_MAX, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_FRACTION,
+    REMOVAL_COST_MAX, RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, RESERVE_FRACTION,
 };
 use crate::snapshot::Snapshot;
 use crate::system::free_on_disk;
+use crate::tables::env;
+
+/// The least reserve where pages are large. With half of it, three commits in a row can each copy 20 pages.
+const RESERVE_PAGES_MIN: usize = 128;
 
 /// The free space after all admitted events are written.
 #[derive(Clone, Copy, Default)]
@@ -37,7 +41,8 @@ impl FreeSpace {
         Ok(Self {
             bytes: capacity.saturating_sub(needed),
             reserve_bytes: (capacity / RESERVE_FRACTION)
-                .clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX),
+                .clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+                .max(RESERVE_PAGES_MIN * inner.map.page_bytes),
             is_full: false,
         })
     }
@@ -91,21 +96,21 @@ pub(crate) fn capacity(inner: &Inner) -> usize {
 }
 
 pub(crate) fn file_bytes(inner: &Inner) -> usize {
-    (inner.env.info().last_page_number + 1) * PAGE_BYTES
+    env::file_bytes(&inner.env)
 }
 
 /// How many entries a commit may merge. The pages that it takes them from cannot be used before the
 /// commit after the next.
 pub(crate) fn entries_max(inner: &Inner, txn: &RoTxn<'_>) -> Result<usize, heed::Error> {
     let free = capacity(inner).saturating_sub(used_bytes(inner, txn)?);
-    Ok((free / PAGE_BYTES / FREE_PAGES_PER_BLOCK).max(1) * ENTRIES_PER_BLOCK)
+    Ok((free / inner.map.page_bytes / FREE_PAGES_PER_BLOCK).max(1) * ENTRIES_PER_BLOCK)
 }
 
 /// The allowance of one draft for removals that can wait for the next commit. It is smaller where
 /// free pages are few, so that the pages which a commit frees are there again before they run out.
 pub(crate) fn removal_cost_max(snapshot: &Snapshot<'_>) -> usize {
     let uncommitted: usize = snapshot.head.uncommitted.iter().map(|b| b.removal_cost).sum();
-    let free_pages = snapshot.inner.free_space().bytes / PAGE_BYTES;
+    let free_pages = snapshot.inner.free_space().bytes / snapshot.inner.map.page_bytes;
     let affordable = (free_pages / FREE_PAGES_PER_REMOVAL_COST).saturating_sub(uncommitted);
     // The store gets no fuller by one event that goes.
     REMOVAL_COST_MAX.min(affordable).max(usize::from(uncommitted == 0))

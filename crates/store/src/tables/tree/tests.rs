@@ -10,8 +10,12 @@ use crate::options::{Durability, Options};
 use crate::tables::env::open_writable;
 use crate::tables::seq_key;
 
-fn open() -> (tempfile::TempDir, Env, Tables, Map) {
+#[path = "../../../tests/support/empty_file.rs"]
+mod empty_file;
+
+fn open(page_bytes: usize) -> (tempfile::TempDir, Env, Tables, Map) {
     let dir = tempfile::tempdir().unwrap();
+    empty_file::create(dir.path(), page_bytes);
     let options = Options { durability: Durability::Fast, ..Options::default() };
     let (env, tables) = open_writable(dir.path(), &options).unwrap();
     let map = Map::locate(&env, &tables).unwrap();
@@ -20,22 +24,24 @@ fn open() -> (tempfile::TempDir, Env, Tables, Map) {
 
 /// Short values, and some with pages of their own.
 fn value(rng: &mut ChaCha8Rng) -> Vec<u8> {
-    let length = if rng.random_ratio(1, 8) { 9_000 } else { 2_000 };
+    let length = if rng.random_ratio(1, 8) { 20_000 } else { 2_000 };
     vec![rng.random(); rng.random_range(0..length)]
 }
 
-fn has_usual_pages(env: &Env) -> bool {
-    env.unnamed_database_stat().page_size as usize == PAGE_BYTES && usize::BITS == 64
-}
+const IS_SEARCHED: bool = usize::BITS == 64;
 
 /// On other machines LMDB does every search, and the tests show only that.
-const OTHER_PAGES: &str = "the search in LMDB's pages needs 64 bits and pages of 4 kB";
+const OTHER_WORDS: &str = "the search in LMDB's pages needs 64 bits";
 
 /// The log grows to three levels and loses single events and whole ranges. A transaction that was
 /// opened before a change still finds what it had.
 #[test]
 fn values_of_the_log_are_those_that_lmdb_finds() {
-    let (_dir, env, tables, map) = open();
+    empty_file::PAGE_SIZES.into_iter().for_each(compare_values_of_the_log);
+}
+
+fn compare_values_of_the_log(page_bytes: usize) {
+    let (_dir, env, tables, map) = open(page_bytes);
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     let mut last = 0;
     for added in [0, 1, 2, 30, 3_000, 500, 0] {
@@ -53,7 +59,7 @@ fn values_of_the_log_are_those_that_lmdb_finds() {
         }
         txn.commit().unwrap();
         for txn in [before, TreeTxn::begin(&env, &tables, &map).unwrap()] {
-            let is_searched = has_usual_pages(&env) && !tables.log.is_empty(&txn).unwrap();
+            let is_searched = IS_SEARCHED && !tables.log.is_empty(&txn).unwrap();
             let mut seqs: Vec<_> = (0..last + 3).map(Seq).collect();
             seqs.extend((0..1_000).map(|_| Seq(rng.random_range(0..last + 3))));
             for seqs in seqs.chunks(13) {
@@ -67,15 +73,20 @@ fn values_of_the_log_are_those_that_lmdb_finds() {
             }
         }
     }
-    if !has_usual_pages(&env) {
-        return skip(OTHER_PAGES);
+    if !IS_SEARCHED {
+        return skip(OTHER_WORDS);
     }
-    assert!(tables.log.stat(&env.read_txn().unwrap()).unwrap().depth > 2);
+    let depth_min = if page_bytes == 4_096 { 3 } else { 2 };
+    assert!(tables.log.stat(&env.read_txn().unwrap()).unwrap().depth >= depth_min);
 }
 
 #[test]
 fn rows_below_a_key_are_those_that_lmdb_finds() {
-    let (_dir, env, tables, map) = open();
+    empty_file::PAGE_SIZES.into_iter().for_each(compare_rows_below_keys);
+}
+
+fn compare_rows_below_keys(page_bytes: usize) {
+    let (_dir, env, tables, map) = open(page_bytes);
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     // Neighbours often share their first eight bytes.
     let key = |number: u64| [(number / 20).to_be_bytes(), number.to_be_bytes(), [0; 8]].concat();
@@ -89,7 +100,6 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
         }
         txn.commit().unwrap();
         let txn = TreeTxn::begin(&env, &tables, &map).unwrap();
-        let tree = txn.tree(&txn.index_runs, &tables.index_runs);
         let (mut found, leaf) = (0, Cell::new(0));
         for number in (0..5_100).chain((0..1_000).map(|_| rng.random_range(0..5_100))) {
             let (key, next) = (key(number), key(number + 1));
@@ -97,12 +107,13 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
             assert_eq!(txn.index_row_below(&key).unwrap(), expected);
             let expected = tables.id_filters.get(&txn, &key).unwrap();
             assert_eq!(txn.filter_row(&key, &next).unwrap(), expected);
-            found += usize::from(tree.and_then(|tree| tree.row_below(&key, &leaf)).is_some());
+            found +=
+                usize::from(search!(txn.index_runs, |tree| tree.row_below(&key, &leaf)).is_some());
         }
-        assert!(changes < 3_000 || !has_usual_pages(&env) || found > 4_000, "{found} without LMDB");
+        assert!(changes < 3_000 || !IS_SEARCHED || found > 4_000, "{found} without LMDB");
     }
-    if !has_usual_pages(&env) {
-        skip(OTHER_PAGES);
+    if !IS_SEARCHED {
+        skip(OTHER_WORDS);
     }
 }
 
@@ -111,9 +122,9 @@ fn rows_below_a_key_are_those_that_lmdb_finds() {
 #[allow(clippy::print_stdout, reason = "the benchmark shows the times")]
 fn batches_find_every_event_of_an_appended_log() {
     let events = std::env::var("TREE_EVENTS").map_or(10_000, |text| text.parse().unwrap());
-    let (_dir, env, tables, map) = open();
-    if !has_usual_pages(&env) {
-        return skip(OTHER_PAGES);
+    let (_dir, env, tables, map) = open(4_096);
+    if !IS_SEARCHED {
+        return skip(OTHER_WORDS);
     }
     for first in (0..events).step_by(10_000) {
         let mut txn = env.write_txn().unwrap();

@@ -1,0 +1,35 @@
+//! LMDB's file as a system with another page size creates it.
+
+use std::path::Path;
+
+/// LMDB takes 32 KiB on systems with larger pages.
+pub(crate) const PAGE_SIZES: [usize; 4] = [4 << 10, 8 << 10, 16 << 10, 32 << 10];
+
+/// Writes a `data.mdb` of two meta pages, from which LMDB takes the page size.
+pub(crate) fn create(dir: &Path, page_bytes: usize) {
+    const META_PAGE: u16 = 8;
+    const MAGIC: u32 = 0xbeef_c0de;
+    const VERSION: u32 = 1;
+    const INTEGER_KEYS: u16 = 8;
+    const WORD: usize = size_of::<usize>();
+
+    let mut file = Vec::new();
+    for number in 0..2_usize {
+        file.extend(number.to_ne_bytes());
+        file.extend([0, META_PAGE, 0, 0].into_iter().flat_map(u16::to_ne_bytes));
+        file.extend([MAGIC, VERSION].into_iter().flat_map(u32::to_ne_bytes));
+        // The address and the size of the map.
+        file.extend([0; 2 * WORD]);
+        // The tree of free pages, and the catalog. Neither has a depth, pages, rows or a root.
+        for (size, flags) in [(page_bytes as u32, INTEGER_KEYS), (0, 0)] {
+            file.extend(size.to_ne_bytes());
+            file.extend(flags.to_ne_bytes());
+            file.extend([0; 2 + 4 * WORD]);
+            file.extend(usize::MAX.to_ne_bytes());
+        }
+        let last_page = 1_usize;
+        file.extend(last_page.to_ne_bytes());
+        file.resize((number + 1) * page_bytes, 0);
+    }
+    std::fs::write(dir.join("data.mdb"), file).expect("room for two pages");
+}
