@@ -3,12 +3,17 @@
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use zeolite_proto::{RecordError, Seq};
+
+use crate::system::free_on_disk;
+
+/// A file system refuses writes a little before its last block is taken.
+const FULL_BELOW_BYTES: usize = 1 << 20;
 
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +62,42 @@ impl From<heed::Error> for OpenError {
 }
 
 impl OpenError {
+    pub(crate) fn no_room(dir: &Path, text: String) -> Self {
+        Self::Io { path: dir.into(), source: io::Error::new(ErrorKind::StorageFull, text) }
+    }
+
+    /// Calls a full disk or map by its name, followed by `next_step`. Other errors stay as they are.
+    pub(crate) fn explain_no_room(self, dir: &Path, next_step: &str) -> Self {
+        // LMDB reports a write that the disk took only in part as an I/O error.
+        let is_disk_full = |error: &io::Error| match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => true,
+            ErrorKind::OutOfMemory
+            | ErrorKind::PermissionDenied
+            | ErrorKind::ReadOnlyFilesystem => false,
+            _ => free_on_disk(dir).is_some_and(|free| free < FULL_BELOW_BYTES),
+        };
+        let cause = match self.of_lmdb() {
+            Some(heed::Error::Mdb(heed::MdbError::MapFull)) => {
+                "the store is full; raise store.map_bytes"
+            }
+            Some(heed::Error::Io(error)) if is_disk_full(error) => "the disk is full; make room",
+            _ => return self,
+        };
+        Self::no_room(dir, format!("{cause}, and {next_step}"))
+    }
+
+    fn of_lmdb(&self) -> Option<&heed::Error> {
+        match self {
+            Self::Lmdb(error) | Self::Read(ReadError::Lmdb(error)) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Whether the system has refused memory or address space. The store is not at fault.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.of_lmdb().is_some_and(is_out_of_memory)
+    }
+
     /// Whether the store's own files are at fault.
     pub fn is_damage(&self) -> bool {
         use heed::MdbError::{Corrupted, Invalid, PageNotFound, VersionMismatch};
@@ -89,6 +130,17 @@ pub enum ReadError {
     /// So many events wait to be removed that finding out what is visible takes too long.
     #[error("too many events wait to be removed")]
     Unsettled,
+}
+
+impl ReadError {
+    /// Whether the system has refused memory. The store is not at fault.
+    pub fn is_out_of_memory(&self) -> bool {
+        matches!(self, Self::Lmdb(error) if is_out_of_memory(error))
+    }
+}
+
+fn is_out_of_memory(error: &heed::Error) -> bool {
+    matches!(error, heed::Error::Io(error) if error.kind() == ErrorKind::OutOfMemory)
 }
 
 /// The kinds of damage to a stored event.

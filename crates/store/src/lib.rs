@@ -16,9 +16,10 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `limits`, `options`, `error` | numbers with their arithmetic, choices of the caller, errors |
+//! | `limits`, `options` | numbers with their arithmetic, choices of the caller |
 //! | `work` | counts the steps of the writers |
 //! | `system` | file operations that differ between operating systems |
+//! | `error` | errors, and what they mean to an operator |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
 //! | `deletion` | which events a deletion or a request to vanish covers |
 //! | `sums`, `archive` | sums for reconciliation; replaced and deleted events that are kept |
@@ -127,28 +128,34 @@ pub struct Store(Arc<Inner>);
 
 /// Opens a store for writing, and creates it if there is none. Only one process can hold it so;
 /// others may [read](Store::open_read_only) beside it. A store of an older format is converted, after a
-/// warning in the log.
+/// warning in the log. If the disk or the map has no room for that, it stays as it is.
 pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Committer), OpenError> {
     options.private_kinds.sort_unstable();
     options.private_kinds.dedup();
     create_private_dir(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
     let lock = Arc::new(WriterLock::take(dir)?);
-    let (env, tables) = match open_writable(dir, &options) {
-        Err(OpenError::Lmdb(heed::Error::Io(error)))
-            if error.kind() == std::io::ErrorKind::OutOfMemory
-                && options.map_bytes == limits::MAP_BYTES_DEFAULT =>
+    let opened = match open_writable(dir, &options) {
+        Err(error)
+            if error.is_out_of_memory() && options.map_bytes == limits::MAP_BYTES_DEFAULT =>
         {
             options.map_bytes = limits::MAP_BYTES_FALLBACK;
             tracing::warn!(
                 "this system cannot map 1 TiB, so the store is limited to 64 GiB; set \
                  store.map_bytes for another size"
             );
-            open_writable(dir, &options)?
+            open_writable(dir, &options)
         }
-        opened => opened?,
+        opened => opened,
     };
-    write::reindex::reindex(&env, &tables, &options)?;
-    sums::table::prepare(&env, &tables, &options)?;
+    let explain = |error: OpenError| error.explain_no_room(dir, "start again");
+    let (env, tables) = opened.map_err(explain)?;
+    write::reindex::reindex(&env, &tables, &options).map_err(|error| {
+        error.explain_no_room(
+            dir,
+            "start again: the conversion then continues, and no event is lost",
+        )
+    })?;
+    sums::table::prepare(&env, &tables, &options).map_err(explain)?;
     let own_urls = OwnUrls::new(&options.own_urls);
     let (store, meta) = Store::assemble(dir, env, tables, options, own_urls, false)?;
     let admitter = Admitter::new(&store, Arc::clone(&lock));

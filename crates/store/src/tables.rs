@@ -18,7 +18,7 @@ pub(crate) mod rows;
 pub(crate) mod runs;
 pub(crate) mod stored_bytes;
 pub(crate) mod tree;
-mod upgrade;
+pub(crate) mod upgrade;
 
 use std::ops::Deref;
 

@@ -8,8 +8,9 @@ use heed::CompactionOption;
 
 use crate::Store;
 use crate::error::OpenError;
-use crate::system::{create_private_dir, private_file};
-use crate::tables::env::{DATA_FILE, Env, WriterLock, open_env_to_read};
+use crate::system::{create_private_dir, free_on_disk, private_file};
+use crate::tables::env::{DATA_FILE, Env, WriterLock, file_bytes, open_env_to_read, page_bytes};
+use crate::tables::map::data_file;
 
 /// Why a store could not be copied. The incomplete copy is deleted.
 #[derive(Debug, thiserror::Error)]
@@ -82,13 +83,59 @@ fn copy(env: &Env, dir: &Path, option: CompactionOption) -> Result<u64, CopyErro
     if fs::read_dir(dir).map_err(at(dir))?.next().is_some() {
         return Err(CopyError::NotEmpty(dir.into()));
     }
+    check_room(env, dir, option).map_err(at(dir))?;
     let path = dir.join(DATA_FILE);
     let mut file = private_file().create_new(true).open(&path).map_err(at(&path))?;
-    if let Err(error) = env.copy_to_file(&mut file, option) {
+    let copied = env.copy_to_file(&mut file, option).map_err(CopyError::from);
+    if let Err(error) = copied.and_then(|()| file.sync_all().map_err(at(&path))) {
+        // This comes first: without the file, the disk is not full any more.
+        let is_disk_full = free_on_disk(dir) == Some(0);
         fs::remove_file(&path).map_err(at(&path))?;
-        return Err(error.into());
+        return Err(if is_disk_full {
+            at(dir)(no_room(copy_bytes(env, option), dir))
+        } else {
+            error
+        });
     }
-    file.sync_all().map_err(at(&path))?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))?;
     Ok(file.metadata().map_err(at(&path))?.len())
+}
+
+/// A copy that cannot fit would fill the disk before it fails, perhaps under a running relay.
+fn check_room(env: &Env, dir: &Path, option: CompactionOption) -> io::Result<()> {
+    let needed = copy_bytes(env, option);
+    // Some network file systems always report 0. A disk that is that full fails the first write.
+    match free_on_disk(dir) {
+        Some(free) if (1..needed).contains(&free) => Err(no_room(needed, dir)),
+        _ => Ok(()),
+    }
+}
+
+fn no_room(needed: usize, dir: &Path) -> io::Error {
+    let text = format!(
+        "the disk is full: the copy needs {} MiB, and {} MiB are free; make room, or name a directory \
+         on another disk",
+        needed.div_ceil(1 << 20),
+        free_on_disk(dir).unwrap_or(0) >> 20
+    );
+    io::Error::new(io::ErrorKind::StorageFull, text)
+}
+
+fn copy_bytes(env: &Env, option: CompactionOption) -> usize {
+    match option {
+        CompactionOption::Enabled => used_bytes(env).unwrap_or(usize::MAX).min(file_bytes(env)),
+        CompactionOption::Disabled => file_bytes(env),
+    }
+}
+
+/// The bytes of all pages that are not free, in a store of any format.
+fn used_bytes(env: &Env) -> Option<usize> {
+    const META_PAGES: u64 = 2;
+    // It keeps a writer from overwriting the catalog.
+    let _txn = env.read_txn().ok()?;
+    let file = data_file(env).ok()??;
+    let catalog = file.catalog(*file.commits().first()?).ok()?;
+    let roots = catalog.tables.iter().map(|(_, root)| root).chain([&catalog.commit.catalog]);
+    let pages = roots.map(|root| root.pages).fold(META_PAGES, u64::saturating_add);
+    usize::try_from(pages).ok()?.checked_mul(page_bytes(env))
 }

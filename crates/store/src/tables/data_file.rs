@@ -46,6 +46,8 @@ pub(crate) struct Commit {
 pub(crate) struct TreeRoot {
     pub(crate) page: u64,
     pub(crate) rows: u64,
+    /// Its branches, leaves and pages of long values.
+    pub(crate) pages: u64,
     kind: TreeKind,
 }
 
@@ -61,7 +63,9 @@ enum TreeKind {
 impl TreeRoot {
     /// Reads the 48 bytes in which LMDB describes a tree.
     fn read(description: &[u8], kind: TreeKind) -> Option<Self> {
-        Some(Self { rows: u64_at(description, 32)?, page: u64_at(description, 40)?, kind })
+        let counts = [u64_at(description, 8)?, u64_at(description, 16)?, u64_at(description, 24)?];
+        let pages = counts.into_iter().fold(0, u64::saturating_add);
+        Some(Self { pages, rows: u64_at(description, 32)?, page: u64_at(description, 40)?, kind })
     }
 }
 

@@ -10,7 +10,7 @@ use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, RoTxn, WithoutTl
 
 pub use super::data_file::DATA_FILE;
 use super::map::check_catalog;
-use super::meta::{self, FORMAT_BETWEEN, FORMAT_WITHOUT_TIMES, Meta};
+use super::meta::{self, FORMAT_BETWEEN, FORMAT_VERSION, FORMAT_WITHOUT_TIMES, Meta};
 use super::rows::{self, RowTables};
 use super::{NAMES, Tables, upgrade};
 use crate::error::OpenError;
@@ -103,6 +103,13 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
     check_catalog(&env)?;
     // Slots of readers that were killed would keep old pages from being used again.
     env.clear_stale_readers()?;
+    // What cannot be read here is reported, or created, below.
+    if let Ok(Some(..FORMAT_VERSION)) = format_in(&env)
+        && let Ok((_, old)) = existing_tables(dir, env.clone())
+        && old.format < FORMAT_VERSION
+    {
+        upgrade::room::check(dir, &env, &old)?;
+    }
     let txn = env.write_txn()?;
     let databases = env
         .create_databases_and_commit(txn, |opener, txn| {
@@ -128,10 +135,13 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
 /// The format of the store in `dir`, or `None` if there is no store. It is 0 after a conversion was
 /// interrupted. This changes nothing, and fails if the store is open in this process.
 pub fn format_of(dir: &Path) -> Result<Option<u32>, OpenError> {
-    let env = match open_env_to_read(dir) {
-        Err(OpenError::Missing(_)) => return Ok(None),
-        env => env?,
-    };
+    match open_env_to_read(dir) {
+        Err(OpenError::Missing(_)) => Ok(None),
+        env => format_in(&env?),
+    }
+}
+
+fn format_in(env: &Env) -> Result<Option<u32>, OpenError> {
     let txn = env.read_txn()?;
     let format = env.open_databases_and_commit(txn, |opener, txn| {
         let meta = opener.open_database::<Bytes, Bytes>(txn, Some("meta"))?;
@@ -158,7 +168,10 @@ pub(crate) fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
 
 /// Opens what another process may be writing to, in whatever format up to today's. Creates nothing.
 pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
-    let env = open_env_to_read(dir)?;
+    existing_tables(dir, open_env_to_read(dir)?)
+}
+
+fn existing_tables(dir: &Path, env: Env) -> Result<(Env, Tables), OpenError> {
     let txn = env.read_txn()?;
     let mut format = 0;
     let opened = env.open_databases_and_commit(txn, |opener, txn| {
@@ -195,6 +208,7 @@ fn with_meta(env: Env, mut tables: Tables) -> Result<(Env, Tables), OpenError> {
 
 #[allow(unsafe_code, reason = "LMDB maps a file that other programs could change under it")]
 fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenError> {
+    allocate_reader_table(dir)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     let map_bytes = map_bytes.next_multiple_of(MAP_STEP_BYTES);
     let tables_max = NAMES.len() + rows::NAMES.len();
@@ -208,6 +222,26 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     let env = unsafe { options.open(dir)? };
     check_length(&env, dir, flags)?;
     Ok(env)
+}
+
+/// LMDB would create `lock.mdb` without blocks, and map it. On a full disk the first access would then
+/// kill the process, as a damaged page does.
+fn allocate_reader_table(dir: &Path) -> Result<(), OpenError> {
+    const SLOT_BYTES: usize = 64;
+    let path = dir.join("lock.mdb");
+    // Closing a file that LMDB has open would release its locks.
+    if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
+        return Ok(());
+    }
+    // Appending overwrites nothing of a process that opens the store at the same moment.
+    let file = private_file().append(true).create(true).open(&path);
+    match file.and_then(|mut file| file.write_all(&vec![0; READERS_MAX as usize * SLOT_BYTES])) {
+        Err(source) if source.kind() == ErrorKind::StorageFull => {
+            Err(OpenError::Io { path, source })
+        }
+        // LMDB reports other errors, and does without the file on a read-only disk.
+        _ => Ok(()),
+    }
 }
 
 /// A file keeps the page size of the system that created it, up to 32 KiB.

@@ -1,6 +1,8 @@
 //! The first commit of a conversion: it gives a store today's format, with an empty index. The log stays as
 //! it is, and [`reindex`](crate::write::reindex) makes the index from it.
 
+pub(crate) mod room;
+
 use std::path::Path;
 
 use heed::types::Bytes;

@@ -14,14 +14,20 @@ use super::merge::Merge;
 use crate::error::{OpenError, ReadError};
 use crate::head::Head;
 use crate::head::run::Run;
-use crate::limits::{FLUSH_ALL_KEYS, REINDEX_PART_BYTES, REINDEX_PROGRESS_INTERVAL};
+use crate::limits::{
+    FLUSH_ALL_KEYS, FLUSH_KEYS_MIN_DEFAULT, REINDEX_PART_BYTES, REINDEX_PROGRESS_INTERVAL,
+};
 use crate::options::Options;
 use crate::system::ReadAhead;
 use crate::tables::env::Env;
-use crate::tables::keys::KeyMaker;
+use crate::tables::keys::{INDEX_KEY_BYTES, KeyMaker, TIMELINE_ENTRY_BYTES};
 use crate::tables::meta::{self, CONVERTING, INDEXED_THROUGH, Meta, put_seq};
 use crate::tables::runs::DiskRuns;
+use crate::tables::upgrade::room::keys_max;
 use crate::tables::{Tables, seq_key};
+
+/// Entries take up to four times their size while they are gathered and sorted, or merged and written.
+const WORKING_COPIES: usize = 4;
 
 /// Does nothing unless the store is being converted.
 pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(), OpenError> {
@@ -42,7 +48,7 @@ pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(
         let mut head = Head { runs: vec![Arc::new(run)], ..Head::default() };
         let mut next = Merge::of_head(&mut head, indexed_through, &mut runs);
         while let Some(merge) = next {
-            finish(merge, env, tables, &mut runs)?;
+            finish(merge, env, tables, &mut runs, options)?;
             next = Merge::of_disk(&[], &mut runs, false, true);
         }
         if reported.elapsed() >= REINDEX_PROGRESS_INTERVAL {
@@ -68,19 +74,24 @@ fn next_part(
 ) -> Result<Option<Run>, ReadError> {
     let mut events = Vec::new();
     let mut bytes = 0;
+    let mut entry_bytes = 0;
     let mut read_ahead = ReadAhead::default();
     for row in tables.log.range(txn, &(Bound::Excluded(&seq_key(after)[..]), Bound::Unbounded))? {
         let (key, value) = row?;
         read_ahead.before_reading(value);
         match tables.log.seq_of(key).map(|seq| (seq, tables.read_event(seq, value))) {
-            Ok((seq, Ok(stored))) => events.push((seq, stored.event)),
+            Ok((seq, Ok(stored))) => {
+                entry_bytes += keys_max(stored.event) * INDEX_KEY_BYTES + TIMELINE_ENTRY_BYTES;
+                events.push((seq, stored.event));
+            }
             Ok((seq, Err(error))) => tracing::warn!(%seq, %error, "a record in the log is damaged"),
             Err(_) => tracing::warn!(?key, "the log has a key that is no seq"),
         }
         bytes += value.len();
-        if !events.is_empty()
-            && (bytes >= REINDEX_PART_BYTES || events.len() >= options.head_events_max)
-        {
+        let is_full = bytes >= REINDEX_PART_BYTES
+            || events.len() >= options.head_events_max
+            || WORKING_COPIES * entry_bytes >= options.head_bytes_max;
+        if is_full && !events.is_empty() {
             break;
         }
     }
@@ -97,10 +108,14 @@ fn finish(
     env: &Env,
     tables: &Tables,
     runs: &mut DiskRuns,
+    options: &Options,
 ) -> Result<(), ReadError> {
+    // The other half is for the run that is drained.
+    let affordable = options.head_bytes_max / 2 / WORKING_COPIES / TIMELINE_ENTRY_BYTES;
+    let entries_max = affordable.clamp(FLUSH_KEYS_MIN_DEFAULT, FLUSH_ALL_KEYS);
     while !merge.is_done() {
         let mut txn = env.write_txn()?;
-        merge.slice(tables, &mut txn, runs, FLUSH_ALL_KEYS)?;
+        merge.slice(tables, &mut txn, runs, entries_max)?;
         runs.write(tables, &mut txn)?;
         if merge.is_done() && merge.drained() > 0 {
             put_seq(tables, &mut txn, INDEXED_THROUGH, merge.through())?;

@@ -8,6 +8,7 @@ mod full;
 mod page_sizes;
 mod power_cut;
 mod quiet;
+mod room;
 mod simulated;
 #[path = "../test_store/mod.rs"]
 mod test_store;

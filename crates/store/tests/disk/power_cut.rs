@@ -147,7 +147,7 @@ fn acknowledged_events_survive_a_power_cut() {
 }
 
 /// The data file of a store that a released program wrote.
-fn released_file(format: u32) -> Vec<u8> {
+pub(crate) fn released_file(format: u32) -> Vec<u8> {
     let path = format!("{}/tests/released/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
     let file = std::fs::File::open(path).expect("each format has a store");
     let dir = TempDir::new().expect("a temporary directory");
@@ -156,7 +156,7 @@ fn released_file(format: u32) -> Vec<u8> {
     std::fs::read(dir.path().join("store/data.mdb")).expect("the store's file")
 }
 
-fn store_with(file: &[u8]) -> TempDir {
+pub(crate) fn store_with(file: &[u8]) -> TempDir {
     let dir = TempDir::new().expect("a temporary directory");
     std::fs::write(dir.path().join("data.mdb"), file).expect("room for a copy");
     dir

@@ -1,0 +1,113 @@
+//! Whether the disk and the map have room for a conversion. After its first commit no earlier version
+//! opens the store, and this one serves it only when the conversion is done.
+
+use std::path::Path;
+
+use heed::RoTxn;
+use zeolite_proto::EventRef;
+
+use crate::error::{OpenError, ReadError};
+use crate::limits::{
+    FLUSH_ALL_KEYS, INDEX_ENTRY_BYTES, KEYS_PER_PLAIN_EVENT, PAGE_BYTES,
+    TIMELINE_ENTRY_BYTES_STORED,
+};
+use crate::system::{ReadAhead, free_on_disk};
+use crate::tables::env::{Env, file_bytes, page_bytes};
+use crate::tables::meta::FORMAT_VERSION;
+use crate::tables::rows::RowTables;
+use crate::tables::stored_bytes::kept_sum;
+use crate::tables::{Table, Tables};
+
+/// Pages for what each commit copies: branches, `meta` and LMDB's own tables.
+const SPARE_PAGES: usize = 256;
+
+/// LMDB lists a freed page in 8 bytes, and three commits in a row may each have their own list.
+const FREE_LIST_BYTES_PER_PAGE: usize = 3 * 8;
+
+/// Fails unless the conversion fits. `tables` are those of the old format. It writes nothing.
+pub(crate) fn check(dir: &Path, env: &Env, tables: &Tables) -> Result<(), OpenError> {
+    let txn = env.read_txn()?;
+    let sizes = Sizes::read(env, tables, &txn)?;
+    let on_disk = free_on_disk(dir).unwrap_or(usize::MAX);
+    let in_map = env.info().map_size.saturating_sub(sizes.file);
+    // The size of all events includes their index. Room for that saves a walk over the log.
+    if kept_sum(tables, &txn)?.is_some_and(|all| sizes.growth(all as usize) <= on_disk.min(in_map))
+    {
+        return Ok(());
+    }
+    let growth = sizes.growth(index_bytes(tables, &txn)?);
+    let mut needs = Vec::new();
+    if growth > on_disk {
+        let (needed, free) = (growth.div_ceil(1 << 20), on_disk >> 20);
+        needs.push(format!("{needed} MiB of free disk space, where {free} MiB are free"));
+    }
+    if growth > in_map {
+        let needed = (sizes.file + growth).div_ceil(1 << 20);
+        needs.push(format!("{needed} MiB in store.map_bytes"));
+    }
+    if needs.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "there is no room to convert the store to format {FORMAT_VERSION}: that needs {}. Make room, \
+         and start again. The store is unchanged, so the version that wrote it can still serve it",
+        needs.join(", and ")
+    );
+    Err(OpenError::no_room(dir, text))
+}
+
+/// The bytes of a store before its conversion.
+struct Sizes {
+    page: usize,
+    file: usize,
+    used: usize,
+    /// The tables that the first commit empties.
+    old_index: usize,
+}
+
+impl Sizes {
+    fn read(env: &Env, tables: &Tables, txn: &RoTxn<'_>) -> Result<Self, heed::Error> {
+        let bytes = |table: Table| table.stat(txn).map(|stat| stat.non_free_page_size());
+        let runs = [tables.index_runs, tables.timeline_runs, tables.id_filters, tables.sums];
+        let emptied = tables.rows.into_iter().flat_map(RowTables::all).chain(runs);
+        Ok(Self {
+            page: page_bytes(env),
+            file: file_bytes(env),
+            used: tables.all().map(bytes).sum::<Result<_, _>>()?,
+            old_index: emptied.filter(Table::exists).map(bytes).sum::<Result<_, _>>()?,
+        })
+    }
+
+    /// By how much the file grows at most, for an index of so many bytes.
+    fn growth(&self, index: usize) -> usize {
+        // Blocks fill a page of 4 KiB, and at least half of a larger one.
+        let waste = if self.page > PAGE_BYTES { 2 } else { 1 };
+        // What a commit frees is used again two commits later.
+        let in_flight = 2 * waste * index.min(FLUSH_ALL_KEYS * TIMELINE_ENTRY_BYTES_STORED);
+        let added = (waste * index).saturating_sub(self.old_index);
+        let peak = self.used + added + in_flight + SPARE_PAGES * self.page;
+        // A long list needs consecutive pages, which only the end of the file is sure to have.
+        peak.saturating_sub(self.file) + self.old_index / self.page * FREE_LIST_BYTES_PER_PAGE
+    }
+}
+
+/// The index keys of an event, at most. It may have both an address and an expiration.
+pub(crate) fn keys_max(event: EventRef<'_>) -> usize {
+    KEYS_PER_PLAIN_EVENT + usize::from(event.expiration().is_some()) + event.letter_tags().count()
+}
+
+/// The size of the new index if its keys pack badly. Damaged records get no keys.
+fn index_bytes(tables: &Tables, txn: &RoTxn<'_>) -> Result<usize, ReadError> {
+    let mut bytes = 0;
+    let mut read_ahead = ReadAhead::default();
+    for row in tables.log.iter(txn)? {
+        let (key, value) = row?;
+        read_ahead.before_reading(value);
+        if let Ok(seq) = tables.log.seq_of(key)
+            && let Ok(stored) = tables.read_event(seq, value)
+        {
+            bytes += keys_max(stored.event) * INDEX_ENTRY_BYTES + TIMELINE_ENTRY_BYTES_STORED;
+        }
+    }
+    Ok(bytes)
+}
