@@ -8,6 +8,7 @@ pub(crate) mod recovery;
 pub(crate) mod run;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -19,6 +20,7 @@ use crate::deletion::Vanish;
 use crate::limits::RUN_KEYS_MAX;
 use crate::sums::Sums;
 use crate::sums::change::Change;
+use crate::tables::keys::IndexKey;
 
 /// Everything that is admitted and not yet in LMDB's indexes, as of one moment.
 #[derive(Clone, Default)]
@@ -37,6 +39,9 @@ pub(crate) struct Head {
     /// The highest seq that was admitted, whether it was committed or taken back.
     pub(crate) last_seq: Seq,
     pub(crate) rollback: Rollback,
+    /// Where the search for expired events begins; `None` is the first key. The events of lower keys are
+    /// removed, or a request to vanish hides them. A new event with a lower key moves it back.
+    pub(crate) expiry_cursor: Option<IndexKey>,
 }
 
 /// The state after failed commits were rolled back.
@@ -97,6 +102,7 @@ impl Head {
         self.sums = Arc::new(self.sums.changed_roughly(&self.uncommitted_changes_reversed()));
         self.uncommitted.clear();
         self.draining = 0;
+        self.expiry_cursor = None;
         self.vanishing = vanishing;
         self.rollback = Rollback { count: self.rollback.count + 1, durable };
         for run in &mut self.runs {
@@ -108,15 +114,21 @@ impl Head {
     }
 }
 
-/// Holds the current head.
+/// Holds the current head, and what its readers tell the writers.
 pub(crate) struct HeadCell {
     current: ArcSwap<Head>,
     writers: Mutex<()>,
+    /// Entries of removed events that reads have passed over, beyond one for each live entry.
+    pub(crate) dead_entries_met: AtomicU64,
 }
 
 impl HeadCell {
     pub(crate) fn new(head: Head) -> Self {
-        Self { current: ArcSwap::from_pointee(head), writers: Mutex::new(()) }
+        Self {
+            current: ArcSwap::from_pointee(head),
+            writers: Mutex::new(()),
+            dead_entries_met: 0.into(),
+        }
     }
 
     pub(crate) fn load(&self) -> Arc<Head> {
@@ -179,7 +191,6 @@ mod tests {
     use zeolite_proto::EventId;
 
     use super::*;
-    use crate::tables::keys::IndexKey;
 
     /// A run of one event with this seq.
     fn run(seq: u64) -> Run {

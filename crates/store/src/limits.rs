@@ -293,10 +293,16 @@ pub(crate) const CHUNK_BUCKETS: usize = if cfg!(test) { 3 } else { 64 };
 /// Buckets above which a chunk is cut.
 pub(crate) const CHUNK_BUCKETS_MAX: usize = 2 * CHUNK_BUCKETS;
 
-/// Events that a view of the sums looks at to learn which are expired or covered by a request to
-/// vanish: a microsecond each. Expired events are removed all the time, so there are rarely more
-/// than a few.
-pub(crate) const HIDDEN_LOOKS_MAX: usize = 1 << 16;
+/// Stored events that are expired or covered by a request to vanish, up to which there is a view of the
+/// sums. Each takes a look and 47 bytes: 49 MB in all. They are removed all the time, so there are rarely
+/// more than a few.
+pub(crate) const HIDDEN_EVENTS_MAX: usize = 1 << 20;
+
+/// Hidden items of a view for each sum that it keeps of them: 2 bytes an item.
+pub(crate) const HIDDEN_ITEMS_PER_SUM: usize = 16;
+
+/// Records of removed events that a walk looks for before it tests entries by their bits: one batch.
+pub(crate) const DEAD_LOOKS_MAX: u64 = READ_BATCH_EVENTS as u64;
 
 /// Entries between two reports while the sums are made again: about half a second.
 pub(crate) const REBUILD_PROGRESS_EVENTS: u64 = 1_000_000;

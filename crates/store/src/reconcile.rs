@@ -85,7 +85,7 @@ impl LiveSet {
     /// scan would give. It holds a read transaction, so drop it when a message is answered.
     ///
     /// Expired events that are not removed yet, and those that are still to be removed for a
-    /// request to vanish, are looked up each time. For more than 65,536 of them there is no view
+    /// request to vanish, are looked up each time. For more than 1,048,576 of them there is no view
     /// ([`ReadError::Unsettled`]).
     pub fn view(&self, now: Timestamp) -> Result<LiveView<'_>, ReadError> {
         LiveView::take(&self.store.0, (self.since, self.until), self.part, now)

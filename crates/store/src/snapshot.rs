@@ -9,6 +9,7 @@ pub(crate) mod batches;
 mod buckets;
 mod committed;
 pub(crate) mod groups;
+mod removed;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
 
@@ -16,9 +17,9 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
-use rustc_hash::FxHashSet;
 use zeolite_proto::{EventId, EventRef, Seq};
 
+pub(crate) use self::removed::RemovedEvents;
 use crate::Inner;
 use crate::deletion::is_vanished;
 use crate::error::{Damage, OpenError, ReadError};
@@ -29,7 +30,6 @@ use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
-use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRun, DiskRuns, RunKeys, Walk};
 use crate::tables::tree::TreeTxn;
 use crate::work::Step;
@@ -268,31 +268,5 @@ impl<'s> Snapshot<'s> {
         let oldest = T::oldest(range);
         let in_head = self.head.runs.iter().filter(move |run| run.newest() >= oldest);
         (self.runs.since(oldest), in_head.map(|run| T::in_range(run, range)))
-    }
-
-    /// Which events that entries lead to were removed.
-    pub(crate) fn removed(&self) -> RemovedEvents<'_> {
-        let uncommitted = self.head.uncommitted.iter().flat_map(|batch| batch.removed.iter());
-        RemovedEvents {
-            committed: Removed::new(&self.inner.tables, &self.txn),
-            others: uncommitted.map(|event| event.seq).collect(),
-        }
-    }
-}
-
-/// Removed events, and others that are not to be seen.
-pub(crate) struct RemovedEvents<'t> {
-    committed: Removed<'t>,
-    others: FxHashSet<Seq>,
-}
-
-impl RemovedEvents<'_> {
-    pub(crate) fn add(&mut self, seqs: impl Iterator<Item = Seq>) {
-        self.others.extend(seqs);
-    }
-
-    #[inline]
-    pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
-        Ok(self.others.contains(&seq) || self.committed.contains(seq)?)
     }
 }

@@ -129,6 +129,12 @@ impl Run {
         seqs
     }
 
+    /// The key of the event that expires first.
+    pub(crate) fn first_expiring(&self, keys: &KeyMaker) -> Option<IndexKey> {
+        let least = keys.expires().bottom(Timestamp(0));
+        self.index[self.directory.find(&least)].first().copied()
+    }
+
     /// The time of its newest event.
     pub(crate) fn newest(&self) -> Timestamp {
         self.timeline.last().map_or(Timestamp(0), TimelineEntry::time)

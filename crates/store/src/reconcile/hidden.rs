@@ -1,33 +1,19 @@
 //! Events that the sums count but no client may see: expired ones, and those that are still to be
 //! removed for a request to vanish.
 
-use zeolite_proto::{EventRef, Timestamp};
+use zeolite_proto::{Seq, Timestamp};
 use zeolite_reconcile::Sum;
 
-use crate::deletion::is_vanished;
 use crate::error::ReadError;
-use crate::limits::HIDDEN_LOOKS_MAX;
+use crate::limits::{HIDDEN_EVENTS_MAX, HIDDEN_ITEMS_PER_SUM};
 use crate::snapshot::Snapshot;
 use crate::sums::{ItemKey, Part, Tally};
-use crate::tables::keys::Group;
 
 /// The hidden items of a snapshot, in order.
 pub(crate) struct Hidden {
     keys: Vec<ItemKey>,
-    /// See [`running_sums`].
+    /// The sums of the ids before every [`HIDDEN_ITEMS_PER_SUM`]th key.
     sums: Vec<Sum>,
-}
-
-/// The sum of the ids before each of them, and of all.
-pub(super) fn running_sums(ids: impl Iterator<Item = [u8; 32]>) -> Vec<Sum> {
-    let mut sums = Vec::with_capacity(ids.size_hint().0 + 1);
-    let mut sum = Sum::ZERO;
-    sums.push(sum);
-    for id in ids {
-        sum = sum.with(&id);
-        sums.push(sum);
-    }
-    sums
 }
 
 impl Hidden {
@@ -37,26 +23,35 @@ impl Hidden {
         now: Timestamp,
         part: Part,
     ) -> Result<Option<Self>, ReadError> {
-        let keys = &snapshot.inner.keys;
-        let mut search = Search { snapshot, part, looks_left: HIDDEN_LOOKS_MAX, found: Vec::new() };
-        let mut is_whole =
-            search.walk(keys.expires().into(), now, |event| event.is_expired(now))?;
-        for vanish in snapshot.head.vanishing.iter() {
-            let own_urls = &snapshot.inner.own_urls;
-            for group in keys.owned_by(&vanish.author) {
-                is_whole = is_whole
-                    && search.walk(group, vanish.until, |event| {
-                        is_vanished(std::slice::from_ref(vanish), event, own_urls)
-                    })?;
+        let Some(mut seqs) = candidates(snapshot, now)? else { return Ok(None) };
+        // In the order of the log, neighbours share their pages.
+        seqs.sort_unstable();
+        let options = &snapshot.inner.options;
+        let mut keys = Vec::with_capacity(seqs.len());
+        for seq in seqs {
+            let event = match snapshot.with_vanished(seq) {
+                Ok(Some(stored)) => stored.event,
+                Ok(None) | Err(ReadError::Damaged { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            let is_in_part = part == Part::All || !options.is_private(event.kind());
+            if is_in_part && (event.is_expired(now) || snapshot.is_vanished(event)) {
+                keys.push(ItemKey::of(event));
             }
         }
-        Ok(is_whole.then(|| Self::new(search.found)))
+        Ok(Some(Self::new(keys)))
     }
 
     fn new(mut keys: Vec<ItemKey>) -> Self {
         keys.sort_unstable();
         keys.dedup();
-        Self { sums: running_sums(keys.iter().map(|key| key.id().0)), keys }
+        let mut sum = Sum::ZERO;
+        let mut sums = vec![sum];
+        for keys in keys.chunks(HIDDEN_ITEMS_PER_SUM) {
+            sum = with_ids(sum, keys);
+            sums.push(sum);
+        }
+        Self { keys, sums }
     }
 
     /// The tally of the hidden items below this key.
@@ -69,7 +64,9 @@ impl Hidden {
     }
 
     fn first(&self, count: usize) -> Tally {
-        Tally { count: count as u64, sum: self.sums[count] }
+        let at = count / HIDDEN_ITEMS_PER_SUM;
+        let rest = &self.keys[at * HIDDEN_ITEMS_PER_SUM..count];
+        Tally { count: count as u64, sum: with_ids(self.sums[at], rest) }
     }
 
     pub(crate) fn contains(&self, key: &ItemKey) -> bool {
@@ -77,37 +74,22 @@ impl Hidden {
     }
 }
 
-struct Search<'c, 's> {
-    snapshot: &'c Snapshot<'s>,
-    part: Part,
-    looks_left: usize,
-    found: Vec<ItemKey>,
+fn with_ids(sum: Sum, keys: &[ItemKey]) -> Sum {
+    keys.iter().fold(sum, |sum, key| sum.with(&key.id().0))
 }
 
-impl Search<'_, '_> {
-    /// Looks at the events of an index group up to a time. False if there are too many.
-    fn walk(
-        &mut self,
-        group: Group,
-        until: Timestamp,
-        is_hidden: impl Fn(EventRef<'_>) -> bool,
-    ) -> Result<bool, ReadError> {
-        let (keys, has_more) = self.snapshot.newest_keys(group, until, self.looks_left)?;
-        if has_more {
-            return Ok(false);
+/// The stored events that may be hidden, by their keys alone. `None` if they are too many.
+fn candidates(snapshot: &Snapshot<'_>, now: Timestamp) -> Result<Option<Vec<Seq>>, ReadError> {
+    let Some(mut seqs) = snapshot.expired_seqs(now, HIDDEN_EVENTS_MAX)? else { return Ok(None) };
+    for vanish in snapshot.head.vanishing.iter() {
+        for group in snapshot.inner.keys.owned_by(&vanish.author) {
+            let room = HIDDEN_EVENTS_MAX - seqs.len();
+            let (owned, has_more) = snapshot.newest_seqs(group, vanish.until, room)?;
+            if has_more {
+                return Ok(None);
+            }
+            seqs.extend(owned);
         }
-        self.looks_left -= keys.len();
-        let options = &self.snapshot.inner.options;
-        for key in keys {
-            let stored = match self.snapshot.with_vanished(key.seq()) {
-                Err(ReadError::Damaged { .. }) => None,
-                found => found?,
-            };
-            let event = stored.map(|stored| stored.event).filter(|event| {
-                is_hidden(*event) && (self.part == Part::All || !options.is_private(event.kind()))
-            });
-            self.found.extend(event.map(ItemKey::of));
-        }
-        Ok(true)
     }
+    Ok(Some(seqs))
 }

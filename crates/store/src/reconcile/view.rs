@@ -7,7 +7,7 @@ use zeolite_proto::Timestamp;
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_reconcile::{Bound, Edge, Set, SetItem, Sum};
 
-use super::hidden::{Hidden, running_sums};
+use super::hidden::Hidden;
 use crate::Inner;
 use crate::error::ReadError;
 use crate::limits::BUCKET_ITEMS_DEFAULT;
@@ -72,6 +72,11 @@ impl<'s> LiveView<'s> {
             view.end = view.start;
         }
         Ok(view)
+    }
+
+    /// The events that are left out because they wait for their removal. Taking a view reads each of them.
+    pub fn hidden_events(&self) -> usize {
+        self.hidden.total().count as usize
     }
 
     /// Fills `chunks_below`. Returns the tally of everything visible.
@@ -295,4 +300,16 @@ impl ReadBucket {
         let sums = self.sums.get_or_init(|| running_sums(self.items.iter().map(|item| item.id)));
         self.below.plus(Tally { count: count as u64, sum: sums[count] })
     }
+}
+
+/// The sum of the ids before each of them, and of all.
+fn running_sums(ids: impl Iterator<Item = [u8; 32]>) -> Vec<Sum> {
+    let mut sums = Vec::with_capacity(ids.size_hint().0 + 1);
+    let mut sum = Sum::ZERO;
+    sums.push(sum);
+    for id in ids {
+        sum = sum.with(&id);
+        sums.push(sum);
+    }
+    sums
 }

@@ -19,7 +19,6 @@ use crate::limits::{
 };
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::{RemovedEvents, Snapshot};
-use crate::work::Step;
 
 /// A slice of [`count`]: long enough to make a snapshot's cost small, short enough that no read
 /// transaction grows old.
@@ -259,18 +258,8 @@ fn unseen<'t>(
         return Ok(None);
     }
     let Some(now) = now else { return Ok(Some(snapshot.removed())) };
-    let expires = snapshot.inner.keys.expires();
-    let (mut unseen, mut expired) = (snapshot.removed(), Vec::new());
-    for key in snapshot.forward(expires.bottom(Timestamp(0))..expires.above(now))? {
-        let seq = key?.seq();
-        Step::Read.count(1);
-        if !unseen.contains(seq)? {
-            expired.push(seq);
-        }
-        if expired.len() > COUNT_EXPIRED_MAX {
-            return Ok(None);
-        }
-    }
+    let Some(expired) = snapshot.expired_seqs(now, COUNT_EXPIRED_MAX)? else { return Ok(None) };
+    let mut unseen = snapshot.removed();
     unseen.add(expired.into_iter());
     Ok(Some(unseen))
 }

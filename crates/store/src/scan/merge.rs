@@ -306,11 +306,8 @@ impl Merge {
         }
         self.ties.push(first);
         self.order_ties(snapshot)?;
-        // All of them may be removed events.
-        match self.ties.pop() {
-            Some(entry) => Ok(Some(entry)),
-            None => self.next(snapshot, window),
-        }
+        // If all are of removed events, one stands for them: any number of such ties may follow.
+        Ok(Some(self.ties.pop().unwrap_or(first)))
     }
 
     /// Appends up to `count` entries, as [`Self::next`] gives them.

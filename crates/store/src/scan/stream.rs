@@ -13,7 +13,7 @@ use super::merge::{Cursor, Feed, Merge, Window};
 use super::plan::{Attempt, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
-use crate::limits::{READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
+use crate::limits::{DEAD_LOOKS_MAX, READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
 use crate::snapshot::batches::Extent;
@@ -87,6 +87,8 @@ struct Stream {
     second: Vec<Group>,
     /// Entries from the feed, as far as no second index ruled them out. The next one is the last.
     candidates: Vec<Entry>,
+    /// The entries that led to removed events.
+    dead: u64,
     /// A match that was found in an earlier slice and not taken.
     put_back: Option<Entry>,
     /// How many more matches may be given; `None` is unlimited.
@@ -125,6 +127,7 @@ impl Stream {
             feed: plan.feed,
             second: plan.second,
             candidates: Vec::new(),
+            dead: 0,
             put_back: None,
             left,
             rest_of_second: limit.rest_of_second,
@@ -189,7 +192,9 @@ impl Stream {
             }
             self.candidates.pop();
             self.explanation.looked += 1;
-            if let Some(event) = self.look(snapshot, entry, ahead.pop().flatten(), now) {
+            let stored = ahead.pop().flatten();
+            self.dead += u64::from(stored.is_none());
+            if let Some(event) = self.look(snapshot, entry, stored, now) {
                 return Ok(Found::Event(entry, event));
             }
             if meter.is_over() {
@@ -219,7 +224,8 @@ impl Stream {
     }
 
     /// Takes entries from the feed until there are candidates, or the feed has ended. While most entries
-    /// do not match, it compares them with the second index. False when the time was over before.
+    /// do not match, it compares them with the second index, and while most are dead, with the bits of
+    /// removed events. False when the time was over before.
     fn find_candidates(
         &mut self,
         snapshot: &Snapshot<'_>,
@@ -233,9 +239,11 @@ impl Stream {
             let Feed::Walks(merge) = &mut self.feed else { unreachable!("the feed is open") };
             let Explanation { looked, matched, ruled_out, .. } = &mut self.explanation;
             let is_compared = !self.second.is_empty() && *looked > 2 * (*matched + 1);
+            let is_mostly_dead = self.dead > DEAD_LOOKS_MAX.max(*looked / 2);
+            let is_in_bulk = is_compared || is_mostly_dead;
             let looks_per_match = (*looked / (*matched + 1)).max(1);
             let expected = self.left.unwrap_or(u64::MAX).saturating_mul(looks_per_match);
-            let count_max = if is_compared { SECOND_INDEX_ENTRIES_MAX } else { batch };
+            let count_max = if is_in_bulk { SECOND_INDEX_ENTRIES_MAX } else { batch };
             let count = expected.min(count_max as u64) as usize;
             merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
             let Some(&last) = self.candidates.last() else {
@@ -244,6 +252,13 @@ impl Stream {
                 }
                 break;
             };
+            if is_mostly_dead {
+                let taken = self.candidates.len();
+                snapshot.removed().drop_from(&mut self.candidates, |entry| entry.seq())?;
+                let dead = (taken - self.candidates.len()) as u64;
+                *looked += dead;
+                self.dead += dead;
+            }
             if is_compared {
                 let taken = self.candidates.len();
                 retain_common(&mut self.candidates, &self.second, snapshot)?;
@@ -252,7 +267,7 @@ impl Stream {
             }
             self.candidates.reverse();
             self.doubt(snapshot, last)?;
-            if is_compared && meter.is_late() {
+            if is_in_bulk && meter.is_late() {
                 return Ok(false);
             }
         }

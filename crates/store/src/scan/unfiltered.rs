@@ -109,9 +109,12 @@ impl OldestFirst {
         let mut meter = Meter::start(budget);
         let mut entries = Vec::with_capacity(REFILL_KEYS_MAX);
         let last = TimelineEntry([0xff; TIMELINE_ENTRY_BYTES]);
+        let mut removed = snapshot.removed();
         loop {
             entries.clear();
             snapshot.timeline_after(&self.after, &last, REFILL_KEYS_MAX, &mut entries)?;
+            let next_after = entries.get(REFILL_KEYS_MAX - 1).copied();
+            removed.drop_from(&mut entries, TimelineEntry::seq)?;
             for entry in &entries {
                 self.after = *entry;
                 if let Some(event) = snapshot.get(entry.seq())? {
@@ -124,8 +127,10 @@ impl OldestFirst {
                     return Ok(true);
                 }
             }
-            if entries.len() < REFILL_KEYS_MAX {
-                return Ok(false);
+            let Some(after) = next_after else { return Ok(false) };
+            self.after = after;
+            if meter.is_late() {
+                return Ok(true);
             }
         }
     }

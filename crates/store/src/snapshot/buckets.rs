@@ -67,14 +67,24 @@ impl Snapshot<'_> {
         out.reserve_exact(
             usize::try_from(count).map_or(0, |count| count.min(ENTRIES_RESERVED_MAX)),
         );
-        for entry in self.forward(low.range_to(end))? {
+        let mut entries = self.forward(low.range_to(end))?.into_iter();
+        for entry in entries.by_ref().take((count as usize).saturating_add(1)) {
             out.push(entry?);
         }
-        Step::Read.count(out.len());
+        let mut walked = out.len();
         if !is_right(out) {
+            // After retention, the first bucket may span millions of dead entries.
             let mut removed = self.removed();
-            retain(out, |entry| Ok(!removed.contains(entry.seq())?))?;
+            removed.drop_from(out, TimelineEntry::seq)?;
+            for entry in entries {
+                let entry = entry?;
+                walked += 1;
+                if !removed.contains(entry.seq())? {
+                    out.push(entry);
+                }
+            }
         }
+        Step::Read.count(walked);
         if !is_right(out) {
             // Damaged events are not in the sums.
             retain(out, |entry| match self.with_vanished(entry.seq()) {

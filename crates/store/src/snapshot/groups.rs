@@ -9,7 +9,7 @@ use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::run::InRun;
 use crate::limits::SIEVED_KEYS_MAX;
-use crate::tables::keys::{Group, IndexKey, Span};
+use crate::tables::keys::{IndexKey, Span};
 use crate::tables::runs::RunKeys;
 use crate::work::Step;
 
@@ -80,20 +80,6 @@ impl Snapshot<'_> {
             places = Cow::Owned(self.locate(from_ref(&span))?);
         }
         Ok(true)
-    }
-
-    /// The newest keys of a group, up to `max`, that are not newer than `until`. True if there may
-    /// be more.
-    pub(crate) fn newest_keys(
-        &self,
-        group: Group,
-        until: Timestamp,
-        max: usize,
-    ) -> Result<(Vec<IndexKey>, bool), ReadError> {
-        let mut keys = Vec::new();
-        let span = group.between(Timestamp(0), group.prefix.above(until));
-        let has_more = self.read_index(span, max, &mut keys)?;
-        Ok((keys, has_more))
     }
 
     /// Passes on the seqs of all keys in the span, in no order and maybe twice, and takes their number

@@ -97,10 +97,10 @@ impl Snapshot<'_> {
     ) -> Result<Option<AddressTombstone>, ReadError> {
         let requests = self.inner.keys.author_kind(&address.author, Kind::DELETION);
         let newest = Timestamp(u64::MAX);
-        let (keys, has_more) = self.newest_keys(requests, newest, OLD_TOMBSTONE_LOOK_REQUESTS)?;
+        let (seqs, has_more) = self.newest_seqs(requests, newest, OLD_TOMBSTONE_LOOK_REQUESTS)?;
         let is_named = |target| matches!(target, Target::Address(named) if named == *address);
-        for key in keys {
-            if let Some(request) = self.get(key.seq())?
+        for seq in seqs {
+            if let Some(request) = self.get(seq)?
                 && named_targets(request).any(is_named)
             {
                 let through = Version::newest_at(request.created_at());

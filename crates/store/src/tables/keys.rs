@@ -232,6 +232,11 @@ impl IndexKey {
         self
     }
 
+    /// The least key of a short family that is greater.
+    pub(crate) fn successor(self) -> Self {
+        Self::from_parts(self.prefix(), self.suffix().saturating_add(1 << MARK_BITS))
+    }
+
     /// For a key without a mark.
     fn with_mark(mut self, mark: u16) -> Self {
         self.0[2] |= u64::from(mark);

@@ -54,9 +54,6 @@ pub struct Admitter {
     deferred: Vec<Arrival>,
     /// See [`take_deleted_versions`](Self::take_deleted_versions).
     deleted_versions: Vec<Tombstone>,
-    /// The search for expired events continues after this key; `None` is its beginning. Events
-    /// before it are removed.
-    expired_through: Option<IndexKey>,
     /// Whether the last search for expired events stopped before its end.
     has_expired: bool,
     /// The newest failure that this knows of.
@@ -79,7 +76,6 @@ impl Admitter {
             next_number: 1,
             deferred: Vec::new(),
             deleted_versions: Vec::new(),
-            expired_through: None,
             has_expired: false,
             rollback: head.rollback,
             rolled_back: None,
@@ -92,7 +88,6 @@ impl Admitter {
     pub(super) fn start_from(&mut self, head: &Head) {
         self.jobs = VanishJobs::new(&self.inner.keys, &head.vanishing);
         self.tombstones = TombstoneFilter::default();
-        self.expired_through = None;
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         self.deferred = deferred.map(|arrival| Arrival::new(arrival.event, arrival.at)).collect();
     }
@@ -197,7 +192,7 @@ impl Admitter {
     pub fn expire(&mut self, now: Timestamp, max: usize) -> Result<Admitted, WriteError> {
         self.begin()?;
         let deferred = std::mem::take(&mut self.deferred);
-        let (mut through, mut has_expired) = (self.expired_through, false);
+        let mut has_expired = false;
         let mut ended = Vec::new();
         let admitted = self.run(|draft, jobs| {
             for arrival in deferred {
@@ -205,12 +200,12 @@ impl Admitter {
                 ended.extend(draft.admit(arrival, false)?.map(|outcome| (id, outcome)));
             }
             draft.renew_allowance();
-            has_expired = remove_expired(draft, &mut through, now, max)?;
+            has_expired = remove_expired(draft, now, max)?;
             draft.renew_allowance();
             jobs.work(draft)?;
             Ok(Vec::new())
         })?;
-        (self.expired_through, self.has_expired) = (through, has_expired);
+        self.has_expired = has_expired;
         Ok(Admitted { ended, ..admitted })
     }
 
@@ -248,6 +243,7 @@ impl Admitter {
         let outcomes = fill(&mut draft, &mut self.jobs)?;
         let deferred = std::mem::take(&mut draft.deferred);
         let deleted_versions = std::mem::take(&mut draft.deleted_versions);
+        let mut expiry_cursor = draft.expiry_cursor;
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
         self.tombstones.add(&batch);
@@ -260,13 +256,16 @@ impl Admitter {
             });
             Run::new(&inner.keys, events, batch.last_seq)
         });
+        if let Some(first) = run.as_ref().and_then(|run| run.first_expiring(&inner.keys)) {
+            expiry_cursor = expiry_cursor.map(|cursor| cursor.min(first));
+        }
         Step::Key.count(run.as_ref().map_or(0, Run::keys));
         batch.key_bytes = run.as_ref().map_or(0, Run::bytes);
         batch.sum_changes = sum_changes(&inner, &batch, run.as_ref());
         let sums = snapshot.sums_after(&batch.sum_changes)?;
         drop(snapshot);
         let batch = Arc::new(batch);
-        self.publish(&batch, run, sums)?;
+        self.publish(&batch, run, sums, expiry_cursor)?;
         self.deferred.extend(deferred);
         self.deleted_versions = deleted_versions;
         self.last_seq = batch.last_seq;
@@ -285,8 +284,9 @@ impl Admitter {
         batch: &Arc<Batch>,
         run: Option<Run>,
         sums: Arc<Sums>,
+        expiry_cursor: Option<IndexKey>,
     ) -> Result<(), WriteError> {
-        if batch.is_empty() {
+        if batch.is_empty() && expiry_cursor == self.inner.head.load().expiry_cursor {
             return Ok(());
         }
         let run = run.map(|run| MergedRun::prepare(&self.inner.head.load(), run));
@@ -295,6 +295,10 @@ impl Admitter {
             // A failed commit takes back the contents of the head under this same lock; nothing may
             // follow it.
             self.check_unchanged(head)?;
+            head.expiry_cursor = expiry_cursor;
+            if batch.is_empty() {
+                return Ok(());
+            }
             if let Some(run) = run {
                 run.publish(head);
             }
@@ -329,20 +333,13 @@ fn sum_changes(inner: &Inner, batch: &Batch, run: Option<&Run>) -> Vec<Change> {
     changes
 }
 
-/// Removes up to `max` expired events. The search begins after `through`, which moves on with it,
-/// and back to the beginning at its end. True if it did not come to its end.
-fn remove_expired(
-    draft: &mut Draft<'_>,
-    through: &mut Option<IndexKey>,
-    now: Timestamp,
-    max: usize,
-) -> Result<bool, ReadError> {
+/// Removes up to `max` expired events. The draft's cursor moves past them. True if the search did not come
+/// to its end.
+fn remove_expired(draft: &mut Draft<'_>, now: Timestamp, max: usize) -> Result<bool, ReadError> {
     let snapshot = draft.snapshot;
     let keys_max = max.saturating_mul(EXPIRE_KEYS_PER_EVENT);
-    let prefix = snapshot.inner.keys.expires();
-    let after = through.unwrap_or_else(|| prefix.bottom(Timestamp(0)));
     let (mut removed, mut keys) = (0, 0);
-    for key in snapshot.forward(after..prefix.above(now))? {
+    for key in snapshot.expired_keys(now)? {
         let key = key?;
         if removed == max || keys == keys_max || draft.is_spent() {
             return Ok(true);
@@ -350,12 +347,13 @@ fn remove_expired(
         keys += 1;
         Step::Key.count(1);
         Step::Lookup.count(1);
-        *through = Some(key);
-        if let Some(event) = snapshot.get(key.seq())?.filter(|event| event.is_expired(now)) {
+        draft.expiry_cursor = Some(key.successor());
+        // A damaged event must not keep all later ones from expiring.
+        let event = snapshot.unless_damaged(snapshot.get(key.seq()))?;
+        if let Some(event) = event.filter(|event| event.is_expired(now)) {
             draft.remove_stored(key.seq(), event, RemovalCause::Expired);
             removed += 1;
         }
     }
-    *through = None;
     Ok(false)
 }

@@ -23,7 +23,7 @@ use crate::limits::{DELETION_TARGET_COST, REFILL_KEYS_MAX, REMOVAL_COST_OF_EVENT
 use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::sums::{ItemKey, SumItem};
-use crate::tables::keys::{Classes, FIVE_BYTES_MAX};
+use crate::tables::keys::{Classes, FIVE_BYTES_MAX, IndexKey};
 use crate::work::Step;
 
 /// Where a live event was found.
@@ -65,6 +65,8 @@ pub(crate) struct Draft<'a> {
     pub(super) deferred: Vec<Arrival>,
     /// The tombstones of versions that were deleted by their id.
     pub(super) deleted_versions: Vec<Tombstone>,
+    /// The head's, after the removals of this draft.
+    pub(super) expiry_cursor: Option<IndexKey>,
     /// The remaining budget for removals that can wait.
     allowance: usize,
 }
@@ -87,6 +89,7 @@ impl<'a> Draft<'a> {
             new_vanishes: Vec::new(),
             deferred: Vec::new(),
             deleted_versions: Vec::new(),
+            expiry_cursor: snapshot.head.expiry_cursor,
             allowance: removal_cost_max(snapshot),
         }
     }
@@ -252,14 +255,14 @@ impl<'a> Draft<'a> {
         Ok(found > 0 && 2 * found >= targets.len())
     }
 
-    /// As far as a few keys tell. Gift wraps do not count: their author cannot remove most of them.
+    /// As far as a few events tell. Gift wraps do not count: their author cannot remove most of them.
     fn has_events_by(&self, author: &PubKey) -> Result<bool, ReadError> {
         let classes = Classes::ALL.without(&[Kind::GIFT_WRAP]);
         let group = self.snapshot.inner.keys.author(author, classes);
         let newest = Timestamp(u64::MAX);
-        let (keys, _) = self.snapshot.newest_keys(group, newest, REFILL_KEYS_MAX)?;
-        for key in keys {
-            if self.snapshot.get(key.seq())?.is_some() {
+        let (seqs, _) = self.snapshot.newest_seqs(group, newest, REFILL_KEYS_MAX)?;
+        for seq in seqs {
+            if self.snapshot.get(seq)?.is_some() {
                 return Ok(true);
             }
         }

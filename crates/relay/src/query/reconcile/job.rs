@@ -16,6 +16,9 @@ use super::{ItemSet, Reconciliation};
 use crate::limits::{INLINE_RECONCILE_BYTES_MAX, SMALL_QUERY_WALKS_MAX};
 use crate::query::{JobStatus, QueryContext};
 
+/// Hidden events that a view reads in about the time of a slice.
+const HIDDEN_EVENTS_PER_SLICE: usize = 2_048;
+
 pub(crate) struct ReconcileJob {
     reconciliation: Arc<Reconciliation>,
     message: Vec<u8>,
@@ -141,7 +144,12 @@ impl ReconcileJob {
         let mut is_enough = || start.elapsed() >= context.budget.time_max;
         let answer = match set {
             ItemSet::Live(set) => {
-                response.advance(&set.view(now)?, message, frame, &mut is_enough)?
+                let view = set.view(now)?;
+                // Each slice takes a new view, which must not use up its time.
+                let slices = 1 + view.hidden_events() / HIDDEN_EVENTS_PER_SLICE;
+                let time_max = context.budget.time_max.saturating_mul(slices as u32);
+                let taken = Instant::now();
+                response.advance(&view, message, frame, &mut || taken.elapsed() >= time_max)?
             }
             ItemSet::Built(set, _) => response.advance(set, message, frame, &mut is_enough)?,
             ItemSet::None | ItemSet::Building(..) => unreachable!("there is a set by here"),

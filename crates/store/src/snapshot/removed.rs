@@ -1,0 +1,131 @@
+//! Passes over the entries of removed events by their bits, without a look for their records.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustc_hash::FxHashSet;
+use zeolite_proto::{Seq, Timestamp};
+
+use super::Snapshot;
+use crate::error::ReadError;
+use crate::limits::REFILL_KEYS_MAX;
+use crate::tables::keys::{Group, IndexKey};
+use crate::tables::removed::Removed;
+use crate::work::Step;
+
+impl Snapshot<'_> {
+    /// Which events that entries lead to were removed.
+    pub(crate) fn removed(&self) -> RemovedEvents<'_> {
+        let uncommitted = self.head.uncommitted.iter().flat_map(|batch| batch.removed.iter());
+        RemovedEvents {
+            committed: Removed::new(&self.inner.tables, &self.txn),
+            others: uncommitted.map(|event| event.seq).collect(),
+            excess: 0,
+            dead_entries_met: &self.inner.head.dead_entries_met,
+        }
+    }
+
+    /// The newest events of a group, up to `max`, that are neither removed nor newer than `until`. True if
+    /// there are more.
+    pub(crate) fn newest_seqs(
+        &self,
+        group: Group,
+        until: Timestamp,
+        max: usize,
+    ) -> Result<(Vec<Seq>, bool), ReadError> {
+        let mut removed = self.removed();
+        let mut seqs = Vec::new();
+        let mut keys = Vec::new();
+        let mut next = Some(group.prefix.above(until));
+        while let Some(below) = next.filter(|_| seqs.len() <= max) {
+            let span = group.between(Timestamp(0), below);
+            let has_more = self.read_index(span, REFILL_KEYS_MAX, &mut keys)?;
+            next = keys.last().copied().filter(|_| has_more);
+            removed.drop_from(&mut keys, IndexKey::seq)?;
+            seqs.extend(keys.drain(..).map(|key| key.seq()));
+        }
+        let has_more = seqs.len() > max;
+        seqs.truncate(max);
+        Ok((seqs, has_more))
+    }
+
+    /// The keys of events that are expired at `now`, from the [cursor](crate::head::Head::expiry_cursor) on.
+    pub(crate) fn expired_keys(
+        &self,
+        now: Timestamp,
+    ) -> Result<impl Iterator<Item = Result<IndexKey, ReadError>>, ReadError> {
+        let prefix = self.inner.keys.expires();
+        let start = self.head.expiry_cursor.unwrap_or_else(|| prefix.bottom(Timestamp(0)));
+        let range = start..prefix.above(now);
+        let walk = (!range.is_empty()).then(|| self.forward(range)).transpose()?;
+        Ok(walk.into_iter().flatten())
+    }
+
+    /// The events that are expired at `now` and not removed. `None` if there are more than `max`.
+    pub(crate) fn expired_seqs(
+        &self,
+        now: Timestamp,
+        max: usize,
+    ) -> Result<Option<Vec<Seq>>, ReadError> {
+        let mut removed = self.removed();
+        let mut seqs = Vec::new();
+        let mut walked = 0;
+        for key in self.expired_keys(now)? {
+            let seq = key?.seq();
+            walked += 1;
+            if !removed.contains(seq)? {
+                seqs.push(seq);
+            }
+            if seqs.len() > max {
+                break;
+            }
+        }
+        Step::Read.count(walked);
+        Ok((seqs.len() <= max).then_some(seqs))
+    }
+}
+
+/// Removed events, and others that are not to be seen.
+pub(crate) struct RemovedEvents<'t> {
+    committed: Removed<'t>,
+    others: FxHashSet<Seq>,
+    /// How many more of the events that it was asked for were removed than not.
+    excess: i64,
+    dead_entries_met: &'t AtomicU64,
+}
+
+impl RemovedEvents<'_> {
+    pub(crate) fn add(&mut self, seqs: impl Iterator<Item = Seq>) {
+        self.others.extend(seqs);
+    }
+
+    #[inline]
+    pub(crate) fn contains(&mut self, seq: Seq) -> Result<bool, ReadError> {
+        let is_committed = self.committed.contains(seq)?;
+        self.excess += if is_committed { 1 } else { -1 };
+        Ok(is_committed || self.others.contains(&seq))
+    }
+
+    /// Takes the entries of these events out of a list.
+    pub(crate) fn drop_from<T: Copy>(
+        &mut self,
+        entries: &mut Vec<T>,
+        seq_of: impl Fn(&T) -> Seq,
+    ) -> Result<(), ReadError> {
+        let mut kept = 0;
+        for at in 0..entries.len() {
+            entries[kept] = entries[at];
+            kept += usize::from(!self.contains(seq_of(&entries[at]))?);
+        }
+        entries.truncate(kept);
+        Ok(())
+    }
+}
+
+impl Drop for RemovedEvents<'_> {
+    /// A read that met mostly dead entries brings the next sweep nearer.
+    fn drop(&mut self) {
+        if self.excess > 0 {
+            self.dead_entries_met.fetch_add(self.excess.unsigned_abs(), Ordering::Relaxed);
+        }
+    }
+}
