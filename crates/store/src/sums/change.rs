@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use super::{Bucket, BucketSize, Chunk, ItemKey, SumItem, Sums, Tallies, push_chunks};
+use crate::limits::CHUNK_BUCKETS;
 
 /// An item that comes or goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +66,15 @@ impl Sums {
             let (top, size) = (&self.top, self.size);
             let mut one = OneChunk { top, size, items_before, out: Vec::new() };
             one.change(&self.chunks[at], end, mine)?;
-            let buckets = one.finish();
+            let mut buckets = one.out;
+            size.merge_small(&mut buckets);
+            // Removals leave a few items of each chunk, and every batch copies the list of chunks.
+            let fits =
+                |before: &mut Arc<Chunk>| before.buckets.len() + buckets.len() <= CHUNK_BUCKETS;
+            if let Some(before) = chunks.pop_if(fits) {
+                buckets = [&before.buckets[..], &buckets].concat();
+                size.merge_small(&mut buckets);
+            }
             let is_empty = buckets.len() == 1 && buckets[0].tallies.all.count == 0;
             if !is_empty || chunks.is_empty() {
                 push_chunks(buckets, &mut chunks);
@@ -137,18 +146,18 @@ impl<E> OneChunk<'_, '_, E> {
         }
         Ok(())
     }
+}
 
+impl BucketSize {
     /// Merges neighbours that have become small.
-    fn finish(self) -> Vec<Bucket> {
-        let mut merged = self.out;
-        merged.dedup_by(|next, bucket| {
-            let is_small = self.size.should_merge(&bucket.tallies, &next.tallies);
+    fn merge_small(self, buckets: &mut Vec<Bucket>) {
+        buckets.dedup_by(|next, bucket| {
+            let is_small = self.should_merge(&bucket.tallies, &next.tallies);
             if is_small {
                 bucket.tallies.merge(&next.tallies);
             }
             is_small
         });
-        merged
     }
 }
 

@@ -148,13 +148,24 @@ impl<'t, 'e> SumsTable<'t, 'e> {
         buckets.iter().try_for_each(|bucket| self.put(bucket))
     }
 
-    /// Puts a bucket, together with the next one if both have become small.
+    /// Puts a bucket, together with its neighbours if they have become small.
     fn merge(&mut self, mut bucket: Bucket, next: Option<Bucket>) -> Result<(), ReadError> {
         if let Some(next) = next
             && self.size.should_merge(&bucket.tallies, &next.tallies)
         {
             self.tables.sums.delete(self.txn, &next.edge.0)?;
             bucket.tallies.merge(&next.tallies);
+        }
+        // Retention goes from old to new, so the next bucket is still large when this one shrinks.
+        if self.size.should_merge(&bucket.tallies, &Tallies::default())
+            && let Some(row) = self.tables.sums.get_lower_than(self.txn, &bucket.edge.0)?
+        {
+            let before = self::bucket(row)?;
+            if self.size.should_merge(&before.tallies, &bucket.tallies) {
+                self.tables.sums.delete(self.txn, &bucket.edge.0)?;
+                bucket.edge = before.edge;
+                bucket.tallies.merge(&before.tallies);
+            }
         }
         if bucket.tallies == Tallies::default() {
             self.tables.sums.delete(self.txn, &bucket.edge.0)?;
