@@ -89,6 +89,17 @@ impl Head {
         self.runs.iter().map(|run| run.bytes()).sum()
     }
 
+    /// For a run that is not being drained. False if it was merged with others meanwhile.
+    pub(crate) fn replace_run(&mut self, old: &Arc<Run>, new: Arc<Run>) -> bool {
+        let Some(at) = self.runs.iter().position(|run| Arc::ptr_eq(run, old)) else { return false };
+        if new.keys() == 0 {
+            self.runs.remove(at);
+        } else {
+            self.runs[at] = new;
+        }
+        true
+    }
+
     fn uncommitted_changes_reversed(&self) -> Vec<Change> {
         let changes = self.uncommitted.iter().flat_map(|batch| &batch.sum_changes);
         let mut changes: Vec<_> = changes.copied().map(Change::reversed).collect();
@@ -149,9 +160,9 @@ impl HeadCell {
 /// prepared before the lock is taken.
 pub(crate) struct MergedRun {
     run: Arc<Run>,
-    /// The oldest run that it replaces, with all newer ones.
-    first: Option<Arc<Run>>,
-    /// The new run by itself, in case the others are being drained by then.
+    /// The newest runs, which it replaces.
+    replaced: Vec<Arc<Run>>,
+    /// The new run by itself, in case the others are drained or purged by then.
     alone: Arc<Run>,
 }
 
@@ -170,18 +181,16 @@ impl MergedRun {
             [] => Arc::clone(&alone),
             older => Arc::new(Run::merge(older, &alone)),
         };
-        Self { run, first: head.runs.get(from).cloned(), alone }
+        Self { run, replaced: head.runs[from..].to_vec(), alone }
     }
 
     pub(crate) fn publish(self, head: &mut Head) {
-        // The committer may have begun to drain some of them meanwhile, or be done with it.
-        let is_first = |run: &Arc<Run>| self.first.as_ref().is_some_and(|it| Arc::ptr_eq(run, it));
-        match head.runs[head.draining..].iter().position(is_first) {
-            Some(at) => {
-                head.runs.truncate(head.draining + at);
-                head.runs.push(self.run);
-            }
-            None => head.runs.push(self.alone),
+        let from = head.runs.len().saturating_sub(self.replaced.len()).max(head.draining);
+        if head.runs[from..].iter().map(Arc::as_ptr).eq(self.replaced.iter().map(Arc::as_ptr)) {
+            head.runs.truncate(from);
+            head.runs.push(self.run);
+        } else {
+            head.runs.push(self.alone);
         }
     }
 }
@@ -215,6 +224,16 @@ mod tests {
             assert!(head.runs.is_sorted_by_key(|run| run.last_seq));
         }
         assert_eq!(seqs(&head), (1..=200).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn merge_does_not_bring_back_what_was_purged_meanwhile() {
+        let runs = vec![Arc::new(run(1)), Arc::new(run(2))];
+        let mut head = Head { runs: runs.clone(), ..Head::default() };
+        let merged = MergedRun::prepare(&head, run(3));
+        assert!(head.replace_run(&runs[1], Arc::new(runs[1].up_to(Seq(1)))));
+        merged.publish(&mut head);
+        assert_eq!(seqs(&head), [1, 3]);
     }
 
     /// Runs that are being drained do not change, even if the drain begins or ends between the two

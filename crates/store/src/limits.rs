@@ -47,6 +47,44 @@ pub(crate) const MERGE_PERCENT_UNDER_LOAD: u64 = 250;
 pub(crate) const REMOVED_SHARE: u64 = 2;
 pub(crate) const REMOVED_SHARE_IF_FULL: u64 = 8;
 
+/// A run of the head is purged at once when so many of its events were removed, and this share: a quarter.
+/// So the keys of at most three events are copied for each removed one.
+pub(crate) const PURGE_EVENTS_MIN: usize = 16;
+pub(crate) const PURGE_SHARE: usize = 4;
+
+/// The wait for other purges, for each key of the run: 18 s for the largest. A smaller run counts as so
+/// many keys.
+pub(crate) const PURGE_WAIT_PER_KEY: Duration = Duration::from_micros(30);
+pub(crate) const PURGE_KEYS_MIN: usize = 4_096;
+
+/// A block has a cluster if some stretch of it has so many more dead entries than live ones. Rewriting it
+/// takes at most 512 bytes for each entry that goes.
+pub(crate) const CLUSTER_ENTRIES_MIN: u64 = 8;
+
+/// A table of runs is swept for clusters at once when there were so many removals for each of its blocks,
+/// or reads have met so many dead entries. The first is 4 % of the events for the timeline.
+pub(crate) const SWEEP_REMOVALS_PER_BLOCK: u64 = 4;
+pub(crate) const SWEEP_DEAD_MET_PER_BLOCK: u64 = 64;
+
+/// The wait for other such sweeps, for each block: they read 512 kB a second on average.
+pub(crate) const SWEEP_WAIT_PER_BLOCK: Duration = Duration::from_millis(8);
+
+/// The wait for a sweep that drops every dead entry, for each block: they write at most 4 kB a second on
+/// average.
+pub(crate) const FULL_SWEEP_WAIT_PER_BLOCK: Duration = Duration::from_secs(1);
+
+/// For both waits, a smaller table counts as so many blocks.
+pub(crate) const SWEEP_BLOCKS_MIN: u64 = 64;
+
+/// Blocks that a commit sweeps: about 6,000 index keys if a client waits, else 25,000.
+pub(crate) const SWEEP_SLICE_BLOCKS: usize = 16;
+pub(crate) const IDLE_SWEEP_SLICE_BLOCKS: usize = 64;
+
+/// After so long without a removal, purges and sweeps for clusters may be so far ahead of their waits:
+/// enough for a whole head, and for 60 MB of a table.
+pub(crate) const REMOVALS_QUIET: Duration = Duration::from_secs(1);
+pub(crate) const QUIET_ADVANCE: Duration = Duration::from_secs(120);
+
 /// The limit for the cost of removals in one call to the admitter, in index keys, when they can
 /// wait for the next one: those of deletions, requests to vanish, expirations and operators. The
 /// last of them may cost more.

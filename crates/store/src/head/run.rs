@@ -9,12 +9,14 @@ use rustc_hash::FxHashSet;
 use zeolite_proto::{EventId, EventRef, Kind, Seq, Timestamp};
 
 use super::directory::Directory;
+use crate::error::ReadError;
 use crate::sums::change::Change;
 use crate::sums::{ItemKey, SumItem};
 use crate::tables::keys::{
     CLASS_BITS, Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, TIMELINE_ENTRY_BYTES, TimelineEntry,
     count_below,
 };
+use crate::tables::removed::Removed;
 use crate::tables::runs::RunEntry;
 
 /// An entry of which each run in memory has a sorted list.
@@ -154,12 +156,33 @@ impl Run {
         Self::from_sorted(merge_all(older, newest), merge_all(older, newest), newest.last_seq)
     }
 
+    /// A copy without the entries of removed events.
+    pub(crate) fn without(&self, removed: &mut Removed<'_>) -> Result<Self, ReadError> {
+        let index = live_entries(&self.index, removed)?;
+        let timeline = live_entries(&self.timeline, removed)?;
+        Ok(Self::from_sorted(index, timeline, self.last_seq))
+    }
+
     /// The part of this run that is about events up to `last`.
     pub(crate) fn up_to(&self, last: Seq) -> Self {
         let index = self.index.iter().filter(|key| key.seq() <= last).copied().collect();
         let timeline = self.timeline.iter().filter(|entry| entry.seq() <= last).copied().collect();
         Self::from_sorted(index, timeline, last)
     }
+}
+
+fn live_entries<T: RunEntry>(
+    entries: &[T],
+    removed: &mut Removed<'_>,
+) -> Result<Vec<T>, ReadError> {
+    let mut live = Vec::with_capacity(entries.len());
+    for entry in entries {
+        if !removed.contains(entry.seq())? {
+            live.push(*entry);
+        }
+    }
+    live.shrink_to_fit();
+    Ok(live)
 }
 
 /// Sorts keys and drops repeated ones. Words of a key's prefix and its position are sorted several

@@ -6,6 +6,7 @@
 
 mod block;
 mod packed;
+mod rewrite;
 mod seek;
 mod walk;
 
@@ -15,6 +16,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 
 pub(crate) use self::block::BLOCK_BYTES;
 use self::block::{Block, KeyBlock};
+pub(crate) use self::rewrite::{BlockCursor, Rewritten};
 pub(crate) use self::seek::RunKeys;
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;

@@ -1,18 +1,22 @@
-//! The committer makes batches durable, and merges runs in slices.
+//! The committer makes batches durable, merges runs in slices, and takes dead entries out of them.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use heed::RwTxn;
 use zeolite_proto::Seq;
 
 use super::free_space::{FreeSpace, entries_max};
 use super::merge::{HeadSize, Merge, is_due};
+use super::purge::Purger;
+use super::sweep::Sweeper;
 use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::recovery::unfinished_vanishes;
 use crate::limits::{
-    ARCHIVE_WIPE_KEYS, FLUSH_ALL_KEYS, IDLE_MERGE_KEYS, PAGE_BYTES, STALE_READERS_COMMITS,
+    ARCHIVE_WIPE_KEYS, ENTRIES_PER_BLOCK, FLUSH_ALL_KEYS, IDLE_MERGE_KEYS, IDLE_SWEEP_SLICE_BLOCKS,
+    PAGE_BYTES, STALE_READERS_COMMITS, SWEEP_SLICE_BLOCKS,
 };
 use crate::options::Durability;
 use crate::sums::change::Change;
@@ -43,6 +47,8 @@ pub struct Committer {
     drain: Option<Merge>,
     /// Merges of runs on disk. The last one goes first: it is the smallest.
     merges: Vec<Merge>,
+    purger: Purger,
+    sweeper: Sweeper,
     /// The size of the head at the last slice.
     head: HeadSize,
     /// See [`Committer::has_more_to_do`].
@@ -71,6 +77,9 @@ impl Committer {
         let stored_bytes = StoredBytes::load(&inner.tables, &txn, exempt)?;
         let archived_events = inner.tables.archive.len(&txn)?;
         let runs = DiskRuns::read(&inner.tables, &txn)?;
+        // The count of the runs misses events that were removed during a merge, or after a crash in a drain.
+        let removed = runs.removed.max(u64::from(!inner.tables.removed.is_empty(&txn)?));
+        let now = Instant::now();
         drop(txn);
         inner.set_free_space(free_space);
         Ok(Self {
@@ -83,6 +92,8 @@ impl Committer {
             runs,
             drain: None,
             merges: Vec::new(),
+            purger: Purger::new(now),
+            sweeper: Sweeper::new(removed, now),
             head: HeadSize::default(),
             has_more_to_do: true,
             _lock: lock,
@@ -101,6 +112,8 @@ impl Committer {
 
     /// Whether to call [`Self::commit`] without batches while there are none: it merges runs and
     /// takes what is to go out of the archive. Commits of batches do only a little of that each.
+    ///
+    /// Some dead entries are dropped only after a wait. Any commit notices its end, also of an empty batch.
     pub fn has_more_to_do(&self) -> bool {
         self.has_more_to_do
     }
@@ -119,12 +132,12 @@ impl Committer {
     /// If batches are left out or come in another order than they were admitted in.
     pub fn commit(&mut self, batches: Vec<PendingBatch>) -> Result<(), CommitError> {
         let batches: Vec<_> = batches.into_iter().map(|pending| pending.0).collect();
-        self.commit_with(&batches, false).map(drop)
+        self.commit_with(&batches, false, Instant::now()).map(drop)
     }
 
     /// Moves the whole head to disk: an orderly close, after which opening is quick.
     pub fn flush_all(&mut self) -> Result<(), CommitError> {
-        while self.commit_with(&[], true)? {}
+        while self.commit_with(&[], true, Instant::now())? {}
         if self.inner.options.durability != Durability::Durable {
             self.inner.env.force_sync()?;
         }
@@ -132,7 +145,12 @@ impl Committer {
     }
 
     /// True if it changed something.
-    fn commit_with(&mut self, batches: &[Arc<Batch>], flush: bool) -> Result<bool, CommitError> {
+    fn commit_with(
+        &mut self,
+        batches: &[Arc<Batch>],
+        flush: bool,
+        now: Instant,
+    ) -> Result<bool, CommitError> {
         for batch in batches {
             assert_eq!(batch.number, self.next_number, "batches are committed in order");
             self.next_number += 1;
@@ -148,14 +166,22 @@ impl Committer {
             return Err(CommitError::Stopped);
         }
         let result =
-            if lost > 0 { Err(CommitError::Stopped) } else { self.try_commit(batches, flush) };
+            if lost > 0 { Err(CommitError::Stopped) } else { self.try_commit(batches, flush, now) };
         if let Err(error) = &result {
+            self.sweeper.on_failed_commit(now);
             self.roll_back(error);
+        } else if !flush {
+            self.purge_head(batches, now);
         }
         result
     }
 
-    fn try_commit(&mut self, batches: &[Arc<Batch>], flush: bool) -> Result<bool, CommitError> {
+    fn try_commit(
+        &mut self,
+        batches: &[Arc<Batch>],
+        flush: bool,
+        now: Instant,
+    ) -> Result<bool, CommitError> {
         let inner = Arc::clone(&self.inner);
         let mut txn = inner.env.write_txn()?;
         let mut done = Done {
@@ -181,8 +207,14 @@ impl Committer {
         let entries_max = entries_max(&inner, &txn)?;
         let is_awaited = !batches.is_empty();
         self.drain_slice(&mut txn, durable, flush, is_awaited, entries_max, &mut done)?;
+        let removed = done.runs.removed.saturating_sub(self.runs.removed);
+        self.sweeper.on_removals(removed, now);
+        let mut has_swept = false;
         if !flush {
             self.merge_slice(&mut txn, is_awaited, entries_max, &mut done)?;
+            let blocks = if is_awaited { SWEEP_SLICE_BLOCKS } else { IDLE_SWEEP_SLICE_BLOCKS };
+            let blocks = blocks.min(entries_max / ENTRIES_PER_BLOCK).max(1);
+            has_swept = self.sweep_slice(&mut txn, blocks, now, &mut done)?;
         }
         let have_runs_changed = done.runs != self.runs;
         if have_runs_changed {
@@ -192,7 +224,7 @@ impl Committer {
             archive::wipe_slice(&inner.tables, &mut txn, entries_max.min(ARCHIVE_WIPE_KEYS))?;
         // Some merges begin only while nobody waits.
         self.has_more_to_do &= is_awaited;
-        self.has_more_to_do |= flush || wiped > 0 || have_runs_changed;
+        self.has_more_to_do |= flush || wiped > 0 || have_runs_changed || has_swept;
         done.free_space =
             FreeSpace::measure(&inner, &txn, &inner.head.load(), self.next_number - 1)?;
         if !done.is_worth_a_commit && wiped == 0 {
@@ -327,6 +359,40 @@ impl Committer {
         Ok(())
     }
 
+    /// Goes on with a sweep of the runs on disk. False if none is due.
+    fn sweep_slice(
+        &mut self,
+        txn: &mut RwTxn<'_>,
+        blocks_max: usize,
+        now: Instant,
+        done: &mut Done,
+    ) -> Result<bool, ReadError> {
+        let rewritten = self.sweeper.slice(&self.inner, txn, &mut done.runs, blocks_max, now)?;
+        let Some(rewritten) = rewritten else { return Ok(false) };
+        done.is_worth_a_commit |= done.runs != self.runs;
+        for run in rewritten.runs {
+            let is_busy = self.merges.iter().chain(&self.drain).any(|merge| merge.uses(run));
+            if !is_busy && done.runs.get_mut(run).index_keys == 0 {
+                self.merges.push(Merge::of_emptied(run, &mut done.runs));
+            }
+        }
+        Ok(true)
+    }
+
+    /// Follows the commit of these batches, which an error here does not undo.
+    fn purge_head(&mut self, batches: &[Arc<Batch>], now: Instant) {
+        for removed in batches.iter().flat_map(|batch| batch.removed.iter()) {
+            if removed.seq > self.indexed_through {
+                self.purger.on_removal(removed.seq, now);
+                self.sweeper.on_removal_in_head();
+            }
+        }
+        match self.purger.step(&self.inner, self.indexed_through, now) {
+            Ok(has_purged) => self.has_more_to_do |= has_purged,
+            Err(error) => tracing::warn!(%error, "the keys of removed events stay in memory"),
+        }
+    }
+
     fn change_sums(&self, txn: &mut RwTxn<'_>, mut changes: Vec<Change>) -> Result<(), ReadError> {
         changes.sort_by(|a, b| a.key().cmp(b.key()));
         let (tables, options) = (&self.inner.tables, &self.inner.options);
@@ -368,7 +434,7 @@ impl Committer {
     }
 }
 
-/// Takes an event out of the log. Its entries in the runs on disk stay there until these are merged.
+/// Takes an event out of the log. Its entries in the runs on disk stay there until a merge or a sweep.
 /// Returns its size, or `None` if it was not there.
 fn remove_from_log(
     inner: &Inner,
@@ -404,3 +470,6 @@ fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Resu
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -85,7 +85,7 @@ impl Merge {
         is_full: bool,
         is_awaited: bool,
     ) -> Option<Self> {
-        let is_busy = |id: &u32| busy.iter().any(|m| m.output == *id || m.inputs.contains(id));
+        let is_busy = |id: &u32| busy.iter().any(|m| m.uses(*id));
         let mut free: Vec<_> = runs.runs.iter().filter(|run| !is_busy(&run.id)).collect();
         free.sort_unstable_by_key(|run| run.index_keys);
         let share = if is_full { REMOVED_SHARE_IF_FULL } else { REMOVED_SHARE };
@@ -104,6 +104,16 @@ impl Merge {
         let removed = (count == runs.runs.len()).then_some(runs.removed);
         let inputs: Vec<_> = free[..count].iter().map(|run| run.id).collect();
         (!inputs.is_empty()).then(|| Self { removed, ..Self::new(Vec::new(), inputs, runs) })
+    }
+
+    /// Drops the rest of a run from which a sweep has taken all index keys. [`Self::of_disk`] would merge
+    /// it with the next one, however large.
+    pub(super) fn of_emptied(run: u32, runs: &mut DiskRuns) -> Self {
+        Self::new(Vec::new(), vec![run], runs)
+    }
+
+    pub(super) fn uses(&self, run: u32) -> bool {
+        self.output == run || self.inputs.contains(&run)
     }
 
     /// The number of runs of the head that it drains: the oldest ones.

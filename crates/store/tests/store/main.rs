@@ -7,6 +7,7 @@ mod check;
 mod cold;
 mod copies;
 mod counts;
+mod dead_entries;
 #[path = "../support/forge.rs"]
 mod forge;
 mod full;

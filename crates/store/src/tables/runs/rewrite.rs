@@ -1,0 +1,145 @@
+//! Takes the entries of removed events out of blocks, which stay in their runs.
+
+use std::ops::Bound;
+
+use heed::{RoTxn, RwTxn};
+
+use super::block::Block;
+use super::{BlockKey, DiskRuns, RunEntry, block, put};
+use crate::error::ReadError;
+use crate::system::prefetch;
+use crate::tables::Tables;
+use crate::tables::removed::Removed;
+use crate::work::Step;
+
+/// Goes through the blocks of one table, in as many transactions as it takes. Merges may go on between
+/// them: what they move to another run has no entry that was dead when the cursor began.
+pub(crate) struct BlockCursor {
+    /// The key of the last block that was read.
+    after: Vec<u8>,
+    /// Above the blocks of all runs that there were at the beginning.
+    end: [u8; 4],
+    /// A block is rewritten if some stretch of it has so many more dead entries than live ones.
+    excess_min: u64,
+}
+
+pub(crate) struct Rewritten {
+    /// The runs that have lost entries.
+    pub(crate) runs: Vec<u32>,
+    pub(crate) is_done: bool,
+}
+
+/// Neighbouring blocks of a run, and the entries that take their place.
+struct Replacement<T> {
+    run: u32,
+    blocks: Vec<BlockKey>,
+    live: Vec<T>,
+    dropped: usize,
+}
+
+impl BlockCursor {
+    pub(crate) fn new(runs: &DiskRuns, excess_min: u64) -> Self {
+        let end = runs.ids().max().map_or(0, |id| id + 1).to_be_bytes();
+        Self { after: vec![0], end, excess_min }
+    }
+
+    /// Goes through up to `blocks_max` blocks.
+    pub(crate) fn rewrite<T: RunEntry>(
+        &mut self,
+        tables: &Tables,
+        txn: &mut RwTxn<'_>,
+        runs: &mut DiskRuns,
+        blocks_max: usize,
+    ) -> Result<Rewritten, ReadError> {
+        let table = T::table(tables);
+        let range = (Bound::Excluded(&self.after[..]), Bound::Excluded(&self.end[..]));
+        let rows: Vec<_> = table.range(txn, &range)?.take(blocks_max).collect::<Result<_, _>>()?;
+        prefetch(rows.iter().map(|(_, block)| *block));
+        let mut rewritten = Rewritten { runs: Vec::new(), is_done: rows.len() < blocks_max };
+        if let Some((key, _)) = rows.last() {
+            // Only in a damaged table does a walk lead back.
+            rewritten.is_done |= **key <= *self.after;
+            self.after = key.to_vec();
+        }
+        for replacement in self.replacements::<T>(tables, txn, runs, &rows)? {
+            for key in &replacement.blocks {
+                table.delete(txn, key.as_bytes())?;
+            }
+            put(table, txn, replacement.run, &replacement.live)?;
+            let count = T::count(runs.get_mut(replacement.run));
+            *count = count.saturating_sub(replacement.dropped as u64);
+            rewritten.runs.push(replacement.run);
+        }
+        rewritten.runs.dedup();
+        Ok(rewritten)
+    }
+
+    fn replacements<T: RunEntry>(
+        &self,
+        tables: &Tables,
+        txn: &RoTxn<'_>,
+        runs: &DiskRuns,
+        rows: &[(&[u8], &[u8])],
+    ) -> Result<Vec<Replacement<T>>, ReadError> {
+        let mut removed = Removed::new(tables, txn);
+        let mut all = Vec::new();
+        let mut open: Option<Replacement<T>> = None;
+        let mut entries = Vec::new();
+        for row in rows {
+            let run = read_block(tables, runs, *row, &mut entries);
+            all.extend(open.take_if(|open| Some(open.run) != run));
+            let Some(run) = run else { continue };
+            let key = BlockKey::new(run, &entries[0]);
+            let length = entries.len();
+            Step::Key.count(length);
+            let excess = drop_dead(&mut entries, &mut removed)?;
+            // A small rest joins the next block, so that blocks do not become ever smaller.
+            let is_small = |open: &Replacement<T>| (1..T::PER_BLOCK / 2).contains(&open.live.len());
+            if excess < self.excess_min && !open.as_ref().is_some_and(is_small) {
+                all.extend(open.take());
+                continue;
+            }
+            let new = || Replacement { run, blocks: Vec::new(), live: Vec::new(), dropped: 0 };
+            let open = open.get_or_insert_with(new);
+            open.blocks.push(key);
+            open.live.extend_from_slice(&entries);
+            open.dropped += length - entries.len();
+        }
+        all.extend(open);
+        all.retain(|replacement| replacement.live.is_sorted());
+        Ok(all)
+    }
+}
+
+/// Fills `entries`, and returns the run. `None` for a damaged block, which must not make commits fail.
+fn read_block<T: RunEntry>(
+    tables: &Tables,
+    runs: &DiskRuns,
+    (key, value): (&[u8], &[u8]),
+    entries: &mut Vec<T>,
+) -> Option<u32> {
+    let run = runs.ids().find(|id| key.starts_with(&id.to_be_bytes()))?;
+    let block = block::<T>(T::table(tables), run, Some((key, value))).ok()??;
+    entries.clear();
+    block.copy(0..block.len(), entries);
+    (entries.first() == Some(&block.first())).then_some(run)
+}
+
+/// Returns the greatest excess of dead entries over live ones that any stretch had (Kadane's algorithm).
+fn drop_dead<T: RunEntry>(
+    entries: &mut Vec<T>,
+    removed: &mut Removed<'_>,
+) -> Result<u64, ReadError> {
+    let mut kept = 0;
+    let mut excess = 0_u64;
+    let mut greatest = 0;
+    for at in 0..entries.len() {
+        let is_dead = removed.contains(entries[at].seq())?;
+        excess = if is_dead { excess + 1 } else { excess.saturating_sub(1) };
+        greatest = excess.max(greatest);
+        entries[kept] = entries[at];
+        kept += usize::from(!is_dead);
+    }
+    entries.truncate(kept);
+    Ok(greatest)
+}

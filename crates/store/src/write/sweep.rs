@@ -1,0 +1,173 @@
+//! A sweep reads the blocks of the runs on disk, and rewrites some without their dead entries: those of
+//! removed events.
+//!
+//! A large run is merged once in months. Until then its dead entries would cost reads, most of all where
+//! they lie side by side: under a banned author, or at the old end of the timeline.
+//!
+//! | sweep | rewrites blocks with | begins |
+//! |---|---|---|
+//! | of one table | a cluster of dead entries | when removals or reads have paid for it, else after a wait |
+//! | full | any dead entry | after a long wait |
+//!
+//! Each needs a removal since the last one began, so an idle store comes to rest. Nothing about sweeps is
+//! stored: after a restart they begin again.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use heed::{RoTxn, RwTxn};
+
+use super::pace::Pace;
+use crate::Inner;
+use crate::error::ReadError;
+use crate::limits::{
+    CLUSTER_ENTRIES_MIN, FULL_SWEEP_WAIT_PER_BLOCK, SWEEP_BLOCKS_MIN, SWEEP_DEAD_MET_PER_BLOCK,
+    SWEEP_REMOVALS_PER_BLOCK, SWEEP_WAIT_PER_BLOCK,
+};
+use crate::tables::keys::{IndexKey, TimelineEntry};
+use crate::tables::runs::{BlockCursor, DiskRuns, Rewritten};
+
+pub(super) struct Sweeper {
+    timeline: TableSweep,
+    index: TableSweep,
+    /// Whether the sweeps that go on are a full one.
+    is_full: bool,
+    /// When the last full sweep began, or the store was opened.
+    last_full: Instant,
+    /// Removals since then, and those that the store was opened with.
+    removed: u64,
+}
+
+struct TableSweep {
+    /// Set while a sweep goes on.
+    cursor: Option<BlockCursor>,
+    /// Removals since the last sweep began.
+    removed: u64,
+    /// The dead entries that reads had met by then.
+    met_before: u64,
+    pace: Pace,
+}
+
+impl TableSweep {
+    fn new(removed: u64, now: Instant) -> Self {
+        Self { cursor: None, removed, met_before: 0, pace: Pace::new(now) }
+    }
+
+    fn begin_if_due(&mut self, runs: &DiskRuns, blocks: u64, met: u64, now: Instant) {
+        let paid_blocks = self.removed / SWEEP_REMOVALS_PER_BLOCK
+            + (met - self.met_before) / SWEEP_DEAD_MET_PER_BLOCK;
+        if self.removed >= CLUSTER_ENTRIES_MIN
+            && (paid_blocks >= blocks
+                || self.pace.try_begin(wait(SWEEP_WAIT_PER_BLOCK, blocks), now))
+        {
+            self.begin(BlockCursor::new(runs, CLUSTER_ENTRIES_MIN), met);
+        }
+    }
+
+    fn begin(&mut self, cursor: BlockCursor, met: u64) {
+        self.cursor = Some(cursor);
+        self.removed = 0;
+        self.met_before = met;
+    }
+}
+
+fn wait(per_block: Duration, blocks: u64) -> Duration {
+    per_block * u32::try_from(blocks.max(SWEEP_BLOCKS_MIN)).unwrap_or(u32::MAX)
+}
+
+impl Sweeper {
+    /// About `removed` removed events have entries on disk.
+    pub(super) fn new(removed: u64, now: Instant) -> Self {
+        Self {
+            timeline: TableSweep::new(removed, now),
+            index: TableSweep::new(removed, now),
+            is_full: false,
+            last_full: now,
+            removed,
+        }
+    }
+
+    /// So many events were removed that may have entries on disk.
+    pub(super) fn on_removals(&mut self, events: u64, now: Instant) {
+        if events == 0 {
+            return;
+        }
+        self.removed += events;
+        for table in [&mut self.timeline, &mut self.index] {
+            table.removed += events;
+            table.pace.on_removal(now);
+        }
+    }
+
+    /// Such an event has entries on disk only if a drain was interrupted. A full sweep finds them.
+    pub(super) fn on_removal_in_head(&mut self) {
+        self.removed = self.removed.max(1);
+    }
+
+    /// The last slice is lost, so its sweep is due again. It waits, since it may have caused the failure.
+    pub(super) fn on_failed_commit(&mut self, now: Instant) {
+        if self.is_sweeping() {
+            self.timeline.cursor = None;
+            self.index.cursor = None;
+            self.is_full = false;
+            self.on_removals(CLUSTER_ENTRIES_MIN, now);
+        }
+    }
+
+    fn is_sweeping(&self) -> bool {
+        self.timeline.cursor.is_some() || self.index.cursor.is_some()
+    }
+
+    /// Sweeps up to `blocks_max` blocks. `None` if no sweep is due.
+    pub(super) fn slice(
+        &mut self,
+        inner: &Inner,
+        txn: &mut RwTxn<'_>,
+        runs: &mut DiskRuns,
+        blocks_max: usize,
+        now: Instant,
+    ) -> Result<Option<Rewritten>, ReadError> {
+        // The timeline goes first. It must not begin again and again while the index waits.
+        if self.removed > 0 && !self.is_sweeping() {
+            self.begin_if_due(inner, txn, runs, now)?;
+        }
+        let rewritten;
+        if let Some(cursor) = &mut self.timeline.cursor {
+            rewritten = cursor.rewrite::<TimelineEntry>(&inner.tables, txn, runs, blocks_max)?;
+            self.timeline.cursor.take_if(|_| rewritten.is_done);
+        } else if let Some(cursor) = &mut self.index.cursor {
+            rewritten = cursor.rewrite::<IndexKey>(&inner.tables, txn, runs, blocks_max)?;
+            self.index.cursor.take_if(|_| rewritten.is_done);
+        } else {
+            return Ok(None);
+        }
+        if self.is_full && !self.is_sweeping() {
+            self.is_full = false;
+            runs.removed = runs.removed.min(self.removed);
+        }
+        Ok(Some(rewritten))
+    }
+
+    fn begin_if_due(
+        &mut self,
+        inner: &Inner,
+        txn: &RoTxn<'_>,
+        runs: &DiskRuns,
+        now: Instant,
+    ) -> Result<(), ReadError> {
+        let timeline_blocks = inner.tables.timeline_runs.len(txn)?;
+        let index_blocks = inner.tables.index_runs.len(txn)?;
+        let met = inner.head.dead_entries_met.load(Ordering::Relaxed);
+        if now >= self.last_full + wait(FULL_SWEEP_WAIT_PER_BLOCK, timeline_blocks + index_blocks) {
+            self.is_full = true;
+            self.last_full = now;
+            self.removed = 0;
+            self.timeline.begin(BlockCursor::new(runs, 1), met);
+            self.index.begin(BlockCursor::new(runs, 1), met);
+        } else {
+            self.timeline.begin_if_due(runs, timeline_blocks, met, now);
+            self.index.begin_if_due(runs, index_blocks, met, now);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! Removed events affect no answer, and hardly any cost.
+
+use serde_json::{Value, json};
+use zeolite_proto::{Filter, Seq};
+use zeolite_reconcile::Set;
+use zeolite_store::{Durability, Options, Work};
+use zeolite_testkit::Factory;
+
+use crate::test_store::TestStore;
+use crate::test_store::sets::with_view;
+
+const NOW: u64 = 100_000;
+
+fn store_with(events: &[Value]) -> TestStore {
+    let mut test = TestStore::new(Options { durability: Durability::Fast, ..Options::default() });
+    test.admit(events, NOW);
+    test.commit_all();
+    test
+}
+
+fn expiring(factory: &mut Factory, count: u64, expiration: u64) -> Vec<Value> {
+    let tag = ["expiration", &expiration.to_string()];
+    (0..count).map(|at| factory.draft(0).at(at).tag(&tag).build()).collect()
+}
+
+fn set_size(test: &TestStore, now: u64) -> usize {
+    with_view(test.store(), &Filter::default(), &[], now, |view| view.len())
+}
+
+#[test]
+fn set_is_there_before_and_after_70_000_expired_events_are_removed() {
+    let mut factory = Factory::unsigned(1);
+    let mut test = store_with(&[factory.note(1, NOW, "stays")]);
+    for second in 1..=70 {
+        test.admit(&expiring(&mut factory, 1_000, NOW + second), NOW);
+        test.commit_all();
+    }
+    assert_eq!(set_size(&test, NOW + 70), 1);
+    // Without a commit all keys stay.
+    while test.expire(NOW + 70, 512) > 0 {}
+    assert_eq!(set_size(&test, NOW + 70), 1);
+    test.commit_all();
+    assert_eq!(set_size(&test, NOW + 70), 1);
+}
+
+#[test]
+fn timer_counts_and_sets_do_not_walk_over_expired_events_that_were_removed() {
+    let mut test = store_with(&expiring(&mut Factory::unsigned(1), 300, NOW + 1));
+    test.flush_all();
+    assert_eq!(test.expire(NOW + 1, 512), 300);
+    let ((), work) = Work::measure(|| {
+        assert_eq!(test.expire(NOW + 2, 512), 0);
+        assert_eq!(test.count(&[json!({"kinds": [7]})], NOW + 2), 0);
+        assert_eq!(set_size(&test, NOW + 2), 0);
+    });
+    assert!(work.keys == 0 && work.read_steps() < 10, "{work:?}");
+}
+
+/// A node of a cluster admits an event as of its first admission, and a clock may be set back.
+#[test]
+fn event_that_expires_before_removed_ones_is_hidden_and_removed() {
+    let mut factory = Factory::unsigned(1);
+    let mut test = store_with(&expiring(&mut factory, 3, NOW + 9));
+    assert_eq!(test.expire(NOW + 9, 512), 3);
+    test.admit(&expiring(&mut factory, 2, NOW + 1), NOW);
+    assert_eq!((set_size(&test, NOW), set_size(&test, NOW + 9)), (2, 0));
+    assert_eq!(test.count(&[json!({})], NOW + 9), 0);
+    assert_eq!(test.expire(NOW + 9, 512), 2);
+}
+
+#[test]
+fn updates_make_neither_listing_nor_admission_dearer() {
+    let mut factory = Factory::unsigned(1);
+    let notes: Vec<_> = (0..2_000).map(|at| factory.note(0, at, "note")).collect();
+    let mut test = store_with(&notes);
+    let mut update = |at: u64| {
+        let stream = |host| factory.draft(host).kind(30_311).at(at).tag(&["d", "live"]).build();
+        let streams: Vec<_> = (0..40).map(stream).collect();
+        let (_, admission) = Work::measure(|| test.admit(&streams, NOW));
+        test.commit_all();
+        let (ids, listing) = Work::measure(|| test.query(&[json!({"kinds": [30_311]})], NOW));
+        assert_eq!(ids.len(), 40);
+        (admission.keys + admission.lookups, listing.read_steps())
+    };
+    let first = update(NOW);
+    for at in 1..200 {
+        let steps = update(NOW + at);
+        assert!(steps.0 <= 2 * first.0 && steps.1 <= 2 * first.1, "{steps:?} after {first:?}");
+    }
+}
+
+#[test]
+fn scan_looks_for_few_records_of_removed_events() {
+    let mut test = store_with(&expiring(&mut Factory::unsigned(1), 300, NOW + 1));
+    test.remove(&(2..=300).map(Seq).collect::<Vec<_>>());
+    let (ids, work) = Work::measure(|| test.query(&[json!({"kinds": [1]})], NOW));
+    assert_eq!(ids.len(), 1);
+    assert!(work.read_steps() < 300 + 60, "{work:?}");
+}
