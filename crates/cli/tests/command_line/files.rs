@@ -74,6 +74,24 @@ fn tar(entries: &[(&str, &[u8])]) -> Vec<u8> {
     out.into_inner().expect("memory can be written")
 }
 
+/// The library writes no such archive.
+fn zip_with_one_name(first: &[u8], second: &[u8]) -> Vec<u8> {
+    let mut bytes = zip(&[("events1", first), ("events2", second)]);
+    while let Some(at) = bytes.windows(7).position(|name| name == b"events2") {
+        bytes[at + 6] = b'1';
+    }
+    bytes
+}
+
+fn tar_of_unknown_type(content: &[u8]) -> Vec<u8> {
+    let mut bytes = tar(&[("a", content)]);
+    let mut header = tar::Header::from_byte_slice(&bytes[..512]).clone();
+    header.set_entry_type(tar::EntryType::new(b'Z'));
+    header.set_cksum();
+    bytes[..512].copy_from_slice(header.as_bytes());
+    bytes
+}
+
 fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     text.encode_utf16().flat_map(to_bytes).collect()
 }
@@ -104,6 +122,12 @@ fn samples() -> Vec<Vec<u8>> {
         zip(entries),
         tar(entries),
         [tar(&[("a", &first)]), tar(&[("b", &rest)])].concat(),
+        tar(&[("a", &first), ("a", &rest)]),
+        [tar(&[("a", &first)]), tar_of_unknown_type(&rest)].concat(),
+        zip_with_one_name(&first, &rest),
+        tar(&[("inner.zip", &zip_with_one_name(&first, &rest))]),
+        [zip(&[("a", &first)]), zip(&[("a", &rest)]), zip(&[])].concat(),
+        zip(&[("a", &first), ("named like a directory/", &rest)]),
         zstd(&tar(&[("inner.zip", &zip(entries))])),
         zip(&[("../inner.tgz", &gzip(&tar(entries)))]),
         [b"\x50\x2a\x4d\x18\0\0\0\0".to_vec(), zstd(text.as_bytes())].concat(),
@@ -223,6 +247,18 @@ fn containers_that_are_cut_off_fail() {
     let bytes = tar(&[("a", &events)]);
     for length in [1024, bytes.len() - 1024] {
         assert_fails(&import(&dir, &bytes[..length]), "cut off");
+    }
+}
+
+#[test]
+fn data_beside_the_members_of_an_archive_fails_the_import() {
+    let dir = test_dir();
+    let events = ndjson(&notes());
+    let whole = zip(&[("a", &events)]);
+    let cut_off = &whole[..whole.len() - 30];
+    let packed = tar(&[("a", &events)]);
+    for parts in [[&whole[..], cut_off], [cut_off, &whole], [&whole, &events], [&packed, &whole]] {
+        assert_fails(&import(&dir, &parts.concat()), "damaged or cut off");
     }
 }
 

@@ -1,12 +1,13 @@
 //! Walks through the files of zip and tar archives. Their names are only shown, never opened.
 
+mod zip_directory;
+mod zip_members;
+
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read, Seek};
+use std::io::{self, ErrorKind, Read};
 
-use zip::ZipArchive;
-use zip::result::ZipError;
-
+pub(super) use self::zip_members::walk_zip;
 use super::explained;
 
 /// A zip archive has its directory at the end, so one from a stream is kept in a temporary file. A
@@ -18,11 +19,14 @@ const TAR_HEADER_BYTES_MAX: u64 = 4 << 20;
 
 const TAR_BLOCK_BYTES: u64 = 512;
 
+/// A directory of GNU tar's incremental archives, whose content is a list of names.
+const TAR_DUMPED_DIRECTORY: u8 = b'D';
+
 const METADATA: Content<'_> =
     Content::Skipped("since it is metadata of the program that packed it");
 const NO_FILE: Content<'_> = Content::Skipped("since it is a link or a device");
 
-pub(super) enum Content<'a> {
+pub(crate) enum Content<'a> {
     File(&'a mut dyn Read),
     /// With the reason.
     Skipped(&'static str),
@@ -30,7 +34,7 @@ pub(super) enum Content<'a> {
 }
 
 /// Takes the name and the content of each member that is no directory. An error ends the walk.
-pub(super) type Visit<'a> = dyn FnMut(&str, Content<'_>) -> io::Result<()> + 'a;
+pub(crate) type Visit<'a> = dyn FnMut(&str, Content<'_>) -> io::Result<()> + 'a;
 
 /// Copies a stream into a file without a name.
 pub(super) fn spool(input: impl Read) -> io::Result<File> {
@@ -58,36 +62,6 @@ pub(super) fn spool(input: impl Read) -> io::Result<File> {
     Ok(file)
 }
 
-pub(super) fn walk_zip(file: impl Read + Seek, visit: &mut Visit<'_>) -> io::Result<()> {
-    let mut archive = ZipArchive::new(BufReader::new(file)).map_err(|error| {
-        explained(format!(
-            "the zip archive is damaged or cut off ({error}); copy it again, or save what is left: \
-             `zip -FF FILE --out repaired.zip`"
-        ))
-    })?;
-    for index in 0..archive.len() {
-        let name = archive.name_for_index(index).unwrap_or_default().to_owned();
-        match archive.by_index(index) {
-            Ok(entry) if entry.is_dir() => {}
-            _ if is_metadata(&name) => visit(&name, METADATA)?,
-            Ok(entry) if entry.is_symlink() => visit(&name, NO_FILE)?,
-            Ok(mut entry) => visit(&name, Content::File(&mut entry))?,
-            Err(error) => visit(&name, Content::Unreadable(entry_error(error)))?,
-        }
-    }
-    Ok(())
-}
-
-fn entry_error(error: ZipError) -> io::Error {
-    match error {
-        ZipError::UnsupportedArchive(ZipError::PASSWORD_REQUIRED) => explained(
-            "is encrypted; unpack the zip archive with its password: `unzip FILE`, or `7z x FILE`",
-        ),
-        ZipError::Io(_) | ZipError::InvalidArchive(_) => error.into(),
-        _ => explained("is compressed by a rare method; unpack the zip archive: `7z x FILE`"),
-    }
-}
-
 pub(super) fn walk_tar(input: impl Read, visit: &mut Visit<'_>) -> io::Result<()> {
     let allowed = Cell::new(0);
     let mut archive = tar::Archive::new(Rationed { input, allowed: &allowed });
@@ -101,9 +75,11 @@ pub(super) fn walk_tar(input: impl Read, visit: &mut Visit<'_>) -> io::Result<()
         allowed.set(u64::MAX);
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let kind = entry.header().entry_type();
+        // POSIX reads a member of an unknown type as a file.
+        let has_content = entry.size() > 0 && kind.as_byte() != TAR_DUMPED_DIRECTORY;
         if (is_metadata(&name) && !kind.is_dir()) || kind.is_pax_global_extensions() {
             visit(&name, METADATA)?;
-        } else if kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous() {
+        } else if kind.is_file() || kind.is_gnu_sparse() || kind.is_contiguous() || has_content {
             visit(&name, Content::File(&mut entry))?;
         } else if !kind.is_dir() {
             visit(&name, NO_FILE)?;

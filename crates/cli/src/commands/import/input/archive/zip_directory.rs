@@ -1,0 +1,121 @@
+//! Finds the directories of all zip archives in a file, and reads their records.
+//!
+//! The library finds one archive in a file, keeps one member of each name, and trusts a count that some
+//! writers let overflow. So it gets the members one by one. The layouts are those of PKWARE's APPNOTE, 4.3.
+//!
+//! ```text
+//! member .. | record .. | [zip64 end, locator] | end, comment | padding | next archive
+//! ```
+
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::ops::Range;
+
+const RECORD: &[u8] = b"PK\x01\x02";
+const RECORD_BYTES: u64 = 46;
+
+const END: &[u8] = b"PK\x05\x06";
+const END_BYTES: u64 = 22;
+
+const ZIP64_END: &[u8] = b"PK\x06\x06";
+/// With its locator.
+const ZIP64_END_BYTES: u64 = 56 + 20;
+
+const SEARCH_STEP_BYTES: u64 = 4 << 10;
+
+/// Positions in the file.
+pub(super) struct Directory {
+    pub(super) archive: Range<u64>,
+    /// The records that are not read yet.
+    pub(super) records: Range<u64>,
+}
+
+impl Directory {
+    /// In the order of the file.
+    pub(super) fn find_all(file: &mut (impl Read + Seek)) -> io::Result<Vec<Self>> {
+        let mut found = Vec::new();
+        let mut end = file.seek(SeekFrom::End(0))?;
+        while let Some(directory) = Self::find_last(file, end)? {
+            end = directory.archive.start;
+            found.push(directory);
+        }
+        found.reverse();
+        Ok(found)
+    }
+
+    fn find_last(file: &mut (impl Read + Seek), end: u64) -> io::Result<Option<Self>> {
+        let mut unsearched = end;
+        while unsearched >= END_BYTES {
+            let start = unsearched.saturating_sub(SEARCH_STEP_BYTES);
+            let bytes = read_at(file, start, unsearched - start)?;
+            for (at, record) in bytes.windows(END_BYTES as usize).enumerate().rev() {
+                if record.starts_with(END)
+                    && let Some(directory) = Self::of_end(file, start + at as u64, record)?
+                    && directory.archive.end <= end
+                {
+                    return Ok(Some(directory));
+                }
+            }
+            unsearched = start + END_BYTES - 1;
+        }
+        Ok(None)
+    }
+
+    /// `None` if the bytes at `at` only look like the end of an archive.
+    fn of_end(file: &mut (impl Read + Seek), at: u64, end: &[u8]) -> io::Result<Option<Self>> {
+        let before = match at.checked_sub(ZIP64_END_BYTES) {
+            Some(start) => read_at(file, start, ZIP64_END_BYTES)?,
+            None => Vec::new(),
+        };
+        let (records_end, size, offset) = if before.starts_with(ZIP64_END) {
+            (at - ZIP64_END_BYTES, number(&before[40..48]), number(&before[48..56]))
+        } else {
+            (at, number(&end[12..16]), number(&end[16..20]))
+        };
+        let Some(start) = records_end.checked_sub(size.saturating_add(offset)) else {
+            return Ok(None);
+        };
+        let records = start + offset..records_end;
+        let archive = start..at + END_BYTES + number(&end[20..22]);
+        let is_real = size == 0 || read_at(file, records.start, 4)? == RECORD;
+        Ok(is_real.then_some(Self { archive, records }))
+    }
+
+    /// The next record, as the directory of an archive with this member alone.
+    pub(super) fn take_record(&mut self, file: &mut (impl Read + Seek)) -> io::Result<Vec<u8>> {
+        let fixed = read_at(file, self.records.start, RECORD_BYTES)?;
+        // The lengths of the name, the extra fields and the comment.
+        let size = RECORD_BYTES + fixed[28..34].chunks(2).map(number).sum::<u64>();
+        if !fixed.starts_with(RECORD) || self.records.start + size > self.records.end {
+            return Err(io::Error::other("its directory has a wrong record"));
+        }
+        let record = read_at(file, self.records.start, size)?;
+        self.records.start += size;
+        let disks_and_counts = [0, 0, 0, 0, 1, 0, 1, 0];
+        let offset_and_comment = [0; 6];
+        let size = (size as u32).to_le_bytes();
+        Ok([&record[..], END, &disks_and_counts, &size, &offset_and_comment].concat())
+    }
+}
+
+/// Whether this part of the file has only zeros and white space.
+pub(super) fn is_padding(file: &mut (impl Read + Seek), part: Range<u64>) -> io::Result<bool> {
+    file.seek(SeekFrom::Start(part.start))?;
+    for byte in BufReader::new(file.take(part.end - part.start)).bytes() {
+        let byte = byte?;
+        if byte != 0 && !byte.is_ascii_whitespace() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn read_at(file: &mut (impl Read + Seek), start: u64, length: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length as usize];
+    file.seek(SeekFrom::Start(start))?;
+    file.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn number(little_endian: &[u8]) -> u64 {
+    little_endian.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte))
+}
