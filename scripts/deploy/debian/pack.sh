@@ -12,11 +12,12 @@ doc=$root/usr/share/doc/zeolite
 maintainer="${DEBFULLNAME:-The zeolite authors}${DEBEMAIL:+ <$DEBEMAIL>}"
 
 rm -rf "$root"
-mkdir -p "$root"/{DEBIAN,usr/lib/systemd} "$doc"
+mkdir -p "$root"/{DEBIAN,etc/zeolite,usr/lib/systemd} "$doc"
 cp -r "$stage"/{bin,share} "$root/usr"
 mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
 cp -r "$stage/systemd" "$root/usr/lib/systemd/system"
-install -D -m 644 "$stage/relay.toml" "$root/etc/zeolite/relay.toml"
+# postinst copies it. As a conffile, dpkg would offer to replace the operator's settings with it.
+install -D -m 644 "$stage/relay.toml" "$root/usr/share/zeolite/relay.toml"
 install -D -m 644 "$stage/fail2ban-filter.conf" "$root/etc/fail2ban/filter.d/zeolite.conf"
 install -D -m 644 "$stage/logrotate.conf" "$root/etc/logrotate.d/zeolite"
 install -D -m 644 "$here/lintian-overrides" "$root/usr/share/lintian/overrides/zeolite"

@@ -1,9 +1,9 @@
-//! What packages rely on: the version, and the script that runs after an installation.
+//! What packages rely on: the version, the script that runs after an installation, and dpkg.
 
 use std::fs;
 
 use zeolite_store::FORMAT_VERSION;
-use zeolite_testkit::CommandOutput;
+use zeolite_testkit::{CommandOutput, TestDir, skip};
 
 use crate::policy_program::write_with_mode;
 use crate::support::test_dir;
@@ -26,6 +26,63 @@ fn newer_package_leaves_running_services_alone() {
     let calls = fs::read_to_string(dir.path("calls")).unwrap();
     assert!(calls.contains("systemctl daemon-reload"), "{calls}");
     assert!(!calls.contains("zeolitectl") && !calls.contains("start"), "{calls}");
+}
+
+/// Packs `new.deb` without programs, and `old.deb`, which has another sample as a conffile. Their scripts
+/// find stand-ins for users and services.
+const PACK: &str = r#"
+mkdir -p bin stage/{bin,systemd,docs,share/{zsh/site-functions,man/man1}} root/var/lib/{dpkg,zeolite/relay}
+for tool in getent systemctl; do printf '#!/bin/sh\n' >bin/$tool; chmod +x bin/$tool; done
+touch stage/{README.md,CHANGELOG.md,THIRD-PARTY-NOTICES.txt,share/man/man1/zeolite-relay.1}
+cp "$REPOSITORY"/scripts/deploy/{relay.toml,*.conf} stage
+here=$PWD
+(cd "$REPOSITORY"; SOURCE_DATE_EPOCH=0 scripts/deploy/debian/pack.sh "$here/stage" 2 all "$here")
+mv zeolite_*.deb new.deb
+mkdir -p old/{DEBIAN,etc/zeolite}
+sed 's/^Version.*/Version: 1/' stage.deb/DEBIAN/control >old/DEBIAN/control
+echo /etc/zeolite/relay.toml >old/DEBIAN/conffiles
+echo '# another sample' >old/etc/zeolite/relay.toml
+dpkg-deb -Zgzip --build old old.deb
+"#;
+
+/// A question of dpkg fails, since there is no input.
+#[track_caller]
+fn shell(dir: &TestDir, script: &str) -> String {
+    let mut command = dir.command_of("bash", "-e -c");
+    command.arg(format!("umask 022; PATH=$PWD/bin:$PATH\n{script}"));
+    let ran =
+        CommandOutput::of(command.env("REPOSITORY", concat!(env!("CARGO_MANIFEST_DIR"), "/../..")));
+    assert_eq!(ran.code, 0, "{script}: {ran:?}");
+    ran.stdout
+}
+
+#[test]
+fn package_asks_nothing_and_never_puts_its_sample_in_the_place_of_settings() {
+    let dir = test_dir();
+    if dir.command_of("dpkg", "--version").output().is_err() {
+        return skip("dpkg is missing; install it");
+    }
+    shell(&dir, PACK);
+    let dpkg = |action: &str| {
+        let force = "--force-script-chrootless,not-root,depends,bad-path,unsafe-io";
+        shell(&dir, &format!("dpkg --root \"$PWD/root\" --log /dev/null {force} {action}"))
+    };
+    let file = dir.path("root/etc/zeolite/relay.toml");
+    dpkg("-i old.deb");
+    fs::write(&file, "# private").unwrap();
+    for action in ["-i new.deb", "--force-confnew -i new.deb", "-r zeolite", "-i new.deb"] {
+        dpkg(action);
+        assert_eq!(fs::read_to_string(&file).unwrap(), "# private", "{action}");
+    }
+
+    fs::remove_file(&file).unwrap();
+    dpkg("--purge zeolite");
+    let store = dir.path("root/var/lib/zeolite/relay/data.mdb");
+    fs::write(&store, "events").unwrap();
+    assert!(dpkg("-i new.deb").contains("zeolitectl init") && !file.exists());
+    fs::remove_file(store).unwrap();
+    dpkg("-i new.deb");
+    assert!(fs::read_to_string(&file).unwrap().contains("db = "));
 }
 
 #[test]
