@@ -161,10 +161,14 @@ fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
     let instead = "only one process can serve a store: stop that one, or use another --db";
     match service::serve(resolved, load) {
         Ok(()) => Ok(Exit::Done),
-        // A code of its own, after which systemd does not start the relay again.
+        // Codes of their own, after which systemd does not start the relay again.
         Err(error) if data_dir::is_damage(&error) => {
             terminal::complain(format_args!("{error:#}"));
             Ok(Exit::Findings)
+        }
+        Err(error) if data_dir::is_exposure(&error) => {
+            terminal::complain(format_args!("{error:#}"));
+            Ok(Exit::Usage)
         }
         Err(error) => Err(in_use(error, instead)),
     }

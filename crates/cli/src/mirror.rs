@@ -21,6 +21,7 @@ use zeolite_mirror::{
 };
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::is_for_members;
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into, upload_warning};
 use zeolite_relay::server::{Core, Role};
@@ -61,9 +62,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     let log = if is_default { "warn" } else { &config.log }.to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
     notes.iter().for_each(terminal::say);
-    for warning in mirrors.iter().filter_map(|mirror| upload_warning(config, mirror)) {
-        tracing::warn!("{warning}");
-    }
+    warn_of_uploads(config, &mirrors);
     let only_sends = mirrors.iter().all(|mirror| !mirror.dir.is_down());
     if cli.into.is_none() && only_sends && !config.db.join(DATA_FILE).exists() {
         let db = config.db.display();
@@ -71,6 +70,11 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     }
     if cli.into.is_none() && !cli.dry_run {
         let core = Core::start_as(config, Role::Mirror).map_err(|error| in_use(error, HELD))?;
+        if !config.auth.members_only && is_for_members(core.store())? {
+            let mut private = config.clone();
+            private.auth.members_only = true;
+            warn_of_uploads(&private, &mirrors);
+        }
         let target = |mirror: &Settings| Ok(Target::Store(MirroredStore::new(&core, mirror)));
         let ended = run.drive(mirrors, target, core.runtime(), Some(&core));
         // This commits everything before it is reported.
@@ -89,6 +93,12 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     // A look-up of a host name may still be under way.
     runtime.shutdown_background();
     ended?.report()
+}
+
+fn warn_of_uploads(config: &Config, mirrors: &[Settings]) {
+    for warning in mirrors.iter().filter_map(|mirror| upload_warning(config, mirror)) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// What the mirrors of a run have in common.

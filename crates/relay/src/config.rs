@@ -3,6 +3,7 @@
 
 mod forms;
 mod idle;
+pub(crate) mod machine;
 mod names;
 mod resolve;
 mod tables;
@@ -11,7 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
@@ -49,6 +50,7 @@ pub struct Resolved {
     values: BTreeMap<String, Value>,
     /// Where each setting or table stands. Settings without an entry have their default.
     sources: BTreeMap<String, String>,
+    file: Option<PathBuf>,
 }
 
 /// Stands for the settings by which events are refused or removed.
@@ -95,6 +97,17 @@ impl Resolved {
             _ => key,
         });
         names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// The keys by which this differs from the configuration of a running relay.
+    pub(crate) fn differences_from(&self, in_force: &Self) -> Vec<String> {
+        let fixed = self.config.changed_fixed_keys(in_force.config.listen, &in_force.config.db);
+        fixed.into_iter().chain(self.changed_since(in_force)).map(str::to_owned).collect()
+    }
+
+    /// Whether it came from a file that may have changed or vanished since. A pipe cannot be read twice.
+    pub(crate) fn is_from_file(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.is_file() || !file.exists())
     }
 
     pub(crate) fn written_mirror(&self, at: usize) -> WrittenMirror {
@@ -265,10 +278,14 @@ impl Config {
     /// Sets the two settings that a running relay cannot change, and returns a warning for each that
     /// differed.
     pub(crate) fn keep_fixed(&mut self, listen: SocketAddr, db: &Path) -> Vec<String> {
-        let differs = [("listen", self.listen != listen), ("db", self.db != db)];
+        let changed = self.changed_fixed_keys(listen, db);
         (self.listen, self.db) = (listen, db.into());
-        let changed = differs.into_iter().filter(|(_, differs)| *differs);
-        changed.map(|(key, _)| format!("the change of {key} needs a restart")).collect()
+        changed.iter().map(|key| format!("the change of {key} needs a restart")).collect()
+    }
+
+    fn changed_fixed_keys(&self, listen: SocketAddr, db: &Path) -> Vec<&'static str> {
+        let differs = [("listen", self.listen != listen), ("db", self.db != db)];
+        differs.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
     }
 
     /// The rules for events, from `policy`, `[[kind]]`, `[[retention]]` and `store`.

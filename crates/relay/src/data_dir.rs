@@ -14,10 +14,12 @@ use sha2::{Digest, Sha256};
 use zeolite_policy::Retention;
 use zeolite_store::{Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store};
 
+pub use self::access::{is_exposure, is_for_members, remember_access, remember_access_in_copy};
 pub use self::copy::FilesCopy;
 use self::crash_marker::FoundDamage;
 use crate::config::Config;
 
+pub(crate) mod access;
 mod copy;
 pub(crate) mod crash_marker;
 pub(crate) mod invitations;

@@ -11,7 +11,8 @@ use zeolite_mirror::{HostShare, Settings};
 
 use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
-use crate::config::Config;
+use crate::config::{Config, machine};
+use crate::data_dir::access;
 use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
 use crate::http::tls::{Certificate, TlsTasks};
@@ -27,6 +28,8 @@ use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
 /// A relay with one configuration. A reload replaces it.
 pub(crate) struct Relay {
     pub(crate) http: Arc<HttpState>,
+    /// Why its configuration may be a lost one.
+    access_warning: Option<String>,
     /// Until it serves.
     listener: Option<TcpListener>,
     /// The task that accepts sockets, and the token that ends it.
@@ -76,7 +79,10 @@ impl Relay {
         let mut core = Core::open(&config, role, store.take(), inherited)?;
         match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
             Ok((http, listener)) => {
-                Ok(Self { http, listener: Some(listener), accepting: None, core })
+                // Last, so that a relay which does not start changes no restriction.
+                let moderation = Arc::clone(&core.app().policy.current().moderation);
+                let access_warning = access::settle(core.config(), core.store(), &moderation);
+                Ok(Self { http, access_warning, listener: Some(listener), accepting: None, core })
             }
             Err(error) => {
                 *store = core.suspend().1;
@@ -121,6 +127,13 @@ impl Relay {
             core.spawn(http.monitor.clone().serve(listener));
         }
         Ok((Arc::new(http), listener))
+    }
+
+    /// Where its configuration does not fit its store or its machine.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.access_warning.clone());
+        warnings.extend(machine::warnings(self.core.config(), self.core.store()));
+        warnings
     }
 
     /// Resumes these connections, and accepts new ones.

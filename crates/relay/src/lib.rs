@@ -56,6 +56,7 @@ pub use crate::service::signals::ignore_hangups;
 /// # Errors
 ///
 /// If the address or the store is in use, or a file or program that `config` names cannot be used.
+/// Also if `config` would [publish a private store](data_dir::is_exposure).
 /// Nothing of the relay is left running then.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
     outside_runtime(|| Relay::start(config))

@@ -30,9 +30,9 @@ use zeolite_store::{Admitter, Committer, Store};
 pub use self::state::AppState;
 use self::supervisor::{in_background, outside_runtime};
 use self::threads::Threads;
-use crate::config::{Config, RulesDigest};
-use crate::data_dir;
+use crate::config::{Config, RulesDigest, machine};
 use crate::data_dir::policy::PolicyState;
+use crate::data_dir::{self, access};
 use crate::ingest::plugin::try_program;
 use crate::ingest::{AdmitterIn, Pacer};
 use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
@@ -147,6 +147,7 @@ impl Core {
         outside_runtime(|| {
             try_program(&config.policy)?;
             let core = Self::open(config, role, None, Inherited::default())?;
+            access::remember_access(config, core.store())?;
             core.start_jobs();
             Ok(core)
         })
@@ -162,6 +163,13 @@ impl Core {
         let opened = store
             .map_or_else(|| data_dir::open(&config.db, data_dir::store_options(config)), Ok)
             .with_context(|| format!("open the store {}", config.db.display()))?;
+        // With an inherited policy, this configuration was serving a moment ago, and must go on.
+        if role.is_relay() && inherited.policy.is_none() {
+            access::check(config, &opened.0)?;
+        }
+        for warning in machine::warnings(config, &opened.0) {
+            tracing::warn!("{warning}");
+        }
         crash::leave_to_signal();
         let runtime = supervisor::runtime("socket", config.server.worker_threads);
         let runtime = runtime.context("start the runtime")?;

@@ -32,7 +32,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use self::commands::{Caller, Commands};
-use self::control::Request;
+use self::control::{RelayStatus, Request};
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
 use self::signals::stop_on_signal;
@@ -40,7 +40,7 @@ pub use self::temporary::serve_temporarily;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::Resolved;
 use crate::data_dir::crash_marker::CrashMarker;
-use crate::data_dir::store_options;
+use crate::data_dir::{access, store_options};
 use crate::http::accept::{Tls, listen, listen_for_metrics};
 use crate::http::tls::TlsTasks;
 use crate::instance::Relay;
@@ -319,13 +319,26 @@ impl<'a> Service<'a> {
         Ok(match request {
             Request::Reload => json!(self.change("reload", Self::reload)?),
             Request::Upgrade => json!(self.change("upgrade", Self::upgrade)?),
-            Request::Status => json!(relay.http.status(relay.core.app(), self.addr)),
+            Request::Status => json!(self.status(relay)),
             Request::Admin(body) => relay.http.admin.answer_local(&body)?,
             Request::Import { events, is_trusted } => {
                 json!(control::import(&relay.core, &events, is_trusted)?)
             }
             Request::Delete { seqs, archived } => json!(relay.http.admin.delete(seqs, &archived)?),
         })
+    }
+
+    fn status(&self, relay: &Relay) -> RelayStatus {
+        let mut status = relay.http.status(relay.core.app(), self.addr);
+        status.warnings.extend(relay.warnings());
+        if self.lifetime == Lifetime::Permanent && self.setup.resolved.is_from_file() {
+            let checked = (self.load)().and_then(|file| {
+                status.unapplied_settings = file.differences_from(&self.setup.resolved);
+                access::check(&file.config, relay.core.store())
+            });
+            status.config_error = checked.err().map(|error| format!("{error:#}"));
+        }
+        status
     }
 
     /// Runs a reload or an upgrade, and logs its result.
@@ -351,6 +364,8 @@ impl<'a> Service<'a> {
         let mut report = resolved.warnings.clone();
         let old = self.setup.config();
         report.extend(resolved.config.keep_fixed(old.listen, &old.db));
+        let running = self.relay.as_ref().context("the relay has stopped")?;
+        access::check(&resolved.config, running.core.store())?;
         let setup = Setup::load(resolved, &self.runtime)?;
         let config = setup.config();
         check_files_beside_store(config)?;
@@ -379,6 +394,7 @@ impl<'a> Service<'a> {
                 return Err(self.roll_back(connections, store, error));
             }
         };
+        report.extend(relay.warnings());
         let changed = setup.resolved.changed_since(&self.setup.resolved).join(", ");
         let changed = if changed.is_empty() { "no setting" } else { &changed };
         report

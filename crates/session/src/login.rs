@@ -27,6 +27,8 @@ settings! { pub struct LoginTerms {
     required: bool = false, switch();
     /// Whether only members may read, after a login; it needs policy.authors_only.
     members_only: bool = false, switch();
+    /// Whether a store that was for members only, or had more private kinds, may be served without that; needed once.
+    make_public: bool = false, switch();
     /// Whether clients are asked to log in when they connect, not when they first need it.
     prompted: bool = false, switch();
     /// Kinds that only their recipients and authors may read, after a login; empty: none.

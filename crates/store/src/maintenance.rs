@@ -1,5 +1,6 @@
 //! Tasks of an operator: check, statistics, copies, and saving a damaged store.
 
+pub(crate) mod access;
 pub(crate) mod check;
 pub(crate) mod copy;
 pub(crate) mod journal;

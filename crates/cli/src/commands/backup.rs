@@ -8,7 +8,7 @@ use super::store::open_to_write;
 use super::{Exit, disk, in_use, terminal};
 use crate::args::OutArgs;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::{FilesCopy, advise};
+use zeolite_relay::data_dir::{FilesCopy, advise, remember_access_in_copy};
 
 const UNREADABLE: &str = "cannot read the store";
 
@@ -46,6 +46,7 @@ fn copy(
     let explain = |error| disk::explain_full(error, &args.out);
     let bytes = copy_events().map_err(explain)?;
     let failures = files.finish(&args.out).map_err(explain)?;
+    remember_access_in_copy(config, &args.out).map_err(explain)?;
     let failures: Vec<_> = failures.into_iter().map(explain).collect();
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
     for failure in &failures {

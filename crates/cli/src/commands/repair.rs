@@ -107,6 +107,7 @@ fn build(
     };
     let same_through = report.as_ref().map_or(Seq::ZERO, |report| report.same_through);
     let failures = FilesCopy::for_repair(&config.db, same_through)?.finish(out)?;
+    data_dir::remember_access_in_copy(config, out)?;
     fs::rename(unfinished.join(DATA_FILE), out.join(DATA_FILE))?;
     fs::remove_dir_all(&unfinished)?;
     File::open(out)?.sync_all()?;

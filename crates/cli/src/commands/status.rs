@@ -30,12 +30,14 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
             Some(format!("unknown; the relay is busy, or older than this program: {error:#}"))
         }
     };
+    let unapplied = status.and_then(|status| unapplied(status, config));
     let db = config.db.display().to_string();
     if is_json {
         terminal::print(json!({
             "running": relay.is_some(),
             "healthy": fault.is_none(),
             "fault": fault,
+            "config_differs": unapplied,
             "db": db,
             "events": stats.events,
             "file_bytes": stats.file_bytes,
@@ -54,6 +56,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.extend(
             status.and_then(|status| status.access.as_ref()).into_iter().flat_map(access_lines),
         );
+        lines.extend(unapplied.map(|text| ("config", text)));
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
@@ -64,6 +67,43 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         }
     }
     Ok(if fault.is_none() { Exit::Done } else { Exit::Findings })
+}
+
+/// Says how the configuration differs from what is in force.
+fn unapplied(status: &RelayStatus, config: &Config) -> Option<String> {
+    if let Some(error) = &status.config_error {
+        let error = error.replace("\n ", ":");
+        return Some(format!(
+            "the relay's file is not in force, and a restart would fail: {error}"
+        ));
+    }
+    let keys = &status.unapplied_settings;
+    if !keys.is_empty() {
+        let needs_restart = keys.iter().any(|key| key == "listen" || key == "db");
+        let step = if needs_restart { "restart the relay" } else { "run `reload`" };
+        let keys = keys.join(", ");
+        return Some(format!(
+            "the file differs from what is in force; to apply it, {step}: {keys}"
+        ));
+    }
+    check_restrictions(status, config).err().map(|error| error.to_string())
+}
+
+/// Fails if the relay is more open than this command's configuration says. It may have been started with
+/// another file, or with none.
+pub(super) fn check_restrictions(status: &RelayStatus, config: &Config) -> anyhow::Result<()> {
+    let Some(access) = &status.access else { return Ok(()) };
+    for (key, is_set, audience, verb) in [
+        ("auth.members_only", config.auth.members_only, access.read, "read"),
+        ("policy.authors_only", config.policy.authors_only, access.write, "write"),
+    ] {
+        anyhow::ensure!(
+            !is_set || audience == Audience::Members,
+            "this configuration differs from what is in force: the relay runs without {key}, so \
+             everybody can {verb}; restart it with this configuration"
+        );
+    }
+    Ok(())
 }
 
 type Line = (&'static str, String);

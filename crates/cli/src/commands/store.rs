@@ -43,9 +43,14 @@ pub(crate) fn open_to_write(config: &Config, instead: &str) -> anyhow::Result<(S
     // Commands have no log, and a conversion of the store reports to it.
     let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false);
     let log = log.without_time().with_level(false).with_target(false).finish();
-    let open = || data_dir::open(&config.db, data_dir::store_options(config));
+    let open = || {
+        let (store, admitter, committer) =
+            data_dir::open(&config.db, data_dir::store_options(config))?;
+        data_dir::remember_access(config, &store)?;
+        anyhow::Ok((store, Writer::new(admitter, committer)))
+    };
     match tracing::subscriber::with_default(log, open) {
-        Ok((store, admitter, committer)) => Ok((store, Writer::new(admitter, committer))),
+        Ok(opened) => Ok(opened),
         Err(error) if is_in_use(&error) => {
             Err(anyhow::anyhow!("cannot write to the store: {error}; {instead}"))
         }

@@ -22,6 +22,7 @@ mod kept_ephemerals;
 mod late_logins;
 mod limits;
 mod logs;
+mod lost_configuration;
 mod mistakes;
 mod old_outputs;
 mod package;

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use zeolite_testkit::{Factory, eventually, id_of};
+use zeolite_testkit::{Factory, RelayProcess, eventually, id_of};
 
 use crate::support::{PUBLIC, TIME, admin, test_dir};
 
@@ -44,6 +44,36 @@ fn status_of_a_stopped_relay_is_a_finding_and_of_no_store_a_failure() {
     let missing = dir.run("status --db typo");
     assert!(missing.code == 1 && missing.stderr.contains("there is no store"), "{missing:?}");
     assert!(!dir.path("typo").exists());
+}
+
+#[test]
+fn status_says_when_the_file_differs_from_what_is_in_force() {
+    let dir = test_dir();
+    dir.write("a.toml", "db = 'store'");
+    let _relay = RelayProcess::start(&mut dir.command("--config a.toml --listen 127.0.0.1:0"));
+    let json = || dir.ok("status --db store --json").json();
+    let assert_says = |flags: &str, words: &str| {
+        for format in ["", "--json"] {
+            let shown = dir.ok(&format!("status --db store {flags} {format}")).stdout;
+            assert!(shown.contains(words), "no {words:?} in {shown}");
+        }
+    };
+    dir.write("a.toml", "# Only a comment is new.\ndb = 'store'");
+    assert!(json()["config_differs"].is_null());
+    dir.write("other.toml", "policy.authors_only = true");
+    assert_says("--config other.toml", "everybody can write");
+
+    dir.write("a.toml", "db = 'store'\npolicy.authors_only = true");
+    assert_says("", "run `reload`: policy.authors_only");
+    assert_eq!(json()["relay"]["unapplied_settings"][0], "policy.authors_only");
+    dir.ok("reload --db store");
+    assert!(json()["config_differs"].is_null());
+
+    dir.write("a.toml", "db = 'moved'\npolicy.authors_only = true");
+    dir.ok("reload --db store");
+    assert_says("", "restart the relay: db");
+    std::fs::remove_file(dir.path("a.toml")).expect("our file");
+    assert_says("", "cannot read a.toml");
 }
 
 #[test]

@@ -35,6 +35,13 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
             resolved.source(&["relay.pubkey"])
         ));
     }
+    if resolved.config.auth.make_public && resolved.config.auth.members_only {
+        warnings.push(format!(
+            "{}: the relay is for members only, and with auth.make_public it opens as soon as \
+             auth.members_only is lost; remove auth.make_public",
+            resolved.source(&["auth.make_public"])
+        ));
+    }
     for (key, value) in &resolved.values {
         let Some(source) = resolved.sources.get(key) else { continue };
         let is_path = key == "db" || key.ends_with("_file");

@@ -15,6 +15,7 @@ use zeolite_settings::{Setting, Table, Value, read};
 use super::idle;
 use super::names::{RETIRED, Successor, hint};
 use super::{ARRAYS, Config, Resolved, is_key_for_path};
+use crate::system::memory;
 
 const PREFIX: &str = "ZEOLITE_";
 
@@ -48,6 +49,7 @@ impl Given {
 
 /// Reads the configuration of a program: the file of `--config` or `ZEOLITE_CONFIG`, the
 /// environment, the texts of `--set`, and flags that have the name of a setting.
+/// Memory limits that none of these sets are lowered to fit the machine.
 pub fn load(
     file: Option<&Path>,
     set: &[String],
@@ -74,7 +76,7 @@ fn load_with(
     set: &[String],
     flags: &[(&str, Option<&String>)],
 ) -> anyhow::Result<Resolved> {
-    let file = file.map(|path| {
+    let content = file.map(|path| {
         let unreadable =
             || format!("cannot read {}", hide_possible_secrets(&path.to_string_lossy()));
         let bytes = std::fs::read(path).with_context(unreadable)?;
@@ -97,8 +99,13 @@ fn load_with(
     for (name, value) in flags {
         given.extend(value.map(|value| Given::new(name, value, format!("flag --{name}"))));
     }
-    resolve(file.transpose()?, given)
-        .map_err(|faults| anyhow!("the configuration is not usable\n  {}", faults.join("\n  ")))
+    let mut resolved = resolve(content.transpose()?, given)
+        .map_err(|faults| anyhow!("the configuration is not usable\n  {}", faults.join("\n  ")))?;
+    resolved.file = file.map(Path::to_owned);
+    if let Some(bytes) = memory::usable_bytes() {
+        resolved.fit_memory(bytes);
+    }
+    Ok(resolved)
 }
 
 /// Applies the name and text of a file, and then the other values, over the defaults; later ones
@@ -165,7 +172,7 @@ pub(super) fn resolve(
             faults.push(format!("{}: {why}", sources[&table]));
         }
     }
-    let mut resolved = Resolved { config, warnings, values, sources };
+    let mut resolved = Resolved { config, warnings, values, sources, file: None };
     if faults.is_empty() {
         faults = resolved.complete();
     }

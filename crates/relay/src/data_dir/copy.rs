@@ -11,7 +11,7 @@ use zeolite_mirror::RecordsCopy;
 use zeolite_proto::Seq;
 use zeolite_store::{DATA_FILE, create_private_dir};
 
-use super::{FILES, crash_marker, relay_key};
+use super::{FILES, access, crash_marker, relay_key};
 
 /// The positions of consumers (`zeolite-db`).
 const CONSUMERS_DIR: &str = "consumers";
@@ -98,7 +98,7 @@ impl FilesCopy {
 
 /// Whether a copy without this file would be another relay.
 fn is_needed(name: &str) -> bool {
-    FILES.contains(&name) || name == relay_key::FILE
+    FILES.contains(&name) || name == relay_key::FILE || name == access::FILE
 }
 
 fn read_cursors(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {

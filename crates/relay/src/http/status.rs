@@ -21,12 +21,19 @@ pub struct RelayStatus {
     pub clients: usize,
     pub clients_max: usize,
     pub mirrors: Vec<MirrorSummary>,
-    /// What leaves a members-only relay through its mirrors.
+    /// What leaves a members-only relay through its mirrors, and settings that do not fit the store or
+    /// the machine.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// `None` from a relay of a release without it.
     #[serde(default)]
     pub access: Option<AccessSummary>,
+    /// The keys by which the relay's configuration file differs from what is in force.
+    #[serde(default)]
+    pub unapplied_settings: Vec<String>,
+    /// Why a relay would not start with that file.
+    #[serde(default)]
+    pub config_error: Option<String>,
 }
 
 impl HttpState {
@@ -43,6 +50,8 @@ impl HttpState {
             mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
             access: Some(self.admin.access()),
             warnings: self.mirrors.iter().filter_map(warning).collect(),
+            unapplied_settings: Vec::new(),
+            config_error: None,
         }
     }
 }

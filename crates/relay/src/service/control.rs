@@ -22,6 +22,7 @@ use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
 pub use crate::admin::{AccessSummary, Audience};
+use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
 use crate::ingest::{Upstream, Verification};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
@@ -76,6 +77,11 @@ impl RunningRelay {
 
     /// Returns a report for the operator.
     pub fn upgrade(&self) -> anyhow::Result<String> {
+        // An earlier release tells neither its store nor its successor that it is private.
+        let in_force = self.status().ok().and_then(|status| status.access);
+        if in_force.is_some_and(|in_force| in_force.read == Audience::Members) {
+            access::remember_members_only(&self.dir)?;
+        }
         self.ask(&Request::Upgrade)
     }
 

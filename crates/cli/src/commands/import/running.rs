@@ -6,7 +6,7 @@ use zeolite_proto::{Event, Outcome};
 use super::check::{Checked, Gate, parse};
 use super::tally::Tally;
 use super::{Ended, Import, show};
-use crate::commands::disk;
+use crate::commands::{disk, status};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::open_to_read;
 use zeolite_relay::service::control::RunningRelay;
@@ -17,6 +17,9 @@ const CHUNK_BYTES: usize = 2 << 20;
 /// Sends events until the input ends, the user interrupts or the relay fails.
 pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Result<Ended> {
     let Import { args, config, bar, .. } = import;
+    if config.auth.members_only {
+        status::check_restrictions(&relay.status()?, config)?;
+    }
     let mut gate = Gate::new(import);
     if args.policy {
         gate.load_policy(open_to_read(config)?)?;

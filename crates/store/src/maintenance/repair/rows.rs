@@ -11,8 +11,9 @@ use zeolite_proto::Seq;
 use super::RepairError;
 use crate::archive;
 use crate::deletion::AddressTombstone;
-use crate::error::{OpenError, ReadError};
+use crate::error::{OpenError, ReadError, WriterError};
 use crate::limits::REPAIR_BATCH_BYTES;
+use crate::maintenance::access::ACCESS;
 use crate::maintenance::salvage::{LogSalvage, Source};
 use crate::options::Options;
 use crate::tables::data_file::{TreeRoot, WalkStep};
@@ -41,6 +42,9 @@ pub(super) fn copy_rows(
     }
     let (store, ..) = crate::open(dir, options)?;
     let (env, tables) = (&store.0.env, &store.0.tables);
+    if let Some(note) = source.meta_bytes(ACCESS) {
+        store.set_access_note(&note).map_err(WriterError::from)?;
+    }
     // The keys of `deleted_address` are hashes under this key, and mean nothing without it.
     if let Some(hash_key) = source.meta_entry::<16>(HASH_KEY) {
         let mut txn = env.write_txn().map_err(ReadError::from)?;
@@ -154,10 +158,14 @@ impl Source {
     }
 
     fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
+        self.meta_bytes(name)?.try_into().ok()
+    }
+
+    fn meta_bytes(&self, name: &str) -> Option<Vec<u8>> {
         let mut found = None;
         let Ok(_is_whole) = self.for_each_row(self.table("meta"), |node, value| {
             if node.key == name.as_bytes() {
-                found = value.try_into().ok();
+                found = Some(value.to_vec());
             }
             Ok::<_, Infallible>(())
         });

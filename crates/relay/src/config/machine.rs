@@ -1,0 +1,137 @@
+//! Fits the default memory limits to the machine, and warns of limits that it cannot hold.
+
+use zeolite_store::Store;
+
+use super::{Config, Resolved};
+use crate::system::memory;
+
+const MIB: usize = 1 << 20;
+
+/// Less counts as this much, so that each share is a value that its setting accepts.
+const MEMORY_BYTES_MIN: usize = 128 * MIB;
+
+/// A store takes one part in this many on top of its events, for free pages and merges.
+const STORE_OVERHEAD_DIVISOR: usize = 4;
+
+struct MemoryLimit {
+    key: &'static str,
+    /// Its default is at most the memory divided by this.
+    divisor: usize,
+    field: fn(&mut Config) -> &mut usize,
+}
+
+/// Together 45 % of the memory. The rest is for queues, the search index, sockets and the file cache.
+const MEMORY_LIMITS: [MemoryLimit; 5] = [
+    MemoryLimit {
+        key: "server.client_memory_bytes_max",
+        divisor: 4,
+        field: |config| &mut config.server.client_memory_bytes_max,
+    },
+    MemoryLimit {
+        key: "negentropy.memory_bytes_max",
+        divisor: 16,
+        field: |config| &mut config.negentropy.memory_bytes_max,
+    },
+    MemoryLimit {
+        key: "store.head_bytes_max",
+        divisor: 16,
+        field: |config| &mut config.store.head_bytes_max,
+    },
+    MemoryLimit {
+        key: "upstreams.memory_bytes_max",
+        divisor: 16,
+        field: |config| &mut config.upstreams.memory_bytes_max,
+    },
+    MemoryLimit {
+        key: "live.ephemeral_bytes_max",
+        divisor: 64,
+        field: |config| &mut config.live.ephemeral_bytes_max,
+    },
+];
+
+impl Resolved {
+    /// Lowers the memory limits that the operator has not set.
+    pub(super) fn fit_memory(&mut self, memory_bytes: usize) {
+        for MemoryLimit { key, divisor, field } in MEMORY_LIMITS {
+            let share_mib = memory_bytes.max(MEMORY_BYTES_MIN) / divisor / MIB;
+            if !self.is_given(key) && share_mib * MIB < *field(&mut self.config) {
+                *field(&mut self.config) = share_mib * MIB;
+                self.values.insert(key.to_owned(), format!("{share_mib} MiB").into());
+            }
+        }
+    }
+}
+
+/// Names the limits that would be reached only after the disk or the memory is used up.
+pub(crate) fn warnings(config: &Config, store: &Store) -> Vec<String> {
+    let disk = disk_warning(config, store.capacity_bytes());
+    let memory = memory::usable_bytes().and_then(|bytes| memory_warning(config, bytes));
+    disk.into_iter().chain(memory).collect()
+}
+
+fn disk_warning(config: &Config, capacity_bytes: usize) -> Option<String> {
+    let limit = config.store.events_bytes_max?;
+    let bound =
+        if capacity_bytes < config.store.map_bytes { "the disk" } else { "store.map_bytes" };
+    (limit.saturating_add(limit / STORE_OVERHEAD_DIVISOR) > capacity_bytes).then(|| {
+        format!(
+            "store.events_bytes_max is {} MiB, and {bound} has room for a store of {} MiB: the relay \
+             may refuse new events before it removes old ones. Make room, or lower the limit to about \
+             \"{} MiB\"",
+            limit / MIB,
+            capacity_bytes / MIB,
+            (capacity_bytes / 2 / MIB).max(1)
+        )
+    })
+}
+
+/// Counts only the limits that every relay can reach.
+fn memory_warning(config: &Config, memory_bytes: usize) -> Option<String> {
+    let Config { server, negentropy, store, .. } = config;
+    let limits =
+        [server.client_memory_bytes_max, negentropy.memory_bytes_max, store.head_bytes_max];
+    let total_mib: usize = limits.iter().map(|bytes| bytes / MIB).sum();
+    let memory_mib = memory_bytes / MIB;
+    (total_mib > memory_mib).then(|| {
+        format!(
+            "server.client_memory_bytes_max, negentropy.memory_bytes_max and store.head_bytes_max add \
+             up to {total_mib} MiB, and this process may use {memory_mib} MiB: the system may kill it \
+             under load. Lower them, or remove them from the configuration file"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::resolve::resolve;
+
+    fn fitted(file: &str, memory_mib: usize) -> Resolved {
+        let mut resolved = resolve(Some(("a.toml".into(), file.into())), Vec::new()).unwrap();
+        resolved.fit_memory(memory_mib * MIB);
+        resolved
+    }
+
+    #[test]
+    fn default_limits_take_less_than_half_of_the_memory_and_are_printed() {
+        for memory_mib in [128, 500, 1_024, 3_000] {
+            let mut resolved = fitted("", memory_mib);
+            let limits = MEMORY_LIMITS.map(|limit| *(limit.field)(&mut resolved.config));
+            assert!(limits.iter().sum::<usize>() < memory_mib * MIB / 2, "{limits:?}");
+            assert_eq!(fitted(&resolved.to_toml(), 65_536).config, resolved.config);
+            assert_eq!(memory_warning(&resolved.config, memory_mib * MIB), None);
+        }
+    }
+
+    #[test]
+    fn large_machine_keeps_the_defaults() {
+        assert_eq!(fitted("", 4_096).config, Config::default());
+    }
+
+    #[test]
+    fn given_limit_above_the_memory_stays_with_a_warning() {
+        let config = fitted("server.client_memory_bytes_max = '1 GiB'", 512).config;
+        assert_eq!(config.server.client_memory_bytes_max, 1 << 30);
+        assert!(memory_warning(&config, 512 * MIB).unwrap().contains("1088 MiB"));
+    }
+}

@@ -1,0 +1,247 @@
+//! A store remembers who was kept out, so that a lost configuration does not publish it.
+//!
+//! The restrictions are kept twice, and the stricter copy counts. The note in `data.mdb` follows the events
+//! wherever they go. `access.json` outlasts damage to that file, and can be written by a process that does
+//! not hold the store.
+//!
+//! Commands and mirrors only add restrictions. A relay that has started replaces them with its own.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+use std::{fmt, fs};
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use zeolite_policy::Moderation;
+use zeolite_proto::Seq;
+use zeolite_session::LoginTerms;
+use zeolite_store::Store;
+
+use super::{read_json, relay_key, write_json};
+use crate::config::Config;
+
+pub(super) const FILE: &str = "access.json";
+
+const KEEP_PRIVATE: &str = "restore its configuration, or set auth.members_only = true and \
+                            policy.authors_only = true, as `init private` does";
+
+const MAKE_PUBLIC: &str = "start or reload it once with auth.make_public = true";
+
+/// What a configuration restricts beyond the defaults.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Restrictions {
+    members_only: bool,
+    authors_only: bool,
+    private_kinds: BTreeSet<u16>,
+}
+
+impl Restrictions {
+    const MEMBERS_ONLY: Self =
+        Self { members_only: true, authors_only: true, private_kinds: BTreeSet::new() };
+
+    fn of(config: &Config) -> Self {
+        let added_kinds = &config.auth.private_kinds - &LoginTerms::default().private_kinds;
+        Self {
+            members_only: config.auth.members_only,
+            authors_only: config.policy.authors_only,
+            private_kinds: added_kinds.into_iter().map(|kind| kind.0).collect(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// A new store notes even that it is open, so that later members cause no doubt. An old one may have
+    /// damage that is not found yet, and gets no write for so little.
+    fn is_worth_saving(&self, store: &Store) -> bool {
+        !self.is_empty() || store.last_seq() == Seq::ZERO
+    }
+
+    fn union(self, other: Self) -> Self {
+        Self {
+            members_only: self.members_only || other.members_only,
+            authors_only: self.authors_only || other.authors_only,
+            private_kinds: &self.private_kinds | &other.private_kinds,
+        }
+    }
+
+    /// `None` if the store does not say. If it has copies and none is readable, it counts as private.
+    fn read(store: &Store) -> anyhow::Result<Option<Self>> {
+        let note = store.access_note().context("read who may use the store")?;
+        let note = note.map(|note| serde_json::from_slice(&note).map_err(io::Error::from));
+        let file = read_json(store.dir(), FILE).transpose();
+        if note.is_none() && file.is_none() {
+            return Ok(None);
+        }
+        let readable = note.into_iter().chain(file).filter_map(Result::ok);
+        Ok(Some(readable.reduce(Self::union).unwrap_or(Self::MEMBERS_ONLY)))
+    }
+
+    /// Only logs a failure: a store on a full disk must open, so that events can be removed.
+    fn write(&self, store: &Store) {
+        let written = [self.write_note(store), self.write_file(store.dir())];
+        for error in written.into_iter().filter_map(Result::err) {
+            tracing::error!(
+                "the store may not remember who can use it: {error:#}; check the disk, and reload"
+            );
+        }
+    }
+
+    fn write_note(&self, store: &Store) -> anyhow::Result<()> {
+        let note = serde_json::to_vec(self)?;
+        if store.access_note()?.as_ref() != Some(&note) {
+            store.set_access_note(&note)?;
+        }
+        Ok(())
+    }
+
+    fn write_file(&self, dir: &Path) -> anyhow::Result<()> {
+        let path = dir.join(FILE);
+        if self.is_empty() {
+            return match fs::remove_file(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed.with_context(|| format!("cannot remove {}", path.display())),
+            };
+        }
+        if read_json::<Self>(dir, FILE).is_ok_and(|saved| saved.as_ref() == Some(self)) {
+            return Ok(());
+        }
+        write_json(dir, FILE, self).with_context(|| format!("cannot write {}", path.display()))?;
+        // The relay's user must be able to read what a command of root has written.
+        let _only_root_may = lchown(&path, Some(dir.metadata()?.uid()), None);
+        Ok(())
+    }
+
+    /// A file that cannot be read stays, since it may be stricter.
+    fn add_to_file(self, dir: &Path) -> anyhow::Result<()> {
+        match read_json(dir, FILE) {
+            Ok(saved) => self.union(saved.unwrap_or_default()).write_file(dir),
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+/// The configuration would show events to readers from whom the store was keeping them.
+#[derive(Debug)]
+struct Exposure(String);
+
+impl fmt::Display for Exposure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Exposure {}
+
+/// Whether a relay did not start because it would publish private events. Another start with the same
+/// configuration would fail too.
+pub fn is_exposure(error: &anyhow::Error) -> bool {
+    error.is::<Exposure>()
+}
+
+/// Fails if a relay with this configuration must not serve the store.
+pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
+    if config.auth.make_public {
+        return Ok(());
+    }
+    let saved = Restrictions::read(store)?.unwrap_or_default();
+    let db = store.dir().display();
+    if saved.members_only && !config.auth.members_only {
+        anyhow::bail!(Exposure(format!(
+            "the store {db} is for members only, and this configuration would let everybody read it. \
+             To keep the relay private, {KEEP_PRIVATE}. To publish all that its members wrote, \
+             {MAKE_PUBLIC}"
+        )));
+    }
+    // Any list but the default is the operator's choice.
+    if !saved.private_kinds.is_empty()
+        && config.auth.private_kinds == LoginTerms::default().private_kinds
+    {
+        let added = Vec::from_iter(saved.private_kinds);
+        let defaults = config.auth.private_kinds.iter().map(|kind| kind.0);
+        let all: Vec<_> = defaults.chain(added.iter().copied()).collect();
+        anyhow::bail!(Exposure(format!(
+            "the store {db} keeps the kinds {added:?} private, and this configuration would show them \
+             to every reader. Restore the relay's configuration, or set auth.private_kinds = {all:?}. \
+             To publish them, {MAKE_PUBLIC}"
+        )));
+    }
+    Ok(())
+}
+
+/// Saves the restrictions of a relay that has started. If its configuration may be a lost one, it lifts
+/// none, and logs and returns a warning.
+pub(crate) fn settle(config: &Config, store: &Store, moderation: &Moderation) -> Option<String> {
+    let in_force = Restrictions::of(config);
+    let warning = match Restrictions::read(store) {
+        Ok(None) if !in_force.is_worth_saving(store) && !has_members(&config.db, moderation) => {
+            return None;
+        }
+        Ok(saved) => doubt(config, saved.as_ref(), moderation),
+        Err(error) => Some(format!("{error:#}")),
+    };
+    match &warning {
+        Some(warning) => {
+            tracing::warn!("{warning}");
+            if !in_force.is_empty() {
+                let _is_in_the_warning = remember_access(config, store);
+            }
+        }
+        None => in_force.write(store),
+    }
+    warning
+}
+
+fn doubt(config: &Config, saved: Option<&Restrictions>, moderation: &Moderation) -> Option<String> {
+    if config.auth.make_public || config.auth.members_only {
+        return None;
+    }
+    match saved {
+        Some(saved) if saved.authors_only && !config.policy.authors_only => Some(format!(
+            "only members could write to this store, and this configuration lets everybody write. \
+             Restore the relay's configuration, or set policy.authors_only = true. If it is meant to be \
+             open, {MAKE_PUBLIC}"
+        )),
+        None if has_members(&config.db, moderation) => Some(format!(
+            "this store has members, does not say whether it was for members only, and everybody can \
+             read it. If the relay was private, {KEEP_PRIVATE}. If it is meant to be public, \
+             {MAKE_PUBLIC}"
+        )),
+        _ => None,
+    }
+}
+
+/// Members by `policy.authors` leave no trace but the key that signs their list.
+fn has_members(dir: &Path, moderation: &Moderation) -> bool {
+    moderation.guests().count() > 0
+        || moderation.allowed_pubkeys().next().is_some()
+        || dir.join(relay_key::FILE).exists()
+}
+
+/// Adds the restrictions of this configuration to those of a store that is open for writing. Call it
+/// before storing events without a relay.
+pub fn remember_access(config: &Config, store: &Store) -> anyhow::Result<()> {
+    let added = Restrictions::of(config);
+    if added.is_worth_saving(store) {
+        added.union(Restrictions::read(store)?.unwrap_or_default()).write(store);
+    }
+    Ok(())
+}
+
+/// The same for a copy in `dir`, which is not opened. Its original may be of a release that saved none.
+pub fn remember_access_in_copy(config: &Config, dir: &Path) -> anyhow::Result<()> {
+    Restrictions::of(config).add_to_file(dir)
+}
+
+/// Marks the store of a running private relay, which may be of a release that does not.
+pub(crate) fn remember_members_only(dir: &Path) -> anyhow::Result<()> {
+    Restrictions::MEMBERS_ONLY.add_to_file(dir)
+}
+
+/// Whether the store, or the one that it is a copy of, is for members only.
+pub fn is_for_members(store: &Store) -> anyhow::Result<bool> {
+    Ok(Restrictions::read(store)?.is_some_and(|saved| saved.members_only))
+}

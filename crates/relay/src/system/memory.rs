@@ -1,0 +1,112 @@
+//! How much memory this process may use: that of the machine, or less by a control group.
+
+use std::fs;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// As of the first call, so that a configuration means the same at each reload. `None` on systems without
+/// `/proc`.
+pub(crate) fn usable_bytes() -> Option<usize> {
+    static BYTES: LazyLock<Option<u64>> =
+        LazyLock::new(|| lowest_limit(&|path| fs::read_to_string(path).ok()));
+    BYTES.and_then(|bytes| usize::try_from(bytes).ok())
+}
+
+type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
+
+fn lowest_limit(read: ReadFile<'_>) -> Option<u64> {
+    let [machine, groups, mounts] = ["/proc/meminfo", "/proc/self/cgroup", "/proc/self/mountinfo"]
+        .map(|path| read(Path::new(path)).unwrap_or_default());
+    let machine = number_after("MemTotal:", &machine).map(|kib| kib.saturating_mul(1 << 10));
+    mounts.lines().filter_map(|mount| group_limit(mount, &groups, read)).chain(machine).min()
+}
+
+/// The lowest limit of this process's group and those above it, if this line of `mountinfo` has them.
+/// proc_pid_mountinfo(5) and cgroups(7) describe the files.
+fn group_limit(mount: &str, groups: &str, read: ReadFile<'_>) -> Option<u64> {
+    let (place, system) = mount.split_once(" - ")?;
+    let (controller, files): (_, &[_]) = match system.split(' ').next()? {
+        "cgroup2" => ("", &["memory.max", "memory.high"]),
+        "cgroup" if system.split([' ', ',']).any(|option| option == "memory") => {
+            ("memory", &["memory.limit_in_bytes", "memory.stat"])
+        }
+        _ => return None,
+    };
+    let group = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        controllers.split(',').any(|name| name == controller).then_some(group)
+    })?;
+    let mut paths = place.split(' ').skip(3).map(unescape);
+    // A container may have only its own part of the hierarchy.
+    let below_mount = Path::new(group).strip_prefix(paths.next()?).ok()?;
+    let mount_point = paths.next()?;
+    let dirs = below_mount.ancestors().map(|group| Path::new(&mount_point).join(group));
+    let texts = dirs.flat_map(|dir| files.iter().filter_map(move |file| read(&dir.join(file))));
+    // In version 1, `memory.stat` also tells of the groups that are not mounted.
+    let limit = |text: String| {
+        text.trim().parse().ok().or_else(|| number_after("hierarchical_memory_limit", &text))
+    };
+    texts.filter_map(limit).min()
+}
+
+fn unescape(path: &str) -> String {
+    path.replace(r"\040", " ").replace(r"\134", r"\")
+}
+
+fn number_after(name: &str, text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+    use std::path::PathBuf;
+
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    #[test]
+    fn lowest_limit_of_the_machine_and_all_visible_groups_counts() {
+        run_seeds("cgroups", 200, |rng| {
+            let (line, system, file, unlimited) = [
+                ("0:", "cgroup2 cgroup2 rw", "memory.max", "max"),
+                ("0:", "cgroup2 cgroup2 rw", "memory.high", "max"),
+                (
+                    "4:cpu,memory",
+                    "cgroup x rw,memory",
+                    "memory.limit_in_bytes",
+                    "9223372036854771712",
+                ),
+            ][rng.random_range(0..3)];
+            let root = ["/", "/docker/a b"][rng.random_range(0..2)];
+            let below: PathBuf = ["a.slice", "b:c", "d"][..rng.random_range(0..4)].iter().collect();
+            let mut expected = rng.random_range(1..1_u64 << 24) << 10;
+            let group = Path::new(root).join(&below);
+            let mount =
+                format!("2 1 0:9 {} /cg rw shared:1 - {system}", root.replace(' ', r"\040"));
+            let mut files: HashMap<PathBuf, String> = HashMap::from([
+                (
+                    "/proc/meminfo".into(),
+                    format!("MemTotal:  {} kB\nMemFree: 1 kB", expected >> 10),
+                ),
+                ("/proc/self/cgroup".into(), format!("8:pids:/other\n{line}:{}", group.display())),
+                ("/proc/self/mountinfo".into(), format!("1 0 0:1 / / rw - ext4 x rw\n{mount}")),
+                (Path::new("/cg/other").join(file), "1".to_owned()),
+            ]);
+            for group in below.ancestors() {
+                let limit = rng.random_bool(0.5).then(|| rng.random_range(2..1_u64 << 34));
+                expected = expected.min(limit.unwrap_or(u64::MAX));
+                let text = limit.map_or(unlimited.to_owned(), |limit| limit.to_string());
+                files.insert(Path::new("/cg").join(group).join(file), text + "\n");
+            }
+            assert_eq!(lowest_limit(&|path| files.get(path).cloned()), Some(expected), "{files:?}");
+        });
+    }
+
+    #[test]
+    fn memory_is_unknown_without_the_files() {
+        assert_eq!(lowest_limit(&|_| None), None);
+    }
+}
