@@ -53,6 +53,9 @@ pub(crate) struct Node {
     key: ClusterKey,
     relay_key: Arc<RelayKey>,
     peers: Vec<PeerNode>,
+    is_members_only: bool,
+    /// Whether it may copy from nodes that are for members only.
+    accepts_private_nodes: bool,
     state: watch::Sender<NodeState>,
     share: Share,
     stream: Option<Arc<StreamWorker<AnswerTicket>>>,
@@ -103,6 +106,8 @@ impl Node {
             key: secret.cluster_key(),
             relay_key,
             peers,
+            is_members_only: config.auth.members_only,
+            accepts_private_nodes: config.auth.members_only || config.auth.make_public,
             stream: stream.map(|(servers, queue)| {
                 Arc::new(StreamWorker::new(servers, address.authority(), queue, state.clone()))
             }),
@@ -160,7 +165,21 @@ impl Node {
 
     /// Why new clients should go to another node.
     pub(crate) fn fault(&self) -> Option<&'static str> {
-        self.state.borrow().fault()
+        self.fault_in(&self.state.borrow())
+    }
+
+    fn fault_in(&self, state: &NodeState) -> Option<&'static str> {
+        if self.peers.iter().any(PeerNode::is_withheld) {
+            return Some("another node is for members only");
+        }
+        state.fault()
+    }
+
+    /// The stream has the events of all nodes, so an open node first asks each whether it is private.
+    fn may_read_stream(&self, state: &NodeState) -> bool {
+        let was_asked = |at| state.is_unreachable(at) || state.comparison(at).is_some();
+        self.accepts_private_nodes
+            || self.peers.iter().all(|peer| was_asked(peer.at) && !peer.is_withheld())
     }
 
     /// Whether other nodes may have decisions and members that this one has not pulled since its start.
@@ -205,7 +224,7 @@ impl Node {
                 Some(reason) => tracing::info!(reason, "this node is not ready"),
             }
             was_healthy = fault.is_none();
-            self.until(|state| state.fault() != fault).await;
+            self.until(|state| self.fault_in(state) != fault).await;
         }
     }
 
@@ -242,6 +261,7 @@ impl Node {
 
 impl LocalNode for Node {
     async fn submit(&self, batch: EventBatch) -> impl Future<Output = bool> + Send + 'static {
+        self.until(|state| self.may_read_stream(state)).await;
         let outcomes = self.follower.submit_at(batch.events, Some(batch.admitted_at)).await;
         async { !outcomes.await.iter().any(|it| matches!(it, Outcome::Full | Outcome::Failed)) }
     }

@@ -11,6 +11,7 @@ mod load;
 mod mirrors;
 mod nats;
 mod nats_login;
+mod privacy;
 mod stream;
 
 use std::ops::Index;

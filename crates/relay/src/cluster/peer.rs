@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT, RECHECK_AFTER};
@@ -43,6 +43,7 @@ pub(super) struct PeerNode {
     /// The stores may differ although a mirror has caught up.
     is_in_doubt: Notify,
     can_sign: AtomicBool,
+    is_withheld: AtomicBool,
 }
 
 /// What was last pulled from a node.
@@ -105,12 +106,32 @@ impl PeerNode {
             store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
             is_in_doubt: Notify::new(),
             can_sign: AtomicBool::new(false),
+            is_withheld: AtomicBool::new(false),
         }
     }
 
     /// Whether its latest status says that it can sign the lists of members and roles.
     pub(super) fn can_sign(&self) -> bool {
         self.can_sign.load(Ordering::Relaxed)
+    }
+
+    /// Whether its latest status says that it is for members only, while this node would publish its events.
+    pub(super) fn is_withheld(&self) -> bool {
+        self.is_withheld.load(Ordering::Relaxed)
+    }
+
+    /// Fails if this node must not copy from it, and ends a mirror that does.
+    fn check_access(&self, node: &Node, answer: &StatusAnswer) -> anyhow::Result<()> {
+        let is_withheld = answer.is_members_only && !node.accepts_private_nodes;
+        self.is_withheld.store(is_withheld, Ordering::Relaxed);
+        if is_withheld {
+            node.state.send_modify(|state| state.set_followed(self.at, false));
+            bail!(
+                "it is for members only, and everybody can read this node; set auth.members_only = true \
+                 here too, or auth.make_public = true to publish what its members wrote"
+            );
+        }
+        Ok(())
     }
 
     pub(super) async fn poll(&self, node: &Node) {
@@ -138,6 +159,7 @@ impl PeerNode {
         pulled: &mut Pulled,
     ) -> anyhow::Result<NodeStatus> {
         let answer = node.ask::<StatusAnswer>(self, NodeRequest::Status { is_first }).await;
+        let answer = answer.and_then(|answer| self.check_access(node, &answer).map(|()| answer));
         let takes_part = answer.as_ref().is_ok_and(|it| it.collectors == node.share.collectors);
         node.share.note(&self.url, takes_part);
         self.can_sign.store(answer.as_ref().is_ok_and(|it| it.can_sign), Ordering::Relaxed);

@@ -76,6 +76,8 @@ pub(super) struct StatusAnswer {
     /// It is healthy and has the relay's key.
     #[serde(default)]
     pub(super) can_sign: bool,
+    #[serde(default)]
+    pub(super) is_members_only: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -156,6 +158,7 @@ impl Node {
                     invitations: Some(self.app.policy.invitations().log().end()),
                     relay_key: self.relay_key.sealed(),
                     can_sign: self.fault().is_none() && self.relay_key.get().is_some(),
+                    is_members_only: self.is_members_only,
                 })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
