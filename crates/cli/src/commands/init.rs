@@ -2,6 +2,7 @@
 
 mod answers;
 mod site;
+mod size_limit;
 mod steps;
 mod template;
 

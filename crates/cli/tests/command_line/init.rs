@@ -56,10 +56,24 @@ fn each_purpose_gives_a_whole_configuration_with_limits_and_the_next_steps() {
         assert_eq!(settings["clients"]["trusted_proxies"][0].as_str(), Some("127.0.0.1"));
         assert_eq!(settings["clients"]["events_per_s"].as_integer(), Some(20));
         assert_eq!(settings["clients"]["sent_bytes_per_s"].as_str(), Some("5 MB"));
+        assert_eq!(settings["retention"][0]["authors"][0].as_str(), Some(NPUB));
         let has_size = settings["store"]["events_bytes_max"].as_str() != Some("any");
         assert!(has_size || members_write, "strangers could fill the disk");
         assert_eq!(settings["policy"]["authors_only"].as_bool(), Some(members_write));
         assert_eq!(settings["auth"]["members_only"].as_bool(), Some(members_read));
+    }
+}
+
+#[test]
+fn start_warns_of_a_limit_that_the_disk_cannot_hold_and_not_of_that_of_init() {
+    let dir = test_dir();
+    dir.ok(&format!("init public --domain club.example --owner {NPUB}"));
+    let too_large = "--set store.map_bytes=32TiB --set store.events_bytes_max=32TiB";
+    for (flags, is_warned) in [("", false), (too_large, true)] {
+        let relay = dir.serve(&format!("store --config relay.toml {flags}"));
+        for said in [relay.log(), dir.ok("status --db store").stdout] {
+            assert_eq!(said.contains("has room for a store of"), is_warned, "{said}");
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use zeolite_policy::Network;
 use zeolite_relay::config::{self, Resolved};
 use zeolite_relay::service::control::RunningRelay;
 
+use super::size_limit;
 use crate::args::Settings;
 
 /// The paths of the Debian package, and of the services in the archive.
@@ -34,6 +35,8 @@ pub(super) struct Site {
     pub db: PathBuf,
     pub listen: SocketAddr,
     pub trusted_proxies: Vec<String>,
+    /// The value for `store.events_bytes_max`.
+    pub size_limit: String,
 }
 
 impl Site {
@@ -65,7 +68,8 @@ impl Site {
             trusted_proxies
                 .push(if is_container { DOCKER_GATEWAY } else { "127.0.0.1" }.to_owned());
         }
-        Ok(Self { installation, file, db, listen: config.listen, trusted_proxies })
+        let size_limit = size_limit::for_store(&db);
+        Ok(Self { installation, file, db, listen: config.listen, trusted_proxies, size_limit })
     }
 
     pub(super) fn directory(&self) -> &Path {

@@ -15,19 +15,20 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
     };
     let start = match site.installation {
         Installation::Container => format!(
-            "Start the container with this file, or restart it:\n     \
+            "Start a container with this file. One that runs does not read it, so remove that first (`docker rm -f relay`):\n     \
              docker run -d --name relay -p 127.0.0.1:{0}:{0} -v events:/data -e ZEOLITE_CONFIG={file} zeolite\n   \
-             With compose.yaml, which has Caddy, add CONFIG={file} to .env instead, and skip the next step.",
+             With compose.yaml, which has Caddy, add CONFIG={file} to .env instead, run `docker compose up -d --force-recreate`, and skip the next step.",
             site.listen.port()
         ),
         Installation::Service if site.is_running() => {
-            format!("The relay runs. Apply the file:\n     {program} reload")
+            format!("The relay still runs with its old settings. Apply the file:\n     {program} reload")
         }
         Installation::Plain if site.is_running() => format!(
             "A relay runs on this store. Stop it, and start it with the file:\n     {program}"
         ),
+        // The service may run on another store, and `start` would leave it so.
         Installation::Service => {
-            "Start the relay:\n     sudo systemctl enable --now zeolite-relay".to_owned()
+            "Start the relay:\n     sudo systemctl enable zeolite-relay\n     sudo systemctl restart zeolite-relay".to_owned()
         }
         Installation::Plain => format!("Start the relay:\n     {program}"),
     };

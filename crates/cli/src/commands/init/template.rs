@@ -8,14 +8,15 @@ use crate::args::RelayPurpose;
 
 pub(super) fn render(answers: &Answers, site: &Site) -> String {
     let owner = Value::from(answers.owner.to_npub());
+    let store = store(answers.purpose, site, &owner);
     let (title, own_part) = match answers.purpose {
-        RelayPurpose::Public => ("A public relay: everyone may read and write.", PUBLIC.to_owned()),
+        RelayPurpose::Public => ("A public relay: everyone may read and write.", store),
         RelayPurpose::Private => {
-            ("A private relay: only invited members may read and write.", private(&owner))
+            ("A private relay: only invited members may read and write.", private(&owner, &store))
         }
         RelayPurpose::Personal => (
             "A personal relay: it fills itself, and only you may write.",
-            personal(answers, &owner),
+            personal(answers, &owner, &store),
         ),
     };
     let db = Value::from(site.db.to_string_lossy().as_ref());
@@ -59,12 +60,24 @@ sent_bytes_per_s = "5 MB"
     )
 }
 
-const PUBLIC: &str = r#"[store]
-# Above this size the oldest events are removed. Keep it well below the size of the disk.
-events_bytes_max = "20 GiB"
-"#;
+/// Only a public relay has the size limit in force: strangers cannot fill the others.
+fn store(purpose: RelayPurpose, site: &Site, owner: &Value) -> String {
+    let comment_sign = if purpose == RelayPurpose::Public { "" } else { "# " };
+    let size_limit = Value::from(site.size_limit.as_str());
+    format!(
+        r#"[store]
+# Above this size the oldest events are removed. Without it, all stay. The value is chosen for
+# this disk, which also needs room for the search index, profiles and lists.
+{comment_sign}events_bytes_max = {size_limit}
 
-fn private(owner: &Value) -> String {
+# Yours stay in any case.
+[[retention]]
+authors = [{owner}]
+"#
+    )
+}
+
+fn private(owner: &Value, store: &str) -> String {
     format!(
         r#"[policy]
 # Only members may write. These keys need no invitation.
@@ -86,14 +99,11 @@ enabled = true
 # A signer's answer waits so long for a phone that has switched apps.
 ephemeral_keep_s = 120
 
-[store]
-# Above this size the oldest events are removed. Without it, all stay.
-# events_bytes_max = "20 GiB"
-"#
+{store}"#
     )
 }
 
-fn personal(answers: &Answers, owner: &Value) -> String {
+fn personal(answers: &Answers, owner: &Value, store: &str) -> String {
     let indexers = Value::from(Vec::from_iter(answers.indexer.iter().map(|indexer| indexer.url())));
     format!(
         r#"[policy]
@@ -106,14 +116,7 @@ stranger_events_bytes_max = 0
 # Lets only you read, after a login. Otherwise anybody can read the public events.
 # members_only = true
 
-[store]
-# Above this size the oldest events are removed. Without it, all stay.
-# events_bytes_max = "20 GiB"
-
-# Yours stay in any case.
-[[retention]]
-authors = [{owner}]
-
+{store}
 [[mirror]]
 # These relays provide the relay lists, which lead to everything else.
 urls = {indexers}
