@@ -16,12 +16,13 @@ fn page_on_a_cluster_works() {
     for (machine, port) in (1..).zip(ports) {
         page = page.replace(&format!("10.0.0.{machine}:7447"), &format!("127.0.0.1:{port}"));
     }
-    let mut machines = ports.map(|port| Guide::on_port(port, &page, &[]));
+    let mut machines = ports.map(|port| Guide::on_port(port, &page, &[]).after_installation());
     machines.iter_mut().for_each(|machine| machine.follow_until("Start the nodes"));
     for other in &machines[1..] {
         fs::copy(machines[0].dir.path(KEY_FILE), other.dir.path(KEY_FILE)).expect("the key");
     }
     machines.iter_mut().for_each(|machine| machine.follow_until("Check the cluster"));
+    machines.iter().for_each(Guide::assert_file_is_in_force);
     machines[0].follow();
 
     let note = Factory::new(1).note(0, now(), "hello");

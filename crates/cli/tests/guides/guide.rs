@@ -10,7 +10,7 @@
 //! | `rust` | nothing here. The tests of `zeolite-db` find it in the examples |
 //!
 //! The page finds the Debian package installed below a temporary directory, with a free port for 7447. Only
-//! `systemctl`, `cargo run` of an example, and the tools that need the user `zeolite` are stand-ins.
+//! `apt-get`, `systemctl`, `cargo run` of an example, and the tools that need the user `zeolite` are stand-ins.
 
 use std::collections::VecDeque;
 use std::fs::{self, Permissions};
@@ -23,8 +23,10 @@ use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, free_port}
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 const PACKAGED_CONFIGURATION: &str = include_str!("../../../../scripts/deploy/relay.toml");
+const INSTALLATION: &str = include_str!("../../../../docs/install.md");
 
-const STAND_INS: [(&str, &str); 4] = [
+const STAND_INS: [(&str, &str); 5] = [
+    ("apt-get", ""),
     ("cargo", r#"example=$5; shift 6; exec "$EXAMPLES/$example" "$@""#),
     ("zeolitectl", r#"exec zeolite-relay --config "$ROOT/etc/zeolite/relay.toml" "$@""#),
     ("install", r#"shift 7; mkdir -p "$1""#),
@@ -94,6 +96,23 @@ impl Guide {
         }
     }
 
+    /// Follows the page on installation first, which leaves an open relay running.
+    #[track_caller]
+    pub(crate) fn after_installation(mut self) -> Self {
+        let blocks = read_blocks(&INSTALLATION.replace("7447", &self.port.to_string()));
+        let block = blocks.iter().find(|block| block.section == "Debian package");
+        self.run_block(block.expect("the page installs the package"));
+        self.printed.clear();
+        self
+    }
+
+    /// Fails unless the service runs with its file as that is.
+    #[track_caller]
+    pub(crate) fn assert_file_is_in_force(&self) {
+        let status = CommandOutput::of(&mut self.shell("zeolitectl status --json")).json();
+        assert!(status["running"] == true && status["config_differs"].is_null(), "{status}");
+    }
+
     /// Runs all remaining blocks.
     #[track_caller]
     pub(crate) fn follow(&mut self) {
@@ -139,17 +158,30 @@ impl Guide {
             Some((name, _)) if name.chars().all(char::is_alphanumeric) => {
                 self.assignments += &format!("{command}\n")
             }
-            _ => match command {
-                "systemctl enable --now zeolite-relay" | "systemctl start zeolite-relay" => {
-                    self.run("zeolitectl # keeps running", &[])
-                }
-                "systemctl stop zeolite-relay" => {
-                    let mut service = self.servers.pop().expect("the service runs");
-                    service.signal("TERM");
-                    assert!(service.wait().success());
-                }
-                _ => self.printed += &self.run_until_it_prints(command, samples),
+            _ => match command.strip_prefix("systemctl ") {
+                Some(arguments) => self.systemctl(arguments),
+                None => self.printed += &self.run_until_it_prints(command, samples),
             },
+        }
+    }
+
+    /// As with systemd, starting a service that runs does nothing, and neither does stopping one that
+    /// does not.
+    #[track_caller]
+    fn systemctl(&mut self, arguments: &str) {
+        let (stops, starts) = match arguments.strip_suffix(" zeolite-relay") {
+            Some("enable") => (false, false),
+            Some("start" | "enable --now") => (false, true),
+            Some("stop") => (true, false),
+            Some("restart") => (true, true),
+            _ => panic!("the stand-in does not know systemctl {arguments}"),
+        };
+        if stops && let Some(mut service) = self.servers.pop() {
+            service.signal("TERM");
+            assert!(service.wait().success());
+        }
+        if starts && self.servers.is_empty() {
+            self.run("zeolitectl # keeps running", &[]);
         }
     }
 

@@ -75,7 +75,7 @@ fn personal_relay_fills_itself_and_only_its_owner_writes() {
     guide.follow_until("2. Start it");
     // All relays of the test are on loopback.
     guide.run("echo allow_private = true >> relay.toml", &[]);
-    guide.follow();
+    guide.follow_until("With the Debian package");
     let relay = &guide.servers[0];
     assert!(!relay.log().contains("WARN"), "{}", relay.log());
     people.skip_to(now());
@@ -108,8 +108,10 @@ fn page_on_a_private_relay_works() {
     let [owner, guest] =
         [ALICE, BOB].map(|person| PubKey::from_hex(&people.key(person)).expect("a key").to_npub());
     let page = include_str!("../../../../docs/private-relay.md");
-    let mut guide = Guide::new(page, &[("npub1..", &owner), ("GUEST_NPUB", &guest)]);
+    let mut guide =
+        Guide::new(page, &[("npub1..", &owner), ("GUEST_NPUB", &guest)]).after_installation();
     guide.follow_until("See and remove members");
+    guide.assert_file_is_in_force();
     let link = guide.printed.lines().last().expect("invite prints the link");
     people.skip_to(now());
     let join = people.event(BOB, 28_934, json!([["claim", link]]));
@@ -123,4 +125,16 @@ fn page_on_a_private_relay_works() {
     guide.follow();
     assert_eq!(guide.servers[0].metric("zeolite_members"), 1);
     guide.run("test -s var/backups/zeolite/first/members.jsonl", &[]);
+}
+
+#[test]
+fn page_on_a_personal_relay_works_with_the_package() {
+    let owner = PubKey::from_hex(&People::new().key(ALICE)).expect("a key").to_npub();
+    let indexer = crate::support::Relay::start("");
+    let page = include_str!("../../../../docs/personal-relay.md");
+    let (_, section) = page.split_once("## With the Debian package").expect("it has the section");
+    let values = [("npub1..", &*owner), ("wss://indexer.example", &indexer.url)];
+    let mut guide = Guide::new(section, &values).after_installation();
+    guide.follow();
+    guide.assert_file_is_in_force();
 }

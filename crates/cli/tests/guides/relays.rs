@@ -38,9 +38,11 @@ fn page_on_a_public_relay_works() {
         ("7448", &metrics_port),
         (&spammer[..64], &factory.pubkey(1)),
     ];
-    let mut guide = Guide::new(page, &values);
+    let mut guide = Guide::new(page, &values).after_installation();
     let mut kept = notes(0, "hello");
     guide.dir.write_lines("strfry.ndjson", &[kept.clone(), notes(1, "spam")].concat());
+    guide.follow_until("3. Add TLS");
+    guide.assert_file_is_in_force();
     guide.follow();
     kept.push(profile);
     eventually("the spam is gone, and the profile is here", || {
