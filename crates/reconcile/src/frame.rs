@@ -20,6 +20,10 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.writer.memory_bytes()
+    }
+
     pub(crate) fn new(limit: FrameLimit) -> Self {
         Self {
             writer: Writer::default(),

@@ -252,6 +252,10 @@ impl Writer {
         self.bytes.len()
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     pub(crate) fn mark(&self) -> Mark {
         Mark { len: self.bytes.len(), timestamp: self.timestamp, skip: self.skip }
     }

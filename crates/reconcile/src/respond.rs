@@ -32,6 +32,11 @@ struct Paused {
 }
 
 impl Response {
+    /// The memory of the unfinished answer.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |paused| paused.frame.memory_bytes())
+    }
+
     /// Goes on with the answer to `message`, which is the same in each call. Returns `None` if
     /// `is_enough`, which is asked after each range, ended the slice. The set may change between
     /// two calls.

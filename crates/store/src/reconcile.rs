@@ -153,7 +153,12 @@ impl SetBuild {
         })
     }
 
-    /// The memory that it holds at this moment.
+    /// The memory of its walks over the index, which [`Self::memory_bytes`] leaves out.
+    pub fn scan_bytes(&self) -> usize {
+        self.scan.memory_bytes() + self.count.as_ref().map_or(0, Count::memory_bytes)
+    }
+
+    /// The memory of its items at this moment.
     pub fn memory_bytes(&self) -> usize {
         self.items.capacity() * size_of::<SetItem>()
     }

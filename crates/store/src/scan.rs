@@ -8,6 +8,7 @@
 pub(crate) mod count;
 mod entry;
 pub(crate) mod explanation;
+mod memory;
 mod merge;
 mod plan;
 mod second_index;
@@ -140,6 +141,11 @@ impl Scan {
             *ceiling = newest;
         }
         Ok(if is_through || !has_room { state } else { ScanState::More })
+    }
+
+    /// The memory that it holds until its next slice. Finding out takes a step for each value of its filters.
+    pub fn memory_bytes(&self) -> usize {
+        self.union.memory_bytes()
     }
 
     /// The plan for each filter, and its cost so far.

@@ -1,5 +1,7 @@
 //! The stored events for a `REQ` with a search, in slices.
 
+mod memory;
+
 use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +26,8 @@ pub struct SearchScan {
     /// For the filters without `search`. It sets the ceiling, also if there are none.
     plain: Scan,
     state: State,
+    /// The memory of `state`.
+    state_bytes: usize,
     next_filter: usize,
     given: HashSet<Seq>,
 }
@@ -50,6 +54,7 @@ impl SearchScan {
             viewer: Arc::clone(viewer),
             plain: Scan::new(&index.store, &plain, options, viewer),
             state: State::Plain,
+            state_bytes: 0,
             next_filter: 0,
             given: HashSet::new(),
         }
@@ -58,6 +63,13 @@ impl SearchScan {
     /// As [`Scan::ceiling`].
     pub fn ceiling(&self) -> Seq {
         self.plain.ceiling()
+    }
+
+    /// As [`Scan::memory_bytes`]. The part of a running search is an estimate.
+    pub fn memory_bytes(&self) -> usize {
+        // A hash set has a further byte for each slot, and leaves an eighth of them empty.
+        let given = self.given.capacity() * (size_of::<Seq>() + 1) * 8 / 7;
+        self.plain.memory_bytes() + self.state_bytes + given
     }
 
     /// Whether it holds the state of a search, up to a few MB, until a later slice.
@@ -83,7 +95,10 @@ impl SearchScan {
                 let context = &mut Context::from_waker(Waker::noop());
                 match catch_panic(|| Ok(search.as_mut().poll(context)?)) {
                     Ok(Poll::Pending) => {}
-                    Ok(Poll::Ready(seqs)) => self.state = State::Giving(seqs.into_iter()),
+                    Ok(Poll::Ready(seqs)) => {
+                        self.state_bytes = seqs.capacity() * size_of::<Seq>();
+                        self.state = State::Giving(seqs.into_iter());
+                    }
                     Err(error) => {
                         let is_in_index = !matches!(error, IndexError::Store(_));
                         self.index.needs_check.fetch_or(is_in_index, Ordering::Relaxed);
@@ -112,6 +127,7 @@ impl SearchScan {
         let Some(search) = self.next_search(now) else {
             return Ok(ScanState::Done { complete: false });
         };
+        self.state_bytes = search.memory_bytes();
         self.state = State::Searching(Box::pin(search.run(budget)));
         Ok(ScanState::More)
     }

@@ -10,6 +10,7 @@ use zeolite_proto::{Filter, Hll, Kind, Reach, Seq, Timestamp, Viewer};
 
 use self::groups::{GroupCount, Total};
 use super::entry::Entry;
+use super::memory::{filter_bytes, vec_bytes};
 use super::merge::{Cursor, Window};
 use super::stream::{Checksums, Limit, ScanState, Union};
 use crate::Store;
@@ -89,6 +90,18 @@ impl Count {
             private: 0,
             method: None,
         }
+    }
+
+    /// The memory that it holds until its next slice.
+    pub fn memory_bytes(&self) -> usize {
+        let method = match &self.method {
+            None => 0,
+            Some(Method::Entries(walks, _)) => vec_bytes(walks),
+            Some(Method::Groups(count)) => count.memory_bytes(),
+            Some(Method::Events(union)) => union.memory_bytes(),
+        };
+        let filters = self.filters.iter().map(|filter| size_of_val(filter) + filter_bytes(filter));
+        method + filters.sum::<usize>() + self.hll().map_or(0, size_of_val)
     }
 
     /// The count so far.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use zeolite_proto::Timestamp;
 
 use super::entry::Entry;
+use super::memory::vec_bytes;
 use crate::error::ReadError;
 use crate::limits::{
     OPEN_BATCH_GROUPS, REACH_FACTOR, REACH_GROUPS_MIN, REFILL_KEYS_MAX, REFILL_KEYS_MIN,
@@ -385,4 +386,20 @@ pub(crate) enum Feed {
     /// Ids are looked up one by one; those before this position were. With the entries found.
     Ids(usize, Vec<Entry>),
     Walks(Merge),
+}
+
+impl Feed {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let Merge { cursors, nexts, ties, .. } = match self {
+            Self::Ids(_, found) => return vec_bytes(found),
+            Self::Walks(merge) => merge,
+        };
+        // All walks share one sieve.
+        let sieve = cursors.first().and_then(|cursor| cursor.sieve.as_ref());
+        sieve.map_or(0, |_| Sieve::MEMORY_BYTES)
+            + vec_bytes(cursors)
+            + cursors.iter().map(|cursor| vec_bytes(&cursor.buffer)).sum::<usize>()
+            + nexts.capacity() * size_of::<(Entry, usize)>()
+            + vec_bytes(ties)
+    }
 }

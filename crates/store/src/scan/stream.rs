@@ -9,6 +9,7 @@ use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp, Viewer};
 
 use super::entry::Entry;
 use super::explanation::Explanation;
+use super::memory::{filter_bytes, vec_bytes};
 use super::merge::{Cursor, Feed, Merge, Window};
 use super::plan::{Attempt, plan};
 use super::second_index::retain_common;
@@ -142,6 +143,14 @@ impl Stream {
                 matched: 0,
             },
         })
+    }
+
+    fn memory_bytes(&self) -> usize {
+        filter_bytes(&self.filter)
+            + self.feed.memory_bytes()
+            + vec_bytes(&self.second)
+            + vec_bytes(&self.candidates)
+            + vec_bytes(&self.explanation.considered)
     }
 
     /// Counts a match that is given.
@@ -366,16 +375,24 @@ impl Union {
     ) -> Self {
         let filters: Vec<_> = filters.iter().map(|one| (one.clone(), limit(one))).collect();
         Self {
+            streams: Vec::with_capacity(filters.len()),
             unplanned: filters.into_iter(),
             viewer: Arc::clone(viewer),
             checksums: Checksums::Verify,
-            streams: Vec::new(),
         }
     }
 
     /// To be called before the first slice.
     pub(crate) fn with_checksums(self, checksums: Checksums) -> Self {
         Self { checksums, ..self }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let unplanned = self.unplanned.as_slice();
+        (unplanned.len() + self.streams.len()) * size_of::<(Filter, Limit)>()
+            + unplanned.iter().map(|(filter, _)| filter_bytes(filter)).sum::<usize>()
+            + vec_bytes(&self.streams)
+            + self.streams.iter().map(Stream::memory_bytes).sum::<usize>()
     }
 
     /// The plan for each filter, and its cost so far.

@@ -12,6 +12,7 @@ use crate::error::ReadError;
 use crate::limits::{COUNT_CHUNK_ENTRIES, COUNT_UNREAD_ENTRIES_MIN, READ_BATCH_EVENTS};
 use crate::options::Meter;
 use crate::scan::entry::Entry;
+use crate::scan::memory::{filter_bytes, vec_bytes};
 use crate::scan::merge::Window;
 use crate::scan::plan::classes_of;
 use crate::snapshot::batches::Extent;
@@ -91,6 +92,13 @@ impl GroupCount {
         let walks = groups.into_iter().map(walk).collect();
         let viewer = Arc::clone(viewer);
         Some(Self { filter, viewer, oldest: window.oldest, walks, unread: Vec::new() })
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + filter_bytes(&self.filter)
+            + vec_bytes(&self.walks)
+            + vec_bytes(&self.unread)
     }
 
     /// Adds to the total until the time is over. True if nothing is left.

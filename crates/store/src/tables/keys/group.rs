@@ -67,6 +67,8 @@ pub(crate) struct Sieve {
 }
 
 impl Sieve {
+    pub(crate) const MEMORY_BYTES: usize = size_of::<Self>() + MARKS / 8;
+
     pub(crate) fn new(marks: impl ExactSizeIterator<Item = u16>) -> Self {
         let mut sieve = Self { bits: Box::new([0; _]), marks: marks.len(), tested: 0.into() };
         for mark in marks {

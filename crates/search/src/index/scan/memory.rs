@@ -1,0 +1,42 @@
+//! The memory of a running search.
+
+use crate::index::search::Search;
+use crate::limits::{CURSORS_MAX, READERS_MAX, RERANKED_NOTES, WINDOW_ENTRIES};
+use crate::query::Phrase;
+
+/// The memory of a result in two maps that may be half empty, and of four candidates for it.
+const HIT_BYTES: usize = 512;
+
+/// The memory of an open list of postings, with positions.
+const POSTINGS_BYTES: usize = 2_560;
+
+/// The memory of a filter's value, as a key of the index or in a scan of the store.
+const VALUE_BYTES: usize = 96;
+
+/// The short keys in a follow list of 2,048 people.
+const FOLLOWED_BYTES: usize = 16 << 10;
+
+impl Search {
+    /// An estimate of the most that [`Self::run`] holds. The state of a future cannot be measured.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let filter = &self.request.filters[self.filter];
+        let values = filter.value_count();
+        let query = self.request.queries[self.filter].as_ref().expect("the filter has a search");
+        let of_phrase = |phrase: &Phrase| {
+            phrase.text.phrase_terms().count().min(CURSORS_MAX) + 2 * phrase.forms.len()
+        };
+        let postings = query.phrases.iter().map(of_phrase).sum::<usize>()
+            + query.excluded.len()
+            + values.min(CURSORS_MAX * CURSORS_MAX);
+        // Each long list of the filter becomes a bit for each entry of a segment.
+        let long_lists = (values / CURSORS_MAX).min(2 + filter.tags.len()).min(CURSORS_MAX);
+        let view = self.index.view();
+        let entries = view.segments.iter().map(|segment| segment.reader.max_doc()).max();
+        self.limit.max(RERANKED_NOTES) * HIT_BYTES
+            + postings * POSTINGS_BYTES
+            + query.phrases.len() * WINDOW_ENTRIES
+            + values * VALUE_BYTES
+            + long_lists * entries.unwrap_or(0) as usize / 8
+            + self.viewer.logins().len().min(READERS_MAX) * FOLLOWED_BYTES
+    }
+}
