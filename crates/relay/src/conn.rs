@@ -52,6 +52,7 @@ pub(crate) struct Conn {
     pub(crate) job_done: Notify,
     /// Bytes that were read and belong to no whole message yet.
     pub(crate) unread_bytes: AtomicUsize,
+    /// The memory of its requests, and of their paused scans.
     pub(crate) subscription_bytes: AtomicUsize,
     pub(crate) throttled: Throttled,
     /// Seconds since the client sent anything.

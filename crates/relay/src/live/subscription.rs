@@ -22,6 +22,9 @@ const SUBSCRIPTION_BYTES: usize = 750;
 /// Memory of an entry of a filter's lists in the filter index.
 const INDEXED_ENTRY_BYTES: usize = 70;
 
+/// The filter index has an entry for each pair of an author and a kind, if a filter has no more pairs than this.
+const INDEXED_PAIRS_MAX: usize = 64;
+
 /// A new event on its way to all subscribers. It is compressed once, when the first one needs that.
 pub(crate) struct Broadcast<'a> {
     event: &'a Event,
@@ -178,20 +181,25 @@ impl fmt::Debug for Subscription {
 
 /// Memory of a filter and of its entries in the filter index, about.
 pub(crate) fn filter_bytes(filter: &Filter) -> usize {
-    fn list<T>(entries: &[T]) -> usize {
-        size_of_val(entries) + entries.len() * INDEXED_ENTRY_BYTES
-    }
+    let authors = filter.authors.as_deref().map_or(0, <[_]>::len);
+    let pairs = authors * filter.kinds.as_deref().map_or(0, <[_]>::len);
+    let indexed_pairs = if pairs <= INDEXED_PAIRS_MAX { pairs } else { 0 };
+    parsed_filter_bytes(filter) + filter.value_count().max(indexed_pairs) * INDEXED_ENTRY_BYTES
+}
+
+/// Memory of a filter alone.
+pub(crate) fn parsed_filter_bytes(filter: &Filter) -> usize {
     let text = |value: &TagValue| match value {
         TagValue::Hex(_) => 0,
         TagValue::Text(text) => text.len(),
     };
     let tags = filter.tags.iter().map(|tag| {
-        size_of_val(tag) + list(&tag.values) + tag.values.iter().map(text).sum::<usize>()
+        size_of_val(tag) + size_of_val(&*tag.values) + tag.values.iter().map(text).sum::<usize>()
     });
     size_of_val(filter)
-        + filter.ids.as_deref().map_or(0, list)
-        + filter.authors.as_deref().map_or(0, list)
-        + filter.kinds.as_deref().map_or(0, list)
+        + filter.ids.as_deref().map_or(0, size_of_val)
+        + filter.authors.as_deref().map_or(0, size_of_val)
+        + filter.kinds.as_deref().map_or(0, size_of_val)
         + filter.search.as_deref().map_or(0, str::len)
         + tags.sum::<usize>()
 }

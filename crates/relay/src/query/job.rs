@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, Seq, SubId, Timestamp, Viewer};
@@ -18,7 +19,10 @@ use super::{QueryContext, request_text};
 use crate::conn::Conn;
 use crate::limits::SMALL_QUERY_WALKS_MAX;
 use crate::live::fanout::{FanoutIn, Replay};
-use crate::live::subscription::Subscription;
+use crate::live::subscription::{Subscription, parsed_filter_bytes};
+
+/// A subscription with three usual filters, or with ten keys.
+const LIGHT_REQUEST_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
 pub(crate) enum JobStatus {
@@ -73,6 +77,8 @@ pub(crate) struct Count {
     viewer: Arc<Viewer>,
     /// Made in the first slice.
     stored: Option<StoredCount>,
+    /// The memory of the filters, which its connection counts.
+    request_bytes: usize,
     is_large: bool,
 }
 
@@ -87,7 +93,43 @@ impl Job {
     pub(crate) fn count(conn: &Arc<Conn>, sub: SubId, filters: Arc<[Filter]>) -> Self {
         let (conn, viewer) = (Arc::clone(conn), conn.login.viewer());
         let is_large = is_large(&filters);
-        Self::Count(Count { conn, sub, filters, viewer, stored: None, is_large })
+        let request_bytes = filters.iter().map(parsed_filter_bytes).sum();
+        conn.subscription_bytes.fetch_add(request_bytes, Ordering::Relaxed);
+        Self::Count(Count { conn, sub, filters, viewer, stored: None, request_bytes, is_large })
+    }
+
+    /// The memory of the request that it answers.
+    pub(super) fn request_bytes(&self) -> usize {
+        match self {
+            Self::Query(query) => query.subscription.memory_bytes(),
+            Self::Withheld(job) => job.subscription.memory_bytes(),
+            Self::Count(count) => count.request_bytes,
+            Self::Reconcile(job) => job.request_bytes(),
+            Self::Replay(_) => 0,
+        }
+    }
+
+    /// The memory that it holds between two slices, beside that of its request.
+    pub(super) fn scan_bytes(&self) -> usize {
+        match self {
+            Self::Query(query) => match &query.scan {
+                None => 0,
+                Some(StoredScan::Plain(scan)) => scan.memory_bytes(),
+                Some(StoredScan::WithKept(scan)) => scan.memory_bytes(),
+                #[cfg(feature = "search")]
+                Some(StoredScan::Search(scan)) => scan.memory_bytes(),
+            },
+            Self::Withheld(job) => job.scan_bytes(),
+            Self::Count(count) => count.stored.as_ref().map_or(0, StoredCount::memory_bytes),
+            Self::Reconcile(job) => job.scan_bytes(),
+            Self::Replay(_) => 0,
+        }
+    }
+
+    /// Whether its scan will take little memory.
+    pub(super) fn is_light(&self) -> bool {
+        let is_search = matches!(self, Self::Query(query) if query.subscription.search.is_some());
+        !is_search && self.request_bytes() <= LIGHT_REQUEST_BYTES_MAX
     }
 
     /// The message that asks for this job again, unless the job belongs to a subscription.
@@ -223,6 +265,12 @@ impl Query {
             ephemeral_seq: *ephemeral_seq,
         });
         Ok(JobStatus::Done(attach))
+    }
+}
+
+impl Drop for Count {
+    fn drop(&mut self) {
+        self.conn.subscription_bytes.fetch_sub(self.request_bytes, Ordering::Relaxed);
     }
 }
 

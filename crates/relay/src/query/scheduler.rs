@@ -1,15 +1,23 @@
 //! Query workers take turns by connection.
 
+mod memory;
+
 use std::collections::{HashMap, VecDeque};
 use std::mem::discriminant;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
 use rustc_hash::FxBuildHasher;
+use tokio::sync::Notify;
 
+use self::memory::{ScanMemory, keeps_turn};
 use super::{Job, JobOwner, JobStatus};
 use crate::conn::{Conn, ConnId};
 use crate::limits::{COUNTS_WAITING_MAX, NEG_MESSAGES_WAITING_MAX};
+
+/// While memory is scarce, a deferred connection begins after so many turns of others, so that long scans
+/// keep nobody out.
+const DEFERRED_TURNS_MAX: usize = 64;
 
 /// The jobs of all connections. A connection has at most two for each of its subscriptions, and as
 /// many others as [`QueryScheduler::push_when_room`] allows.
@@ -25,13 +33,47 @@ struct State {
     queues: HashMap<ConnId, JobQueue, FxBuildHasher>,
     /// The queues whose turn is to come.
     ready: VecDeque<ConnId>,
+    /// Queues that are ready too, but wait for memory. They hold no scan.
+    deferred: VecDeque<ConnId>,
+    /// The turns that the first of them has waited.
+    deferred_turns: usize,
+    memory: ScanMemory,
     is_closed: bool,
 }
 
 struct JobQueue {
     conn: Arc<Conn>,
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<QueuedJob>,
     phase: Phase,
+    /// Of all its jobs, the running one included.
+    scan_bytes: usize,
+    /// Of the running job, before its slice.
+    running_bytes: usize,
+}
+
+struct QueuedJob {
+    job: Job,
+    scan_bytes: usize,
+}
+
+impl JobQueue {
+    fn new(conn: &Arc<Conn>, phase: Phase) -> Self {
+        Self {
+            conn: Arc::clone(conn),
+            jobs: VecDeque::new(),
+            phase,
+            scan_bytes: 0,
+            running_bytes: 0,
+        }
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.iter().map(|queued| &queued.job)
+    }
+
+    fn can_wait_for_memory(&self) -> bool {
+        self.scan_bytes == 0 && self.jobs().next().is_some_and(|job| !job.is_light())
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,14 +85,25 @@ enum Phase {
 }
 
 impl QueryScheduler {
+    pub(crate) fn new(client_memory_bytes_max: usize) -> Self {
+        let state = State { memory: ScanMemory::new(client_memory_bytes_max), ..State::default() };
+        Self { state: Mutex::new(state), filled: Condvar::new() }
+    }
+
+    /// Notified when jobs have taken so much memory that its bound must be checked.
+    pub(crate) fn memory_check_is_due(&self) -> Arc<Notify> {
+        Arc::clone(&self.state.lock().memory.check_is_due)
+    }
+
     pub(crate) fn push(&self, conn: &Arc<Conn>, job: Job) {
         let mut state = self.state.lock();
+        state.memory.note_growth(job.request_bytes());
         let State { queues, ready, .. } = &mut *state;
         let queue = queues.entry(conn.id).or_insert_with(|| {
             ready.push_back(conn.id);
-            JobQueue { conn: Arc::clone(conn), jobs: VecDeque::new(), phase: Phase::Ready }
+            JobQueue::new(conn, Phase::Ready)
         });
-        queue.jobs.push_back(job);
+        queue.jobs.push_back(QueuedJob { job, scan_bytes: 0 });
         let is_ready = queue.phase == Phase::Ready;
         drop(state);
         if is_ready {
@@ -77,22 +130,36 @@ impl QueryScheduler {
         let Some(queue) = state.queues.get(&conn) else { return 0 };
         let is_same = |other: JobOwner| discriminant(&other) == discriminant(&owner);
         let is_running = matches!(queue.phase, Phase::Running(other) if is_same(other));
-        usize::from(is_running) + queue.jobs.iter().filter(|job| is_same(job.owner())).count()
+        usize::from(is_running) + queue.jobs().filter(|job| is_same(job.owner())).count()
     }
 
     /// Drops the waiting jobs of an owner that has ended. A running job finds out by itself.
     pub(crate) fn cancel(&self, conn: ConnId, owner: JobOwner) {
-        if let Some(queue) = self.state.lock().queues.get_mut(&conn) {
-            queue.jobs.retain(|job| job.owner() != owner);
+        let State { queues, memory, .. } = &mut *self.state.lock();
+        let Some(queue) = queues.get_mut(&conn) else { return };
+        queue.jobs.retain(|queued| queued.job.owner() != owner);
+        let waiting_bytes: usize = queue.jobs.iter().map(|queued| queued.scan_bytes).sum();
+        memory.update(queue, queue.phase, queue.running_bytes + waiting_bytes);
+    }
+
+    /// Drops the waiting jobs of all connections that are being closed, which can take seconds.
+    pub(crate) fn clear_closing(&self) {
+        let conns: Vec<_> =
+            self.state.lock().queues.values().map(|queue| Arc::clone(&queue.conn)).collect();
+        for conn in conns.iter().filter(|conn| conn.outbox.is_closing()) {
+            self.clear(conn.id);
+            conn.job_done.notify_one();
         }
     }
 
     /// Drops the waiting jobs of a connection that is gone.
     pub(crate) fn clear(&self, conn: ConnId) {
         let mut state = self.state.lock();
-        let Some(queue) = state.queues.get_mut(&conn) else { return };
+        let State { queues, memory, .. } = &mut *state;
+        let Some(queue) = queues.get_mut(&conn) else { return };
+        memory.update(queue, queue.phase, queue.running_bytes);
         let _dropped_without_the_lock = match queue.phase {
-            Phase::Parked => state.queues.remove(&conn).map(|queue| queue.jobs),
+            Phase::Parked => queues.remove(&conn).map(|queue| queue.jobs),
             Phase::Ready | Phase::Running(_) => Some(std::mem::take(&mut queue.jobs)),
         };
         drop(state);
@@ -101,10 +168,11 @@ impl QueryScheduler {
     /// The connection's outbox has drained.
     pub(crate) fn unpark(&self, conn: ConnId) {
         let mut state = self.state.lock();
-        if let Some(queue) = state.queues.get_mut(&conn)
+        let State { queues, memory, .. } = &mut *state;
+        if let Some(queue) = queues.get_mut(&conn)
             && queue.phase == Phase::Parked
         {
-            queue.phase = Phase::Ready;
+            memory.update(queue, Phase::Ready, queue.scan_bytes);
             state.ready.push_back(conn);
             drop(state);
             self.filled.notify_one();
@@ -115,6 +183,9 @@ impl QueryScheduler {
         let mut state = self.state.lock();
         while !state.is_closed {
             if let Some(next) = state.start_next() {
+                if !state.deferred.is_empty() && !state.memory.is_scarce() {
+                    self.filled.notify_one();
+                }
                 return Some(next);
             }
             self.filled.wait(&mut state);
@@ -134,9 +205,7 @@ impl QueryScheduler {
         if !state.ready.is_empty() || state.queues.contains_key(&conn.id) {
             return false;
         }
-        let phase = Phase::Running(owner);
-        let queue = JobQueue { conn: Arc::clone(conn), jobs: VecDeque::new(), phase };
-        state.queues.insert(conn.id, queue);
+        state.queues.insert(conn.id, JobQueue::new(conn, Phase::Running(owner)));
         true
     }
 
@@ -147,23 +216,32 @@ impl QueryScheduler {
     /// Takes back a job that has run for a slice. True if the connection waits for its next turn:
     /// the caller must call [`Self::next`] or [`Self::wake_worker`].
     pub(crate) fn finish(&self, conn: &Conn, job: Job, status: &JobStatus) -> bool {
+        let (phase, scan_bytes) = match status {
+            JobStatus::Done(_) => (Phase::Ready, 0),
+            JobStatus::More => (Phase::Ready, job.scan_bytes()),
+            JobStatus::Parked => (Phase::Parked, job.scan_bytes()),
+        };
+        let queued = QueuedJob { job, scan_bytes };
         let mut state = self.state.lock();
-        let State { queues, ready, .. } = &mut *state;
+        let State { queues, ready, memory, .. } = &mut *state;
         let queue = queues.get_mut(&conn.id).expect("a queue stays while its job runs");
-        queue.phase = Phase::Ready;
+        let others_bytes = queue.scan_bytes - std::mem::take(&mut queue.running_bytes);
+        memory.update(queue, phase, others_bytes + scan_bytes);
         match status {
             JobStatus::Done(_) => conn.job_done.notify_one(),
             // So a connection holds the memory of one search, not of one for each subscription.
-            JobStatus::More if job.is_searching() => queue.jobs.push_front(job),
-            // The same for scans with many walks. Small ones take turns with it.
-            JobStatus::More if job.is_large() => {
-                queue.jobs.push_front(job);
-                queue.jobs.make_contiguous().sort_by_key(Job::is_large);
+            JobStatus::More if queued.job.is_searching() => queue.jobs.push_front(queued),
+            JobStatus::More if keeps_turn(scan_bytes, others_bytes) => {
+                queue.jobs.push_front(queued)
             }
-            JobStatus::More => queue.jobs.push_back(job),
+            // Scans with many walks run one at a time. Small ones take turns with it.
+            JobStatus::More if queued.job.is_large() => {
+                queue.jobs.push_front(queued);
+                queue.jobs.make_contiguous().sort_by_key(|queued| queued.job.is_large());
+            }
+            JobStatus::More => queue.jobs.push_back(queued),
             JobStatus::Parked => {
-                queue.jobs.push_front(job);
-                queue.phase = Phase::Parked;
+                queue.jobs.push_front(queued);
                 drop(state);
                 if !conn.outbox.wait_for_low_water() {
                     self.unpark(conn.id);
@@ -187,7 +265,7 @@ impl QueryScheduler {
     /// The `COUNT` and `NEG-MSG` messages of a connection that wait for a worker.
     pub(crate) fn unanswered(&self, conn: ConnId) -> Vec<String> {
         let state = self.state.lock();
-        let jobs = state.queues.get(&conn).into_iter().flat_map(|queue| &queue.jobs);
+        let jobs = state.queues.get(&conn).into_iter().flat_map(JobQueue::jobs);
         jobs.filter_map(Job::request).collect()
     }
 
@@ -198,10 +276,31 @@ impl QueryScheduler {
 }
 
 impl State {
+    /// The queue whose turn it is. While memory is scarce, some queue that holds it is ready or running, so a
+    /// worker comes back for the deferred ones.
+    fn take_turn(&mut self) -> Option<ConnId> {
+        let is_scarce = self.memory.is_scarce();
+        if !self.deferred.is_empty() {
+            self.deferred_turns += 1;
+            if !is_scarce || self.deferred_turns > DEFERRED_TURNS_MAX {
+                self.deferred_turns = 0;
+                return self.deferred.pop_front();
+            }
+        }
+        loop {
+            let id = self.ready.pop_front()?;
+            if !is_scarce || !self.queues[&id].can_wait_for_memory() {
+                return Some(id);
+            }
+            self.deferred.push_back(id);
+        }
+    }
+
     fn start_next(&mut self) -> Option<(Arc<Conn>, Job)> {
-        while let Some(id) = self.ready.pop_front() {
+        while let Some(id) = self.take_turn() {
             let queue = self.queues.get_mut(&id).expect("a queue stays while it is ready");
-            if let Some(job) = queue.jobs.pop_front() {
+            if let Some(QueuedJob { job, scan_bytes }) = queue.jobs.pop_front() {
+                queue.running_bytes = scan_bytes;
                 queue.phase = Phase::Running(job.owner());
                 return Some((Arc::clone(&queue.conn), job));
             }
@@ -216,6 +315,38 @@ mod tests {
     use zeolite_proto::{Filter, SubId};
 
     use super::*;
+
+    #[test]
+    fn waiting_count_is_memory_of_its_connection() {
+        let (scheduler, conn) = (QueryScheduler::default(), Conn::for_tests(1));
+        let before = conn.memory_bytes();
+        let filters = [Filter::new().tag('t', 0..1_000)].into();
+        scheduler.push(&conn, Job::count(&conn, SubId::new("c").unwrap(), filters));
+        assert!(conn.memory_bytes() > before + 32_000);
+        scheduler.clear(conn.id);
+        assert_eq!(conn.memory_bytes(), before);
+    }
+
+    #[test]
+    fn scarce_memory_delays_only_heavy_requests_and_not_for_ever() {
+        let scheduler = QueryScheduler::new(1 << 20);
+        for (id, kinds) in [(1, 1), (2, 2_000), (3, 1)] {
+            let (conn, filters) = (Conn::for_tests(id), [Filter::new().kinds(0..kinds)].into());
+            scheduler.push(&conn, Job::count(&conn, SubId::new("c").unwrap(), filters));
+        }
+        {
+            let State { queues, memory, .. } = &mut *scheduler.state.lock();
+            memory.update(queues.get_mut(&ConnId(1)).unwrap(), Phase::Ready, 1 << 19);
+        }
+        let turn = |_| {
+            let (conn, job) = scheduler.try_next().unwrap();
+            scheduler.finish(&conn, job, &JobStatus::More);
+            conn.id.0
+        };
+        let turns: Vec<_> = (0..2 * DEFERRED_TURNS_MAX).map(turn).collect();
+        assert_eq!(turns[..4], [1, 3, 1, 3]);
+        assert_eq!(turns.iter().position(|id| *id == 2), Some(DEFERRED_TURNS_MAX + 2));
+    }
 
     #[test]
     fn large_queries_of_a_connection_run_one_after_the_other() {

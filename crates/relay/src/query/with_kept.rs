@@ -76,6 +76,11 @@ impl ScanWithKept {
         }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        let waiting = self.stored.as_ref().map_or(0, |(_, event)| event.view().record().len());
+        size_of::<Self>() + self.scan.memory_bytes() + size_of_val(&*self.limits.left) + waiting
+    }
+
     pub(super) fn ceiling(&self) -> Seq {
         self.scan.ceiling()
     }

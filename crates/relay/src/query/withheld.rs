@@ -45,6 +45,10 @@ impl WithheldJob {
         Self { subscription, round: None }
     }
 
+    pub(super) fn scan_bytes(&self) -> usize {
+        self.round.as_ref().and_then(|round| round.scan.as_ref()).map_or(0, Scan::memory_bytes)
+    }
+
     pub(super) fn slice(
         &mut self,
         context: &mut QueryContext,

@@ -106,7 +106,7 @@ impl AppState {
             store,
             ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics)),
             pacer: Arc::clone(&inherited.pacer),
-            scheduler: Arc::default(),
+            scheduler: Arc::new(QueryScheduler::new(config.server.client_memory_bytes_max)),
             inline_queries: InlineQueries::new(queries),
             reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(metrics)),
             search_kinds: Arc::new(SearchKinds::new(search_kinds, config.private_kinds())),

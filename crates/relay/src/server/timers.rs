@@ -62,13 +62,21 @@ pub(crate) fn watch_clients(
     async move {
         let mut look = interval(Duration::from_secs(1) / LOOKS_PER_S as u32);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for nth in 0.. {
-            look.tick().await;
-            app.registry.keep_alive(nth, ping_s);
+        let memory_check_is_due = app.scheduler.memory_check_is_due();
+        let mut nth = 0;
+        loop {
+            tokio::select! {
+                _ = look.tick() => {
+                    app.registry.keep_alive(nth, ping_s);
+                    nth += 1;
+                }
+                () = memory_check_is_due.notified() => {}
+            }
             let (bytes, closed) = app.registry.bound_memory(bytes_max);
             app.metrics.client_memory_bytes.set(bytes as f64);
             app.metrics.clients_shed.increment(closed);
             if closed > 0 {
+                app.scheduler.clear_closing();
                 let what = "clients took too much memory; closed those that took most";
                 tracing::warn!(bytes, closed, "{what}");
             }

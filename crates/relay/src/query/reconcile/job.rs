@@ -14,6 +14,7 @@ use zeolite_websocket::push_text;
 
 use super::{ItemSet, Reconciliation};
 use crate::limits::{INLINE_RECONCILE_BYTES_MAX, SMALL_QUERY_WALKS_MAX};
+use crate::live::subscription::parsed_filter_bytes;
 use crate::query::{JobStatus, QueryContext};
 
 /// Hidden events that a view reads in about the time of a slice.
@@ -23,6 +24,8 @@ pub(crate) struct ReconcileJob {
     reconciliation: Arc<Reconciliation>,
     message: Vec<u8>,
     response: Response,
+    /// After the last slice.
+    scan_bytes: usize,
     /// The time it took so far.
     spent: Duration,
 }
@@ -55,17 +58,42 @@ impl<E: Into<Self> + std::fmt::Display> From<ReconcileError<E>> for Failure {
     }
 }
 
+impl Drop for ReconcileJob {
+    fn drop(&mut self) {
+        self.reconciliation
+            .conn
+            .subscription_bytes
+            .fetch_sub(self.message.capacity(), Ordering::Relaxed);
+    }
+}
+
 impl ReconcileJob {
     pub(crate) fn new(reconciliation: Arc<Reconciliation>, message: Vec<u8>) -> Self {
         let mut messages = reconciliation.messages.lock();
         messages.unanswered += 1;
         messages.last = Instant::now();
         drop(messages);
-        Self { reconciliation, message, response: Response::default(), spent: Duration::ZERO }
+        reconciliation.conn.subscription_bytes.fetch_add(message.capacity(), Ordering::Relaxed);
+        Self {
+            reconciliation,
+            message,
+            response: Response::default(),
+            scan_bytes: 0,
+            spent: Duration::ZERO,
+        }
     }
 
     pub(crate) fn key(&self) -> NegKey {
         self.reconciliation.key
+    }
+
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.message.capacity() + parsed_filter_bytes(&self.reconciliation.filter)
+    }
+
+    /// Leaves out the items of the set, which `negentropy.memory_bytes_max` bounds.
+    pub(crate) fn scan_bytes(&self) -> usize {
+        self.scan_bytes
     }
 
     pub(crate) fn request(&self) -> Option<String> {
@@ -97,6 +125,10 @@ impl ReconcileJob {
         // The lock is free, since a connection has one running job.
         let mut set = reconciliation.set.lock();
         let answer = context.steps.measure(|| self.advance(&mut set, context, now));
+        self.scan_bytes = match &*set {
+            ItemSet::Building(build, _) => build.scan_bytes(),
+            _ => self.response.memory_bytes(),
+        };
         if !reconciliation.is_active() {
             *set = ItemSet::None;
         }
@@ -119,7 +151,7 @@ impl ReconcileJob {
         context: &QueryContext,
         now: Timestamp,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        let Self { reconciliation, message, response, spent } = self;
+        let Self { reconciliation, message, response, spent, .. } = self;
         if matches!(set, ItemSet::None) {
             *set = find_set(reconciliation, context);
         }

@@ -1,0 +1,6 @@
+//! What requests allocate, by an allocator that counts.
+
+mod bound;
+mod heap;
+mod requests;
+mod scans;
