@@ -1,8 +1,9 @@
 //! Removes what administrators ban or delete from the store and its archive.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
 use zeolite_proto::{EventId, Filter, PubKey, Seq, Timestamp};
 use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget, Store};
@@ -46,6 +47,9 @@ impl Remover {
 /// Bans whose events are removed at once.
 const BANS_AT_ONCE: usize = 1_000;
 
+/// The pause before a failed removal is repeated. The store tries a failed disk as often.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
 pub(crate) struct Removal {
     pub(crate) store: Store,
     pub(crate) admitter: Sender<AdmitterIn>,
@@ -54,16 +58,26 @@ pub(crate) struct Removal {
 }
 
 impl Removal {
-    /// Runs until every [`Remover`] is gone.
+    /// Runs until every [`Remover`] is gone. It repeats a removal that fails.
     pub(crate) fn run(&self, inbox: &Receiver<ArchivePart>) {
-        while let Ok(first) = inbox.recv() {
-            let bans: Vec<_> =
-                std::iter::once(first).chain(inbox.try_iter()).take(BANS_AT_ONCE).collect();
-            if let Err(error) = self.remove(bans) {
-                if self.stopping.is_cancelled() {
-                    return;
-                }
-                tracing::error!("banned events were not all removed: {error:#}");
+        let mut bans = Vec::new();
+        loop {
+            let has_failed = !bans.is_empty();
+            match inbox.recv_timeout(if has_failed { RETRY_AFTER } else { Duration::MAX }) {
+                Ok(ban) => bans.push(ban),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            bans.extend(inbox.try_iter());
+            // Each attempt would log the failure of the disk again.
+            if has_failed && self.store.refuses_because().is_some() && !self.store.is_full() {
+                continue;
+            }
+            match bans.chunks(BANS_AT_ONCE).try_for_each(|part| self.remove(part.to_vec())) {
+                Ok(()) => bans = Vec::new(),
+                Err(_) if self.stopping.is_cancelled() => return,
+                Err(_) if has_failed => {}
+                Err(error) => tracing::error!("banned events were not all removed: {error:#}"),
             }
         }
     }
@@ -126,5 +140,35 @@ impl Removal {
     fn wait_for(&self, message: impl FnOnce(Sender<()>) -> AdmitterIn) -> anyhow::Result<()> {
         anyhow::ensure!(!self.stopping.is_cancelled(), "the relay stops");
         AdmitterIn::send_and_wait(&self.admitter, message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_policy::Rules;
+    use zeolite_store::Options;
+    use zeolite_testkit::eventually;
+
+    use super::*;
+
+    #[test]
+    fn removal_that_the_store_fails_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, ..) = zeolite_store::open(dir.path(), Options::default()).unwrap();
+        let policy = Arc::new(PolicyState::open(Rules::default(), dir.path()).unwrap());
+        let key = PubKey([7; 32]);
+        policy.change(|moderation| moderation.banned_pubkeys.insert(key, String::new())).unwrap();
+        let (admitter, requests) = unbounded();
+        let stopping = CancellationToken::new();
+        let removal = Arc::new(Removal { store, admitter, policy, stopping });
+        let (remover, inbox) = Remover::new(Arc::clone(&removal));
+        let thread = std::thread::spawn(move || removal.run(&inbox));
+        remover.remove_banned(ArchivePart::Author(key));
+        for attempt in ["the first attempt", "the second attempt"] {
+            // A request that is dropped has failed.
+            eventually(attempt, || requests.try_recv().is_ok());
+        }
+        drop((remover, requests));
+        thread.join().unwrap();
     }
 }
