@@ -269,11 +269,15 @@ impl Machine {
         self.coverage.changes() + self.transfers.changes()
     }
 
-    /// Notes that events of this span were removed from the local side.
+    /// Notes that events of this span were removed from the local side. For all of time, it may also
+    /// accept events that it has refused.
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.forget_outdated();
         self.transfers.forget_settled();
+        if span == Span::ALL {
+            self.change_rules(true);
+        }
     }
 
     /// Notes that the local side may accept events that it has refused, or that it has evicted.
@@ -424,11 +428,11 @@ impl Machine {
                     Observation::RefusedHere(reason.to_string())
                 });
             }
-            if has_failed {
+            if has_failed || transfers::is_rate_limited(outcome) {
                 self.coverage.forget(Span::second(entry.created_at));
-                if entry.origin == Origin::Live {
-                    self.lose_live_event();
-                }
+            }
+            if has_failed && entry.origin == Origin::Live {
+                self.lose_live_event();
             }
         }
         if self.failed >= FAILED_MAX && self.catch_up.is_running() {

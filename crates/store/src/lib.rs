@@ -65,7 +65,7 @@ pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
-pub use self::maintenance::journal::note_removal;
+pub use self::maintenance::journal::{note_readmission, note_removal};
 pub use self::maintenance::repair::{RepairCount, RepairError, RepairReport, RepairSource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
-use zeolite_proto::{Event, EventId, Outcome};
+use zeolite_proto::{Event, EventId, Outcome, Prefix};
 
 use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
@@ -368,6 +368,9 @@ impl Transfers {
             }
             // The same id may come again with a valid signature.
             Outcome::Invalid(_) => (&mut counts.invalid, Some(Mark::Skipped)),
+            Outcome::Blocked(_) if is_rate_limited(outcome) => {
+                (&mut counts.blocked, Some(Mark::Skipped))
+            }
             Outcome::Blocked(_) | Outcome::ShadowBlocked => {
                 (&mut counts.blocked, Some(Mark::Blocked))
             }
@@ -520,6 +523,11 @@ impl Transfers {
         }
         observation
     }
+}
+
+/// Whether the local side refuses an event only for the moment. The next catch-up brings it again.
+pub(super) fn is_rate_limited(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Blocked(reason) if reason.prefix == Prefix::RateLimited)
 }
 
 /// The word by which a relay's refusal of an event is counted.

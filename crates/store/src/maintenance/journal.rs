@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use zeolite_proto::Timestamp;
+use zeolite_proto::limits::CREATED_AT_MAX;
 
 const FILE: &str = "mirrors/removed";
 
@@ -15,16 +16,25 @@ const SECONDS_MAX: usize = 64;
 /// Tells the mirrors of a store that events of these times are removed from it, so that they fetch them
 /// again. Call it before the removal, and again after it if a mirror may be running.
 pub fn note_removal(store_dir: &Path, times: &[Timestamp]) -> io::Result<()> {
-    let mut file = match OpenOptions::new().append(true).open(store_dir.join(FILE)) {
-        // No mirror trusts a record without the journal.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        file => file?,
-    };
     let line = |(since, until): (&Timestamp, &Timestamp)| format!("{since} {until}\n");
     let lines: String = if times.len() <= SECONDS_MAX {
         times.iter().zip(times).map(line).collect()
     } else {
         times.iter().min().zip(times.iter().max()).into_iter().map(line).collect()
+    };
+    append(store_dir, &lines)
+}
+
+/// As [`note_removal`] for all of time: the store takes events again that it has removed or refused.
+pub fn note_readmission(store_dir: &Path) -> io::Result<()> {
+    append(store_dir, &format!("0 {CREATED_AT_MAX}\n"))
+}
+
+fn append(store_dir: &Path, lines: &str) -> io::Result<()> {
+    let mut file = match OpenOptions::new().append(true).open(store_dir.join(FILE)) {
+        // No mirror trusts a record without the journal.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => file?,
     };
     file.write_all(lines.as_bytes())?;
     file.sync_data()
