@@ -82,6 +82,17 @@ pub struct Moderation {
 }
 
 impl Moderation {
+    /// Whether a ban was lifted since `before`, or a kind was allowed.
+    pub fn allows_more_than(&self, before: &Self) -> bool {
+        fn has_further<K: Ord>(list: &Reasons<K>, other: &Reasons<K>) -> bool {
+            list.keys().any(|key| !other.contains_key(key))
+        }
+        has_further(&before.banned_pubkeys, &self.banned_pubkeys)
+            || has_further(&before.banned_events, &self.banned_events)
+            || !before.disallowed_kinds.is_subset(&self.disallowed_kinds)
+            || !self.allowed_kinds.is_subset(&before.allowed_kinds)
+    }
+
     /// Whether an administrator banned or allowed this event.
     pub fn is_event_settled(&self, id: &EventId) -> bool {
         self.banned_events.contains_key(id) || self.allowed_events.contains_key(id)

@@ -286,6 +286,11 @@ impl SizePlan {
         goes
     }
 
+    /// Lowers the bytes that are left to at most these, since something else has made room.
+    pub fn reduce_to(&mut self, bytes: u64) {
+        self.left_bytes = self.left_bytes.min(bytes);
+    }
+
     pub fn left_bytes(&self) -> u64 {
         self.left_bytes
     }

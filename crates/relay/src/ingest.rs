@@ -5,6 +5,7 @@
 //! order, so the events of a connection are admitted in the order in which they came.
 
 mod admit;
+mod brake;
 mod commit;
 mod fair_queue;
 mod gate;
@@ -18,6 +19,7 @@ mod screen;
 mod verify;
 
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
+pub(crate) use brake::{Brake, Publishers};
 pub(crate) use commit::{CommitterIn, commit};
 pub use gate::EventGate;
 pub(crate) use gate::check_policy;

@@ -502,9 +502,28 @@ pub(crate) const RETENTION_PAUSE_FACTOR: u32 = 1;
 /// The same while events wait for the verifiers: a tenth.
 pub(crate) const RETENTION_PAUSE_FACTOR_BUSY: u32 = 9;
 
-/// The least pause after a pass, as a multiple of the pass's time. A pass that reads millions of
-/// events and removes none costs a twentieth of a core.
+/// The least pause after a pass, as a multiple of the time in which it found nothing. A pass that
+/// reads millions of events and removes none costs a twentieth of a core.
 pub(crate) const RETENTION_REST_FACTOR: u32 = 20;
+
+/// How often retention reads the size of a bounded store: after 5,000 events of a fast mirror.
+pub(crate) const RETENTION_POLL: Duration = Duration::from_millis(100);
+
+/// The part of the size bound by which a store may exceed it until the period ends: a sixteenth.
+pub(crate) const RETENTION_OVERDRAFT_FRACTION: u64 = 16;
+
+/// Above that, the store must shrink by a quarter of what a pass removes. Publishers get the rest.
+pub(crate) const RETENTION_GAIN_FRACTION: u64 = 4;
+
+/// How long the last pass may delay the end of `zeolite-mirror`: a third of what systemd waits.
+pub(crate) const RETENTION_LAST_PASS_MAX: Duration = Duration::from_secs(30);
+
+/// How often a pass saves its floor, with two syncs. A kill forgets no more than this.
+pub(crate) const FLOOR_SAVE_PERIOD: Duration = Duration::from_secs(1);
+
+/// New events whose removal for the store's size is remembered: two tables of 2^18 entries of 18
+/// bytes, 9 MB.
+pub(crate) const EVICTED_IDS_MAX: usize = 400_000;
 
 /// The time between two checks of the contact lists that make members.
 pub(crate) const MEMBERS_PERIOD: Duration = Duration::from_millis(250);

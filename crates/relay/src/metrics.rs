@@ -143,6 +143,10 @@ series! {
     /// size of the events that retention never removes, at its last pass; 0 without
     /// `store.events_bytes_max`, which bounds the rest
     exempt_bytes: Gauge = "zeolite_exempt_bytes",
+    /// `store.events_bytes_max`, or 0 without it
+    events_bytes_max: Gauge = "zeolite_events_bytes_max",
+    /// size of the events that were removed for `store.events_bytes_max`
+    evicted_bytes: Counter = "zeolite_evicted_bytes_total",
     /// size of the stored events of non-members, which `policy.stranger_events_bytes_max` bounds
     stranger_bytes: Gauge = "zeolite_stranger_bytes",
     /// events in the archive of what was replaced or deleted

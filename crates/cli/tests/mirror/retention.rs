@@ -1,8 +1,10 @@
 //! A mirror into a relay that does not keep everything.
 
-use zeolite_testkit::{eventually, ids_of, now};
+use serde_json::Value;
+use zeolite_testkit::{Factory, eventually, ids_of, now};
 
-use crate::support::{BASE, Relay, ids_at, notes, publish};
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::support::{BASE, Mirror, Relay, ids_at, notes, publish};
 
 const OUTCOMES: &str = "zeolite_mirror_events_total{mirror=\"up\",outcome=";
 
@@ -32,4 +34,113 @@ fn what_is_not_kept_is_not_mirrored() {
     eventually("what is old was refused", || count("blocked") == 65);
     assert_eq!(ids_at(&relay.url), &ids_of(&young) | &ids_of(&fresh));
     assert_eq!(relay.metric("zeolite_retention_removed_total{rule=\"1\"}"), 0, "nothing came in");
+}
+
+const BOUND: &str = "[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1\n";
+
+/// Notes of 100 kB, a second apart. Ten fit into the bound, and a pass leaves nine.
+fn large_notes(from: u64, count: u64) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    (from..from + count).map(|at| factory.draft(0).at(at).padded_to(100_000).build()).collect()
+}
+
+fn without_negentropy(events: &[Value]) -> FakeRelay {
+    let upstream = FakeRelay::start(Behaviour::without_negentropy());
+    upstream.hold(events);
+    upstream
+}
+
+fn mirror_of(url: &str, config: &str) -> Relay {
+    let relay = Relay::start(&format!("{config}[[mirror]]\nname = 'up'\nurl = '{url}'\n"));
+    relay.await_metric("zeolite_mirror_live{mirror=\"up\"}", 1);
+    relay
+}
+
+#[test]
+fn mirror_that_ends_leaves_the_newest_events_within_the_bound() {
+    let events = large_notes(BASE, 11);
+    let upstream = without_negentropy(&events);
+    let mirror = Mirror::new();
+    mirror.ok(&upstream.url, "--once --set store.events_bytes_max=1MiB");
+    assert_eq!(mirror.ids(), ids_of(&events[2..]));
+}
+
+#[test]
+fn history_returns_when_the_spam_that_displaced_it_is_deleted() {
+    let history = notes(75, BASE, 20);
+    let upstream = without_negentropy(&history);
+    let relay = mirror_of(&upstream.url, BOUND);
+    publish(&relay.url, &large_notes(now(), 11));
+    eventually("the history is gone", || ids_at(&relay.url).is_disjoint(&ids_of(&history)));
+    relay.command(&format!("delete {{\"since\":{}}}", BASE + 1_000));
+    eventually("it is back", || ids_at(&relay.url) == ids_of(&history));
+}
+
+#[test]
+fn history_returns_after_a_delete_in_a_store_that_nobody_holds() {
+    let history = notes(76, BASE, 20);
+    let upstream = without_negentropy(&history);
+    let mirror = Mirror::new();
+    mirror.0.write("a.toml", BOUND);
+    mirror.0.write_lines("spam", &large_notes(BASE + 1_000, 11));
+    mirror.relay("import spam --db db");
+    mirror.relay("retention --db db --config a.toml");
+    mirror.ok(&upstream.url, "--once --config a.toml");
+    assert!(mirror.ids().is_disjoint(&ids_of(&history)));
+
+    mirror.relay(&format!("delete --db db {{\"since\":{}}}", BASE + 1_000));
+    mirror.0.write_lines("part", &history[..5]);
+    mirror.relay("import part --policy --db db --config a.toml");
+    assert_eq!(mirror.ids(), ids_of(&history[..5]));
+    mirror.ok(&upstream.url, "--once --config a.toml");
+    assert_eq!(mirror.ids(), ids_of(&history));
+}
+
+#[test]
+fn mirror_does_not_bring_back_a_new_event_that_went_for_the_size() {
+    let upstream = Relay::start("");
+    let relay = mirror_of(&upstream.url, BOUND);
+    let events = large_notes(now(), 11);
+    publish(&relay.url, &events);
+    relay.await_metric("zeolite_retention_removed_total{rule=\"size\"}", 2);
+    publish(&upstream.url, &events[..2]);
+    relay.await_metric(&format!("{OUTCOMES}\"blocked\"}}"), 2);
+    assert_eq!(ids_at(&relay.url), ids_of(&events[2..]));
+}
+
+#[test]
+fn events_return_when_their_ban_is_lifted() {
+    let mut factory = Factory::new(77);
+    let author = factory.pubkey(0);
+    let events = [factory.note(0, BASE, "removed"), factory.note(0, now(), "refused")];
+    for config in ["", "[negentropy]\nenabled = false\n"] {
+        let upstream = Relay::start(config);
+        publish(&upstream.url, &events[..1]);
+        let relay = mirror_of(&upstream.url, "");
+        relay.command(&format!("admin banpubkey {author}"));
+        publish(&upstream.url, &events[1..]);
+        relay.await_metric(&format!("{OUTCOMES}\"blocked\"}}"), 1);
+        eventually("the ban is carried out", || ids_at(&relay.url).is_empty());
+        relay.command(&format!("admin unbanpubkey {author}"));
+        eventually("both are here", || ids_at(&relay.url) == ids_of(&events));
+    }
+}
+
+#[test]
+fn events_that_a_policy_program_refuses_for_their_rate_are_read_again() {
+    let events = notes(78, BASE, 100);
+    let upstream = without_negentropy(&events);
+    let mirror = Mirror::new();
+    mirror.0.write("a.toml", "policy.plugin = 'sh policy.sh'");
+    for (action, stored) in [("reject", 0), ("accept", events.len())] {
+        let script = format!(
+            r#"while read -r line; do
+                 id=${{line#*'"id":"'}}
+                 printf '{{"id":"%.64s","action":"{action}","msg":"rate-limited: later"}}\n' "$id"
+               done"#
+        );
+        mirror.0.write("policy.sh", script);
+        mirror.ok(&upstream.url, "--once --config a.toml");
+        assert_eq!(mirror.ids().len(), stored);
+    }
 }

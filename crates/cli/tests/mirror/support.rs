@@ -24,6 +24,12 @@ impl Relay {
         Self { process: dir.serve("db --config zeolite.toml"), dir }
     }
 
+    /// Runs a command on its store, which must succeed.
+    #[track_caller]
+    pub(crate) fn command(&self, line: &str) {
+        self.dir.ok(&format!("{line} --db db --config zeolite.toml"));
+    }
+
     /// Kills it and starts it again on the same store, at another address.
     pub(crate) fn crash(&mut self) {
         self.process.signal("KILL");

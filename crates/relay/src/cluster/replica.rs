@@ -76,12 +76,12 @@ impl Replica {
 }
 
 /// A full or failing store says nothing about the event, and the mirror reports that itself. Each node chooses
-/// for itself which events of non-members it has room for.
+/// for itself which new events, and which of non-members, it has room for.
 fn is_refusal(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate => false,
         Outcome::Full | Outcome::Failed => false,
-        Outcome::Blocked(reason) => *reason != NO_ROOM,
+        Outcome::Blocked(reason) => *reason != NO_ROOM && *reason != MirroredStore::EVICTED,
         _ => true,
     }
 }

@@ -3,19 +3,21 @@
 mod file;
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
+use zeolite_mirror::RecentIds;
 use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::{Seq, Timestamp};
 
 use self::file::ModerationFile;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::invitations::{Invitations, LedgerTurn};
-use crate::data_dir::retention_floor;
+use crate::data_dir::retention_floor::{self, ask_mirrors_again};
+use crate::limits::EVICTED_IDS_MAX;
 
 pub const FILE: &str = "moderation.json";
 
@@ -27,6 +29,9 @@ pub struct PolicyState {
     changing: Mutex<ModerationFile>,
     /// The followed keys in force reflect the log up to this `Seq`.
     follows_checked: AtomicU64,
+    /// Events that were removed for the store's size, and that the floor does not refuse.
+    pub(crate) evicted: RwLock<RecentIds>,
+    dir: PathBuf,
 }
 
 impl PolicyState {
@@ -47,6 +52,8 @@ impl PolicyState {
             invitations,
             changing: Mutex::new(file),
             follows_checked: AtomicU64::new(0),
+            evicted: RwLock::new(RecentIds::new(EVICTED_IDS_MAX)),
+            dir: dir.to_owned(),
         })
     }
 
@@ -80,8 +87,12 @@ impl PolicyState {
         let result = change(&mut moderation);
         if moderation != *policy.moderation {
             file.write(&policy.moderation, &moderation)?;
+            let allows_more = moderation.allows_more_than(&policy.moderation);
             let moderation = Arc::new(moderation);
             self.current.store(Arc::new(Policy { moderation, ..Policy::clone(&policy) }));
+            if allows_more {
+                ask_mirrors_again(&self.dir);
+            }
         }
         Ok(result)
     }

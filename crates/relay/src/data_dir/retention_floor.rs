@@ -1,12 +1,17 @@
 //! The time up to which events were removed because the store was too large, kept across restarts.
 
+mod bounded_size;
+
 use std::fs;
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use zeolite_policy::Retention;
 use zeolite_proto::Timestamp;
+use zeolite_store::{ReadError, Store};
 
+pub(crate) use self::bounded_size::BoundedSize;
 use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
@@ -27,6 +32,27 @@ pub fn read(dir: &Path, bytes_max: Option<u64>) -> Option<Timestamp> {
         None
     })?;
     bytes_max.filter(|max| *max <= kept.bytes_max).map(|_| Timestamp(kept.floor).min(clock::now()))
+}
+
+/// Whether the store has a floor that its size does not uphold, as after a `delete`. Only reads.
+pub fn is_outdated(store: &Store, retention: &Retention) -> Result<bool, ReadError> {
+    Ok(read(store.dir(), retention.bytes_max).is_some()
+        && !retention.upholds_floor(BoundedSize::new(store, retention).bytes()?))
+}
+
+/// Removes the floor, and has mirrors fetch what it kept out.
+pub(crate) fn lift(dir: &Path) {
+    ask_mirrors_again(dir);
+    if let Err(error) = write(dir, 0, None) {
+        tracing::warn!(%error, "{FILE} is outdated, and could not be removed");
+    }
+}
+
+/// Has the mirrors of a store fetch what it has removed or refused, since the reason may be gone.
+pub(crate) fn ask_mirrors_again(dir: &Path) {
+    if let Err(error) = zeolite_store::note_readmission(dir) {
+        tracing::warn!(%error, "mirrors cannot be told to fetch refused events; later audits do");
+    }
 }
 
 /// Without a floor the file is removed.

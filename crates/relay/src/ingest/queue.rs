@@ -7,6 +7,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use zeolite_proto::{Event, EventError, EventRef, Outcome, Timestamp, UnhashedEvent};
 
+use super::brake::{Brake, Reservation};
 use super::fair_queue::FairQueue;
 use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verification};
 use crate::conn::Conn;
@@ -90,6 +91,13 @@ impl Ingest {
         if !batch.is_empty() {
             self.queue.push(std::mem::take(&mut *batch));
         }
+    }
+
+    pub(crate) fn brake(&self) -> Brake {
+        Brake::new(
+            Reservation::new(&self.permits, INGEST_BYTES_MAX as u32),
+            Reservation::new(&self.first_permits, FIRST_PERMITS),
+        )
     }
 
     /// Waits until no event is under way. New events wait until the permits are dropped.

@@ -106,8 +106,15 @@ impl Quota {
         self.removed.lock().insert(&charge.entry.id, 0);
     }
 
+    pub(crate) fn forget_removals(&self) {
+        for floor in &self.floors {
+            floor.store(0, Ordering::Relaxed);
+        }
+        self.removed.lock().clear();
+    }
+
     /// Whether this event was removed to make room, or would have been.
-    pub(super) fn has_removed(
+    pub(crate) fn has_removed(
         &self,
         event: EventRef<'_>,
         group: SenderGroup,

@@ -3,6 +3,7 @@
 
 mod collected;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bip340_batch::Verifier;
@@ -12,7 +13,7 @@ use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
 };
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, Filter, Outcome, Reason, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Prefix, Reason, Timestamp};
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
@@ -48,6 +49,10 @@ struct Submitted {
 }
 
 impl MirroredStore {
+    /// The refusal of an event that was removed for the store's size although it is above the floor.
+    pub(crate) const EVICTED: Reason =
+        Reason { prefix: Prefix::Blocked, text: Cow::Borrowed("removed here for lack of room") };
+
     pub fn new(core: &Core, mirror: &Settings) -> Self {
         let url = mirror.url.url();
         let yields = mirror.is_collector() && core.role().is_relay();
@@ -131,7 +136,9 @@ impl MirroredStore {
         let mut refusals = Vec::with_capacity(events.len());
         let mut accepted = Vec::with_capacity(events.len());
         for event in events {
-            let checked = if self.upstream.is_node() {
+            let checked = if app.policy.evicted.read().contains(&event.id()) {
+                Err(Outcome::Blocked(Self::EVICTED))
+            } else if self.upstream.is_node() {
                 check_replica(&policy, event)
             } else if fits_in_message(event, config.limits.message_bytes_max) {
                 gate.check(event.view())

@@ -40,6 +40,7 @@ use zeolite_store::{Admitter, Committer, Store};
 use super::supervisor::Supervisor;
 use super::{AppState, Inherited, OpenStore, Role};
 use crate::config::Config;
+use crate::data_dir::retention_floor;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
     self, AdmitterIn, AdmitterThread, CommitterIn, Queue, Quota, Removals, Replication, Screen,
@@ -89,6 +90,7 @@ pub(super) fn start(
     let queue = ingest_queue(role, &store, cores);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
     let app = AppState::new(config, role, store, inherited, &queue, to_fanout)?;
+    lift_outdated_floor(&app)?;
     let contacts = ContactLists::load(&app.store, &app.policy).context("read the contact lists")?;
     #[cfg(feature = "search")]
     let app = AppState { search: start_indexer(&mut supervisor, config, role, &app)?, ..app };
@@ -160,6 +162,16 @@ fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
     // Larger commits could use up the reserve of a small store before it is found to be full.
     let is_bulk = role == Role::Mirror && store.reserve_bytes() >= INGEST_BYTES_MAX;
     Arc::new(if is_bulk { Queue::for_bulk(verifiers) } else { Queue::new(verifiers) })
+}
+
+/// A command may have made room while no relay ran. No client or mirror must meet the floor then.
+fn lift_outdated_floor(app: &AppState) -> anyhow::Result<()> {
+    let rules = Arc::clone(&app.policy.current().rules);
+    if retention_floor::is_outdated(&app.store, &rules.retention).context("read the store")? {
+        app.policy.set_floor(None);
+        retention_floor::lift(app.store.dir());
+    }
+    Ok(())
 }
 
 /// The parts of the admitter and of retention in the quota for non-members; `None` if the relay is open to all.
@@ -375,7 +387,8 @@ impl Stages<'_> {
             metrics: Arc::clone(&app.metrics),
             clock,
             start,
-            dir: config.db.clone(),
+            brake: RefCell::new(app.ingest.brake()),
+            has_last_pass: self.role == Role::Mirror,
             period: Duration::from_secs(config.store.retention_s),
             stop: self.stop_signal(),
             strangers: strangers.map(RefCell::new),

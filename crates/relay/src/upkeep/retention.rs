@@ -5,6 +5,8 @@
 //! `retention` command removes them itself, or counts them.
 
 mod date_walk;
+mod floor;
+mod pace;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -24,6 +26,7 @@ use self::date_walk::DateWalk;
 pub(crate) use self::thread::RetentionThread;
 use super::strangers::{Listed, listed_in_file};
 use crate::data_dir::exempt;
+use crate::data_dir::retention_floor::BoundedSize;
 use crate::ingest::Permanence;
 use crate::limits::PURGE_SLICE_EVENTS;
 use crate::metrics::Metrics;
@@ -154,11 +157,14 @@ impl Slice {
 
 impl Pass<'_> {
     pub fn run(&self, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
-        self.run_with(&|| listed_in_file(self.store, self.retention, self.now), remove)
+        self.run_with(self.now, &|| listed_in_file(self.store, self.retention, self.now), remove)
     }
 
+    /// `present` tells new and postdated events from old ones. `now` may lag behind it by months, so
+    /// that a wrong clock lets nothing expire.
     fn run_with(
         &self,
+        present: Timestamp,
         strangers: &Strangers<'_>,
         remove: &mut Remove<'_>,
     ) -> anyhow::Result<Report> {
@@ -168,7 +174,7 @@ impl Pass<'_> {
             next: self.from,
             ..Report::default()
         };
-        let mut run = Run { pass: self, remove, report };
+        let mut run = Run { pass: self, present, remove, report };
         run.report.is_cut_short = !run.all(strangers)?;
         Ok(run.report)
     }
@@ -177,6 +183,7 @@ impl Pass<'_> {
 /// Tells which events may go for the store's size, after those of non-members.
 struct SizeFates<'a> {
     pass: &'a Pass<'a>,
+    present: Timestamp,
     /// The events of non-members that a dry run has counted, and still finds.
     counted: HashSet<EventId>,
 }
@@ -193,13 +200,14 @@ impl SizeFates<'_> {
 
     /// Whether the event is too new to go by its date.
     fn is_new(&self, event: EventRef<'_>) -> bool {
-        SizePlan::new(u64::MAX, self.pass.now).by_date(event, Fate::Free, 0) != SizeStep::Goes
+        SizePlan::new(u64::MAX, self.present).by_date(event, Fate::Free, 0) != SizeStep::Goes
     }
 }
 
 /// Its functions return false if [`Remove`] ended the pass.
 struct Run<'a, 'r> {
     pass: &'a Pass<'a>,
+    present: Timestamp,
     remove: &'a mut Remove<'r>,
     report: Report,
 }
@@ -252,7 +260,7 @@ impl Run<'_, '_> {
     }
 
     fn size(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
-        let Pass { store, retention, now, is_dry, .. } = *self.pass;
+        let Pass { store, retention, is_dry, .. } = *self.pass;
         let Some(exempt) = exempt(retention) else { return Ok(true) };
         let stored_bytes = match is_dry {
             true => self.report.stored_bytes.saturating_sub(self.report.total().bytes),
@@ -273,23 +281,26 @@ impl Run<'_, '_> {
             return Ok(false);
         }
         // Members lose events only if their own exceed the bound.
-        let excess = retention.excess_bytes(bytes.saturating_sub(strangers_bytes));
+        let bytes = bytes.saturating_sub(strangers_bytes);
+        let excess = retention.excess_bytes(bytes);
         if excess == 0 {
             return Ok(true);
         }
 
-        let mut fates = SizeFates { pass: self.pass, counted: HashSet::new() };
+        let mut fates =
+            SizeFates { pass: self.pass, present: self.present, counted: HashSet::new() };
         if is_dry {
             fates.counted.extend(strangers.iter().map(|found| found.charge.entry.id));
         }
-        let mut plan = SizePlan::new(excess, now);
+        let mut plan = SizePlan::new(excess, self.present);
         let cutoff = self.postdated_cutoff(&fates)?;
         if let Some(cutoff) = cutoff
             && !self.size_of_postdated(&mut plan, &fates, cutoff)?
         {
             return Ok(false);
         }
-        Ok(plan.left_bytes() == 0 || self.size_of_oldest(&mut plan, &fates, cutoff)?)
+        Ok(plan.left_bytes() == 0
+            || self.size_of_oldest(&mut plan, &fates, cutoff, bytes - excess)?)
     }
 
     /// Removes events of non-members in their order, until `excess` bytes are free.
@@ -310,7 +321,7 @@ impl Run<'_, '_> {
     fn postdated_cutoff(&self, fates: &SizeFates<'_>) -> Result<Option<Timestamp>, ReadError> {
         let pass = self.pass;
         let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX) / POSTDATED_FRACTION;
-        let mut walk = OldestFirst::new(pass.store, pass.now.saturating_add(POSTDATED_S));
+        let mut walk = OldestFirst::new(pass.store, self.present.saturating_add(POSTDATED_S));
         let mut bytes = 0;
         let mut cutoff = None;
         loop {
@@ -354,11 +365,17 @@ impl Run<'_, '_> {
         plan: &mut SizePlan,
         fates: &SizeFates<'_>,
         cutoff: Option<Timestamp>,
+        wanted_bytes: u64,
     ) -> anyhow::Result<bool> {
         let pass = self.pass;
         let through = pass.store.snapshot()?.ceiling();
         let mut walk = DateWalk::new(fates)?;
+        let size = BoundedSize::new(pass.store, pass.retention);
         self.slices(Cause::Size, |slice, report| {
+            if !pass.is_dry {
+                // Bans, deletions and expiry make room too.
+                plan.reduce_to(size.bytes()?.saturating_sub(wanted_bytes));
+            }
             let has_more = walk.fill(plan, slice)?;
             walk.save(&mut report.next);
             report.floor = report.floor.max(plan.floor());

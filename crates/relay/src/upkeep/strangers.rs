@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::mem;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use crossbeam_channel::Receiver;
@@ -15,6 +15,7 @@ use zeolite_policy::{Fate, Policy, Retention};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
+use crate::data_dir::retention_floor::ask_mirrors_again;
 use crate::data_dir::strangers::{self, Entry, FILE, SenderGroup};
 use crate::ingest::{Charge, Permanence, Quota};
 use crate::limits::{PURGE_SLICE_EVENTS, STRANGERS_SLACK_FRACTION, STRANGERS_SWEEP_PERIOD};
@@ -38,6 +39,8 @@ pub(crate) struct StrangerList {
     /// Whether the file may differ from `charges`, so that it has to be written anew.
     is_file_stale: bool,
     swept_at: Instant,
+    /// The latest removal since there was room.
+    removed_at: Option<Instant>,
     /// Room is made above this. It exceeds the quota only if events that never go do.
     bytes_limit: u64,
     has_warned: bool,
@@ -67,6 +70,7 @@ impl StrangerList {
             // Its last line may be torn.
             is_file_stale: true,
             swept_at: Instant::now(),
+            removed_at: None,
             has_warned: false,
         })
     }
@@ -131,9 +135,21 @@ impl StrangerList {
     }
 
     /// To be called before events are removed to make room, so that no mirror brings them back.
-    pub(super) fn note_removals(&self, going: &[Listed]) {
+    pub(super) fn note_removals(&mut self, going: &[Listed]) {
         for found in going {
             self.quota.note_removal(&found.charge);
+        }
+        if !going.is_empty() {
+            self.removed_at = Some(Instant::now());
+        }
+    }
+
+    /// Lets mirrors bring those events back if half of the quota is free, and none went for so long.
+    pub(super) fn lift_floors_after(&mut self, delay: Duration) {
+        let has_room = self.bytes() <= self.quota.bytes_max / 2;
+        if has_room && self.removed_at.take_if(|at| at.elapsed() >= delay).is_some() {
+            self.quota.forget_removals();
+            ask_mirrors_again(self.store.dir());
         }
     }
 
@@ -235,4 +251,35 @@ fn in_order_of_removal(mut found: Vec<Listed>) -> Vec<Listed> {
     }
     ranked.sort_by_key(|(group_bytes, _)| *group_bytes);
     ranked.into_iter().rev().map(|(_, event)| event).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::never;
+    use zeolite_proto::EventParser;
+    use zeolite_store::Options;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn removed_event_may_return_once_the_quota_has_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, ..) = zeolite_store::open(dir.path(), Options::default()).unwrap();
+        let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).at(1).json()).unwrap();
+        let group = SenderGroup::of("ws://upstream");
+        let charge = Charge::new(event.view(), group, &Retention::default());
+        let quota = Arc::new(Quota::new(charge.bytes));
+        let mut list =
+            StrangerList::open(store, &Policy::default(), Arc::clone(&quota), never()).unwrap();
+        list.note_removals(&[Listed { seq: Seq(1), charge }]);
+        let mut is_refused = || {
+            list.lift_floors_after(Duration::ZERO);
+            quota.has_removed(event.view(), group, Timestamp(1 << 30))
+        };
+        quota.add(&charge);
+        assert!(is_refused());
+        quota.release(&charge);
+        assert!(!is_refused());
+    }
 }

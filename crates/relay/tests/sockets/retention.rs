@@ -213,3 +213,52 @@ fn everything_is_kept_by_default() {
     client.publish(&note);
     assert_eq!(client.query("q", &json!({})), [note]);
 }
+
+/// Notes of 100 kB, a second apart. Ten fit into 1 MiB.
+fn large_notes(from: u64, count: u64) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    (from..from + count).map(|at| factory.draft(0).at(at).padded_to(100_000).build()).collect()
+}
+
+fn await_size(relay: &TestRelay, bytes_max: u64) {
+    eventually("it fits", || relay.metric("zeolite_stored_bytes") <= bytes_max);
+}
+
+#[test]
+fn store_far_above_its_bound_does_not_wait_for_the_period() {
+    let relay = relay(|config| {
+        small(config);
+        config.store.retention_s = DAY;
+    });
+    for from in [now() - 2 * DAY, now() - DAY] {
+        relay.client().publish_all(&large_notes(from, 20));
+        await_size(&relay, (1 << 20) + (1 << 16));
+    }
+    eventually("it is counted", || relay.metric("zeolite_evicted_bytes_total") >= 3_000_000);
+    assert_eq!(relay.metric("zeolite_events_bytes_max"), 1 << 20);
+}
+
+/// For an hour, the clock for deletions continues from the newest event of that store.
+#[test]
+fn oldest_events_go_first_after_a_start_with_an_old_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let relay = relay_in(dir.path(), small);
+    relay.client().publish_all(&large_notes(now() - 100 * DAY, 8));
+    relay.stop();
+    let relay = relay_in(dir.path(), small);
+    relay.client().publish_all(&large_notes(now() - 10, 8));
+    await_size(&relay, 1 << 20);
+    assert_eq!(count(&mut relay.client(), &json!({"since": now() - DAY})), 8);
+}
+
+#[test]
+fn floor_does_not_return_with_a_bound_that_was_lifted() {
+    let dir = tempfile::tempdir().unwrap();
+    let notes = large_notes(now() - DAY, 11);
+    let relay = relay_in(dir.path(), small);
+    relay.client().publish_all(&notes);
+    await_size(&relay, 1 << 20);
+    relay.stop();
+    relay_in(dir.path(), |_| {}).stop();
+    relay_in(dir.path(), small).client().publish(&notes[0]);
+}

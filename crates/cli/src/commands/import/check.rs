@@ -14,6 +14,7 @@ use super::tally::{Place, Tally};
 use zeolite_relay::EventGate;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::policy::PolicyState;
+use zeolite_relay::data_dir::retention_floor;
 use zeolite_relay::system::clock::now;
 use zeolite_relay::upkeep::members::ContactLists;
 
@@ -45,6 +46,9 @@ impl Gate {
     /// Adds the policy that a relay with this configuration and store would apply.
     pub(super) fn load_policy(&mut self, store: Store) -> anyhow::Result<()> {
         let state = PolicyState::open(self.config.rules(), &self.config.db)?;
+        if retention_floor::is_outdated(&store, &state.current().rules.retention)? {
+            state.set_floor(None);
+        }
         ContactLists::load(&store, &state).context("read the contact lists")?;
         self.policy = Some((Policy::clone(&state.current()), store));
         Ok(())

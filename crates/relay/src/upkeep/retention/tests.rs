@@ -157,3 +157,14 @@ fn gift_wrap_that_was_passed_over_as_new_goes_once_it_is_old() {
         store.now += 2 * DAY;
     }
 }
+
+#[test]
+fn pass_ends_when_something_else_has_made_room() {
+    let mut store = Bounded::with_room_for(800);
+    store.add(NOTE, [NOW; 1_000]);
+    store.add(NOTE, OLD..OLD + 1_000);
+    store.pass(|store, _| {
+        store.writer.remove(Removal::Events((1..=1_000).map(Seq).collect())).unwrap();
+    });
+    assert!(store.count(OLD..NOW) >= 1_000 - SLICE.events_max);
+}

@@ -1,10 +1,9 @@
-//! The retention thread of a running relay: a pass from time to time, with pauses so that clients
-//! do not wait. Between passes and between their slices it keeps the quota for non-members.
+//! The retention thread of a running relay: it runs passes as `pace` says. Between passes and
+//! between their slices it keeps the quota for non-members.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::mem;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,15 +12,15 @@ use zeolite_policy::Retention;
 use zeolite_proto::Seq;
 use zeolite_store::{ArchivePart, Store};
 
+use super::floor::FloorKeeper;
+use super::pace::Pace;
 use super::{Cause, Pass, Report, Slice, Start};
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor;
-use crate::ingest::{AdmitterIn, Queue};
-use crate::limits::{
-    PURGE_SLICE_EVENTS, RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_FACTOR_BUSY, RETENTION_REST_FACTOR,
-};
+use crate::data_dir::retention_floor::BoundedSize;
+use crate::ingest::{AdmitterIn, Brake, Queue};
+use crate::limits::{PURGE_SLICE_EVENTS, RETENTION_LAST_PASS_MAX, RETENTION_POLL};
 use crate::metrics::Metrics;
-use crate::system::clock::DeletionClock;
+use crate::system::clock::{self, DeletionClock};
 use crate::upkeep::strangers::{Listed, StrangerList};
 
 pub(crate) struct RetentionThread {
@@ -31,8 +30,9 @@ pub(crate) struct RetentionThread {
     pub(crate) admitter: Sender<AdmitterIn>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: DeletionClock,
-    /// Where the floor is kept.
-    pub(crate) dir: PathBuf,
+    pub(crate) brake: RefCell<Brake>,
+    /// Whether a store above its bound gets a pass at the stop: a mirror ends when it has all events.
+    pub(crate) has_last_pass: bool,
     /// From the end of a pass to the next one.
     pub(crate) period: Duration,
     /// Gets a message when the relay begins to serve.
@@ -41,6 +41,26 @@ pub(crate) struct RetentionThread {
     pub(crate) stop: Receiver<()>,
     /// On a relay for members.
     pub(crate) strangers: Option<RefCell<StrangerList>>,
+}
+
+/// What one pass hands to the next.
+struct State {
+    retention: Retention,
+    size: BoundedSize,
+    floor: FloorKeeper,
+    from: Start,
+    was_exempt_above: bool,
+}
+
+impl State {
+    /// A pass reports a store that cannot be read.
+    fn bytes(&self) -> u64 {
+        self.size.bytes().unwrap_or_default()
+    }
+
+    fn is_above_bound(&self) -> bool {
+        self.retention.excess_bytes(self.bytes()) > 0
+    }
 }
 
 impl RetentionThread {
@@ -57,32 +77,71 @@ impl RetentionThread {
     }
 
     fn run_passes(&self) {
-        let retention = self.policy.current().rules.retention.clone();
-        let has_work = !retention.keeps_all() || self.strangers.is_some();
         // A configuration that is rolled back must have removed nothing.
-        if !has_work || self.start.recv().is_err() {
+        if self.start.recv().is_err() {
             return;
         }
-        let mut from = Start::default();
-        let mut was_above = false;
+        let retention = self.policy.current().rules.retention.clone();
+        self.metrics.events_bytes_max.set(retention.bytes_max.unwrap_or_default() as f64);
+        let floor = FloorKeeper::start(self.store.clone(), Arc::clone(&self.policy));
+        if retention.keeps_all() && self.strangers.is_none() {
+            return;
+        }
+        let size = BoundedSize::new(&self.store, &retention);
+        let mut state =
+            State { retention, size, floor, from: Start::default(), was_exempt_above: false };
         loop {
-            let start = Instant::now();
-            match self.pass(&retention, from) {
-                Ok(report) => {
-                    self.save_floor(&retention, &report);
-                    if report.is_cut_short {
-                        return;
-                    }
-                    log(&report, retention.bytes_max, &mut was_above);
-                    from = report.next;
-                }
-                Err(error) => tracing::error!(%error, "a pass of retention failed"),
-            }
-            let rest = self.period.max(start.elapsed() * RETENTION_REST_FACTOR);
-            if !self.rest(rest) {
-                return;
+            let pace = self.run_pass(&mut state, &|pause| self.rest(pause));
+            if !self.await_next_pass(&mut state, &pace) {
+                break;
             }
         }
+        if self.has_last_pass && state.is_above_bound() {
+            let start = Instant::now();
+            self.run_pass(&mut state, &|_| start.elapsed() < RETENTION_LAST_PASS_MAX);
+            if state.is_above_bound() {
+                tracing::warn!(
+                    "the store is still above store.events_bytes_max; `zeolite-relay retention` \
+                     removes the rest"
+                );
+            }
+        }
+    }
+
+    /// `pause` follows each slice, and ends the pass with false.
+    fn run_pass(&self, state: &mut State, pause: &dyn Fn(Duration) -> bool) -> Pace {
+        let mut pace = Pace::new(state.retention.bytes_max, state.bytes());
+        let passed = self.pass(state, &mut pace, pause);
+        self.brake.borrow_mut().set(None);
+        state.floor.save();
+        match passed {
+            Ok(report) => {
+                self.metrics.exempt_bytes.set(report.exempt_bytes.unwrap_or_default() as f64);
+                log(&report, state.retention.bytes_max, &mut state.was_exempt_above);
+                state.from = report.next;
+            }
+            Err(error) => tracing::error!(%error, "a pass of retention failed"),
+        }
+        pace
+    }
+
+    /// False if the relay stops.
+    fn await_next_pass(&self, state: &mut State, pace: &Pace) -> bool {
+        let start = Instant::now();
+        let mut pause = Duration::ZERO;
+        while self.rest(pause) {
+            if state.size.bytes().is_ok_and(|bytes| !state.retention.upholds_floor(bytes)) {
+                state.floor.lift_after(self.period);
+                if let Some(list) = &self.strangers {
+                    list.borrow_mut().lift_floors_after(self.period);
+                }
+            }
+            if pace.is_next_due(state.bytes(), start.elapsed(), self.period) {
+                return true;
+            }
+            pause = if state.retention.bytes_max.is_some() { RETENTION_POLL } else { self.period };
+        }
+        false
     }
 
     /// Keeps the quota for this long. False if the relay stops.
@@ -115,6 +174,10 @@ impl RetentionThread {
         // Every series exists from the start.
         let removed =
             self.metrics.counter(&self.metrics.retention_removed, &[("rule", "strangers")]);
+        // The store has logged why it removes nothing.
+        if self.store.refuses_because().is_some() && !self.store.is_full() {
+            return Ok(());
+        }
         let policy = Arc::clone(&self.policy.current());
         let excess = list.excess(&policy)?;
         if !excess.is_empty() {
@@ -140,9 +203,15 @@ impl RetentionThread {
         Ok(())
     }
 
-    fn pass(&self, retention: &Retention, from: Start) -> anyhow::Result<Report> {
+    fn pass(
+        &self,
+        state: &mut State,
+        pace: &mut Pace,
+        pause: &dyn Fn(Duration) -> bool,
+    ) -> anyhow::Result<Report> {
+        let State { retention, size, floor, from, .. } = state;
         let now = self.clock.now();
-        let pass = Pass { store: &self.store, retention, from, now, is_dry: false };
+        let pass = Pass { store: &self.store, retention, from: *from, now, is_dry: false };
         let mut start = Instant::now();
         let listed: RefCell<HashMap<Seq, Listed>> = RefCell::default();
         let strangers = || {
@@ -153,20 +222,24 @@ impl RetentionThread {
             Ok(found)
         };
         let mut evicted = Vec::new();
-        let report = pass.run_with(&strangers, &mut |slice| {
+        let report = pass.run_with(clock::steady(), &strangers, &mut |slice| {
             if let Some(list) = &self.strangers {
                 let mut listed = listed.borrow_mut();
                 let going: Vec<_> =
                     slice.seqs.iter().filter_map(|seq| listed.remove(seq)).collect();
-                list.borrow().note_removals(&going);
+                list.borrow_mut().note_removals(&going);
                 evicted.extend(going);
             }
-            self.remove(slice)?;
-            let factor = match self.queue.is_empty() {
-                true => RETENTION_PAUSE_FACTOR,
-                false => RETENTION_PAUSE_FACTOR_BUSY,
-            };
-            let goes_on = self.rest(start.elapsed() * factor);
+            // A search that finds nothing may take long, so nobody waits for it.
+            let waiting = pace.waiting(size.bytes()?).filter(|_| !slice.seqs.is_empty());
+            self.brake.borrow_mut().set(waiting);
+            let removed_bytes = slice.bytes;
+            self.remove(slice, floor)?;
+            pace.on_slice(removed_bytes, start.elapsed());
+
+            let bytes = size.bytes()?;
+            self.brake.borrow_mut().set(waiting.and(pace.waiting(bytes)));
+            let goes_on = pause(start.elapsed() * pace.pause_factor(bytes, !self.queue.is_empty()));
             start = Instant::now();
             Ok(goes_on)
         })?;
@@ -176,39 +249,23 @@ impl RetentionThread {
         Ok(report)
     }
 
-    fn remove(&self, slice: Slice) -> anyhow::Result<()> {
+    fn remove(&self, slice: Slice, floor: &mut FloorKeeper) -> anyhow::Result<()> {
         let events = slice.events() as u64;
         if events == 0 {
             return Ok(());
         }
-        if slice.floor.is_some() {
-            self.policy.set_floor(self.policy.current().floor.max(slice.floor));
+        if slice.cause == Cause::Size {
+            floor.raise(&slice)?;
         }
         AdmitterIn::send_and_wait(&self.admitter, |done| match slice.cause {
             Cause::Archive => AdmitterIn::WipeArchive { parts: slice.archived, done },
             Cause::Rule(_) | Cause::Size => AdmitterIn::Remove { seqs: slice.seqs, done },
         })?;
         slice.cause.counter(&self.metrics).increment(events);
+        if slice.cause == Cause::Size {
+            self.metrics.evicted_bytes.increment(slice.bytes);
+        }
         Ok(())
-    }
-
-    /// Saves the floor, or removes it if there is room again.
-    fn save_floor(&self, retention: &Retention, report: &Report) {
-        let Some(bytes_max) = retention.bytes_max else { return };
-        let exempt_bytes = report.exempt_bytes.unwrap_or_default();
-        self.metrics.exempt_bytes.set(exempt_bytes as f64);
-        let floor = self.policy.current().floor;
-        let bytes = self.store.stored_bytes().unwrap_or_default().saturating_sub(exempt_bytes);
-        if floor.is_some() && !retention.upholds_floor(bytes) {
-            self.policy.set_floor(None);
-        } else if report.floor.is_none() {
-            return;
-        }
-        if let Err(error) =
-            retention_floor::write(&self.dir, bytes_max, self.policy.current().floor)
-        {
-            tracing::warn!(%error, "how far retention came could not be saved");
-        }
     }
 }
 

@@ -1,0 +1,43 @@
+//! The size that `store.events_bytes_max` bounds: that of the committed events that are not exempt.
+
+use std::cell::Cell;
+
+use zeolite_policy::Retention;
+use zeolite_proto::Seq;
+use zeolite_store::{Exempt, ReadError, Store};
+
+use crate::data_dir::exempt;
+
+pub(crate) struct BoundedSize {
+    store: Store,
+    exempt: Option<Exempt>,
+    /// Until the first commit under new rules, the store reads its whole log for the exempt bytes.
+    latest: Cell<Option<Measurement>>,
+}
+
+#[derive(Clone, Copy)]
+struct Measurement {
+    seq: Seq,
+    stored_bytes: u64,
+    bytes: u64,
+}
+
+impl BoundedSize {
+    pub(crate) fn new(store: &Store, retention: &Retention) -> Self {
+        Self { store: store.clone(), exempt: exempt(retention), latest: Cell::default() }
+    }
+
+    /// 0 without a bound.
+    pub(crate) fn bytes(&self) -> Result<u64, ReadError> {
+        let Some(exempt) = &self.exempt else { return Ok(0) };
+        let seq = self.store.snapshot()?.committed_seq()?;
+        let stored_bytes = self.store.stored_bytes()?;
+        let is_current = |it: &Measurement| it.seq == seq && it.stored_bytes == stored_bytes;
+        if let Some(latest) = self.latest.get().filter(is_current) {
+            return Ok(latest.bytes);
+        }
+        let bytes = stored_bytes.saturating_sub(self.store.exempt_bytes(exempt)?);
+        self.latest.set(Some(Measurement { seq, stored_bytes, bytes }));
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,82 @@
+//! Makes publishers wait while retention catches up with them.
+//!
+//! The brake queues for all permits of the ingest queue. Their semaphores are fair, so later events
+//! wait behind it as they do for a full queue, and a brake that is off costs an event nothing.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::Semaphore;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Publishers {
+    /// Mirrors, imports, other nodes, and clients that send an event before the last one is answered.
+    Heavy,
+    All,
+}
+
+pub(crate) struct Brake {
+    heavy: Reservation,
+    light: Reservation,
+}
+
+impl Brake {
+    pub(super) fn new(heavy: Reservation, light: Reservation) -> Self {
+        Self { heavy, light }
+    }
+
+    /// Never blocks. Events that have their permits go on.
+    pub(crate) fn set(&mut self, waiting: Option<Publishers>) {
+        self.heavy.set(waiting.is_some());
+        self.light.set(waiting == Some(Publishers::All));
+    }
+}
+
+/// A request for all permits of a semaphore.
+pub(super) struct Reservation {
+    semaphore: Arc<Semaphore>,
+    permits: u32,
+    /// Dropping it gives back the permits that it has got.
+    request: Option<BoxFuture<'static, ()>>,
+}
+
+impl Reservation {
+    pub(super) fn new(semaphore: &Arc<Semaphore>, permits: u32) -> Self {
+        Self { semaphore: Arc::clone(semaphore), permits, request: None }
+    }
+
+    fn set(&mut self, is_on: bool) {
+        if !is_on {
+            self.request = None;
+        } else if self.request.is_none() {
+            let acquiring = Arc::clone(&self.semaphore).acquire_many_owned(self.permits);
+            let request = self.request.insert(Box::pin(async {
+                let _permits = acquiring.await;
+                pending::<()>().await;
+            }));
+            // The first poll takes the place in the queue.
+            request.now_or_never();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn brake_keeps_the_permits_of_those_who_wait_until_it_is_off() {
+        let [heavy, light] = [(); 2].map(|()| Arc::new(Semaphore::new(8)));
+        let mut brake = Brake::new(Reservation::new(&heavy, 8), Reservation::new(&light, 8));
+        for (waiting, available) in
+            [(Some(Publishers::Heavy), [0, 8]), (Some(Publishers::All), [0, 0]), (None, [8, 8])]
+        {
+            let under_way = heavy.try_acquire();
+            brake.set(waiting);
+            drop(under_way);
+            assert_eq!([heavy.available_permits(), light.available_permits()], available);
+        }
+    }
+}

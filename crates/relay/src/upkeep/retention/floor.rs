@@ -1,0 +1,93 @@
+//! Keeps out what was removed for the store's size, and lets it in again when there is room.
+//!
+//! The floor refuses old events by their date. New ones are never refused by it, so their ids are
+//! remembered: a mirror would otherwise bring them back, and push out those that came after them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use zeolite_proto::Timestamp;
+use zeolite_store::{ReadError, Store};
+
+use super::Slice;
+use crate::data_dir::policy::PolicyState;
+use crate::data_dir::retention_floor::{self, ask_mirrors_again};
+use crate::limits::FLOOR_SAVE_PERIOD;
+use crate::system::clock;
+
+pub(super) struct FloorKeeper {
+    store: Store,
+    policy: Arc<PolicyState>,
+    /// The floor in the file.
+    saved: Option<Timestamp>,
+    saved_at: Option<Instant>,
+    /// The latest removal since there was room.
+    removed_at: Option<Instant>,
+}
+
+impl FloorKeeper {
+    pub(super) fn start(store: Store, policy: Arc<PolicyState>) -> Self {
+        let saved = policy.current().floor;
+        let mut keeper = Self { store, policy, saved, saved_at: None, removed_at: None };
+        if saved.is_none() {
+            // The floor of a smaller bound would return with that bound.
+            keeper.write(None);
+        }
+        keeper
+    }
+
+    /// To be called before the events of a slice are removed for the store's size.
+    pub(super) fn raise(&mut self, slice: &Slice) -> Result<(), ReadError> {
+        self.removed_at = Some(Instant::now());
+        if slice.floor > self.policy.current().floor {
+            self.policy.set_floor(slice.floor);
+        }
+        if self.saved_at.is_none_or(|at| at.elapsed() >= FLOOR_SAVE_PERIOD) {
+            self.save();
+        }
+
+        let policy = Arc::clone(&self.policy.current());
+        let now = clock::steady();
+        let snapshot = self.store.snapshot()?;
+        for seq in &slice.seqs {
+            if let Some(event) = snapshot.get(*seq)?
+                && !policy.rules.retention.refuses(event, now, policy.floor)
+            {
+                self.policy.evicted.write().insert(&event.id(), 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// To be called while the store has room. A pass can make that room itself, since it removes
+    /// whole seconds; the `delay` after it lets mirrors finish instead of fetching those again.
+    pub(super) fn lift_after(&mut self, delay: Duration) {
+        let is_due = match self.removed_at {
+            Some(at) => at.elapsed() >= delay,
+            None => self.policy.current().floor.is_some(),
+        };
+        if is_due {
+            self.removed_at = None;
+            self.policy.set_floor(None);
+            self.policy.evicted.write().clear();
+            ask_mirrors_again(self.store.dir());
+            self.save();
+        }
+    }
+
+    pub(super) fn save(&mut self) {
+        let floor = self.policy.current().floor;
+        if floor != self.saved {
+            self.saved_at = Some(Instant::now());
+            self.write(floor);
+        }
+    }
+
+    fn write(&mut self, floor: Option<Timestamp>) {
+        let bytes_max = self.policy.current().rules.retention.bytes_max.unwrap_or(u64::MAX);
+        match retention_floor::write(self.store.dir(), bytes_max, floor) {
+            Ok(()) => self.saved = floor,
+            Err(error) => tracing::warn!(%error, "how far retention came could not be saved"),
+        }
+    }
+}

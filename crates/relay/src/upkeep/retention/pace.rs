@@ -1,0 +1,121 @@
+//! Decides when a pass begins, how fast it runs, and who waits for it.
+//!
+//! | bytes that the bound counts | a pass begins | its slices | publishers |
+//! |---|---|---|---|
+//! | within the bound | after the period and the rest | pause | never wait |
+//! | above it | after the period | do not pause | never wait |
+//! | above it by the overdraft | at once | do not pause | wait if they outrun the pass |
+
+use std::time::Duration;
+
+use crate::ingest::Publishers;
+use crate::limits::{
+    INGEST_BYTES_MAX, RETENTION_GAIN_FRACTION, RETENTION_OVERDRAFT_FRACTION,
+    RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_FACTOR_BUSY, RETENTION_REST_FACTOR,
+};
+
+/// The account of one pass.
+pub(super) struct Pace {
+    bytes_max: u64,
+    start_bytes: u64,
+    removed_bytes: u64,
+    /// Of the slices that found nothing to remove.
+    fruitless_time: Duration,
+}
+
+impl Pace {
+    pub(super) fn new(bytes_max: Option<u64>, start_bytes: u64) -> Self {
+        let bytes_max = bytes_max.unwrap_or(u64::MAX);
+        Self { bytes_max, start_bytes, removed_bytes: 0, fruitless_time: Duration::ZERO }
+    }
+
+    pub(super) fn on_slice(&mut self, removed_bytes: u64, time: Duration) {
+        self.removed_bytes += removed_bytes;
+        if removed_bytes == 0 {
+            self.fruitless_time += time;
+        }
+    }
+
+    /// The pause after a slice, as a multiple of its time.
+    pub(super) fn pause_factor(&self, bytes: u64, is_busy: bool) -> u32 {
+        if bytes > self.bytes_max {
+            0
+        } else if is_busy {
+            RETENTION_PAUSE_FACTOR_BUSY
+        } else {
+            RETENTION_PAUSE_FACTOR
+        }
+    }
+
+    /// Who waits during the next removal. Nobody does while the store shrinks, so a bound that was
+    /// lowered by much stops no publisher.
+    pub(super) fn waiting(&self, bytes: u64) -> Option<Publishers> {
+        let gain = self.removed_bytes / RETENTION_GAIN_FRACTION;
+        let allowed = self.start_bytes.saturating_sub(gain).max(self.overdrawn_bytes());
+        match bytes.saturating_sub(allowed) {
+            0 => None,
+            // So much may have been under way when the heavy ones began to wait.
+            excess if excess <= 2 * INGEST_BYTES_MAX as u64 => Some(Publishers::Heavy),
+            _ => Some(Publishers::All),
+        }
+    }
+
+    /// Whether the next pass begins, `rested` after the end of this one.
+    pub(super) fn is_next_due(&self, bytes: u64, rested: Duration, period: Duration) -> bool {
+        let is_stuck = self.start_bytes > self.bytes_max && self.removed_bytes == 0;
+        if is_stuck || bytes <= self.bytes_max {
+            return rested >= period.max(self.fruitless_time * RETENTION_REST_FACTOR);
+        }
+        rested >= period || bytes > self.overdrawn_bytes()
+    }
+
+    fn overdrawn_bytes(&self) -> u64 {
+        self.bytes_max.saturating_add(self.bytes_max / RETENTION_OVERDRAFT_FRACTION)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+
+    /// A pass under a bound of 1,600 MB that has searched in vain for ten seconds.
+    fn pace(start_mb: u64, removed_mb: u64) -> Pace {
+        let mut pace = Pace::new(Some(1_600 * MB), start_mb * MB);
+        pace.on_slice(0, Duration::from_secs(10));
+        pace.on_slice(removed_mb * MB, Duration::ZERO);
+        pace
+    }
+
+    #[test]
+    fn long_pass_delays_the_next_only_if_that_would_be_in_vain() {
+        for (removed_mb, mb, due_s) in
+            [(150, 1_600, 200), (150, 1_601, 60), (150, 1_701, 0), (0, 1_701, 200)]
+        {
+            let pace = pace(1_650, removed_mb);
+            let period = Duration::from_secs(60);
+            let is_due = |s: &u64| pace.is_next_due(mb * MB, Duration::from_secs(*s), period);
+            assert_eq!((0..300).find(is_due), Some(due_s), "{mb} MB");
+        }
+    }
+
+    #[test]
+    fn slices_pause_only_within_the_bound() {
+        let factors = [1_600, 1_601].map(|mb| pace(1_650, 0).pause_factor(mb * MB, true));
+        assert_eq!(factors, [RETENTION_PAUSE_FACTOR_BUSY, 0]);
+    }
+
+    #[test]
+    fn publishers_wait_only_if_they_outrun_the_pass() {
+        for (start_mb, removed_mb, mb, expected) in [
+            (1_650, 0, 1_700, None),
+            (1_650, 0, 1_701, Some(Publishers::Heavy)),
+            (1_650, 0, 1_900, Some(Publishers::All)),
+            (9_000, 400, 8_900, None),
+            (9_000, 400, 8_901, Some(Publishers::Heavy)),
+        ] {
+            assert_eq!(pace(start_mb, removed_mb).waiting(mb * MB), expected, "{mb} MB");
+        }
+    }
+}
