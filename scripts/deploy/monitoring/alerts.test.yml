@@ -7,6 +7,8 @@ tests:
       - { series: 'up{job="zeolite"}', values: 1x400 }
       - { series: 'zeolite_store_writable', values: 1x400 }
       - { series: 'zeolite_store_file_bytes', values: 50x400 }
+      - { series: 'zeolite_events_bytes_max', values: 1600x400 }
+      - { series: 'zeolite_evicted_bytes_total', values: 0x300 100x100 }
       - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
       - { series: 'process_start_time_seconds{job="zeolite"}', values: 1x380 2x20 }
       - { series: 'zeolite_connections', values: 50x400 }
@@ -38,6 +40,8 @@ tests:
       - { series: 'up{job="zeolite"}', values: 0x400 }
       - { series: 'zeolite_store_writable', values: 0x400 }
       - { series: 'zeolite_store_file_bytes', values: 95x400 }
+      - { series: 'zeolite_events_bytes_max', values: 1600x400 }
+      - { series: 'zeolite_evicted_bytes_total', values: 0x200 100x100 200x100 }
       - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
       - { series: 'process_start_time_seconds{job="zeolite"}', values: 1+1x400 }
       - { series: 'zeolite_connections', values: 95x400 }
@@ -62,7 +66,7 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 16 }]
+        exp_samples: [{ value: 17 }]
   - name: of two upstreams, only the unread one is named
     interval: 1m
     input_series:

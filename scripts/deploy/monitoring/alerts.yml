@@ -27,6 +27,14 @@ groups:
           summary: "{{ $labels.instance }} has less than 10 % of room to grow"
           description: Enlarge the disk or store.map_bytes, or set store.events_bytes_max and run compact.
 
+      - alert: ZeoliteHistoryShrinking
+        # One pass frees a sixteenth of the limit, so this takes two.
+        expr: increase(zeolite_evicted_bytes_total[12h]) / (zeolite_events_bytes_max > 0) > 0.1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has removed over 10 % of its history within 12 hours"
+          description: New events push out the oldest. Look for a flood, an import or a mirror. Lower clients.stored_bytes_per_day, or raise store.events_bytes_max.
+
       - alert: ZeoliteRestarting
         expr: changes(process_start_time_seconds{job="zeolite"}[30m]) > 3
         labels: { severity: warning }
