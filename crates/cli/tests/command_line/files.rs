@@ -124,6 +124,7 @@ fn samples() -> Vec<Vec<u8>> {
         [tar(&[("a", &first)]), tar(&[("b", &rest)])].concat(),
         tar(&[("a", &first), ("a", &rest)]),
         [tar(&[("a", &first)]), tar_of_unknown_type(&rest)].concat(),
+        [tar(&[]), tar(entries)].concat(),
         zip_with_one_name(&first, &rest),
         tar(&[("inner.zip", &zip_with_one_name(&first, &rest))]),
         [zip(&[("a", &first)]), zip(&[("a", &rest)]), zip(&[])].concat(),
@@ -259,6 +260,10 @@ fn data_beside_the_members_of_an_archive_fails_the_import() {
     let packed = tar(&[("a", &events)]);
     for parts in [[&whole[..], cut_off], [cut_off, &whole], [&whole, &events], [&packed, &whole]] {
         assert_fails(&import(&dir, &parts.concat()), "damaged or cut off");
+    }
+    let self_extracting = [b"#!/bin/sh\n", &whole[..]].concat();
+    for bytes in [[&events[..], &whole].concat(), tar(&[("a", &events), ("b", &self_extracting)])] {
+        assert_fails(&import(&dir, &bytes), "behind other data");
     }
 }
 

@@ -115,7 +115,7 @@ impl Input<'_, '_> {
 
     fn read_stream(&mut self, mut stream: Lookahead<'_>, origin: &Origin) -> io::Result<Fate> {
         let inner = Origin { layers: origin.layers + 1, ..origin.clone() };
-        match Format::of(stream.peek(HEAD_BYTES)) {
+        match Format::of_stream(&mut stream) {
             Format::Text => self.read_text(stream, origin),
             Format::Foreign(advice) => Err(explained(advice)),
             _ if inner.layers > LAYERS_MAX => Err(explained(format!(
@@ -218,6 +218,11 @@ impl Input<'_, '_> {
         })?;
         self.has_events |= has_events;
         text.take_error()?;
+        if Format::of(text.tail()) == Format::Zip {
+            return Err(explained(
+                "has a zip archive behind other data; unpack that: `unzip FILE`",
+            ));
+        }
         if !has_events && scanned.has_content {
             self.advice.get_or_insert(advice);
             self.without_events += 1;

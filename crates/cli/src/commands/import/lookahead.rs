@@ -9,12 +9,16 @@ const FIRST_BYTES: usize = 4 << 10;
 /// parsing of the about 300 events in it.
 const USUAL_BYTES: usize = 256 << 10;
 
+/// As long as the end of a zip archive without a comment.
+const TAIL_BYTES: usize = 22;
+
 /// An error ends the stream, and is reported after the bytes that came before it.
 pub(super) struct Lookahead<'a> {
     source: Box<dyn Read + 'a>,
     buffer: Vec<u8>,
     start: usize,
     end: usize,
+    tail: [u8; TAIL_BYTES],
     has_ended: bool,
     error: Option<io::Error>,
 }
@@ -22,7 +26,15 @@ pub(super) struct Lookahead<'a> {
 impl<'a> Lookahead<'a> {
     pub(super) fn new(source: impl Read + 'a) -> Self {
         let source = Box::new(source);
-        Self { source, buffer: Vec::new(), start: 0, end: 0, has_ended: false, error: None }
+        Self {
+            source,
+            buffer: Vec::new(),
+            start: 0,
+            end: 0,
+            tail: [0; TAIL_BYTES],
+            has_ended: false,
+            error: None,
+        }
     }
 
     /// The next bytes. They are fewer than `bytes_min` only at the end of the stream.
@@ -46,7 +58,13 @@ impl<'a> Lookahead<'a> {
         while self.end < bytes_min && !self.has_ended {
             match self.source.read(&mut self.buffer[self.end..]) {
                 Ok(0) => self.has_ended = true,
-                Ok(read) => self.end += read,
+                Ok(read) => {
+                    self.end += read;
+                    let new = read.min(TAIL_BYTES);
+                    self.tail.copy_within(new.., 0);
+                    self.tail[TAIL_BYTES - new..]
+                        .copy_from_slice(&self.buffer[self.end - new..self.end]);
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
                     self.has_ended = true;
@@ -54,6 +72,11 @@ impl<'a> Lookahead<'a> {
                 }
             }
         }
+    }
+
+    /// The last bytes that the source has given.
+    pub(super) fn tail(&self) -> &[u8] {
+        &self.tail
     }
 
     /// Fails, once, if an error has ended the stream.

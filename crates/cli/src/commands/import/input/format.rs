@@ -5,8 +5,13 @@ use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
+use crate::commands::import::lookahead::Lookahead;
+
 /// The header of a tar archive, which is the longest that is needed.
 pub(super) const HEAD_BYTES: usize = 512;
+
+/// An empty tar archive has up to this many zeros.
+const EMPTY_TAR_BYTES: usize = 20 * HEAD_BYTES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
@@ -104,6 +109,17 @@ const FOREIGN: &[(usize, &[u8], &str)] = &[
 ];
 
 impl Format {
+    /// Also recognises a tar archive behind an empty one.
+    pub(super) fn of_stream(stream: &mut Lookahead<'_>) -> Self {
+        if stream.peek(1).first() == Some(&0) {
+            let mut blocks = stream.peek(EMPTY_TAR_BYTES + HEAD_BYTES).chunks(HEAD_BYTES);
+            if blocks.find(|block| *block != [0; HEAD_BYTES]).is_some_and(is_tar) {
+                return Self::Tar;
+            }
+        }
+        Self::of(stream.peek(HEAD_BYTES))
+    }
+
     pub(super) fn of(head: &[u8]) -> Self {
         // It begins with the name of an entry, which may look like anything.
         if is_tar(head) {
