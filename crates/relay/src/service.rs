@@ -140,6 +140,8 @@ impl<'a> Service<'a> {
         let runtime = supervisor::runtime("service", None).context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let crash_marker = CrashMarker::watch(&resolved.config.db);
+        let has_store = resolved.config.db.join(zeolite_store::DATA_FILE).exists();
+        let long_start = (has_store && predecessor.is_none()).then(systemd::LongStart::begin);
         // In an upgrade the store is in use, and clients would wait.
         if predecessor.is_none() {
             crash_marker.check_store()?;
@@ -183,6 +185,7 @@ impl<'a> Service<'a> {
         if lifetime == Lifetime::Permanent {
             stop_on_signal(&service.runtime, service.stop.clone())?;
         }
+        drop(long_start);
         match predecessor {
             Some(predecessor) => predecessor.report_ready(service.stop.clone())?,
             None => systemd::notify("READY=1"),

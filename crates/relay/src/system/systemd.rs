@@ -2,8 +2,67 @@
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 const VARIABLE: &str = "NOTIFY_SOCKET";
+
+/// systemd waits for another ten minutes after each sign of progress.
+const STILL_STARTING: &str = "EXTEND_TIMEOUT_USEC=600000000";
+
+const PROGRESS_PERIOD: Duration = Duration::from_secs(2);
+
+/// The CPU time in one period that counts as progress: a hundred reads from a slow disk take as much.
+const PROGRESS_CPU_TIME_MIN: Duration = Duration::from_millis(1);
+
+/// Extends the time-out of the start while this lives and the process works. That covers whatever takes
+/// long on a large store: a check, a conversion, or making sums and sizes again. A start that is blocked
+/// still runs into the time-out.
+pub(crate) struct LongStart {
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl LongStart {
+    /// `None` without systemd.
+    pub(crate) fn begin() -> Option<Self> {
+        std::env::var_os(VARIABLE)?;
+        notify(STILL_STARTING);
+        let (stop, stopped) = mpsc::channel();
+        let thread = thread::Builder::new().name("long-start".into()).spawn(move || {
+            let mut before = cpu_time();
+            while stopped.recv_timeout(PROGRESS_PERIOD) == Err(RecvTimeoutError::Timeout) {
+                if cpu_time() >= before + PROGRESS_CPU_TIME_MIN {
+                    notify(STILL_STARTING);
+                }
+                before = cpu_time();
+            }
+        });
+        let thread =
+            thread.inspect_err(|error| tracing::warn!(%error, "cannot extend the time-out"));
+        Some(Self { stop, thread: thread.ok() })
+    }
+}
+
+impl Drop for LongStart {
+    fn drop(&mut self) {
+        let _may_have_ended = self.stop.send(());
+        let _has_no_result = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Of all threads of the process.
+#[allow(unsafe_code, reason = "the standard library has no such clock")]
+fn cpu_time() -> Duration {
+    // SAFETY: a `timespec` of zeros is a valid one, and the call writes to nothing else.
+    let time = unsafe {
+        let mut time: libc::timespec = std::mem::zeroed();
+        libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time);
+        time
+    };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
 
 /// Whether another process can become the service's main one. A container ends with its process 1,
 /// whatever systemd is told.
