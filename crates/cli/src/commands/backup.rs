@@ -2,7 +2,7 @@
 //! wrote the store can open it.
 
 use anyhow::Context;
-use zeolite_store::{CopySource, FORMAT_VERSION, format_of};
+use zeolite_store::{CopySource, DATA_FILE, FORMAT_VERSION, format_of};
 
 use super::store::open_to_write;
 use super::{Exit, disk, in_use, terminal};
@@ -32,7 +32,12 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         return copy(args, config, || source.compact(&args.out).context(FAILED));
     }
     let (store, mut writer) = open_to_write(config, STOP_IT_FIRST)?;
-    writer.flush()?;
+    // The copy is whole without this, and is the way off a full disk.
+    if let Err(error) = writer.flush()
+        && !disk::is_full(&config.db)
+    {
+        return Err(error.into());
+    }
     copy(args, config, || store.compact(&args.out).context(FAILED))
 }
 
@@ -45,8 +50,14 @@ fn copy(
     let files = FilesCopy::begin(&config.db)?;
     let explain = |error| disk::explain_full(error, &args.out);
     let bytes = copy_events().map_err(explain)?;
-    let failures = files.finish(&args.out).map_err(explain)?;
-    remember_access_in_copy(config, &args.out).map_err(explain)?;
+    let discard = |error| {
+        let error = explain(error);
+        // Without its members and bans, the copy must not pass for a store.
+        let _the_first_error_matters = std::fs::remove_file(args.out.join(DATA_FILE));
+        error
+    };
+    let failures = files.finish(&args.out).map_err(discard)?;
+    remember_access_in_copy(config, &args.out).map_err(discard)?;
     let failures: Vec<_> = failures.into_iter().map(explain).collect();
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
     for failure in &failures {

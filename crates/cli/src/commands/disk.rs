@@ -12,15 +12,16 @@ const FULL_BELOW_BYTES: u64 = 1 << 20;
 
 /// Puts the cause and the next step before an error that came from a full disk under `path`.
 pub(crate) fn explain_full(error: anyhow::Error, path: &Path) -> anyhow::Error {
+    if is_cause_of(&error, path) { error.context(full(path)) } else { error }
+}
+
+/// Whether the error came from a full disk under `path`.
+pub(crate) fn is_cause_of(error: &anyhow::Error, path: &Path) -> bool {
     // The errors of LMDB do not pass on their source.
     let text = format!("{error:#}");
     let is = |errno: Errno| text.contains(&io::Error::from(errno).to_string());
     // LMDB reports a write that the disk took only in part as an I/O error.
-    if is(Errno::NOSPC) || is(Errno::DQUOT) || (is(Errno::IO) && is_full(path)) {
-        error.context(full(path))
-    } else {
-        error
-    }
+    is(Errno::NOSPC) || is(Errno::DQUOT) || (is(Errno::IO) && is_full(path))
 }
 
 /// Why a store takes no more events: it has reached the end of its disk, or of its map.

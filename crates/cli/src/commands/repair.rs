@@ -12,7 +12,8 @@ use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{self, FilesCopy, advise, store_options};
 use zeolite_relay::system::clock::now;
 use zeolite_store::{
-    DATA_FILE, RepairCount, RepairError, RepairReport, RepairSource, create_private_dir,
+    DATA_FILE, RepairCount, RepairError, RepairReport, RepairSource, WriterError,
+    create_private_dir,
 };
 
 use super::store::ensure_exists;
@@ -31,7 +32,7 @@ pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     };
     create_out(out, &config.db)?;
     let (report, failures) = build(source.as_ref(), out, config).map_err(|error| {
-        let error = disk::explain_full(error, out);
+        let error = explain_room(error, out, config);
         // The directory was empty, and may be a mount point.
         let _the_first_error_matters = empty(out);
         error.context("the repair failed, and nothing was changed")
@@ -65,6 +66,20 @@ fn explain(error: RepairError) -> anyhow::Error {
         RepairError::Open(error) => advise(error),
         error => error.into(),
     }
+}
+
+/// If the disk of `out` is full, says so, and how much room a repair takes.
+fn explain_room(error: anyhow::Error, out: &Path, config: &Config) -> anyhow::Error {
+    let is_store_full = matches!(error.downcast_ref(), Some(RepairError::Write(WriterError::Full)));
+    if !is_store_full && !disk::is_cause_of(&error, out) {
+        return error;
+    }
+    let bytes = config.db.join(DATA_FILE).metadata().map_or(0, |file| file.len());
+    let mebibytes = bytes.div_ceil(1 << 20);
+    error.context(format!(
+        "{} (a repair needs about {mebibytes} MiB, like the store)",
+        disk::full(out)
+    ))
 }
 
 fn create_out(out: &Path, db: &Path) -> anyhow::Result<()> {
