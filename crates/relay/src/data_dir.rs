@@ -111,6 +111,9 @@ pub fn advise(error: OpenError) -> anyhow::Error {
         OpenError::Format { found, expected } if found > expected => {
             "a later version has converted it; use that version, or restore a backup of before"
         }
+        error if error.is_out_of_memory() => {
+            "the process is out of memory or address space; raise its limits, or lower store.map_bytes"
+        }
         error if error.is_damage() => REPAIR_ADVICE,
         _ => return error.into(),
     };

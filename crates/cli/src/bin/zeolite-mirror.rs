@@ -2,6 +2,11 @@
 
 use std::process::ExitCode;
 
+use zeolite_relay::system::crash::Allocator;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator::SYSTEM;
+
 fn main() -> ExitCode {
     zeolite_cli::mirror::main()
 }

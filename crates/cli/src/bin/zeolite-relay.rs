@@ -5,6 +5,10 @@ use std::process::ExitCode;
 use clap::Parser;
 use zeolite_cli::args::Cli;
 use zeolite_cli::commands;
+use zeolite_relay::system::crash::Allocator;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator::SYSTEM;
 
 fn main() -> ExitCode {
     commands::main(Cli::try_parse().unwrap_or_else(|error| commands::exit_with(&error)))

@@ -60,6 +60,7 @@ fn has_sound_entries(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool>
             ))?;
             Ok(report.is_clean())
         }
+        Err(error) if error.is_out_of_memory() => Err(advise(error.into())),
         Err(error) => {
             terminal::complain(format_args!("the check cannot go on: {error}"));
             Ok(false)

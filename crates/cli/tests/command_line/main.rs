@@ -36,6 +36,8 @@ mod repair;
 mod retention;
 mod round_trip;
 mod search;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod small_machine;
 mod status;
 mod stop;
 #[cfg(target_os = "linux")]

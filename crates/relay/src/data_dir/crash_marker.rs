@@ -11,15 +11,12 @@ use std::path::{Path, PathBuf};
 use std::{fmt, thread};
 
 use anyhow::Context;
-use zeolite_store::{CheckStep, OpenError, ReadError, Store, check_pages};
+use zeolite_store::{OpenError, ReadError, Store, check_pages};
 
 use super::{REPAIR_ADVICE, is_damage};
-use crate::system::{crash, systemd};
+use crate::system::crash;
 
 pub(super) const FILE: &str = "crashed";
-
-/// systemd waits for another ten minutes after each sign of progress.
-const STILL_STARTING: &str = "EXTEND_TIMEOUT_USEC=600000000";
 
 /// Marks the store if the process crashes, or if a panic drops this.
 pub(crate) struct CrashMarker {
@@ -52,9 +49,9 @@ impl CrashMarker {
     /// Takes the error of a start. If the store could not be read, it is marked: LMDB does not call all
     /// damage so.
     pub(crate) fn explain_failed_start(&self, error: anyhow::Error) -> anyhow::Error {
-        let is_of_store = |cause: &(dyn std::error::Error + 'static)| {
-            cause.is::<ReadError>()
-                || matches!(cause.downcast_ref(), Some(OpenError::Lmdb(_) | OpenError::Read(_)))
+        let is_of_store = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
+            Some(error @ (OpenError::Lmdb(_) | OpenError::Read(_))) => !error.is_out_of_memory(),
+            _ => cause.downcast_ref().is_some_and(|error: &ReadError| !error.is_out_of_memory()),
         };
         if is_damage(&error) || !error.chain().any(is_of_store) {
             return error;
@@ -109,13 +106,9 @@ impl Drop for CrashMarker {
 }
 
 fn first_damage(dir: &Path) -> Result<Option<String>, OpenError> {
-    if let Some(page) = check_pages(dir, &mut |_| systemd::notify(STILL_STARTING))?.first() {
+    if let Some(page) = check_pages(dir, &mut |_| {})?.first() {
         return Ok(Some(page.to_string()));
     }
-    let report = Store::open_read_only(dir)?.check(&mut |step| {
-        if let CheckStep::Progress(_) = step {
-            systemd::notify(STILL_STARTING);
-        }
-    })?;
+    let report = Store::open_read_only(dir)?.check(&mut |_| {})?;
     Ok(report.problems.first().map(ToString::to_string))
 }

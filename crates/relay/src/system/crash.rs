@@ -1,5 +1,7 @@
 //! Explains a crash in LMDB, which trusts the pages that it reads: a damaged one can end the
-//! process.
+//! process. So can a lack of memory, which says nothing about the store.
+
+mod allocator;
 
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -10,9 +12,15 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use libc::{O_CLOEXEC, O_CREAT, O_WRONLY, SA_ONSTACK, SIG_DFL, SIGABRT, SIGBUS, SIGSEGV, c_int};
 
-const TEXT: &[u8] = b"\n\
+pub use self::allocator::Allocator;
+
+const DAMAGED: &[u8] = b"\n\
     The process was ended while it worked on the store, most likely by a damaged page of data.mdb.\n\
     `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` makes a sound store of the rest.\n";
+
+const OUT_OF_MEMORY: &[u8] = b"\n\
+    The process ran out of memory. The store needs no check. Give the process more memory, or lower\n\
+    server.client_memory_bytes_max, store.head_bytes_max and negentropy.memory_bytes_max.\n";
 
 /// 0: the signal ends the process.
 static EXIT_CODE: AtomicI32 = AtomicI32::new(0);
@@ -20,7 +28,8 @@ static EXIT_CODE: AtomicI32 = AtomicI32::new(0);
 /// The file that a crash creates.
 static MARKER: OnceLock<CString> = OnceLock::new();
 
-/// From here on a crash is explained on standard error, and the process exits with this code.
+/// From here on a crash is explained on standard error, and the process exits with this code. If the
+/// [`Allocator`] has run out of memory, the code is 1.
 #[allow(unsafe_code, reason = "the standard library has no signal handlers")]
 pub fn explain(exit_code: u8) {
     EXIT_CODE.store(exit_code.into(), Ordering::Relaxed);
@@ -52,18 +61,21 @@ pub(crate) fn create_on_crash(marker: &Path) {
 
 #[allow(unsafe_code, reason = "only system calls are allowed in a signal handler")]
 extern "C" fn say_and_exit(signal: c_int) {
-    // SAFETY: all calls are async-signal-safe, `OnceLock::get` does not block, and both texts are static.
+    let is_out_of_memory = allocator::has_failed();
+    let text = if is_out_of_memory { OUT_OF_MEMORY } else { DAMAGED };
+    // SAFETY: all calls are async-signal-safe, `OnceLock::get` does not block, and all texts are static.
     unsafe {
-        if let Some(marker) = MARKER.get() {
+        if !is_out_of_memory && let Some(marker) = MARKER.get() {
             libc::open(marker.as_ptr(), O_WRONLY | O_CREAT | O_CLOEXEC, 0o600);
         }
-        libc::write(libc::STDERR_FILENO, TEXT.as_ptr().cast(), TEXT.len());
+        libc::write(libc::STDERR_FILENO, text.as_ptr().cast(), text.len());
         match EXIT_CODE.load(Ordering::Relaxed) {
             // The signal is blocked until the handler returns, and then ends the process.
             0 => {
                 libc::signal(signal, SIG_DFL);
                 libc::raise(signal);
             }
+            _ if is_out_of_memory => libc::_exit(libc::EXIT_FAILURE),
             code => libc::_exit(code),
         }
     }

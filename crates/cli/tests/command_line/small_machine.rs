@@ -1,0 +1,131 @@
+//! A machine that has too little memory, disk or speed.
+
+use std::os::unix::net::UnixDatagram;
+use std::process::Command;
+
+use zeolite_store::{FORMAT_VERSION, format_of};
+use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir};
+
+use crate::released_stores::released;
+
+const SERVE: &str = "--listen 127.0.0.1:0 --db store";
+
+/// Large allocations fail once the store is open.
+const NO_MEMORY: &str = r#"
+#include <unistd.h>
+void *__libc_malloc(size_t bytes);
+void *malloc(size_t bytes) {
+  return bytes > 1 << 20 && access("store/lock.mdb", F_OK) == 0 ? 0 : __libc_malloc(bytes);
+}
+"#;
+
+const NO_ADDRESS_SPACE: &str = r#"
+#include <errno.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+long mmap(long at, size_t bytes, int protection, int flags, int fd, long offset) {
+  if (fd >= 0) { errno = ENOMEM; return -1; }
+  return syscall(SYS_mmap, at, bytes, protection, flags, fd, offset);
+}
+"#;
+
+const SMALL_DISK: &str = r#"
+#include <sys/statvfs.h>
+int statvfs(const char *path, struct statvfs *disk) {
+  *disk = (struct statvfs){ .f_frsize = 4096, .f_bavail = 10 };
+  return 0;
+}
+"#;
+
+/// The disk is full when `moderation.json` is copied.
+const FULL_AFTER_EVENTS: &str = r#"
+#include <errno.h>
+#include <unistd.h>
+int fsync(int fd) {
+  if (access("copy/moderation.json", F_OK) == 0) { errno = ENOSPC; return -1; }
+  return 0;
+}
+"#;
+
+/// A commit takes a little CPU time for as long as the file `slow` exists.
+const SLOW_COMMITS: &str = r#"
+#include <unistd.h>
+int fdatasync(int fd) {
+  while (access("slow", F_OK) == 0) usleep(200);
+  return 0;
+}
+"#;
+
+/// A command in which `source` takes the place of functions of the C library.
+fn command_with(dir: &TestDir, source: &str, line: &str) -> Command {
+    dir.write("machine.c", source);
+    let status = dir.command_of("cc", "-shared -fPIC -o machine.so machine.c").status();
+    assert!(status.expect("a C compiler").success());
+    let mut command = dir.command(line);
+    command.env("LD_PRELOAD", dir.path("machine.so"));
+    command
+}
+
+#[track_caller]
+fn assert_fails_without_damage(dir: &TestDir, source: &str, line: &str, cause: &str) {
+    let ran = CommandOutput::of(&mut command_with(dir, source, line));
+    assert!(ran.code == 1 && ran.stderr.contains(cause), "{ran:?}");
+    assert!(!ran.stderr.contains("damage") && !dir.path("store/crashed").exists(), "{ran:?}");
+}
+
+#[test]
+fn lack_of_memory_is_not_called_damage() {
+    for source in [NO_MEMORY, NO_ADDRESS_SPACE] {
+        for line in [SERVE, "check --db store"] {
+            assert_fails_without_damage(&released(FORMAT_VERSION), source, line, "out of memory");
+        }
+    }
+}
+
+#[test]
+fn small_disk_is_noticed_before_a_conversion_or_a_copy() {
+    let dir = released(8);
+    for line in [SERVE, "backup copy --db store", "compact copy --db store"] {
+        assert_fails_without_damage(&dir, SMALL_DISK, line, "0 MiB are free");
+    }
+    assert_eq!(format_of(&dir.path("store")).unwrap(), Some(8));
+}
+
+#[test]
+fn copy_without_room_for_the_bans_leaves_no_store() {
+    for (command, cause) in [("backup", "the disk is full"), ("repair", "needs about 1 MiB")] {
+        let dir = released(FORMAT_VERSION);
+        assert_fails_without_damage(
+            &dir,
+            FULL_AFTER_EVENTS,
+            &format!("{command} copy --db store"),
+            cause,
+        );
+        assert!(!dir.path("copy/data.mdb").exists());
+    }
+}
+
+#[test]
+fn long_conversion_extends_the_time_out_until_the_relay_is_ready() {
+    let dir = released(8);
+    dir.write("slow", "");
+    let systemd = UnixDatagram::bind(dir.path("notify")).unwrap();
+    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
+    let receive = || {
+        let mut message = [0; 64];
+        let length = systemd.recv(&mut message).unwrap();
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    };
+    let is_extension = |message: &String| message.starts_with("EXTEND_TIMEOUT_USEC=");
+    let mut command = command_with(&dir, SLOW_COMMITS, SERVE);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let first = [receive(), receive()];
+            std::fs::remove_file(dir.path("slow")).unwrap();
+            assert!(first.iter().all(is_extension), "{first:?}");
+            let next = std::iter::repeat_with(receive).find(|message| !is_extension(message));
+            assert_eq!(next.unwrap(), "READY=1");
+        });
+        RelayProcess::start(command.env("NOTIFY_SOCKET", "notify"));
+    });
+}

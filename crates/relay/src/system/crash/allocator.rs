@@ -1,0 +1,57 @@
+//! Notes that an allocation has failed. Rust then aborts the process, with the same signal as LMDB at a
+//! damaged page.
+#![allow(unsafe_code, reason = "an allocator cannot be written otherwise")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// The system's allocator. If it is a program's global one, [`explain`](super::explain) tells a lack
+/// of memory from damage.
+#[non_exhaustive]
+pub struct Allocator;
+
+impl Allocator {
+    /// The value for a `#[global_allocator]`.
+    pub const SYSTEM: Self = Self;
+}
+
+pub(super) fn has_failed() -> bool {
+    HAS_FAILED.load(Ordering::Relaxed)
+}
+
+#[inline]
+fn noted(pointer: *mut u8) -> *mut u8 {
+    if pointer.is_null() {
+        HAS_FAILED.store(true, Ordering::Relaxed);
+    }
+    pointer
+}
+
+// SAFETY: every call is passed on to the system's allocator unchanged.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the same contract.
+        noted(unsafe { System.alloc(layout) })
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the same contract.
+        noted(unsafe { System.alloc_zeroed(layout) })
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller keeps the same contract.
+        noted(unsafe { System.realloc(pointer, layout, size) })
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        // SAFETY: the caller keeps the same contract.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
