@@ -69,7 +69,7 @@ fn members_only_relay_warns_of_each_mirror_that_uploads() {
         }
     }
 
-    dir.write("a.toml", tables);
+    dir.write("a.toml", format!("auth.make_public = true\n{tables}"));
     dir.ok("reload --db db");
     assert!(!dir.ok("status --db db").stdout.contains("only members"));
 }
