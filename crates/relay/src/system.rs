@@ -5,7 +5,6 @@ pub mod crash;
 pub(crate) mod descriptors;
 pub mod escape;
 pub mod log;
-pub(crate) mod memory;
 pub(crate) mod systemd;
 
 pub use self::descriptors::make_room_for_upstreams;

@@ -2,8 +2,7 @@
 
 use zeolite_store::Store;
 
-use super::{Config, Resolved};
-use crate::system::memory;
+use super::{Config, Resolved, usable_memory};
 
 const MIB: usize = 1 << 20;
 
@@ -65,7 +64,7 @@ impl Resolved {
 /// Names the limits that would be reached only after the disk or the memory is used up.
 pub(crate) fn warnings(config: &Config, store: &Store) -> Vec<String> {
     let disk = disk_warning(config, store.capacity_bytes());
-    let memory = memory::usable_bytes().and_then(|bytes| memory_warning(config, bytes));
+    let memory = usable_memory::bytes().and_then(|bytes| memory_warning(config, bytes));
     disk.into_iter().chain(memory).collect()
 }
 

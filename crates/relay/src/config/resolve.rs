@@ -14,8 +14,7 @@ use zeolite_settings::{Setting, Table, Value, read};
 
 use super::idle;
 use super::names::{RETIRED, Successor, hint};
-use super::{ARRAYS, Config, Resolved, is_key_for_path};
-use crate::system::memory;
+use super::{ARRAYS, Config, Resolved, is_key_for_path, usable_memory};
 
 const PREFIX: &str = "ZEOLITE_";
 
@@ -102,7 +101,7 @@ fn load_with(
     let mut resolved = resolve(content.transpose()?, given)
         .map_err(|faults| anyhow!("the configuration is not usable\n  {}", faults.join("\n  ")))?;
     resolved.file = file.map(Path::to_owned);
-    if let Some(bytes) = memory::usable_bytes() {
+    if let Some(bytes) = usable_memory::bytes() {
         resolved.fit_memory(bytes);
     }
     Ok(resolved)
