@@ -3,11 +3,12 @@
 //! | | modules |
 //! |---|---|
 //! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
-//! | writing | `indexer`: follows the log; `pace`; `removals`; `followers` |
+//! | writing | `indexer`: follows the log; `pace`; `removals`; `expunge`; `followers` |
 //! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `timer` |
 
 mod checkpoint;
 mod directory;
+mod expunge;
 mod followers;
 mod hits;
 mod indexer;

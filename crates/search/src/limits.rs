@@ -107,8 +107,13 @@ pub(crate) const SLICE_EVENTS: usize = 256;
 /// The pause after the index could not be written.
 pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
-/// Larger segments are not merged again: the memory of a merge grows with its documents.
+/// Larger segments are not merged with others: the memory of a merge grows with its documents.
 pub(crate) const MERGED_DOCUMENTS_MAX: usize = 1_000_000;
+
+/// A segment with deleted entries is rewritten after a second for so many of its entries, and not before
+/// this time: 52 minutes for 100,000.
+pub(crate) const EXPUNGED_DOCUMENTS_PER_S: u64 = 32;
+pub(crate) const EXPUNGE_WAIT_S_MIN: u64 = 600;
 
 /// The newest events by which an index recognises its store. Some may be removed later.
 pub(crate) const ANCHORS: usize = 32;

@@ -13,6 +13,7 @@ use zeolite_store::create_private_dir;
 
 use super::checkpoint::Checkpoint;
 use super::directory::IndexDirectory;
+use super::expunge::Expunger;
 use super::followers::FollowerCounter;
 use super::pace::Pace;
 use super::removals::{self, Removals};
@@ -131,6 +132,7 @@ struct Writer {
     tantivy: IndexWriter,
     checkpoint: Checkpoint,
     removals: Removals,
+    expunger: Expunger,
     followers: FollowerCounter,
 }
 
@@ -162,7 +164,7 @@ impl Writer {
         // A file of an unfinished commit may have the name that the next one needs.
         tantivy.garbage_collect_files().wait()?;
         let (removals, followers) = Default::default();
-        Ok(Self { tantivy, checkpoint, removals, followers })
+        Ok(Self { tantivy, checkpoint, removals, expunger: Expunger::default(), followers })
     }
 
     fn step(&mut self, index: &SearchIndex, now: Timestamp) -> Result<bool> {
@@ -186,6 +188,7 @@ impl Writer {
             publish(index, files, &self.checkpoint)?;
         }
         self.tantivy.garbage_collect_files().wait()?;
+        self.expunger.step(&mut self.tantivy, now)?;
         let Checkpoint { through, removed, .. } = self.checkpoint;
         Ok(through < newest.0 || self.followers.step(index, (through, removed), now)?)
     }

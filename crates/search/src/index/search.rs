@@ -56,7 +56,7 @@ impl Search {
         let is_open = filter.ids.is_none() && filter.authors.is_none() && !query.sorts_by_time;
         let hides_copies = is_open && !query.phrases.is_empty();
         let best = BestHits::new(capacity);
-        let mut hits = Hits { search: &self, filter, ranker, hides_copies, best };
+        let mut hits = Hits { search: &self, filter, ranker, hides_copies, best, read: 0 };
         let allows_partial = query.phrases.len() > 1 && !query.sorts_by_time;
 
         for lookup in self.lookups(filter, query.references.as_deref()) {
@@ -165,6 +165,8 @@ struct Hits<'a> {
     /// Whether equal notes are shown once.
     hides_copies: bool,
     best: BestHits,
+    /// The events that [`Self::read_slice`] has found in the store.
+    read: u64,
 }
 
 impl Hits<'_> {
@@ -189,10 +191,11 @@ impl Hits<'_> {
 
     /// Reads the events after `indexed`, newest first.
     async fn read_tail(&mut self, indexed: Seq, timer: &mut Timer) -> Result<()> {
-        let ceiling = self.search.ceiling.0;
-        let mut seqs = indexed.0.max(ceiling.saturating_sub(TAIL_EVENTS_MAX)) + 1..=ceiling;
-        while !seqs.is_empty() && timer.allows(Stage::Tail).await {
-            self.read_slice(timer, |_| seqs.next_back().map(Seq))?;
+        let mut seqs = indexed.0 + 1..=self.search.ceiling.0;
+        // Removed events do not count.
+        let end = self.read + TAIL_EVENTS_MAX;
+        while !seqs.is_empty() && self.read < end && timer.allows(Stage::Tail).await {
+            self.read_slice(timer, |hits| seqs.next_back().filter(|_| hits.read < end).map(Seq))?;
         }
         Ok(())
     }
@@ -231,6 +234,7 @@ impl Hits<'_> {
         let snapshot = self.search.index.store.snapshot()?;
         while let Some(seq) = next(self) {
             if let Some(event) = snapshot.verified(seq)? {
+                self.read += 1;
                 self.offer(seq, event);
             }
             if timer.is_slice_over() {

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use zeolite_proto::Seq;
+use zeolite_store::Work;
 use zeolite_testkit::{Factory, id_of};
 
 use crate::{TIME, World, ids, profile};
@@ -34,6 +35,39 @@ fn removed_events_are_hidden_at_once_and_deleted_by_the_next_commit() {
     world.committer.commit(vec![expired.pending]).unwrap();
     world.catch_up();
     assert_eq!(world.index.events(), 2);
+}
+
+#[test]
+fn unindexed_note_is_found_behind_any_number_of_replaced_events() {
+    let mut factory = Factory::unsigned(1);
+    let note = factory.note(0, TIME, "word");
+    let mut world = World::with(std::slice::from_ref(&note));
+    let versions: Vec<_> = (0..5_100).map(|at| factory.draft(0).kind(0).at(at).build()).collect();
+    world.add(&versions);
+    assert_eq!(world.find("word"), ids([&note]));
+}
+
+/// They are a tenth of the index, too few for the merge policy.
+#[test]
+fn removed_events_cost_a_search_nothing_after_an_hour() {
+    let mut factory = Factory::unsigned(1);
+    let note = |at| factory.note(0, at, if at % 10 == 0 { "spam" } else { "word" });
+    let mut world = World::with(&(1..=2_000).map(note).collect::<Vec<_>>());
+    world.catch_up();
+    let removed = world.admitter.remove(&mut (10..=2_000).step_by(10).map(Seq).collect()).unwrap();
+    world.committer.commit(vec![removed.pending]).unwrap();
+    world.catch_up();
+    let steps = |world: &World, word| Work::measure(|| world.find(word)).1.read_steps();
+    assert!(steps(&world, "spam") > steps(&world, "absent"));
+    world.now.0 += 3_600;
+    world.catch_up();
+    let is_merged = (0..3_000).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        world.catch_up();
+        steps(&world, "spam") == steps(&world, "absent")
+    });
+    assert!(is_merged);
+    assert_eq!(world.index.events(), 1_800);
 }
 
 #[test]

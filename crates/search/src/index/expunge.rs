@@ -1,0 +1,43 @@
+//! Rewrites segments without their deleted entries, which take space and time and affect the weight of words.
+//!
+//! The merge policy does so only once a fifth of a segment is deleted, and never for the largest ones.
+
+use std::collections::HashMap;
+
+use tantivy::IndexWriter;
+use tantivy::index::SegmentId;
+use zeolite_proto::Timestamp;
+
+use super::Result;
+use crate::limits::{EXPUNGE_WAIT_S_MIN, EXPUNGED_DOCUMENTS_PER_S, MERGED_DOCUMENTS_MAX};
+
+/// Since when each segment waits.
+#[derive(Default)]
+pub(super) struct Expunger(HashMap<SegmentId, Timestamp>);
+
+impl Expunger {
+    /// Starts the merges that are due. They run on tantivy's thread.
+    pub(super) fn step(&mut self, writer: &mut IndexWriter, now: Timestamp) -> Result<()> {
+        let mut segments = writer.index().searchable_segment_metas()?;
+        self.0.retain(|id, _| segments.iter().any(|segment| segment.id() == *id));
+        segments.sort_unstable_by_key(|segment| segment.num_docs());
+        // A segment also waits for the smaller ones, so that the writes hardly grow with their number.
+        let mut documents = 0;
+        for segment in segments {
+            let since = self.0.entry(segment.id()).or_insert(now);
+            if !segment.has_deletes() {
+                continue;
+            }
+            documents += u64::from(segment.num_docs());
+            let is_left_by_policy = segment.num_docs() as usize > MERGED_DOCUMENTS_MAX
+                && segment.num_deleted_docs() > segment.num_docs();
+            let wait_s = if is_left_by_policy { 0 } else { documents / EXPUNGED_DOCUMENTS_PER_S };
+            if now.0.abs_diff(since.0) >= wait_s.max(EXPUNGE_WAIT_S_MIN) {
+                // A merge that fails is due again after the same wait.
+                *since = now;
+                drop(writer.merge(&[segment.id()]));
+            }
+        }
+        Ok(())
+    }
+}
