@@ -97,3 +97,13 @@ fn scan_looks_for_few_records_of_removed_events() {
     assert_eq!(ids.len(), 1);
     assert!(work.read_steps() < 300 + 60, "{work:?}");
 }
+
+#[test]
+fn damaged_event_does_not_keep_others_from_expiring() {
+    let mut test = store_with(&expiring(&mut Factory::unsigned(1), 3, NOW + 1));
+    test.flush_all();
+    test.close();
+    test.tamper("log", |log, txn| log.put(txn, &2_u64.to_be_bytes(), b"x").expect("a write"));
+    test.reopen();
+    assert_eq!(test.expire(NOW + 1, 512), 2);
+}

@@ -166,6 +166,29 @@ fn sums_shrink_when_retention_leaves_few_old_events() {
     assert_eq!(snapshot.head.sums.chunks().len(), 1);
 }
 
+#[test]
+fn event_whose_expiry_a_failed_commit_took_back_expires_again() {
+    let mut world = World::new(Options::default());
+    let json = world.factory.draft(0).tag(&["expiration", "5"]).json();
+    let event = Verified::trusted(EventParser::new().parse(&json).unwrap());
+    let admitted = world.admitter.admit(vec![event], Timestamp(0)).unwrap();
+    world.commit(&[admitted.pending.0]);
+    assert_eq!(world.admitter.expire(Timestamp(9), 9).unwrap().removed.len(), 1);
+    world.committer.roll_back(&CommitError::Stopped);
+    assert_eq!(world.admitter.expire(Timestamp(9), 9).unwrap().removed.len(), 1);
+}
+
+/// A full store asks so whether a request to vanish makes room.
+#[test]
+fn newest_events_of_a_group_are_found_behind_removed_ones() {
+    let mut world = World::with_large_run();
+    world.remove(9_700..=10_000);
+    let snapshot = world.store.snapshot().unwrap();
+    let notes = snapshot.inner.keys.kind(zeolite_proto::Kind(1)).into();
+    let newest = snapshot.newest_seqs(notes, Timestamp(u64::MAX), 2).unwrap();
+    assert_eq!(newest, (vec![Seq(9_699), Seq(9_698)], true));
+}
+
 /// Drains, merges, purges and sweeps overlap, and restarts cut them short.
 #[test]
 fn idle_store_loses_all_dead_entries_and_then_writes_nothing() {
