@@ -174,7 +174,7 @@ series! {
     reconcile_seconds: Histogram = "zeolite_reconcile_seconds",
     /// reconciliations that the relay ended. By `reason`: `too_many` (more events than
     /// `negentropy.items_max`), `memory` (`negentropy.memory_bytes_max` is used up), `unsettled`
-    /// (tens of thousands of events wait to be removed), `idle`, `invalid` (malformed message),
+    /// (over a million events wait to be removed), `idle`, `invalid` (malformed message),
     /// `failed` (the store could not be read)
     reconcile_errors: ReconcileErrorCounters = "zeolite_reconcile_errors_total",
     /// 1 while the connection to the upstream is open. By `mirror`, as the others: its name in the

@@ -29,7 +29,7 @@ pub struct Stats {
     pub head_bytes: u64,
     /// Sorted runs that the index on disk consists of.
     pub index_runs: u64,
-    /// Removed events whose entries are in these runs until they are merged.
+    /// Removed events that may still have entries in these runs.
     pub removed_events: u64,
     pub archived_events: u64,
     /// About what the live events take. Retention bounds it.

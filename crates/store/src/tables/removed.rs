@@ -1,6 +1,6 @@
 //! Which events were removed: one bit for each seq, for the readers of entries without their events.
 //!
-//! The entries of a removed event stay in the runs on disk until these are merged. Bits are never
+//! The entries of a removed event stay in the runs on disk until a merge or a sweep. Bits are never
 //! taken back, since a seq is never given twice. 8,192 seqs take 1 KiB, and none once all of them
 //! are removed.
 
