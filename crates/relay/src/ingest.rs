@@ -7,6 +7,7 @@
 mod admit;
 mod brake;
 mod commit;
+mod daily_quota;
 mod fair_queue;
 mod gate;
 mod origin;
@@ -21,6 +22,7 @@ mod verify;
 pub(crate) use admit::{AdmitterIn, AdmitterThread, Removals, is_banned};
 pub(crate) use brake::{Brake, Publishers};
 pub(crate) use commit::{CommitterIn, commit};
+pub(crate) use daily_quota::DailyQuota;
 pub use gate::EventGate;
 pub(crate) use gate::check_policy;
 pub(crate) use origin::{Upstream, Verification};

@@ -244,6 +244,9 @@ settings! { pub struct ClientsConfig {
     sent_bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Bytes that are sent to it at once after a pause.
     sent_bytes_burst: u64 = 4 << 20, traffic();
+    /// Bytes of events that one address may store in a day; "auto" is 1 % of store.events_bytes_max on a public relay.
+    stored_bytes_per_day: Option<Option<usize>> = "auto",
+        or("auto", or("any", size("1 KiB", "64 TiB")));
     /// Events a second of one connection, which count for its address as well.
     connection_events_per_s: Option<u64> = "any", bound();
     /// Events that it may send at once after a pause.

@@ -17,7 +17,7 @@ use super::{FILES, access, crash_marker, relay_key};
 const CONSUMERS_DIR: &str = "consumers";
 
 /// What is not copied as a plain file.
-const LEFT_OUT: [&str; 9] = [
+const LEFT_OUT: [&str; 10] = [
     // These are copied in step with each other.
     DATA_FILE,
     "mirrors",
@@ -29,6 +29,8 @@ const LEFT_OUT: [&str; 9] = [
     // A copy builds its search index, and catches up with its cluster.
     "search",
     "cluster.json",
+    // A backup would keep the addresses of clients for years.
+    "addresses.json",
     // This belongs to the file system, if the store has one of its own.
     "lost+found",
 ];

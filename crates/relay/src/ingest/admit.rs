@@ -18,6 +18,7 @@ use zeolite_store::{
 };
 
 use super::commit::CommitterIn;
+use super::daily_quota::{DailyQuota, Debit};
 use super::origin::{Answer, Origin};
 use super::replicate::Replication;
 use super::screen::Screen;
@@ -74,6 +75,7 @@ pub(crate) struct AdmitterThread {
     pub(crate) policy: Arc<PolicyState>,
     /// On a relay for members.
     pub(crate) screen: Option<Screen>,
+    pub(crate) daily_quota: Option<Arc<DailyQuota>>,
     pub(crate) verifiers: Arc<Verifiers>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
@@ -110,6 +112,7 @@ struct Batch {
     /// With their outcomes; `None` for the next of `events`.
     origins: Vec<(Origin, Option<Outcome>)>,
     events: Vec<Verified<Event>>,
+    debits: Vec<Debit>,
     /// The duplicates among `origins`, by place and id, with the count of deletions when they were
     /// found.
     known: Vec<(usize, EventId, u64)>,
@@ -134,12 +137,16 @@ impl AdmitterThread {
                 select! {
                     recv(inbox) -> message => match message {
                         Ok(message) => self.take(message, &mut slices),
-                        Err(_) => return self.admitter,
+                        Err(_) => break,
                     },
                     recv(written.unwrap_or(&never())) -> _ => self.go_on_removing(),
                 }
             }
         }
+        if let Some(quota) = &self.daily_quota {
+            quota.save();
+        }
+        self.admitter
     }
 
     fn has_removals(&self) -> bool {
@@ -183,7 +190,9 @@ impl AdmitterThread {
         while batch.origins.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
                 let kept = self.kept_ephemerals.as_deref();
-                batch.add(slice, &policy, self.screen.as_mut(), &mut self.known_ephemerals, kept);
+                let quota = self.daily_quota.as_deref();
+                let screen = self.screen.as_mut();
+                batch.add(slice, &policy, screen, quota, &mut self.known_ephemerals, kept);
             } else if let Ok(message) = inbox.try_recv() {
                 self.take(message, slices);
             } else {
@@ -219,6 +228,9 @@ impl AdmitterThread {
         if let Some(screen) = &mut self.screen {
             let offered = batch.origins.iter().filter(|(_, outcome)| outcome.is_none());
             screen.settle(offered.map(|(origin, _)| origin.id).zip(&outcomes));
+        }
+        if let Some(quota) = &self.daily_quota {
+            quota.settle(&batch.debits, &outcomes);
         }
         self.recheck_known(&mut batch);
         if let Some(replication) = &self.replication {
@@ -380,6 +392,7 @@ impl Batch {
         slice: CheckedSlice,
         policy: &Policy,
         mut screen: Option<&mut Screen>,
+        quota: Option<&DailyQuota>,
         known: &mut RecentIds,
         kept: Option<&KeptEphemerals>,
     ) {
@@ -405,18 +418,31 @@ impl Batch {
                     Some(if is_known { Outcome::Duplicate } else { Outcome::Ephemeral })
                 }
                 Checked::Valid(event) => {
-                    if let Some(screen) = &mut screen
-                        && let Err(reason) = screen.reserve(&origin, event.view(), policy)
-                    {
-                        Some(Outcome::Blocked(reason))
-                    } else {
-                        self.events.push(event);
-                        None
-                    }
+                    let offered = self.offer(&origin, event, policy, screen.as_deref_mut(), quota);
+                    offered.err().map(Outcome::Blocked)
                 }
             };
             self.origins.push((origin, outcome));
         }
+    }
+
+    /// Adds an event for the store, if the quotas have room for it.
+    fn offer(
+        &mut self,
+        origin: &Origin,
+        event: Verified<Event>,
+        policy: &Policy,
+        screen: Option<&mut Screen>,
+        quota: Option<&DailyQuota>,
+    ) -> Result<(), Reason> {
+        if let Some(screen) = screen {
+            screen.reserve(origin, event.view(), policy)?;
+        }
+        if let Some(quota) = quota {
+            self.debits.extend(quota.charge(origin, event.view(), self.events.len(), policy)?);
+        }
+        self.events.push(event);
+        Ok(())
     }
 }
 

@@ -43,8 +43,8 @@ use crate::config::Config;
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, CommitterIn, Queue, Quota, Removals, Replication, Screen,
-    Verifiers,
+    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, Queue, Quota, Removals, Replication,
+    Screen, Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
@@ -66,6 +66,7 @@ pub(super) struct Threads {
     pub(super) app: Arc<AppState>,
     pub(super) admitter: Sender<AdmitterIn>,
     pub(super) remover: Remover,
+    pub(super) daily_quota: Option<Arc<DailyQuota>>,
     pub(super) clock: DeletionClock,
     pub(super) start_retention: Sender<()>,
     /// The two threads return these when they end.
@@ -102,14 +103,21 @@ pub(super) fn start(
     });
 
     let (screen, strangers) = stranger_quota(&app)?.unzip();
+    let daily_quota = if role.is_relay() { DailyQuota::open(config).map(Arc::new) } else { None };
 
     let mut stages = Stages { supervisor: &mut supervisor, config, role, cores, app: &app };
     stages.fanout(fanout_inbox, inherited.newest.clone())?;
     stages.query_workers()?;
     let (to_committer, returned_committer) = stages.committer(committer)?;
     let ephemeral_feed = inherited.ephemeral_feed.clone();
-    let (to_admitter, returned_admitter) =
-        stages.admitter(admitter, screen, &verifiers, ephemeral_feed, to_committer)?;
+    let (to_admitter, returned_admitter) = stages.admitter(
+        admitter,
+        screen,
+        daily_quota.clone(),
+        &verifiers,
+        ephemeral_feed,
+        to_committer,
+    )?;
     let checked = stages.plugin(to_admitter.clone())?;
     stages.verifiers(&verifiers, &checked)?;
     stages.members(contacts)?;
@@ -119,6 +127,7 @@ pub(super) fn start(
         app: Arc::new(app),
         admitter: to_admitter,
         remover,
+        daily_quota,
         clock,
         start_retention,
         writers: (returned_admitter, returned_committer),
@@ -292,6 +301,7 @@ impl Stages<'_> {
         &mut self,
         admitter: Admitter,
         screen: Option<Screen>,
+        daily_quota: Option<Arc<DailyQuota>>,
         verifiers: &Arc<Verifiers>,
         ephemeral_feed: broadcast::Sender<Event>,
         to_committer: Sender<CommitterIn>,
@@ -301,6 +311,7 @@ impl Stages<'_> {
             admitter,
             policy: Arc::clone(&app.policy),
             screen,
+            daily_quota,
             verifiers: Arc::clone(verifiers),
             fanout: app.fanout.clone(),
             ephemerals: app.ephemerals.clone(),

@@ -21,6 +21,7 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
     let app = Arc::clone(&threads.app);
     let admitter = threads.admitter.clone();
     let clock = threads.clock;
+    let daily_quota = threads.daily_quota.clone();
     let failed = threads.failed();
     async move {
         let start = Instant::now();
@@ -35,6 +36,9 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
             app.clients.sweep();
             app.wrong_codes.sweep();
             app.unknown_signer_messages.sweep();
+            if let Some(quota) = daily_quota.clone().filter(|quota| quota.tick()) {
+                _ = tokio::task::spawn_blocking(move || quota.save()).await;
+            }
             app.pacer.tick();
             app.metrics.run_upkeep();
             if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {

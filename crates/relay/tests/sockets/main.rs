@@ -10,6 +10,7 @@ mod broadcast;
 mod clients;
 mod collecting;
 mod compression;
+mod daily_quota;
 mod defaults;
 mod document;
 mod duplicates;
