@@ -111,6 +111,10 @@ pub fn advise(error: OpenError) -> anyhow::Error {
         OpenError::Format { found, expected } if found > expected => {
             "a later version has converted it; use that version, or restore a backup of before"
         }
+        // The text has the advice, which a chain of errors would print twice.
+        OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+            return anyhow::Error::msg(error);
+        }
         error if error.is_out_of_memory() => {
             "the process is out of memory or address space; raise its limits, or lower store.map_bytes"
         }

@@ -2,7 +2,7 @@
 //! wrote the store can open it.
 
 use anyhow::Context;
-use zeolite_store::{CopySource, DATA_FILE, FORMAT_VERSION, format_of};
+use zeolite_store::{CopyError, CopySource, DATA_FILE, FORMAT_VERSION, format_of};
 
 use super::store::open_to_write;
 use super::{Exit, disk, in_use, terminal};
@@ -18,7 +18,7 @@ const STOP_IT_FIRST: &str = "stop it first, since what it stores meanwhile would
 /// Copies the store as of this moment, while a relay may write to it.
 pub(crate) fn backup(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     let source = CopySource::open(&config.db).map_err(advise).context(UNREADABLE)?;
-    copy(args, config, || source.backup(&args.out).context("the backup failed"))
+    copy(args, config, "the backup failed", || source.backup(&args.out))
 }
 
 /// Copies the store without its free pages. The copy is meant to replace the store, so no program
@@ -29,7 +29,7 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     if format_of(&config.db).map_err(advise).context(UNREADABLE)? != Some(FORMAT_VERSION) {
         let source = CopySource::open_alone(&config.db).map_err(advise);
         let source = source.map_err(|error| in_use(error, STOP_IT_FIRST)).context(UNREADABLE)?;
-        return copy(args, config, || source.compact(&args.out).context(FAILED));
+        return copy(args, config, FAILED, || source.compact(&args.out));
     }
     let (store, mut writer) = open_to_write(config, STOP_IT_FIRST)?;
     // The copy is whole without this, and is the way off a full disk.
@@ -38,18 +38,20 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     {
         return Err(error.into());
     }
-    copy(args, config, || store.compact(&args.out).context(FAILED))
+    copy(args, config, FAILED, || store.compact(&args.out))
 }
 
 /// `copy_events` returns the bytes that it wrote.
 fn copy(
     args: &OutArgs,
     config: &Config,
-    copy_events: impl FnOnce() -> anyhow::Result<u64>,
+    failed: &'static str,
+    copy_events: impl FnOnce() -> Result<u64, CopyError>,
 ) -> anyhow::Result<Exit> {
     let files = FilesCopy::begin(&config.db)?;
     let explain = |error| disk::explain_full(error, &args.out);
-    let bytes = copy_events().map_err(explain)?;
+    // The text of the error includes its source.
+    let bytes = copy_events().map_err(anyhow::Error::msg).context(failed).map_err(explain)?;
     let discard = |error| {
         let error = explain(error);
         // Without its members and bans, the copy must not pass for a store.

@@ -47,6 +47,18 @@ int fsync(int fd) {
 }
 "#;
 
+/// Only the store's own disk is full.
+const FULL_STORE_DISK: &str = r#"
+#include <errno.h>
+#include <string.h>
+#include <sys/statvfs.h>
+int statvfs(const char *path, struct statvfs *disk) {
+  *disk = (struct statvfs){ .f_frsize = 4096, .f_bavail = strstr(path, "store") ? 0 : 1 << 20 };
+  return 0;
+}
+int fdatasync(int fd) { errno = ENOSPC; return -1; }
+"#;
+
 /// A commit takes a little CPU time for as long as the file `slow` exists.
 const SLOW_COMMITS: &str = r#"
 #include <unistd.h>
@@ -69,7 +81,7 @@ fn command_with(dir: &TestDir, source: &str, line: &str) -> Command {
 #[track_caller]
 fn assert_fails_without_damage(dir: &TestDir, source: &str, line: &str, cause: &str) {
     let ran = CommandOutput::of(&mut command_with(dir, source, line));
-    assert!(ran.code == 1 && ran.stderr.contains(cause), "{ran:?}");
+    assert!(ran.code == 1 && ran.stderr.matches(cause).count() == 1, "{ran:?}");
     assert!(!ran.stderr.contains("damage") && !dir.path("store/crashed").exists(), "{ran:?}");
 }
 
@@ -128,4 +140,13 @@ fn long_conversion_extends_the_time_out_until_the_relay_is_ready() {
         });
         RelayProcess::start(command.env("NOTIFY_SOCKET", "notify"));
     });
+}
+
+#[test]
+fn store_on_a_full_disk_is_compacted_to_another() {
+    let dir = released(FORMAT_VERSION);
+    let ran =
+        CommandOutput::of(&mut command_with(&dir, FULL_STORE_DISK, "compact copy --db store"));
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(dir.export("copy"), dir.export("store"));
 }

@@ -225,9 +225,8 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
 }
 
 /// LMDB would create `lock.mdb` without blocks, and map it. On a full disk the first access would then
-/// kill the process, as a damaged page does.
+/// kill the process, as a damaged page does. One page holds its header and the first 62 readers.
 fn allocate_reader_table(dir: &Path) -> Result<(), OpenError> {
-    const SLOT_BYTES: usize = 64;
     let path = dir.join("lock.mdb");
     // Closing a file that LMDB has open would release its locks.
     if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
@@ -235,7 +234,7 @@ fn allocate_reader_table(dir: &Path) -> Result<(), OpenError> {
     }
     // Appending overwrites nothing of a process that opens the store at the same moment.
     let file = private_file().append(true).create(true).open(&path);
-    match file.and_then(|mut file| file.write_all(&vec![0; READERS_MAX as usize * SLOT_BYTES])) {
+    match file.and_then(|mut file| file.write_all(&[0; PAGE_BYTES])) {
         Err(source) if source.kind() == ErrorKind::StorageFull => {
             Err(OpenError::Io { path, source })
         }
