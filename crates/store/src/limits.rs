@@ -183,7 +183,7 @@ pub(crate) const RESERVE_BYTES_MIN: usize = 2 << 20;
 /// The most that is kept free: 65,536 pages.
 pub(crate) const RESERVE_BYTES_MAX: usize = 256 << 20;
 
-/// The size of a page in LMDB's file where memory has pages of this size.
+/// The smallest page of LMDB, for which blocks and the sizes of events are made. A file may have larger ones.
 pub(crate) const PAGE_BYTES: usize = 4_096;
 
 /// Bytes that a walk over the log reads at once, as much as Linux would.
@@ -353,7 +353,7 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(900);
 pub(crate) const STALE_READERS_COMMITS: u64 = 1_024;
 
 /// Bytes by which the data file may be shorter than its last page: pages that a transaction took
-/// and did not need are never written.
+/// and did not need are never written. It grows with the size of pages.
 pub(crate) const UNWRITTEN_BYTES_MAX: u64 = 1 << 20;
 
 /// Bytes of records from which a conversion makes one run: about 100,000 usual events, whose keys take 40 MB.
