@@ -8,7 +8,6 @@ pub(crate) mod recovery;
 pub(crate) mod run;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -125,21 +124,15 @@ impl Head {
     }
 }
 
-/// Holds the current head, and what its readers tell the writers.
+/// Holds the current head.
 pub(crate) struct HeadCell {
     current: ArcSwap<Head>,
     writers: Mutex<()>,
-    /// Entries of removed events that reads have passed over, beyond one for each live entry.
-    pub(crate) dead_entries_met: AtomicU64,
 }
 
 impl HeadCell {
     pub(crate) fn new(head: Head) -> Self {
-        Self {
-            current: ArcSwap::from_pointee(head),
-            writers: Mutex::new(()),
-            dead_entries_met: 0.into(),
-        }
+        Self { current: ArcSwap::from_pointee(head), writers: Mutex::new(()) }
     }
 
     pub(crate) fn load(&self) -> Arc<Head> {

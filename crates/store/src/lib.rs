@@ -17,7 +17,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `limits`, `options` | numbers with their arithmetic, choices of the caller |
-//! | `work` | counts the steps of the writers |
+//! | `work` | counts the steps of writers and readers |
 //! | `system` | file operations that differ between operating systems |
 //! | `error` | errors, and what they mean to an operator |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
@@ -53,6 +53,7 @@ mod writer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -118,6 +119,8 @@ struct Inner {
     /// Set from a failed commit until writes work again.
     failure: ArcSwapOption<Failure>,
     skipped: Skipped,
+    /// Entries of removed events that reads have passed over, beyond one for each live entry.
+    dead_entries_met: AtomicU64,
     /// Another process may write to the store; this one does not.
     is_read_only: bool,
 }
@@ -202,6 +205,7 @@ impl Store {
             free_space: Mutex::default(),
             failure: ArcSwapOption::empty(),
             skipped: Skipped::default(),
+            dead_entries_met: AtomicU64::new(0),
             is_read_only,
         };
         Ok((Self(Arc::new(inner)), meta))

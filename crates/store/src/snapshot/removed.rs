@@ -20,7 +20,7 @@ impl Snapshot<'_> {
             committed: Removed::new(&self.inner.tables, &self.txn),
             others: uncommitted.map(|event| event.seq).collect(),
             excess: 0,
-            dead_entries_met: &self.inner.head.dead_entries_met,
+            dead_entries_met: &self.inner.dead_entries_met,
         }
     }
 

@@ -157,7 +157,7 @@ impl Sweeper {
     ) -> Result<(), ReadError> {
         let timeline_blocks = inner.tables.timeline_runs.len(txn)?;
         let index_blocks = inner.tables.index_runs.len(txn)?;
-        let met = inner.head.dead_entries_met.load(Ordering::Relaxed);
+        let met = inner.dead_entries_met.load(Ordering::Relaxed);
         if now >= self.last_full + wait(FULL_SWEEP_WAIT_PER_BLOCK, timeline_blocks + index_blocks) {
             self.is_full = true;
             self.last_full = now;
