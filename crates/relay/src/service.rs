@@ -141,7 +141,8 @@ impl<'a> Service<'a> {
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let crash_marker = CrashMarker::watch(&resolved.config.db);
         let has_store = resolved.config.db.join(zeolite_store::DATA_FILE).exists();
-        let long_start = (has_store && predecessor.is_none()).then(systemd::LongStart::begin);
+        let long_start =
+            (has_store && predecessor.is_none()).then(|| systemd::LongStart::begin(&runtime));
         // In an upgrade the store is in use, and clients would wait.
         if predecessor.is_none() {
             crash_marker.check_store()?;

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
+
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 
 const VARIABLE: &str = "NOTIFY_SOCKET";
 
@@ -19,36 +20,28 @@ const PROGRESS_CPU_TIME_MIN: Duration = Duration::from_millis(1);
 /// Extends the time-out of the start while this lives and the process works. That covers whatever takes
 /// long on a large store: a check, a conversion, or making sums and sizes again. A start that is blocked
 /// still runs into the time-out.
-pub(crate) struct LongStart {
-    stop: mpsc::Sender<()>,
-    thread: Option<JoinHandle<()>>,
-}
+pub(crate) struct LongStart(JoinHandle<()>);
 
 impl LongStart {
     /// `None` without systemd.
-    pub(crate) fn begin() -> Option<Self> {
+    pub(crate) fn begin(runtime: &Runtime) -> Option<Self> {
         std::env::var_os(VARIABLE)?;
         notify(STILL_STARTING);
-        let (stop, stopped) = mpsc::channel();
-        let thread = thread::Builder::new().name("long-start".into()).spawn(move || {
-            let mut before = cpu_time();
-            while stopped.recv_timeout(PROGRESS_PERIOD) == Err(RecvTimeoutError::Timeout) {
+        Some(Self(runtime.spawn(async {
+            loop {
+                let before = cpu_time();
+                tokio::time::sleep(PROGRESS_PERIOD).await;
                 if cpu_time() >= before + PROGRESS_CPU_TIME_MIN {
                     notify(STILL_STARTING);
                 }
-                before = cpu_time();
             }
-        });
-        let thread =
-            thread.inspect_err(|error| tracing::warn!(%error, "cannot extend the time-out"));
-        Some(Self { stop, thread: thread.ok() })
+        })))
     }
 }
 
 impl Drop for LongStart {
     fn drop(&mut self) {
-        let _may_have_ended = self.stop.send(());
-        let _has_no_result = self.thread.take().map(JoinHandle::join);
+        self.0.abort();
     }
 }
 
