@@ -49,6 +49,12 @@ pub(super) fn observe(programs: Programs, interface: &mut Interface) {
     eventually("the series of retention exist", || {
         relay.find_metric("zeolite_retention_removed_total{rule=\"archive\"}").is_some()
     });
+    eventually("a collector that judges its people has reported its findings", || {
+        let metrics = relay.get("/metrics", "");
+        let has_finding = |cause| metrics.contains(&format!("cause=\"{cause}\""));
+        !metrics.contains("\nzeolite_mirror_people_unread{")
+            || ["person_unread", "private_kinds"].into_iter().all(has_finding)
+    });
     add_metrics("zeolite-relay", &relay, interface);
     drop(client);
     add_exit_at("TERM", "zeolite-relay", &mut relay, interface);
