@@ -257,3 +257,22 @@ fn metrics_address_and_page_continue_through_reload_and_upgrade() {
         assert_eq!(metrics.lines().find_map(|line| line.strip_prefix(series)), connected);
     }
 }
+
+/// The note takes too little of the first quota to be saved before the upgrade.
+#[test]
+fn daily_quota_counts_what_was_stored_before_an_upgrade_and_a_reload() {
+    let dir = test_dir();
+    dir.write("a.toml", "clients.stored_bytes_per_day = '100 MB'");
+    let relay = dir.serve("db --config a.toml");
+    let mut client = relay.client();
+    let note = |author| Factory::new(1).draft(author).at(TIME).padded_to(100_000).build();
+    client.publish(&note(0));
+    dir.ok("upgrade --db db");
+    client.publish(&note(1));
+    dir.write("a.toml", "clients.stored_bytes_per_day = '250 kB'");
+    dir.ok("reload --db db");
+    let (is_stored, text) = client.try_publish(&note(2)).unwrap();
+    assert!(!is_stored && text.starts_with("rate-limited:"), "{text}");
+    dir.ok("backup --db db copy");
+    assert!(!dir.path("copy/addresses.json").exists());
+}
