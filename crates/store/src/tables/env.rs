@@ -34,10 +34,15 @@ pub(crate) struct WriterLock {
 impl WriterLock {
     pub(crate) fn take(dir: &Path) -> Result<Self, OpenError> {
         let mut lock = Self::take_unnamed(dir)?;
-        let io = |source| OpenError::Io { path: dir.join(LOCK_FILE), source };
-        lock.file.set_len(0).and_then(|()| lock.file.rewind()).map_err(io)?;
-        writeln!(lock.file, "{}", std::process::id()).map_err(io)?;
+        // The id only serves an error message. A store on a full disk must open, so that it can shrink.
+        let _may_lack_room = lock.write_process_id();
         Ok(lock)
+    }
+
+    fn write_process_id(&mut self) -> std::io::Result<()> {
+        self.file.set_len(0)?;
+        self.file.rewind()?;
+        writeln!(self.file, "{}", std::process::id())
     }
 
     /// Keeps writers out, and leaves the text of the file as it is.
