@@ -1,5 +1,7 @@
 //! Warns of settings that are valid, and do not do what their author expects.
 
+use std::sync::LazyLock;
+
 use std::path::Path;
 
 use zeolite_settings::{Setting, Table, Value, text};
@@ -81,7 +83,7 @@ fn needed_by(key: &str) -> Option<String> {
 
 /// Files that `config` printed have every default, so those deserve no warning.
 fn is_default(key: &str, value: &Value) -> bool {
-    with_only(key, value) == Config::default()
+    with_only(key, value) == defaults_for(key)
 }
 
 /// Whether a switch is true, or another setting is set.
@@ -96,10 +98,21 @@ fn is_on(resolved: &Resolved, key: &str) -> bool {
 
 /// The defaults with one change. Comparing these ignores how a value is spelled.
 fn with_only(key: &str, value: &Value) -> Config {
-    let mut config = Config::default();
+    let mut config = defaults_for(key);
     if let Some(Setting { mut set, .. }) = config.settings("").into_iter().find(|it| it.key == key)
     {
         let _was_valid_at_the_load = set(value);
     }
     config
+}
+
+/// The default of `search.kinds` has 55,000 kinds. Making and comparing them for each other setting
+/// would take most of the time of a short command.
+fn defaults_for(key: &str) -> Config {
+    static WITHOUT_KINDS: LazyLock<Config> = LazyLock::new(|| {
+        let mut config = Config::default();
+        config.search.kinds.clear();
+        config
+    });
+    if key == "search.kinds" { Config::default() } else { WITHOUT_KINDS.clone() }
 }
