@@ -11,6 +11,7 @@ mod worker;
 pub use connection::Connection;
 pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy, note_removal};
+pub(crate) use store::READ_SLICE;
 pub use store::{LocalSet, LocalStore, stored_set};
 pub use worker::{LoginSigner, Target};
 

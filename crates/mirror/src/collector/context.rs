@@ -7,10 +7,11 @@ mod references;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use zeolite_proto::{Address, Event, EventId, EventRef, Filter, PubKey, Seq, Timestamp};
-use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+use zeolite_store::{ReadError, Scan, ScanState, SliceBudget, Store};
 
 use self::references::{REFERRING_KINDS, references};
 use super::lists::{PROFILE, PersonLists, RELAYS};
+use crate::net::READ_SLICE;
 
 /// Targets that are looked for at one time: 200 bytes each with their clues, 40 MB.
 const TARGETS_MAX: usize = 200_000;
@@ -96,10 +97,11 @@ impl ContextReader {
         self.people = everybody.iter().copied().collect();
         if !new.is_empty() {
             let mut scan = Scan::of_everything(&store, &source_filters(&new));
-            scan.slice(now, SliceBudget::UNLIMITED, &mut |_, event| {
+            let mut take = |_, event: EventRef<'_>| {
                 self.take(event);
                 true
-            })?;
+            };
+            while scan.slice(now, READ_SLICE, &mut take)? == ScanState::More {}
         }
         if !known.is_empty() {
             let filters = source_filters(&known);

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -19,6 +20,10 @@ use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, 
 /// of time.
 const SET_ITEMS_MAX: usize = 1_000_000;
 const SET_ITEM_BYTES: usize = 41;
+
+/// One slice of a long read of the store, which reuses no freed page until the slice ends.
+pub(crate) const READ_SLICE: SliceBudget =
+    SliceBudget { time_max: Duration::from_millis(20), ..SliceBudget::UNLIMITED };
 
 /// A store that events go into and come from.
 pub trait LocalStore: Send + Sync + 'static {
@@ -75,7 +80,7 @@ pub fn stored_set(
             step.over(&view)
         })),
         ReconcileSet::Build(mut build) => loop {
-            match build.slice(now(), SliceBudget::UNLIMITED).map_err(failed)? {
+            match build.slice(now(), READ_SLICE).map_err(failed)? {
                 BuildState::More => {}
                 BuildState::Done(set) => return Ok(Box::new(move |step| step.over(&set))),
                 BuildState::TooMany => {

@@ -19,6 +19,7 @@ use zeolite_store::{
 
 use super::commit::CommitterIn;
 use super::daily_quota::{DailyQuota, Debit};
+use super::file_growth::FileGrowth;
 use super::origin::{Answer, Origin};
 use super::replicate::Replication;
 use super::screen::Screen;
@@ -90,6 +91,8 @@ pub(crate) struct AdmitterThread {
     pub(crate) replication: Option<Replication>,
     pub(crate) start: Instant,
     pub(crate) removals: Removals,
+    /// Since the last tick of the timer.
+    pub(crate) file_growth: FileGrowth,
     /// The count of deletions at the last failed commit: what was known before it may be lost.
     pub(crate) lost_at: u64,
 }
@@ -166,6 +169,7 @@ impl AdmitterThread {
                 if let Some(kept) = &self.kept_ephemerals {
                     kept.trim(Instant::now());
                 }
+                self.file_growth.restart();
                 self.removals.backlog.expire_through(now);
                 self.expire();
             }
@@ -340,6 +344,10 @@ impl AdmitterThread {
             }
             Ok(None) => {}
             Err(error) => tracing::error!(%error, "events were not removed"),
+        }
+        if self.file_growth.is_wasteful() {
+            // Expired events are hidden, so they can wait for the next tick.
+            self.removals.backlog.expire_through(Timestamp(0));
         }
         self.expire();
     }

@@ -43,8 +43,8 @@ use crate::config::Config;
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::PluginThread;
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, Queue, Quota, Removals, Replication,
-    Screen, Verifiers,
+    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Quota, Removals,
+    Replication, Screen, Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
@@ -327,6 +327,7 @@ impl Stages<'_> {
             }),
             start: Instant::now(),
             removals: Removals::default(),
+            file_growth: FileGrowth::new(app.store.clone()),
             lost_at: 0,
         };
         let (to_admitter, inbox) = bounded(ADMITTER_INBOX_SLICES);

@@ -17,6 +17,7 @@ mod duplicates;
 mod embedding;
 mod ephemeral;
 mod exemptions;
+mod expiry;
 mod frames;
 mod full;
 mod group_chats;

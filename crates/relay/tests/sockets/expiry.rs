@@ -1,0 +1,41 @@
+//! Many events that expire at once.
+
+use std::time::Instant;
+
+use zeolite_proto::{EventParser, Timestamp, Verified};
+use zeolite_store::{Options, Writer};
+use zeolite_testkit::{Factory, await_progress};
+
+use crate::support::{TIME, relay_in};
+
+/// Twice what the relay allows between two ticks of its timer.
+const GROWTH_BYTES_PER_S_MAX: usize = 8 << 20;
+
+#[test]
+fn expiry_beside_a_long_reader_makes_the_file_grow_only_slowly() {
+    let dir = tempfile::tempdir().unwrap();
+    {
+        let (_, admitter, committer) =
+            zeolite_store::open(&dir.path().join("store"), Options::default()).unwrap();
+        let mut factory = Factory::unsigned(1);
+        let expiration = (TIME + 1).to_string();
+        let events = (0..20_000).map(|age_s| {
+            let json = factory.draft(0).at(TIME - age_s).tag(&["expiration", &expiration]).json();
+            Verified::trusted(EventParser::new().parse(&json).unwrap())
+        });
+        Writer::new(admitter, committer).insert(events.collect(), Timestamp(TIME)).unwrap();
+    }
+    let start = Instant::now();
+    let relay = relay_in(dir.path(), |config| config.search.enabled = false);
+    let store = relay.core().store();
+    let reader = store.snapshot().unwrap();
+    let file_bytes = store.file_bytes();
+    let stored_bytes = || store.stored_bytes().unwrap();
+    let goal = stored_bytes() / 4 * 3;
+    await_progress("a quarter has expired", || stored_bytes().saturating_sub(goal));
+    let grown = store.file_bytes() - file_bytes;
+    let ticks = start.elapsed().as_secs() as usize + 1;
+    assert!(grown <= ticks * GROWTH_BYTES_PER_S_MAX, "{grown} bytes in {ticks} ticks");
+    drop(reader);
+    await_progress("all have expired", stored_bytes);
+}
