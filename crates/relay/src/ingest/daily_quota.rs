@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use parking_lot::Mutex;
 use zeolite_policy::Policy;
-use zeolite_proto::{EventRef, Outcome, Prefix, PubKey, Reason};
+use zeolite_proto::{EventRef, Kind, Outcome, Prefix, PubKey, Reason};
 use zeolite_store::event_bytes;
 
 use self::usage::Usage;
@@ -23,6 +23,10 @@ const FILE: &str = "addresses.json";
 
 /// The part of `store.events_bytes_max` that an address gets by default: a hundredth.
 const DEFAULT_FRACTION: u64 = 100;
+
+/// Deletions and requests to vanish pass a used quota. They are kept for good, so without any bound one
+/// address could fill the disk with them.
+const REQUEST_QUOTAS: u64 = 2;
 
 /// The file is written when an address has used another sixteenth of its quota. A kill forgets less.
 const SAVED_FRACTION: u64 = 16;
@@ -78,7 +82,8 @@ impl DailyQuota {
         policy: &Policy,
     ) -> Result<Option<Debit>, Reason> {
         let Source::Client { conn, .. } = &origin.source else { return Ok(None) };
-        if policy.rules.retention.keeps_for_good(event)
+        let is_request = matches!(event.kind(), Kind::DELETION | Kind::VANISH);
+        if (policy.rules.retention.keeps_for_good(event) && !is_request)
             || self.admins.contains(&event.pubkey())
             || policy.is_member(&event.pubkey())
         {
@@ -86,8 +91,9 @@ impl DailyQuota {
         }
         let address = conn.client.address;
         let bytes = event_bytes(event);
+        let allowed = if is_request { REQUEST_QUOTAS * self.bytes_max } else { self.bytes_max };
         let mut state = self.state.lock();
-        let Some(used) = state.usage.add(address, bytes, self.bytes_max) else {
+        let Some(used) = state.usage.add(address, bytes, allowed) else {
             if !std::mem::replace(&mut state.has_warned, true) {
                 tracing::warn!(
                     %address,
