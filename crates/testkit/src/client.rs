@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, HandshakeError, Message, WebSocket};
 
-use crate::{Factory, PATIENCE, eventually};
+use crate::{Factory, PATIENCE, await_progress};
 
 /// Events that [`WsClient::publish_all`] sends before it reads answers.
 const PUBLISHED_AT_ONCE: usize = 100;
@@ -259,7 +259,8 @@ impl RelayEndpoint {
 
     #[track_caller]
     pub fn await_metric(&self, series: &str, value: u64) {
-        eventually(&format!("{series} is {value}"), || self.find_metric(series) == Some(value));
+        let distance = || self.find_metric(series).map_or(u64::MAX, |found| found.abs_diff(value));
+        await_progress(&format!("{series} is {value}"), distance);
     }
 }
 

@@ -41,6 +41,11 @@ impl Factory {
         self.key(author).1.clone()
     }
 
+    /// The secret key of this author, as hex.
+    pub fn secret_key(&mut self, author: usize) -> String {
+        faster_hex::hex_string(&self.key(author).0.to_bytes())
+    }
+
     fn key(&mut self, author: usize) -> &(SigningKey, String) {
         while self.keys.len() <= author {
             let label = format!("zeolite test key {} {}", self.seed, self.keys.len());

@@ -1,5 +1,5 @@
-//! Tools for tests that share no code with the product: an event factory, oracles, seeded runs, and
-//! relays as processes with a client for them.
+//! Tools for tests that share no code with the product: an event factory, oracles, seeded runs,
+//! relays as processes with a client for them, and the simulation of a relay's life.
 //!
 //! Nothing here depends on another crate of this workspace, so that a test which compares the
 //! product with an oracle compares two readings of the specification. Everything works on
@@ -10,7 +10,10 @@
 use std::time::{Duration, Instant, SystemTime};
 
 mod client;
+pub mod empty_file;
 mod factory;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod life;
 mod oracle;
 mod process;
 mod reference;
@@ -20,10 +23,12 @@ mod universe;
 
 pub use client::{RelayEndpoint, WsClient, exchange};
 pub use factory::{BASE, Draft, Factory, Ids, canonical_id, id_of, ids_of, notes};
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub use life::Lives;
 pub use oracle::{OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_may_read};
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use reference::check_tables;
-pub use seeds::{Scheduler, run_fixed_seeds, run_seeds};
+pub use seeds::{Scheduler, new_seed, run_fixed_seeds, run_seeds};
 pub use skip::{skip, skip_for_processor};
 pub use universe::Universe;
 
@@ -33,11 +38,15 @@ pub use rand_chacha::ChaCha8Rng as TestRng;
 /// Nothing that is waited for takes so long, on any machine that runs tests.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The least time between two checks of what is waited for.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
 /// Seconds since 1970.
 pub fn now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_secs()
 }
 
+/// Waits for one step. For an amount of work there is [`await_progress`].
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
@@ -49,6 +58,22 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(start.elapsed() < PATIENCE, "it never came to be: {what}");
         // A check that starts a process would otherwise take a core from what it waits for.
         let pause = 3 * asked.elapsed();
-        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(150)));
+        std::thread::sleep(pause.clamp(PAUSE_MIN, Duration::from_millis(150)));
+    }
+}
+
+/// Waits until no work is `left`. That may take any time, as long as the work keeps getting less.
+#[track_caller]
+pub fn await_progress(what: &str, mut left: impl FnMut() -> u64) {
+    let mut least = left();
+    while least > 0 {
+        let before = least;
+        eventually(what, || {
+            least = least.min(left());
+            least < before
+        });
+        if least > 0 {
+            std::thread::sleep(PAUSE_MIN);
+        }
     }
 }

@@ -177,7 +177,7 @@ impl OracleStore {
     }
 
     /// Applies the event's effects on others, whether it is kept or not.
-    fn note_effects(&mut self, event: &Value) {
+    pub(crate) fn note_effects(&mut self, event: &Value) {
         let author = text(event, "pubkey");
         match kind(event) {
             5 => self.note_deletion(event, &author),
@@ -212,7 +212,7 @@ impl OracleStore {
         }
     }
 
-    fn judge(&self, event: &Value, now: u64) -> OracleOutcome {
+    pub(crate) fn judge(&self, event: &Value, now: u64) -> OracleOutcome {
         if self.is_vanished(event) {
             OracleOutcome::Vanished
         } else if self.is_deleted(event) {
@@ -318,7 +318,7 @@ fn version(event: &Value) -> (u64, String) {
     (time(event), text(event, "id"))
 }
 
-fn address(event: &Value) -> Option<Address> {
+pub(crate) fn address(event: &Value) -> Option<Address> {
     let d = match kind(event) {
         0 | 3 | 10_000..20_000 => String::new(),
         30_000..40_000 => {
@@ -346,7 +346,7 @@ fn parse_address(value: &str) -> Option<Address> {
 
 /// The first `expiration` tag counts; one that is not a plain number is ignored, and so is that of a
 /// deletion and of a request to vanish.
-fn expiration(event: &Value) -> Option<u64> {
+pub(crate) fn expiration(event: &Value) -> Option<u64> {
     if matches!(kind(event), 5 | 62) {
         return None;
     }
@@ -365,7 +365,7 @@ fn has_expiration(event: &Value) -> bool {
     expiration(event).is_some()
 }
 
-fn values<'e>(event: &'e Value, name: &'e str) -> impl Iterator<Item = &'e str> {
+pub(crate) fn values<'e>(event: &'e Value, name: &'e str) -> impl Iterator<Item = &'e str> {
     let tags = event["tags"].as_array().expect("an event has tags");
     tags.iter().filter(move |tag| tag[0] == name).filter_map(|tag| tag[1].as_str())
 }
@@ -374,11 +374,11 @@ fn is_hex64(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn kind(event: &Value) -> u64 {
+pub(crate) fn kind(event: &Value) -> u64 {
     event["kind"].as_u64().expect("an event has a kind")
 }
 
-fn time(event: &Value) -> u64 {
+pub(crate) fn time(event: &Value) -> u64 {
     event["created_at"].as_u64().expect("an event has a time")
 }
 

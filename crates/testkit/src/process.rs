@@ -172,6 +172,14 @@ impl RelayProcess {
     /// should ask for a free port: `--listen 127.0.0.1:0`.
     #[track_caller]
     pub fn start(command: &mut Command) -> Self {
+        match Self::try_start(command) {
+            Ok(process) => process,
+            Err(log) => panic!("it never listened: {log}"),
+        }
+    }
+
+    /// As [`Self::start`]. The error is the log of a program that did not come to listen.
+    pub fn try_start(command: &mut Command) -> Result<Self, String> {
         command.stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program runs");
         let lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
@@ -190,9 +198,10 @@ impl RelayProcess {
         });
         let Ok(address) = address.recv_timeout(PATIENCE) else {
             _ = child.kill();
-            panic!("it never listened: {}", log.lock().expect("no thread failed"));
+            _ = child.wait();
+            return Err(log.lock().expect("no thread failed").clone());
         };
-        Self { child, endpoint: RelayEndpoint::new(address), log }
+        Ok(Self { child, endpoint: RelayEndpoint::new(address), log })
     }
 
     pub fn pid(&self) -> u32 {

@@ -32,7 +32,7 @@ fn run(name: &str, runs: u64, new_runs: u64, mut check: impl FnMut(&mut TestRng)
 }
 
 /// 32 random bits: enough never to meet a seed twice, and short enough to type.
-fn new_seed(nth: u64) -> u64 {
+pub fn new_seed(nth: u64) -> u64 {
     RandomState::new().hash_one(nth) >> 32
 }
 

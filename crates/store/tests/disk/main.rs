@@ -1,8 +1,6 @@
 //! Disks that lose power, fail and fill up.
 #![cfg(target_os = "linux")]
 
-#[path = "../support/empty_file.rs"]
-mod empty_file;
 mod failing;
 mod full;
 mod page_sizes;

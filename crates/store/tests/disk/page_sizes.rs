@@ -5,8 +5,8 @@ use tempfile::TempDir;
 use zeolite_proto::{Outcome, Timestamp};
 use zeolite_store::{DATA_FILE, Options, RepairSource, Store, check_pages};
 use zeolite_testkit::Factory;
+use zeolite_testkit::empty_file::{self, PAGE_SIZES};
 
-use crate::empty_file::{self, PAGE_SIZES};
 use crate::simulated::Disk;
 use crate::test_store::{TestStore, all_of};
 

@@ -7,9 +7,9 @@ use rand::seq::IndexedRandom;
 use serde_json::json;
 use tempfile::TempDir;
 use zeolite_store::{DATA_FILE, FORMAT_VERSION, Options, Store, format_of, open};
+use zeolite_testkit::empty_file::PAGE_SIZES;
 use zeolite_testkit::{Factory, run_seeds};
 
-use crate::empty_file::PAGE_SIZES;
 use crate::page_sizes::store_with_pages;
 use crate::power_cut::{released_file, store_with};
 use crate::simulated::{Disk, Fault, Step};

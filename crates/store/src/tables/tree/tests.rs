@@ -3,15 +3,12 @@ use std::time::Instant;
 use heed::PutFlags;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use zeolite_testkit::skip;
+use zeolite_testkit::{empty_file, skip};
 
 use super::*;
 use crate::options::{Durability, Options};
 use crate::tables::env::open_writable;
 use crate::tables::seq_key;
-
-#[path = "../../../tests/support/empty_file.rs"]
-mod empty_file;
 
 fn open(page_bytes: usize) -> (tempfile::TempDir, Env, Tables, Map) {
     let dir = tempfile::tempdir().unwrap();

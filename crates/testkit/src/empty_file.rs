@@ -3,10 +3,10 @@
 use std::path::Path;
 
 /// LMDB takes 32 KiB on systems with larger pages.
-pub(crate) const PAGE_SIZES: [usize; 4] = [4 << 10, 8 << 10, 16 << 10, 32 << 10];
+pub const PAGE_SIZES: [usize; 4] = [4 << 10, 8 << 10, 16 << 10, 32 << 10];
 
 /// Writes a `data.mdb` of two meta pages, from which LMDB takes the page size.
-pub(crate) fn create(dir: &Path, page_bytes: usize) {
+pub fn create(dir: &Path, page_bytes: usize) {
     const META_PAGE: u16 = 8;
     const MAGIC: u32 = 0xbeef_c0de;
     const VERSION: u32 = 1;

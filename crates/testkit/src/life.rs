@@ -1,0 +1,198 @@
+//! The simulation of a relay's life: the real program, with all its features at once, for months.
+//!
+//! ```text
+//! seed --> setup --> round --> round --> .. --> compare the work with that of a new store
+//!                    |
+//!                    perhaps a fault, a few steps, the fault ends, settle, read
+//! ```
+//!
+//! `steps` drive the relays by their sockets and commands, and tell each one's `model` what they did.
+//! `checks` compare the two. `docs/internals/life.md` lists both.
+
+mod authors;
+mod checks;
+mod events;
+mod machine;
+mod model;
+mod relay;
+mod setup;
+mod steps;
+
+use std::collections::HashSet;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use rand::{RngExt, SeedableRng};
+use rustix::process::Signal;
+
+use self::authors::Authors;
+use self::events::Number;
+use self::machine::{Machine, Programs};
+use self::model::Model;
+use self::relay::{Relay, Role};
+use self::setup::{Limits, Setup};
+use crate::TestRng;
+
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+const PRIVATE_KINDS: [u64; 2] = [4, 1059];
+
+/// The lines of each relay's log that a failure prints.
+const LOG_LINES_PRINTED: usize = 12;
+
+/// A life waits about as long as it works.
+const LIVES_PER_CORE: usize = 3;
+const LIVES_PER_REPORT: usize = 100;
+
+/// Runs lives of one build of `zeolite-relay`.
+pub struct Lives(Programs);
+
+impl Lives {
+    /// `program` is an absolute path.
+    pub fn of(program: &'static str) -> Self {
+        Self(Programs::build(program))
+    }
+
+    /// Runs a life for each seed, and returns the seeds that fail. A failure prints its steps and the
+    /// ends of the logs.
+    #[allow(clippy::print_stderr, reason = "the progress of a long run")]
+    pub fn run(&self, seeds: &[u64]) -> Vec<u64> {
+        let next = AtomicUsize::new(0);
+        let run_some = || {
+            let mut failed = Vec::new();
+            loop {
+                let nth = next.fetch_add(1, Ordering::Relaxed);
+                let Some(&seed) = seeds.get(nth) else { return failed };
+                if !self.passes(seed) {
+                    eprintln!("life {} of {} has failed", nth + 1, seeds.len());
+                    failed.push(seed);
+                } else if (nth + 1).is_multiple_of(LIVES_PER_REPORT) {
+                    eprintln!("life {} of {}", nth + 1, seeds.len());
+                }
+            }
+        };
+        let at_once = LIVES_PER_CORE * thread::available_parallelism().map_or(1, usize::from);
+        thread::scope(|scope| {
+            let runners: Vec<_> = (0..at_once).map(|_| scope.spawn(run_some)).collect();
+            runners.into_iter().flat_map(|runner| runner.join().expect("only lives fail")).collect()
+        })
+    }
+
+    fn passes(&self, seed: u64) -> bool {
+        // The message of a panic has the name of its thread.
+        let named = thread::Builder::new().name(format!("seed {seed}"));
+        thread::scope(|scope| {
+            let life = named.spawn_scoped(scope, || Life::new(&self.0, seed).live());
+            life.expect("a thread starts").join().is_ok()
+        })
+    }
+}
+
+struct Life {
+    seed: u64,
+    rng: TestRng,
+    setup: Setup,
+    limits: Limits,
+    authors: Authors,
+    /// By [`Role`].
+    relays: [Relay; 4],
+    machine: Machine,
+    /// The model of the copy in the directory `backup`.
+    backup: Option<Model>,
+    /// All that the operator has imported.
+    imported: HashSet<Number>,
+    is_guest_allowed: bool,
+    /// Whether a fault is in force, so that events may be refused and commands may fail.
+    has_fault: bool,
+    /// The number of addresses that clients have had.
+    addresses: u32,
+    trace: Vec<String>,
+}
+
+impl Life {
+    fn new(programs: &Programs, seed: u64) -> Self {
+        let mut rng = TestRng::seed_from_u64(seed);
+        Self {
+            seed,
+            setup: Setup::draw(&mut rng),
+            limits: Limits::draw(&mut rng),
+            authors: Authors::new(rng.random()),
+            rng,
+            relays: std::array::from_fn(|_| Relay::new()),
+            machine: Machine::new(programs),
+            backup: None,
+            imported: HashSet::new(),
+            is_guest_allowed: false,
+            has_fault: false,
+            addresses: 0,
+            trace: Vec::new(),
+        }
+    }
+
+    fn live(&mut self) {
+        self.note(format!("{:?}\n{:?}", self.setup, self.limits));
+        self.begin();
+        for round in 1..=self.rng.random_range(4..10) {
+            // What the checks draw depends on timing. A generator for each round keeps the steps the same.
+            self.rng = TestRng::seed_from_u64(self.seed);
+            self.rng.set_stream(round);
+            self.note(format!("round {round}"));
+            self.take_steps();
+            self.settle();
+            self.check_readers();
+        }
+        self.check_work();
+        for role in self.setup.roles().into_iter().rev() {
+            self.stop(role, Signal::TERM);
+            self.insist(role, "check");
+        }
+        assert_eq!(self.run(Role::Main, "status").code, 3, "status of a stopped relay");
+    }
+
+    fn begin(&mut self) {
+        self.init();
+        for role in self.setup.roles() {
+            self.write_config(role);
+            self.start(role);
+            self.begin_round(role, Vec::new(), self.machine.now());
+            if role == Role::Upstream {
+                let url = self.relay(role).endpoint.url.clone();
+                let lists = self.authors.write_lists(&url, self.machine.now());
+                self.publish(role, &lists);
+            }
+        }
+        self.settle();
+    }
+
+    fn note(&mut self, step: impl Display) {
+        self.trace.push(format!("{} {step}", self.machine.now()));
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        pick(&mut self.rng, choices)
+    }
+}
+
+impl Drop for Life {
+    #[allow(clippy::print_stderr, reason = "the report of a failed test")]
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            return;
+        }
+        let mut report =
+            format!("the life of seed {} has failed:\n{}\n", self.seed, self.trace.join("\n"));
+        for role in self.setup.roles() {
+            let Some(process) = &self.relay(role).process else { continue };
+            let log = process.log();
+            for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_PRINTED)) {
+                report += &format!("{}: {line}\n", role.name());
+            }
+        }
+        eprintln!("{report}replay with: just replay-life {}", self.seed);
+    }
+}
+
+fn pick<T: Copy>(rng: &mut TestRng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())]
+}

@@ -1,0 +1,212 @@
+//! Lets the relays settle after a round, and compares each store with its model.
+
+mod readers;
+mod requests;
+mod work;
+
+use super::authors::{COLLECTED, FORBIDDEN, STRANGER};
+use super::events::{Event, Number};
+use super::model::Judge;
+use super::relay::Role;
+use super::setup::{AUDIT_S, Limits, Purpose};
+use super::{DAY, HOUR, Life};
+
+/// The seconds that a pass of retention may take beyond `store.retention_s`.
+const PASS_S_MAX: u64 = 10;
+
+/// The seconds that pass between two looks at the stores. They cover the longest pause of a mirror,
+/// audits, and the hour for which a relay distrusts its clock.
+const WAITS_S: [u64; 16] =
+    [2, 60, HOUR, 2, 60, 2, 2 * AUDIT_S, 2, 60, 2, 2 * AUDIT_S, 2, 60, 2, 10, 10];
+
+/// What a store's file may have beyond three times its events: LMDB's free pages, and small tables.
+const FILE_SLACK_PAGES: u64 = 2_048;
+
+/// A relay's events at one moment, in the order of their arrival.
+struct Contents {
+    role: Role,
+    events: Vec<Number>,
+}
+
+impl Life {
+    /// Ends the round when all is as it should be, and begins the next.
+    pub(super) fn settle(&mut self) {
+        let since = self.machine.now();
+        let mut waits_s = WAITS_S.into_iter().chain([DAY, 60].repeat(self.days_to_become_equal()));
+        self.machine.skip(self.limits.retention_s + 1);
+        loop {
+            let looked_at = self.machine.now();
+            let roles = self.setup.roles().into_iter();
+            let all: Vec<_> =
+                roles.map(|role| Contents { role, events: self.await_size_limit(role) }).collect();
+            let complaints = all
+                .iter()
+                .filter_map(|own| Some((own.role, self.find_complaint(own, &all, since)?)));
+            let Some((role, complaint)) = complaints.collect::<Vec<_>>().pop() else {
+                return self.end_round(all, looked_at);
+            };
+            self.note(format_args!("  waiting, {role:?}: {complaint:.130}"));
+            let wait_s =
+                waits_s.next().unwrap_or_else(|| panic!("{role:?} never settles: {complaint}"));
+            self.machine.skip(wait_s);
+        }
+    }
+
+    /// By `docs/internals/completeness.md`, for old events that a mirror has missed or refused.
+    fn days_to_become_equal(&self) -> usize {
+        if self.setup.mirror.is_some() && self.setup.reads_pages {
+            32
+        } else if self.is_guest_allowed {
+            2
+        } else {
+            0
+        }
+    }
+
+    /// The events of a store, once they fit into its limit.
+    fn await_size_limit(&mut self, role: Role) -> Vec<Number> {
+        let limits = self.limits_of(role);
+        let mut waits_s = Vec::new();
+        let mut stored_before = None;
+        loop {
+            let events = self.export(role, "");
+            let bytes = limits.counted_bytes(&self.authors.events, events.iter().copied());
+            if limits.bytes_max.is_none_or(|max| bytes <= max + max / 100) {
+                return events;
+            }
+            // The period begins again if a mirror has brought more.
+            if stored_before.is_none_or(|before| bytes > before) {
+                waits_s = vec![1; PASS_S_MAX as usize];
+                waits_s.push(limits.retention_s);
+            }
+            stored_before = stored_before.max(Some(bytes));
+            let wait_s = waits_s.pop().unwrap_or_else(|| panic!("{role:?} stays at {bytes} bytes"));
+            self.machine.skip(wait_s);
+        }
+    }
+
+    /// Fails at what can never be right, and returns what may still come right.
+    fn find_complaint(&mut self, own: &Contents, all: &[Contents], since: u64) -> Option<String> {
+        let role = own.role;
+        let has_archive = self.setup.has_archive && role != Role::Upstream;
+        let archived = if has_archive { self.export(role, "--archived") } else { Vec::new() };
+        let judge = self.judge(own);
+        if let Some(fault) = judge.find_loss().or_else(|| judge.find_intruder()) {
+            panic!("{role:?}: {fault}");
+        }
+        self.check_rules_were_applied(own);
+        let owed = all.iter().flat_map(|other| {
+            let is_owed =
+                |number: &Number| self.is_owed(&self.authors.events[*number], other.role, role);
+            other.events.iter().copied().filter(is_owed)
+        });
+        judge
+            .find_excess(since)
+            .or_else(|| self.find_excess_of_strangers(own))
+            .or_else(|| judge.find_gap(owed))
+            .or_else(|| judge.find_archive_excess(&archived, since))
+            .or_else(|| self.find_wrong_status(own))
+    }
+
+    /// The events of a node that have passed its rules. An import does not ask them.
+    fn judged_events(&self, own: &Contents) -> impl Iterator<Item = &Event> {
+        let is_judged =
+            |number: &&Number| own.role != Role::Upstream && !self.imported.contains(number);
+        own.events.iter().filter(is_judged).map(|&number| &self.authors.events[number])
+    }
+
+    fn check_rules_were_applied(&self, own: &Contents) {
+        for event in self.judged_events(own) {
+            let is_forbidden = self.setup.has_program && event.has_word(FORBIDDEN);
+            let is_strangers_note = event.author == Some(STRANGER) && event.kind == 1;
+            let is_wrong =
+                is_forbidden || (is_strangers_note && self.setup.restricts_all_sources());
+            assert!(!is_wrong, "{:?} has let in {event}", own.role);
+        }
+    }
+
+    /// A private relay's clients log in as a member, which makes their gift wraps a member's.
+    fn find_excess_of_strangers(&self, own: &Contents) -> Option<String> {
+        let has_quota = self.setup.has_members && self.setup.purpose == Purpose::Public;
+        let quota = self.limits.bytes_max.filter(|_| has_quota)? / 4;
+        let strangers = self.judged_events(own).filter(|event| event.author == Some(STRANGER));
+        let bytes: u64 = strangers.map(|event| event.bytes).sum();
+        (bytes > quota + quota / 100).then(|| format!("a non-member has stored {bytes} bytes"))
+    }
+
+    fn judge(&self, own: &Contents) -> Judge<'_> {
+        let has_members = self.setup.has_members && own.role != Role::Upstream;
+        let model = &self.relay(own.role).model;
+        Judge::new(model, &self.authors.events, &own.events, has_members, self.machine.now())
+    }
+
+    /// Whether a mirror, a collector or the cluster must bring an event from one relay to another.
+    fn is_owed(&self, event: &Event, from: Role, to: Role) -> bool {
+        match (from, to) {
+            (Role::Main, Role::Second) | (Role::Second, Role::Main) => true,
+            (Role::Main, Role::Upstream) => self.setup.pushes(),
+            (Role::Upstream, Role::Main) => {
+                let is_collected = self.setup.has_collector
+                    && !event.is_private()
+                    && event.author.is_some_and(|key| COLLECTED.contains(&key));
+                (self.setup.pulls() || is_collected) && self.must_admit(event)
+            }
+            _ => false,
+        }
+    }
+
+    fn find_wrong_status(&self, own: &Contents) -> Option<String> {
+        let relay = self.relay(own.role);
+        if !relay.is_healthy() {
+            return Some(format!(
+                "unhealthy: {:?}",
+                relay.endpoint.get("/health", "").lines().last()
+            ));
+        }
+        if own.role != Role::Main {
+            return None;
+        }
+        let output = self.run(own.role, "status --json");
+        let status = output.json();
+        let file_bytes = status["file_bytes"].as_u64().expect("status has the size");
+        let events_bytes = relay.model.peak_bytes(&self.authors.events);
+        assert!(
+            file_bytes <= 3 * events_bytes + FILE_SLACK_PAGES * self.setup.page_bytes as u64,
+            "the file has {file_bytes} bytes, and the events never had more than {events_bytes}"
+        );
+        let is_live = || relay.endpoint.metric("zeolite_mirror_live{mirror=\"mirror\"}") == 1;
+        let is_true = output.code == 0
+            && status["healthy"] == true
+            && status["events"] == own.events.len()
+            && (self.setup.mirror.is_none() || is_live());
+        (!is_true).then(|| format!("with {} events, status says {status}", own.events.len()))
+    }
+
+    fn end_round(&mut self, all: Vec<Contents>, looked_at: u64) {
+        for own in &all {
+            let kept_out = self.judge(own).kept_out();
+            self.relays[own.role as usize].model.end_round(kept_out, &self.authors.events);
+            self.begin_round(own.role, own.events.clone(), looked_at);
+        }
+        for Contents { role, events } in all {
+            let bytes =
+                self.limits_of(role).counted_bytes(&self.authors.events, events.iter().copied());
+            self.note(format_args!(
+                "  {role:?} has {} events, and counts {bytes} bytes",
+                events.len()
+            ));
+            for number in events {
+                self.note_outflow(role, number);
+            }
+        }
+    }
+
+    pub(super) fn begin_round(&mut self, role: Role, held: Vec<Number>, now: u64) {
+        let limits = self.limits_of(role);
+        self.model(role).begin_round(held, limits, now);
+    }
+
+    fn limits_of(&self, role: Role) -> Limits {
+        if role == Role::Upstream { Limits::default() } else { self.limits.clone() }
+    }
+}

@@ -1,0 +1,89 @@
+//! Each kind of reader gets what the oracle says, by each kind of request.
+
+use super::requests::{Reply, Request, Verb};
+use crate::WsClient;
+use crate::life::Life;
+use crate::life::authors::{GUEST, OWNER, PRIVILEGED, STRANGER};
+use crate::life::events::Number;
+use crate::life::relay::Role;
+use crate::life::setup::Purpose;
+
+/// The index commits a few events once a minute, and tries again 30 s after a failure.
+const INDEX_WAITS_S: [u64; 6] = [2, 30, 60, 60, 60, 60];
+
+/// The events that a search reads beyond its index, by `docs/reference/metrics.md`.
+const UNINDEXED_EVENTS_MAX: u64 = 5_000;
+
+impl Life {
+    pub(in crate::life) fn check_readers(&mut self) {
+        let role = self.pick(&self.nodes());
+        self.await_index(role, UNINDEXED_EVENTS_MAX);
+        for reader in [None, Some(self.pick(&[STRANGER, GUEST])), Some(OWNER), Some(PRIVILEGED)] {
+            let mut client = self.connect(role, reader);
+            for verb in self.verbs() {
+                let request = self.draw_request(verb);
+                self.check_reply(role, reader, &mut client, &request);
+            }
+        }
+    }
+
+    pub(super) fn await_index(&mut self, role: Role, lag_max: u64) {
+        let mut waits_s = INDEX_WAITS_S.into_iter();
+        while self.limits.has_search
+            && self.relay(role).endpoint.metric("zeolite_search_lag_events") > lag_max
+        {
+            self.machine.skip(waits_s.next().expect("the search index never catches up"));
+        }
+    }
+
+    fn check_reply(
+        &mut self,
+        role: Role,
+        reader: Option<usize>,
+        client: &mut WsClient,
+        request: &Request,
+    ) {
+        let Request { verb, filter } = request;
+        let is_member = reader.is_some_and(|key| key == PRIVILEGED || self.is_member(key));
+        if self.setup.purpose == Purpose::Private && !is_member {
+            let prefix = if reader.is_some() { "restricted:" } else { "auth-required:" };
+            let reply = self.ask(client, request, &[]);
+            let is_refused = matches!(&reply, Reply::Refusal(text) if text.starts_with(prefix));
+            return assert!(
+                is_refused,
+                "{verb:?} {filter} of the non-member {reader:?} gets {reply:?}"
+            );
+        }
+        let mut held = self.relay(role).model.held.clone();
+        loop {
+            let matches = self.matches(request, &held, reader);
+            let reply = self.ask(client, request, &matches);
+            if self.is_right(request, &reply, &matches) {
+                return;
+            }
+            // An event may have expired or come since the look at the store.
+            self.machine.await_idle();
+            let before = std::mem::replace(&mut held, self.export(role, ""));
+            assert!(
+                held != before,
+                "{role:?}: {verb:?} {filter} of {reader:?} gets\n{reply:?}, and not\n{matches:?}"
+            );
+        }
+    }
+
+    fn is_right(&self, request: &Request, reply: &Reply, matches: &[Number]) -> bool {
+        let limit = request.filter["limit"].as_u64().map_or(usize::MAX, |limit| limit as usize);
+        let newest = &matches[..matches.len().min(limit)];
+        match reply {
+            Reply::Count(count) => *count == matches.len(),
+            // A search has no order within one second.
+            Reply::Events(found) if request.verb == Verb::Search => {
+                let time = |&number: &Number| self.authors.events[number].created_at;
+                found.iter().map(time).eq(newest.iter().map(time))
+                    && matches.iter().filter(|number| found.contains(number)).count() == found.len()
+            }
+            Reply::Events(found) => found == newest,
+            Reply::Refusal(_) => false,
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Random requests, with the answer of a relay and that of the oracle.
+
+use std::cmp::Reverse;
+
+use negentropy::{Id, Negentropy, NegentropyStorageVector};
+use rand::RngExt;
+use serde_json::{Value, json};
+
+use crate::life::authors::{MEMBERS, PRIVILEGED, TOPICS, WORDS};
+use crate::life::events::Number;
+use crate::life::{DAY, HOUR, Life, PRIVATE_KINDS};
+use crate::{WsClient, oracle_matches, oracle_may_read};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Req,
+    Count,
+    Search,
+    Reconcile,
+}
+
+pub(super) struct Request {
+    pub(super) verb: Verb,
+    pub(super) filter: Value,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Reply {
+    Events(Vec<Number>),
+    Count(usize),
+    Refusal(String),
+}
+
+impl Life {
+    pub(super) fn verbs(&self) -> Vec<Verb> {
+        let mut verbs = vec![Verb::Req, Verb::Count, Verb::Reconcile];
+        verbs.extend(self.limits.has_search.then_some(Verb::Search));
+        verbs
+    }
+
+    pub(super) fn draw_request(&mut self, verb: Verb) -> Request {
+        let key = self.authors.factory.pubkey(self.rng.random_range(MEMBERS));
+        let written = self.authors.written.iter().rev().step_by(7).take(20);
+        let ids: Vec<_> = written.map(|&number| self.authors.events[number].id.clone()).collect();
+        let mut filter = match self.rng.random_range(0..9) {
+            0 | 1 => json!({}),
+            2 => json!({"kinds": [1, 7]}),
+            3 => json!({"kinds": [0, 30_023, 30_311]}),
+            4 => json!({"authors": [key]}),
+            5 => json!({"authors": [key], "kinds": [1, 30_311]}),
+            6 => json!({"#p": [key]}),
+            7 => json!({"#t": [self.pick(&TOPICS)]}),
+            _ => json!({"ids": ids}),
+        };
+        if let Some(bound) = self.pick(&[None, None, None, Some("since"), Some("until")]) {
+            filter[bound] = (self.machine.now() - self.pick(&[HOUR, 5 * DAY, 100 * DAY])).into();
+        }
+        if matches!(verb, Verb::Req | Verb::Search) {
+            filter["limit"] = self.pick(&[1, 20, 20, 400]).into();
+        }
+        if verb == Verb::Search {
+            filter["kinds"] = json!([1]);
+            filter["search"] = format!("{} sort:recent", self.pick(&WORDS)).into();
+        }
+        Request { verb, filter }
+    }
+
+    /// The matches that this reader may see, in the order of an answer.
+    pub(super) fn matches(
+        &mut self,
+        request: &Request,
+        held: &[Number],
+        reader: Option<usize>,
+    ) -> Vec<Number> {
+        // The set of a span of time has private events only for a privileged reader.
+        let mut conditions = request.filter.as_object().expect("a filter is an object").keys();
+        let is_span = request.verb == Verb::Reconcile
+            && conditions.all(|name| name == "since" || name == "until");
+        let logins =
+            Vec::from_iter(reader.filter(|_| !is_span).map(|key| self.authors.factory.pubkey(key)));
+        let word = request.filter["search"].as_str().and_then(|search| search.split(' ').next());
+        let events = &self.authors.events;
+        let mut matches = held.to_vec();
+        matches.retain(|&number| {
+            let event = &events[number];
+            oracle_matches(&event.json, &request.filter)
+                && word.is_none_or(|word| event.has_word(word))
+                && (reader == Some(PRIVILEGED)
+                    || oracle_may_read(&event.json, &PRIVATE_KINDS, &logins))
+        });
+        self.sort_as_answer(&mut matches);
+        matches
+    }
+
+    fn sort_as_answer(&self, numbers: &mut [Number]) {
+        let events = &self.authors.events;
+        numbers.sort_by_key(|&number| (Reverse(events[number].created_at), &events[number].id));
+    }
+
+    /// In a reconciliation the client has most of the `expected` events, so that fingerprints decide.
+    pub(super) fn ask(
+        &mut self,
+        client: &mut WsClient,
+        request: &Request,
+        expected: &[Number],
+    ) -> Reply {
+        let filter = &request.filter;
+        match request.verb {
+            Verb::Req | Verb::Search => self.query(client, filter),
+            Verb::Reconcile => self.reconcile(client, filter, &expected[expected.len() / 50..]),
+            Verb::Count => {
+                client.send(&json!(["COUNT", "count", filter]));
+                let answer = client.answer();
+                answer[2]["count"]
+                    .as_u64()
+                    .map_or_else(|| refusal(&answer), |count| Reply::Count(count as usize))
+            }
+        }
+    }
+
+    fn query(&mut self, client: &mut WsClient, filter: &Value) -> Reply {
+        client.send(&json!(["REQ", "query", filter]));
+        let mut numbers = Vec::new();
+        loop {
+            let message = client.answer();
+            match message[0].as_str() {
+                Some("EVENT") => {
+                    let known = self.authors.events.find(&crate::id_of(&message[2]));
+                    let number = known.unwrap_or_else(|| self.recognize(&message[2].to_string()));
+                    assert_eq!(message[2], self.authors.events[number].json);
+                    numbers.push(number);
+                }
+                Some("EOSE") => break,
+                _ => return refusal(&message),
+            }
+        }
+        // Live events may come until the relay has read this. The refused request marks their end.
+        client.send_all(&[json!(["CLOSE", "query"]), json!(["REQ", "end"])]);
+        while client.answer()[1] != "end" {}
+        Reply::Events(numbers)
+    }
+
+    fn reconcile(&mut self, client: &mut WsClient, filter: &Value, own: &[Number]) -> Reply {
+        let events = &self.authors.events;
+        let mut storage = NegentropyStorageVector::new();
+        for event in own.iter().map(|&number| &events[number]) {
+            let id = Id::from_slice(&from_hex(&event.id)).expect("an id has 32 bytes");
+            storage.insert(event.created_at, id).expect("the set is open");
+        }
+        storage.seal().expect("the set is open");
+        let mut peer = Negentropy::owned(storage, 0).expect("frames have no limit");
+        let first = peer.initiate().expect("the set is sealed");
+        client.send(&json!(["NEG-OPEN", "set", filter, faster_hex::hex_string(&first)]));
+        let mut only_own = Vec::new();
+        let mut only_theirs = Vec::new();
+        loop {
+            let answer = client.answer();
+            let Some(hex) = answer[2].as_str().filter(|_| answer[0] == "NEG-MSG") else {
+                return refusal(&answer);
+            };
+            let next = peer.reconcile_with_ids(&from_hex(hex), &mut only_own, &mut only_theirs);
+            let Some(next) = next.expect("the relay speaks negentropy") else { break };
+            client.send(&json!(["NEG-MSG", "set", faster_hex::hex_string(&next)]));
+        }
+        client.send(&json!(["NEG-CLOSE", "set"]));
+
+        let find = |id: &Id| events.find(&faster_hex::hex_string(id.as_bytes()));
+        let Some(mut numbers) = only_theirs.iter().map(find).collect::<Option<Vec<_>>>() else {
+            return Reply::Refusal("the set has an unknown id".to_owned());
+        };
+        let only_own: Vec<_> = only_own.iter().filter_map(find).collect();
+        numbers.extend(own.iter().filter(|number| !only_own.contains(number)));
+        self.sort_as_answer(&mut numbers);
+        Reply::Events(numbers)
+    }
+}
+
+fn refusal(message: &Value) -> Reply {
+    Reply::Refusal(message[2].as_str().unwrap_or_else(|| panic!("unexpected {message}")).to_owned())
+}
+
+fn from_hex(hex: &str) -> Vec<u8> {
+    let mut bytes = vec![0; hex.len() / 2];
+    faster_hex::hex_decode(hex.as_bytes(), &mut bytes).expect("hex");
+    bytes
+}

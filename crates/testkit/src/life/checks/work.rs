@@ -1,0 +1,56 @@
+//! An old store answers with about as little work as a new one that has the same events.
+
+use rustix::process::Signal;
+
+use super::requests::Request;
+use crate::life::authors::PRIVILEGED;
+use crate::life::events::Number;
+use crate::life::relay::Role;
+use crate::life::{HOUR, Life};
+
+const WORK_FACTOR_MAX: u64 = 3;
+
+/// The steps that a request is taken to cost in any store, since its fixed work is not counted.
+const STEPS_MIN: u64 = 16;
+
+impl Life {
+    pub(in crate::life) fn check_work(&mut self) {
+        self.note("the work is compared with that of a new store");
+        self.machine.skip(2 * HOUR);
+        self.settle();
+        // Audits of other relays would add to the count.
+        self.stop(Role::Second, Signal::TERM);
+        self.stop(Role::Upstream, Signal::TERM);
+        let held = self.relay(Role::Main).model.held.clone();
+        self.write_events(&held);
+        self.write_config(Role::Fresh);
+        self.insist(Role::Fresh, "import --protected --no-verify events.ndjson");
+        self.start(Role::Fresh);
+        for _ in 0..3 {
+            self.machine.skip(100);
+        }
+        self.await_index(Role::Main, 0);
+        self.await_index(Role::Fresh, 0);
+
+        for verb in self.verbs().repeat(4) {
+            let request = self.draw_request(verb);
+            let matches = self.matches(&request, &held, Some(PRIVILEGED));
+            let old = self.count_steps(Role::Main, &request, &matches);
+            let new = self.count_steps(Role::Fresh, &request, &matches);
+            assert!(
+                old <= WORK_FACTOR_MAX * new.max(STEPS_MIN),
+                "{verb:?} {} takes {old} steps, and {new} in a new store",
+                request.filter
+            );
+        }
+        self.stop(Role::Fresh, Signal::KILL);
+    }
+
+    fn count_steps(&mut self, role: Role, request: &Request, matches: &[Number]) -> u64 {
+        let steps = |life: &Self| life.relay(role).endpoint.metric("zeolite_query_steps_total");
+        let mut client = self.connect(role, Some(PRIVILEGED));
+        let before = steps(self);
+        self.ask(&mut client, request, matches);
+        steps(self) - before
+    }
+}

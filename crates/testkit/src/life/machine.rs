@@ -1,0 +1,156 @@
+//! The machine on which a life runs: its clock can skip ahead, and its disk can fill.
+//!
+//! `machine.c` does both inside each process, so the relay needs no switch for tests. Time is skipped
+//! only while all processes are idle. So a deadline in simulated time holds however slow the real
+//! machine is.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::{PATIENCE, TestDir};
+
+/// The offsets in `struct state` of `machine.c`.
+const SKIPPED_S_AT: u64 = 0;
+const FREE_BLOCKS_AT: u64 = 8;
+
+/// The programs that all lives share.
+pub(super) struct Programs {
+    relay: &'static str,
+    built: TempDir,
+}
+
+impl Programs {
+    pub(super) fn build(relay: &'static str) -> Self {
+        let built = tempfile::tempdir().expect("a directory can be made");
+        for (name, source, flags) in [
+            ("machine.so", include_str!("machine.c"), &["-shared", "-fPIC", "-ldl"][..]),
+            ("policy", include_str!("policy.c"), &[]),
+        ] {
+            fs::write(built.path().join("source.c"), source).expect("a file can be written");
+            let mut compiler = Command::new("cc");
+            compiler.current_dir(&built).args(["-O1", "source.c", "-o", name]).args(flags);
+            assert!(compiler.status().expect("a C compiler").success(), "{name} was not built");
+        }
+        Self { relay, built }
+    }
+}
+
+pub(super) struct Machine {
+    pub(super) dir: TestDir,
+    built: PathBuf,
+    state: File,
+    skipped_s: u64,
+}
+
+impl Machine {
+    pub(super) fn new(programs: &Programs) -> Self {
+        let dir = TestDir::new(programs.relay);
+        fs::create_dir(dir.path("processes")).expect("a directory can be made");
+        let state = File::create(dir.path("state")).expect("a file can be made");
+        let machine = Self { dir, built: programs.built.path().to_owned(), state, skipped_s: 0 };
+        machine.bound_disk(None);
+        machine
+    }
+
+    pub(super) fn policy_program(&self) -> String {
+        self.built.join("policy").display().to_string()
+    }
+
+    /// The relay's program with these arguments, which blanks separate.
+    pub(super) fn command(&self, line: &str) -> Command {
+        let mut command = self.dir.command(line);
+        command.env("LD_PRELOAD", self.built.join("machine.so"));
+        command.env("LIFE_MACHINE", self.dir.path(""));
+        command
+    }
+
+    /// Leaves so many blocks of 4 KiB to the processes that have `LIFE_SMALL_DISK` set.
+    pub(super) fn bound_disk(&self, free_blocks: Option<i64>) {
+        let bytes = free_blocks.unwrap_or(-1).to_ne_bytes();
+        self.state.write_all_at(&bytes, FREE_BLOCKS_AT).expect("the state can be written");
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        crate::now() + self.skipped_s
+    }
+
+    /// Moves the clocks ahead, and waits for the work that this causes.
+    pub(super) fn skip(&mut self, seconds: u64) {
+        self.await_idle();
+        self.skipped_s += seconds;
+        let bytes = self.skipped_s.to_ne_bytes();
+        self.state.write_all_at(&bytes, SKIPPED_S_AT).expect("the state can be written");
+        for pid in self.processes() {
+            send_signal(pid, Signal::URG);
+        }
+        self.await_idle();
+    }
+
+    pub(super) fn await_idle(&self) {
+        let start = Instant::now();
+        let is_idle = || !self.processes().into_iter().any(is_busy);
+        // One look can miss work that passes from thread to thread.
+        while !(is_idle() && is_idle()) {
+            assert!(start.elapsed() < 5 * PATIENCE, "a process works without end");
+            let pause = start.elapsed() / 4;
+            thread::sleep(pause.clamp(Duration::from_millis(2), Duration::from_millis(50)));
+        }
+    }
+
+    /// Each process enters itself in this directory at its start.
+    fn processes(&self) -> Vec<u32> {
+        let mut living = Vec::new();
+        for entry in fs::read_dir(self.dir.path("processes")).expect("a directory").flatten() {
+            let pid = entry.file_name().to_string_lossy().parse().expect("the id of a process");
+            let directory = fs::read_link(format!("/proc/{pid}/cwd"));
+            if directory.is_ok_and(|path| path.file_name() == self.dir.path("").file_name()) {
+                living.push(pid);
+            } else {
+                fs::remove_file(entry.path()).expect("the file is ours");
+            }
+        }
+        living
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        for pid in self.processes() {
+            send_signal(pid, Signal::KILL);
+        }
+    }
+}
+
+pub(super) fn send_signal(pid: u32, signal: Signal) {
+    let pid = Pid::from_raw(pid as i32).expect("the id of a process");
+    let _may_have_ended = kill_process(pid, signal);
+}
+
+fn is_busy(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.into_iter().any(|thread| is_thread_busy(&thread.path()))
+}
+
+fn is_thread_busy(thread: &Path) -> bool {
+    // The line begins with the id, the name in brackets, and the state.
+    let mut start = [0; 32];
+    let read = File::open(thread.join("stat")).and_then(|mut file| file.read_exact(&mut start));
+    let start = String::from_utf8_lossy(&start);
+    read.is_ok() && [") R ", ") D ", "(thinking)"].iter().any(|sign| start.contains(sign))
+}
+
+/// The memory that only this process uses.
+pub(super) fn private_bytes(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
+    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kib.expect("Linux tells it") << 10
+}

@@ -1,0 +1,197 @@
+//! What clients do.
+
+use rand::RngExt;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::Message;
+
+use crate::WsClient;
+use crate::life::Life;
+use crate::life::authors::{FORBIDDEN, GUEST, MEMBERS, OWNER, PRIVILEGED, Traffic};
+use crate::life::events::{Event, Number};
+use crate::life::machine::private_bytes;
+use crate::life::model::Receipt;
+use crate::life::relay::Role;
+use crate::life::setup::{CLIENT_MEMORY_BYTES, Purpose};
+
+/// An honest client sends less than a hundredth of the smallest size limit.
+const HONEST_BYTES_MAX: u64 = 9_000;
+
+/// Clients that publish at once would arrive in no known order, so one sends so many at once.
+const EVENTS_IN_FLIGHT: usize = 50;
+
+/// What the allocator and background work may add to the memory of clients.
+const MEMORY_SLACK_BYTES: u64 = 24 << 20;
+
+impl Life {
+    pub(super) fn clients_publish(&mut self) {
+        let role = self.draw_running_node();
+        let numbers = self.draw_events(Traffic::Everyday, &format!("clients send {role:?}"));
+        self.publish(role, &numbers);
+    }
+
+    /// Sends events from as many addresses as it takes for none to exceed a limit.
+    pub(in crate::life) fn publish(&mut self, role: Role, mut numbers: &[Number]) {
+        while !numbers.is_empty() {
+            let (part, rest) = numbers.split_at(self.honest_count(numbers));
+            numbers = rest;
+            let mut client = self.connect(role, self.publisher_login());
+            self.send_events(&mut client, part);
+            for (number, answer) in self.read_answers(&mut client, part.len()) {
+                self.handle_answer(role, number, &answer);
+            }
+        }
+    }
+
+    fn honest_count(&self, numbers: &[Number]) -> usize {
+        let mut bytes = 0;
+        let fitting = numbers.iter().take(EVENTS_IN_FLIGHT).take_while(|&&number| {
+            bytes += self.authors.events[number].bytes;
+            bytes <= HONEST_BYTES_MAX || self.address_quota().is_none()
+        });
+        fitting.count().max(1)
+    }
+
+    /// What one address may store in a day.
+    fn address_quota(&self) -> Option<u64> {
+        self.limits.bytes_max.filter(|_| !self.setup.has_members).map(|bytes| bytes / 100)
+    }
+
+    pub(super) fn publisher_login(&self) -> Option<usize> {
+        (self.setup.purpose == Purpose::Private).then_some(OWNER)
+    }
+
+    pub(super) fn send_events(&self, client: &mut WsClient, numbers: &[Number]) {
+        for &number in numbers {
+            let message = format!("[\"EVENT\",{}]", self.authors.events[number].text);
+            client.socket.write(Message::text(message)).expect("the relay reads");
+        }
+        client.socket.flush().expect("the relay reads");
+    }
+
+    pub(super) fn read_answers(&self, client: &mut WsClient, count: usize) -> Vec<(Number, Value)> {
+        let mut answers = Vec::new();
+        for _ in 0..count {
+            let answer = client.answer();
+            let number = answer[1].as_str().and_then(|id| self.authors.events.find(id));
+            answers.push((number.unwrap_or_else(|| panic!("unexpected {answer}")), answer));
+        }
+        answers
+    }
+
+    pub(super) fn handle_answer(&mut self, role: Role, number: Number, answer: &Value) {
+        let event = &self.authors.events[number];
+        let is_restricted = role != Role::Upstream && !self.must_admit(event);
+        let receipt = if answer[2] == true {
+            let is_new = !has_prefix(answer, "duplicate:");
+            let is_wrong = is_new && role == Role::Main && self.must_refuse(event);
+            assert!(!is_wrong, "{event} gets {answer}");
+            Receipt::Stored
+        } else if has_prefix(answer, "error:") {
+            assert!(self.has_fault, "without a fault, {event} gets {answer}");
+            Receipt::Unknown
+        } else if is_restricted {
+            Receipt::Removed
+        } else {
+            assert!(!has_prefix(answer, "rate-limited:"), "an honest client gets {answer}");
+            Receipt::Refused
+        };
+        self.note_arrival(role, number, receipt);
+    }
+
+    /// Whether neither membership nor the policy program is a reason to refuse an event.
+    pub(in crate::life) fn must_admit(&self, event: &Event) -> bool {
+        self.may_write(event) && !(self.setup.has_program && event.has_word(FORBIDDEN))
+    }
+
+    /// Non-members may write some kinds, as far as their quota allows.
+    fn must_refuse(&self, event: &Event) -> bool {
+        !self.must_admit(event) && !matches!(event.kind, 5 | 62 | 1059)
+    }
+
+    fn may_write(&self, event: &Event) -> bool {
+        !self.setup.has_members || event.author.is_some_and(|key| self.is_member(key))
+    }
+
+    pub(in crate::life) fn is_member(&self, key: usize) -> bool {
+        MEMBERS.contains(&key) || (key == GUEST && self.is_guest_allowed)
+    }
+
+    /// The flooder reconnects for each note.
+    pub(super) fn one_address_floods(&mut self) {
+        let Some(quota) = self.address_quota() else {
+            return;
+        };
+        self.note("one address floods");
+        let address = self.new_address();
+        let mut accepted = Vec::new();
+        for number in self.authors.write(Traffic::Flood, self.machine.now()) {
+            let mut client = self.connect_from(address, Role::Main, None);
+            self.send_events(&mut client, &[number]);
+            let answer = client.answer();
+            if !has_prefix(&answer, "rate-limited:") {
+                self.handle_answer(Role::Main, number, &answer);
+            }
+            if answer[2] == true {
+                accepted.push(number);
+            }
+        }
+        let bytes = self.limits.counted_bytes(&self.authors.events, accepted);
+        assert!(bytes <= quota, "one address stores {bytes} bytes");
+    }
+
+    /// Opens many large requests, and reads nothing.
+    pub(super) fn client_hoards_memory(&mut self) {
+        let key = self.authors.factory.pubkey(OWNER);
+        let filters = [
+            json!({"authors": [key], "kinds": [1234]}),
+            json!({"#p": [key]}),
+            json!({"kinds": [1, 7]}),
+        ];
+        let filter = &filters[self.rng.random_range(0..filters.len())];
+        self.note(format_args!("clients hoard memory with {filter}"));
+        self.machine.await_idle();
+        let pid = self.relay(Role::Main).pid;
+        let before = private_bytes(pid);
+        let filters = format!(",{filter}").repeat(200);
+        let mut clients = Vec::new();
+        // The rate limits of `init` let one address ask 5,000 filters at once.
+        for _ in 0..8 {
+            let mut client = self.connect(Role::Main, Some(PRIVILEGED));
+            for nth in 0..25 {
+                let request = format!("[\"REQ\",\"{nth}\"{filters}]");
+                let _may_be_closed = client.socket.send(Message::text(request));
+            }
+            clients.push(client);
+        }
+        self.machine.await_idle();
+        let grown = private_bytes(pid).saturating_sub(before);
+        assert!(grown <= CLIENT_MEMORY_BYTES + MEMORY_SLACK_BYTES, "clients take {grown} bytes");
+        drop(clients);
+        self.machine.skip(1);
+    }
+
+    pub(super) fn relay_is_killed(&mut self) {
+        let role = self.draw_running_node();
+        let numbers = self.draw_events(Traffic::Everyday, &format!("{role:?} is killed amid"));
+        let (earlier, last) = numbers.split_at(numbers.len().saturating_sub(20));
+        self.publish(role, earlier);
+        let last = &last[..self.honest_count(last)];
+        let mut client = self.connect(role, self.publisher_login());
+        for &number in last {
+            self.note_arrival(role, number, Receipt::Unknown);
+        }
+        self.send_events(&mut client, last);
+        let answered = self.rng.random_range(0..=last.len());
+        let answers = self.read_answers(&mut client, answered);
+        self.stop(role, Signal::KILL);
+        for (number, answer) in answers {
+            self.handle_answer(role, number, &answer);
+        }
+        self.start(role);
+    }
+}
+
+pub(super) fn has_prefix(ok: &Value, prefix: &str) -> bool {
+    ok[3].as_str().is_some_and(|text| text.starts_with(prefix))
+}

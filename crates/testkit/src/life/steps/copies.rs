@@ -1,0 +1,92 @@
+//! Backups and other copies of the store, and a configuration that is lost.
+
+use std::fs;
+
+use rand::RngExt;
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::RelayProcess;
+use crate::life::Life;
+use crate::life::relay::Role;
+use crate::life::setup::Purpose;
+
+impl Life {
+    pub(super) fn operator_serves_copy(&mut self) {
+        let command = self.pick(&["backup", "compact", "repair"]);
+        let signal = self.pick(&[Signal::TERM, Signal::KILL]);
+        self.note(format_args!("{command} and {signal:?}; the relay goes on with the copy"));
+        if command != "backup" {
+            self.stop(Role::Main, signal);
+        }
+        self.insist(Role::Main, &format!("{command} copy"));
+        self.stop(Role::Main, signal);
+        self.replace("main", "copy");
+        self.start(Role::Main);
+    }
+
+    /// Only at the start of a round, when the model knows what the store has.
+    pub(super) fn back_up_or_restore(&mut self) {
+        let Some(backup) = self.backup.take() else {
+            self.note("backup");
+            self.insist(Role::Main, "backup backup");
+            self.backup = Some(self.relay(Role::Main).model.clone());
+            return;
+        };
+        self.note("the backup is restored");
+        self.stop(Role::Main, Signal::TERM);
+        for name in ["moderation.json", "members.jsonl", "spare"] {
+            if self.machine.dir.path("main").join(name).exists() {
+                self.replace(&format!("backup/{name}"), &format!("main/{name}"));
+            }
+        }
+        self.replace("main", "backup");
+        let newer = self.relay(Role::Main).model.held.clone();
+        for &number in &backup.held {
+            self.note_outflow(Role::Main, number);
+        }
+        self.model(Role::Main).restore(backup);
+        self.start(Role::Main);
+        if self.rng.random() {
+            self.note("import of the newer events");
+            self.import(Role::Main, &newer, "--protected");
+        }
+    }
+
+    fn replace(&self, old: &str, new: &str) {
+        let old = self.machine.dir.path(old);
+        if old.is_dir() {
+            fs::remove_dir_all(&old).expect("the directory is ours");
+        }
+        fs::rename(self.machine.dir.path(new), old).expect("both are ours");
+    }
+
+    /// A private relay's store, or a copy of it, meets the default settings.
+    pub(super) fn configuration_is_lost(&mut self) {
+        if self.setup.purpose != Purpose::Private {
+            return;
+        }
+        let command = self.pick(&["reload", "upgrade", "backup", "compact", "repair"]);
+        self.note(format_args!("the configuration is lost, with {command}"));
+        if matches!(command, "reload" | "upgrade") {
+            let listen = self.relay(Role::Main).endpoint.addr;
+            self.machine.dir.write("main.toml", format!("db = 'main'\nlisten = '{listen}'"));
+            let output = self.run(Role::Main, command);
+            assert_ne!(output.code, 0, "{command} opens a private relay: {output:?}");
+            self.write_config(Role::Main);
+            return;
+        }
+        self.stop(Role::Main, Signal::TERM);
+        self.insist(Role::Main, &format!("{command} copy"));
+        match RelayProcess::try_start(
+            &mut self.machine.command("serve --db copy --listen 127.0.0.1:0"),
+        ) {
+            Ok(open) => {
+                panic!("a stranger reads {} events", open.client().query("all", &json!({})).len())
+            }
+            Err(log) => assert!(log.contains("members_only"), "the refusal names no cure: {log}"),
+        }
+        self.replace("main", "copy");
+        self.start(Role::Main);
+    }
+}

@@ -1,0 +1,164 @@
+//! What the operator does to a relay in service.
+
+use rand::RngExt;
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::life::authors::{COLLECTED, GUEST, MEMBERS, STRANGER, TOPICS, Traffic};
+use crate::life::events::Number;
+use crate::life::model::{Bans, Receipt};
+use crate::life::relay::Role;
+use crate::life::setup::Limits;
+use crate::life::{DAY, HOUR, Life};
+use crate::oracle_matches;
+
+impl Life {
+    pub(super) fn operator_imports(&mut self) {
+        let numbers = self.draw_events(Traffic::History, "import of");
+        self.import(Role::Main, &numbers, "");
+    }
+
+    pub(super) fn import(&mut self, role: Role, numbers: &[Number], flags: &str) {
+        self.write_events(numbers);
+        if role == Role::Main {
+            self.imported.extend(numbers);
+        }
+        for &number in numbers {
+            self.note_arrival(role, number, Receipt::Unknown);
+        }
+        // An import that fails is repeated, so the events are noted before and after it.
+        self.insist(role, &format!("import events.ndjson {flags}"));
+        for &number in numbers {
+            self.note_arrival(role, number, Receipt::Imported);
+        }
+    }
+
+    pub(in crate::life) fn write_events(&self, numbers: &[Number]) {
+        let lines: Vec<_> =
+            numbers.iter().map(|&number| &*self.authors.events[number].text).collect();
+        self.machine.dir.write("events.ndjson", lines.join("\n"));
+    }
+
+    /// The relay is stopped until the events have expired, since no other may get them unsigned.
+    pub(super) fn mass_expires(&mut self) {
+        let numbers = self.authors.write_unsigned_mass(self.machine.now());
+        self.note(format_args!("{} events are imported, and expire", numbers.len()));
+        self.stop(Role::Main, Signal::TERM);
+        self.import(Role::Main, &numbers, "--no-verify");
+        self.machine.skip(2 * DAY);
+        self.start(Role::Main);
+    }
+
+    pub(super) fn operator_deletes(&mut self) {
+        let author = self.authors.factory.pubkey(self.rng.random_range(MEMBERS));
+        let filter = match self.rng.random_range(0..4) {
+            0 => json!({"kinds": [1]}),
+            1 => json!({"kinds": [1, 1059], "until": self.machine.now() - HOUR}),
+            2 => json!({"kinds": [0, 1, 7, 30_023], "authors": [author]}),
+            _ => json!({"#t": [self.pick(&TOPICS)]}),
+        };
+        self.note(format_args!("delete {filter}"));
+        self.insist(Role::Main, &format!("delete {filter}"));
+        let matches = |number: &Number| oracle_matches(&self.authors.events[*number].json, &filter);
+        let deleted: Vec<_> = self.relay(Role::Main).model.candidates().filter(matches).collect();
+        for number in deleted {
+            self.model(Role::Main).note_removal(number);
+        }
+        // A node bans what it deletes.
+        if self.setup.has_second_node {
+            let bans = self.insist(Role::Main, "admin listbannedevents").stdout;
+            for ban in bans.trim().lines() {
+                let number = self.recognize(ban);
+                let event = &self.authors.events[number];
+                let was_banned = self.relay(Role::Main).model.bans.events.contains(&number);
+                assert!(was_banned || oracle_matches(&event.json, &filter), "delete bans {event}");
+                self.change_bans(|bans| bans.events.insert(number));
+            }
+        }
+    }
+
+    /// Bans a key or an event, or lifts the ban of a key.
+    pub(super) fn operator_bans(&mut self) {
+        let key = self.pick(&[COLLECTED.end, COLLECTED.end, STRANGER]);
+        let pubkey = self.authors.factory.pubkey(key);
+        let event = self.authors.earlier().filter(|_| self.rng.random_ratio(1, 3));
+        if let Some(number) = event {
+            self.administer(&format!("banevent {}", self.authors.events[number].id));
+            self.change_bans(|bans| bans.events.insert(number));
+        } else if self.relay(Role::Main).model.bans.keys.contains(&key) {
+            self.administer(&format!("unbanpubkey {pubkey}"));
+            self.change_bans(|bans| bans.keys.remove(&key));
+        } else {
+            self.administer(&format!("banpubkey {pubkey}"));
+            self.change_bans(|bans| bans.keys.insert(key));
+        }
+    }
+
+    fn change_bans(&mut self, change: impl Fn(&mut Bans) -> bool) {
+        for role in self.nodes() {
+            let model = self.model(role);
+            change(&mut model.bans);
+            model.bans_of_round.keys.extend(&model.bans.keys);
+            model.bans_of_round.events.extend(&model.bans.events);
+        }
+    }
+
+    pub(super) fn operator_changes_guest(&mut self) {
+        if self.setup.has_members {
+            let method = if self.is_guest_allowed { "unallowpubkey" } else { "allowpubkey" };
+            let guest = self.authors.factory.pubkey(GUEST);
+            self.administer(&format!("{method} {guest}"));
+            self.is_guest_allowed = !self.is_guest_allowed;
+        }
+    }
+
+    fn administer(&mut self, request: &str) {
+        self.note(request);
+        self.insist(Role::Main, &format!("admin {request}"));
+    }
+
+    pub(super) fn operator_changes_limits(&mut self) {
+        let limits = Limits::draw(&mut self.rng);
+        self.note(format_args!("reload with {limits:?}"));
+        let has_changed = limits.bytes_max != self.limits.bytes_max;
+        self.limits = limits.clone();
+        for role in self.nodes() {
+            self.model(role).limits.push(limits.clone());
+            self.write_config(role);
+            if self.is_running(role) {
+                let status = self.run(role, "status").stdout;
+                assert!(
+                    !has_changed || status.contains("reload"),
+                    "the file has changed: {status}"
+                );
+                self.insist(role, "reload");
+            }
+        }
+    }
+
+    pub(super) fn operator_upgrades(&mut self) {
+        let role = self.draw_running_node();
+        self.note(format_args!("{role:?} is upgraded"));
+        let mut client = self.connect(role, self.publisher_login());
+        let report = self.insist(role, "upgrade");
+        let pid = self.run(role, "status --json").json()["relay"]["process"].as_u64();
+        self.relays[role as usize].pid = pid.unwrap_or_else(|| panic!("{report:?}")) as u32;
+        self.probe(role, &mut client);
+    }
+
+    /// The relay is down for some time, in which the operator may work on its store.
+    pub(super) fn operator_restarts(&mut self) {
+        self.note("stop");
+        self.stop(Role::Main, Signal::TERM);
+        self.time_passes();
+        if self.rng.random() {
+            self.operator_imports();
+        }
+        if self.rng.random_ratio(1, 3) && self.limits.bytes_max.is_some() {
+            self.note("retention");
+            self.insist(Role::Main, "retention");
+        }
+        self.note("start");
+        self.start(Role::Main);
+    }
+}
