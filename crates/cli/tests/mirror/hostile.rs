@@ -9,7 +9,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite;
-use zeolite_testkit::{Factory, eventually, peak_memory_bytes};
+use zeolite_testkit::{Factory, await_progress, eventually, peak_memory_bytes};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Mirror, Relay, ids_at, notes, publish};
@@ -97,7 +97,7 @@ fn check(name: &str, flood: Flood) {
     let wanted = flood.bytes;
     let (url, sent) = start(flood);
     let relay = Relay::start(&format!("[[mirror]]\nurl = \"{url}\"\n"));
-    eventually(name, || sent.load(Ordering::Relaxed) >= wanted);
+    await_progress(name, || wanted.saturating_sub(sent.load(Ordering::Relaxed)) as u64);
     let note = notes(71, BASE, 1);
     publish(&relay.url, &note);
     assert_eq!(ids_at(&relay.url).len(), 1, "{name}");
