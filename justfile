@@ -103,6 +103,16 @@ differential-bip340:
 soak N="1000" *ARGS="--workspace":
     ZEOLITE_SEEDS={{N}} cargo test --no-fail-fast {{ARGS}}
 
+# The whole relay through that many new lives of some months each, with all its features and with faults
+[group('long tests')]
+simulate-life LIVES="2000":
+    cargo build --release && cargo run -p zeolite-testkit --example lives -- target/release/zeolite-relay {{LIVES}}
+
+# The lives of these seeds again, with the build of the tests
+[group('long tests')]
+replay-life +SEEDS:
+    cargo build && cargo run -p zeolite-testkit --example lives -- target/debug/zeolite-relay --seeds {{SEEDS}}
+
 # Simulated power cuts and failing disks: ten cuts for each seed
 [group('long tests')]
 power-cuts SEEDS="1000":
@@ -182,6 +192,11 @@ bench-collect-clients *ARGS: build-programs
 bench-members *ARGS: build-programs
     target/release/zeolite-bench members {{ARGS}}
 
+# Ten million events into a relay that may keep half of them, in 2 GB of memory: what grows with its age
+[group('more benchmarks')]
+bench-aging *ARGS: build-programs
+    target/release/zeolite-bench aging {{ARGS}}
+
 # Search in a million notes beside SQLite FTS5, and ingest with search on and off; needs python3
 [group('more benchmarks')]
 bench-search *ARGS: build-programs
@@ -214,9 +229,9 @@ bench-generator: build-programs
 
 # The Rust API of the library crates against a release; installs cargo-semver-checks if it is missing
 [group('make a release')]
-check-api RELEASE="4d834a8":
+check-api RELEASE="76b645e":
     cargo semver-checks --version || cargo install --locked cargo-semver-checks
-    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace --exclude zeolite-client --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
+    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
 
 # Record for the tests what the programs of a release offer: `just freeze-release 22e9b1c target/release`
 [group('make a release')]

@@ -105,6 +105,8 @@ pub enum Command {
     CollectClients(crate::collect_clients::CollectClientsArgs),
     /// Compare the cost of a login and of a join on private relays with 100 and 100,000 members
     Members(MembersArgs),
+    /// Send a relay twice as many events as it may keep, and show what grows
+    Aging(crate::aging::AgingArgs),
     /// List relays and scenarios
     List {
         /// Describes one more relay; may be repeated

@@ -219,7 +219,7 @@ fn passed_row(mut rows: Vec<Report>) -> anyhow::Result<Report> {
     Ok(row)
 }
 
-fn metric(metrics: &str, series: &str) -> anyhow::Result<f64> {
+pub(crate) fn metric(metrics: &str, series: &str) -> anyhow::Result<f64> {
     let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
     metrics.lines().find_map(value).with_context(|| format!("the relay has no metric {series}"))
 }

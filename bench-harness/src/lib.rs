@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod aging;
 pub mod bench;
 pub mod cli;
 pub mod cmp;

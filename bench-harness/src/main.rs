@@ -24,6 +24,7 @@ fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
         Command::CollectClients(args) => return zeolite_bench::collect_clients::run(&args),
+        Command::Aging(args) => return zeolite_bench::aging::run(&args),
         Command::Members(args) => return members::run(&args),
         Command::List { engine_file } => {
             println!("Relays (`--engine`):");

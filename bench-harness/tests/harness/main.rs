@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
 
+mod aging;
 mod broken_relays;
 mod catalog;
 mod collect;

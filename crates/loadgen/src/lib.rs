@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod aging;
 pub mod cli;
 pub mod commands;
 pub mod corpus;

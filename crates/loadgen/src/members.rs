@@ -43,7 +43,11 @@ fn sign(author: &Author, kind: u16, tag: &[&str]) -> Event {
 }
 
 /// Gives the time until the `OK`, which must be true and begin with `prefix`.
-async fn publish(socket: &mut Socket, event: &Event, prefix: &str) -> anyhow::Result<Duration> {
+pub(crate) async fn publish(
+    socket: &mut Socket,
+    event: &Event,
+    prefix: &str,
+) -> anyhow::Result<Duration> {
     let mut answer = None;
     let text = event.message();
     let asking = socket.request(&text, |message, elapsed| {

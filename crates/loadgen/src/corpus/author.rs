@@ -1,5 +1,6 @@
 //! Keys by number, and the events that they sign.
 
+use std::io;
 use std::thread::{available_parallelism, scope};
 
 use k256::schnorr::signature::hazmat::{PrehashSigner, PrehashVerifier};
@@ -56,6 +57,12 @@ impl Unsigned {
             r#"{{"id":"{id}","pubkey":"{pubkey}","created_at":{created_at},"kind":{kind},"tags":{tags},"content":{content},"sig":""#
         );
         Self { id, json }
+    }
+
+    /// Writes a line with twice the id in place of a signature.
+    pub(crate) fn write_forged(&self, out: &mut impl io::Write) -> io::Result<()> {
+        let Self { id, json } = self;
+        writeln!(out, "{json}{id}{id}\"}}")
     }
 
     /// Signs without randomness: equal events are equal bytes.

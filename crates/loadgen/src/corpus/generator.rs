@@ -345,20 +345,20 @@ impl Generator {
             }
         }
     }
+
+    pub(crate) fn next_unsigned(&mut self) -> Option<(Arc<Author>, Unsigned)> {
+        while self.unordered.len() < UNORDERED && self.composed < self.events {
+            self.compose();
+        }
+        self.unordered.pop_first().map(|(_, event)| event)
+    }
 }
 
 impl Iterator for Generator {
     type Item = Vec<Event>;
 
     fn next(&mut self) -> Option<Vec<Event>> {
-        let mut batch = Vec::with_capacity(BATCH);
-        while batch.len() < BATCH {
-            while self.unordered.len() < UNORDERED && self.composed < self.events {
-                self.compose();
-            }
-            let Some((_, event)) = self.unordered.pop_first() else { break };
-            batch.push(event);
-        }
+        let batch: Vec<_> = std::iter::from_fn(|| self.next_unsigned()).take(BATCH).collect();
         let events = on_all_cores(&batch, |(author, event)| event.sign(author));
         (!events.is_empty()).then_some(events)
     }

@@ -1,0 +1,223 @@
+//! `zeolite-bench aging`: one relay takes in twice as many events as it may keep, while it serves a
+//! client. A line for each tenth of the run shows what grows.
+#![allow(clippy::print_stdout, reason = "the program's own output")]
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use clap::{Args, value_parser};
+use zeolite_loadgen::Target;
+use zeolite_loadgen::aging::{BLOCK_EVENTS, ClientTimes, Source, run_client};
+use zeolite_loadgen::world::served;
+
+use crate::collect_clients::metric;
+use crate::instance::Instance;
+use crate::process::{Launcher, Process};
+use crate::rig::Rig;
+
+const ABOUT: &str = "\
+Of the events, 85 % are network-v2 and 10 % are notes that expire after a minute; a mirror brings both, and trusts their
+signatures. The others come over a socket: notes, expiring notes and versions of live streams. The size limit is five times
+what the first tenth takes. The relay is restarted after the first tenth and after the last.
+
+Examples:
+  zeolite-bench aging                          ten million events; needs 30 GB of disk, and the right to make a control group
+  zeolite-bench aging 200000 --memory-mb 0     a short trial
+
+Exit codes: 0 measured, 1 failed or an acknowledged note is lost, 2 wrong usage";
+
+const PARTS: usize = 10;
+
+/// The time for which the relay or its mirror may stand still.
+const SILENCE: Duration = Duration::from_secs(300);
+const SAMPLE_PERIOD: Duration = Duration::from_millis(250);
+
+const CONFIG: &str = r#"
+listen = "127.0.0.1:{port}"
+db = "{dir}"
+auth.private_kinds = []
+"#;
+
+const HEADS: &str = "\
+| events sent | seconds | stored, MB | of that exempt | data.mdb, MB | directory, MB | peak private memory, MB | OK p99, ms | query p99, ms | restart, s |
+|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|";
+
+#[derive(Args, Debug)]
+#[command(after_help = ABOUT)]
+pub struct AgingArgs {
+    /// Events that the relay gets
+    #[arg(default_value_t = 10_000_000, value_parser = value_parser!(u32).range(10_000..))]
+    events: u32,
+    /// The relay's memory, with the cached pages of its files; 0 is no limit
+    #[arg(long, value_name = "MB", default_value_t = 2_000)]
+    memory_mb: u64,
+    /// Where the stores are kept during the benchmark
+    #[arg(long, value_name = "DIR", default_value = "results")]
+    work: PathBuf,
+}
+
+struct Relays<'a> {
+    aging: Instance<'a>,
+    upstream: Instance<'a>,
+    launcher: &'a Launcher,
+}
+
+pub fn run(args: &AgingArgs) -> anyhow::Result<ExitCode> {
+    let rig = Rig::new(&Launcher::new()?, &[], Some(&args.work))?;
+    let mut relays = Relays::new(&rig, args.memory_mb)?;
+    let _upstream = relays.upstream.start()?;
+    let mut relay = relays.aging.start()?;
+    let blocks = args.events as usize / PARTS / BLOCK_EVENTS;
+    let mut source = Source::new(blocks * PARTS);
+    let mut notes = Vec::new();
+    let mut limit_bytes = 0;
+    println!("{}\n\n{HEADS}", rig.circumstances()?);
+    for part in 1..=PARTS {
+        let (cells, times) =
+            relays.measure_part(&mut source, blocks).with_context(|| relay.last_words())?;
+        notes.extend(times.notes);
+        if part == 1 {
+            limit_bytes = relays.counted_bytes()? * PARTS as u64 / 2;
+            relays.set_limit(limit_bytes)?;
+        }
+        let mut restart_s = String::new();
+        if part == 1 || part == PARTS {
+            let start = Instant::now();
+            relay.stop();
+            relay = relays.aging.start()?;
+            restart_s = format!("{:.2}", start.elapsed().as_secs_f64());
+        }
+        println!("| {} | {cells} | {restart_s} |", part * blocks * BLOCK_EVENTS);
+    }
+    notes.sort_by_key(|note| note.id());
+    notes.dedup();
+    let kept = served(relays.aging.address(), &notes)?.len();
+    ensure!(kept == notes.len(), "{kept} of {} acknowledged notes are left", notes.len());
+    println!(
+        "\nThe size limit is {} MB. All {kept} notes of the timed client are there.",
+        limit_bytes / 1_000_000
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+impl<'a> Relays<'a> {
+    fn new(rig: &'a Rig, memory_mb: u64) -> anyhow::Result<Self> {
+        let mut upstream = rig.instance(&rig.zeolite)?;
+        let config = format!("{CONFIG}search.enabled = false\nstore.durability = 'fast'");
+        upstream.configure(upstream.address().port(), &config)?;
+        let mut aging = rig.instance(&rig.zeolite)?;
+        if memory_mb > 0 {
+            aging
+                .limit_memory(memory_mb * 1_000_000)
+                .context("run it as root, or with --memory-mb 0")?;
+        }
+        let mut relays = Self { aging, upstream, launcher: &rig.launcher };
+        // With any limit, the store counts what is exempt from it.
+        relays.set_limit(500 << 30)?;
+        Ok(relays)
+    }
+
+    fn set_limit(&mut self, bytes: u64) -> anyhow::Result<()> {
+        let url = self.upstream.url();
+        let config = format!(
+            "{CONFIG}store.events_bytes_max = {bytes}\n[[mirror]]\nurl = '{url}'\ntrust = true"
+        );
+        self.aging.configure(self.aging.address().port(), &config)
+    }
+
+    /// Returns the cells of a line of the table, from the seconds to the p99 of queries.
+    fn measure_part(
+        &self,
+        source: &mut Source,
+        blocks: usize,
+    ) -> anyhow::Result<(String, ClientTimes)> {
+        let start = Instant::now();
+        let target = Target::new(&self.aging.url(), None, SILENCE)?;
+        let (private_bytes, mut times) = thread::scope(|scope| {
+            let feeder = scope.spawn(|| self.feed(source, blocks));
+            let measured = thread::scope(|scope| {
+                let sampler = scope.spawn(|| self.peak_private_bytes(|| feeder.is_finished()));
+                let times = run_client(&target, || feeder.is_finished())?;
+                anyhow::Ok((sampler.join().expect("the sampler panicked")?, times))
+            });
+            feeder.join().expect("the feeder panicked").and(measured)
+        })?;
+        let seconds = start.elapsed().as_secs();
+        let (stored_bytes, exempt_bytes) = self.stored_and_exempt_bytes()?;
+        let file_bytes = fs::metadata(self.aging.store().join("data.mdb"))?.len();
+        // The search index removes files all the time.
+        let directory_bytes = self.aging.store_bytes().or_else(|_| self.aging.store_bytes())?;
+        let sizes = [stored_bytes, exempt_bytes, file_bytes, directory_bytes, private_bytes];
+        let sizes = sizes.map(|bytes| (bytes / 1_000_000).to_string()).join(" | ");
+        let ok_ms = p99_ms(&mut times.ok);
+        let query_ms = p99_ms(&mut times.queries);
+        Ok((format!("{seconds} | {sizes} | {ok_ms:.1} | {query_ms:.1}"), times))
+    }
+
+    /// Returns when the mirror has brought the last event.
+    fn feed(&self, source: &mut Source, blocks: usize) -> anyhow::Result<()> {
+        let (input, pipe) = std::io::pipe()?;
+        let mut import = command(&self.upstream, "import --no-verify -", input, Stdio::null())?;
+        let last = [source.send(blocks, pipe, self.aging.address())?];
+        import.finish(Instant::now(), SILENCE, || {})?;
+        let mut sent_bytes = 0.0;
+        let mut moved = Instant::now();
+        while served(self.aging.address(), &last)?.is_empty() {
+            let sent =
+                metric(&self.upstream.get("/metrics", "text/plain")?, "zeolite_sent_bytes_total")?;
+            if sent > sent_bytes + 1e4 {
+                sent_bytes = sent;
+                moved = Instant::now();
+            }
+            ensure!(moved.elapsed() < SILENCE, "the mirror stands still");
+            ensure!(!self.launcher.is_interrupted(), "interrupted");
+            thread::sleep(SAMPLE_PERIOD);
+        }
+        Ok(())
+    }
+
+    fn peak_private_bytes(&self, is_done: impl Fn() -> bool) -> anyhow::Result<u64> {
+        let mut peak = 0;
+        loop {
+            let metrics = self.aging.get("/metrics", "text/plain")?;
+            peak = peak.max(metric(&metrics, "zeolite_memory_private_bytes")? as u64);
+            if is_done() {
+                return Ok(peak);
+            }
+            thread::sleep(SAMPLE_PERIOD);
+        }
+    }
+
+    fn counted_bytes(&self) -> anyhow::Result<u64> {
+        self.stored_and_exempt_bytes().map(|(stored, exempt)| stored.saturating_sub(exempt))
+    }
+
+    /// The metric of exempt bytes is only as new as the last pass of retention.
+    fn stored_and_exempt_bytes(&self) -> anyhow::Result<(u64, u64)> {
+        let path = self.aging.dir().join("stats.txt");
+        let mut stats = command(&self.aging, "stats", Stdio::null(), fs::File::create(&path)?)?;
+        stats.finish(Instant::now(), SILENCE, || {})?;
+        let stats = fs::read_to_string(path)?;
+        Ok((metric(&stats, "stored.bytes")? as u64, metric(&stats, "exempt.bytes")? as u64))
+    }
+}
+
+fn command(
+    instance: &Instance<'_>,
+    line: &str,
+    stdin: impl Into<Stdio>,
+    stdout: impl Into<Stdio>,
+) -> anyhow::Result<Process> {
+    let mut words = instance.installed.engine.command.clone();
+    words.extend(line.split(' ').map(str::to_owned));
+    instance.spawn("command", &words, &[], stdin, stdout)
+}
+
+fn p99_ms(times: &mut [Duration]) -> f64 {
+    times.sort_unstable();
+    times[times.len() * 99 / 100].as_secs_f64() * 1e3
+}

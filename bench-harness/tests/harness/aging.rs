@@ -1,0 +1,19 @@
+//! A small form of `aging`, with the programs that `cargo test --workspace` builds.
+
+use std::process::Command;
+
+use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
+
+#[test]
+fn each_tenth_of_the_run_has_a_line_and_no_note_is_lost() {
+    let Some(relay) = built("zeolite-relay") else { return };
+    let rig = Rig::new();
+    let mut command = Command::new(BENCH);
+    command.args(["aging", "10000", "--memory-mb", "0", "--work"]).arg(rig.path("out"));
+    let output = command.env("ZEOLITE_RELAY_BIN", relay).output().unwrap();
+    assert_success(&output);
+    assert_no_stores(&rig.path("out"));
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!((1..=10).all(|part| table.contains(&format!("\n| {part}000 | "))), "{table}");
+    assert!(table.contains("notes of the timed client are there"), "{table}");
+}

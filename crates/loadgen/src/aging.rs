@@ -1,0 +1,134 @@
+//! The events and clients of a relay that grows old: `zeolite-bench aging`.
+
+use std::io::{BufWriter, Write};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::json;
+use zeolite_proto::Event;
+
+use crate::corpus::{Author, Generator, SEED, Shape, Unsigned};
+use crate::drivers::{block_on, now};
+use crate::members::publish;
+use crate::socket::{Socket, Target};
+use crate::world;
+
+/// Of a block's events so many are of `network-v2`, so many are expiring notes at the upstream, and so
+/// many come over a socket.
+const CORPUS_EVENTS: usize = 850;
+const EXPIRING_EVENTS: usize = 100;
+const PUBLISHED_EVENTS: usize = 50;
+pub const BLOCK_EVENTS: usize = CORPUS_EVENTS + EXPIRING_EVENTS + PUBLISHED_EVENTS;
+
+const LIFETIME_S: u64 = 60;
+const LIVE_STREAMS: usize = 400;
+
+/// The keys that write the added events are not those of the corpus, some of which vanish.
+const OWN_SEED: u64 = SEED + 1;
+const OWN_AUTHORS: usize = 200;
+
+/// The authors of the corpus whom the timed client follows, by their rank in activity.
+const FOLLOWED: Range<usize> = 100..300;
+const CLIENT_PAUSE: Duration = Duration::from_millis(10);
+
+pub struct Source {
+    corpus: Generator,
+    authors: Vec<Author>,
+    added: usize,
+}
+
+impl Source {
+    pub fn new(blocks: usize) -> Self {
+        let corpus = Generator::new(Shape::Network, blocks * CORPUS_EVENTS, SEED);
+        Self { corpus, authors: Author::many(OWN_SEED, OWN_AUTHORS), added: 0 }
+    }
+
+    /// Publishes some events of each block to `relay`, and writes the others to `upstream` without
+    /// valid signatures, which would take most of the run's time. Returns the last event written.
+    pub fn send(
+        &mut self,
+        blocks: usize,
+        upstream: impl Write,
+        relay: SocketAddr,
+    ) -> anyhow::Result<Event> {
+        let mut upstream = BufWriter::with_capacity(1 << 20, upstream);
+        for _ in 0..blocks {
+            for _ in 0..CORPUS_EVENTS {
+                let (_, event) = self.corpus.next_unsigned().context("the corpus has ended")?;
+                event.write_forged(&mut upstream)?;
+            }
+            for _ in 0..EXPIRING_EVENTS {
+                self.expiring_note().1.write_forged(&mut upstream)?;
+            }
+            let published: Vec<_> = (0..PUBLISHED_EVENTS).map(|_| self.event_of_client()).collect();
+            world::publish(relay, &published)?;
+        }
+        let (author, last) = self.add(1, "t", "last".to_owned());
+        last.write_forged(&mut upstream)?;
+        upstream.flush()?;
+        Ok(last.sign(author))
+    }
+
+    fn event_of_client(&mut self) -> Event {
+        let (author, event) = match self.added % 3 {
+            0 => self.expiring_note(),
+            1 => self.add(30_311, "d", (self.added % LIVE_STREAMS).to_string()),
+            _ => self.add(1, "t", "nostr".to_owned()),
+        };
+        event.sign(author)
+    }
+
+    fn expiring_note(&mut self) -> (&Author, Unsigned) {
+        self.add(1, "expiration", (now().0 + LIFETIME_S).to_string())
+    }
+
+    fn add(&mut self, kind: u16, tag: &str, value: String) -> (&Author, Unsigned) {
+        self.added += 1;
+        let author = &self.authors[self.added % OWN_AUTHORS];
+        let content = format!("note {} of a long run", self.added);
+        (author, Unsigned::new(author, now().0, kind, &[vec![tag.to_owned(), value]], &content))
+    }
+}
+
+/// What a client has measured.
+#[derive(Default)]
+pub struct ClientTimes {
+    pub ok: Vec<Duration>,
+    pub queries: Vec<Duration>,
+    /// The notes that the relay has acknowledged.
+    pub notes: Vec<Event>,
+}
+
+/// Publishes a note and sends a query, again and again until `is_done`.
+pub fn run_client(relay: &Target, is_done: impl Fn() -> bool) -> anyhow::Result<ClientTimes> {
+    let author = Author::new(OWN_SEED, OWN_AUTHORS);
+    let followed: Vec<_> =
+        FOLLOWED.map(|number| Author::new(SEED, number).pubkey.to_string()).collect();
+    block_on(async {
+        let mut socket = Socket::connect(relay, 0).await?;
+        let mut times = ClientTimes::default();
+        for nth in 0.. {
+            let note = Unsigned::new(&author, now().0, 1, &[], &nth.to_string()).sign(&author);
+            times.ok.push(publish(&mut socket, &note, "").await?);
+            let person = &followed[nth / 5 % followed.len()];
+            let filter = match nth % 5 {
+                0 => json!({"kinds": [1, 6], "authors": followed, "limit": 50}),
+                1 => json!({"kinds": [1, 7, 9735], "#p": [person], "limit": 20}),
+                2 => json!({"kinds": [0, 10_002], "authors": [person]}),
+                3 => json!({"kinds": [30_311], "limit": 500}),
+                _ => json!({"ids": [note.id().to_string()]}),
+            };
+            let answer = socket.ask(&filter.to_string()).await?;
+            ensure!(filter["ids"].is_null() || answer.ids == [note.id()], "a new note is missing");
+            times.queries.push(answer.done);
+            times.notes.push(note);
+            if is_done() {
+                break;
+            }
+            tokio::time::sleep(CLIENT_PAUSE).await;
+        }
+        Ok(times)
+    })
+}
