@@ -88,6 +88,12 @@ lint_rust() {
   done
 }
 
+# The C files are parts of the simulation of a relay's life, which runs only on Linux.
+lint_c() {
+  [ "$(uname)" = Linux ] || return 0
+  run "cc -Wall" cc -fsyntax-only -Wall -Wextra -Werror crates/testkit/src/life/*.c
+}
+
 install_shellcheck() {
   local prefix=$tools/shellcheck-$SHELLCHECK_VERSION
   PATH=$prefix/bin:$PATH
@@ -191,6 +197,7 @@ mkdir -p "$tools"
 find_files
 run exemptions no_exemption_is_stale
 lint_rust
+lint_c
 lint_shell
 lint_python
 lint_javascript

@@ -204,7 +204,11 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
 
 #[test]
 fn guests_codes_roles_and_bans_of_a_released_private_relay_stay_in_force() {
-    let dir = unpack("8-4d834a8");
+    ["8-4d834a8", "9-76b645e"].into_iter().for_each(check_private_relay);
+}
+
+fn check_private_relay(name: &str) {
+    let dir = unpack(name);
     assert_whole(&dir, "store");
     assert_indexed(&dir);
     let relay = dir.serve("store --set policy.authors_only=true --set invites.enabled=true");
