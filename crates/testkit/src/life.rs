@@ -132,13 +132,14 @@ impl Life {
 
     fn live(&mut self) {
         self.note(format!("{:?}\n{:?}", self.setup, self.limits));
+        let steps = self.draw_weights();
         self.begin();
         for round in 1..=self.rng.random_range(4..10) {
             // What the checks draw depends on timing. A generator for each round keeps the steps the same.
             self.rng = TestRng::seed_from_u64(self.seed);
             self.rng.set_stream(round);
             self.note(format!("round {round}"));
-            self.take_steps();
+            self.take_steps(&steps);
             self.settle();
             self.check_readers();
         }

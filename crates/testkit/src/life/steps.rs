@@ -36,8 +36,21 @@ const STEPS: &[(Step, u32)] = &[
     (Life::configuration_is_lost, 35),
 ];
 
+/// So many of the first steps are part of every life.
+const ALWAYS_POSSIBLE: usize = 3;
+
 impl Life {
-    pub(super) fn take_steps(&mut self) {
+    /// Each life lacks some steps and has much of others. With all of them, a restart would soon hide
+    /// what a relay remembers wrongly.
+    pub(super) fn draw_weights(&mut self) -> Vec<(Step, u32)> {
+        let mut steps = STEPS.to_vec();
+        for (_, weight) in &mut steps[ALWAYS_POSSIBLE..] {
+            *weight *= self.pick(&[0, 0, 1, 2]);
+        }
+        steps
+    }
+
+    pub(super) fn take_steps(&mut self, steps: &[(Step, u32)]) {
         if self.rng.random_ratio(1, 6) {
             self.back_up_or_restore();
         }
@@ -46,7 +59,7 @@ impl Life {
         }
         for _ in 0..self.rng.random_range(1..6) {
             let (step, _) =
-                STEPS.choose_weighted(&mut self.rng, |(_, weight)| *weight).expect("a step");
+                steps.choose_weighted(&mut self.rng, |(_, weight)| *weight).expect("a step");
             step(self);
         }
         self.end_faults();
