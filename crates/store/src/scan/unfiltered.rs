@@ -117,7 +117,7 @@ impl OldestFirst {
             removed.drop_from(&mut entries, TimelineEntry::seq)?;
             for entry in &entries {
                 self.after = *entry;
-                if let Some(event) = snapshot.get(entry.seq())? {
+                if let Some(event) = snapshot.unless_damaged(snapshot.get(entry.seq()))? {
                     meter.count_event();
                     if !sink(entry.seq(), event) {
                         return Ok(true);

@@ -1,9 +1,9 @@
 //! Removed events affect no answer, and hardly any cost.
 
 use serde_json::{Value, json};
-use zeolite_proto::{Filter, Seq};
+use zeolite_proto::{Filter, Seq, Timestamp};
 use zeolite_reconcile::Set;
-use zeolite_store::{Durability, Options, Work};
+use zeolite_store::{Durability, OldestFirst, Options, SliceBudget, Work};
 use zeolite_testkit::Factory;
 
 use crate::test_store::TestStore;
@@ -106,4 +106,21 @@ fn damaged_event_does_not_keep_others_from_expiring() {
     test.tamper("log", |log, txn| log.put(txn, &2_u64.to_be_bytes(), b"x").expect("a write"));
     test.reopen();
     assert_eq!(test.expire(NOW + 1, 512), 2);
+}
+
+#[test]
+fn damaged_event_does_not_end_the_walk_from_the_oldest() {
+    let mut test = store_with(&expiring(&mut Factory::unsigned(1), 3, NOW + 1));
+    test.flush_all();
+    test.close();
+    test.tamper("log", |log, txn| log.put(txn, &2_u64.to_be_bytes(), b"x").expect("a write"));
+    test.reopen();
+    let mut found = 0;
+    let mut walk = OldestFirst::new(test.store(), Timestamp(0));
+    let has_more = walk.slice(SliceBudget::UNLIMITED, &mut |_, _| {
+        found += 1;
+        true
+    });
+    assert!(!has_more.expect("the damaged event is left out"));
+    assert_eq!(found, 2);
 }
