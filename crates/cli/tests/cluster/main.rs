@@ -12,6 +12,7 @@ mod mirrors;
 mod nats;
 mod nats_login;
 mod privacy;
+mod size_limit;
 mod stream;
 
 use std::ops::Index;

@@ -266,11 +266,15 @@ impl PeerNode {
 
     /// Compares again after a doubt, until nothing is refused, and logs a difference that lasts. A
     /// live mirror remembers a refusal for hours, while its reason can end: a newer version expires
-    /// or is removed, a ban is lifted.
+    /// or is removed, a ban is lifted, the store has room again.
     pub(super) async fn recheck(&self, node: &Node) {
         let pause_max = Duration::from_secs(self.settings.audit_s);
+        let mut room = node.app.policy.watch_room();
         loop {
-            self.is_in_doubt.notified().await;
+            tokio::select! {
+                () = self.is_in_doubt.notified() => {}
+                Ok(()) = room.changed() => {}
+            }
             let mut earlier = self.store.take_refusals();
             let mut pause = RECHECK_AFTER;
             let mut was_logged = false;

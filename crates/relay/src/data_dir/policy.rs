@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::{Seq, Timestamp};
@@ -31,6 +32,8 @@ pub struct PolicyState {
     follows_checked: AtomicU64,
     /// Events that were removed for the store's size, and that the floor does not refuse.
     pub(crate) evicted: RwLock<RecentIds>,
+    /// Changes when events that were removed to make room may come back.
+    room: watch::Sender<()>,
     dir: PathBuf,
 }
 
@@ -53,6 +56,7 @@ impl PolicyState {
             changing: Mutex::new(file),
             follows_checked: AtomicU64::new(0),
             evicted: RwLock::new(RecentIds::new(EVICTED_IDS_MAX)),
+            room: watch::Sender::new(()),
             dir: dir.to_owned(),
         })
     }
@@ -95,6 +99,16 @@ impl PolicyState {
             }
         }
         Ok(result)
+    }
+
+    /// Has mirrors and the cluster fetch the events that were refused for lack of room.
+    pub(crate) fn announce_room(&self) {
+        ask_mirrors_again(&self.dir);
+        self.room.send_replace(());
+    }
+
+    pub(crate) fn watch_room(&self) -> watch::Receiver<()> {
+        self.room.subscribe()
     }
 
     pub(crate) fn invitations(&self) -> &Invitations {

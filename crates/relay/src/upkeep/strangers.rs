@@ -15,7 +15,6 @@ use zeolite_policy::{Fate, Policy, Retention};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
-use crate::data_dir::retention_floor::ask_mirrors_again;
 use crate::data_dir::strangers::{self, Entry, FILE, SenderGroup};
 use crate::ingest::{Charge, Permanence, Quota};
 use crate::limits::{PURGE_SLICE_EVENTS, STRANGERS_SLACK_FRACTION, STRANGERS_SWEEP_PERIOD};
@@ -145,12 +144,14 @@ impl StrangerList {
     }
 
     /// Lets mirrors bring those events back if half of the quota is free, and none went for so long.
-    pub(super) fn lift_floors_after(&mut self, delay: Duration) {
+    /// True if it did.
+    pub(super) fn lift_floors_after(&mut self, delay: Duration) -> bool {
         let has_room = self.bytes() <= self.quota.bytes_max / 2;
-        if has_room && self.removed_at.take_if(|at| at.elapsed() >= delay).is_some() {
+        let is_due = has_room && self.removed_at.take_if(|at| at.elapsed() >= delay).is_some();
+        if is_due {
             self.quota.forget_removals();
-            ask_mirrors_again(self.store.dir());
         }
+        is_due
     }
 
     pub(super) fn removed(&mut self, removed: &[Listed]) {

@@ -11,7 +11,7 @@ use zeolite_store::{ReadError, Store};
 
 use super::Slice;
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor::{self, ask_mirrors_again};
+use crate::data_dir::retention_floor;
 use crate::limits::FLOOR_SAVE_PERIOD;
 use crate::system::clock;
 
@@ -70,7 +70,7 @@ impl FloorKeeper {
             self.removed_at = None;
             self.policy.set_floor(None);
             self.policy.evicted.write().clear();
-            ask_mirrors_again(self.store.dir());
+            self.policy.announce_room();
             self.save();
         }
     }

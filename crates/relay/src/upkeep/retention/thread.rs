@@ -132,8 +132,10 @@ impl RetentionThread {
         while self.rest(pause) {
             if state.size.bytes().is_ok_and(|bytes| !state.retention.upholds_floor(bytes)) {
                 state.floor.lift_after(self.period);
-                if let Some(list) = &self.strangers {
-                    list.borrow_mut().lift_floors_after(self.period);
+                if let Some(list) = &self.strangers
+                    && list.borrow_mut().lift_floors_after(self.period)
+                {
+                    self.policy.announce_room();
                 }
             }
             if pace.is_next_due(state.bytes(), start.elapsed(), self.period) {
