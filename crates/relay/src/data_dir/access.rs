@@ -231,7 +231,7 @@ pub fn remember_access(config: &Config, store: &Store) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same for a copy in `dir`, which is not opened. Its original may be of a release that saved none.
+/// As [`remember_access`], for a copy in `dir` that is not opened. Its original may have saved no restrictions.
 pub fn remember_access_in_copy(config: &Config, dir: &Path) -> anyhow::Result<()> {
     Restrictions::of(config).add_to_file(dir)
 }

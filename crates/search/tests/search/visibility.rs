@@ -47,7 +47,7 @@ fn unindexed_note_is_found_behind_any_number_of_replaced_events() {
     assert_eq!(world.find("word"), ids([&note]));
 }
 
-/// They are a tenth of the index, too few for the merge policy.
+/// The removed events are a tenth of the index, too few for the merge policy.
 #[test]
 fn removed_events_cost_a_search_nothing_after_an_hour() {
     let mut factory = Factory::unsigned(1);

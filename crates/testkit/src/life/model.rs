@@ -64,7 +64,7 @@ pub(super) struct Model {
     places: usize,
     /// The events that mirrors and nodes may have brought in this round.
     inflow: BTreeSet<Number>,
-    /// The same for the whole life.
+    /// The inflow of the whole life.
     ever_inflow: HashSet<Number>,
     /// All events that may ever have reached the relay.
     ever_offered: HashSet<Number>,

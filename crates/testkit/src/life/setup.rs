@@ -51,7 +51,7 @@ pub(super) struct Setup {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Limits {
     pub(super) bytes_max: Option<u64>,
-    /// They follow the rule of `init` that keeps the owner's events.
+    /// The rules that follow the one of `init` that keeps the owner's events.
     pub(super) rules: Vec<Rule>,
     pub(super) retention_s: u64,
     pub(super) archive_age_s: Option<u64>,

@@ -50,7 +50,7 @@ impl Limits {
 
 /// How far a size limit may have come in a round.
 ///
-/// It removes an event only if that one and all whose turn comes later fill fifteen sixteenths of the
+/// An event goes only if it and all whose turn comes later fill fifteen sixteenths of the
 /// limit. This holds whenever its passes ran, and in whatever order the events came between them.
 pub(super) struct Reach<'m> {
     limits: &'m Limits,
