@@ -189,10 +189,10 @@ struct SizeFates<'a> {
 }
 
 impl SizeFates<'_> {
-    /// Expired events are removed elsewhere, within a second.
+    /// Expired events are removed elsewhere, and do not count.
     fn of(&self, event: EventRef<'_>) -> Fate {
         let Pass { retention, now, .. } = *self.pass;
-        match event.is_expired(now) || self.counted.contains(&event.id()) {
+        match event.is_expired(self.present) || self.counted.contains(&event.id()) {
             true => Fate::Kept,
             false => retention.fate(event, now),
         }
@@ -273,6 +273,11 @@ impl Run<'_, '_> {
         if retention.excess_bytes(bytes) == 0 {
             return Ok(true);
         }
+
+        // Expired events make room by themselves. The size is read again for those that have gone meanwhile.
+        let expired_bytes = store.expired_bytes(self.present, &exempt)?;
+        let bytes =
+            bytes.min(BoundedSize::new(store, retention).bytes()?).saturating_sub(expired_bytes);
 
         let mut strangers = strangers()?;
         strangers.retain(|found| found.charge.permanence == Permanence::Removable);

@@ -106,6 +106,18 @@ fn second_import_of_old_events_leaves_the_new_ones() {
 }
 
 #[test]
+fn expired_events_that_wait_for_their_removal_displace_nothing() {
+    let mut store = Bounded::with_room_for(160);
+    store.add(NOTE, OLD..OLD + 150);
+    let expiring = store.factory.draft(0).tag(&["expiration", &(NOW + 1).to_string()]);
+    let expiring = EventParser::new().parse(&expiring.padded_to(30_000).json()).unwrap();
+    store.writer.insert(vec![Verified::trusted(expiring)], Timestamp(NOW)).unwrap();
+    store.now += DAY;
+    store.pass(|_, _| {});
+    assert_eq!(store.count(OLD..NOW), 150);
+}
+
+#[test]
 fn no_event_goes_before_an_older_one_whenever_that_arrives() {
     run_seeds("no_event_goes_before_an_older_one_whenever_that_arrives", 4, |rng| {
         let mut store = Bounded::with_room_for(800);
