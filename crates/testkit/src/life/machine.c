@@ -141,6 +141,10 @@ int epoll_wait(int poller, struct epoll_event *events, int count, int timeout_ms
   return result;
 }
 
+// Idle workers of the search index yield before they sleep. At their low priority, beside a busy
+// process, that takes seconds in which they seem to work.
+int sched_yield(void) { return 0; }
+
 // The disk
 // --------
 
