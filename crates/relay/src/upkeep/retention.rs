@@ -274,10 +274,11 @@ impl Run<'_, '_> {
             return Ok(true);
         }
 
-        // Expired events make room by themselves. The size is read again for those that have gone meanwhile.
-        let expired_bytes = store.expired_bytes(self.present, &exempt)?;
+        // Expired and vanished events make room by themselves. The size is read again for those
+        // that have gone meanwhile.
+        let hidden_bytes = store.hidden_bytes(self.present, &exempt)?;
         let bytes =
-            bytes.min(BoundedSize::new(store, retention).bytes()?).saturating_sub(expired_bytes);
+            bytes.min(BoundedSize::new(store, retention).bytes()?).saturating_sub(hidden_bytes);
 
         let mut strangers = strangers()?;
         strangers.retain(|found| found.charge.permanence == Permanence::Removable);

@@ -8,6 +8,9 @@ use crate::error::ReadError;
 use crate::limits::{HIDDEN_EVENTS_MAX, HIDDEN_ITEMS_PER_SUM};
 use crate::snapshot::Snapshot;
 use crate::sums::{ItemKey, Part, Tally};
+use crate::tables::seq_key;
+use crate::tables::stored_bytes::StoredBytes;
+use crate::{Exempt, Store};
 
 /// The hidden items of a snapshot, in order.
 pub(crate) struct Hidden {
@@ -71,6 +74,32 @@ impl Hidden {
 
     pub(crate) fn contains(&self, key: &ItemKey) -> bool {
         self.keys.binary_search(key).is_ok()
+    }
+}
+
+impl Store {
+    /// The bytes that [`Store::stored_bytes`] counts for events on their way out: those that have
+    /// expired at `now`, have vanished, or whose removal is not committed. Leaves out those that
+    /// `exempt` contains. Reads each of them.
+    pub fn hidden_bytes(&self, now: Timestamp, exempt: &Exempt) -> Result<u64, ReadError> {
+        let snapshot = self.snapshot()?;
+        let mut seqs = candidates(&snapshot, now)?.ok_or(ReadError::Unsettled)?;
+        let uncommitted = snapshot.head.uncommitted.iter();
+        seqs.extend(uncommitted.flat_map(|batch| batch.removed.iter()).map(|event| event.seq));
+        seqs.sort_unstable();
+        seqs.dedup();
+
+        let tables = &self.0.tables;
+        let mut bytes = StoredBytes::default();
+        for seq in seqs {
+            let visible = snapshot.unless_damaged(snapshot.get(seq))?;
+            if visible.is_none_or(|event| event.is_expired(now))
+                && let Some(value) = tables.log.get(&snapshot.txn, &seq_key(seq))?
+            {
+                bytes.add(StoredBytes::of_entry(tables, seq, value, Some(exempt)));
+            }
+        }
+        Ok(bytes.all - bytes.exempt)
     }
 }
 

@@ -6,11 +6,10 @@
 //! A sum of another state was left behind by a version that did not know it, and is made again.
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{EventRef, Seq, Timestamp};
+use zeolite_proto::{EventRef, Seq};
 
+use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
-use super::removed::Removed;
-use super::{Tables, seq_key};
 use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
@@ -157,25 +156,5 @@ impl Store {
     pub fn exempt_bytes(&self, exempt: &Exempt) -> Result<u64, ReadError> {
         let txn = self.0.env.read_txn()?;
         Ok(StoredBytes::load(&self.0.tables, &txn, Some(exempt))?.exempt)
-    }
-
-    /// The bytes of committed events that have expired at `now` and wait for their removal, without
-    /// those that `exempt` contains. Reads each of them.
-    pub fn expired_bytes(&self, now: Timestamp, exempt: &Exempt) -> Result<u64, ReadError> {
-        let snapshot = self.snapshot()?;
-        let tables = &self.0.tables;
-        let prefix = self.0.keys.expires();
-        let mut removed = Removed::new(tables, &snapshot.txn);
-        let mut bytes = StoredBytes::default();
-        // The cursor of expiry would leave out removals that are not committed yet.
-        for key in snapshot.forward(prefix.bottom(Timestamp(0))..prefix.above(now))? {
-            let seq = key?.seq();
-            if !removed.contains(seq)?
-                && let Some(value) = tables.log.get(&snapshot.txn, &seq_key(seq))?
-            {
-                bytes.add(StoredBytes::of_entry(tables, seq, value, Some(exempt)));
-            }
-        }
-        Ok(bytes.all - bytes.exempt)
     }
 }

@@ -118,6 +118,27 @@ fn expired_events_that_wait_for_their_removal_displace_nothing() {
 }
 
 #[test]
+fn vanished_events_that_wait_for_their_removal_displace_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let retention = Retention { bytes_max: Some(1_000), ..Retention::default() };
+    let options = Options { exempt: exempt(&retention), map_bytes: 1 << 30, ..Options::default() };
+    let (store, mut admitter, mut committer) = zeolite_store::open(dir.path(), options).unwrap();
+    let mut factory = Factory::unsigned(1);
+    let parse = |json: String| Verified::trusted(EventParser::new().parse(&json).unwrap());
+    let now = Timestamp(NOW);
+
+    let mut notes = vec![parse(factory.draft(1).at(OLD).json())];
+    notes.extend((1..3_000).map(|age| parse(factory.draft(0).at(OLD + age).json())));
+    committer.commit(vec![admitter.admit(notes, now).unwrap().pending]).unwrap();
+    let request = factory.draft(0).kind(62).at(NOW).tag(&["relay", "ALL_RELAYS"]);
+    let _uncommitted = admitter.admit(vec![parse(request.json())], now).unwrap();
+
+    let from = Start::default();
+    let pass = Pass { store: &store, retention: &retention, from, now, is_dry: false };
+    assert_eq!(pass.run(&mut |_| Ok(true)).unwrap().total().bytes, 0);
+}
+
+#[test]
 fn no_event_goes_before_an_older_one_whenever_that_arrives() {
     run_seeds("no_event_goes_before_an_older_one_whenever_that_arrives", 4, |rng| {
         let mut store = Bounded::with_room_for(800);
