@@ -163,9 +163,15 @@ impl<'a> Run<'a> {
             RATE,
         );
         let lines = [
-            ("events that clients publish, a second", self.rows("ingest").pair("4x200 new", RATE)?),
-            ("queries answered, a second", query.mean(&questions, ANSWERS)?),
-            ("events copied from strfry, a second", copied),
+            (
+                "events/s published in a short burst over 4 sockets, without the search index",
+                self.rows("ingest").pair("4x200 new", RATE)?,
+            ),
+            (
+                "queries/s when one filter is repeated, geometric mean of 17 filters",
+                query.mean(&questions, ANSWERS)?,
+            ),
+            ("events/s copied from strfry, without the search index", copied),
         ];
         let mut table = Table::new(["", OURS, PEER, "ratio"], 1);
         for (what, pair) in lines {

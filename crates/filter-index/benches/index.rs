@@ -25,7 +25,7 @@ fn main() -> io::Result<()> {
     let events: Vec<_> = lines.map(|line| parser.parse(line).expect("a valid event")).collect();
     let authors = Vec::from_iter(events.iter().map(Event::pubkey).collect::<BTreeSet<_>>());
     println!(
-        "Time to find the filters that one event of `network-v2` matches; fastest of {ROUNDS} \
+        "Time to find the filters that one event of the sample matches; fastest of {ROUNDS} \
          rounds. The filters name authors, mentions and topics.\n"
     );
     println!(

@@ -30,7 +30,7 @@ type Parse = fn(&mut EventParser, &str) -> Event;
 fn main() -> io::Result<()> {
     let (source, corpus) = match env::args().skip(1).find(|arg| !arg.starts_with("--")) {
         Some(path) => ("the file", fs::read_to_string(path)?),
-        None => ("`network-v2`", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
+        None => ("the sample", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
     };
     let rounds = (BYTES_PER_PARSER / corpus.len()).max(3);
     let mut parser = EventParser::new();

@@ -24,7 +24,7 @@ fn main() -> io::Result<()> {
     let rounds = if env::args().any(|arg| arg == "--short") { 9 } else { 25 };
     let (source, events) = match env::args().skip(1).find(|arg| !arg.starts_with("--")) {
         Some(path) => ("the file", fs::read_to_string(path)?),
-        None => ("`network-v2`", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
+        None => ("the sample", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
     };
     let messages: Vec<_> =
         events.lines().map(|event| format!(r#"["EVENT","sub",{event}]"#)).collect();

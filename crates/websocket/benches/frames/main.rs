@@ -36,7 +36,7 @@ fn main() -> io::Result<()> {
         corpus.lines().map(|event| format!(r#"["EVENT","sub",{event}]"#)).collect();
     let mean_bytes = corpus.len() / published.len();
     println!(
-        "Events of `network-v2` ({mean_bytes} bytes on average), in memory, without system calls; \
+        "Events of the sample ({mean_bytes} bytes on average), in memory, without system calls; \
          fastest of {rounds} rounds. Decoding includes the check of UTF-8.\n"
     );
     println!("| measure | zeolite | fastwebsockets | saved |\n|---|---:|---:|---:|");
