@@ -45,7 +45,7 @@ impl Backend {
         Self::ALL.into_iter().rfind(|backend| backend.is_available()).unwrap_or(Self::Portable)
     }
 
-    /// Whether this processor has it.
+    /// Whether this processor has it, and the variable `ZEOLITE_CPU_FEATURES_OFF` does not turn it off.
     pub fn is_available(self) -> bool {
         match self {
             Self::Portable => true,

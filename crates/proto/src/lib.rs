@@ -53,3 +53,4 @@ pub use relay_msg::{EoseHint, RelayMsg};
 pub use relay_url::{normalise_relay_url, relay_url_without_query};
 pub use unhashed::UnhashedEvent;
 pub use visibility::{PrivateKinds, Reach, Recipients, Viewer};
+pub use zeolite_cpu::CpuFeature;

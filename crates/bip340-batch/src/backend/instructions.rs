@@ -19,10 +19,10 @@ pub(super) use self::emulated::*;
 
 #[cfg(not(test))]
 pub(super) fn has_avx2() -> bool {
-    is_x86_feature_detected!("avx2")
+    zeolite_cpu::CpuFeature::Avx2.is_enabled()
 }
 
 #[cfg(not(test))]
 pub(super) fn has_ifma() -> bool {
-    is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx512ifma")
+    zeolite_cpu::CpuFeature::Avx512Ifma.is_enabled()
 }

@@ -6,12 +6,14 @@
 
 use std::arch::x86_64::*;
 
+use zeolite_cpu::CpuFeature;
+
 use super::writer::{Chunk, Controls, Writer};
 use crate::record::EventRef;
 
 /// False if the processor cannot do it.
 pub(super) fn try_push_event(event: EventRef<'_>, out: &mut Vec<u8>) -> bool {
-    if !is_x86_feature_detected!("avx2") {
+    if !CpuFeature::Avx2.is_enabled() {
         return false;
     }
     // SAFETY: the processor has AVX2.

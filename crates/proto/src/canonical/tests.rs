@@ -32,7 +32,7 @@ fn random_string(rng: &mut impl RngExt) -> String {
 #[test]
 fn all_writers_give_the_text_of_serde_json() {
     #[cfg(target_arch = "x86_64")]
-    if !is_x86_feature_detected!("avx2") {
+    if !crate::CpuFeature::Avx2.is_enabled() {
         zeolite_testkit::skip_for_processor("AVX2, so only the portable writer is tested");
     }
     run_seeds("all_writers_give_the_text_of_serde_json", 20, |rng| {

@@ -6,9 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 19] = [
-    ("proto", &["zeolite-filter-index"]),
-    ("bip340-batch", &[]),
+const MAY_USE: [(&str, &[&str]); 20] = [
+    ("cpu", &[]),
+    ("proto", &["zeolite-cpu", "zeolite-filter-index"]),
+    ("bip340-batch", &["zeolite-cpu"]),
     ("filter-index", &[]),
     ("reconcile", &[]),
     ("store", &["zeolite-proto", "zeolite-reconcile"]),
@@ -69,7 +70,8 @@ const MAY_USE: [(&str, &[&str]); 19] = [
     ("testkit", &[]),
 ];
 
-const PURE: [&str; 9] = [
+const PURE: [&str; 10] = [
+    "cpu",
     "proto",
     "bip340-batch",
     "filter-index",

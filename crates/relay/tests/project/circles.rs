@@ -14,6 +14,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 const CRATES: &[&str] = &[
     "client",
     "cluster",
+    "cpu",
     "db",
     "filter-index",
     "live",
