@@ -14,16 +14,13 @@ use zlib_rs::{Inflate, InflateFlush, Status};
 
 pub use self::client::ClientCompression;
 pub use self::user_agent::breaks_compression;
-use crate::deflate::{Codes, Deflater, WINDOW_BITS_MAX};
+use crate::deflate::{Codes, Deflater, TRAILER, WINDOW_BITS_MAX};
 use crate::{Decoder, FrameError, Message, Opcode, Role, push_frame};
 
 const NAME: &str = "permessage-deflate";
 
 /// Shorter messages are sent as they are: describing the Huffman codes takes about 40 bytes.
 const MESSAGE_BYTES_MIN: usize = 128;
-
-/// Senders remove this end of an empty stored block from each message (RFC 7692, 7.2.1).
-const TRAILER: [u8; 4] = [0, 0, 0xff, 0xff];
 
 /// Blocks of one message, plus one for each KiB of text. A block of a dozen bytes can make the
 /// decoder build its tables, so size alone does not bound the work. zlib writes one for 16 KiB.
@@ -92,20 +89,21 @@ impl Compression {
         if frames.len() < MESSAGE_BYTES_MIN {
             return;
         }
-        let mut deflater = Deflater::new(self.window_bits.unwrap_or(WINDOW_BITS_MAX), frames.len());
         let mut out = Vec::with_capacity(frames.len());
-        let decoded = Decoder::new(Role::Client, usize::MAX).decode(frames, |message| {
-            let Message::Text(text) = message else { panic!("only text is compressed") };
-            if !self.context_takeover {
-                deflater.reset();
-            }
-            if text.len() >= MESSAGE_BYTES_MIN
-                && let Some(payload) = deflater.compress(&[text], Codes::Prepared)
-            {
-                push_frame(&mut out, Opcode::CompressedText, &[payload]);
-            } else {
-                push_frame(&mut out, Opcode::Text, &[text]);
-            }
+        let decoded = Deflater::with(self.window_bits.unwrap_or(WINDOW_BITS_MAX), |deflater| {
+            Decoder::new(Role::Client, usize::MAX).decode(frames, |message| {
+                let Message::Text(text) = message else { panic!("only text is compressed") };
+                if !self.context_takeover {
+                    deflater.reset();
+                }
+                if text.len() >= MESSAGE_BYTES_MIN
+                    && let Some(payload) = deflater.compress(text, Codes::Prepared)
+                {
+                    push_frame(&mut out, Opcode::CompressedText, &[&payload]);
+                } else {
+                    push_frame(&mut out, Opcode::Text, &[text]);
+                }
+            })
         });
         decoded.expect("the encoder writes valid frames");
         // The caller keeps its buffer, which is large and in the processor's cache.
@@ -131,8 +129,8 @@ fn window_bits(value: &str) -> Option<u8> {
 /// The payload of an [`Opcode::CompressedText`] frame is then: [`prefix_header`], any uncompressed
 /// prefix, and this suffix.
 pub fn compress_suffix(parts: &[&[u8]]) -> Option<Vec<u8>> {
-    let text_bytes = parts.iter().map(|part| part.len()).sum();
-    Deflater::new(WINDOW_BITS_MAX, text_bytes).compress(parts, Codes::Own).map(<[u8]>::to_vec)
+    let text = parts.concat();
+    Deflater::with(WINDOW_BITS_MAX, |deflater| deflater.compress(&text, Codes::Own).map(Vec::from))
 }
 
 /// The header of a stored block that holds `prefix` (RFC 1951, 3.2.4).

@@ -2,24 +2,38 @@
 //!
 //! ```text
 //! message --> matches --+--> literals --> mix --> prepared code --> block
-//!                       +--> lengths and distances ------------------^
+//!                       +--> keys, lengths and distances ------------^
 //! ```
 //!
 //! zlib searches for a repetition at every byte, and builds Huffman codes for every message. Ids,
-//! keys and signatures have no repetitions, and most events need nearly the same codes. So this
-//! encoder searches only where a string or a word begins, and builds a code once for each *mix* of
-//! hex, words, base64 and scripts. `just bench-deflate` compares its time and size with zlib-rs.
+//! keys and signatures repeat whole or not at all, and most events need nearly the same codes. So this
+//! encoder looks up each key once, and writes it with vector instructions. It searches the rest only where
+//! a string or a word begins, and builds a code once for each *mix* of hex, words, base64 and scripts.
+//! `just bench-deflate` compares its time and size with zlib-rs.
 
+#[cfg(target_arch = "x86_64")]
+#[allow(unsafe_code, reason = "vector instructions; see the module's justification")]
+mod avx2;
+mod bits;
 mod block;
+mod buffer;
 mod header;
 mod huffman;
 mod matches;
 mod mix;
-mod word_starts;
+#[cfg(test)]
+mod tests;
+mod tokens;
+mod vectors;
 
-use self::block::BlockCode;
-use self::matches::{MatchFinder, Tokens};
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use self::block::{Block, BlockCode};
+use self::matches::MatchFinder;
 use self::mix::Mix;
+use self::tokens::{BLOCK_TEXT_BYTES, Tokens};
+use self::vectors::{Portable, Vectors};
 
 /// The largest distance of a repetition in DEFLATE.
 pub(crate) const WINDOW_BITS_MAX: u8 = 15;
@@ -38,19 +52,35 @@ pub(crate) enum Codes {
     Own,
 }
 
+/// The end of an empty stored block. Senders remove it from each message (RFC 7692, 7.2.1).
+pub(crate) const TRAILER: [u8; 4] = [0, 0, 0xff, 0xff];
+
+thread_local! {
+    /// It takes 0.3 MB, and making one would take longer than most messages do.
+    static IDLE: Cell<Option<Deflater>> = const { Cell::new(None) };
+}
+
 /// Compresses consecutive messages. Each may refer to the earlier ones.
 pub(crate) struct Deflater {
-    finder: MatchFinder,
-    tokens: Tokens,
-    /// Begins with the last compressed message.
-    block: Vec<u8>,
+    finder: Box<MatchFinder>,
+    tokens: Box<Tokens>,
+    block: Box<Block>,
 }
 
 impl Deflater {
-    /// Has room for messages of `text_bytes` in all, and grows for more.
-    pub(crate) fn new(window_bits: u8, text_bytes: usize) -> Self {
-        let finder = MatchFinder::new(window_bits, text_bytes);
-        Self { finder, tokens: Tokens::default(), block: Vec::new() }
+    /// Lends the deflater of this thread. Its output does not depend on its earlier uses.
+    pub(crate) fn with<T>(window_bits: u8, work: impl FnOnce(&mut Self) -> T) -> T {
+        let mut deflater = IDLE.take().unwrap_or_else(Self::new);
+        deflater.finder.begin(window_bits);
+        let result = work(&mut deflater);
+        IDLE.set(Some(deflater));
+        result
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn new() -> Self {
+        Self { finder: MatchFinder::new(), tokens: Tokens::new(), block: Block::new() }
     }
 
     /// The next message will not depend on earlier ones.
@@ -58,23 +88,64 @@ impl Deflater {
         self.finder.reset();
     }
 
-    /// Compresses the message that consists of `parts`. `None` if that is no shorter: then the
-    /// message must be sent uncompressed.
-    pub(crate) fn compress(&mut self, parts: &[&[u8]], codes: Codes) -> Option<&[u8]> {
-        let Self { finder, tokens, block } = self;
-        let text_bytes = finder.push(parts, tokens);
-        let mix = match codes {
-            Codes::Prepared => Mix::of(tokens),
-            Codes::Own => None,
+    /// `None` if the result is no shorter: then the message must be sent uncompressed.
+    pub(crate) fn compress(&mut self, text: &[u8], codes: Codes) -> Option<Cow<'_, [u8]>> {
+        let payload = if text.len() < BLOCK_TEXT_BYTES {
+            let bytes = self.write_block(text, codes);
+            Cow::Borrowed(&self.block.0[..bytes])
+        } else {
+            Cow::Owned(self.write_blocks(text, codes))
         };
-        let block_bytes = match mix {
-            Some(mix) => mix.code().write(tokens, block),
-            None => BlockCode::fitted_to(tokens).write(tokens, block),
-        };
-        if block_bytes >= text_bytes {
-            finder.take_back(text_bytes);
+        if payload.len() >= text.len() {
+            // The receiver's window will not get this message.
+            self.finder.reset();
             return None;
         }
-        Some(&block[..block_bytes])
+        Some(payload)
+    }
+
+    fn write_blocks(&mut self, text: &[u8], codes: Codes) -> Vec<u8> {
+        self.finder.drop_forgotten();
+        let blocks = text.len().div_ceil(BLOCK_TEXT_BYTES - 1);
+        let mut payload = Vec::with_capacity(text.len() * 2 / 3);
+        for part in text.chunks(text.len().div_ceil(blocks)) {
+            let bytes = self.write_block(part, codes);
+            payload.extend_from_slice(&self.block.0[..bytes]);
+            payload.extend_from_slice(&TRAILER);
+        }
+        payload.truncate(payload.len() - TRAILER.len());
+        payload
+    }
+
+    /// Returns the bytes of the block.
+    fn write_block(&mut self, text: &[u8], codes: Codes) -> usize {
+        #[cfg(target_arch = "x86_64")]
+        if let Some(avx2) = avx2::Avx2::detect() {
+            return self.write_block_with(avx2, text, codes);
+        }
+        self.write_block_with(Portable, text, codes)
+    }
+
+    fn write_block_with(&mut self, vectors: impl Vectors, text: &[u8], codes: Codes) -> usize {
+        let Self { finder, tokens, block } = self;
+        vectors.run(
+            #[inline(always)]
+            || finder.push(vectors, text, tokens),
+        );
+        let mix = match codes {
+            Codes::Prepared => vectors.run(
+                #[inline(always)]
+                || Mix::of(vectors, tokens),
+            ),
+            Codes::Own => None,
+        };
+        let code = match mix {
+            Some(mix) => mix.code(),
+            None => &BlockCode::fitted_to(tokens),
+        };
+        vectors.run(
+            #[inline(always)]
+            || code.write(vectors, tokens, finder.text(), block),
+        )
     }
 }

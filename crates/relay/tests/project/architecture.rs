@@ -17,7 +17,7 @@ const MAY_USE: [(&str, &[&str]); 20] = [
     ("policy", &["zeolite-proto", "zeolite-settings"]),
     ("session", &["zeolite-proto", "zeolite-settings"]),
     ("cluster", &["zeolite-proto", "zeolite-settings"]),
-    ("websocket", &[]),
+    ("websocket", &["zeolite-cpu"]),
     ("search", &["zeolite-proto", "zeolite-filter-index", "zeolite-store"]),
     ("client", &["zeolite-proto", "zeolite-settings", "zeolite-websocket"]),
     (

@@ -12,7 +12,7 @@ const SHORT_FRAME_BYTES_MAX: usize = 125;
 
 /// Compresses the messages of a client, within the limits that the server has answered with.
 pub struct ClientCompression {
-    deflater: Deflater,
+    window_bits: u8,
 }
 
 impl ClientCompression {
@@ -39,7 +39,7 @@ impl ClientCompression {
             }
             seen.push(name);
         }
-        Some(Self { deflater: Deflater::new(own_window_bits, 0) })
+        Some(Self { window_bits: own_window_bits })
     }
 
     /// Appends a masked text message, compressed if that makes it shorter.
@@ -47,11 +47,12 @@ impl ClientCompression {
         if text.len() < MESSAGE_BYTES_MIN {
             return push_masked(out, Opcode::Text, text);
         }
-        self.deflater.reset();
-        match self.deflater.compress(&[text], Codes::Prepared) {
-            Some(payload) => push_compressed(out, payload),
-            None => push_masked(out, Opcode::Text, text),
-        }
+        Deflater::with(self.window_bits, |deflater| {
+            match deflater.compress(text, Codes::Prepared) {
+                Some(payload) => push_compressed(out, &payload),
+                None => push_masked(out, Opcode::Text, text),
+            }
+        });
     }
 }
 

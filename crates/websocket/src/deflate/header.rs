@@ -7,8 +7,16 @@
 
 use std::sync::LazyLock;
 
-use super::huffman::{BitWriter, Code};
+use super::bits::BitWriter;
+use super::buffer::{Buffer, PIECE_BYTES};
+use super::huffman::Code;
 use super::{DISTANCE_SYMBOLS, LITERAL_SYMBOLS};
+
+/// Above the longest header, of 7 bits for each of 316 symbols.
+const HEADER_BYTES: usize = 512 + PIECE_BYTES;
+
+pub(super) type Header = Buffer<HEADER_BYTES>;
+pub(super) type HeaderWriter<'a> = BitWriter<'a, HEADER_BYTES>;
 
 /// The bits for each length, and for the two symbols that stand for several zeros. Hex digits have words
 /// of 4 or 5 bits, base64 of 6, and bytes that occur once of 8 to 10.
@@ -60,7 +68,7 @@ fn gap(lengths: &Code<19>, zeros: u64) -> Bits {
 pub(super) fn write(
     literals: &Code<LITERAL_SYMBOLS>,
     distances: &Code<DISTANCE_SYMBOLS>,
-    bits: &mut BitWriter<'_>,
+    bits: &mut HeaderWriter<'_>,
 ) {
     let tables = &*TABLES;
     write_sizes(literals, distances, bits);
@@ -72,7 +80,7 @@ pub(super) fn write(
 }
 
 #[inline(always)]
-fn write_lengths<const N: usize>(code: &Code<N>, tables: &Tables, bits: &mut BitWriter<'_>) {
+fn write_lengths<const N: usize>(code: &Code<N>, tables: &Tables, bits: &mut HeaderWriter<'_>) {
     let mut next = 0;
     for symbol in code.symbols().iter().map(|symbol| usize::from(*symbol)) {
         let (_, length) = code.word(symbol);
@@ -85,7 +93,7 @@ fn write_lengths<const N: usize>(code: &Code<N>, tables: &Tables, bits: &mut Bit
 fn write_sizes(
     literals: &Code<LITERAL_SYMBOLS>,
     distances: &Code<DISTANCE_SYMBOLS>,
-    bits: &mut BitWriter<'_>,
+    bits: &mut HeaderWriter<'_>,
 ) {
     // Not the final block; dynamic codes.
     bits.write(0b100, 3);
@@ -96,7 +104,7 @@ fn write_sizes(
 pub(super) fn write_shortest(
     literals: &Code<LITERAL_SYMBOLS>,
     distances: &Code<DISTANCE_SYMBOLS>,
-    bits: &mut BitWriter<'_>,
+    bits: &mut HeaderWriter<'_>,
 ) {
     // No run goes from one code into the other: zlib writes none, so few decoders have met one.
     let runs = [runs(literals.lengths()), runs(distances.lengths())].concat();

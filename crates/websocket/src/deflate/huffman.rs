@@ -1,4 +1,4 @@
-//! Canonical Huffman codes, and the bit stream that they are written to (RFC 1951, 3.1.1 and 3.2.2).
+//! Canonical Huffman codes (RFC 1951, 3.2.2).
 
 /// The longest word. DEFLATE allows 15 bits, but four words of 14 fit into one write.
 pub(super) const WORD_BITS_MAX: u8 = 14;
@@ -165,42 +165,6 @@ fn set_depths<const N: usize>(
         depths[usize::from(*symbol)] = node_depths[usize::from(parent)] + 1;
     }
     depths[usize::from(leaves[0])]
-}
-
-/// Fills each byte from its lowest bit.
-pub(super) struct BitWriter<'a> {
-    out: &'a mut [u8],
-    full_bytes: usize,
-    /// Fewer than eight bits that follow the full bytes.
-    rest: u64,
-    rest_bits: u32,
-}
-
-impl<'a> BitWriter<'a> {
-    /// Overwrites the beginning of `out`, which needs eight bytes more than are written.
-    pub(super) fn new(out: &'a mut [u8]) -> Self {
-        Self { out, full_bytes: 0, rest: 0, rest_bits: 0 }
-    }
-
-    /// Continues after the first `bits` of `out`, which zeros follow.
-    pub(super) fn after(out: &'a mut [u8], bits: usize) -> Self {
-        let rest = out[bits / 8].into();
-        Self { out, full_bytes: bits / 8, rest, rest_bits: bits as u32 % 8 }
-    }
-
-    pub(super) fn written_bits(&self) -> usize {
-        8 * self.full_bytes + self.rest_bits as usize
-    }
-
-    /// Writes at most 56 bits.
-    #[inline(always)]
-    pub(super) fn write(&mut self, value: u64, bits: u32) {
-        let (all, all_bits) = (self.rest | value << self.rest_bits, self.rest_bits + bits);
-        self.out[self.full_bytes..self.full_bytes + 8].copy_from_slice(&all.to_le_bytes());
-        self.full_bytes += all_bits as usize / 8;
-        self.rest_bits = all_bits % 8;
-        self.rest = all >> (all_bits - self.rest_bits);
-    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,8 @@ use std::sync::OnceLock;
 
 use super::block::BlockCode;
 use super::huffman::Code;
-use super::matches::{PIECE_BYTES, Tokens};
+use super::tokens::{KEY_BYTES, Tokens};
+use super::vectors::{Chunk, Vectors};
 use super::{DISTANCE_SYMBOLS, LITERAL_SYMBOLS};
 
 /// Symbols of one range are equally frequent, so that a header lists them as a run.
@@ -171,16 +172,16 @@ pub(super) struct Mix {
 impl Mix {
     /// `None` if the message needs a code of its own: it is long, or has control characters or much
     /// of an unknown script.
-    pub(super) fn of(tokens: &Tokens) -> Option<Self> {
-        let total = tokens.literals().len();
-        if total > LITERALS_MAX || tokens.matches.len() > MATCHES_MAX {
+    #[inline(always)]
+    pub(super) fn of(vectors: impl Vectors, tokens: &Tokens) -> Option<Self> {
+        let total = tokens.literals().len() + KEY_BYTES * tokens.keys;
+        if total > LITERALS_MAX || tokens.sequence_count > MATCHES_MAX {
             return None;
         }
-        let pieces = tokens.padded_literals().as_chunks().0;
-        let padding = pieces.len() * PIECE_BYTES - total;
+        let chunks = tokens.literal_chunks();
         let [controls, capitals, letters, beyond] =
-            count(pieces, [0..=0x1f, b'A'..=b'Z', b'g'..=b'z', 0x80..=0xff]);
-        if controls > padding {
+            vectors.count(chunks, [0..=0x1f, b'A'..=b'Z', b'g'..=b'z', 0x80..=0xff]);
+        if controls > 0 {
             return None;
         }
         // Of the 64 digits of base64, 26 are capitals and 20 are such letters. Prose has few
@@ -191,12 +192,14 @@ impl Mix {
         let share = |count: usize| count as u32 * ALL_SHARES / total.max(1) as u32;
         let script = match beyond {
             0 => None,
-            beyond => Some((script_of(pieces, beyond)?, nearest(&SCRIPT_SHARES, share(beyond)))),
+            beyond => {
+                Some((script_of(vectors, chunks, beyond)?, nearest(&SCRIPT_SHARES, share(beyond))))
+            }
         };
         Some(Self {
             words: nearest(&WORD_SHARES, share(words)),
             base64: nearest(&BASE64_SHARES, share(base64)),
-            matches: nearest(&MATCH_SHARES, share(tokens.matches.len())),
+            matches: nearest(&MATCH_SHARES, share(tokens.sequence_count)),
             script,
         })
     }
@@ -245,36 +248,19 @@ fn add(counts: &mut [u32], weights: Weights, share: u32) {
 }
 
 /// The place in [`SCRIPTS`] of the script that most characters beyond ASCII belong to.
-fn script_of(pieces: &[[u8; PIECE_BYTES]], beyond_ascii: usize) -> Option<usize> {
+#[inline(always)]
+fn script_of(vectors: impl Vectors, chunks: &[Chunk], beyond_ascii: usize) -> Option<usize> {
     if beyond_ascii <= STRAY_BYTES_MAX {
         return Some(0);
     }
-    let [characters] = count(pieces, [0xc0..=0xff]);
-    SCRIPTS
-        .iter()
-        .position(|script| 2 * count(pieces, [script.first_bytes.clone()])[0] > characters)
-}
-
-/// The bytes in each range. The compiler compares 16 at once.
-#[inline(always)]
-fn count<const N: usize>(
-    pieces: &[[u8; PIECE_BYTES]],
-    ranges: [RangeInclusive<u8>; N],
-) -> [usize; N] {
-    let mut totals = [0; N];
-    for group in pieces.chunks(usize::from(u8::MAX) / PIECE_BYTES) {
-        let mut counts = [0_u8; N];
-        for byte in group.as_flattened() {
-            for (count, range) in counts.iter_mut().zip(&ranges) {
-                *count +=
-                    u8::from(byte.wrapping_sub(*range.start()) <= range.end() - range.start());
-            }
-        }
-        for (total, count) in totals.iter_mut().zip(counts) {
-            *total += usize::from(count);
+    let [characters] = vectors.count(chunks, [0xc0..=0xff]);
+    for (place, script) in SCRIPTS.iter().enumerate() {
+        let [own] = vectors.count(chunks, [script.first_bytes.clone()]);
+        if 2 * own > characters {
+            return Some(place);
         }
     }
-    totals
+    None
 }
 
 /// The place of the nearest of the rising `shares`.
@@ -284,8 +270,8 @@ fn nearest<const N: usize>(shares: &[u32; N], share: u32) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::WINDOW_BITS_MAX;
-    use super::super::matches::MatchFinder;
+    use super::super::vectors::Portable;
+    use super::super::{Deflater, WINDOW_BITS_MAX};
     use super::*;
 
     /// The bytes of a note with this content, by the prepared code and by a code of its own.
@@ -297,10 +283,12 @@ mod tests {
         let note = format!(
             r#"{{"id":"{id}","pubkey":"{pubkey}","created_at":1735689600,"kind":1,"tags":[],"content":"{content}","sig":"{sig}"}}"#
         );
-        let mut tokens = Tokens::default();
-        MatchFinder::new(WINDOW_BITS_MAX, 0).push(&[note.as_bytes()], &mut tokens);
-        let bytes = |code: &BlockCode| code.write(&tokens, &mut Vec::new());
-        (Mix::of(&tokens).map(|mix| bytes(mix.code())), bytes(&BlockCode::fitted_to(&tokens)))
+        Deflater::with(WINDOW_BITS_MAX, |Deflater { finder, tokens, block }| {
+            finder.push(Portable, note.as_bytes(), tokens);
+            let mut bytes = |code: &BlockCode| code.write(Portable, tokens, finder.text(), block);
+            let prepared = Mix::of(Portable, tokens).map(|mix| bytes(mix.code()));
+            (prepared, bytes(&BlockCode::fitted_to(tokens)))
+        })
     }
 
     #[test]

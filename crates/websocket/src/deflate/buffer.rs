@@ -1,0 +1,35 @@
+//! Buffers that are read and written without checks of bounds.
+
+/// The most that one access takes: the longest header of a block.
+pub(super) const PIECE_BYTES: usize = 320;
+
+/// A power of two of bytes, and one piece more. Places are taken modulo that power.
+pub(super) struct Buffer<const N: usize>(pub(super) [u8; N]);
+
+impl<const N: usize> Buffer<N> {
+    const MASK: usize = {
+        assert!((N - PIECE_BYTES).is_power_of_two());
+        N - PIECE_BYTES - 1
+    };
+
+    pub(super) fn new() -> Box<Self> {
+        Box::new(Self([0; N]))
+    }
+
+    #[inline(always)]
+    pub(super) fn get<const BYTES: usize>(&self, at: usize) -> &[u8; BYTES] {
+        debug_assert!(at <= Self::MASK);
+        self.0[at & Self::MASK..].first_chunk().expect("at most a piece")
+    }
+
+    #[inline(always)]
+    pub(super) fn get_mut<const BYTES: usize>(&mut self, at: usize) -> &mut [u8; BYTES] {
+        debug_assert!(at <= Self::MASK);
+        self.0[at & Self::MASK..].first_chunk_mut().expect("at most a piece")
+    }
+
+    #[inline(always)]
+    pub(super) fn set<const BYTES: usize>(&mut self, at: usize, bytes: &[u8; BYTES]) {
+        *self.get_mut(at) = *bytes;
+    }
+}

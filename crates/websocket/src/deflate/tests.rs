@@ -1,0 +1,116 @@
+use flate2::{Decompress, FlushDecompress};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use zlib_rs::{Inflate, InflateFlush};
+
+use super::*;
+
+/// Messages of a few keys, joints and texts, so that they repeat themselves and each other.
+fn messages(pieces_max: usize) -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let piece = prop_oneof![
+        4 => "[0-9a-f]{64}",
+        // Keys that differ in one digit, and runs that are nearly keys.
+        1 => "0{31}[01]0{31}[01]",
+        1 => "[0-9a-f]{0,70}[/:`gAF]?[0-9a-f]{0,140}",
+        3 => r#""\],\["[ep]","|","(sig|pubkey)":"|",""#,
+        2 => "[ -~]{0,40}",
+        1 => "[ a-zа-я]{0,400}|[ぁ-ん]{0,900}|.{0,20}",
+    ];
+    (vec(piece, 24), vec(vec(0..24_usize, 0..pieces_max), 1..6)).prop_map(|(pieces, messages)| {
+        let text = |places: &Vec<usize>| places.iter().flat_map(|at| pieces[*at].bytes()).collect();
+        messages.iter().map(text).collect()
+    })
+}
+
+/// Compresses messages together, and gives those that got shorter to miniz_oxide and to zlib-rs.
+fn check_inflaters(messages: &[Vec<u8>], window_bits: u8, codes: Codes) {
+    let mut miniz = Decompress::new(false);
+    let mut zlib = Inflate::new(false, window_bits);
+    Deflater::with(window_bits, |deflater| {
+        for message in messages {
+            let Some(payload) = deflater.compress(message, codes) else { continue };
+            let input = [&payload[..], &TRAILER].concat();
+
+            let mut text = Vec::with_capacity(message.len() + 1);
+            miniz.decompress_vec(&input, &mut text, FlushDecompress::Sync).unwrap();
+            assert!(text == *message);
+
+            let mut text = vec![0; message.len() + 1];
+            let before = zlib.total_out();
+            zlib.decompress(&input, &mut text, InflateFlush::SyncFlush).unwrap();
+            assert!(text[..(zlib.total_out() - before) as usize] == *message);
+        }
+    });
+}
+
+fn compressed(deflater: &mut Deflater, text: &[u8]) -> Option<Vec<u8>> {
+    deflater.compress(text, Codes::Prepared).map(Vec::from)
+}
+
+proptest! {
+    #[test]
+    fn two_inflaters_read_messages_with_keys(messages in messages(60), bits in 8..=15_u8) {
+        check_inflaters(&messages, bits, Codes::Prepared);
+        check_inflaters(&messages, bits, Codes::Own);
+    }
+
+    #[test]
+    fn portable_code_writes_the_same_blocks(messages in messages(60)) {
+        Deflater::with(WINDOW_BITS_MAX, |native| Deflater::with(WINDOW_BITS_MAX, |portable| {
+            for text in messages.concat().chunks(1500) {
+                let bytes = native.write_block(text, Codes::Prepared);
+                assert_eq!(portable.write_block_with(Portable, text, Codes::Prepared), bytes);
+                assert_eq!(portable.block.0[..bytes], native.block.0[..bytes]);
+            }
+        }));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn two_inflaters_read_messages_of_several_blocks(messages in messages(4000)) {
+        check_inflaters(&messages, WINDOW_BITS_MAX, Codes::Prepared);
+    }
+
+    /// Neither another client of the thread nor an earlier private event may show in a size.
+    #[test]
+    fn forgotten_text_does_not_change_a_message(messages in messages(2000)) {
+        let alone = Vec::from_iter(messages.iter().map(|text| {
+            IDLE.take();
+            Deflater::with(WINDOW_BITS_MAX, |new| compressed(new, text))
+        }));
+        Deflater::with(WINDOW_BITS_MAX, |used| {
+            for (text, alone) in messages.iter().zip(alone) {
+                assert!(compressed(used, text) == alone);
+                used.reset();
+            }
+        });
+    }
+}
+
+#[test]
+fn lengths_at_the_ends_of_blocks_and_of_the_window_survive() {
+    let words = |number: u64| format!(" {:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 52);
+    let prose: String = (0..40_000).map(words).collect();
+    for text in [prose, "a".repeat(140_000), "\"12345".repeat(24_000)] {
+        for end in [BLOCK_TEXT_BYTES, 2 * BLOCK_TEXT_BYTES - 2, 4 * BLOCK_TEXT_BYTES - 96] {
+            for bytes in end - 2..end + 2 {
+                check_inflaters(&[text[..bytes].into()], WINDOW_BITS_MAX, Codes::Prepared);
+            }
+        }
+    }
+}
+
+#[test]
+fn key_inside_a_text_refers_to_the_same_key_in_a_tag() {
+    let key = "3bf0c63fcb93463407af97a5e5ee64fa883d107ef9e558472c4eb9aaaefa459d";
+    let bytes = |inner: &str| {
+        let text = format!(r#"[["x","{key}"]],"content":"{}/{inner}.jpg""#, "tea ".repeat(50));
+        Deflater::with(WINDOW_BITS_MAX, |deflater| compressed(deflater, text.as_bytes()))
+            .unwrap()
+            .len()
+    };
+    assert!(bytes(key) + 25 < bytes(&key.replace('3', "4")));
+}

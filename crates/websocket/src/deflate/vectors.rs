@@ -1,0 +1,156 @@
+//! The operations on 32 bytes at once. The encoder is compiled once for each implementation.
+
+use std::ops::RangeInclusive;
+
+use super::tokens::Key;
+
+pub(super) const CHUNK_BYTES: usize = 32;
+
+pub(super) type Chunk = [u8; CHUNK_BYTES];
+
+/// The Huffman words of the hex digits, by their values.
+#[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only AVX2 reads them"))]
+pub(super) struct HexWords {
+    pub(super) words: [u8; 16],
+    /// Each is at most [`Self::BITS_MAX`].
+    pub(super) lengths: [u8; 16],
+}
+
+impl HexWords {
+    /// Eight such words fit into one write.
+    pub(super) const BITS_MAX: u32 = 7;
+}
+
+/// The words of a key, as eight overlapping writes.
+#[repr(align(32))]
+pub(super) struct PackedKey {
+    pub(super) values: [u64; 8],
+    /// In bytes.
+    pub(super) places: [u64; 8],
+    /// For the last four writes, the bits that fill no byte, and the number of all bits so far.
+    pub(super) rests: [u64; 4],
+    pub(super) ends: [u64; 4],
+}
+
+pub(super) trait Vectors: Copy {
+    /// Calls `work`. What is inlined into it is compiled for this processor.
+    fn run<T>(self, work: impl FnOnce() -> T) -> T;
+
+    /// A bit for each quote and space, the lowest for the first byte.
+    fn word_starts(self, bytes: &[u8; 64]) -> u64;
+
+    /// Whether all bytes are lower-case hex digits.
+    fn is_hex(self, chunk: &Chunk) -> bool;
+
+    /// The number of such digits at the end.
+    fn hex_suffix(self, chunk: &Chunk) -> usize;
+
+    /// The number of bytes that are equal before the first difference.
+    fn common_prefix(self, a: &Chunk, b: &Chunk) -> usize;
+
+    /// The same after the last difference.
+    fn common_suffix(self, a: &Chunk, b: &Chunk) -> usize;
+
+    /// The number of bytes in each range.
+    fn count<const N: usize>(self, chunks: &[Chunk], ranges: [RangeInclusive<u8>; N])
+    -> [usize; N];
+
+    /// Encodes a key that follows fewer than eight other bits. `None` if this would be no quicker than
+    /// looking up each digit.
+    fn pack_key(self, hex: &HexWords, key: &Key, rest: u64, rest_bits: u32) -> Option<PackedKey>;
+}
+
+/// For any processor. The compiler compares 16 bytes at once, unless it sees the caller.
+#[derive(Clone, Copy)]
+pub(super) struct Portable;
+
+impl Vectors for Portable {
+    #[inline(never)]
+    fn run<T>(self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
+
+    #[inline(never)]
+    fn word_starts(self, bytes: &[u8; 64]) -> u64 {
+        // The product has the lowest bits of all eight bytes in its highest byte.
+        let gather =
+            |flags: &[u8; 8]| u64::from_le_bytes(*flags).wrapping_mul(0x0102_0408_1020_4080) >> 56;
+        let flags = flags(bytes, |byte| matches!(byte, b'"' | b' '));
+        flags.as_chunks().0.iter().rev().fold(0, |places, flags| places << 8 | gather(flags))
+    }
+
+    #[inline(never)]
+    fn is_hex(self, chunk: &Chunk) -> bool {
+        chunk.iter().fold(true, |all, byte| all & is_hex_digit(*byte))
+    }
+
+    #[inline(never)]
+    fn hex_suffix(self, chunk: &Chunk) -> usize {
+        self.common_suffix(&std::hint::black_box(flags(chunk, is_hex_digit)), &[1; CHUNK_BYTES])
+    }
+
+    #[inline(always)]
+    fn common_prefix(self, a: &Chunk, b: &Chunk) -> usize {
+        let mut bytes = 0;
+        for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+            match u128::from_le_bytes(*a) ^ u128::from_le_bytes(*b) {
+                0 => bytes += 16,
+                difference => return bytes + difference.trailing_zeros() as usize / 8,
+            }
+        }
+        bytes
+    }
+
+    #[inline(always)]
+    fn common_suffix(self, a: &Chunk, b: &Chunk) -> usize {
+        let mut bytes = 0;
+        for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0).rev() {
+            match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
+                0 => bytes += 8,
+                difference => return bytes + difference.leading_zeros() as usize / 8,
+            }
+        }
+        bytes
+    }
+
+    #[inline(always)]
+    fn count<const N: usize>(
+        self,
+        chunks: &[Chunk],
+        ranges: [RangeInclusive<u8>; N],
+    ) -> [usize; N] {
+        let mut totals = [0; N];
+        for group in chunks.chunks(usize::from(u8::MAX) / CHUNK_BYTES) {
+            let mut counts = [0_u8; N];
+            for byte in group.as_flattened() {
+                for (count, range) in counts.iter_mut().zip(&ranges) {
+                    *count +=
+                        u8::from(byte.wrapping_sub(*range.start()) <= range.end() - range.start());
+                }
+            }
+            for (total, count) in totals.iter_mut().zip(counts) {
+                *total += usize::from(count);
+            }
+        }
+        totals
+    }
+
+    #[inline(always)]
+    fn pack_key(self, _: &HexWords, _: &Key, _: u64, _: u32) -> Option<PackedKey> {
+        None
+    }
+}
+
+#[inline(always)]
+fn is_hex_digit(byte: u8) -> bool {
+    (byte.wrapping_sub(b'0') < 10) | (byte.wrapping_sub(b'a') < 6)
+}
+
+#[inline(always)]
+fn flags<const N: usize>(bytes: &[u8; N], is_wanted: impl Fn(u8) -> bool) -> [u8; N] {
+    let mut flags = [0; N];
+    for (flag, byte) in flags.iter_mut().zip(bytes) {
+        *flag = u8::from(is_wanted(*byte));
+    }
+    flags
+}
