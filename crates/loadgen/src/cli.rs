@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use crate::corpus::{SEED, Shape};
+use crate::drivers::apps::Apps;
 use crate::drivers::crash::Crash;
 use crate::drivers::day::Day;
 use crate::drivers::ingest::Ingest;
@@ -37,6 +38,7 @@ Examples:
   zeolite-load run ingest --corpus network.ndjson --shape 64x50 --pid 4711
   zeolite-load run query --corpus network.ndjson > rows.jsonl
   zeolite-load run visits --corpus network.ndjson --pid 4711
+  zeolite-load run apps --corpus network.ndjson --pid 4711 --compression --only feed,jumble-login
   zeolite-load corpus generate --corpus messenger --events 100000 --out wraps.ndjson
   zeolite-load run messenger --corpus wraps.ndjson --compression
 
@@ -65,7 +67,7 @@ pub enum Command {
         /// Seconds without any progress after which a row ends
         #[arg(long, value_name = "S", global = true, default_value_t = 20)]
         silence_s: u64,
-        /// Offer permessage-deflate, as browsers do; only the relay's messages are compressed
+        /// Offer permessage-deflate, as browsers do; the client compresses only as one of `apps`
         #[arg(long, global = true)]
         compression: bool,
         #[command(subcommand)]
@@ -99,6 +101,8 @@ pub enum Scenario {
     Visits(Visits),
     /// More and more clients with open feeds, while some publish and others open the app
     Day(Day),
+    /// Requests and whole visits as real apps make them: the relay's CPU time and bytes for each
+    Apps(Apps),
 }
 
 #[derive(Debug, Subcommand)]

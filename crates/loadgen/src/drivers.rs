@@ -3,6 +3,7 @@
 //! Every failure becomes a row with a failed check or an error. No driver waits for ever: silence
 //! ends it.
 
+pub(crate) mod apps;
 pub(crate) mod crash;
 pub(crate) mod day;
 mod expected;

@@ -91,6 +91,14 @@ impl Row {
         self
     }
 
+    /// Adds a figure that is a multiple of another, if the row has that.
+    pub(crate) fn scaled_figure(&mut self, name: &str, source: &str, factor: f64) -> &mut Self {
+        match self.report.figures.get(source) {
+            Some(value) => self.figure(name, value * factor),
+            None => self,
+        }
+    }
+
     pub(crate) fn latency(&mut self, name: &str, times: &Recorder) -> &mut Self {
         self.report.warnings.extend(times.nagle_warning(name));
         self.report.latencies.insert(name.into(), times.summary());

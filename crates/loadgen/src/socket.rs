@@ -1,5 +1,6 @@
 //! Connections made for load: many frames in one write, one buffer for the reads of all sockets.
 
+mod deflater;
 mod login;
 
 use std::cell::RefCell;
@@ -18,6 +19,7 @@ use tokio::time::{sleep_until, timeout};
 use zeolite_proto::{Event, EventId};
 use zeolite_websocket::{Decoder, Inflater, Message as Frame, Opcode, Role, push_masked};
 
+use self::deflater::Deflater;
 use crate::message::Message;
 
 /// Seconds for connecting: the kernel repeats a SYN that a full queue dropped after 1, 2, 4 and 8.
@@ -43,6 +45,7 @@ pub struct Target {
     /// How long an answer may pause before a row ends.
     pub silence: Duration,
     compression: bool,
+    is_browser: bool,
     host: String,
     path: String,
     address: SocketAddr,
@@ -56,12 +59,17 @@ impl Target {
         let mut addresses = host.to_socket_addrs().with_context(|| host.to_owned())?;
         let address = addresses.next().context("the host has no address")?;
         let (url, host, path) = (url.to_owned(), host.to_owned(), path.to_owned());
-        Ok(Self { url, pid, silence, compression: false, host, path, address })
+        Ok(Self { url, pid, silence, compression: false, is_browser: false, host, path, address })
     }
 
     /// Sets whether connections offer `permessage-deflate`.
     pub fn with_compression(self, compression: bool) -> Self {
         Self { compression, ..self }
+    }
+
+    /// With compression, connections make a browser's offer, and [`Socket::send`] compresses too.
+    pub(crate) fn for_browsers(&self) -> Self {
+        Self { is_browser: true, ..self.clone() }
     }
 
     /// The name of a row, which says whether compression was offered.
@@ -127,6 +135,7 @@ pub(crate) struct Socket {
     sender: Sender,
     decoder: Decoder,
     inflater: Option<Inflater>,
+    deflater: Option<Deflater>,
     silence: Duration,
     requests: u64,
     /// The challenge for a login, if it came with the answer to the upgrade.
@@ -158,10 +167,12 @@ impl Socket {
         };
         let mut stream = socket.connect(target.address).await?;
         stream.set_nodelay(true)?;
-        let offer = if target.compression {
-            "Sec-WebSocket-Extensions: permessage-deflate\r\n"
-        } else {
+        let offer = if !target.compression {
             ""
+        } else if target.is_browser {
+            "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n"
+        } else {
+            "Sec-WebSocket-Extensions: permessage-deflate\r\n"
         };
         let request = format!(
             "GET /{} HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n{offer}\
@@ -196,6 +207,7 @@ impl Socket {
             sender: Sender(Arc::new((write, Mutex::default()))),
             decoder,
             inflater,
+            deflater: if target.is_browser { Deflater::agreed_in(&head)? } else { None },
             silence: target.silence,
             requests: 0,
             challenge,
@@ -207,6 +219,20 @@ impl Socket {
     /// The writing half, for other threads.
     pub(crate) fn sender(&self) -> &Sender {
         &self.sender
+    }
+
+    /// Sends a message, compressed if this is a browser's connection. Returns the bytes of its frame.
+    pub(crate) async fn send(&mut self, text: &str) -> anyhow::Result<usize> {
+        let mut frame = Vec::new();
+        match &mut self.deflater {
+            Some(deflater) => {
+                push_masked(&mut frame, Opcode::CompressedText, &deflater.compress(text)?);
+            }
+            None => push_masked(&mut frame, Opcode::Text, text.as_bytes()),
+        }
+        self.sender.waiting().extend_from_slice(&frame);
+        self.sender.flush().await?;
+        Ok(frame.len())
     }
 
     /// Waits for bytes and gives every whole message of one read to `on`, with the time of the read.

@@ -2,8 +2,10 @@
 //!
 //! Each step connects more clients to those of the step before. The rates grow with their number.
 
+mod app_users;
 mod crowd;
 mod deliveries;
+mod threads;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -18,13 +20,14 @@ use tokio::task::unconstrained;
 use tokio::time::{sleep, sleep_until};
 use zeolite_proto::{EventId, EventParser, Filter};
 
+use self::app_users::AppUsers;
 use self::crowd::Crowd;
 use self::deliveries::Deliveries;
 use super::expected::Comparison;
 use super::live::listen;
 use super::publish::{Answers, Schedule, open_loop};
 use super::query::{is_genuine_match, warn_if_uncompressed};
-use super::visits::index::Index;
+use super::visits::index::{Index, Scope};
 use super::visits::plan::{Expected, Plan, Visit};
 use super::{block_on, wait_for};
 use crate::cpu::CpuWatch;
@@ -61,9 +64,19 @@ pub struct Day {
     /// Each connected client publishes a note once in so many seconds
     #[arg(long, value_name = "S", default_value_t = 300.0)]
     publish_every_s: f64,
+    /// Add the whole visits of `apps`, by turns
+    #[arg(long)]
+    apps: bool,
+    /// For each connected client, such a visit begins once in so many seconds
+    #[arg(long, value_name = "S", default_value_t = 3_600.0, requires = "apps")]
+    app_every_s: f64,
 }
 
 impl Day {
+    fn case_name(&self, case: &str) -> String {
+        if self.apps { format!("{case} apps") } else { case.to_owned() }
+    }
+
     /// How often something happens in a step, if each client does it once in `every_s`.
     fn times(&self, clients: usize, every_s: f64) -> usize {
         (clients as f64 * self.seconds / every_s).ceil() as usize
@@ -76,7 +89,7 @@ impl Day {
 
 /// A row `n=1000` for each step, and a row `served` with the most clients of a step that was served.
 pub(crate) fn run(target: &Target, args: &Day, emit: &mut dyn FnMut(Report)) {
-    let mut row = Row::new("day", "served", target);
+    let mut row = Row::new("day", args.case_name("served"), target);
     let outcome = block_on(run_steps(target, args, &mut row, emit));
     emit(row.close(outcome));
 }
@@ -87,18 +100,21 @@ async fn run_steps(
     served: &mut Row,
     emit: &mut dyn FnMut(Report),
 ) -> anyhow::Result<()> {
-    let are_positive = [args.seconds, args.open_every_s, args.publish_every_s].map(|s| s > 0.0);
-    ensure!(are_positive == [true; 3], "seconds must be above 0");
+    let are_positive =
+        [args.seconds, args.open_every_s, args.publish_every_s, args.app_every_s].map(|s| s > 0.0);
+    ensure!(are_positive == [true; 4], "seconds must be above 0");
     ensure!(args.clients.is_sorted() && !args.clients.contains(&0), "--clients must rise from 1");
-    let index = Index::read(&args.corpus)?;
+    let scope = if args.apps { Scope::Everything } else { Scope::Social };
+    let index = Index::read(&args.corpus, scope)?;
     let openings = args.clients.iter().map(|clients| args.times(*clients, args.open_every_s));
     let plan = Plan::draw(&index, 0..openings.sum());
     let crowd = Crowd::new(&index, &args.corpus)?;
-    let mut state = State { crowd, plan, opened: 0, published: FxHashSet::default() };
+    let app_users = args.apps.then(|| AppUsers::new(&index)).transpose()?;
+    let mut state = State { crowd, app_users, plan, opened: 0, published: FxHashSet::default() };
     let mut served_clients = 0;
     let mut failed_steps = 0;
     for &clients in &args.clients {
-        let mut row = Row::new("day", format!("n={clients}"), target);
+        let mut row = Row::new("day", args.case_name(&format!("n={clients}")), target);
         row.param("clients", clients);
         let outcome = state.step(target, args, clients, &mut row).await;
         let report = row.close(outcome);
@@ -122,6 +138,7 @@ async fn run_steps(
 /// What one step leaves to the next.
 struct State<'a> {
     crowd: Crowd<'a>,
+    app_users: Option<AppUsers<'a>>,
     plan: Plan,
     /// The draws of the plan that have been used.
     opened: usize,
@@ -144,6 +161,11 @@ impl State<'_> {
         clients: usize,
         row: &mut Row,
     ) -> anyhow::Result<()> {
+        let app_visits = match &mut self.app_users {
+            Some(users) => users.draw(args.times(clients, args.app_every_s)),
+            None => Vec::new(),
+        };
+        let cpu_with_connecting = target.pid.map(CpuWatch::start).transpose()?;
         self.crowd.grow_to(target, clients).await?;
         warn_if_uncompressed(&self.crowd.sockets[0], row);
         let notes = self.crowd.write_notes(args.times(clients, args.publish_every_s));
@@ -162,33 +184,39 @@ impl State<'_> {
         let openings = RefCell::<Openings>::default();
         let problems = RefCell::default();
         let _publisher = open_loop(notes.senders, Arc::new(notes.events), publishing, &answers);
+        let app_schedule = args.schedule(start, app_visits.len());
+        let visiting = app_users::start(target, app_visits, app_schedule);
         let finished = async {
             try_join_all(draws.enumerate().map(async |(place, draw)| {
                 sleep_until(opening.due(place).into()).await;
                 open_app(target, &self.plan, draw, &self.published, &openings).await
             }))
             .await?;
+            let visited = visiting.await??;
             sleep_until(publishing.due(note_count).into()).await;
             let expected = deliveries.borrow().expected() + note_count as u64;
             let count = || deliveries.borrow().delivered() + answers.borrow().count();
             wait_for(expected, target.silence, count).await;
             sleep(SETTLE).await;
-            anyhow::Ok(())
+            anyhow::Ok(visited)
         };
         let listening = listen(&mut self.crowd.sockets, &problems, |client, message, now| {
             deliveries.borrow_mut().take(client, &message, now);
             answers.borrow_mut().take(message, now);
         });
-        tokio::select! {
+        let visited = tokio::select! {
             outcome = finished => outcome?,
             // All sockets are read in one task, which tokio would interrupt after every 128 reads.
-            () = unconstrained(listening) => {}
-        }
+            () = unconstrained(listening) => Vec::new(),
+        };
         row.end(clients as u64);
 
         if let Some(cpu) = relay_cpu {
             let cpu_us = cpu.elapsed()?.as_secs_f64() * 1e6;
             row.figure("cpu_us_per_client_s", cpu_us / clients as f64 / args.seconds);
+        }
+        if let Some(cpu) = cpu_with_connecting {
+            threads::report(&cpu.elapsed_by_thread()?, row);
         }
         let load_share = load_cpu.elapsed()?.as_secs_f64() / start.elapsed().as_secs_f64();
         if load_share > LOAD_BUSY_SHARE {
@@ -203,6 +231,9 @@ impl State<'_> {
             .check("accepted", note_count, answers.borrow().accepted.len());
         answers.borrow().report(note_count, row);
         deliveries.borrow().report(row);
+        if args.apps {
+            app_users::report(&visited, &self.published, row);
+        }
         Ok(())
     }
 }

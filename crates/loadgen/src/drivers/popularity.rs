@@ -1,6 +1,8 @@
 //! Draws people and notes as clients ask about them: the popular ones more likely, none twice.
 
 use rand::RngExt;
+use rand::distr::Distribution;
+use rand::distr::weighted::WeightedIndex;
 use rand_chacha::ChaCha8Rng;
 
 /// The items in the order in which they are drawn without replacement, each with a chance in
@@ -19,6 +21,33 @@ pub(super) fn by_popularity<T>(
     }
     arrivals.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     arrivals.into_iter().map(|(_, item)| item).collect()
+}
+
+/// Draws many small samples of the same items.
+pub(super) struct Sampler<T> {
+    items: Vec<T>,
+    weights: WeightedIndex<usize>,
+}
+
+impl<T: Copy + PartialEq> Sampler<T> {
+    /// `None` if no item has a weight.
+    pub(super) fn new(weighted: impl Iterator<Item = (T, usize)>) -> Option<Self> {
+        let (items, weights): (Vec<T>, Vec<usize>) =
+            weighted.filter(|(_, weight)| *weight > 0).unzip();
+        Some(Self { items, weights: WeightedIndex::new(weights).ok()? })
+    }
+
+    /// Different items, at most half of all: samples of few differ only if they leave some out.
+    pub(super) fn sample(&self, length: usize, rng: &mut ChaCha8Rng) -> Vec<T> {
+        let mut sample = Vec::new();
+        while sample.len() < length.min(self.items.len().div_ceil(2)) {
+            let item = self.items[self.weights.sample(rng)];
+            if !sample.contains(&item) {
+                sample.push(item);
+            }
+        }
+        sample
+    }
 }
 
 #[cfg(test)]

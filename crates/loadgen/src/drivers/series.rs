@@ -1,4 +1,4 @@
-//! Measures a series of different queries, one at a time: what they cost the relay, beside the floor.
+//! Measures a series of different queries: what they cost the relay, beside the floor.
 //!
 //! Events are verified after the series, so that the load generator does little while it runs.
 
@@ -14,12 +14,14 @@ use super::query::is_genuine_match;
 use super::sync::{Found, reconcile};
 use crate::cpu::CpuWatch;
 use crate::null_server::floor::{self, Exchange};
+use crate::report::{Report, Status};
 use crate::row::{Recorder, Row};
 use crate::socket::{Socket, Target};
 
 /// The names of the figures that a series reports.
 pub(super) const CPU: &str = "cpu_us_per_query";
 pub(super) const FLOOR: &str = "floor_us_per_query";
+pub(super) const BYTES: &str = "bytes_per_answer";
 
 /// For the relay to handle the last `CLOSE` and go to sleep, which makes its CPU time exact.
 const SETTLE: Duration = Duration::from_millis(20);
@@ -106,11 +108,26 @@ impl Series {
         Ok(found)
     }
 
+    /// Counts a query that the caller has made and will check.
+    pub(super) fn record(&mut self, time: Duration, events: usize, exchanges: &[Exchange]) {
+        self.times.record(time);
+        self.events += events as u64;
+        self.exchanges.extend(exchanges);
+    }
+
     pub(super) fn reject(&mut self, filter: &str, reason: &str) {
         self.wrong_answers.push(format!("{filter:.120}: {reason}"));
     }
 
     pub(super) async fn finish(self, row: &mut Row) -> anyhow::Result<()> {
+        self.report_costs(row).await?;
+        row.check_none("wrong_answers", &self.wrong_answers)
+            .check_none("wrong_events", &self.wrong_events()?);
+        Ok(())
+    }
+
+    /// Ends the measurement.
+    pub(super) async fn report_costs(&self, row: &mut Row) -> anyhow::Result<()> {
         let queries = self.times.count();
         row.end(queries);
         ensure!(queries > 0, "the corpus is too small: it has nothing left to ask about");
@@ -126,10 +143,8 @@ impl Series {
         row.param("queries", queries)
             .latency("eose", &self.times)
             .figure("events", per_query(self.events as f64))
-            .figure("bytes_per_answer", per_query(bytes as f64))
-            .figure(FLOOR, per_query(microseconds(floor::cpu_time(&self.exchanges)?)))
-            .check_none("wrong_answers", &self.wrong_answers)
-            .check_none("wrong_events", &self.wrong_events()?);
+            .figure(BYTES, per_query(bytes as f64))
+            .figure(FLOOR, per_query(microseconds(floor::cpu_time(&self.exchanges)?)));
         Ok(())
     }
 
@@ -146,6 +161,20 @@ impl Series {
         }
         Ok(wrong)
     }
+}
+
+/// The ratio of two relays' means is the mean of their ratios.
+pub(super) fn geometric_mean(scenario: &str, target: &Target, reports: &[Report]) -> Report {
+    let mut row = Row::new(scenario, target.case_name("geometric mean"), target);
+    for name in [CPU, FLOOR] {
+        let logarithms = reports.iter().map(|report| Some(report.figures.get(name)?.ln()));
+        if let Some(sum) = logarithms.sum::<Option<f64>>() {
+            row.figure(name, (sum / reports.len() as f64).exp());
+        }
+    }
+    let passed = reports.iter().filter(|report| report.status == Status::Passed).count();
+    row.check("passed_cases", reports.len(), passed);
+    row.close(Ok(()))
 }
 
 fn microseconds(time: Duration) -> f64 {

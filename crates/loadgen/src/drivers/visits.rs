@@ -5,14 +5,14 @@
 //! ```
 
 pub(super) mod index;
-mod kept;
+pub(super) mod kept;
 pub(super) mod plan;
 
 use std::path::PathBuf;
 
 use clap::Args;
 
-use self::index::Index;
+use self::index::{Index, Scope};
 use self::plan::{Case, Expected, Plan, Visit};
 use super::expected::Comparison;
 use super::query::warn_if_uncompressed;
@@ -75,15 +75,15 @@ pub(crate) fn run(target: &Target, args: &Visits, emit: &mut dyn FnMut(Report)) 
         emit(report.clone());
         reports.push(report);
     }
-    emit(geometric_mean(target, &reports));
+    emit(series::geometric_mean("visits", target, &reports));
 }
 
 fn prepare(args: &Visits) -> anyhow::Result<Plan> {
     let length = args.queries + args.warm_up;
     let draws = args.round * length..(args.round + 1) * length;
-    let draw = || Ok(Plan::draw(&Index::read(&args.corpus)?, draws.clone()));
+    let draw = || Ok(Plan::draw(&Index::read(&args.corpus, Scope::Social)?, draws.clone()));
     match &args.keep {
-        Some(file) => kept::read_or_draw(file, &args.corpus, &draws, draw),
+        Some(file) => kept::read_or_draw(file, &args.corpus, &format!("draws {draws:?}"), draw),
         None => draw(),
     }
 }
@@ -116,18 +116,4 @@ async fn ask_all(target: &Target, visits: &[Visit], row: &mut Row) -> anyhow::Re
         }
     }
     series.finish(row).await
-}
-
-/// The ratio of two relays' means is the mean of their ratios.
-fn geometric_mean(target: &Target, reports: &[Report]) -> Report {
-    let mut row = Row::new("visits", target.case_name("geometric mean"), target);
-    for name in [series::CPU, series::FLOOR] {
-        let logarithms = reports.iter().map(|report| Some(report.figures.get(name)?.ln()));
-        if let Some(sum) = logarithms.sum::<Option<f64>>() {
-            row.figure(name, (sum / reports.len() as f64).exp());
-        }
-    }
-    let passed = reports.iter().filter(|report| report.status == Status::Passed).count();
-    row.check("passed_cases", reports.len(), passed);
-    row.close(Ok(()))
 }

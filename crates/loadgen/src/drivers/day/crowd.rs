@@ -75,7 +75,7 @@ impl<'a> Crowd<'a> {
         let mut socket = Socket::connect(target, 1 + client / SOCKETS_PER_SOURCE).await?;
         for mut filter in [
             filter(self.index, Field::Author, person.follows, &FEED_KINDS),
-            filter(self.index, Field::PTag, &[person.key], &NOTIFICATION_KINDS),
+            filter(self.index, Field::Tag(b'p'), &[person.key], &NOTIFICATION_KINDS),
         ] {
             filter["limit"] = 1.into();
             socket.subscribe(&filter.to_string(), |_, _| {}).await?;

@@ -1,10 +1,13 @@
-//! The public events of a corpus by author and by tag. It shares no code with a relay's store.
+//! The events of a corpus by author and by tag. It shares no code with a relay's store.
+
+mod select;
 
 use std::cmp::Reverse;
 use std::path::Path;
 
 use rustc_hash::FxHashMap;
-use zeolite_proto::{EventRef, TagStr};
+use sha2::{Digest, Sha256};
+use zeolite_proto::{EventId, EventRef, TagStr};
 
 use crate::corpus::{EffectiveBuilder, Fate, Stored};
 use crate::drivers::expected::Match;
@@ -17,7 +20,7 @@ pub(in crate::drivers) const REPOST: u16 = 6;
 pub(in crate::drivers) const REACTION: u16 = 7;
 pub(in crate::drivers) const ZAP: u16 = 9_735;
 
-/// The number of a public key or an event id, in the order in which the corpus names them first.
+/// The number of a public key or a tag's value, in the order in which the corpus names them first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::drivers) struct Key(u32);
 
@@ -25,18 +28,24 @@ pub(in crate::drivers) struct Key(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(in crate::drivers) enum Field {
     Author,
-    PTag,
-    ETag,
+    Tag(u8),
 }
 
 impl Field {
-    pub(super) fn filter_member(self) -> &'static str {
+    pub(super) fn filter_member(self) -> String {
         match self {
-            Self::Author => "authors",
-            Self::PTag => "#p",
-            Self::ETag => "#e",
+            Self::Author => "authors".to_owned(),
+            Self::Tag(letter) => format!("#{}", char::from(letter)),
         }
     }
+}
+
+/// What an index holds. The numbers of keys depend on it, and with them every draw.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::drivers) enum Scope {
+    /// The six kinds above, with the keys in their `p` and `e` tags.
+    Social,
+    Everything,
 }
 
 #[derive(Default)]
@@ -47,6 +56,8 @@ pub(in crate::drivers) struct Index {
     events: Vec<Match>,
     /// For a field, its value and a kind: ascending places in `events`.
     places: FxHashMap<(Field, Key, u16), Vec<u32>>,
+    places_by_kind: FxHashMap<u16, Vec<u32>>,
+    places_by_id: FxHashMap<EventId, u32>,
     /// The contact lists that every relay holds, without empty ones.
     follows: FxHashMap<Key, Vec<Key>>,
 }
@@ -60,15 +71,17 @@ struct Entry {
 }
 
 impl Index {
-    pub(in crate::drivers) fn read(path: &Path) -> anyhow::Result<Self> {
+    pub(in crate::drivers) fn read(path: &Path, scope: Scope) -> anyhow::Result<Self> {
         let mut index = Self::default();
         let mut effective = EffectiveBuilder::new(now());
         let mut entries = Vec::new();
         for event in Stored::open(path)? {
             let event = event?;
             effective.add(event.view());
-            if [PROFILE, NOTE, CONTACTS, REPOST, REACTION, ZAP].contains(&event.kind().0) {
-                entries.push(index.entry(event.view()));
+            if scope == Scope::Everything
+                || [PROFILE, NOTE, CONTACTS, REPOST, REACTION, ZAP].contains(&event.kind().0)
+            {
+                entries.push(index.entry(event.view(), scope));
             }
         }
         let fates = effective.finish().fates;
@@ -83,12 +96,11 @@ impl Index {
         Ok(index)
     }
 
-    fn entry(&mut self, event: EventRef<'_>) -> Entry {
-        let tags = event.letter_tags().filter_map(|tag| match tag {
-            (b'p', TagStr::Hex(bytes)) => Some((Field::PTag, self.number(*bytes))),
-            (b'e', TagStr::Hex(bytes)) => Some((Field::ETag, self.number(*bytes))),
-            _ => None,
+    fn entry(&mut self, event: EventRef<'_>, scope: Scope) -> Entry {
+        let tags = event.letter_tags().filter(|tag| {
+            scope == Scope::Everything || matches!(tag, (b'p' | b'e', TagStr::Hex(_)))
         });
+        let tags = tags.map(|(letter, value)| (Field::Tag(letter), self.number(key_bytes(value))));
         Entry {
             tags: tags.collect(),
             event: Match { time: event.created_at().0, id: event.id(), is_certain: false },
@@ -107,6 +119,8 @@ impl Index {
     fn insert(&mut self, entry: &Entry) {
         let place = self.events.len() as u32;
         self.events.push(entry.event);
+        self.places_by_kind.entry(entry.kind).or_default().push(place);
+        self.places_by_id.insert(entry.event.id, place);
         for &(field, key) in entry.tags.iter().chain([&(Field::Author, entry.author)]) {
             let places = self.places.entry((field, key, entry.kind)).or_default();
             // An event may name a key twice.
@@ -115,7 +129,7 @@ impl Index {
             }
         }
         if entry.kind == CONTACTS && entry.event.is_certain {
-            let follows = entry.tags.iter().filter(|(field, _)| *field == Field::PTag);
+            let follows = entry.tags.iter().filter(|(field, _)| *field == Field::Tag(b'p'));
             let follows: Vec<Key> = follows.map(|(_, key)| *key).collect();
             if !follows.is_empty() {
                 self.follows.insert(entry.author, follows);
@@ -139,7 +153,7 @@ impl Index {
         self.follows.get(&person).map(Vec::as_slice)
     }
 
-    pub(super) fn count(&self, field: Field, key: Key, kind: u16) -> usize {
+    pub(in crate::drivers) fn count(&self, field: Field, key: Key, kind: u16) -> usize {
         self.places(field, key, kind).len()
     }
 
@@ -178,5 +192,13 @@ impl Index {
             return places;
         };
         &places[..places.partition_point(|place| self.event(*place).time >= last.time)]
+    }
+}
+
+/// A text is indexed by its hash.
+fn key_bytes(value: TagStr<'_>) -> [u8; 32] {
+    match value {
+        TagStr::Hex(bytes) => *bytes,
+        TagStr::Text(text) => Sha256::digest(text).into(),
     }
 }

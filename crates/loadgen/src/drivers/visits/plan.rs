@@ -6,8 +6,6 @@ use std::ops::{Range, RangeInclusive};
 
 use clap::ValueEnum;
 use rand::SeedableRng;
-use rand::distr::Distribution;
-use rand::distr::weighted::WeightedIndex;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use rustc_hash::FxHashSet;
@@ -16,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::index::{CONTACTS, Field, Index, Key, NOTE, PROFILE, REACTION, REPOST, ZAP};
 use crate::drivers::expected::Match;
-use crate::drivers::popularity::by_popularity;
+use crate::drivers::popularity::{Sampler, by_popularity};
 
 pub(in crate::drivers) const FEED_KINDS: [u16; 2] = [NOTE, REPOST];
 pub(in crate::drivers) const NOTIFICATION_KINDS: [u16; 4] = [NOTE, REPOST, REACTION, ZAP];
@@ -97,28 +95,28 @@ fn visits(index: &Index, case: Case, batches: usize) -> Box<dyn Iterator<Item = 
         Case::Profiles => Box::new(profiles(index, batches, &mut rng).into_iter()),
         Case::Notes => Box::new(people().map(newest(Field::Author, &[NOTE], 100))),
         Case::Notifications => {
-            Box::new(people().map(newest(Field::PTag, &NOTIFICATION_KINDS, 200)))
+            Box::new(people().map(newest(Field::Tag(b'p'), &NOTIFICATION_KINDS, 200)))
         }
-        Case::Zaps => Box::new(people().map(newest(Field::PTag, &[ZAP], 500))),
-        Case::Replies => Box::new(notes().map(newest(Field::ETag, &[NOTE], 100))),
+        Case::Zaps => Box::new(people().map(newest(Field::Tag(b'p'), &[ZAP], 500))),
+        Case::Replies => Box::new(notes().map(newest(Field::Tag(b'e'), &[NOTE], 100))),
         Case::Ids => Box::new(ids(index, batches, &mut rng).into_iter()),
         Case::CountFollowers => {
-            Box::new(people().map(|person| count(index, Field::PTag, person, CONTACTS)))
+            Box::new(people().map(|person| count(index, Field::Tag(b'p'), person, CONTACTS)))
         }
         Case::CountReactions => {
-            Box::new(notes().map(|note| count(index, Field::ETag, note, REACTION)))
+            Box::new(notes().map(|note| count(index, Field::Tag(b'e'), note, REACTION)))
         }
     }
 }
 
 /// A person's popularity is the number of their notes.
-fn people(index: &Index) -> impl Iterator<Item = (Key, usize)> {
+pub(in crate::drivers) fn people(index: &Index) -> impl Iterator<Item = (Key, usize)> {
     index.keys().map(|key| (key, index.count(Field::Author, key, NOTE)))
 }
 
 /// A note's popularity is the number of its replies and reactions.
-fn notes(index: &Index) -> impl Iterator<Item = (Key, usize)> {
-    let references = |key, kind| index.count(Field::ETag, key, kind);
+pub(in crate::drivers) fn notes(index: &Index) -> impl Iterator<Item = (Key, usize)> {
+    let references = |key, kind| index.count(Field::Tag(b'e'), key, kind);
     index.keys().map(move |key| (key, references(key, NOTE) + references(key, REACTION)))
 }
 
@@ -158,20 +156,10 @@ fn count(index: &Index, field: Field, key: Key, kind: u16) -> Visit {
 }
 
 fn profiles(index: &Index, batches: usize, rng: &mut ChaCha8Rng) -> Vec<Visit> {
-    let (people, weights): (Vec<Key>, Vec<usize>) =
-        people(index).filter(|(_, weight)| *weight > 0).unzip();
-    let Ok(popularity) = WeightedIndex::new(weights) else { return Vec::new() };
-    // Batches of a small corpus differ only if they leave people out.
-    let length = BATCH.min(people.len().div_ceil(2));
+    let Some(people) = Sampler::new(people(index)) else { return Vec::new() };
     let mut visits = Vec::new();
     for _ in 0..batches {
-        let mut authors = Vec::new();
-        while authors.len() < length {
-            let person = people[popularity.sample(rng)];
-            if !authors.contains(&person) {
-                authors.push(person);
-            }
-        }
+        let mut authors = people.sample(BATCH, rng);
         authors.sort_unstable();
         visits.push(request(index, Field::Author, &authors, &[PROFILE], None));
     }

@@ -1,0 +1,224 @@
+//! `apps`: single requests and whole visits in the shapes that real apps use.
+//!
+//! ```text
+//! corpus --> index --> population --+--> singles --+--> requests with --> client --> check --> rows
+//!                                   +--> scripts --+    their matches
+//! ```
+
+pub(super) mod check;
+pub(super) mod client;
+mod filters;
+pub(super) mod population;
+pub(super) mod request;
+pub(super) mod scripts;
+mod singles;
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use clap::Args;
+use clap::builder::PossibleValuesParser;
+use rustc_hash::FxHashSet;
+use serde::{Deserialize, Serialize};
+
+use self::client::{Reply, play};
+use self::population::Population;
+use self::request::Request;
+use self::scripts::SCRIPTS;
+use self::singles::SINGLES;
+use super::block_on;
+use super::query::warn_if_uncompressed;
+use super::series::{self, Series};
+use super::visits::index::{Index, Scope};
+use super::visits::kept;
+use crate::report::{Report, Status};
+use crate::row::Row;
+use crate::socket::{Socket, Target};
+
+/// The warm-up has one request or visit for so many that are measured.
+const MEASURED_PER_WARM_UP: usize = 2;
+
+/// The whole plan is in memory. At a scale of 1 its file has 200 MB.
+const SCALE_MAX: f64 = 20.0;
+
+#[derive(Args, Clone, Debug)]
+pub struct Apps {
+    /// The corpus that the relay holds; everyone must be allowed to read its gift wraps
+    #[arg(long, value_name = "FILE")]
+    corpus: PathBuf,
+    /// Only these cases
+    #[arg(long, value_name = "CASE,..", value_delimiter = ',', value_parser = case_names())]
+    only: Vec<String>,
+    /// Multiplies the number of requests or visits of each case, and of its warm-up
+    #[arg(long, value_name = "FACTOR", default_value_t = 1.0)]
+    scale: f64,
+    /// Keep the requests and their answers in this file, which spares the next run reading the corpus
+    #[arg(long, value_name = "FILE")]
+    keep: Option<PathBuf>,
+}
+
+fn case_names() -> PossibleValuesParser {
+    let singles = SINGLES.iter().map(|single| single.name);
+    PossibleValuesParser::new(singles.chain(SCRIPTS.iter().map(|script| script.name)))
+}
+
+#[derive(Deserialize, Serialize)]
+struct Plan {
+    singles: Vec<Case<Request>>,
+    visits: Vec<Case<Vec<Request>>>,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Case<T> {
+    name: String,
+    /// The draws that are measured at a scale of 1.
+    count: usize,
+    draws: Vec<T>,
+}
+
+impl<T> Case<T> {
+    fn new(name: &str, count: usize, scale: f64, draw: impl FnOnce(usize) -> Vec<T>) -> Self {
+        Self { name: name.to_owned(), count, draws: draw(with_warm_up(scaled(count, scale))) }
+    }
+
+    fn measured(&self, scale: f64) -> &[T] {
+        &self.draws[..scaled(self.count, scale).min(self.draws.len())]
+    }
+
+    fn warm_up(&self, scale: f64) -> &[T] {
+        let measured = self.measured(scale).len();
+        &self.draws[measured..with_warm_up(measured).min(self.draws.len())]
+    }
+}
+
+fn scaled(count: usize, scale: f64) -> usize {
+    (count as f64 * scale).ceil() as usize
+}
+
+fn with_warm_up(measured: usize) -> usize {
+    measured + measured / MEASURED_PER_WARM_UP
+}
+
+/// A row for each single request, `feed` or with compression `feed deflate`, one for their geometric
+/// mean, and one for each visit. A warm-up has a row only if it fails.
+pub(crate) fn run(target: &Target, args: &Apps, emit: &mut dyn FnMut(Report)) {
+    let target = &target.for_browsers();
+    let plan = match prepare(args) {
+        Ok(plan) => plan,
+        Err(error) => return emit(Row::new("apps", "corpus", target).close(Err(error))),
+    };
+    let reports = run_cases(target, args, &plan.singles, measure_singles, emit);
+    if !reports.is_empty() {
+        emit(series::geometric_mean("apps", target, &reports));
+    }
+    run_cases(target, args, &plan.visits, measure_visits, emit);
+}
+
+fn prepare(args: &Apps) -> anyhow::Result<Plan> {
+    let scale = args.scale;
+    ensure!(scale > 0.0 && scale <= SCALE_MAX, "--scale must be above 0 and at most {SCALE_MAX}");
+    let Some(file) = &args.keep else { return draw(args, scale) };
+    // One file serves all shorter runs.
+    let scale = scale.max(1.0);
+    kept::read_or_draw(file, &args.corpus, &format!("apps at scale {scale}"), || draw(args, scale))
+}
+
+fn draw(args: &Apps, scale: f64) -> anyhow::Result<Plan> {
+    let index = Index::read(&args.corpus, Scope::Everything)?;
+    let population = Population::new(&index)?;
+    let singles = SINGLES.iter().map(|single| {
+        Case::new(single.name, single.count, scale, |count| single.draw(&population, count))
+    });
+    let visits = SCRIPTS.iter().map(|script| {
+        let draw = |count| (0..count).map(|number| script.draw(&population, number)).collect();
+        Case::new(script.name, script.count, scale, draw)
+    });
+    Ok(Plan { singles: singles.collect(), visits: visits.collect() })
+}
+
+/// Warms the relay up with all chosen cases, then measures each.
+fn run_cases<T>(
+    target: &Target,
+    args: &Apps,
+    cases: &[Case<T>],
+    measure: impl AsyncFn(&Target, &[T], &mut Row) -> anyhow::Result<()>,
+    emit: &mut dyn FnMut(Report),
+) -> Vec<Report> {
+    let report_of = |name: &str, draws: &[T]| {
+        let mut row = Row::new("apps", target.case_name(name), target);
+        let outcome = block_on(measure(target, draws, &mut row));
+        row.close(outcome)
+    };
+    let chosen = cases.iter().filter(|case| args.only.is_empty() || args.only.contains(&case.name));
+    for case in chosen.clone().filter(|case| !case.warm_up(args.scale).is_empty()) {
+        let report = report_of(&format!("warm-up of {}", case.name), case.warm_up(args.scale));
+        if report.status != Status::Passed {
+            emit(report);
+        }
+    }
+    let mut reports = Vec::new();
+    for case in chosen {
+        let report = report_of(&case.name, case.measured(args.scale));
+        emit(report.clone());
+        reports.push(report);
+    }
+    reports
+}
+
+/// All requests share one connection, which is open before the measurement.
+async fn measure_singles(
+    target: &Target,
+    requests: &[Request],
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let mut socket = Socket::connect(target, 0).await?;
+    warn_if_uncompressed(&socket, row);
+    let series = Series::begin(target, row).await?;
+    let replies = play(&mut socket, requests, target.silence).await?;
+    report(series, requests, &replies, row).await
+}
+
+/// Each visit has a connection of its own, whose beginning and end are measured too.
+async fn measure_visits(
+    target: &Target,
+    visits: &[Vec<Request>],
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let series = Series::begin(target, row).await?;
+    let mut replies = Vec::new();
+    for requests in visits {
+        let mut socket = Socket::connect(target, 0).await?;
+        if replies.is_empty() {
+            warn_if_uncompressed(&socket, row);
+        }
+        replies.extend(play(&mut socket, requests, target.silence).await?);
+    }
+    report(series, visits.iter().flatten(), &replies, row).await?;
+    let queries = replies.len() as f64 / visits.len() as f64;
+    row.param("visits", visits.len())
+        .figure("queries_per_visit", queries)
+        .scaled_figure("cpu_us_per_visit", series::CPU, queries)
+        .scaled_figure("floor_us_per_visit", series::FLOOR, queries)
+        .scaled_figure("bytes_per_visit", series::BYTES, queries);
+    Ok(())
+}
+
+async fn report(
+    mut series: Series,
+    requests: impl IntoIterator<Item = &Request>,
+    replies: &[Reply],
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    for reply in replies {
+        series.record(reply.time, reply.ids.len(), &reply.exchanges);
+    }
+    series.report_costs(row).await?;
+    let exchanges = replies.iter().flat_map(|reply| &reply.exchanges);
+    let sent: usize = exchanges.map(|exchange| exchange.sent).sum();
+    let empty = replies.iter().filter(|reply| reply.ids.is_empty()).count();
+    let wrong = check::wrong_answers(requests, replies, &FxHashSet::default());
+    row.figure("bytes_per_request", sent as f64 / replies.len() as f64)
+        .figure("empty_share", empty as f64 / replies.len() as f64)
+        .check_none("wrong_answers", &wrong);
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Checks replies against the corpus.
+//!
+//! An answer is the union of the right answers to its filters. NIP-01 leaves open the order of such a
+//! union, and whether an event comes again for a second filter.
+
+use anyhow::{Context, bail, ensure};
+use rustc_hash::{FxHashMap, FxHashSet};
+use zeolite_proto::{EventId, EventParser, Filter};
+
+use super::client::Reply;
+use super::request::{Mode, Request};
+use crate::drivers::expected::{Comparison, Match};
+
+/// What one filter adds to an answer: the newest `limit` of its matches.
+struct Part<'a> {
+    matching: &'a [Match],
+    limit: usize,
+}
+
+/// Describes each wrong reply. `published` has the events that the relay got after the corpus.
+pub(in crate::drivers) fn wrong_answers<'a>(
+    requests: impl IntoIterator<Item = &'a Request>,
+    replies: &[Reply],
+    published: &FxHashSet<EventId>,
+) -> Vec<String> {
+    let wrong = requests.into_iter().zip(replies).filter_map(|(request, reply)| {
+        let error = check(request, reply, published).err()?;
+        Some(format!("{:.120}: {error:#}", request.filters_json()))
+    });
+    wrong.collect()
+}
+
+fn check(request: &Request, reply: &Reply, published: &FxHashSet<EventId>) -> anyhow::Result<()> {
+    if let Some(id) = reply.live.iter().find(|id| !published.contains(id)) {
+        bail!("{id} came after the EOSE");
+    }
+    let mut parser = EventParser::new();
+    let mut new_events = Vec::new();
+    for (id, json) in reply.ids.iter().zip(&reply.events) {
+        let event = parser.parse(json).with_context(|| format!("{id} is damaged"))?;
+        if published.contains(id) {
+            new_events.push(event);
+        }
+    }
+    let mut parts = Vec::new();
+    let mut new_matches = FxHashSet::default();
+    for planned in &request.filters {
+        let filter = Filter::from_json(&planned.json)?;
+        let mut limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
+        // Published events are the newest, and take the place of the corpus's.
+        for event in new_events.iter().filter(|event| filter.matches(event.view())) {
+            new_matches.insert(event.id());
+            limit = limit.saturating_sub(1);
+        }
+        parts.push(Part { matching: &planned.matching, limit });
+    }
+    let found: Vec<_> = reply.ids.iter().copied().filter(|id| !new_matches.contains(id)).collect();
+    match &parts[..] {
+        [part] if request.mode != Mode::Reconcile => {
+            let comparison = Comparison::new(part.matching, part.limit, &found);
+            ensure!(comparison.is_right(), "{comparison}");
+            Ok(())
+        }
+        _ => check_union(&parts, &found),
+    }
+}
+
+fn check_union(parts: &[Part<'_>], found: &[EventId]) -> anyhow::Result<()> {
+    let mut copies = FxHashMap::<EventId, usize>::default();
+    for id in found {
+        *copies.entry(*id).or_default() += 1;
+    }
+    let different: Vec<EventId> = copies.keys().copied().collect();
+    let mut length_max = 0;
+    for part in parts {
+        let comparison = Comparison::new(part.matching, part.limit, &different);
+        if let Some(id) = comparison.missing.first() {
+            bail!("{id} is missing");
+        }
+        let of_others: FxHashSet<_> = comparison.unexpected.iter().collect();
+        let length = different.len() - of_others.len();
+        let expected = comparison.expected_length;
+        ensure!(length >= expected, "{length} of {expected} events for a filter");
+        length_max += expected;
+        for (_, count) in copies.iter_mut().filter(|(id, _)| !of_others.contains(id)) {
+            *count = count.saturating_sub(1);
+        }
+    }
+    if let Some((id, _)) = copies.iter().find(|(_, count)| **count > 0) {
+        bail!("{id} is unexpected or doubled");
+    }
+    ensure!(found.len() <= length_max, "{} events instead of {length_max}", found.len());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn union_has_the_newest_of_each_filter_and_nothing_else() {
+        let id = |number: &u8| EventId([*number; 32]);
+        // Events 30 and 31 share a second.
+        let event =
+            |number| Match { time: u64::from(number / 10), id: id(&number), is_certain: true };
+        let first = [50, 30, 31, 10].map(event);
+        let second = [60, 50].map(event);
+        let parts = [Part { matching: &first, limit: 2 }, Part { matching: &second, limit: 9 }];
+        for (found, is_right) in [
+            (&[60, 50, 30][..], true),
+            (&[50, 31, 60, 50], true),
+            (&[60, 50], false),
+            (&[50, 30], false),
+            (&[60, 50, 10], false),
+            (&[60, 50, 30, 10], false),
+            (&[60, 50, 30, 99], false),
+            (&[60, 60, 50, 30], false),
+            (&[50, 30, 31, 60, 50], false),
+        ] {
+            let ids: Vec<_> = found.iter().map(id).collect();
+            assert_eq!(check_union(&parts, &ids).is_ok(), is_right, "{found:?}");
+        }
+    }
+}

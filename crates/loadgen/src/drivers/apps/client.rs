@@ -1,0 +1,186 @@
+//! Sends an app's requests over one connection, several at a time, and keeps the replies unchecked.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use negentropy::Negentropy;
+use rustc_hash::FxHashMap;
+use tokio::time::timeout;
+use zeolite_proto::EventId;
+
+use super::request::{Mode, Request};
+use crate::drivers::sync::sealed;
+use crate::message::Message;
+use crate::null_server::floor::Exchange;
+use crate::socket::{Refused, Socket};
+
+/// The first message of NIP-77 for an empty set: version 1, and one endless range with no ids.
+const EMPTY_SET: &str = "6100000200";
+
+/// What the relay has sent for one request.
+#[derive(Default)]
+pub(in crate::drivers) struct Reply {
+    /// In the order in which they came.
+    pub(super) ids: Vec<EventId>,
+    /// The JSON of these events, unless the request was to reconcile.
+    pub(super) events: Vec<String>,
+    /// The events that came after the `EOSE`.
+    pub(super) live: Vec<EventId>,
+    /// From the request to the end of its answer.
+    pub(in crate::drivers) time: Duration,
+    /// The request, and its `CLOSE`. Bytes that are read count for the answer that ends next.
+    pub(super) exchanges: Vec<Exchange>,
+}
+
+/// Returns a reply for each request.
+pub(in crate::drivers) async fn play(
+    socket: &mut Socket,
+    requests: &[Request],
+    silence: Duration,
+) -> anyhow::Result<Vec<Reply>> {
+    let mut client = Client { requests, silence, ..Client::default() };
+    for (place, request) in requests.iter().enumerate() {
+        let id = client.subscription_id(place);
+        while client.in_flight.len() >= request.in_flight_max || client.is_in_flight(&id) {
+            client.read(socket).await?;
+        }
+        client.send(socket, place).await?;
+    }
+    while !client.in_flight.is_empty() {
+        client.read(socket).await?;
+    }
+    Ok(client.replies)
+}
+
+/// A place is that of a request in `requests`, and of its reply in `replies`.
+#[derive(Default)]
+struct Client<'a> {
+    requests: &'a [Request],
+    silence: Duration,
+    replies: Vec<Reply>,
+    places_by_id: FxHashMap<String, usize>,
+    /// When the request at a place was sent.
+    in_flight: FxHashMap<usize, Instant>,
+    /// The places whose answers the present read has ended.
+    ended: Vec<usize>,
+    /// Read since an answer last ended.
+    received_bytes: usize,
+    notice: Option<String>,
+}
+
+impl Client<'_> {
+    fn subscription_id(&self, place: usize) -> String {
+        match &self.requests[place].mode {
+            Mode::Subscribe(id) => id.clone(),
+            Mode::Fetch | Mode::Reconcile => format!("sub:{place}"),
+        }
+    }
+
+    fn is_in_flight(&self, id: &str) -> bool {
+        self.places_by_id.get(id).is_some_and(|place| self.in_flight.contains_key(place))
+    }
+
+    async fn send(&mut self, socket: &mut Socket, place: usize) -> anyhow::Result<()> {
+        let id = self.subscription_id(place);
+        let filters = self.requests[place].filters_json();
+        let text = match self.requests[place].mode {
+            Mode::Fetch | Mode::Subscribe(_) => format!(r#"["REQ","{id}",{filters}]"#),
+            Mode::Reconcile => format!(r#"["NEG-OPEN","{id}",{filters},"{EMPTY_SET}"]"#),
+        };
+        self.places_by_id.insert(id, place);
+        self.in_flight.insert(place, Instant::now());
+        self.replies.push(Reply::default());
+        self.write(socket, place, &text).await
+    }
+
+    async fn write(&mut self, socket: &mut Socket, place: usize, text: &str) -> anyhow::Result<()> {
+        let sending = timeout(self.silence, socket.send(text));
+        let sent = sending.await.context("the relay does not read")??;
+        self.replies[place].exchanges.push(Exchange { sent, received: 0 });
+        Ok(())
+    }
+
+    /// Reads once, and closes the requests whose answers have ended.
+    async fn read(&mut self, socket: &mut Socket) -> anyhow::Result<()> {
+        let silence = self.silence;
+        let mut outcome = Ok(());
+        let reading = socket.read(|message, now| {
+            if outcome.is_ok() {
+                outcome = self.on_message(message, now);
+            }
+        });
+        let Ok(bytes) = timeout(silence, reading).await else {
+            let oldest = self.in_flight.keys().min().expect("a request is in flight");
+            let notice = self.notice.take().map_or(String::new(), |text| format!(" but {text:?}"));
+            bail!("no answer to {:.80}{notice}", self.requests[*oldest].filters_json());
+        };
+        outcome?;
+        self.received_bytes += bytes?;
+        for place in mem::take(&mut self.ended) {
+            self.replies[place].exchanges[0].received = mem::take(&mut self.received_bytes);
+            let verb = match self.requests[place].mode {
+                Mode::Fetch => "CLOSE",
+                Mode::Reconcile => "NEG-CLOSE",
+                Mode::Subscribe(_) => continue,
+            };
+            let text = format!(r#"["{verb}","{}"]"#, self.subscription_id(place));
+            self.write(socket, place, &text).await?;
+        }
+        Ok(())
+    }
+
+    fn on_message(&mut self, message: Message<'_>, now: Instant) -> anyhow::Result<()> {
+        match message {
+            Message::Event(id, event, json) => {
+                let place = self.place(id)?;
+                let reply = &mut self.replies[place];
+                if self.in_flight.contains_key(&place) {
+                    reply.ids.push(event);
+                    reply.events.push(json.to_owned());
+                } else {
+                    reply.live.push(event);
+                }
+            }
+            Message::Eose(id) => self.on_end(self.place(id)?, now)?,
+            Message::NegMsg(id, hex) => {
+                let place = self.place(id)?;
+                self.replies[place].ids = listed_ids(hex)?;
+                self.on_end(place, now)?;
+            }
+            Message::Closed(id, reason) => {
+                let request = &self.requests[self.place(id)?];
+                // A relay may confirm a `CLOSE`, or end a request for ids that it has all sent.
+                if self.is_in_flight(id) || matches!(request.mode, Mode::Subscribe(_)) {
+                    bail!(Refused { request: request.filters_json(), reason, ids: Vec::new() });
+                }
+            }
+            Message::Notice(text) => self.notice = Some(text),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_end(&mut self, place: usize, now: Instant) -> anyhow::Result<()> {
+        let sent_at = self.in_flight.remove(&place).context("the relay ended an answer twice")?;
+        self.replies[place].time = now - sent_at;
+        self.ended.push(place);
+        Ok(())
+    }
+
+    fn place(&self, id: &str) -> anyhow::Result<usize> {
+        self.places_by_id.get(id).copied().with_context(|| format!("no request has the id {id:?}"))
+    }
+}
+
+/// The ids in a relay's answer to [`EMPTY_SET`].
+fn listed_ids(hex: &str) -> anyhow::Result<Vec<EventId>> {
+    let mut bytes = vec![0; hex.len() / 2];
+    faster_hex::hex_decode(hex.as_bytes(), &mut bytes).context("the answer is not hex")?;
+    let mut client = Negentropy::owned(sealed(&[])?, 0)?;
+    client.initiate()?;
+    let mut need = Vec::new();
+    let next = client.reconcile_with_ids(&bytes, &mut Vec::new(), &mut need)?;
+    ensure!(next.is_none(), "the relay did not list a small set in one message");
+    Ok(need.iter().map(|id| EventId(id.to_bytes())).collect())
+}

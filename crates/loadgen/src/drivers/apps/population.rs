@@ -1,0 +1,106 @@
+//! The people and notes of a corpus, in the groups from which apps' requests are drawn.
+
+use std::cmp::Reverse;
+
+use anyhow::Context;
+use rand::SeedableRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand_chacha::ChaCha8Rng;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use zeolite_proto::{EventId, PubKey};
+
+use super::request::PlannedFilter;
+use crate::drivers::popularity::Sampler;
+use crate::drivers::visits::index::{CONTACTS, Field, Index, Key, PROFILE};
+use crate::drivers::visits::plan::people;
+
+const RELAY_LIST: u16 = 10_002;
+
+/// The authors in a feed's filter.
+pub(super) const FOLLOWS_MAX: usize = 500;
+
+/// The lists of `network-v2` with at most so many contacts have the recordings' mean of 11 kB.
+const SHORT_LIST_MAX: usize = 330;
+
+/// In the recordings, so many of 100 people have no contact list.
+const WITHOUT_LIST_PERCENT: usize = 19;
+
+pub(in crate::drivers) struct Population<'a> {
+    pub(super) index: &'a Index,
+    /// The time of the newest note.
+    pub(super) now: u64,
+    pub(super) everyone: Sampler<PubKey>,
+    /// People with a profile, a relay list and a short contact list.
+    pub(super) known: Sampler<PubKey>,
+    /// People with no profile and no list, about whom answers are empty.
+    pub(super) unknown: Sampler<PubKey>,
+    /// Busy people, but not the busiest: with some 100 notes and 25 gift wraps in a million events.
+    users: Vec<PubKey>,
+    notes: Vec<EventId>,
+}
+
+impl<'a> Population<'a> {
+    pub(in crate::drivers) fn new(index: &'a Index) -> anyhow::Result<Self> {
+        let mut people: Vec<_> = people(index).filter(|(_, notes)| *notes > 0).collect();
+        people.sort_by_key(|(_, notes)| Reverse(*notes));
+        let weighted = |&(key, notes): &(Key, usize)| (PubKey(index.bytes(key)), notes);
+        // Everyone stands in for a group that the corpus lacks.
+        let group = |is_member: &dyn Fn(Key) -> bool| {
+            Sampler::new(people.iter().filter(|(key, _)| is_member(*key)).map(weighted))
+                .or_else(|| Sampler::new(people.iter().map(weighted)))
+                .context("the corpus has no notes")
+        };
+        let has = |key, kind| index.count(Field::Author, key, kind) > 0;
+        let has_short_list =
+            |key| index.follows(key).is_some_and(|list| list.len() <= SHORT_LIST_MAX);
+        let notes = PlannedFilter::new(index, &json!({"kinds": [1]})).matching;
+        let users = people.iter().skip(people.len() / 200).take(people.len().div_ceil(150));
+        Ok(Self {
+            index,
+            now: notes.first().map_or(0, |note| note.time),
+            everyone: group(&|_| true)?,
+            known: group(&|key| has(key, PROFILE) && has(key, RELAY_LIST) && has_short_list(key))?,
+            unknown: group(&|key| {
+                !has(key, PROFILE) && !has(key, RELAY_LIST) && !has(key, CONTACTS)
+            })?,
+            users: users.map(|(key, _)| PubKey(index.bytes(*key))).collect(),
+            notes: notes.iter().map(|note| note.id).collect(),
+        })
+    }
+
+    pub(super) fn ago(&self, seconds: u64) -> u64 {
+        self.now.saturating_sub(seconds)
+    }
+
+    pub(super) fn user(&self, rng: &mut ChaCha8Rng) -> PubKey {
+        *self.users.choose(rng).expect("somebody has written a note")
+    }
+
+    /// Known and unknown people, in the ratio of the recordings.
+    pub(super) fn mixed(&self, count: usize, rng: &mut ChaCha8Rng) -> Vec<PubKey> {
+        let unknown = count * WITHOUT_LIST_PERCENT / 100;
+        let mut people = self.known.sample(count - unknown, rng);
+        people.extend(self.unknown.sample(unknown, rng));
+        people.sort_unstable();
+        people.dedup();
+        people.shuffle(rng);
+        people
+    }
+
+    /// Every note is as likely as another.
+    pub(super) fn notes(&self, count: usize, rng: &mut ChaCha8Rng) -> Vec<EventId> {
+        self.notes.sample(rng, count).copied().collect()
+    }
+
+    /// A note to which nothing refers, if a hundred draws find one.
+    pub(super) fn quiet_note(&self, rng: &mut ChaCha8Rng) -> EventId {
+        let notes = self.notes(100, rng);
+        *notes.iter().find(|note| self.index.key(&note.0).is_none()).unwrap_or(&notes[0])
+    }
+}
+
+/// Each case has random numbers of its own, so a new case changes no other.
+pub(super) fn rng_of(name: &str) -> ChaCha8Rng {
+    ChaCha8Rng::from_seed(Sha256::digest(name).into())
+}

@@ -1,0 +1,119 @@
+//! Whole visits: what an app sends on one connection, without the pauses.
+//!
+//! The web apps were recorded in a browser, for a user who follows 500 people. A script has the
+//! recording's numbers of requests, filters, kinds and keys, and its share of empty answers. Where only
+//! the number of kinds is known, they are chosen by the filter's purpose. Searches are left out, since
+//! many relays have none.
+
+mod amethyst;
+mod flotilla;
+mod jumble;
+mod nostrudel;
+
+use rand_chacha::ChaCha8Rng;
+use serde_json::Value;
+use zeolite_proto::{EventId, PubKey};
+
+use super::filters::with;
+use super::population::{FOLLOWS_MAX, Population, rng_of};
+use super::request::{Mode, PlannedFilter, Request};
+use crate::drivers::expected::Match;
+
+const DAY_S: u64 = 86_400;
+
+pub(in crate::drivers) struct Script {
+    pub(super) name: &'static str,
+    /// The visits that are measured: more of those that cost less.
+    pub(super) count: usize,
+    write: fn(&mut App<'_>),
+}
+
+pub(in crate::drivers) const SCRIPTS: [Script; 7] = [
+    Script { name: "jumble-login", count: 4, write: jumble::login },
+    Script { name: "jumble-minute", count: 16, write: jumble::minute },
+    Script { name: "nostrudel-login", count: 5, write: nostrudel::login },
+    Script { name: "nostrudel-minute", count: 5, write: nostrudel::minute },
+    Script { name: "flotilla-login", count: 2, write: flotilla::login },
+    Script { name: "flotilla-space", count: 100, write: flotilla::space },
+    Script { name: "amethyst", count: 8, write: amethyst::visit },
+];
+
+impl Script {
+    /// The requests of one visit. Each number gives other people and notes.
+    pub(in crate::drivers) fn draw(
+        &self,
+        population: &Population<'_>,
+        number: usize,
+    ) -> Vec<Request> {
+        let mut rng = rng_of(self.name);
+        rng.set_stream(number as u64);
+        let user = population.user(&mut rng);
+        let mut app = App { population, rng, user, in_flight_max: 1, requests: Vec::new() };
+        (self.write)(&mut app);
+        app.requests
+    }
+}
+
+/// Draws people and notes for a script, and collects its requests.
+struct App<'a> {
+    population: &'a Population<'a>,
+    rng: ChaCha8Rng,
+    user: PubKey,
+    /// For the requests that follow.
+    in_flight_max: usize,
+    requests: Vec<Request>,
+}
+
+impl App<'_> {
+    fn fetch(&mut self, filters: &[Value]) {
+        self.push(filters, Mode::Fetch);
+    }
+
+    fn subscribe(&mut self, id: &str, filters: &[Value]) {
+        self.push(filters, Mode::Subscribe(id.to_owned()));
+    }
+
+    fn reconcile(&mut self, filter: Value) {
+        self.push(&[filter], Mode::Reconcile);
+    }
+
+    fn push(&mut self, filters: &[Value], mode: Mode) {
+        self.requests.push(Request::new(self.population.index, filters, mode, self.in_flight_max));
+    }
+
+    fn matching(&self, filter: &Value) -> Vec<Match> {
+        PlannedFilter::new(self.population.index, filter).matching
+    }
+
+    /// The filter for the events that are older than this filter's answer.
+    fn page_after(&self, filter: &Value) -> Value {
+        match self.matching(filter).last() {
+            Some(oldest) => with(filter.clone(), "until", oldest.time.saturating_sub(1)),
+            None => filter.clone(),
+        }
+    }
+
+    fn follows(&mut self) -> Vec<PubKey> {
+        self.mixed_people(FOLLOWS_MAX)
+    }
+
+    fn mixed_people(&mut self, count: usize) -> Vec<PubKey> {
+        self.population.mixed(count, &mut self.rng)
+    }
+
+    fn known_people(&mut self, count: usize) -> Vec<PubKey> {
+        self.population.known.sample(count, &mut self.rng)
+    }
+
+    fn unknown_people(&mut self, count: usize) -> Vec<PubKey> {
+        self.population.unknown.sample(count, &mut self.rng)
+    }
+
+    fn notes(&mut self, count: usize) -> Vec<EventId> {
+        self.population.notes(count, &mut self.rng)
+    }
+
+    fn quiet_note(&mut self) -> EventId {
+        self.population.quiet_note(&mut self.rng)
+    }
+}

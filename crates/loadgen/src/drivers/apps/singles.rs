@@ -1,0 +1,115 @@
+//! The requests that are measured one at a time. None is drawn twice.
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+use rustc_hash::FxHashSet;
+use serde_json::{Value, json};
+use zeolite_proto::{EventId, PubKey};
+
+use self::Subject::{Follows, Notes, People, Person, Thread};
+use super::filters::{self, LIST_KINDS, with};
+use super::population::{FOLLOWS_MAX, Population, rng_of};
+use super::request::{Mode, Request};
+use crate::drivers::popularity::by_popularity;
+use crate::drivers::visits::index::Key;
+use crate::drivers::visits::plan;
+
+/// So many first draws by popularity are shuffled, so that a short run has answers as large as a
+/// long one.
+const SHUFFLED: usize = 1_500;
+
+pub(super) struct Single {
+    pub(super) name: &'static str,
+    /// The requests that are measured: more of those that cost less.
+    pub(super) count: usize,
+    subject: Subject,
+}
+
+/// What is drawn for a request, and the function that makes filters of it.
+enum Subject {
+    Person(fn(PubKey) -> Value),
+    People(usize, fn(&[PubKey]) -> Value),
+    /// The beginning of a person's contact list.
+    Follows(fn(&[PubKey], &Population<'_>, &mut ChaCha8Rng) -> Value),
+    /// A note by its popularity, and its reader.
+    Thread(fn(EventId, PubKey) -> Vec<Value>),
+    Notes(usize, fn(&[EventId]) -> Vec<Value>),
+}
+
+pub(super) const SINGLES: [Single; 12] = [
+    Single { name: "contact-list", count: 1_000, subject: Person(filters::contact_list) },
+    Single { name: "lists", count: 40, subject: People(50, lists) },
+    Single { name: "profiles", count: 600, subject: People(20, filters::profiles) },
+    Single { name: "replaceable", count: 400, subject: People(20, filters::replaceable) },
+    Single { name: "feed", count: 150, subject: Follows(|follows, _, _| filters::feed(follows)) },
+    Single { name: "next-page", count: 150, subject: Follows(next_page) },
+    Single { name: "whats-new", count: 300, subject: Follows(whats_new) },
+    Single { name: "notifications", count: 250, subject: Person(filters::notifications) },
+    Single { name: "person", count: 400, subject: Person(|person| filters::feed(&[person])) },
+    Single { name: "thread", count: 400, subject: Thread(filters::thread) },
+    Single { name: "reactions", count: 300, subject: Notes(20, filters::reactions) },
+    Single { name: "ids", count: 1_500, subject: Notes(3, |ids| vec![json!({"ids": ids})]) },
+];
+
+fn lists(people: &[PubKey]) -> Value {
+    json!({"kinds": LIST_KINDS, "authors": people})
+}
+
+/// The page begins between an hour and three days ago.
+fn next_page(follows: &[PubKey], population: &Population<'_>, rng: &mut ChaCha8Rng) -> Value {
+    let until = population.ago(rng.random_range(3_600..3 * 86_400));
+    with(filters::short_feed(follows), "until", until)
+}
+
+/// The app last asked 10 to 20 minutes ago.
+fn whats_new(follows: &[PubKey], population: &Population<'_>, rng: &mut ChaCha8Rng) -> Value {
+    with(filters::feed(follows), "since", population.ago(rng.random_range(600..1_200)))
+}
+
+impl Single {
+    /// Fewer than `count` if the corpus has no more people or notes.
+    pub(super) fn draw(&self, population: &Population<'_>, count: usize) -> Vec<Request> {
+        let drawn = self.draw_filters(population, count).into_iter();
+        let requests =
+            drawn.map(|filters| Request::new(population.index, &filters, Mode::Fetch, 1));
+        let mut seen = FxHashSet::default();
+        requests.filter(|request| seen.insert(request.filters_json())).collect()
+    }
+
+    fn draw_filters(&self, population: &Population<'_>, count: usize) -> Vec<Vec<Value>> {
+        let index = population.index;
+        let rng = &mut rng_of(self.name);
+        let pubkey = |key: &Key| PubKey(index.bytes(*key));
+        match self.subject {
+            Person(filter) => {
+                let people = popular(plan::people(index), rng);
+                people.iter().take(count).map(|key| vec![filter(pubkey(key))]).collect()
+            }
+            People(length, filter) => {
+                (0..count).map(|_| vec![filter(&population.everyone.sample(length, rng))]).collect()
+            }
+            Follows(filter) => {
+                let people = popular(plan::people(index), rng);
+                let lists = people.iter().filter_map(|key| index.follows(*key)).take(count);
+                let lists = lists.map(|list| list.iter().take(FOLLOWS_MAX).map(pubkey).collect());
+                lists.map(|follows: Vec<_>| vec![filter(&follows, population, rng)]).collect()
+            }
+            Thread(filters) => {
+                let notes = popular(plan::notes(index), rng);
+                let notes = notes.iter().take(count).map(|key| EventId(index.bytes(*key)));
+                notes.map(|note| filters(note, population.user(rng))).collect()
+            }
+            Notes(length, filters) => {
+                (0..count).map(|_| filters(&population.notes(length, rng))).collect()
+            }
+        }
+    }
+}
+
+fn popular(weighted: impl Iterator<Item = (Key, usize)>, rng: &mut ChaCha8Rng) -> Vec<Key> {
+    let mut keys = by_popularity(weighted, rng);
+    let shuffled = SHUFFLED.min(keys.len());
+    keys[..shuffled].shuffle(rng);
+    keys
+}

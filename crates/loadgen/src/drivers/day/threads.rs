@@ -1,0 +1,52 @@
+//! How a relay's CPU time spreads over its threads. A stage that has one thread and a share of 1/N
+//! keeps the relay from using more than N cores.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::cpu::ThreadTime;
+use crate::row::Row;
+
+pub(super) fn report(threads: &[ThreadTime], row: &mut Row) {
+    let total: Duration = threads.iter().map(|thread| thread.time).sum();
+    let share = |thread: &ThreadTime| thread.time.div_duration_f64(total);
+    let busiest = threads.iter().max_by_key(|thread| thread.time);
+    for (name, thread) in [("busiest_thread", busiest), ("busiest_stage", busiest_single(threads))]
+    {
+        if let Some(thread) = thread {
+            row.param(name, thread.name.as_str()).figure(&format!("{name}_share"), share(thread));
+        }
+    }
+    let mut shares = BTreeMap::<&str, f64>::new();
+    for thread in threads {
+        *shares.entry(stage(thread)).or_default() += share(thread);
+    }
+    row.param("threads", json!(shares)).figure("cpu_with_connecting_s", total.as_secs_f64());
+}
+
+/// The busiest thread that is not one of a pool.
+fn busiest_single(threads: &[ThreadTime]) -> Option<&ThreadTime> {
+    let pool_size = |name| threads.iter().filter(|thread| stage(thread) == name).count();
+    threads.iter().filter(|thread| pool_size(stage(thread)) == 1).max_by_key(|thread| thread.time)
+}
+
+/// The names of a pool's threads differ at most in a number at their end.
+fn stage(thread: &ThreadTime) -> &str {
+    thread.name.trim_end_matches(|last: char| !last.is_alphabetic())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn threads_of_pools_are_no_single_stage() {
+        let threads =
+            [("query-0", 9), ("query-1", 0), ("io", 8), ("io", 7), ("Socket 0", 3), ("writer", 2)];
+        let threads =
+            threads.map(|(name, s)| ThreadTime { name: name.into(), time: Duration::from_secs(s) });
+        assert_eq!(busiest_single(&threads).unwrap().name, "Socket 0");
+    }
+}

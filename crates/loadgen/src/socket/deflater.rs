@@ -1,0 +1,85 @@
+//! Compresses a client's messages as a browser does: every one, by zlib at its default level.
+
+use anyhow::{Context, anyhow, ensure};
+use zlib_rs::{Deflate, DeflateFlush, compress_bound};
+
+const DEFAULT_LEVEL: i32 = 6;
+
+/// A flush ends with these bytes, which are not sent (RFC 7692, 7.2.1).
+const TRAILER: [u8; 4] = [0, 0, 0xff, 0xff];
+
+/// Room for the empty block of a flush, which zlib's bound leaves out.
+const FLUSH_BYTES: usize = 16;
+
+pub(super) struct Deflater {
+    stream: Deflate,
+    /// Whether a message may refer to earlier ones.
+    has_context_takeover: bool,
+}
+
+impl Deflater {
+    /// Reads the head of the relay's answer to the upgrade. `None` if it declines compression.
+    pub(super) fn agreed_in(head: &str) -> anyhow::Result<Option<Self>> {
+        let Some(header) = head.lines().find(|line| line.contains("permessage-deflate")) else {
+            return Ok(None);
+        };
+        let mut window_bits = 15;
+        let mut has_context_takeover = true;
+        for parameter in header.split(';').map(str::trim) {
+            if parameter == "client_no_context_takeover" {
+                has_context_takeover = false;
+            } else if let Some(bits) = parameter.strip_prefix("client_max_window_bits=") {
+                window_bits = bits.trim_matches('"').parse().with_context(|| header.to_owned())?;
+            }
+        }
+        ensure!((8..=15).contains(&window_bits), "the relay asks for an invalid window: {header}");
+        // zlib has no window of 8 bits, but with 9 it refers back by at most 250 bytes.
+        let stream = Deflate::new(DEFAULT_LEVEL, false, window_bits.max(9));
+        Ok(Some(Self { stream, has_context_takeover }))
+    }
+
+    pub(super) fn compress(&mut self, text: &str) -> anyhow::Result<Vec<u8>> {
+        if !self.has_context_takeover {
+            self.stream.reset();
+        }
+        let mut payload = vec![0; compress_bound(text.len()) + FLUSH_BYTES];
+        let before = self.stream.total_out();
+        self.stream
+            .compress(text.as_bytes(), &mut payload, DeflateFlush::SyncFlush)
+            .map_err(|error| anyhow!("cannot compress a message: {error:?}"))?;
+        payload.truncate((self.stream.total_out() - before) as usize - TRAILER.len());
+        Ok(payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_websocket::Inflater;
+
+    use super::*;
+
+    #[test]
+    fn message_refers_to_the_one_before_only_if_the_handshake_allows_it() {
+        let text: String = (0..500).map(|number| number.to_string()).collect();
+        for (parameters, may_refer) in [
+            ("", true),
+            ("; server_no_context_takeover; client_max_window_bits=15", true),
+            ("; client_no_context_takeover", false),
+            ("; client_max_window_bits=8", false),
+        ] {
+            let head = format!("Sec-WebSocket-Extensions: permessage-deflate{parameters}\r\n");
+            let mut deflater = Deflater::agreed_in(&head).unwrap().unwrap();
+            let mut inflater = Inflater::default();
+            let [first, second] = [(); 2].map(|()| deflater.compress(&text).unwrap());
+            for payload in [&first, &second] {
+                assert_eq!(inflater.inflate(payload, 1 << 20).unwrap(), text.as_bytes());
+            }
+            assert_eq!(second.len() < first.len() / 4, may_refer, "{parameters}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_compressed_if_the_relay_declines() {
+        assert!(Deflater::agreed_in("Upgrade: websocket\r\n").unwrap().is_none());
+    }
+}
