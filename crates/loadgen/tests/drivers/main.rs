@@ -30,6 +30,7 @@ const EVERYTHING: &str =
     "query --corpus CORPUS --seconds 0.01 --sockets 1 --only everything --mb-per-s 50";
 const SYNC: &str = "sync --corpus CORPUS --repeats 1";
 const VISITS: &str = "visits --corpus CORPUS --queries 8 --warm-up 4";
+const APPS: &str = "apps --corpus CORPUS --scale 0.02";
 const DAY: &str =
     "day --corpus CORPUS --clients 30 --seconds 0.2 --open-every-s 2 --publish-every-s 0.3";
 const INBOXES: &str = "messenger --corpus CORPUS --visits 8";
@@ -65,7 +66,8 @@ fn problems(line: &str, fault: Fault, every: u64) -> Vec<String> {
     let line = format!("zeolite-load run {line}").replace("CORPUS", corpus.to_str().unwrap());
     let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
     // No fault in these tests is silence, so a busy machine may take its time.
-    let is_patient = is_messenger || line.contains("run visits") || line.contains("run day");
+    let is_patient =
+        is_messenger || ["run visits", "run apps", "run day"].iter().any(|run| line.contains(run));
     let silence = Duration::from_secs(if is_patient { 60 } else { 1 });
     let target = Target::new(&url, Some(std::process::id()), silence).unwrap();
     let mut problems = Vec::new();
@@ -230,6 +232,46 @@ fn day_notices_wrong_deliveries_and_answers() {
             (WrongCount, 1, "failed_steps"),
         ],
     );
+}
+
+#[test]
+fn day_notices_wrong_answers_to_apps() {
+    let line = format!("{DAY} --apps --app-every-s 0.9");
+    passes(&line);
+    notices(&line, &[(FirstFilter, 1, "wrong_app_answers")]);
+}
+
+#[test]
+fn apps_notices_wrong_answers() {
+    passes(APPS);
+    for cases in ["feed,next-page,thread", "nostrudel-minute"] {
+        notices(
+            &format!("{APPS} --only {cases}"),
+            &[
+                (Drop, 100, "wrong_answers"),
+                (Repeat, 100, "wrong_answers"),
+                (OldestFirst, 1, "wrong_answers"),
+                (WrongId, 100, "wrong_answers"),
+                (WrongContent, 100, "wrong_answers"),
+                (FirstFilter, 1, "wrong_answers"),
+                (AnyTime, 1, "wrong_answers"),
+                (Disconnect, 100, "error"),
+            ],
+        );
+    }
+}
+
+#[test]
+fn apps_makes_no_single_request_twice() {
+    let (_, corpus, events) = corpus();
+    let url = relay::start(events.clone(), RefuseRepeats, 1);
+    let line = APPS.replace("CORPUS", corpus.to_str().unwrap());
+    let passed_singles = || {
+        let singles = rows(&url, &line).into_iter().take_while(|row| row.case != "geometric mean");
+        singles.map(|row| row.status == Status::Passed).collect::<Vec<_>>()
+    };
+    assert_eq!(passed_singles(), [true; 12]);
+    assert!(!passed_singles().contains(&true));
 }
 
 #[test]

@@ -61,6 +61,12 @@ pub(crate) enum Fault {
     RefuseLogin,
     /// A filter that was asked for before is refused.
     RefuseRepeats,
+    /// Only the first filter of a request is answered.
+    FirstFilter,
+    /// `since` and `until` are ignored.
+    AnyTime,
+    /// An event is sent with its id and another content.
+    WrongContent,
 }
 
 const CHALLENGE: &str = "say/friend";
@@ -177,7 +183,8 @@ impl Relay {
         {
             return say(json!(["CLOSED", id, "duplicate: asked before"]));
         }
-        let needs_login = message.get(2).is_some_and(|filter| filter["kinds"] == json!([1059]));
+        let needs_login = message.get(2).is_some_and(|filter| filter["kinds"] == json!([1059]))
+            && self.events.borrow().iter().any(|event| event.kind().0 == 1_059);
         if needs_login && login.is_none() {
             say(json!(["AUTH", CHALLENGE]));
             if self.fault != Fault::Public {
@@ -213,14 +220,12 @@ impl Relay {
                 if self.fault != Fault::NoEose {
                     say(json!(["EOSE", id]));
                 }
+                self.close(id, outbox);
                 let subscription =
                     Subscription { id: id.to_owned(), filters: filters(), outbox: outbox.clone() };
                 self.subscriptions.borrow_mut().push(subscription);
             }
-            "CLOSE" => self
-                .subscriptions
-                .borrow_mut()
-                .retain(|other| other.id != id || !other.outbox.same_channel(outbox)),
+            "CLOSE" => self.close(id, outbox),
             "COUNT" => {
                 let wrong = usize::from(self.fault == Fault::WrongCount);
                 say(json!(["COUNT", id, {"count": self.matching(&filters()).len() + wrong}]));
@@ -238,6 +243,11 @@ impl Relay {
             }
             _ => _ = peers.remove(id),
         }
+    }
+
+    fn close(&self, id: &str, outbox: &Outbox) {
+        let mut subscriptions = self.subscriptions.borrow_mut();
+        subscriptions.retain(|other| other.id != id || !other.outbox.same_channel(outbox));
     }
 
     fn take(&self, event: &Value, outbox: &Outbox) {
@@ -275,17 +285,28 @@ impl Relay {
         if self.fails(Fault::WrongId) {
             json["id"] = "0".repeat(64).into();
         }
+        if self.fails(Fault::WrongContent) {
+            json["content"] = "forged".into();
+        }
         for _ in 0..1 + u8::from(self.fails(Fault::Repeat)) {
             let _ = outbox.send(Some(json!(["EVENT", subscription, json]).to_string()));
         }
     }
 
-    /// The newest events that match the only filter.
+    /// The matches of one filter after the other.
     fn matching(&self, filters: &[Filter]) -> Vec<Event> {
+        let answered = if self.fault == Fault::FirstFilter { &filters[..1] } else { filters };
+        answered.iter().flat_map(|filter| self.newest(filter.clone())).collect()
+    }
+
+    fn newest(&self, mut filter: Filter) -> Vec<Event> {
+        if self.fault == Fault::AnyTime {
+            (filter.since, filter.until) = (None, None);
+        }
         let mut events = self.events.borrow().clone();
-        events.retain(|event| filters[0].matches(event.view()));
+        events.retain(|event| filter.matches(event.view()));
         events.sort_by_key(|event| (Reverse(event.view().created_at()), event.view().id()));
-        events.truncate(filters[0].limit.map_or(usize::MAX, |limit| limit as usize));
+        events.truncate(filter.limit.map_or(usize::MAX, |limit| limit as usize));
         events
     }
 
