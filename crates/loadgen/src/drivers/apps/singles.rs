@@ -62,9 +62,9 @@ fn next_page(follows: &[PubKey], population: &Population<'_>, rng: &mut ChaCha8R
     with(filters::short_feed(follows), "until", until)
 }
 
-/// The app last asked 10 to 20 minutes ago.
+/// The app last asked 5 to 20 minutes ago.
 fn whats_new(follows: &[PubKey], population: &Population<'_>, rng: &mut ChaCha8Rng) -> Value {
-    with(filters::feed(follows), "since", population.ago(rng.random_range(600..1_200)))
+    with(filters::feed(follows), "since", population.ago(rng.random_range(300..1_200)))
 }
 
 impl Single {
