@@ -96,13 +96,6 @@ impl Fe {
         *self + *self
     }
 
-    /// Without a branch, which would be mispredicted half of the time.
-    #[inline]
-    pub(crate) fn negate_if(&self, condition: bool) -> Self {
-        let negative = -*self;
-        Self(std::array::from_fn(|i| select_unpredictable(condition, negative.0[i], self.0[i])))
-    }
-
     /// The sum with a number below 2^68.
     #[inline]
     fn plus_small(words: &[u64; 4], [low, high]: [u64; 2]) -> Self {

@@ -61,8 +61,8 @@ impl Affine {
     }
 
     #[inline]
-    pub(crate) fn negate_if(&self, condition: bool) -> Self {
-        Self { x: self.x, y: self.y.negate_if(condition) }
+    pub(crate) fn negate(&self) -> Self {
+        Self { x: self.x, y: -self.y }
     }
 
     /// Lambda times the point, for the lambda of [`crate::glv`]: one product instead of a ladder.
@@ -217,11 +217,11 @@ pub(crate) mod tests {
         let named = [
             (Jacobian::IDENTITY, ProjectivePoint::IDENTITY),
             (Jacobian::from(a), a_256),
-            (Jacobian::from(a.negate_if(true)), -a_256),
+            (Jacobian::from(a.negate()), -a_256),
             (Jacobian::from(b), b_256),
             (doubled, a_256.double()),
             (doubled.negate(), -a_256.double()),
-            (doubled.add_affine(&a.negate_if(true)), a_256),
+            (doubled.add_affine(&a.negate()), a_256),
             (doubled.add_affine(&b), a_256.double() + b_256),
         ];
         for (left, left_256) in &named {
@@ -230,7 +230,7 @@ pub(crate) mod tests {
             for (right, right_256) in &named {
                 assert_eq!(to_k256(&left.add(right)), left_256 + right_256);
             }
-            for (point, point_256) in [(a, a_256), (a.negate_if(true), -a_256), (b, b_256)] {
+            for (point, point_256) in [(a, a_256), (a.negate(), -a_256), (b, b_256)] {
                 assert_eq!(to_k256(&left.add_affine(&point)), *left_256 + point_256);
             }
         }

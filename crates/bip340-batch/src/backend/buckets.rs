@@ -14,10 +14,17 @@ use crate::point::{Affine, Jacobian};
 pub(crate) struct Member(u32);
 
 impl Member {
+    /// Its index in a list where each point is followed by its negative.
+    pub(crate) fn signed_index(self) -> usize {
+        self.0 as usize
+    }
+
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn index(self) -> usize {
         self.0 as usize >> 1
     }
 
+    #[cfg(any(target_arch = "x86_64", test))]
     pub(crate) fn is_negative(self) -> bool {
         self.0 & 1 == 1
     }

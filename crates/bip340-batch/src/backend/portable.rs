@@ -57,6 +57,8 @@ impl Operations for Plain {
 
 pub(super) struct Portable<O> {
     operations: O,
+    /// The point of each term, and then its negative: every window needs one of them.
+    signed_points: Vec<Affine>,
     buckets: Buckets,
     lists: Lists,
     set_aside: SetAside,
@@ -94,18 +96,28 @@ impl<O: Operations> Arithmetic for Portable<O> {
 impl<O: Operations> Portable<O> {
     pub(super) fn new(operations: O) -> Self {
         let (buckets, lists, set_aside, bucket_sums, window_sums) = Default::default();
-        Self { operations, buckets, lists, set_aside, bucket_sums, window_sums }
+        Self {
+            operations,
+            signed_points: Vec::new(),
+            buckets,
+            lists,
+            set_aside,
+            bucket_sums,
+            window_sums,
+        }
     }
 
     fn sum_in(&mut self, terms: &[Term], windows: Windows, group_points: usize) -> Jacobian {
         self.buckets.start(terms, windows);
+        self.signed_points.clear();
+        self.signed_points.extend(terms.iter().flat_map(|term| [term.point, term.point.negate()]));
         self.set_aside.clear();
         self.window_sums.clear();
         self.bucket_sums.clear();
         for group in windows.groups(terms.len(), group_points) {
             let first_bucket = group.start * windows.digits();
             self.buckets.fill(windows, group);
-            self.lists.fill(terms, &self.buckets);
+            self.lists.fill(&self.signed_points, &self.buckets);
             self.lists.reduce(&mut self.operations, |list, point| {
                 self.set_aside.push(first_bucket + list, point)
             });
@@ -171,10 +183,10 @@ impl Lists {
     }
 
     /// One list for each bucket.
-    fn fill(&mut self, terms: &[Term], buckets: &Buckets) {
+    fn fill(&mut self, signed_points: &[Affine], buckets: &Buckets) {
         self.clear();
         // In one loop: buckets are short, and the end of each would be mispredicted.
-        let point = |member: &Member| terms[member.index()].point.negate_if(member.is_negative());
+        let point = |member: &Member| signed_points[member.signed_index()];
         self.points.extend(buckets.all_members().iter().map(point));
         self.lists.extend((0..buckets.count()).map(|bucket| buckets.positions(bucket)));
     }

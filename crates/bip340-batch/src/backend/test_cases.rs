@@ -118,7 +118,7 @@ fn pair(point: ProjectivePoint) -> Pair {
 }
 
 fn negated((point, point_256): &Pair) -> Pair {
-    (point.negate_if(true), -*point_256)
+    (point.negate(), -*point_256)
 }
 
 fn half(rng: &mut ChaCha8Rng) -> Half {
