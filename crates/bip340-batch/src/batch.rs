@@ -11,19 +11,18 @@ mod equation;
 
 use std::ops::Range;
 
-use sha2::{Digest, Sha256};
-
 use self::coefficients::Coefficients;
 use self::equation::Equation;
 use crate::SignedMessage;
 use crate::backend::Backend;
+use crate::hash::Hasher;
 use crate::key_cache::KeyCache;
 use crate::limits::{BATCH_LEN_MIN, SEARCH_COST_MAX, SEARCH_LEN_MIN, SEARCH_SUM_COST};
 use crate::point::{Affine, Jacobian};
 
 /// All buffers of a batch. They grow to the largest batch seen and stay.
 pub(crate) struct Batch {
-    tagged: Sha256,
+    tagged: Hasher,
     challenges: Vec<[u8; 32]>,
     nonce_xs: Vec<[u8; 32]>,
     nonces: Vec<Option<Affine>>,
@@ -33,7 +32,7 @@ pub(crate) struct Batch {
 impl Batch {
     pub(crate) fn new(backend: Backend) -> Self {
         Self {
-            tagged: tagged(),
+            tagged: Hasher::for_challenges(),
             challenges: Vec::new(),
             nonce_xs: Vec::new(),
             nonces: Vec::new(),
@@ -72,23 +71,15 @@ impl Batch {
 
     /// The source of the batch's coefficients. Leaves the hashes of the challenges.
     fn coefficients(&mut self, signed: &[SignedMessage]) -> Coefficients {
-        self.challenges.clear();
-        self.challenges.extend(signed.iter().map(|(key, message, signature)| {
-            let mut bytes = [0; 96];
-            bytes[..32].copy_from_slice(halves(signature).0);
-            bytes[32..64].copy_from_slice(key);
-            bytes[64..].copy_from_slice(message);
-            <[u8; 32]>::from(self.tagged.clone().chain_update(bytes).finalize())
-        }));
+        let challenged = |at: usize| {
+            let (key, message, signature) = &signed[at];
+            [*halves(signature).0, *key, *message]
+        };
+        self.challenges.resize(signed.len(), [0; 32]);
+        self.tagged.digest_each(challenged, &mut self.challenges);
         let ss = signed.iter().map(|(_, _, signature)| halves(signature).1);
         Coefficients::new(self.challenges.iter().zip(ss))
     }
-}
-
-/// The state of SHA-256 after BIP-340's tag, with which each challenge begins.
-pub(crate) fn tagged() -> Sha256 {
-    let tag = Sha256::digest(b"BIP0340/challenge");
-    Sha256::new().chain_update(tag).chain_update(tag)
 }
 
 /// The x coordinate r and the scalar s of a signature.

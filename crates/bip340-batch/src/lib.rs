@@ -24,6 +24,7 @@ mod backend;
 mod batch;
 mod field;
 mod glv;
+mod hash;
 mod key_cache;
 mod limits;
 mod point;

@@ -6,12 +6,12 @@
 use std::sync::LazyLock;
 
 use k256::Scalar;
-use sha2::{Digest, Sha256};
 
 use crate::backend::windows::Windows;
 use crate::batch::coefficients::{parse_s, reduce};
 use crate::field;
 use crate::glv;
+use crate::hash::Hasher;
 use crate::point::{Affine, Jacobian};
 
 /// Windows of four bits.
@@ -27,14 +27,13 @@ static OF_GENERATOR: LazyLock<[Multiples; 2]> = LazyLock::new(|| multiples(&Affi
 
 /// Whether a signature of a message by the key with this point is right.
 pub(crate) fn verify(
-    tagged: &Sha256,
+    tagged: &Hasher,
     key: &Affine,
     message: &[u8],
     (r, s): (&[u8; 32], &[u8; 32]),
 ) -> bool {
     let (Some(x), Some(s)) = (field::parse(r), parse_s(s)) else { return false };
-    let hash = tagged.clone().chain_update(r).chain_update(field::bytes(&key.x));
-    let challenge = reduce(&hash.chain_update(message).finalize().into());
+    let challenge = reduce(&tagged.digest([r.as_slice(), &field::bytes(&key.x), message]));
     sum([(&OF_GENERATOR, s), (&multiples(key), -challenge)]).is_even_at(&x)
 }
 

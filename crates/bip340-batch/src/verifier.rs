@@ -2,10 +2,9 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use sha2::Sha256;
-
 use crate::backend::Backend;
-use crate::batch::{Batch, halves, tagged};
+use crate::batch::{Batch, halves};
+use crate::hash::Hasher;
 use crate::key_cache::KeyCache;
 use crate::limits::{BATCH_LEN_MAX, BATCH_LEN_MIN, IDLE_BATCHES_MAX};
 use crate::single;
@@ -18,7 +17,7 @@ pub type SignedMessage = ([u8; 32], [u8; 32], [u8; 64]);
 /// Verifies BIP-340 signatures. Share one between threads.
 pub struct Verifier {
     keys: KeyCache,
-    tagged: Sha256,
+    tagged: Hasher,
     backend: Backend,
     idle: Mutex<Vec<Batch>>,
 }
@@ -33,7 +32,7 @@ impl Verifier {
     /// A verifier that uses these instructions, or the portable ones if the processor lacks them.
     pub fn with_backend(cache_keys_max: usize, backend: Backend) -> Self {
         let keys = KeyCache::new(cache_keys_max);
-        Self { keys, tagged: tagged(), backend, idle: Mutex::default() }
+        Self { keys, tagged: Hasher::for_challenges(), backend, idle: Mutex::default() }
     }
 
     /// Whether `signature` is a signature of `message`, of any length, by `public_key`.

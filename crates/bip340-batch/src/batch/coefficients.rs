@@ -8,7 +8,8 @@ use k256::elliptic_curve::ops::Reduce;
 use k256::{FieldBytes, Scalar};
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
-use sha2::{Digest, Sha256};
+
+use crate::hash::Hasher;
 
 /// The generator is seeded with a hash of the whole batch, as BIP-340 says: the author of a batch
 /// cannot choose it after having seen its coefficients.
@@ -22,14 +23,8 @@ impl Coefficients {
     /// message: two batches with the same seed would be a collision of SHA-256.
     pub(super) fn new<'a>(signed: impl Iterator<Item = (&'a [u8; 32], &'a [u8; 32])>) -> Self {
         // 64 bytes for each, so that no two batches have the same input.
-        let mut hash = Sha256::new();
-        let mut bytes = [0; 64];
-        for (challenge, s) in signed {
-            bytes[..32].copy_from_slice(challenge);
-            bytes[32..].copy_from_slice(s);
-            hash.update(bytes);
-        }
-        Self { generator: ChaCha20Rng::from_seed(hash.finalize().into()), is_first: true }
+        let parts = signed.flat_map(|(challenge, s)| [challenge.as_slice(), s]);
+        Self { generator: ChaCha20Rng::from_seed(Hasher::plain().digest(parts)), is_first: true }
     }
 
     pub(super) fn next(&mut self) -> i128 {

@@ -1,0 +1,56 @@
+//! The two uses of SHA-256: the challenges of signatures, and the seed of a batch.
+
+use sha2::{Digest, Sha256};
+use zeolite_cpu::Sha256Lanes;
+
+/// Hashes messages that begin alike, by the fastest code for this processor.
+#[allow(clippy::large_enum_variant, reason = "all hashers of a process have the same variant")]
+pub(crate) enum Hasher {
+    Library(Sha256),
+    Lanes(Sha256Lanes),
+}
+
+impl Hasher {
+    pub(crate) fn plain() -> Self {
+        Sha256Lanes::if_needed().map_or_else(|| Self::Library(Sha256::new()), Self::Lanes)
+    }
+
+    /// Begins each message with BIP-340's tag for challenges.
+    pub(crate) fn for_challenges() -> Self {
+        let plain = Self::plain();
+        let tag = plain.digest([b"BIP0340/challenge".as_slice()]);
+        let mut prefix = [0; 64];
+        prefix.copy_from_slice([tag, tag].as_flattened());
+        match plain {
+            Self::Library(hash) => Self::Library(hash.chain_update(prefix)),
+            Self::Lanes(lanes) => Self::Lanes(lanes.with_prefix(&prefix)),
+        }
+    }
+
+    /// The hash of one message, which consists of these parts.
+    pub(crate) fn digest<'a>(&self, parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 32] {
+        match self {
+            Self::Library(start) => {
+                let mut hash = start.clone();
+                parts.into_iter().for_each(|part| hash.update(part));
+                hash.finalize().into()
+            }
+            Self::Lanes(lanes) => lanes.digest(parts),
+        }
+    }
+
+    /// Fills each place of `digests` with the hash of the message for that place.
+    pub(crate) fn digest_each(
+        &mut self,
+        message: impl Fn(usize) -> [[u8; 32]; 3],
+        digests: &mut [[u8; 32]],
+    ) {
+        if let Self::Lanes(lanes) = self {
+            let write = |at, out: &mut Vec<u8>| out.extend_from_slice(message(at).as_flattened());
+            return lanes.digest_each(0..digests.len(), write, digests);
+        }
+        for (at, digest) in digests.iter_mut().enumerate() {
+            *digest = self.digest([message(at).as_flattened()]);
+        }
+    }
+}
