@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use zeolite_proto::CpuFeature;
 use zeolite_settings::secrets::{HIDDEN, SECRET_KEY, has_secret, hide_possible_secrets};
 use zeolite_settings::{Setting, Table, Value, read};
 
@@ -155,6 +156,9 @@ pub(super) fn resolve(
                 }
                 Err(why) => faults.push(format!("{source}: {} {why}", setting.key)),
             },
+            None if name == CpuFeature::OFF_VARIABLE => {
+                warnings.extend(unknown_cpu_features(&value).map(|why| format!("{source}: {why}")));
+            }
             None if OTHER_VARIABLES.contains(&&*name) => {}
             // Kubernetes sets ZEOLITE_PORT and its like for a service named zeolite.
             None if name.starts_with(PREFIX) => {
@@ -177,6 +181,15 @@ pub(super) fn resolve(
     }
     resolved.warnings.extend(idle::warnings(&resolved));
     if faults.is_empty() { Ok(resolved) } else { Err(faults) }
+}
+
+/// A warning for each entry of the list that turns nothing off.
+fn unknown_cpu_features(list: &Value) -> impl Iterator<Item = String> {
+    let known = CpuFeature::names().collect::<Vec<_>>().join(", ");
+    CpuFeature::unknown_names(list.as_str().unwrap_or_default()).map(move |name| {
+        let shown = hide_possible_secrets(name);
+        format!("{shown} is ignored; the processor features are {known}")
+    })
 }
 
 /// Fails if a table lacks a setting that it cannot do without. In a `[[mirror]]`, `urls` may take the

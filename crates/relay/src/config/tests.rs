@@ -145,6 +145,13 @@ fn collectors_and_their_budget_are_read_and_printed() {
 }
 
 #[test]
+fn only_unknown_processor_features_cause_a_warning() {
+    let resolved = read_with("", &[("ZEOLITE_CPU_FEATURES_OFF", "sha,avx")]).expect("no error");
+    let expected = "flag: avx is ignored; the processor features are sha, avx2, bmi2, avx512ifma";
+    assert_eq!(resolved.warnings, [expected]);
+}
+
+#[test]
 fn old_and_unknown_names_are_accepted_with_a_warning() {
     let file = format!("[auth]\nkeepers = [\"{KEY}\"]\n[store]\nmapped_bytes_max = \"1 GiB\"");
     let variables =

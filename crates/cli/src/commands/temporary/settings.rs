@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 use anyhow::ensure;
+use zeolite_proto::CpuFeature;
 use zeolite_relay::config::{self, Resolved};
 use zeolite_store::Durability;
 
@@ -48,7 +49,9 @@ fn has_key(set: &[String], key: &str) -> bool {
 /// Returns a warning that names them, if there are any.
 fn ignored_variables() -> Option<String> {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let names: Vec<_> = names.filter(|name| name.starts_with("ZEOLITE_")).collect();
+    let is_ignored =
+        |name: &String| name.starts_with("ZEOLITE_") && name != CpuFeature::OFF_VARIABLE;
+    let names: Vec<_> = names.filter(is_ignored).collect();
     if names.is_empty() {
         return None;
     }
