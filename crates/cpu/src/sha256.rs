@@ -1,4 +1,4 @@
-//! SHA-256 (FIPS 180-4) without SHA instructions. `just bench-compact` compares it with ring.
+//! SHA-256 (FIPS 180-4) without SHA instructions. `just bench-sha256` compares it with ring.
 //!
 //! The rounds of one message depend on each other, so a vector holds one word of eight messages. A lane
 //! takes the next message as soon as its own has ended, and the last two are finished one by one:

@@ -3,13 +3,18 @@
 //! `just bench-compact` uses the small corpus; `-- FILE` names other events (NDJSON), such as a large
 //! corpus, whose contact lists are longer. Both parsers fill the same record and check the id. They
 //! take turns, and the fastest round is shown: it is what an idle machine would show.
+//!
+//! `just bench-sha256` passes `--sha256`, which times only the hash of each line: in lanes, and by ring.
 #![allow(clippy::print_stdout, reason = "a benchmark reports")]
 
+use std::cmp::Reverse;
 use std::hint::black_box;
 use std::time::Instant;
 use std::{env, fs, io};
 
+use ring::digest::{SHA256, digest};
 use serde::de::DeserializeSeed;
+use zeolite_cpu::Sha256Lanes;
 use zeolite_proto::{Event, EventParser};
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson.zst");
@@ -33,6 +38,11 @@ fn main() -> io::Result<()> {
         None => ("the sample", io::read_to_string(zstd::Decoder::new(fs::File::open(CORPUS)?)?)?),
     };
     let rounds = (BYTES_PER_PARSER / corpus.len()).max(3);
+    if env::args().any(|arg| arg == "--sha256") {
+        println!("SHA-256 of one line of {source}; fastest of {rounds} rounds.\n");
+        compare_hashes(&corpus.lines().map(str::as_bytes).collect::<Vec<_>>(), rounds);
+        return Ok(());
+    }
     let mut parser = EventParser::new();
     for line in corpus.lines() {
         assert_eq!(compact(&mut parser, line), general(&mut parser, line));
@@ -59,6 +69,36 @@ fn main() -> io::Result<()> {
         println!("| {name} | {bytes} | {ours:.2} | {theirs:.2} | {:.2} |", theirs - ours);
     }
     Ok(())
+}
+
+fn compare_hashes(lines: &[&[u8]], rounds: usize) {
+    let mut lanes = Sha256Lanes::if_needed().expect("x86-64, and ZEOLITE_CPU_FEATURES_OFF=sha");
+    println!("| lines at once | lanes, us | ring, us |");
+    println!("|---:|---:|---:|");
+    for at_once in [1, 16, 128, 1024] {
+        let mut digests = vec![[0; 32]; at_once];
+        let mut ours = f64::INFINITY;
+        let mut theirs = f64::INFINITY;
+        for _ in 0..rounds {
+            let start = Instant::now();
+            for batch in lines.chunks(at_once) {
+                let mut order: Vec<_> = (0..batch.len()).collect();
+                order.sort_unstable_by_key(|at| Reverse(batch[*at].len()));
+                lanes.digest_each(order, |at, out| out.extend_from_slice(batch[at]), &mut digests);
+                black_box(&digests);
+            }
+            ours = ours.min(start.elapsed().as_secs_f64() * 1e6 / lines.len() as f64);
+            let start = Instant::now();
+            for line in lines {
+                black_box(digest(&SHA256, line));
+            }
+            theirs = theirs.min(start.elapsed().as_secs_f64() * 1e6 / lines.len() as f64);
+        }
+        println!("| {at_once} | {ours:.2} | {theirs:.2} |");
+    }
+    println!(
+        "\nring uses SHA instructions if the processor has them, also if they are turned off."
+    );
 }
 
 /// This falls back to `serde_json` for events in another form. Generated corpora have none.

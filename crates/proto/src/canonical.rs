@@ -7,29 +7,18 @@ mod avx2;
 mod tests;
 mod writer;
 
-use ring::digest::{SHA256, digest};
-
-use self::writer::{Chunk, Controls, Writer};
+pub(crate) use self::writer::Controls;
+use self::writer::{Chunk, Writer};
 use crate::record::EventRef;
-
-/// True if the record's id is the hash of its preimage. `preimage` is scratch space.
-pub(crate) fn id_matches(event: EventRef<'_>, preimage: &mut Vec<u8>) -> bool {
-    let claimed = event.id().0;
-    let escaped_any = push_preimage(event, Controls::Escaped, preimage);
-    if digest(&SHA256, preimage).as_ref() == claimed {
-        return true;
-    }
-    if !escaped_any {
-        return false;
-    }
-    push_preimage(event, Controls::Raw, preimage);
-    digest(&SHA256, preimage).as_ref() == claimed
-}
 
 /// Replaces `out` by `[0,pubkey,created_at,kind,tags,content]`; true if a control character
 /// without a short escape occurred.
-fn push_preimage(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
+pub(crate) fn push_preimage(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
     out.clear();
+    #[cfg(target_arch = "x86_64")]
+    if let Some(has_controls) = avx2::try_push_preimage(event, controls, out) {
+        return has_controls;
+    }
     let mut writer = portable_writer(out, controls);
     writer.preimage(event);
     writer.has_controls

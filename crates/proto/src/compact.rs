@@ -5,9 +5,8 @@
 //! Anything else, and every error, is left to [`parse`](crate::parse) and `serde_json`.
 //! `just bench-compact` compares the two.
 
-use ring::digest::{Context, SHA256};
-
 use crate::canonical::find_special;
+use crate::id_check::is_hash_of;
 use crate::ids::{decode_hex, decode_hex_into};
 use crate::limits::CREATED_AT_MAX;
 use crate::parse::Member;
@@ -15,15 +14,9 @@ use crate::record::{RecordBuilder, TagsWriter};
 
 /// Fills the builder if the text is such an event with the right id.
 pub(crate) fn read(json: &str, builder: &mut RecordBuilder, scratch: &mut Vec<u8>) -> Option<()> {
-    let values = read_unhashed(json, builder, scratch)?;
-    let mut hash = Context::new(&SHA256);
-    hash.update(b"[0");
-    for value in values {
-        hash.update(b",");
-        hash.update(value);
-    }
-    hash.update(b"]");
-    (hash.finish().as_ref() == builder.id).then_some(())
+    let [pubkey, created_at, kind, tags, content] = read_unhashed(json, builder, scratch)?;
+    let preimage = [b"[0,", pubkey, b",", created_at, b",", kind, b",", tags, b",", content, b"]"];
+    is_hash_of(&builder.id, &preimage).then_some(())
 }
 
 /// Fills the builder if the text is such an event, whatever its id. Returns the values of the preimage.
@@ -126,10 +119,27 @@ impl<'a> Reader<'a> {
         tags.clear();
         self.list(|reader| {
             tags.start_tag();
-            reader.list(|reader| reader.tag_string(tags, scratch))?;
+            if let Some((letter, key)) = reader.key_tag() {
+                tags.push_letter(letter);
+                tags.push_hex(&key);
+            } else {
+                reader.list(|reader| reader.tag_string(tags, scratch))?;
+            }
             tags.end_tag();
             Some(())
         })
+    }
+
+    /// A whole tag of a letter and a key, as nearly all in a contact list. Reads nothing of any other.
+    fn key_tag(&mut self) -> Option<(u8, [u8; 32])> {
+        let (tag, rest) = self.rest.split_first_chunk::<72>()?;
+        let [b'[', b'"', letter @ b'a'..=b'z', b'"', b',', b'"', digits @ .., b'"', b']'] = tag
+        else {
+            return None;
+        };
+        let key = decode_hex(digits).ok()?;
+        self.rest = rest;
+        Some((*letter, key))
     }
 
     /// Most are a letter or a key, whose end needs no search.
@@ -183,7 +193,7 @@ mod tests {
             format!(r#""{key}""#),
             CREATED_AT_MAX.to_string(),
             "65535".to_owned(),
-            format!(r#"[["p","{key}",""],[],["expiration","7"],["\"","{long}\n"]]"#),
+            format!(r#"[["p","{key}",""],["e","{key}"],[],["expiration","7"],["\"","{long}\n"]]"#),
             r#""é\"\\\n\r\t\b\f/""#.to_owned(),
         ];
         let valid = event(&values);

@@ -83,11 +83,17 @@ impl FromRelay {
     }
 
     fn parse_compact_event(json: &str, events: &mut EventParser) -> Option<Self> {
-        let rest = json.strip_prefix("[\"EVENT\",\"")?.strip_suffix(']')?;
-        let (sub, rest) = rest.split_at(find_special(rest.as_bytes())?);
-        let event = events.parse_compact(rest.strip_prefix("\",")?)?;
+        let (sub, event) = split_compact_event(json)?;
+        let event = events.parse_compact(event)?;
         Some(Self::Event { sub: sub.into(), event })
     }
+}
+
+/// The subscription id and the rest of an `EVENT` message without blanks.
+pub(crate) fn split_compact_event(json: &str) -> Option<(&str, &str)> {
+    let rest = json.strip_prefix("[\"EVENT\",\"")?.strip_suffix(']')?;
+    let (sub, rest) = rest.split_at(find_special(rest.as_bytes())?);
+    Some((sub, rest.strip_prefix("\",")?))
 }
 
 struct MessageVisitor<'p>(&'p mut EventParser);

@@ -18,6 +18,7 @@ mod filter;
 mod filter_parse;
 mod from_relay;
 mod hll;
+mod id_check;
 mod ids;
 mod into_event;
 mod json;

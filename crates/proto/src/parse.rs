@@ -12,7 +12,7 @@ use crate::json::{self, ReadStr};
 use crate::limits::CREATED_AT_MAX;
 use crate::outcome::Reason;
 use crate::record::{EventRef, RecordBuilder, TagsWriter};
-use crate::{canonical, compact};
+use crate::{compact, id_check};
 
 /// Why a JSON text is not an event (NIP-01).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -121,7 +121,7 @@ impl EventParser {
         let Buffers { builder, preimage } = &mut self.buffers;
         let record = builder.finish().ok_or(EventError::Value("tags are longer than 4 GiB"))?;
         let view = EventRef::new(&record).expect("the builder writes whole records");
-        match canonical::id_matches(view, preimage) {
+        match id_check::id_matches(view, preimage) {
             true => Ok(Event::from_checked(record)),
             false => Err(EventError::WrongId),
         }

@@ -23,6 +23,7 @@ use self::content::Content;
 pub(crate) use self::tags::TagsWriter;
 pub use self::tags::{TagRef, TagStr, TagStrings, Tags};
 use crate::canonical;
+use crate::id_check::id_matches;
 use crate::ids::{EventId, PubKey, Signature, Timestamp, decode_hex};
 use crate::kind::{Kind, KindClass};
 use crate::limits::BACKDATED_S_MAX;
@@ -69,7 +70,7 @@ impl<'a> EventRef<'a> {
     /// Walks the whole record, as a consistency check of a store does.
     pub fn check(self) -> Result<(), RecordError> {
         self.tags().check()?;
-        let is_hash = canonical::id_matches(self, &mut Vec::new());
+        let is_hash = id_matches(self, &mut Vec::new());
         is_hash.then_some(()).ok_or(RecordError("id is not the hash of the event"))
     }
 

@@ -83,7 +83,8 @@ impl Factory {
         event["id"] = id.into();
     }
 
-    fn signature(&mut self, author: usize, id: &str) -> String {
+    /// The signature of any id by this author, both in hex.
+    pub fn signature(&mut self, author: usize, id: &str) -> String {
         if !self.signs {
             return format!("{id}{id}");
         }

@@ -5,6 +5,7 @@
 
 mod collector_relay;
 mod compression;
+mod cpu_features;
 mod directions;
 mod ephemeral;
 mod fake_relay;

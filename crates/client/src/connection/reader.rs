@@ -1,5 +1,6 @@
 //! The task that reads: from the bytes of a socket to batches of inputs.
 
+mod parsed;
 #[cfg(test)]
 mod tests;
 
@@ -9,9 +10,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
-use zeolite_proto::{EventParser, FromRelay};
+use zeolite_proto::EventParser;
 use zeolite_websocket::{Decoder, Inflater, Message, Role};
 
+use self::parsed::{Parsed, check_ids, parse};
 use super::allowance::{Allowance, Turn};
 use super::{Ending, Outgoing, plain};
 use crate::connector::BandwidthMeter;
@@ -38,7 +40,7 @@ pub(super) struct Reader {
 /// A message of a connection with compression. One read can inflate to a thousand times its size, so
 /// its messages wait like this until there is room for them.
 enum Packed {
-    Plain(Incoming),
+    Plain(Parsed),
     Compressed { is_text: bool, payload: Vec<u8> },
 }
 
@@ -150,7 +152,7 @@ impl Reader {
     /// Passes on `batch` and then `packed`.
     async fn deliver(
         &mut self,
-        mut batch: Vec<Incoming>,
+        mut batch: Vec<Parsed>,
         packed: Vec<Packed>,
         parser: &mut EventParser,
     ) -> Result<(), Ending> {
@@ -186,31 +188,10 @@ impl Reader {
         self.send(batch).await
     }
 
-    async fn send(&mut self, batch: Vec<Incoming>) -> Result<(), Ending> {
+    async fn send(&mut self, batch: Vec<Parsed>) -> Result<(), Ending> {
         if batch.is_empty() {
             return Ok(());
         }
-        self.events.send(batch).await.map_err(|_| Ending::Closed)
-    }
-}
-
-fn parse(text: &[u8], parser: &mut EventParser) -> Incoming {
-    let parsed = match simdutf8::basic::from_utf8(text) {
-        Ok(text) => FromRelay::parse(text, parser),
-        Err(_) => Err("a message is not UTF-8".to_owned()),
-    };
-    match parsed {
-        Ok(mut message) => {
-            if let FromRelay::Ok { text, .. }
-            | FromRelay::Closed { text, .. }
-            | FromRelay::Notice { text }
-            | FromRelay::NegErr { text, .. } = &mut message
-                && !text.is_empty()
-            {
-                *text = plain(text).into();
-            }
-            Incoming::Received(message)
-        }
-        Err(error) => Incoming::Unreadable(plain(&error)),
+        self.events.send(check_ids(batch)).await.map_err(|_| Ending::Closed)
     }
 }

@@ -28,6 +28,25 @@ fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
     Writer::new(out, Controls::Escaped, hex, first_special).event(event);
 }
 
+/// `None` if the processor cannot do it, else [`Writer::has_controls`].
+pub(super) fn try_push_preimage(
+    event: EventRef<'_>,
+    controls: Controls,
+    out: &mut Vec<u8>,
+) -> Option<bool> {
+    // SAFETY: the processor has AVX2.
+    CpuFeature::Avx2.is_enabled().then(|| unsafe { push_preimage(event, controls, out) })
+}
+
+#[target_feature(enable = "avx2")]
+fn push_preimage(event: EventRef<'_>, controls: Controls, out: &mut Vec<u8>) -> bool {
+    let hex = |bytes: &Chunk| hex(bytes);
+    let first_special = |bytes: &Chunk| first_special(bytes);
+    let mut writer = Writer::new(out, controls, hex, first_special);
+    writer.preimage(event);
+    writer.has_controls
+}
+
 #[inline]
 #[target_feature(enable = "avx2")]
 fn hex(bytes: &Chunk) -> [Chunk; 2] {

@@ -3,6 +3,7 @@ use rand::seq::IndexedRandom;
 use zeolite_testkit::{Factory, run_seeds};
 
 use super::*;
+use crate::id_check::id_matches;
 use crate::parse::EventParser;
 
 /// Plain runs of any length around the size of a chunk, between bytes that need care.
@@ -55,7 +56,11 @@ fn all_writers_give_the_text_of_serde_json() {
             let mut portable = b"before,".to_vec();
             portable_writer(&mut portable, Controls::Escaped).event(event.view());
             assert_eq!(String::from_utf8(portable).unwrap(), expected);
-            assert!(id_matches(event.view(), &mut Vec::new()), "{expected}");
+            let mut preimage = Vec::new();
+            assert!(id_matches(event.view(), &mut preimage), "{expected}");
+            let mut portable = Vec::new();
+            portable_writer(&mut portable, Controls::Escaped).preimage(event.view());
+            assert_eq!(portable, preimage, "{expected}");
         }
     });
 }

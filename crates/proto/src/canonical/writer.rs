@@ -16,7 +16,7 @@ pub(super) type Chunk = [u8; CHUNK_BYTES];
 /// The text of NIP-01 says raw; every JSON library in use writes `\u00xx`, and real events are
 /// signed over that. Both are tried; the signature binds the id either way.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Controls {
+pub(crate) enum Controls {
     Escaped,
     Raw,
 }
@@ -76,6 +76,7 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
     }
 
     /// Appends `[0,pubkey,created_at,kind,tags,content]`.
+    #[inline(always)]
     pub(super) fn preimage(&mut self, event: EventRef<'_>) {
         self.out.reserve(2 * event.record().len());
         self.push(b"[0,\"");

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use zeolite_policy::{RECONCILE_COST, count_cost, query_cost, ranges_cost};
+use zeolite_policy::{Protocol, RECONCILE_COST, count_cost, query_cost, ranges_cost};
 use zeolite_proto::{
     Blame, ClientMsg, EventParser, Filter, Kind, Prefix, PubKey, Reason, RelayMsg, SubId,
     Timestamp, UnhashedEvent,
@@ -30,8 +30,9 @@ impl ConnReader<'_> {
         if self.is_refused_unread(input) {
             return Ok(());
         }
-        if let Some(event) = self.likely_duplicate(now, input) {
+        if let Some(event) = self.read_unhashed(now, input) {
             self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
+            self.app.pacer.note_client();
             self.ingest(Received::Unhashed(event)).await;
             return Ok(());
         }
@@ -96,12 +97,18 @@ impl ConnReader<'_> {
 
     /// An event that is left to the verifiers to hash. One that is refused takes the usual way, since a
     /// wrong id is the first reason for a refusal.
-    fn likely_duplicate(&mut self, now: Timestamp, input: Input<'_>) -> Option<UnhashedEvent> {
-        if !self.conn.duplicates.expects_duplicates() {
+    fn read_unhashed(&mut self, now: Timestamp, input: Input<'_>) -> Option<UnhashedEvent> {
+        // Only a client that has published many events is likely to fill the lanes.
+        let is_for_lanes = UnhashedEvent::prefers_batches() && self.conn.signatures.are_proven();
+        if !is_for_lanes && !self.conn.duplicates.expects_duplicates() {
             return None;
         }
         let is_paid = self.state.is_event_paid || !self.limiter().limits_events();
         let event = self.session.read_unhashed(now, text_of(input)?)?;
+        // Judging a signer's message can use up a quota, which one with a wrong id must not.
+        if Protocol::of(event.view().kind()).is_some() {
+            return None;
+        }
         (is_paid && self.judge(event.view()).is_ok()).then_some(event)
     }
 

@@ -118,7 +118,7 @@ pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> Owned
 
 pub(crate) enum Received {
     Hashed(Event),
-    /// From a client that mostly sends duplicates.
+    /// From a client that mostly sends duplicates, or so many events that they are hashed together.
     Unhashed(UnhashedEvent),
 }
 
@@ -130,11 +130,24 @@ impl Received {
         }
     }
 
-    pub(super) fn check_id(self, scratch: &mut Vec<u8>) -> Result<Event, EventError> {
-        match self {
-            Self::Hashed(event) => Ok(event),
-            Self::Unhashed(event) => event.check_id(scratch),
+    /// Checks the ids of the unhashed events together. The results are in the order of the events.
+    pub(super) fn check_ids(events: Vec<Self>) -> impl Iterator<Item = Result<Event, EventError>> {
+        let mut hashed = Vec::with_capacity(events.len());
+        let mut unhashed = Vec::new();
+        for event in events {
+            match event {
+                Self::Hashed(event) => hashed.push(Some(event)),
+                Self::Unhashed(event) => {
+                    hashed.push(None);
+                    unhashed.push(event);
+                }
+            }
         }
+        let mut checked = UnhashedEvent::check_ids(unhashed).into_iter();
+        hashed.into_iter().map(move |event| match event {
+            Some(event) => Ok(event),
+            None => checked.next().expect("one result for each unhashed event"),
+        })
     }
 }
 

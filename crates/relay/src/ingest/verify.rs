@@ -56,7 +56,8 @@ impl Verifiers {
         let mut unknown = Vec::with_capacity(slice.submissions.len());
         let matches =
             self.store.find_duplicates(&slice.submissions, Submission::view, clock::now(), compare);
-        let mut scratch = Vec::new();
+        let mut places = Vec::with_capacity(slice.submissions.len());
+        let mut received = Vec::with_capacity(slice.submissions.len());
         for (Submission { mut origin, event, .. }, found) in
             slice.submissions.into_iter().zip(matches)
         {
@@ -67,19 +68,24 @@ impl Verifiers {
                 events.push((origin, Checked::Known { deletions }));
                 continue;
             }
-            let checked = match event.check_id(&mut scratch) {
+            places.push((events.len(), found));
+            received.push(event);
+            events.push((origin, Checked::Refused(Outcome::Failed)));
+        }
+        for ((place, found), event) in places.into_iter().zip(Received::check_ids(received)) {
+            let (origin, checked) = &mut events[place];
+            *checked = match event {
                 Err(error) => Checked::Refused(Outcome::Invalid(error.into())),
                 Ok(_) if found == Found::SameId => Checked::Known { deletions },
                 Ok(event) => match origin.settle_signature() {
                     Some(true) => Checked::Valid(Verified::trusted(event)),
                     Some(false) => Checked::Refused(Outcome::BAD_SIGNATURE),
                     None => {
-                        unknown.push((events.len(), event));
+                        unknown.push((place, event));
                         Checked::Refused(Outcome::BAD_SIGNATURE)
                     }
                 },
             };
-            events.push((origin, checked));
         }
         verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
         CheckedSlice { number: slice.number, events }
@@ -145,7 +151,7 @@ mod tests {
                 .into_iter()
                 .enumerate()
                 .map(|(place, Submission { origin, event, .. })| {
-                    let event = event.check_id(&mut Vec::new()).expect("the right id");
+                    let Received::Hashed(event) = event else { panic!("it was hashed") };
                     ((place, event), (origin, Checked::Refused(Outcome::BAD_SIGNATURE)))
                 })
                 .unzip();

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use bip340_batch::Verifier;
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, Outcome, Verified};
+use zeolite_proto::{Event, EventParser, Outcome, UnhashedEvent, Verified};
 use zeolite_session::Publisher;
 use zeolite_store::{Duplicates, Store};
 
@@ -64,7 +64,10 @@ impl Gate {
 }
 
 /// Parses a chunk, and takes out what a relay would refuse or never store.
-pub(super) fn parse(chunk: Chunk, gate: &Gate) -> Checked<Event> {
+pub(super) fn parse(mut chunk: Chunk, gate: &Gate) -> Checked<Event> {
+    if UnhashedEvent::prefers_batches() {
+        parse_usual_lines(&mut chunk);
+    }
     let mut scanner = Scanner::new(gate.config.limits.message_bytes_max);
     let gate = gate.for_chunk();
     let mut checked = Checked { tally: chunk.tally, events: Vec::with_capacity(chunk.items.len()) };
@@ -81,6 +84,28 @@ pub(super) fn parse(chunk: Chunk, gate: &Gate) -> Checked<Event> {
         }
     }
     checked
+}
+
+/// Replaces each line that is a valid event in the usual form by that event, and checks their ids
+/// together. The scanner says what is wrong with the others.
+fn parse_usual_lines(chunk: &mut Chunk) {
+    let mut parser = EventParser::new();
+    let mut items = Vec::new();
+    let mut events = Vec::new();
+    for (_, item) in &mut chunk.items {
+        if let Item::Line(range) = item
+            && let Ok(line) = simdutf8::basic::from_utf8(&chunk.text[range.clone()])
+            && let Some(event) = UnhashedEvent::from_json(line, &mut parser)
+        {
+            items.push(item);
+            events.push(event);
+        }
+    }
+    for (item, checked) in items.into_iter().zip(UnhashedEvent::check_ids(events)) {
+        if let Ok(event) = checked {
+            *item = Item::Event(event);
+        }
+    }
 }
 
 impl Checked<Event> {

@@ -1,0 +1,64 @@
+//! Parses the messages of one read. Where that is faster, the ids of their events are checked together,
+//! before any of them is passed on.
+
+use zeolite_proto::{EventParser, FromRelay, UnhashedEvent};
+
+use crate::connection::plain;
+use crate::incoming::Incoming;
+
+pub(super) enum Parsed {
+    Checked(Incoming),
+    Unhashed { sub: Box<str>, event: UnhashedEvent },
+}
+
+pub(super) fn parse(text: &[u8], parser: &mut EventParser) -> Parsed {
+    let Ok(text) = simdutf8::basic::from_utf8(text) else {
+        return Parsed::Checked(Incoming::Unreadable("a message is not UTF-8".to_owned()));
+    };
+    if UnhashedEvent::prefers_batches()
+        && let Some((sub, event)) = UnhashedEvent::from_relay_message(text, parser)
+    {
+        return Parsed::Unhashed { sub: sub.into(), event };
+    }
+    Parsed::Checked(to_incoming(FromRelay::parse(text, parser)))
+}
+
+/// Keeps the order of the messages.
+pub(super) fn check_ids(messages: Vec<Parsed>) -> Vec<Incoming> {
+    let mut inputs = Vec::with_capacity(messages.len());
+    let mut places = Vec::new();
+    let mut events = Vec::new();
+    for message in messages {
+        match message {
+            Parsed::Checked(input) => inputs.push(input),
+            Parsed::Unhashed { sub, event } => {
+                places.push((inputs.len(), sub));
+                events.push(event);
+                // It holds the event's place.
+                inputs.push(Incoming::Unreadable(String::new()));
+            }
+        }
+    }
+    for ((place, sub), checked) in places.into_iter().zip(UnhashedEvent::check_ids(events)) {
+        let message = checked.map(|event| FromRelay::Event { sub, event });
+        inputs[place] = to_incoming(message.map_err(|error| error.to_string()));
+    }
+    inputs
+}
+
+fn to_incoming(parsed: Result<FromRelay, String>) -> Incoming {
+    match parsed {
+        Ok(mut message) => {
+            if let FromRelay::Ok { text, .. }
+            | FromRelay::Closed { text, .. }
+            | FromRelay::Notice { text }
+            | FromRelay::NegErr { text, .. } = &mut message
+                && !text.is_empty()
+            {
+                *text = plain(text).into();
+            }
+            Incoming::Received(message)
+        }
+        Err(error) => Incoming::Unreadable(plain(&error)),
+    }
+}

@@ -1,0 +1,52 @@
+//! Checks that the id of an event is the SHA-256 of its preimage, for one event or for many.
+
+use std::cmp::Reverse;
+
+use ring::digest::{Context, SHA256};
+use zeolite_cpu::Sha256Lanes;
+
+use crate::canonical::{Controls, push_preimage};
+use crate::record::EventRef;
+
+/// Whether `id` is the hash of these parts in a row.
+pub(crate) fn is_hash_of(id: &[u8; 32], parts: &[&[u8]]) -> bool {
+    if let Some(lanes) = Sha256Lanes::if_needed() {
+        return lanes.digest(parts.iter().copied()) == *id;
+    }
+    let mut hash = Context::new(&SHA256);
+    for part in parts {
+        hash.update(part);
+    }
+    hash.finish().as_ref() == id
+}
+
+/// True if the record's id is the hash of its preimage. `preimage` is scratch space.
+pub(crate) fn id_matches(event: EventRef<'_>, preimage: &mut Vec<u8>) -> bool {
+    let has_controls = push_preimage(event, Controls::Escaped, preimage);
+    if is_hash_of(&event.id().0, &[preimage]) {
+        return true;
+    }
+    if !has_controls {
+        return false;
+    }
+    push_preimage(event, Controls::Raw, preimage);
+    is_hash_of(&event.id().0, &[preimage])
+}
+
+/// [`id_matches`] for each event. They were read in the [usual form](crate::compact), which has no way
+/// to write the control characters that give an event a second preimage.
+pub(crate) fn compact_ids_match(events: &[EventRef<'_>]) -> Vec<bool> {
+    let Some(mut lanes) = Sha256Lanes::if_needed() else {
+        let mut preimage = Vec::new();
+        return events.iter().map(|event| id_matches(*event, &mut preimage)).collect();
+    };
+    let mut longest_first: Vec<_> = (0..events.len()).collect();
+    longest_first.sort_unstable_by_key(|at| Reverse(events[*at].record().len()));
+    let write = |at: usize, preimage: &mut Vec<u8>| {
+        let has_controls = push_preimage(events[at], Controls::Escaped, preimage);
+        debug_assert!(!has_controls, "the usual form has none");
+    };
+    let mut digests = vec![[0; 32]; events.len()];
+    lanes.digest_each(longest_first, write, &mut digests);
+    events.iter().zip(digests).map(|(event, digest)| event.id().0 == digest).collect()
+}
