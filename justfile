@@ -167,7 +167,7 @@ figures *ARGS: build-programs
 bench-cmp OLD NEW: build-programs
     target/release/zeolite-bench cmp {{OLD}} {{NEW}}
 
-# One part on its own: proto, compact, bip340, index, reconcile, deflate, frames, store, tree, live; or short, for all in their short form
+# One part on its own: proto, compact, sha256, bip340, index, reconcile, deflate, frames, store, tree, live; or short, for all in their short form
 [group('more benchmarks')]
 bench-part NAME *ARGS:
     {{just_executable()}} bench-{{NAME}} {{ARGS}}
@@ -216,6 +216,11 @@ bench-abuse: build-programs
 [group('more benchmarks')]
 bench-broadcast *ARGS: build-programs
     target/release/zeolite-bench run broadcast-sweep --scenario-file bench-harness/more/broadcast-sweep.toml --engine-file bench-harness/more/zeolite-never-wait.toml --engine zeolite,zeolite-never-wait {{ARGS}}
+
+# Ingest and mirroring with and without the processor's SHA instructions
+[group('more benchmarks')]
+bench-no-sha *ARGS: build-programs
+    target/release/zeolite-bench run ingest sync-auto --engine-file bench-harness/more/zeolite-no-sha.toml --engine zeolite,zeolite-no-sha {{ARGS}}
 
 # Ingest with and without a policy program that accepts everything; needs python3
 [group('more benchmarks')]
@@ -266,6 +271,11 @@ bench-proto:
 [private]
 bench-compact:
     cargo bench -p zeolite-proto --bench compact
+
+# SHA-256 in vector lanes, beside ring
+[private]
+bench-sha256:
+    ZEOLITE_CPU_FEATURES_OFF=sha cargo bench -p zeolite-proto --bench compact -- --sha256
 
 # Signature verification in batches, beside libsecp256k1
 [private]
