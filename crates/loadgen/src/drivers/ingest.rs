@@ -33,6 +33,9 @@ pub struct Ingest {
     /// Do not send the same events again
     #[arg(long)]
     pub once: bool,
+    /// Send no further event after so many seconds
+    #[arg(long, value_name = "S", requires = "once")]
+    stop_after_s: Option<f64>,
     /// Then publish fresh events at these shares of the rate of the first pass, a row for each
     #[arg(long, value_name = "%,..", value_delimiter = ',')]
     pub percent: Vec<f64>,
@@ -93,18 +96,25 @@ async fn measure(
     let mut sockets = try_join_all((0..connections).map(|_| Socket::connect(target, 0))).await?;
     let answers = RefCell::<Answers>::default();
     let events = RefCell::new(corpus.events.iter().cloned());
-    row.begin();
-    let publishing = sockets.iter_mut().map(|socket| {
-        closed_loop(socket, window, target.silence, &answers, || events.borrow_mut().next())
-    });
+    let begin = row.begin();
+    let next = || {
+        let is_over = args.stop_after_s.is_some_and(|end| begin.elapsed().as_secs_f64() > end);
+        if is_over { None } else { events.borrow_mut().next() }
+    };
+    let publishing = sockets
+        .iter_mut()
+        .map(|socket| closed_loop(socket, window, target.silence, &answers, next));
     let ends = join_all(publishing).await;
     let answers = answers.take();
     let rate_per_s = answers.count() as f64 / row.end(answers.count());
     let problems: Vec<_> = ends.into_iter().filter_map(Result::err).collect();
     row.figure("events_per_s", rate_per_s).check_none("problems", &problems);
-    answers.report(corpus.events.len(), row);
+    let unsent = if args.stop_after_s.is_some() { events.borrow().len() } else { 0 };
+    let sent = &corpus.events[..corpus.events.len() - unsent];
+    row.param("events", sent.len());
+    answers.report(sent.len(), row);
 
-    let held = corpus.events.iter().filter(|event| corpus.fate(event) == Fate::Held);
+    let held = sent.iter().filter(|event| corpus.fate(event) == Fate::Held);
     let held: Vec<_> = held.map(|event| event.view().id()).collect();
     let refused: FxHashSet<_> = answers.refused.iter().collect();
     let (wrongly, accepted): (Vec<_>, Vec<_>) = held.iter().partition(|id| refused.contains(id));
