@@ -7,26 +7,32 @@ use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde::Deserialize;
 use tempfile::TempDir;
 use zeolite_loadgen::corpus::{Manifest, Shape};
+use zeolite_loadgen::report::Report;
 
 use crate::cli::CommonArgs;
 use crate::engine::Installed;
 use crate::generator;
 use crate::instance::Instance;
 use crate::kept::KeptStore;
+use crate::locked::MemoryLock;
 use crate::process::Launcher;
 use crate::results::{CorpusId, number};
 use crate::scenario::{Cache, Scenario};
 
 /// The slowest engine known takes ten minutes for a million events.
 const FILL_MAX: Duration = Duration::from_secs(3600);
+
+/// A commit to a large store can hold up all answers for many seconds.
+const FILL_SILENCE_S: &str = "120";
 
 /// The events of a store, by the first 128 bits of their ids.
 pub type Ids = HashSet<u128>;
@@ -39,6 +45,8 @@ pub const WHOLE: Part = 0..100;
 pub struct Corpus {
     pub path: PathBuf,
     pub id: CorpusId,
+    /// Whether stores are filled by publishing it.
+    pub over_sockets: bool,
 }
 
 /// One line at the bottom of a terminal, until it is dropped.
@@ -59,7 +67,15 @@ pub struct Bench<'a> {
     short: bool,
     pub progress: ProgressBar,
     work: TempDir,
-    filled: HashMap<(String, PathBuf, Part), Rc<Filled<'a>>>,
+    filled: HashMap<StoreKey, Rc<Filled<'a>>>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct StoreKey {
+    engine: String,
+    corpus: PathBuf,
+    part: Part,
+    over_sockets: bool,
 }
 
 impl<'a> Bench<'a> {
@@ -110,7 +126,7 @@ impl<'a> Bench<'a> {
             fs::rename(&part, &path)?;
             fs::rename(Manifest::path_of(&part), Manifest::path_of(&path))?;
         }
-        Corpus::open(path).map(Some)
+        Corpus::open(path, choice.over_sockets).map(Some)
     }
 
     pub fn instance(
@@ -157,7 +173,12 @@ impl<'a> Bench<'a> {
         corpus: &Corpus,
         part: Part,
     ) -> anyhow::Result<Rc<Filled<'a>>> {
-        let key = (installed.name().to_owned(), corpus.path.clone(), part.clone());
+        let key = StoreKey {
+            engine: installed.name().to_owned(),
+            corpus: corpus.path.clone(),
+            part: part.clone(),
+            over_sockets: corpus.over_sockets,
+        };
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
@@ -217,9 +238,20 @@ impl<'a> Bench<'a> {
 
     fn import(&self, instance: &Instance<'_>, corpus: &Corpus, part: &Part) -> anyhow::Result<()> {
         let events = number(corpus.id.events as f64, 0);
+        if corpus.over_sockets {
+            ensure!(*part == WHOLE, "only a whole corpus can be published");
+            self.say(format!("publishing {events} events to {}", instance.installed.name()));
+            let rows = self.publish(instance, &corpus.path, "64x50")?;
+            // A store that lacks events must not be kept.
+            if let Some(check) = rows.iter().flat_map(|row| &row.checks).find(|one| !one.passed) {
+                bail!("cannot fill the store over sockets: {} is {}", check.name, check.found);
+            }
+            return Ok(());
+        }
         self.say(format!("importing {events} events into {}", instance.installed.name()));
         if instance.installed.engine.import.is_empty() {
-            return self.publish(instance, &corpus.path);
+            // Refused events are found by the scenario.
+            return self.publish(instance, &corpus.path, "4x50").map(drop);
         }
         let file = instance.dir().join("part.ndjson");
         corpus.write_part(part, &file)?;
@@ -227,20 +259,35 @@ impl<'a> Bench<'a> {
         Ok(fs::remove_file(file)?)
     }
 
-    /// Fills the store of an engine without an import. Refused events are found by the scenario.
-    fn publish(&self, instance: &Instance<'_>, file: &Path) -> anyhow::Result<()> {
+    /// Fills a store over sockets, and gives the rows of the load generator.
+    fn publish(
+        &self,
+        instance: &Instance<'_>,
+        file: &Path,
+        shape: &str,
+    ) -> anyhow::Result<Vec<Report>> {
         let relay = instance.start()?;
         let (url, file) = (instance.url(), file.to_string_lossy());
-        let args = ["run", "ingest", "--once", "--url", &url, "--corpus", &file, "--shape", "4x50"];
+        let mut args = vec!["run", "ingest", "--once", "--silence-s", FILL_SILENCE_S];
+        args.extend(["--url", &url, "--corpus", &file, "--shape", shape]);
         let rows = generator::run(&self.launcher, &args, instance.dir());
         relay.stop();
-        let failure = rows?.into_iter().find_map(|row| row.error);
-        ensure!(
-            failure.is_none(),
-            "cannot fill the store over sockets: {}",
-            failure.unwrap_or_default()
-        );
-        Ok(())
+        let rows = rows?;
+        if let Some(error) = rows.iter().find_map(|row| row.error.as_ref()) {
+            bail!("cannot fill the store over sockets: {error}");
+        }
+        Ok(rows)
+    }
+
+    /// Locks a store in memory, or tells the user once why it cannot.
+    #[allow(clippy::print_stderr, reason = "the warning is for the user")]
+    pub(crate) fn lock_store(&self, instance: &Instance<'_>) -> anyhow::Result<MemoryLock> {
+        static WARNED: Once = Once::new();
+        let lock = instance.lock_store()?;
+        if let Some(warning) = lock.warning() {
+            WARNED.call_once(|| self.progress.suspend(|| eprintln!("warning: {warning}")));
+        }
+        Ok(lock)
     }
 
     /// Takes this machine's paths out of a text that may be published.
@@ -304,7 +351,7 @@ pub fn read_ids(file: &Path) -> anyhow::Result<Ids> {
 }
 
 impl Corpus {
-    fn open(path: PathBuf) -> anyhow::Result<Self> {
+    fn open(path: PathBuf, over_sockets: bool) -> anyhow::Result<Self> {
         let manifest = Manifest::beside(&path)?;
         let id = CorpusId {
             shape: manifest.generator,
@@ -312,7 +359,7 @@ impl Corpus {
             effective: manifest.effective.events,
             fingerprint: manifest.fingerprint,
         };
-        Ok(Self { path, id })
+        Ok(Self { path, id, over_sockets })
     }
 
     /// Leaves out ephemeral and expired events: some relays import them, and remove them while they are

@@ -14,9 +14,10 @@ use crate::results::{Identity, Skipped};
 use crate::scenario::Scenario;
 
 /// In the order of the first round.
-const BUILT_IN: [&str; 4] = [
+const BUILT_IN: [&str; 5] = [
     include_str!("../engines/zeolite.toml"),
     include_str!("../engines/strfry.toml"),
+    include_str!("../engines/nosfry.toml"),
     include_str!("../engines/nostr-rs-relay.toml"),
     include_str!("../engines/rnostr.toml"),
 ];
@@ -37,6 +38,9 @@ pub struct Engine {
     /// Makes gift wraps private: texts of the configuration, each with the text that replaces it.
     /// Without the table, the relay is left out of scenarios whose readers log in.
     pub private_kinds: Option<BTreeMap<String, String>>,
+    /// Such replacements for single scenarios of the load generator, by their names.
+    #[serde(default)]
+    pub scenario: BTreeMap<String, BTreeMap<String, String>>,
     /// Cases of the driver `messenger` that the relay cannot answer with private kinds. A run that
     /// names only such a case leaves them off, and its rows say so.
     #[serde(default)]
@@ -53,6 +57,9 @@ pub struct Engine {
     /// Writes the store as NDJSON, to `{file}` or else to standard output.
     #[serde(default)]
     pub export: Vec<String>,
+    /// Copies the store without its free pages to `{file}`, which may become a directory.
+    #[serde(default)]
+    pub compact: Vec<String>,
     #[serde(default)]
     pub sync: Vec<SyncCommand>,
     /// Scenarios that the relay cannot run, each with the reason.
@@ -104,17 +111,21 @@ impl Engine {
             ensure!(told.contains(placeholder), "`command` or `config` must have {placeholder}");
         }
         let template = engine.config.as_ref().map_or("", |config| &config.template);
-        for text in engine.private_kinds.iter().flat_map(BTreeMap::keys) {
-            ensure!(
-                !text.is_empty() && template.contains(text),
-                "[private_kinds] replaces {text:?}, which the `template` of [config] does not have"
-            );
+        let private = engine.private_kinds.iter().map(|texts| ("private_kinds".to_owned(), texts));
+        let own = engine.scenario.iter().map(|(name, texts)| (format!("scenario.{name}"), texts));
+        for (table, texts) in private.chain(own) {
+            for text in texts.keys() {
+                ensure!(
+                    !text.is_empty() && template.contains(text),
+                    "[{table}] replaces {text:?}, which the `template` of [config] does not have"
+                );
+            }
         }
         Ok(engine)
     }
 
     pub(crate) fn is_zeolite(&self) -> bool {
-        self.program == "zeolite-relay"
+        self.program.ends_with("zeolite-relay")
     }
 
     /// The template of the configuration with private kinds on; `None` if the file has none, or does

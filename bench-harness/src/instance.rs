@@ -12,6 +12,8 @@ use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
 
 use crate::engine::{Installed, fill, fill_words};
+use crate::idle;
+use crate::locked::MemoryLock;
 use crate::process::{Launcher, Process, Samples};
 
 /// Between two attempts to reach a relay that starts.
@@ -25,14 +27,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
 
 /// For the answer of a relay under load.
 const GET_MAX: Duration = Duration::from_secs(60);
-
-/// A relay is idle when it uses at most that much CPU time in `IDLE_TIME`, which is longer than the
-/// pause between two commits of zeolite's indexer.
-const IDLE_CPU_S: f64 = 0.05;
-const IDLE_TIME: Duration = Duration::from_millis(2500);
-
-/// Indexing a million notes for search takes about a minute.
-const SETTLE_MAX: Duration = Duration::from_secs(900);
 
 /// Dropping it removes the directory.
 #[derive(Debug)]
@@ -99,7 +93,32 @@ impl<'a> Instance<'a> {
 
     /// The disk space of the store.
     pub fn store_bytes(&self) -> anyhow::Result<u64> {
-        files_in(&self.store())?.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum()
+        disk_bytes(&self.store())
+    }
+
+    /// The same without free pages; `None` if the relay has no command that removes them.
+    pub(crate) fn compacted_bytes(&self) -> anyhow::Result<Option<u64>> {
+        let command = &self.installed.engine.compact;
+        if command.is_empty() {
+            return Ok(None);
+        }
+        let dir = tempfile::tempdir_in(self.dir())?;
+        let values = [("file", dir.path().join("compacted").to_string_lossy().into_owned())];
+        let mut process =
+            self.spawn("compaction", command, &values, Stdio::null(), Stdio::null())?;
+        process.finish(Instant::now(), COPY_MAX, || {})?;
+        disk_bytes(dir.path()).map(Some)
+    }
+
+    /// Keeps the store and the relay's program in memory.
+    pub(crate) fn lock_store(&self) -> anyhow::Result<MemoryLock> {
+        let mut files = files_in(&self.store())?;
+        files.push(self.installed.program.clone());
+        MemoryLock::new(&files)
+    }
+
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.launcher.is_interrupted()
     }
 
     /// Limits the memory of the processes that it starts from now on.
@@ -134,6 +153,21 @@ impl<'a> Instance<'a> {
         let engine = &self.installed.engine;
         if let (Some(config), Some(template)) = (&engine.config, engine.private_template()) {
             fs::write(self.dir().join(&config.name), fill(&template, &self.values))?;
+        }
+        Ok(())
+    }
+
+    /// Changes the configuration as the engine file says for this scenario.
+    pub(crate) fn configure_for(&self, scenario: &str) -> anyhow::Result<()> {
+        let engine = &self.installed.engine;
+        if let (Some(config), Some(texts)) = (&engine.config, engine.scenario.get(scenario)) {
+            let path = self.dir().join(&config.name);
+            let mut config = fs::read_to_string(&path)?;
+            for (text, replacement) in texts {
+                config =
+                    config.replace(&fill(text, &self.values), &fill(replacement, &self.values));
+            }
+            fs::write(path, config)?;
         }
         Ok(())
     }
@@ -186,21 +220,9 @@ impl<'a> Instance<'a> {
         if self.installed.engine.import.is_empty() {
             return Ok(());
         }
-        let relay = self.start()?;
-        let start = Instant::now();
-        let mut samples = Samples::default();
-        samples.add(relay.id());
+        let mut relay = self.start()?;
         // A relay that is never idle is measured as it is.
-        while start.elapsed() < SETTLE_MAX {
-            std::thread::sleep(IDLE_TIME);
-            ensure!(!self.launcher.is_interrupted(), "interrupted");
-            samples.add(relay.id());
-            if let [.., before, after] = samples.0[..]
-                && after.cpu_s - before.cpu_s <= IDLE_CPU_S
-            {
-                break;
-            }
-        }
+        idle::wait(self, &mut relay, &mut Samples::default())?;
         relay.stop();
         Ok(())
     }
@@ -263,6 +285,10 @@ impl<'a> Instance<'a> {
         let words = fill_words(&fill_words(command, values), &self.values);
         self.launcher.spawn(name, &words, self.dir(), stdin, stdout)
     }
+}
+
+fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
+    files_in(dir)?.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum()
 }
 
 fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {

@@ -21,7 +21,10 @@ impl KeptStore {
         installed: &Installed,
         corpus: &Corpus,
     ) -> anyhow::Result<Self> {
-        let name = format!("{}-{}-{}", installed.name(), corpus.id.shape, corpus.id.events);
+        let mut name = format!("{}-{}-{}", installed.name(), corpus.id.shape, corpus.id.events);
+        if corpus.over_sockets {
+            name += "-published";
+        }
         let built = installed.program.metadata()?.modified()?;
         let config = installed.engine.config.as_ref().map_or("", |config| &config.template);
         let origin = format!(

@@ -8,7 +8,9 @@ use zeolite_loadgen::report::{Report, Status};
 use crate::bench::{Bench, Corpus, WHOLE};
 use crate::engine::{Installed, fill_words};
 use crate::generator;
+use crate::idle::Work;
 use crate::instance::Instance;
+use crate::locked::MemoryLock;
 use crate::process::Samples;
 use crate::results::{CorpusId, Usage};
 use crate::scenario::{CorpusChoice, Run, Scenario};
@@ -44,6 +46,9 @@ pub fn run<'a>(
     if scenario.private_kinds && !is_public {
         instance.make_kinds_private()?;
     }
+    instance.configure_for(&scenario.name)?;
+    let is_in_memory = scenario.corpus.as_ref().is_some_and(CorpusChoice::is_in_memory);
+    let lock = is_in_memory.then(|| bench.lock_store(&instance)).transpose()?;
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let mut relay = instance.start()?;
     let args = format!("run --url {} --pid {} {}", instance.url(), relay.id(), run.load);
@@ -83,7 +88,18 @@ pub fn run<'a>(
         reports.retain(|report| report.status != Status::Error);
         reports.push(error_row(&error));
     }
-    let with_usage = |report: Report| {
+    if scenario.until_idle
+        && let Some(report) = reports.last_mut().filter(|report| report.status == Status::Passed)
+    {
+        Work::of_row(report, &instance, &mut relay, &mut samples)?.write_to(report);
+    }
+    if let Some(lock) = &lock {
+        check_reads(lock, &samples, &mut reports);
+    }
+    let with_usage = |mut report: Report| {
+        if let Some(label) = &run.label {
+            report.case += &format!(" {label}");
+        }
         let window = report.window;
         let usage = window.and_then(|window| samples.usage(window.from_unix_ms, window.to_unix_ms));
         (report, usage)
@@ -92,6 +108,19 @@ pub fn run<'a>(
     let stderr = Some(relay.last_words());
     relay.stop();
     Ok(Outcome { rows, stderr, corpus: corpus.map(|corpus| corpus.id) })
+}
+
+/// A row without a measured phase sums up those before it, and fails with them.
+fn check_reads(lock: &MemoryLock, samples: &Samples, reports: &mut [Report]) {
+    let mut most_bytes = 0;
+    for report in reports {
+        let read_bytes = match report.window {
+            Some(window) => samples.read_bytes(window.from_unix_ms, window.to_unix_ms),
+            None => most_bytes,
+        };
+        most_bytes = most_bytes.max(read_bytes);
+        lock.check(report, read_bytes);
+    }
 }
 
 /// An instance with the store and the memory that the scenario asks for.

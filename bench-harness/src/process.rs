@@ -231,6 +231,8 @@ pub struct Sample {
     pub unix_ms: u64,
     pub cpu_s: f64,
     pub anonymous_bytes: u64,
+    /// From the disk.
+    pub read_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -242,11 +244,23 @@ impl Samples {
         self.0.extend(sample(pid).ok());
     }
 
-    /// The resources used between the samples that enclose a window.
-    pub fn usage(&self, from_unix_ms: u64, to_unix_ms: u64) -> Option<Usage> {
+    fn enclosing(&self, from_unix_ms: u64, to_unix_ms: u64) -> Option<&[Sample]> {
         let first = self.0.iter().rposition(|sample| sample.unix_ms <= from_unix_ms).unwrap_or(0);
         let last = self.0.iter().position(|sample| sample.unix_ms >= to_unix_ms);
-        let window = self.0.get(first..=last.unwrap_or(self.0.len().checked_sub(1)?))?;
+        self.0.get(first..=last.unwrap_or(self.0.len().checked_sub(1)?))
+    }
+
+    /// What was read from disk between the samples that enclose a window.
+    pub(crate) fn read_bytes(&self, from_unix_ms: u64, to_unix_ms: u64) -> u64 {
+        match self.enclosing(from_unix_ms, to_unix_ms) {
+            Some([first, .., last]) => last.read_bytes.saturating_sub(first.read_bytes),
+            _ => 0,
+        }
+    }
+
+    /// The resources used between the samples that enclose a window.
+    pub fn usage(&self, from_unix_ms: u64, to_unix_ms: u64) -> Option<Usage> {
+        let window = self.enclosing(from_unix_ms, to_unix_ms)?;
         Some(Usage {
             cpu_s: window.last()?.cpu_s - window.first()?.cpu_s,
             // A process that has just ended has no memory.
@@ -262,6 +276,8 @@ fn sample(pid: u32) -> anyhow::Result<Sample> {
         unix_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         cpu_s: (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64,
         anonymous_bytes: process.status()?.rssanon.unwrap_or(0) * 1024,
+        // Only root may read this of a process that has ended.
+        read_bytes: process.io().map_or(0, |io| io.read_bytes),
     })
 }
 

@@ -84,6 +84,11 @@ impl<'a> Group<'a> {
         Spread::of(self.passed().filter_map(|row| row.value(path)?.as_f64()))
     }
 
+    /// A value that is no number, such as the name of a thread, from the first round that passed.
+    fn text(&self, path: &str) -> Option<String> {
+        self.passed().find_map(|row| Some(row.value(path)?.as_str()?.to_owned()))
+    }
+
     pub(crate) fn failure(&self) -> Option<String> {
         let failures: Vec<String> = self.rows.iter().filter_map(|row| row.failure()).collect();
         // A cell of a table is one line and has no bars.
@@ -107,7 +112,7 @@ impl<'a> Group<'a> {
                 spread.text(column.scale, column.digits)
             }
             Some(spread) => number(spread.median * column.scale, column.digits),
-            None => "-".to_owned(),
+            None => self.text(&column.value).unwrap_or_else(|| "-".to_owned()),
         }));
         cells
     }

@@ -64,7 +64,7 @@ pub struct Machine {
     pub kernel: String,
     /// Of the results folder, in which the stores lie.
     pub file_system: String,
-    /// Instruction sets that signature verification can use.
+    /// Instruction sets that the verification of ids and signatures can use.
     pub vector: Vec<String>,
     /// Running processes in the minute before the run.
     pub load_before: f64,
@@ -76,8 +76,9 @@ impl Machine {
     pub fn describe(stores: &Path) -> anyhow::Result<Self> {
         let processor = CpuInfo::current()?;
         let flags = processor.flags(0).unwrap_or_default();
-        let vector =
-            ["avx2", "avx512f", "avx512ifma"].into_iter().filter(|name| flags.contains(name));
+        let vector = ["avx2", "avx512f", "avx512ifma", "sha_ni"]
+            .into_iter()
+            .filter(|name| flags.contains(name));
         let stores = stores.canonicalize()?;
         let mounts = procfs::process::Process::myself()?.mountinfo()?;
         let above = mounts.into_iter().filter(|mount| stores.starts_with(&mount.mount_point));

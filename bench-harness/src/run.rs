@@ -167,12 +167,11 @@ fn plan<'a>(
                     }
                 }
                 Kind::Sync => {
-                    let mut options = options(scenario);
-                    options.mechanism = scenario.mechanism.unwrap_or(options.mechanism);
+                    let options = options(scenario);
                     for source in &able {
                         for sink in &able {
-                            if sync::is_supported(&options, source, sink) {
-                                add(sink, Task::SyncFrom(source, options.clone()));
+                            if let Some(options) = sync_options(scenario, &options, source, sink) {
+                                add(sink, Task::SyncFrom(source, options));
                             }
                         }
                     }
@@ -181,6 +180,22 @@ fn plan<'a>(
         }
     }
     (measurements, left_out)
+}
+
+/// How one relay mirrors another in a scenario; `None` if this pair takes no part.
+fn sync_options(
+    scenario: &Scenario,
+    asked: &SyncOptions,
+    source: &Installed,
+    sink: &Installed,
+) -> Option<SyncOptions> {
+    if scenario.source.as_ref().is_some_and(|name| name != source.name()) {
+        return None;
+    }
+    let preferred = scenario.mechanism.unwrap_or(asked.mechanism);
+    let mechanisms = [preferred].into_iter().chain(scenario.fallback_mechanism);
+    let mut options = mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.clone() });
+    options.find(|options| sync::is_supported(options, source, sink))
 }
 
 impl<'a> Measurement<'a> {

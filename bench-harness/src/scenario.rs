@@ -12,16 +12,20 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/sync.toml"),
     include_str!("../scenarios/sync-paged.toml"),
     include_str!("../scenarios/sync-auto.toml"),
+    include_str!("../scenarios/first-copy.toml"),
     include_str!("../scenarios/fanout-scaling.toml"),
     include_str!("../scenarios/fanout-broadcast.toml"),
     include_str!("../scenarios/churn.toml"),
     include_str!("../scenarios/slow.toml"),
     include_str!("../scenarios/ingest.toml"),
+    include_str!("../scenarios/publish.toml"),
+    include_str!("../scenarios/apps.toml"),
     include_str!("../scenarios/visits.toml"),
     include_str!("../scenarios/visits-private.toml"),
     include_str!("../scenarios/visits-paged-in.toml"),
     include_str!("../scenarios/visits-memory.toml"),
     include_str!("../scenarios/day.toml"),
+    include_str!("../scenarios/day-apps.toml"),
     include_str!("../scenarios/query.toml"),
     include_str!("../scenarios/query-deflate.toml"),
     include_str!("../scenarios/messenger.toml"),
@@ -64,6 +68,13 @@ pub struct Scenario {
     pub kill_at_s: Vec<u64>,
     /// How a sync finds the difference, whatever the command line says.
     pub mechanism: Option<Mechanism>,
+    /// For relays that have no command for `mechanism`.
+    pub fallback_mechanism: Option<Mechanism>,
+    /// The only relay that a sync copies from.
+    pub source: Option<String>,
+    /// Whether the last row also gets its rate and cost up to the moment at which the relay is idle.
+    #[serde(default)]
+    pub until_idle: bool,
     pub column: Vec<Column>,
     #[serde(default)]
     pub comparison: Vec<Comparison>,
@@ -98,6 +109,9 @@ pub struct CorpusChoice {
     /// Whether the events are in the store before the relay starts.
     #[serde(default)]
     pub import: bool,
+    /// Whether clients publish them, instead of the relay's import command.
+    #[serde(default)]
+    pub over_sockets: bool,
     /// Whether the relay starts right after the import, with the work that this leaves to it.
     #[serde(default)]
     pub unsettled: bool,
@@ -106,6 +120,14 @@ pub struct CorpusChoice {
     /// For a load that only reads: the relay gets the imported store itself instead of a copy, with
     /// so much of it in the page cache.
     pub cache: Option<Cache>,
+}
+
+impl CorpusChoice {
+    /// Whether the relay starts on a filled store that it must never read from disk.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        let is_cached = self.cache.map_or(self.import, |cache| cache == Cache::Full);
+        is_cached && !self.unsettled && self.memory_percent.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
@@ -125,6 +147,8 @@ pub struct Run {
     pub short: Option<bool>,
     /// What follows `zeolite-load run`, with `{corpus}` for the scenario's corpus.
     pub load: String,
+    /// Follows the name of each case, where two runs would give the same names.
+    pub label: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

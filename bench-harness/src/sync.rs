@@ -11,6 +11,7 @@ use zeolite_loadgen::report::{Check, Report, Status};
 use crate::bench::{Bench, Corpus, Ids, Part, WHOLE, export_ids};
 use crate::cli::{Direction, SyncOptions};
 use crate::engine::{Installed, find_program};
+use crate::idle::Work;
 use crate::instance::Instance;
 use crate::line::Line;
 use crate::load::Outcome;
@@ -102,6 +103,7 @@ pub fn run<'a>(
     ];
     let names = [&source, &sink].map(|side| side.instance.installed.name());
     bench.say(format!("{}: {}", scenario.name, names.join(" -> ")));
+    let lock = bench.lock_store(remote)?;
     let relay = remote.start()?;
     let mut served = Samples::default();
     let start = Instant::now();
@@ -115,9 +117,16 @@ pub fn run<'a>(
     if options.direction == Direction::Both {
         moved.add(Moved::between(&sink, &source)?);
     }
+    let read_bytes = served.read_bytes(0, u64::MAX);
     let served = served.usage(0, u64::MAX).unwrap_or_default();
     let (source_usage, sink_usage) = by_role(options.direction, spent, served);
     let mut report = moved.report(seconds, [source_usage, sink_usage]);
+    lock.check(&mut report, read_bytes);
+    if scenario.until_idle {
+        let mut work = Work { events: moved.arrived as f64, seconds, cpu_s: sink_usage.cpu_s };
+        work.add_start(&sink.instance)?;
+        work.write_to(&mut report);
+    }
     report.case = names[0].to_owned();
     report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
     report.params.insert("direction".to_owned(), direction.into());

@@ -34,6 +34,9 @@ pub fn run<'a>(
 
     let mut import = row("import", corpus.id.events, &imported);
     import.figures.insert("bytes_per_event".to_owned(), store_bytes as f64 / held as f64);
+    if let Some(bytes) = instance.compacted_bytes()? {
+        import.figures.insert("compacted_bytes_per_event".to_owned(), bytes as f64 / held as f64);
+    }
     let mut export = row("export", held, &exported);
     // More than the effective set is allowed: not every relay follows all of the NIPs.
     let passed = held >= corpus.id.effective;

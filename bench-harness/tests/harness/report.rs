@@ -167,7 +167,12 @@ fn a_cell_is_the_median_with_the_range() {
 
 #[test]
 fn a_window_is_bounded_by_the_samples_around_it() {
-    let sample = |(unix_ms, cpu_s, anonymous_bytes)| Sample { unix_ms, cpu_s, anonymous_bytes };
+    let sample = |(unix_ms, cpu_s, anonymous_bytes)| Sample {
+        unix_ms,
+        cpu_s,
+        anonymous_bytes,
+        read_bytes: 0,
+    };
     let samples = [(0, 0.0, 9), (100, 1.0, 5), (200, 2.0, 7), (300, 9.0, 8)].map(sample);
     let check = |from, to, expected: Option<(f64, u64)>| {
         let usage = Samples(samples.to_vec()).usage(from, to);

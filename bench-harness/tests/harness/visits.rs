@@ -69,3 +69,28 @@ fn visits_of_inboxes_pass_with_logins() {
     let (cases, _) = run(&Rig::new(), "out", settings, "messenger --visits 8");
     assert_eq!(cases, ["inbox", "channel", "inbox-sync"]);
 }
+
+#[test]
+fn store_that_was_filled_over_sockets_is_kept_under_its_own_name() {
+    if !is_relay_built() {
+        return;
+    }
+    let rig = Rig::new();
+    let settings = "corpus = { events = 1000, import = true, over_sockets = true, cache = 'full' }";
+    let (_, log) = run(&rig, "out", settings, "visits --queries 3 --warm-up 1");
+    assert!(log.contains("publishing") && !log.contains("importing"), "{log}");
+    assert!(rig.path("stores/zeolite-network-v2-1000-published/origin.txt").exists());
+    assert!(rig.results().rows.iter().all(|row| row.value("params.store_locked").is_some()));
+}
+
+#[test]
+fn publishing_is_timed_until_the_relay_is_idle() {
+    if !is_relay_built() {
+        return;
+    }
+    let rig = Rig::new();
+    let settings = "until_idle = true\ncorpus = { events = 1000 }";
+    run(&rig, "out", settings, "ingest --once --stop-after-s 200");
+    let figures = &rig.results().rows[0].report.figures;
+    assert_eq!((figures["until_idle_events_per_s"] * figures["until_idle_s"]).round(), 1000.0);
+}

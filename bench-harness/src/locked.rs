@@ -1,0 +1,108 @@
+//! Keeps a store in memory while it is measured. Reading it once is not enough: a virtual machine can
+//! drop half of its page cache within minutes.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use memmap2::{MmapOptions, MmapRaw};
+use procfs::{Current, Meminfo};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use zeolite_loadgen::report::{Report, Status};
+
+/// The parameter of a row that says whether its store was locked.
+pub(crate) const LOCKED: &str = "store_locked";
+
+/// A row may read so much from disk: shared libraries and the file system's own blocks are not locked.
+const READ_BYTES_MAX: u64 = 256 << 10;
+
+/// Of the available memory. The rest is for the relay and the load generator.
+const LOCKED_PERCENT_MAX: u64 = 75;
+
+/// Files that stay in memory until this is dropped, or the reason why they are only cached.
+pub(crate) struct MemoryLock(anyhow::Result<Vec<MmapRaw>>);
+
+impl MemoryLock {
+    pub(crate) fn new(files: &[PathBuf]) -> anyhow::Result<Self> {
+        let maps = lock(files);
+        if maps.is_err() {
+            for path in files {
+                io::copy(&mut File::open(path)?, &mut io::sink())?;
+            }
+        }
+        Ok(Self(maps))
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        let error = self.0.as_ref().err()?;
+        Some(format!("the store is not locked in memory: {error:#}"))
+    }
+
+    /// Makes a row an error if the relay has read from disk during it.
+    pub(crate) fn check(&self, report: &mut Report, read_bytes: u64) {
+        report.params.insert(LOCKED.to_owned(), self.0.is_ok().into());
+        if read_bytes > READ_BYTES_MAX && report.status == Status::Passed {
+            let reason = self.warning().unwrap_or_else(|| "its store was locked".to_owned());
+            let kilobytes = read_bytes / 1000;
+            report.status = Status::Error;
+            report.error = Some(format!("the relay read {kilobytes} kB from disk; {reason}"));
+        }
+    }
+}
+
+fn lock(files: &[PathBuf]) -> anyhow::Result<Vec<MmapRaw>> {
+    let mut maps = Vec::new();
+    for path in files {
+        if path.metadata()?.len() > 0 {
+            maps.push(MmapOptions::new().map_raw_read_only(&File::open(path)?)?);
+        }
+    }
+    let bytes: u64 = maps.iter().map(|map| map.len() as u64).sum();
+    let available = Meminfo::current()?.mem_available.unwrap_or(0);
+    ensure!(
+        bytes <= available * LOCKED_PERCENT_MAX / 100,
+        "its {} MB do not fit; choose fewer --events",
+        bytes / 1_000_000
+    );
+    let limit = getrlimit(Resource::Memlock);
+    setrlimit(Resource::Memlock, Rlimit { current: limit.maximum, ..limit })?;
+    for map in &maps {
+        map.lock().context("allow it with `sudo prlimit --memlock=unlimited --pid $$`")?;
+    }
+    Ok(maps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_that_reads_from_disk_is_an_error_with_the_reason() {
+        let lock = MemoryLock(Err(anyhow::anyhow!("no right")));
+        let mut report = Report::default();
+        lock.check(&mut report, READ_BYTES_MAX);
+        assert_eq!(report.status, Status::Passed);
+        lock.check(&mut report, 5_000_000);
+        assert_eq!(report.status, Status::Error);
+        assert_eq!(
+            report.error.unwrap(),
+            "the relay read 5000 kB from disk; the store is not locked in memory: no right"
+        );
+    }
+
+    /// One page is within the default limit of every user.
+    #[test]
+    fn files_are_locked_until_the_lock_is_dropped() {
+        let locked_kb = || procfs::process::Process::myself().unwrap().status().unwrap().vmlck;
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["empty", "small"].map(|name| dir.path().join(name));
+        std::fs::write(&files[0], "").unwrap();
+        std::fs::write(&files[1], "events").unwrap();
+        let lock = MemoryLock::new(&files).unwrap();
+        assert_eq!(lock.warning(), None);
+        assert!(locked_kb() > Some(0));
+        drop(lock);
+        assert_eq!(locked_kb(), Some(0));
+    }
+}
