@@ -157,7 +157,7 @@ fuzz-reconcile:
 fuzz-costs:
     cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs
 
-# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about an hour, needs strfry
+# Measure all that the documents quote, and write docs/benchmarks/README.md and the README's tables; about two hours, needs strfry. One section: `just figures --only apps`
 [group('more benchmarks')]
 figures *ARGS: build-programs
     target/release/zeolite-bench figures {{ARGS}}

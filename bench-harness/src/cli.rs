@@ -15,7 +15,7 @@ Examples:
   zeolite-bench run                                everything small, under 10 minutes
   zeolite-bench run fanout ingest --rounds 5       two sets of scenarios, five rounds
   zeolite-bench run query --engine-file mine.toml --engine mine,zeolite
-  zeolite-bench figures                            all that the documents quote, about an hour
+  zeolite-bench figures                            all that the documents quote, about two hours
 
 zeolite must be built (`cargo build --release`). Other relays are found on PATH or by a variable:
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process
@@ -63,18 +63,18 @@ pub(crate) const MEMBERS: u32 = 100_000;
 pub(crate) const MEMBERS_ROUNDS: u32 = 20;
 
 const FIGURES_EXAMPLES: &str = "\
-Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 30 GB of
-disk, and takes about an hour on two cores. The tables of README.md are copied from the page. If a measurement fails,
-the documents stay as they are, and the exit code is 1.
+Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 50 GB of
+disk, and takes about two hours on two cores. nosfry takes part if it is installed. Each section is written as soon as
+it is measured, and the tables of README.md are copied from the page. If a measurement fails, its section stays as it
+is, and the exit code is 1.
 
 Examples:
-  STRFRY_BIN=/path/to/strfry zeolite-bench figures
+  STRFRY_BIN=/path/to/strfry NOSFRY_BIN=/path/to/nosfry zeolite-bench figures
+  zeolite-bench figures --only apps,connections             renew two sections
+  zeolite-bench figures --only apps --stores results/stores keep the filled stores for the next run
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
   zeolite-bench figures --from results/DATE                 write the page again, without measuring
-  zeolite-bench figures --from results/DATE --retry         first repeat what has failed
-  zeolite-bench figures --only-collecting                   renew the section about the collector alone
-  zeolite-bench figures --only-members                      the same for the section about private relays
-  zeolite-bench figures --only-visits                       the same for queries that never repeat";
+  zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
 
 #[derive(Debug, Parser)]
 #[command(
@@ -161,7 +161,7 @@ pub struct CommonArgs {
     /// Where generated events are kept
     #[arg(long, value_name = "DIR", default_value = "results/corpora")]
     pub corpora: PathBuf,
-    /// Keep imported stores here for later runs; a relay that was built anew imports again
+    /// Keep filled stores here for later runs; that of a relay which was built anew is filled again
     #[arg(long, value_name = "DIR")]
     pub stores: Option<PathBuf>,
 }
@@ -190,15 +190,21 @@ pub struct FiguresArgs {
     /// Measure those of its scenarios again that have a failed row
     #[arg(long, requires = "from")]
     pub retry: bool,
-    /// Measure only `collect` and `simulate-collect`, and leave the other sections of the page as they are
-    #[arg(long, conflicts_with = "retry")]
+    /// Renew only these sections, in this order, and leave the others as they are
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = crate::figures::section_names())]
+    pub only: Vec<String>,
+    /// The same as `--only collecting`
+    #[arg(long, hide = true)]
     pub only_collecting: bool,
-    /// Measure only `members`, and leave the other sections of the page as they are
-    #[arg(long, conflicts_with_all = ["retry", "only_collecting"])]
+    /// The same as `--only members`
+    #[arg(long, hide = true)]
     pub only_members: bool,
-    /// Measure only `visits`, and leave the other sections of the page as they are
-    #[arg(long, conflicts_with_all = ["retry", "only_collecting", "only_members"])]
+    /// The same as `--only visits`
+    #[arg(long, hide = true)]
     pub only_visits: bool,
+    /// How often each scenario is measured [default: once or twice]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub rounds: Option<u32>,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
     #[arg(long, value_name = "DIR")]
     pub docs: Option<PathBuf>,
@@ -211,9 +217,20 @@ pub struct FiguresArgs {
     /// Where generated events are kept
     #[arg(long, value_name = "DIR", default_value = "results/corpora")]
     pub corpora: PathBuf,
-    /// Keep imported stores here for later runs; a relay that was built anew imports again
+    /// Keep filled stores here for later runs; that of a relay which was built anew is filled again
     #[arg(long, value_name = "DIR")]
     pub stores: Option<PathBuf>,
+}
+
+impl FiguresArgs {
+    /// The sections that the flags name.
+    pub(crate) fn sections(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.only.iter().map(String::as_str).collect();
+        names.extend(self.only_collecting.then_some("collecting"));
+        names.extend(self.only_members.then_some("members"));
+        names.extend(self.only_visits.then_some("visits"));
+        names
+    }
 }
 
 #[derive(Args, Debug)]

@@ -1,19 +1,22 @@
 //! The benchmarks of single crates. Each prints its own table, which the page shows as it is.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
+use super::page::measured;
+use crate::results::{Machine, Results, date_and_time};
+
 /// The names of `[[bench]]` targets, which are also their placeholders in the page's template.
-pub(super) const BENCHMARKS: &[&str] =
-    &["batch", "compact", "frames", "deflate", "reconcile", "index"];
+const BENCHMARKS: &[&str] = &["batch", "compact", "frames", "deflate", "reconcile", "index"];
 
-/// A benchmark's name and what it printed.
-pub(super) type Output = (&'static str, String);
+/// The placeholder for the date and the machine.
+const MEASURED: &str = "measured";
 
-pub(super) fn measure() -> anyhow::Result<Vec<Output>> {
+/// Writes what each benchmark prints into a results folder.
+pub(super) fn measure(folder: &Path) -> anyhow::Result<()> {
     eprintln!("Building the benchmarks of the parts");
     // With `--workspace`, features are those of the programs, so no dependency is built again.
     let mut build = Command::new("cargo");
@@ -24,36 +27,32 @@ pub(super) fn measure() -> anyhow::Result<Vec<Output>> {
     let status = build.status().context("cannot run cargo")?;
     ensure!(status.success(), "the benchmarks of the parts do not build");
 
-    let mut outputs = Vec::new();
+    fs::write(file(folder, MEASURED), measured(&date_and_time(), &Machine::describe(folder)?))?;
     for name in BENCHMARKS {
         eprintln!("benchmark {name}");
         let mut run = Command::new("cargo");
         run.args(["bench", "--quiet", "--workspace", "--bench", name, "--", "--short"]);
         let output = run.stderr(Stdio::inherit()).output().context("cannot run cargo")?;
         ensure!(output.status.success(), "the benchmark {name} failed: {}", output.status);
-        outputs.push((*name, String::from_utf8(output.stdout)?));
-    }
-    Ok(outputs)
-}
-
-fn file_name(benchmark: &str) -> String {
-    format!("part-{benchmark}.md")
-}
-
-pub(super) fn write(folder: &Path, outputs: &[Output]) -> anyhow::Result<()> {
-    for (name, text) in outputs {
-        fs::write(folder.join(file_name(name)), text)?;
+        fs::write(file(folder, name), output.stdout)?;
     }
     Ok(())
 }
 
-pub(super) fn read(folder: &Path) -> anyhow::Result<Vec<Output>> {
-    let read = |name: &&'static str| {
-        let path = folder.join(file_name(name));
-        let text = fs::read_to_string(&path).with_context(|| {
-            format!("cannot read {}: name a folder of `zeolite-bench figures`", path.display())
-        })?;
-        Ok((*name, text))
-    };
-    BENCHMARKS.iter().map(read).collect()
+fn file(folder: &Path, name: &str) -> PathBuf {
+    folder.join(format!("part-{name}.md"))
+}
+
+/// The values of the placeholders; `None` if the folder lacks a benchmark.
+pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
+    let mut values = Vec::new();
+    for &name in BENCHMARKS {
+        let Ok(text) = fs::read_to_string(file(folder, name)) else { return Ok(None) };
+        values.push((name, text.trim().to_owned()));
+    }
+    // A results folder of 0.1.1 describes all of its sections at once.
+    let of_folder =
+        |_| Results::read(folder).map(|all| measured(&all.info.date, &all.info.machine));
+    values.push((MEASURED, fs::read_to_string(file(folder, MEASURED)).or_else(of_folder)?));
+    Ok(Some(values))
 }

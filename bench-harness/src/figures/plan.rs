@@ -4,6 +4,8 @@ use std::path::Path;
 
 use anyhow::Context;
 
+use super::sections::{Section, Source};
+use super::{queries, subscribers, writes};
 use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncOptions};
 use crate::scenario::{self, Scenario};
 
@@ -11,6 +13,8 @@ use crate::scenario::{self, Scenario};
 pub(super) const SYNC_SLOW: &str = "sync-slow";
 const ROUND_TRIP_MS: u64 = 100;
 const MBIT_PER_S: u64 = 20;
+
+pub(super) const DAY: &str = "day-apps";
 
 /// A store of a million events takes longer than the scenarios allow.
 const TIMEOUT_S: u64 = 3600;
@@ -22,35 +26,111 @@ const KILLS: u32 = 200;
 /// A trial has so many times fewer kills, simulated upstreams, authors and members.
 const TRIAL_DIVISOR: u32 = 20;
 
-struct Step {
-    scenario: &'static str,
+pub(super) struct Step {
+    pub(super) scenario: &'static str,
     /// Instead of the events that the scenario names.
     events: Option<u64>,
     rounds: u32,
 }
 
-/// Latencies come first, before large stores keep the disk busy. Steps with the same corpus and size
-/// share their imports.
-const STEPS: &[Step] = &[
-    Step { scenario: "fanout-scaling", events: None, rounds: 2 },
-    Step { scenario: "fanout-broadcast", events: None, rounds: 2 },
-    Step { scenario: "connections", events: None, rounds: 1 },
-    Step { scenario: "ingest", events: Some(50_000), rounds: 2 },
-    Step { scenario: "transfer", events: Some(100_000), rounds: 2 },
-    Step { scenario: SYNC_SLOW, events: Some(10_000), rounds: 1 },
-    Step { scenario: "messenger", events: Some(200_000), rounds: 2 },
-    Step { scenario: "search", events: None, rounds: 1 },
-    Step { scenario: "query", events: Some(MILLION), rounds: 2 },
-    Step { scenario: "query-deflate", events: Some(MILLION), rounds: 1 },
-    Step { scenario: "sync", events: Some(MILLION), rounds: 1 },
-    Step { scenario: "sync-paged", events: Some(MILLION), rounds: 1 },
-    Step { scenario: "sync-auto", events: Some(MILLION), rounds: 1 },
+const fn step(scenario: &'static str, events: Option<u64>, rounds: u32) -> Step {
+    Step { scenario, events, rounds }
+}
+
+/// Latencies come early, before large stores keep the disk busy.
+pub(super) const SECTIONS: &[Section] = &[
+    Section { name: "parts", heading: "Parts", source: Source::Parts },
+    Section {
+        name: "fanout",
+        heading: "Fan-out",
+        source: Source::Scenarios(
+            &[step("fanout-scaling", None, 2), step("fanout-broadcast", None, 2)],
+            subscribers::fan_out,
+        ),
+    },
+    Section {
+        name: "connections",
+        heading: "Connections",
+        source: Source::Scenarios(&[step("connections", None, 1)], subscribers::connections),
+    },
+    Section {
+        name: "ingest",
+        heading: "Ingest",
+        source: Source::Scenarios(&[step("ingest", Some(50_000), 2)], writes::ingest),
+    },
+    Section {
+        name: "publish",
+        heading: "Publishing",
+        source: Source::Scenarios(&[step("publish", None, 2)], writes::publish),
+    },
+    Section {
+        name: "transfer",
+        heading: "Import and size",
+        source: Source::Scenarios(&[step("transfer", Some(100_000), 2)], writes::transfer),
+    },
+    Section {
+        name: "sync-slow",
+        heading: "Mirroring over a slow network link",
+        source: Source::Scenarios(&[step(SYNC_SLOW, Some(10_000), 1)], writes::slow_link),
+    },
+    Section {
+        name: "messenger",
+        heading: "Private messages",
+        source: Source::Scenarios(&[step("messenger", Some(200_000), 2)], queries::messenger),
+    },
+    Section {
+        name: "search",
+        heading: "Search",
+        source: Source::Scenarios(&[step("search", None, 1)], queries::search),
+    },
+    Section {
+        name: "apps",
+        heading: "What apps ask",
+        source: Source::Scenarios(&[step("apps", None, 2)], queries::apps),
+    },
+    Section {
+        name: "day",
+        heading: "A day",
+        source: Source::Scenarios(&[step(DAY, None, 1)], queries::day),
+    },
+    Section {
+        name: "visits",
+        heading: "Queries that never repeat",
+        source: Source::Scenarios(&[step("visits", None, 2)], queries::visits),
+    },
+    Section {
+        name: "query",
+        heading: "Repeated filters",
+        source: Source::Scenarios(
+            &[step("query", Some(MILLION), 2), step("query-deflate", Some(MILLION), 1)],
+            queries::repeated,
+        ),
+    },
+    Section {
+        name: "first-copy",
+        heading: "A first copy",
+        source: Source::Scenarios(&[step("first-copy", None, 1)], writes::first_copy),
+    },
+    Section {
+        name: "sync",
+        heading: "Mirroring",
+        source: Source::Scenarios(
+            &[
+                step("sync", Some(MILLION), 1),
+                step("sync-paged", Some(MILLION), 1),
+                step("sync-auto", Some(MILLION), 1),
+            ],
+            writes::mirroring,
+        ),
+    },
+    Section { name: "collecting", heading: "Collecting", source: Source::Collecting },
+    Section { name: "members", heading: "A private relay", source: Source::Members },
 ];
 
-pub(super) fn scenarios() -> anyhow::Result<Vec<Scenario>> {
+pub(super) fn scenarios(steps: &[Step]) -> anyhow::Result<Vec<Scenario>> {
     let built_in = scenario::load(&[])?;
     let mut scenarios = Vec::new();
-    for step in STEPS {
+    for step in steps {
         let name = if step.scenario == SYNC_SLOW { "sync" } else { step.scenario };
         let found = built_in.iter().find(|scenario| scenario.name == name);
         let mut scenario = found.with_context(|| format!("no scenario is called {name}"))?.clone();

@@ -1,8 +1,8 @@
-//! The README repeats tables of the page. A table is known by its first line.
+//! The README repeats tables of the page. A table is known by its first cell, since its relays can change.
 
 /// The README with each table that the page has too, as the page has it.
 pub(super) fn refresh(readme: &str, page: &str) -> String {
-    let head = |block: &str| block.lines().next().map(str::to_owned);
+    let head = |block: &str| block.strip_prefix('|')?.split('|').next().map(str::to_owned);
     let tables: Vec<&str> = page.split("\n\n").filter(|block| block.starts_with('|')).collect();
     let blocks = readme.split("\n\n").map(|block| {
         let current = tables.iter().find(|table| head(table) == head(block));

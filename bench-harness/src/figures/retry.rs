@@ -10,7 +10,7 @@ use crate::results::{Record, Results};
 use crate::run;
 use crate::scenario::Scenario;
 
-/// Both relays are measured again, in all rounds, and the new rows replace those in the folder.
+/// All relays are measured again, in all rounds, and the new rows replace those in the folder.
 pub(super) fn failed_scenarios(
     folder: &Path,
     scenarios: &[Scenario],

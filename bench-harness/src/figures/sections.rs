@@ -1,96 +1,170 @@
-//! The sections of the page that name their own date and machine, so that each can be renewed alone.
+//! The sections of the page. Each names its own date, commit and machine, so it can be renewed alone.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::page::TEMPLATE;
-use super::{both_relays, plan, visits};
-use crate::cli::FiguresArgs;
+use super::page::{self, MakeContent, Rendered, TEMPLATE};
+use super::plan::{self, Step};
+use super::{SECOND_PEER, headlines, parts, retry};
+use crate::cli::CommonArgs;
 use crate::process::Launcher;
+use crate::results::Results;
+use crate::scenario::{Kind, Scenario};
 use crate::table::Table;
-use crate::{collect, engine, members};
+use crate::{collect, engine, members, report, run};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Section {
+pub(super) struct Section {
+    /// For `--only`, and for its folder in a results folder.
+    pub(super) name: &'static str,
+    pub(super) heading: &'static str,
+    pub(super) source: Source,
+}
+
+/// What measures a section.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Scenarios(&'static [Step], MakeContent),
     Collecting,
     Members,
-    Visits,
+    Parts,
 }
 
 impl Section {
-    pub(super) const ALL: [Self; 3] = [Self::Collecting, Self::Members, Self::Visits];
-
-    fn heading(self) -> &'static str {
-        match self {
-            Self::Collecting => "## Collecting\n",
-            Self::Members => "## A private relay\n",
-            Self::Visits => "## Queries that never repeat\n",
-        }
+    pub(super) fn needs_peer(&self) -> bool {
+        matches!(self.source, Source::Scenarios(..) | Source::Collecting)
     }
 
-    /// The names of its tables, which are those of the commands that write them.
-    pub(super) fn tables(self) -> &'static [&'static str] {
-        match self {
-            Self::Collecting => &[collect::REAL, collect::SIMULATED],
-            Self::Members => &[members::NAME],
-            Self::Visits => &[visits::NAME],
-        }
-    }
-
-    /// Writes its tables into a results folder.
-    pub(super) fn measure(self, folder: &Path, args: &FiguresArgs) -> anyhow::Result<()> {
-        let events = args.events;
-        match self {
-            Self::Collecting => {
-                let launcher = Launcher::new()?;
-                collect::measure(&launcher, &plan::collect(folder, events))?;
-                collect::measure_simulated(&launcher, &plan::simulate_collect(folder, events))?;
+    /// Writes its results into a results folder. `events` makes it a trial.
+    pub(super) fn measure(
+        &self,
+        launcher: &Launcher,
+        folder: &Path,
+        events: Option<u64>,
+        common: &CommonArgs,
+    ) -> anyhow::Result<()> {
+        match self.source {
+            Source::Scenarios(steps, _) => {
+                let scenarios = plan::scenarios(steps)?;
+                let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
+                let mut common = with_relays_for(&scenarios, common);
+                common.out = Some(folder.join(self.name));
+                let out = run::measure(&scenarios, &names, events, &plan::sync_options, &common)?;
+                print!("{}", report::write(&out, &scenarios)?);
             }
-            Self::Members => {
-                members::measure(&Launcher::new()?, &plan::members(folder, events))?;
+            Source::Collecting => {
+                collect::measure(launcher, &plan::collect(folder, events))?;
+                collect::measure_simulated(launcher, &plan::simulate_collect(folder, events))?;
             }
-            Self::Visits => visits::measure(folder, events, &both_relays(args)?)?,
+            Source::Members => {
+                members::measure(launcher, &plan::members(folder, events))?;
+            }
+            Source::Parts => parts::measure(folder)?,
         }
         Ok(())
     }
 
-    /// Its text with the tables of a results folder; `None` if one is not there. Fails if a result is wrong.
-    pub(super) fn render(self, folder: &Path) -> anyhow::Result<Option<String>> {
-        if self == Self::Visits {
-            let template = self.find(TEMPLATE)?;
-            return Ok(visits::values(folder)?.map(|values| engine::fill(template, &values)));
+    /// Measures those of its scenarios again that have a failed row.
+    pub(super) fn retry(&self, folder: &Path, common: &CommonArgs) -> anyhow::Result<()> {
+        let Source::Scenarios(steps, _) = self.source else { return Ok(()) };
+        let Some(folder) = self.find_rows(folder, steps) else { return Ok(()) };
+        let scenarios = plan::scenarios(steps)?;
+        retry::failed_scenarios(&folder, &scenarios, &with_relays_for(&scenarios, common))
+    }
+
+    /// Its own folder, or else the results folder itself if that has its rows.
+    fn find_rows(&self, folder: &Path, steps: &[Step]) -> Option<PathBuf> {
+        let own = folder.join(self.name);
+        if own.exists() {
+            return Some(own);
         }
-        let mut values = Vec::new();
-        for &name in self.tables() {
-            let Some(table) = Table::read(folder, name)? else { return Ok(None) };
-            table.check().context("the documents stay as they are")?;
-            values.push((name, table.page_markdown()));
-        }
-        Ok(Some(engine::fill(self.find(TEMPLATE)?, &values)))
+        let rows = Results::read(folder).ok()?.rows;
+        let has_rows = |step: &Step| rows.iter().any(|row| row.report.scenario == step.scenario);
+        steps.iter().all(has_rows).then(|| folder.to_owned())
+    }
+
+    /// `None` if the results folder lacks it. Fails if a result is wrong.
+    pub(super) fn render(&self, folder: &Path) -> anyhow::Result<Option<Rendered>> {
+        let template = self.find(TEMPLATE)?;
+        let values = match self.source {
+            Source::Scenarios(steps, make_content) => {
+                let Some(folder) = self.find_rows(folder, steps) else { return Ok(None) };
+                let (results, scenarios) = (Results::read(&folder)?, plan::scenarios(steps)?);
+                return page::render(template, &results, &scenarios, make_content).map(Some);
+            }
+            Source::Collecting => read_tables(folder, &[collect::REAL, collect::SIMULATED])?,
+            Source::Members => read_tables(folder, &[members::NAME])?,
+            Source::Parts => parts::read(folder)?,
+        };
+        let text = values.map(|values| engine::fill(template, &values));
+        Ok(text.map(|text| Rendered { text, ..Rendered::default() }))
     }
 
     /// Its text as a page has it, from its heading to the next one.
-    pub(super) fn find(self, page: &str) -> anyhow::Result<&str> {
-        let heading = self.heading();
-        let start = page.find(heading).with_context(|| format!("the page lacks {heading:?}"))?;
-        let rest = &page[start..];
+    fn find<'a>(&self, page: &'a str) -> anyhow::Result<&'a str> {
+        let heading = format!("\n## {}\n", self.heading);
+        let start = page.find(&heading).with_context(|| format!("the page lacks {heading:?}"))?;
+        let rest = &page[start + 1..];
         Ok(rest.find("\n## ").map_or(rest, |end| &rest[..end]))
     }
 
-    pub(super) fn replace(self, page: &str, new: &str) -> anyhow::Result<String> {
-        Ok(page.replacen(self.find(page)?, new, 1))
+    /// The template with this section new, and with the others as the present page has them.
+    pub(super) fn renew(&self, present: &str, new: &Rendered) -> anyhow::Result<String> {
+        let headlines = headlines::replace(headlines::find(present)?, &new.headlines);
+        let mut page = engine::fill(TEMPLATE, &[("headlines", headlines)]);
+        for section in plan::SECTIONS {
+            let text = if section.name == self.name { &new.text } else { section.find(present)? };
+            page = page.replacen(section.find(TEMPLATE)?, text, 1);
+        }
+        Ok(page)
     }
+}
+
+/// nosfry has no sync command, so it is left out of mirroring.
+fn with_relays_for(scenarios: &[Scenario], common: &CommonArgs) -> CommonArgs {
+    let mut common = common.clone();
+    if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
+        common.engine.retain(|name| name != SECOND_PEER);
+    }
+    common
+}
+
+/// The tables that the commands of these names have written; `None` if one is not there.
+fn read_tables(
+    folder: &Path,
+    names: &[&'static str],
+) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
+    let mut values = Vec::new();
+    for &name in names {
+        let Some(table) = Table::read(folder, name)? else { return Ok(None) };
+        table.check()?;
+        values.push((name, table.page_markdown()));
+    }
+    Ok(Some(values))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
+
     #[test]
     fn other_sections_stay_as_they_are() {
-        let page = |text| format!("# P\n\n## A\n\n1\n\n## Collecting\n\n{text}\n\n## B\n\n2\n");
-        let new = Section::Collecting.replace(&page("old"), "## Collecting\n\nnew\n").unwrap();
-        assert_eq!(new, page("new"));
+        for section in plan::SECTIONS {
+            let text = format!("## {}\n\nnew\n", section.heading);
+            let expected = PAGE.replacen(section.find(PAGE).unwrap(), &text, 1);
+            let page = section.renew(PAGE, &Rendered { text, ..Rendered::default() }).unwrap();
+            assert!(page == expected, "{}", section.name);
+        }
+    }
+
+    #[test]
+    fn every_planned_scenario_exists() {
+        for section in plan::SECTIONS {
+            if let Source::Scenarios(steps, _) = section.source {
+                plan::scenarios(steps).unwrap();
+            }
+        }
     }
 }

@@ -1,10 +1,10 @@
-//! Tables that put zeolite and its peer side by side. A value that was not measured is an error.
+//! Tables that put zeolite and its peers side by side. A value that was not measured is an error.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
-use super::{OURS, PEER};
+use super::{OURS, RELAYS};
 use crate::report::{Group, markdown};
-use crate::results::number;
+use crate::results::{Spread, number};
 
 /// Which way a ratio is taken, so that above 1 zeolite is ahead.
 #[derive(Clone, Copy)]
@@ -37,31 +37,53 @@ impl Measure {
     }
 
     /// Of a value in bytes.
+    pub(super) const fn kilobytes(head: &'static str, path: &'static str) -> Self {
+        Self { head, path, scale: 1e-3, better: Better::Less }
+    }
+
+    /// Of a value in bytes.
     pub(super) const fn megabytes(head: &'static str, path: &'static str) -> Self {
         Self { head, path, scale: 1e-6, better: Better::Less }
     }
 }
 
-/// One measure of both relays.
-#[derive(Clone, Copy)]
-pub(super) struct Pair {
-    ours: f64,
-    peer: f64,
+/// One measure of all relays.
+pub(super) struct Compared {
+    /// By the names of the relays.
+    values: Vec<(&'static str, f64)>,
+    /// Against the better peer.
     ratio: f64,
+    /// Of the ratios, if this is a mean.
+    range: Option<Spread>,
 }
 
-impl Pair {
-    pub(super) fn new(ours: f64, peer: f64, measure: Measure) -> Self {
-        let ratio = match measure.better {
-            Better::More => ours / peer,
-            Better::Less => peer / ours,
-        };
-        Self { ours, peer, ratio }
+impl Compared {
+    pub(super) fn is_lost(&self) -> bool {
+        self.ratio < 1.0
     }
 
-    pub(super) fn cells(self) -> [String; 3] {
-        [self.ours, self.peer, self.ratio].map(rounded)
+    /// The values of these relays, and the ratio.
+    fn cells(&self, relays: &[&str]) -> Vec<String> {
+        let cell = |relay: &&str| match self.values.iter().find(|(name, _)| name == relay) {
+            Some((_, value)) => rounded(*value),
+            None => "-".to_owned(),
+        };
+        relays.iter().map(cell).chain([rounded(self.ratio)]).collect()
     }
+
+    /// The same, and then the lowest and the highest ratio.
+    pub(super) fn cells_with_range(&self, relays: &[&str]) -> Vec<String> {
+        let mut cells = self.cells(relays);
+        cells.extend(match self.range {
+            Some(range) => [range.min, range.max].map(rounded),
+            None => ["-", "-"].map(str::to_owned),
+        });
+        cells
+    }
+}
+
+fn geometric_mean(values: &[f64]) -> f64 {
+    (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
 }
 
 /// The rows of one scenario.
@@ -77,6 +99,26 @@ impl<'a> Rows<'a> {
         ours.map(|group| group.case).collect()
     }
 
+    /// The cases that have a measure. Fails if there is none.
+    pub(super) fn cases_with(&self, measure: Measure) -> anyhow::Result<Vec<&'a str>> {
+        let mut cases = self.cases();
+        cases.retain(|case| self.find(case, OURS, measure).is_some());
+        ensure!(!cases.is_empty(), "no row of {} has {}", self.scenario, measure.path);
+        Ok(cases)
+    }
+
+    /// Those that took part, zeolite first.
+    pub(super) fn relays(&self) -> Vec<&'static str> {
+        let has_rows = |relay: &&str| self.groups.iter().any(|group| group.engine == *relay);
+        RELAYS.into_iter().filter(has_rows).collect()
+    }
+
+    /// The size of the corpus.
+    pub(super) fn events(&self) -> Option<u64> {
+        let mut records = self.groups.iter().flat_map(|group| &group.rows);
+        records.find_map(|row| row.corpus.as_ref()).map(|corpus| corpus.events)
+    }
+
     /// The median of the rounds.
     pub(super) fn find(&self, case: &str, engine: &str, measure: Measure) -> Option<f64> {
         let group = self.groups.iter().find(|one| one.case == case && one.engine == engine)?;
@@ -88,35 +130,45 @@ impl<'a> Rows<'a> {
             .with_context(|| format!("{engine} {} {case} has no {}", self.scenario, measure.path))
     }
 
-    pub(super) fn pair(&self, case: &str, measure: Measure) -> anyhow::Result<Pair> {
-        Ok(Pair::new(self.value(case, OURS, measure)?, self.value(case, PEER, measure)?, measure))
+    pub(super) fn compared(&self, case: &str, measure: Measure) -> anyhow::Result<Compared> {
+        let ours = self.value(case, OURS, measure)?;
+        let mut values = Vec::new();
+        for relay in self.relays() {
+            values.push((relay, self.value(case, relay, measure)?));
+        }
+        let ratios = values[1..].iter().map(|(_, peer)| match measure.better {
+            Better::More => ours / peer,
+            Better::Less => peer / ours,
+        });
+        let ratio = ratios.reduce(f64::min).context("no peer was measured")?;
+        Ok(Compared { values, ratio, range: None })
     }
 
-    /// The geometric means over the cases.
-    pub(super) fn mean(&self, cases: &[&str], measure: Measure) -> anyhow::Result<Pair> {
-        let pairs = cases.iter().map(|case| self.pair(case, measure));
-        let pairs = pairs.collect::<anyhow::Result<Vec<Pair>>>()?;
-        let mean = |of: fn(&Pair) -> f64| {
-            (pairs.iter().map(|pair| of(pair).ln()).sum::<f64>() / pairs.len() as f64).exp()
-        };
-        Ok(Pair {
-            ours: mean(|pair| pair.ours),
-            peer: mean(|pair| pair.peer),
-            ratio: mean(|pair| pair.ratio),
-        })
+    /// The geometric means over the cases. That of the ratios is against the better peer of each case.
+    pub(super) fn mean(&self, cases: &[&str], measure: Measure) -> anyhow::Result<Compared> {
+        ensure!(!cases.is_empty(), "a run of {} is missing", self.scenario);
+        let mut values = Vec::new();
+        for relay in self.relays() {
+            let own = cases.iter().map(|case| self.value(case, relay, measure));
+            values.push((relay, geometric_mean(&own.collect::<anyhow::Result<Vec<f64>>>()?)));
+        }
+        let ratios = cases.iter().map(|case| Ok(self.compared(case, measure)?.ratio));
+        let ratios = ratios.collect::<anyhow::Result<Vec<f64>>>()?;
+        Ok(Compared { values, ratio: geometric_mean(&ratios), range: Spread::of(ratios) })
     }
 
-    /// A line for each case, and three columns for each measure.
+    /// A line for each case. Each measure has a column for each relay, and one for the ratio.
     pub(super) fn compare(&self, cases: &[&str], measures: &[Measure]) -> anyhow::Result<Table> {
         let mut heads = vec!["case".to_owned()];
         for measure in measures {
-            heads.extend([format!("{}: {OURS}", measure.head), PEER.into(), "ratio".into()]);
+            heads.push(format!("{}: {OURS}", measure.head));
+            heads.extend(self.relays().into_iter().skip(1).chain(["ratio"]).map(str::to_owned));
         }
         let mut table = Table::new(heads, 1);
         for case in cases {
             let mut cells = vec![format!("`{case}`")];
             for measure in measures {
-                cells.extend(self.pair(case, *measure)?.cells());
+                cells.extend(self.compared(case, *measure)?.cells(&self.relays()));
             }
             table.push(cells);
         }
@@ -132,10 +184,27 @@ impl<'a> Rows<'a> {
         let mut table = self.compare(cases, measures)?;
         let mut cells = vec!["geometric mean".to_owned()];
         for measure in measures {
-            cells.extend(self.mean(cases, *measure)?.cells());
+            cells.extend(self.mean(cases, *measure)?.cells(&self.relays()));
         }
         table.push(cells);
         Ok(table)
+    }
+
+    /// Adds a measure of zeolite alone to a table of these cases, and to its line of means if it has one.
+    pub(super) fn add_own_column(
+        &self,
+        table: &mut Table,
+        cases: &[&str],
+        measure: Measure,
+    ) -> anyhow::Result<()> {
+        let values = cases.iter().map(|case| self.value(case, OURS, measure));
+        let mut values = values.collect::<anyhow::Result<Vec<f64>>>()?;
+        values.push(geometric_mean(&values));
+        table.lines[0].push(measure.head.to_owned());
+        for (line, value) in table.lines[1..].iter_mut().zip(values) {
+            line.push(rounded(value));
+        }
+        Ok(())
     }
 }
 

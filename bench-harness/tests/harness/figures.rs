@@ -7,6 +7,7 @@ use std::process::Command;
 
 use crate::support::{BENCH, Rig, assert_success};
 use serde_json::json;
+use zeolite_bench::results::{Folder, RunInfo};
 
 const README: &str = include_str!("../../../README.md");
 const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
@@ -32,7 +33,8 @@ fn readme_tables_are_those_of_the_page() {
     for head in ["| each event is for |", "| source → sink |"] {
         assert!(tables.iter().any(|table| table.starts_with(head)), "no table {head}");
     }
-    for table in tables {
+    let headlines = blocks(README).find(|block| block.starts_with("| load |")).unwrap();
+    for table in tables.into_iter().chain([headlines]) {
         assert!(blocks(PAGE).any(|block| block == table), "run `just figures`:\n{table}");
     }
 }
@@ -143,4 +145,53 @@ fn section_about_collecting_is_renewed_alone_unless_a_result_is_wrong() {
             assert!(changed[0].0.contains("| simulate-collect | 7 |\n"));
         }
     }
+}
+
+/// Results of `apps` in which each peer is the better one for one request.
+fn write_apps(dir: &Path) {
+    let mut folder = Folder::create(dir).unwrap();
+    let mut info = RunInfo { complete: true, date: "2030-01-02".to_owned(), ..RunInfo::default() };
+    info.machine.commit = Some("abc".to_owned());
+    folder.describe(&info).unwrap();
+    let cases = [("feed", [10, 20, 90]), ("ids", [10, 500, 80]), ("login", [10, 5, 5])];
+    for (case, times) in cases {
+        for (relay, cpu) in ["zeolite", "strfry", "nosfry"].into_iter().zip(times) {
+            let mut figures = json!({
+                "cpu_us_per_query": cpu, "floor_us_per_query": 1, "bytes_per_answer": 1, "events": 1,
+            });
+            if case == "login" {
+                for name in ["cpu_us_per_visit", "floor_us_per_visit", "bytes_per_visit"] {
+                    figures[name] = cpu.into();
+                }
+            }
+            for case in [case.to_owned(), format!("{case} deflate")] {
+                let row = json!({
+                    "engine": {"name": relay, "version": relay, "profile": "durable"},
+                    "round": 0,
+                    "report": {"scenario": "apps", "case": case, "figures": figures},
+                });
+                folder.append(&serde_json::from_value(row).unwrap()).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn section_and_its_headlines_are_renewed_although_another_fails() {
+    let rig = Rig::new();
+    write_apps(&rig.path("out/apps"));
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(root()).args(["figures", "--only", "ingest,apps"]);
+    figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
+    let output = figures.output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(error.ends_with("--only ingest\n"), "{error}");
+    let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+    let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
+    let changed: Vec<&str> = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
+    let [top, apps] = changed[..] else { panic!("{changed:?}") };
+    let mean = "2 requests of apps, plain | 10.0 | 100 | 84.9 | 4.00 | 2.00 | 8.00 |";
+    assert!(top.contains(mean) && top.contains("| Mirroring: "), "{top}");
+    assert!(apps.contains("on 2030-01-02 at commit abc") && !apps.contains('{'), "{apps}");
 }
