@@ -2,19 +2,19 @@
 
 use crate::keys::{EventValues, Family, FilterLists, Key, Keyer};
 use crate::limits::{KEYS_COMPARED_MAX, SCRATCH_KEYS_MAX};
-use crate::postings::{Entry, Postings};
+use crate::postings::Postings;
 use crate::slots::Slots;
 
 /// Subscribers, found by the values in their filters.
 ///
-/// Lookups take `&mut self` because they mark whom they have seen. They allocate only for events
-/// with very many tags.
+/// Lookups take `&mut self` because they mark whom they have seen. They also finish the work
+/// that insertions and removals have left for the event's keys.
 pub struct FilterIndex<S> {
     slots: Slots<Slot<S>>,
     postings: Postings,
     keyer: Keyer,
-    /// How many keys of each family are filed. An event tries only its keys of families that have
-    /// any.
+    /// How many subscribers are filed under keys of each family. An event tries only its keys of
+    /// families that have any.
     filed: [usize; 256],
     len: usize,
     inserts: u64,
@@ -33,16 +33,10 @@ struct Slot<S> {
     insert: u64,
     /// The last lookup that found it: a subscriber is looked at once for each event.
     lookup: u64,
-    filings: Box<[Filing]>,
+    /// The number of its keys, and their families.
+    keys: usize,
+    families: Box<[Family]>,
     subscriber: S,
-}
-
-/// A key under which a subscriber is filed, and its position in the list of that key.
-#[derive(Clone, Copy)]
-struct Filing {
-    hash: u64,
-    position: u32,
-    family: Family,
 }
 
 impl<S> Default for FilterIndex<S> {
@@ -100,18 +94,16 @@ impl<S> FilterIndex<S> {
         for filter in filters {
             self.keyer.push_filter_keys(filter, &self.postings, &mut keys);
         }
-        distinct(&mut keys);
+        let families = families(&keys);
+        for family in &families {
+            self.filed[usize::from(family.0)] += 1;
+        }
         self.len += 1;
         self.inserts += 1;
         let insert = self.inserts;
-        let filings = Box::default();
-        let slot = self.slots.insert(Slot { insert, lookup: 0, filings, subscriber });
-        let filings = keys.iter().enumerate().map(|(filing, key)| {
-            self.filed[usize::from(key.family.0)] += 1;
-            let position = self.postings.push(key.hash, Entry { slot, filing: filing as u32 });
-            Filing { hash: key.hash, position, family: key.family }
-        });
-        self.slots.get_mut(slot).expect("just inserted").filings = filings.collect();
+        let slot = Slot { insert, lookup: 0, keys: keys.len(), families, subscriber };
+        let slot = self.slots.insert(slot);
+        self.postings.insert(slot, &keys);
         self.keep_scratch(keys);
         Handle { slot, insert }
     }
@@ -119,21 +111,16 @@ impl<S> FilterIndex<S> {
     /// Removes a subscriber. `None` if it is not in the index any more.
     pub fn remove(&mut self, handle: Handle) -> Option<S> {
         self.get(handle)?;
-        // Removing one filing may move another one of the same subscriber, so the slot goes last.
-        for at in 0.. {
-            let Some(filing) = self.filing(handle.slot, at) else { break };
-            self.filed[usize::from(filing.family.0)] -= 1;
-            if let Some(moved) = self.postings.swap_remove(filing.hash, filing.position) {
-                let owner = self.slots.get_mut(moved.slot).expect("listed subscribers exist");
-                owner.filings[moved.filing as usize].position = filing.position;
-            }
+        let Slot { keys, families, subscriber, .. } = self.slots.take(handle.slot)?;
+        for family in families {
+            self.filed[usize::from(family.0)] -= 1;
         }
         self.len -= 1;
-        self.slots.remove(handle.slot).map(|slot| slot.subscriber)
-    }
-
-    fn filing(&self, slot: u32, at: usize) -> Option<Filing> {
-        self.slots.get(slot)?.filings.get(at).copied()
+        self.postings.remove(handle.slot, keys);
+        while let Some(slot) = self.postings.take_swept() {
+            self.slots.release(slot);
+        }
+        Some(subscriber)
     }
 
     /// Reports every subscriber who may want the event, each once, in no particular order. Some may
@@ -143,8 +130,8 @@ impl<S> FilterIndex<S> {
         self.push_event_keys(event, &mut keys);
         self.lookups += 1;
         for key in &keys {
-            for entry in self.postings.get(key.hash) {
-                let slot = self.slots.get_mut(entry.slot).expect("listed subscribers exist");
+            for &number in self.postings.get(*key) {
+                let slot = self.slots.get_mut(number).expect("listed subscribers exist");
                 if slot.lookup != self.lookups {
                     slot.lookup = self.lookups;
                     found(&slot.subscriber);
@@ -225,6 +212,15 @@ impl<'a, S> IntoIterator for &'a FilterIndex<S> {
     }
 }
 
+/// The distinct families of these keys.
+fn families(keys: &[Key]) -> Box<[Family]> {
+    let runs = keys.chunk_by(|one, next| one.family == next.family);
+    let mut families: Vec<_> = runs.map(|run| run[0].family).collect();
+    families.sort_unstable();
+    families.dedup();
+    families.as_slice().into()
+}
+
 /// Removes duplicates. Few keys keep their order, so that a seeded simulation sees subscribers in
 /// the same order in every process.
 fn distinct(keys: &mut Vec<Key>) {
@@ -278,9 +274,29 @@ mod tests {
     }
 
     #[test]
+    fn slot_that_is_used_again_inherits_no_key() {
+        let mut index = FilterIndex::new();
+        // The keys of every other subscriber are queued.
+        let filter = |number: usize| vec![json!({"authors": [number]}); 2 + number % 2 * 40];
+        let mut handles = Vec::new();
+        for number in 0..3000 {
+            handles.push(index.insert(&filter(number), ()));
+            if number >= 100 {
+                index.remove(handles[number - 100]);
+            }
+        }
+        assert!(handles.iter().all(|handle| handle.slot < 1000), "slots are used again");
+        for number in 0..3000 {
+            let found = count_candidates(&mut index, &json!({"pubkey": number, "tags": []}));
+            assert_eq!(found, usize::from(number >= 2900), "author {number}");
+        }
+    }
+
+    #[test]
     fn handles_do_not_outlive_their_subscriber() {
         let mut index = FilterIndex::new();
-        let first = index.insert(&[json!({})], 1);
+        // Its removal pays for a whole sweep, which frees the slot.
+        let first = index.insert(&[json!({"kinds": Vec::from_iter(0..1000)})], 1);
         assert_eq!(index.remove(first), Some(1));
         let second = index.insert(&[json!({})], 2);
         assert_eq!((first.slot, second.slot), (0, 0));

@@ -1,7 +1,8 @@
 //! Keys: the values of filters and events as hashes, and the choice of those that find a filter.
 
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::Hash;
 
+use crate::hash::KeyedHash;
 use crate::limits::PAIRS_MAX;
 use crate::postings::Postings;
 
@@ -81,11 +82,11 @@ pub(crate) struct Key {
 
 /// Makes keys. The hash has a random key, so that values cannot be chosen to share one list.
 #[derive(Default)]
-pub(crate) struct Keyer(RandomState);
+pub(crate) struct Keyer(KeyedHash);
 
 impl Keyer {
     pub(crate) fn key(&self, family: Family, value: impl Hash) -> Key {
-        Key { hash: self.0.hash_one((family.0, value)), family }
+        Key { hash: self.0.hash(family.0, value), family }
     }
 
     /// Appends the keys of the most selective list of `filter`: every event that satisfies the filter
@@ -125,12 +126,16 @@ impl Keyer {
         keys: &mut Vec<Key>,
     ) -> bool {
         let start = keys.len();
+        let has_choice = filter.tags().nth(1).is_some();
         let mut best: Option<Cost> = None;
         for (letter, values) in filter.tags() {
             let tried = keys.len();
             keys.extend(values.map(|value| self.key(Family(letter), value)));
+            if !has_choice {
+                return true;
+            }
             let new = &keys[tried..];
-            let sharers = new.iter().map(|key| postings.get(key.hash).len()).sum();
+            let sharers = new.iter().map(|key| postings.count(key.hash)).sum();
             let cost = (sharers, !NAMING_LETTERS.contains(&letter), new.len());
             if best.is_none_or(|best| cost < best) {
                 best = Some(cost);
@@ -156,7 +161,6 @@ pub(crate) mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::postings::Entry;
 
     fn values<'v>(filter: &'v Value, member: &str) -> Option<std::slice::Iter<'v, Value>> {
         filter.get(member)?.as_array().map(|list| list.iter())
@@ -211,7 +215,7 @@ pub(crate) mod tests {
         let mut postings = Postings::new();
         let busy = keyer.key(Family(b't'), Value::from("busy"));
         for slot in 0..3 {
-            postings.push(busy.hash, Entry { slot, filing: 0 });
+            postings.insert(slot, &[busy]);
         }
         let parsed: Value = serde_json::from_str(filter).expect("JSON");
         let mut keys = Vec::new();

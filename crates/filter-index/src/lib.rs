@@ -51,10 +51,12 @@
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
+mod hash;
 mod index;
 mod keys;
 mod limits;
 mod postings;
+mod shard;
 mod slots;
 
 pub use index::{FilterIndex, Handle, Iter};

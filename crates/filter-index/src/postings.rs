@@ -1,120 +1,130 @@
-//! The subscribers under each key, by its hash.
+//! The slots of the subscribers under each key, by its hash.
+//!
+//! Finding the entries of a removed subscriber would cost several cache misses each. So they stay
+//! where they are, and its slot is marked. A sweep goes round the shards and drops the entries of
+//! marked slots, as fast as removals pay for it. A lookup drops those that it meets.
+//!
+//! *Invariant:* a slot is used again only after every shard was swept since its removal.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
+use std::collections::VecDeque;
 
-use crate::limits::SHARDS;
+use crate::keys::{Family, Key};
+use crate::limits::{
+    FILED_AT_ONCE_MAX, KEYS_PER_REMOVED_ENTRY, SHARD_SWEEP_COST, SHARDS, SWEPT_PER_KEY,
+    SWEPT_PER_SLOT,
+};
+use crate::shard::Shard;
+use crate::slots::SlotSet;
 
-/// A subscriber in a list, and the index of this key among its filings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
-    pub(crate) slot: u32,
-    pub(crate) filing: u32,
-}
-
-/// Most keys have one subscriber and need no list on the heap.
-enum List {
-    One(Entry),
-    #[allow(clippy::box_collection, reason = "keeps the entry of every other key 8 bytes smaller")]
-    Many(Box<Vec<Entry>>),
-}
-
-/// All lists. An entry is addressed by its hash and its position in the list.
 pub(crate) struct Postings {
-    shards: Box<[Shard]>,
+    shards: Box<[Shard; SHARDS]>,
+    /// Of all subscribers that are not removed.
+    keys: usize,
+    /// Of all shards, with those of removed subscribers.
+    entries: usize,
+    removed: SlotSet,
+    /// The same slots, the oldest first.
+    removals: VecDeque<Removal>,
+    /// Shards swept since the start.
+    sweeps: u64,
+    /// Entries whose sweep removals have paid for.
+    credit: usize,
 }
 
-type Shard = HashMap<u64, List, BuildHasherDefault<Hashed>>;
+struct Removal {
+    slot: u32,
+    /// The number of sweeps after which no list has the slot.
+    swept_at: u64,
+}
 
 impl Postings {
     pub(crate) fn new() -> Self {
-        Self { shards: (0..SHARDS).map(|_| Shard::default()).collect() }
-    }
-
-    /// The subscribers under this hash.
-    pub(crate) fn get(&self, hash: u64) -> &[Entry] {
-        match self.shards[shard_of(hash)].get(&hash) {
-            None => &[],
-            Some(List::One(entry)) => std::slice::from_ref(entry),
-            Some(List::Many(entries)) => entries,
+        Self {
+            shards: Box::new(std::array::from_fn(|_| Shard::default())),
+            keys: 0,
+            entries: 0,
+            removed: SlotSet::default(),
+            removals: VecDeque::new(),
+            sweeps: 0,
+            credit: 0,
         }
     }
 
-    /// Appends to the list of this hash. Returns the entry's position.
-    pub(crate) fn push(&mut self, hash: u64, entry: Entry) -> u32 {
-        let shard = &mut self.shards[shard_of(hash)];
-        let position = match shard.get_mut(&hash) {
-            None => {
-                shard.insert(hash, List::One(entry));
-                0
+    /// The number of subscribers under this hash, about.
+    pub(crate) fn count(&self, hash: u64) -> usize {
+        self.shards[shard_of(hash)].count(hash as u32)
+    }
+
+    /// The subscribers under this key. One may be listed twice.
+    pub(crate) fn get(&mut self, key: Key) -> &[u32] {
+        let shard = &mut self.shards[shard_of(key.hash)];
+        if may_queue(key) {
+            self.entries -= shard.file_queue(&self.removed);
+        }
+        shard.get(key.hash as u32, &self.removed)
+    }
+
+    /// Adds a subscriber under these keys, which need not be distinct.
+    pub(crate) fn insert(&mut self, slot: u32, keys: &[Key]) {
+        self.keys += keys.len();
+        self.entries += keys.len();
+        for &key in keys {
+            let shard = &mut self.shards[shard_of(key.hash)];
+            if keys.len() <= FILED_AT_ONCE_MAX || !may_queue(key) {
+                shard.file(key.hash as u32, slot);
+                continue;
             }
-            Some(list) => list.push(entry),
-        };
-        u32::try_from(position).expect("no more entries in a list than slots")
+            shard.enqueue(key.hash as u32, slot);
+            if shard.is_queue_full() {
+                self.entries -= shard.file_queue(&self.removed);
+            }
+        }
     }
 
-    /// Removes the entry at `position`. Returns the one that moved into its place, if any.
-    pub(crate) fn swap_remove(&mut self, hash: u64, position: u32) -> Option<Entry> {
-        let shard = &mut self.shards[shard_of(hash)];
-        let list = shard.get_mut(&hash).expect("a filed key has a list");
-        if let List::Many(entries) = list {
-            let moved = swap_remove(entries, position as usize);
-            if let [last] = entries[..] {
-                *list = List::One(last);
-            }
-            return moved;
+    /// Removes a subscriber that was inserted with so many keys.
+    pub(crate) fn remove(&mut self, slot: u32, keys: usize) {
+        self.removed.insert(slot);
+        self.removals.push_back(Removal { slot, swept_at: self.sweeps + SHARDS as u64 });
+        self.keys -= keys;
+        self.credit += SWEPT_PER_SLOT;
+        if self.entries > self.keys + self.keys / KEYS_PER_REMOVED_ENTRY {
+            self.credit += SWEPT_PER_KEY * keys;
         }
-        debug_assert_eq!(position, 0, "a single entry stands at the front");
-        shard.remove(&hash);
-        if shard.len() < shard.capacity() / 8 {
-            shard.shrink_to(shard.len() * 2);
+        self.sweep();
+    }
+
+    /// Sweeps as many shards as are paid for, and each once at most.
+    fn sweep(&mut self) {
+        for _ in 0..SHARDS {
+            let shard = &mut self.shards[(self.sweeps % SHARDS as u64) as usize];
+            let cost = SHARD_SWEEP_COST + shard.entries();
+            let Some(left) = self.credit.checked_sub(cost) else { return };
+            self.credit = left;
+            self.entries -= shard.sweep(&self.removed);
+            self.sweeps += 1;
         }
-        None
+        self.credit = 0;
+    }
+
+    /// A removed slot that may be used again.
+    pub(crate) fn take_swept(&mut self) -> Option<u32> {
+        let Removal { slot, .. } = self.removals.pop_front_if(|it| it.swept_at <= self.sweeps)?;
+        self.removed.remove(slot);
+        if self.removals.capacity() > SHARDS.max(4 * self.removals.len()) {
+            self.removals.shrink_to(2 * self.removals.len());
+        }
+        Some(slot)
     }
 }
 
-impl List {
-    fn push(&mut self, entry: Entry) -> usize {
-        match self {
-            Self::One(first) => {
-                *self = Self::Many(Box::new(vec![*first, entry]));
-                1
-            }
-            Self::Many(entries) => {
-                entries.push(entry);
-                entries.len() - 1
-            }
-        }
-    }
+/// An event has one key of each of these families, so it waits for three queues at most. Its tags
+/// could make it wait for all.
+fn may_queue(key: Key) -> bool {
+    matches!(key.family, Family::ID | Family::AUTHOR | Family::AUTHOR_KIND)
 }
 
-fn swap_remove(entries: &mut Vec<Entry>, position: usize) -> Option<Entry> {
-    entries.swap_remove(position);
-    if entries.capacity() > 16 && entries.len() < entries.capacity() / 4 {
-        entries.shrink_to(entries.capacity() / 2);
-    }
-    entries.get(position).copied()
-}
-
-/// The maps inside the shards use the low and the highest bits, so the shard takes some between.
+/// A shard keeps the low 32 bits, and is chosen by the next 8. Among a million keys, one lookup in a
+/// million finds the list of another key.
 fn shard_of(hash: u64) -> usize {
     (hash >> 32) as usize % SHARDS
-}
-
-/// The keys are hashes already.
-#[derive(Default)]
-struct Hashed(u64);
-
-impl Hasher for Hashed {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("keys are written as u64");
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
 }

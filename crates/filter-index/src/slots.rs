@@ -54,19 +54,44 @@ impl<T> Slots<T> {
         self.chunks.get_mut(chunk)?.cells.get_mut(cell)?.as_mut()
     }
 
-    pub(crate) fn remove(&mut self, number: u32) -> Option<T> {
+    /// Removes a value. Its number is not used again before [`Self::release`].
+    pub(crate) fn take(&mut self, number: u32) -> Option<T> {
+        let (chunk, cell) = split(number);
+        self.chunks.get_mut(chunk)?.cells.get_mut(cell)?.take()
+    }
+
+    /// Frees the number of a value that was taken.
+    pub(crate) fn release(&mut self, number: u32) {
         let (at, cell) = split(number);
-        let Chunk { cells, free } = self.chunks.get_mut(at)?;
-        let value = cells.get_mut(cell)?.take()?;
+        let Chunk { cells, free } = &mut self.chunks[at];
         free.push(cell as u16);
         if free.len() == cells.len() {
             (*cells, *free) = (Vec::new(), Vec::new());
         }
         self.roomy.insert(at);
-        Some(value)
     }
 }
 
 fn split(number: u32) -> (usize, usize) {
     (number as usize / CHUNK_SLOTS, number as usize % CHUNK_SLOTS)
+}
+
+/// One bit for each slot, so that it stays in the processor's cache during a sweep.
+#[derive(Default)]
+pub(crate) struct SlotSet(Vec<u64>);
+
+impl SlotSet {
+    pub(crate) fn contains(&self, slot: u32) -> bool {
+        self.0.get(slot as usize / 64).is_some_and(|word| (word >> (slot % 64)) & 1 == 1)
+    }
+
+    pub(crate) fn insert(&mut self, slot: u32) {
+        let at = slot as usize / 64;
+        self.0.resize(self.0.len().max(at + 1), 0);
+        self.0[at] |= 1 << (slot % 64);
+    }
+
+    pub(crate) fn remove(&mut self, slot: u32) {
+        self.0[slot as usize / 64] &= !(1 << (slot % 64));
+    }
 }

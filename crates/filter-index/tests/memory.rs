@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use zeolite_filter_index::{FilterIndex, Handle};
-use zeolite_proto::Filter;
+use zeolite_proto::{Filter, PubKey};
 
 struct Counting;
 
@@ -58,4 +58,33 @@ fn memory_is_freed_after_churn() {
     }
     let left = HELD_BYTES.get() - empty;
     assert!(left < 128 * 1024, "{left} bytes left");
+}
+
+/// No author comes twice, and no lookup helps the sweep.
+#[test]
+fn memory_of_renewed_feeds_is_freed() {
+    let feed = |number: u32| {
+        let author = |at: u32| {
+            let mut key = [0; 32];
+            key[..4].copy_from_slice(&(500 * number + at).to_be_bytes());
+            PubKey(key)
+        };
+        [Filter::new().authors((0..500).map(author))]
+    };
+    let mut held = VecDeque::with_capacity(1001);
+    let mut index = FilterIndex::new();
+    let empty = HELD_BYTES.get();
+    for number in 0..4000 {
+        held.push_back(index.insert(&feed(number), ()));
+        if held.len() > 1000 {
+            index.remove(held.pop_front().expect("not empty"));
+        }
+    }
+    let for_each_author = (HELD_BYTES.get() - empty) / (500 * held.len());
+    assert!(for_each_author <= 70, "{for_each_author} bytes");
+    for handle in held.drain(..) {
+        index.remove(handle).expect("held subscribers are there");
+    }
+    let left = HELD_BYTES.get() - empty;
+    assert!(left < 256 * 1024, "{left} bytes left");
 }

@@ -143,6 +143,39 @@ fn matches_are_exact_under_random_inserts_and_removals() {
     });
 }
 
+/// Long enough for queues to fill, for the sweep to go round, and for slots to be used again.
+#[test]
+fn renewed_feeds_are_found_by_their_present_authors_only() {
+    run_seeds("renewed_feeds_are_found_by_their_present_authors_only", 3, |rng| {
+        let mut factory = Factory::unsigned(3);
+        let mut parser = EventParser::new();
+        let note = |author| parser.parse(&factory.draft(author).json()).expect("a legal event");
+        let notes: Vec<_> = (0..100).map(note).collect();
+        let mut index = FilterIndex::new();
+        let mut feeds = Vec::new();
+        for number in 0..6000 {
+            let count = rng.random_range(1..notes.len());
+            let authors: Vec<_> = notes.sample(rng, count).map(|note| note.pubkey()).collect();
+            let filters = vec![Filter::new().authors(authors.clone()); rng.random_range(1..4)];
+            feeds.push((index.insert(&filters, number), number, authors));
+            let removal_odds = if number < 3000 { 0.3 } else { 0.6 };
+            while !feeds.is_empty() && rng.random_bool(removal_odds) {
+                let (handle, removed, _) = feeds.swap_remove(rng.random_range(0..feeds.len()));
+                assert_eq!(index.remove(handle), Some(removed));
+            }
+            if rng.random_ratio(1, 30) {
+                let note = notes.choose(rng).expect("not empty");
+                let author = note.pubkey();
+                let followers = feeds.iter().filter(|(_, _, authors)| authors.contains(&author));
+                let wanted: BTreeSet<_> = followers.map(|(_, number, _)| *number).collect();
+                let mut found = BTreeSet::new();
+                index.candidates(&note.view(), |number| assert!(found.insert(*number)));
+                assert_eq!(found, wanted);
+            }
+        }
+    });
+}
+
 /// Most of the 2,000 tags come several times.
 #[test]
 fn events_with_very_many_tags_are_found_by_each() {

@@ -1,0 +1,158 @@
+//! The lists of a part of all keys.
+//!
+//! The authors of a feed are scattered over the memory, and filing one costs several cache misses.
+//! So they are queued in their shards, and a shard files its queue when that is full or a lookup needs
+//! it. The keys of a subscriber that is removed by then are never filed.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{BuildHasherDefault, Hasher};
+
+use crate::limits::{LIST_CAPACITY_MIN, QUEUED_MAX};
+use crate::slots::SlotSet;
+
+#[derive(Default)]
+pub(crate) struct Shard {
+    /// Most keys have one subscriber and need no list on the heap.
+    singles: Map<u32>,
+    /// The slots under each other key, in the order in which they were filed.
+    lists: Map<Vec<u32>>,
+    /// The entries that the last sweep left in the maps, and those filed since.
+    filed: usize,
+    queue: Vec<Queued>,
+}
+
+type Map<T> = HashMap<u32, T, BuildHasherDefault<Hashed>>;
+
+struct Queued {
+    hash: u32,
+    slot: u32,
+}
+
+impl Shard {
+    /// The entries that a sweep reads, at most.
+    pub(crate) fn entries(&self) -> usize {
+        self.filed + self.queue.len()
+    }
+
+    /// The length of a list, with removed subscribers and without queued ones.
+    pub(crate) fn count(&self, hash: u32) -> usize {
+        self.lists.get(&hash).map_or_else(|| self.singles.contains_key(&hash).into(), Vec::len)
+    }
+
+    /// A list, from which it first drops the removed subscribers.
+    pub(crate) fn get(&mut self, hash: u32, removed: &SlotSet) -> &[u32] {
+        if let Some(list) = self.lists.get_mut(&hash) {
+            drop_removed(list, removed);
+            return list;
+        }
+        let single = self.singles.get(&hash).filter(|slot| !removed.contains(**slot));
+        single.map_or(&[], std::slice::from_ref)
+    }
+
+    /// Several filters of a subscriber may share a key, which then lists it once.
+    #[inline]
+    pub(crate) fn file(&mut self, hash: u32, slot: u32) {
+        self.filed += 1;
+        if let Some(list) = self.lists.get_mut(&hash) {
+            if list.last() != Some(&slot) {
+                list.push(slot);
+            }
+            return;
+        }
+        match self.singles.entry(hash) {
+            Entry::Vacant(place) => _ = place.insert(slot),
+            Entry::Occupied(first) if *first.get() == slot => {}
+            Entry::Occupied(first) => {
+                let mut list = Vec::with_capacity(LIST_CAPACITY_MIN);
+                list.extend([first.remove(), slot]);
+                self.lists.insert(hash, list);
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn enqueue(&mut self, hash: u32, slot: u32) {
+        self.queue.push(Queued { hash, slot });
+    }
+
+    pub(crate) fn is_queue_full(&self) -> bool {
+        self.queue.len() >= QUEUED_MAX
+    }
+
+    /// Returns how many queued entries were of removed subscribers.
+    pub(crate) fn file_queue(&mut self, removed: &SlotSet) -> usize {
+        let dropped = self.sweep_queue(removed);
+        for Queued { hash, slot } in std::mem::take(&mut self.queue) {
+            self.file(hash, slot);
+        }
+        dropped
+    }
+
+    /// Drops the entries of removed subscribers. Returns by how much [`Self::entries`] has fallen.
+    pub(crate) fn sweep(&mut self, removed: &SlotSet) -> usize {
+        let before = self.entries();
+        self.singles.retain(|_, slot| !removed.contains(*slot));
+        self.filed = self.singles.len();
+        self.lists.retain(|&hash, list| {
+            drop_removed(list, removed);
+            self.filed += list.len();
+            if let [single] = list[..] {
+                self.singles.insert(hash, single);
+            }
+            list.len() > 1
+        });
+        shrink(&mut self.singles);
+        shrink(&mut self.lists);
+        self.sweep_queue(removed);
+        if self.queue.len() < self.queue.capacity() / 16 {
+            self.queue.shrink_to(self.queue.len() * 2);
+        }
+        before - self.entries()
+    }
+
+    fn sweep_queue(&mut self, removed: &SlotSet) -> usize {
+        let before = self.queue.len();
+        self.queue.retain(|queued| !removed.contains(queued.slot));
+        before - self.queue.len()
+    }
+}
+
+/// `Vec::retain` would branch on each slot, which the processor cannot predict.
+fn drop_removed(list: &mut Vec<u32>, removed: &SlotSet) {
+    let mut kept = 0;
+    for at in 0..list.len() {
+        let slot = list[at];
+        list[kept] = slot;
+        kept += usize::from(!removed.contains(slot));
+    }
+    list.truncate(kept);
+    if kept < list.capacity() / 4 {
+        list.shrink_to(LIST_CAPACITY_MIN.max(2 * kept));
+    }
+}
+
+fn shrink<T>(map: &mut Map<T>) {
+    if map.len() < map.capacity() / 8 {
+        map.shrink_to(2 * map.len());
+    }
+}
+
+/// The keys are hashes already.
+#[derive(Default)]
+struct Hashed(u64);
+
+impl Hasher for Hashed {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("keys are written as u32");
+    }
+
+    /// The map uses the lowest and the highest bits.
+    fn write_u32(&mut self, hash: u32) {
+        self.0 = (u64::from(hash) << 32) | u64::from(hash);
+    }
+}
