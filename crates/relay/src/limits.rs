@@ -339,14 +339,15 @@ pub(crate) const TICK_CHANGES_MAX: usize = 1_024;
 /// more writes to the socket, and 15,000 copies of the largest event would be 7.5 GB.
 pub(crate) const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 
-/// Deliveries of one message that the fan-out itself writes to sockets, at 4 us each, if there are
-/// more than [`FEW_CORES`]: other cores write the rest meanwhile. With few cores it writes all, as
-/// waking the writers costs more: on two cores the median of 1,000 deliveries takes 3.0 to 4.3 ms
-/// instead of 3.8 to 5.1.
-pub(crate) const AT_ONCE_WRITES_MAX: usize = 32;
+/// Deliveries of one message that the fan-out itself writes to sockets, if there are several cores.
+/// The senders write the rest.
+pub(crate) const AT_ONCE_WRITES_MAX: usize = 4;
 
-/// See [`AT_ONCE_WRITES_MAX`].
-pub(crate) const FEW_CORES: usize = 4;
+/// Connections that the fan-out passes to the senders at once, and that one of them takes.
+pub(crate) const SENDER_GROUP_CONNS: usize = 32;
+
+/// A further sender is woken if more connections than this wait for each that is awake.
+pub(crate) const SENDER_JOIN_CONNS: usize = 256;
 
 /// Events in a batch that the fan-out may write to sockets: of more, one write could take several.
 pub(crate) const AT_ONCE_EVENTS_MAX: usize = 8;

@@ -5,6 +5,7 @@ mod inbox;
 pub(crate) mod kept;
 pub(crate) mod readers;
 pub(crate) mod recent;
+pub(crate) mod senders;
 pub(crate) mod subscription;
 pub(crate) mod waiting;
 pub(crate) mod withheld;

@@ -300,7 +300,7 @@ impl Fanout {
 
     /// Records in each subscription where another fan-out has to resume it.
     pub(crate) fn save_positions(mut self) {
-        self.wake_writers();
+        self.coalescer.hand_over();
         for LiveSubscription { subscription, phase, .. } in self.slots.into_iter().flatten() {
             subscription.set_position(match phase {
                 Phase::Live { stored_seq } => stored_seq.max(self.cursor),
@@ -404,6 +404,8 @@ impl Fanout {
                         Flush::Deferred
                     } else if is_first && *at_once_left > 0 {
                         Flush::AtOnce
+                    } else if coalescer.senders.is_some() && receivers > bounds.at_once_max {
+                        Flush::Deferred
                     } else {
                         // The socket takes further copies together.
                         Flush::ByWriter
@@ -422,6 +424,13 @@ impl Fanout {
                 (Some(Offer::NeedsFlush), _) => {
                     stats.delivered += 1;
                     coalescer.deferred.push_back(Arc::clone(&live.subscription.conn));
+                    // The senders begin while further receivers are found.
+                    if receivers > PROMPT_RECEIVERS
+                        && coalescer.has_group()
+                        && !coalescer.should_wait(&mut has_event)
+                    {
+                        coalescer.hand_over();
+                    }
                 }
                 (Some(Offer::Sent(bytes)), _) => {
                     stats.delivered += 1;

@@ -14,6 +14,7 @@
 //!        |                      |  ^                                        |
 //!        +------ QueryScheduler ---> query x cores                          |
 //!                               |       |                                   |
+//!                        sender x cores |                                   |
 //!               live events ----+       +---- stored events                 +---- OK
 //!                               |       |                                   |
 //!                               +-------+---------> Outbox <----------------+
@@ -48,11 +49,12 @@ use crate::ingest::{
 };
 use crate::limits::{
     ADMITTER_INBOX_SLICES, AT_ONCE_WRITES_MAX, COMMITTER_INBOX_BATCHES, EPHEMERALS_KNOWN_MAX,
-    EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, FEW_CORES, INGEST_BYTES_MAX, PLUGIN_INBOX_SLICES,
+    EVENT_STEPS_MAX, FANOUT_INBOX_MESSAGES, INGEST_BYTES_MAX, PLUGIN_INBOX_SLICES,
     RECENT_BYTES_MAX, STOP_SHARED_STATE_MAX, VERIFIER_KEYS_MAX,
 };
 use crate::live;
 use crate::live::fanout::{Coalescer, Fanout, FanoutBounds, FanoutIn, Replay};
+use crate::live::senders::SendQueue;
 use crate::query::{self, Job};
 use crate::system::clock::DeletionClock;
 use crate::upkeep::members::ContactLists;
@@ -106,7 +108,8 @@ pub(super) fn start(
     let daily_quota = if role.is_relay() { DailyQuota::open(config).map(Arc::new) } else { None };
 
     let mut stages = Stages { supervisor: &mut supervisor, config, role, cores, app: &app };
-    stages.fanout(fanout_inbox, inherited.newest.clone())?;
+    let senders = stages.senders()?;
+    stages.fanout(fanout_inbox, inherited.newest.clone(), senders)?;
     stages.query_workers()?;
     let (to_committer, returned_committer) = stages.committer(committer)?;
     let ephemeral_feed = inherited.ephemeral_feed.clone();
@@ -229,11 +232,30 @@ struct Stages<'a> {
 }
 
 impl Stages<'_> {
+    /// Write events with many receivers to the sockets. `None` if that is left to the fan-out.
+    fn senders(&mut self) -> io::Result<Option<Arc<SendQueue>>> {
+        if self.cores == 1 || !self.role.is_relay() {
+            return Ok(None);
+        }
+        let queue = Arc::<SendQueue>::default();
+        let closing = Arc::clone(&queue);
+        self.supervisor.on_stop(move || closing.close());
+        for at in 0..self.cores {
+            let queue = Arc::clone(&queue);
+            let metrics = Arc::clone(&self.app.metrics);
+            self.supervisor.start(format!("sender-{at}"), move || {
+                queue.run(|bytes| metrics.sent_bytes.increment(bytes as u64));
+            })?;
+        }
+        Ok(Some(queue))
+    }
+
     /// Gives admitted events to the subscriptions that want them.
     fn fanout(
         &mut self,
         inbox: mpsc::Receiver<FanoutIn>,
         newest: watch::Sender<Seq>,
+        senders: Option<Arc<SendQueue>>,
     ) -> io::Result<()> {
         let Self { config, app, .. } = *self;
         let bounds = FanoutBounds {
@@ -241,11 +263,12 @@ impl Stages<'_> {
             lag_events_max: config.live.lag_events_max,
             lag_max: Duration::from_secs(config.live.lag_s_max),
             steps_max: EVENT_STEPS_MAX,
-            at_once_max: if self.cores > FEW_CORES { AT_ONCE_WRITES_MAX } else { usize::MAX },
+            at_once_max: if senders.is_some() { AT_ONCE_WRITES_MAX } else { usize::MAX },
         };
         let mut fanout = Fanout::new(bounds, config.private_kinds(), app.newest_at_start);
         fanout.search_kinds = Arc::clone(&app.search_kinds);
         fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max));
+        fanout.coalescer.senders = senders;
         newest.send_replace(app.newest_at_start);
         let scheduler = Arc::clone(&app.scheduler);
         let metrics = Arc::clone(&app.metrics);

@@ -11,8 +11,11 @@
 //! no event                                                     write C (1, 2), D (1, 2), A (2), B (2)
 //! ```
 //!
-//! *Invariant:* frames stay deferred only while an event waits for the fan-out or it writes to other
-//! sockets. It never sleeps on them, so there is no timer.
+//! With several cores the fan-out writes to the first few sockets only, and the senders give the others
+//! their turns.
+//!
+//! *Invariant:* frames stay deferred only while an event waits for the fan-out or other sockets are
+//! written to. No thread sleeps on them, so there is no timer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +23,8 @@ use std::time::Duration;
 
 use super::Fanout;
 use crate::conn::Conn;
+use crate::limits::SENDER_GROUP_CONNS;
+use crate::live::senders::SendQueue;
 
 /// The default defers nothing. Times count from any fixed moment.
 #[derive(Default)]
@@ -30,6 +35,8 @@ pub(crate) struct Coalescer {
     pub(super) deferred: VecDeque<Arc<Conn>>,
     /// Since when events have kept the fan-out from writing to them.
     put_off_at: Option<Duration>,
+    /// Without senders, the connections' writers get what the fan-out does not write.
+    pub(crate) senders: Option<Arc<SendQueue>>,
 }
 
 impl Coalescer {
@@ -40,14 +47,38 @@ impl Coalescer {
     /// Whether to leave a frame in its outbox: other sockets are ahead of it, or a further event may
     /// share its write.
     pub(super) fn should_defer(&self, has_event: impl FnOnce() -> bool) -> bool {
-        !self.delay_max.is_zero() && (!self.deferred.is_empty() || has_event())
+        self.should_wait(|| !self.deferred.is_empty() || has_event())
+    }
+
+    /// Whether to put deferred frames off for a further event.
+    pub(super) fn should_wait(&self, has_event: impl FnOnce() -> bool) -> bool {
+        !self.delay_max.is_zero() && has_event()
+    }
+
+    /// Whether enough connections wait to pass them to the senders.
+    pub(super) fn has_group(&self) -> bool {
+        self.senders.is_some() && self.deferred.len() >= SENDER_GROUP_CONNS
+    }
+
+    /// Leaves all deferred frames to other threads.
+    pub(super) fn hand_over(&mut self) {
+        self.put_off_at = None;
+        if let Some(senders) = &self.senders {
+            senders.append(&mut self.deferred);
+        }
+        for conn in self.deferred.drain(..) {
+            conn.outbox.flush(false);
+        }
     }
 }
 
 impl Fanout {
     /// Writes deferred frames until none is left or an event waits. To be called after each message.
-    /// If events have left no time for that for too long, the connections' writers take over.
+    /// If events have left no time for that for too long, other threads take over.
     pub(crate) fn write_deferred(&mut self, now: Duration, mut has_event: impl FnMut() -> bool) {
+        if self.coalescer.senders.is_some() && !self.coalescer.deferred.is_empty() && !has_event() {
+            return self.coalescer.hand_over();
+        }
         self.at_once_left = self.bounds.at_once_max;
         let before = self.coalescer.deferred.len();
         while !has_event()
@@ -59,7 +90,7 @@ impl Fanout {
         if coalescer.deferred.is_empty() || coalescer.deferred.len() < before {
             coalescer.put_off_at = None;
         } else if now - *coalescer.put_off_at.get_or_insert(now) >= coalescer.delay_max {
-            self.wake_writers();
+            coalescer.hand_over();
         }
     }
 
@@ -69,13 +100,6 @@ impl Fanout {
             && let Some(conn) = self.coalescer.deferred.pop_back()
         {
             self.flush(&conn);
-        }
-    }
-
-    pub(super) fn wake_writers(&mut self) {
-        self.coalescer.put_off_at = None;
-        for conn in self.coalescer.deferred.drain(..) {
-            conn.outbox.flush(false);
         }
     }
 

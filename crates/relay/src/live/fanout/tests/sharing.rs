@@ -9,6 +9,7 @@ use zeolite_websocket::{Opcode, push_frame};
 
 use super::*;
 use crate::conn::outbox::Taken;
+use crate::live::senders::SendQueue;
 
 const MANY: usize = PROMPT_RECEIVERS + 4;
 const DELAY_MAX: Duration = Duration::from_millis(40);
@@ -39,6 +40,15 @@ impl Audience {
         }
         let frame_bytes = frame(&fixture.event(1, "0001")).len() as u64;
         Self { fixture, conns, clients, frame_bytes }
+    }
+
+    /// As with several cores. No sender runs before [`send_all`].
+    async fn with_senders(delay_max: Duration) -> (Self, Arc<SendQueue>) {
+        let mut audience = Self::new(delay_max).await;
+        let senders = Arc::<SendQueue>::default();
+        audience.fixture.fanout.bounds.at_once_max = 4;
+        audience.fixture.fanout.coalescer.senders = Some(Arc::clone(&senders));
+        (audience, senders)
     }
 
     /// Admits one batch with events of these kinds, and returns them.
@@ -163,7 +173,6 @@ async fn nothing_is_deferred_with_a_delay_of_zero() {
     assert_eq!(audience.woken(), MANY);
 }
 
-/// As with many cores.
 #[tokio::test]
 async fn writers_get_the_deferred_frames_beyond_the_bound_on_writes() {
     let mut audience = Audience::new(DELAY_MAX).await;
@@ -179,6 +188,60 @@ async fn writers_get_the_deferred_frames_at_a_reload() {
     audience.admit(&[1], || true);
     std::mem::replace(&mut audience.fixture, Fixture::new()).fanout.save_positions();
     assert_eq!(audience.woken(), MANY);
+}
+
+/// Runs a sender to its end, and returns the bytes that it wrote.
+fn send_all(senders: &SendQueue) -> u64 {
+    let mut sent_bytes = 0;
+    senders.close();
+    senders.run(|bytes| sent_bytes += bytes as u64);
+    sent_bytes
+}
+
+#[tokio::test]
+async fn senders_write_to_the_sockets_beyond_the_bound() {
+    for delay_max in [Duration::ZERO, DELAY_MAX] {
+        let (mut audience, senders) = Audience::with_senders(delay_max).await;
+        for _ in 0..2 {
+            audience.admit(&[1], || false);
+            audience.write(0, || false);
+        }
+        assert_eq!([0, 2].map(|events| audience.sockets_with(events)), [MANY - 4, 4]);
+        assert_eq!(send_all(&senders), 2 * (MANY as u64 - 4) * audience.frame_bytes);
+        assert_eq!((audience.sockets_with(2), audience.woken()), (MANY, 0));
+    }
+}
+
+#[tokio::test]
+async fn senders_take_over_if_events_leave_no_time_to_write() {
+    for (delay_max, now_ms, written) in
+        [(DELAY_MAX, 39, 0), (DELAY_MAX, 40, MANY), (Duration::ZERO, 0, MANY - 4)]
+    {
+        let (mut audience, senders) = Audience::with_senders(delay_max).await;
+        audience.admit(&[1], || true);
+        audience.write(0, || true);
+        audience.write(now_ms, || true);
+        send_all(&senders);
+        assert_eq!(audience.sockets_with(1), written, "at {now_ms} ms");
+    }
+}
+
+#[tokio::test]
+async fn event_with_few_receivers_passes_the_queue_of_the_senders() {
+    let (mut audience, _senders) = Audience::with_senders(DELAY_MAX).await;
+    audience.admit(&[1], || false);
+    audience.write(0, || false);
+    audience.admit(&[2], || false);
+    assert_eq!(audience.conns[MANY].outbox.sent_bytes(), audience.frame_bytes);
+}
+
+#[tokio::test]
+async fn writers_get_the_deferred_frames_after_the_senders_have_ended() {
+    let (mut audience, senders) = Audience::with_senders(DELAY_MAX).await;
+    senders.close();
+    audience.admit(&[1], || false);
+    audience.write(0, || false);
+    assert_eq!((audience.sockets_with(1), audience.woken()), (4, MANY - 4));
 }
 
 /// Whenever events arrive and writers run, each client gets its frames in order, a connection has one
