@@ -169,13 +169,19 @@ impl Run<'_> {
         let stop = terminal::stop_on_signal(runtime)?;
         runtime.spawn(zeolite_relay::ignore_hangups());
         let reporter = Reporter::new(self.cli, statuses.clone(), self.start);
+        let ended = CancellationToken::new();
+        let mut watchers = JoinSet::new();
         for status in &statuses {
-            runtime.spawn(reporter.clone().watch(status.clone()));
+            let watching = reporter.clone().watch(status.clone());
+            watchers.spawn_on(ended.clone().run_until_cancelled_owned(watching), runtime.handle());
         }
         self.monitor(&statuses, runtime, core)?;
         let failed = core.map(|core| core.failed.clone()).unwrap_or_default();
         let running = self.run_all(mirrors, &reporter, &stop);
         let summaries = runtime.block_on(failed.run_until_cancelled(running)).flatten();
+        // The summary must be the last line.
+        ended.cancel();
+        runtime.block_on(watchers.join_all());
         let summaries = summaries.context("a thread panicked or the store failed; see the log")?;
         let mirrors = statuses.into_iter().zip(summaries);
         let mirrors = mirrors.map(|(status, summary)| MirrorOutcome::new(status, summary));
