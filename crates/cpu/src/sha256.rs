@@ -86,6 +86,13 @@ impl Sha256Lanes {
         Self::is_needed().then(|| Self::new(Kernel::best()))
     }
 
+    /// A hasher for a single message, only if a library would use SHA instructions that are turned off.
+    /// Otherwise the library is faster.
+    #[inline]
+    pub fn if_turned_off() -> Option<Self> {
+        Self::if_needed().filter(|_| CpuFeature::Sha.is_present())
+    }
+
     fn new(kernel: Kernel) -> Self {
         Self { kernel, start: scalar::INITIAL_STATE, prefix_bytes: 0, lanes: Default::default() }
     }

@@ -10,7 +10,7 @@ use crate::record::EventRef;
 
 /// Whether `id` is the hash of these parts in a row.
 pub(crate) fn is_hash_of(id: &[u8; 32], parts: &[&[u8]]) -> bool {
-    if let Some(lanes) = Sha256Lanes::if_needed() {
+    if let Some(lanes) = Sha256Lanes::if_turned_off() {
         return lanes.digest(parts.iter().copied()) == *id;
     }
     let mut hash = Context::new(&SHA256);
