@@ -1,4 +1,4 @@
-//! Reading an event by `src/compact.rs`, beside the general parser on `serde_json`.
+//! Reading events and requests by `src/compact.rs`, beside the general parser on `serde_json`.
 //!
 //! `just bench-compact` uses the small corpus; `-- FILE` names other events (NDJSON), such as a large
 //! corpus, whose contact lists are longer. Both parsers fill the same record and check the id. They
@@ -15,7 +15,7 @@ use std::{env, fs, io};
 use ring::digest::{SHA256, digest};
 use serde::de::DeserializeSeed;
 use zeolite_cpu::Sha256Lanes;
-use zeolite_proto::{Event, EventParser};
+use zeolite_proto::{ClientMsg, Event, EventParser};
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/network-v2-2k.ndjson.zst");
 
@@ -68,6 +68,7 @@ fn main() -> io::Result<()> {
         let bytes = lines.iter().map(|line| line.len()).sum::<usize>() / lines.len();
         println!("| {name} | {bytes} | {ours:.2} | {theirs:.2} | {:.2} |", theirs - ours);
     }
+    compare_requests(&corpus, &mut parser);
     Ok(())
 }
 
@@ -98,6 +99,27 @@ fn compare_hashes(lines: &[&[u8]], rounds: usize) {
     }
     println!(
         "\nring uses SHA instructions if the processor has them, also if they are turned off."
+    );
+}
+
+fn compare_requests(corpus: &str, parser: &mut EventParser) {
+    let keys: Vec<_> =
+        corpus.lines().take(500).map(|line| compact(parser, line).view().id()).collect();
+    let text = serde_json::json!(["REQ", "feed", {"kinds": [1, 6], "authors": keys}]).to_string();
+    // A leading blank is not compact.
+    let texts = [text.clone(), format!(" {text}")];
+    let mut fastest = [f64::INFINITY; 2];
+    for _ in 0..1_000 {
+        for (text, fastest) in texts.iter().zip(&mut fastest) {
+            let start = Instant::now();
+            black_box(ClientMsg::parse(text, parser).expect("a valid request"));
+            *fastest = fastest.min(start.elapsed().as_secs_f64() * 1e6);
+        }
+    }
+    let [ours, theirs] = fastest;
+    println!(
+        "\nA `REQ` with {} authors takes {ours:.1} us, and {theirs:.1} us by serde_json.",
+        keys.len()
     );
 }
 

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::compact;
 use crate::event::Event;
 use crate::filter::Filter;
 use crate::filter_parse::FilterError;
@@ -50,6 +51,9 @@ impl ClientMsg {
         let event = json.strip_prefix("[\"EVENT\",").and_then(|rest| rest.strip_suffix(']'));
         if let Some(event) = event.and_then(|event| events.parse_compact(event)) {
             return Ok(Self::Event(event));
+        }
+        if let Some(request) = compact::request::read(json) {
+            return Ok(request);
         }
         let mut from = serde_json::Deserializer::from_str(json);
         let parsed = from.deserialize_seq(MessageVisitor(events));

@@ -5,6 +5,8 @@
 //! Anything else, and every error, is left to [`parse`](crate::parse) and `serde_json`.
 //! `just bench-compact` compares the two.
 
+pub(crate) mod request;
+
 use crate::canonical::find_special;
 use crate::id_check::is_hash_of;
 use crate::ids::{decode_hex, decode_hex_into};

@@ -187,9 +187,12 @@ impl Filter {
     pub(crate) fn matches_fields(&self, event: EventRef<'_>) -> bool {
         self.since.is_none_or(|since| event.created_at() >= since)
             && self.until.is_none_or(|until| event.created_at() <= until)
-            && contains(self.kinds.as_deref(), || event.kind())
-            && contains(self.authors.as_deref(), || event.pubkey())
-            && contains(self.ids.as_deref(), || event.id())
+            && self.kinds.as_deref().is_none_or(|kinds| kinds.binary_search(&event.kind()).is_ok())
+            && self
+                .authors
+                .as_deref()
+                .is_none_or(|keys| has_hash(keys, &event.pubkey(), |key| &key.0))
+            && self.ids.as_deref().is_none_or(|ids| has_hash(ids, &event.id(), |id| &id.0))
     }
 
     /// Which part of an author's key goes into the registers of a COUNT for this filter (NIP-45);
@@ -278,8 +281,12 @@ impl Serialize for TagValue {
     }
 }
 
-fn contains<T: Ord>(list: Option<&[T]>, value: impl FnOnce() -> T) -> bool {
-    list.is_none_or(|list| list.binary_search(&value()).is_ok())
+/// Searches by the first eight bytes, which takes no branch, and nearly always decides.
+fn has_hash<T: Ord>(list: &[T], value: &T, bytes: impl Fn(&T) -> &[u8; 32]) -> bool {
+    let head = |hash: &T| u64::from_be_bytes(bytes(hash).as_chunks().0[0]);
+    let rest = &list[list.partition_point(|hash| head(hash) < head(value))..];
+    let first = rest.first().filter(|first| head(first) == head(value));
+    first.is_some_and(|first| first == value || rest.binary_search(value).is_ok())
 }
 
 impl TagFilter {

@@ -60,12 +60,12 @@ impl<'de> Visitor<'de> for FilterVisitor {
         while let Some(name) = map.next_key_seed(ReadStr("a member name", Name::new))? {
             match name {
                 Name::Ids => {
-                    let ids = map.next_value_seed(ReadList(hex))?.into_iter().map(EventId);
-                    once(&mut filter.ids, "ids", sorted(ids))?;
+                    let ids = map.next_value_seed(ReadList(hex))?;
+                    once(&mut filter.ids, "ids", sorted_hashes(ids, EventId))?;
                 }
                 Name::Authors => {
-                    let authors = map.next_value_seed(ReadList(hex))?.into_iter().map(PubKey);
-                    once(&mut filter.authors, "authors", sorted(authors))?;
+                    let authors = map.next_value_seed(ReadList(hex))?;
+                    once(&mut filter.authors, "authors", sorted_hashes(authors, PubKey))?;
                 }
                 Name::Kinds => {
                     // Kinds above 65535 match no event. A list of nothing else becomes empty, and
@@ -146,6 +146,20 @@ pub(crate) fn sorted<T: Ord>(list: impl IntoIterator<Item = T>) -> Box<[T]> {
     list.sort_unstable();
     list.dedup();
     list.into_boxed_slice()
+}
+
+/// As [`sorted`]. Words of a hash's first bytes and its position are sorted several times as fast as hashes.
+pub(crate) fn sorted_hashes<T: Ord>(
+    hashes: Vec<[u8; 32]>,
+    wrap: impl Fn([u8; 32]) -> T,
+) -> Box<[T]> {
+    let position_mask = hashes.len().next_power_of_two() as u64 - 1;
+    let head = |hash: &[u8; 32]| u64::from_be_bytes(hash.as_chunks().0[0]) & !position_mask;
+    let mut words: Vec<u64> = hashes.iter().zip(0..).map(|(hash, at)| head(hash) | at).collect();
+    words.sort_unstable();
+    let list = words.iter().map(|word| wrap(hashes[(word & position_mask) as usize]));
+    let has_equal_heads = words.windows(2).any(|pair| pair[0] ^ pair[1] <= position_mask);
+    if has_equal_heads { sorted(list) } else { list.collect() }
 }
 
 enum Name {

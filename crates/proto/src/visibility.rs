@@ -193,7 +193,9 @@ impl Viewer {
     /// Removes private kinds from the filter of an anonymous viewer. So the time that an answer takes
     /// does not depend on private events.
     pub fn narrow(&self, filter: &mut Filter) {
-        if let Some(kinds) = filter.kinds.as_mut().filter(|_| self.is_anonymous()) {
+        if let Some(kinds) = filter.kinds.as_mut().filter(|_| self.is_anonymous())
+            && kinds.iter().any(|kind| self.private_kinds.cover(*kind))
+        {
             *kinds =
                 kinds.iter().copied().filter(|kind| !self.private_kinds.cover(*kind)).collect();
         }

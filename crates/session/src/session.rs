@@ -248,13 +248,13 @@ impl Session {
     }
 
     /// Even a refused NEG-OPEN ends the reconciliation with its id (NIP-77).
-    fn handle_neg_open(&mut self, sub: SubId, filter: Filter, hex: &str) {
+    fn handle_neg_open(&mut self, sub: SubId, mut filter: Filter, hex: &str) {
         self.end_reconciliation(sub.as_str());
         let values = count_values(std::slice::from_ref(&filter));
         let admitted = self
             .check_neg_room(values)
-            .and_then(|()| self.check_filter(filter, false))
-            .and_then(|filter| {
+            .and_then(|()| self.check_filter(&mut filter, false))
+            .and_then(|()| {
                 self.logins.check_reach(std::slice::from_ref(&filter))?;
                 Ok((filter, decode_hex(hex)?))
             });
@@ -301,16 +301,20 @@ impl Session {
             .map_err(|text| Reason::new(Prefix::Closed, text))
     }
 
-    fn check_filters(&self, filters: Vec<Filter>, is_req: bool) -> Result<Arc<[Filter]>, Reason> {
+    fn check_filters(
+        &self,
+        mut filters: Vec<Filter>,
+        is_req: bool,
+    ) -> Result<Arc<[Filter]>, Reason> {
         let filters_max = self.limits.filters_max;
         if filters.len() > filters_max {
             return Err(Reason::invalid(format!("more than {filters_max} filters")));
         }
-        let filters = filters.into_iter().map(|filter| self.check_filter(filter, is_req));
-        filters.collect()
+        filters.iter_mut().try_for_each(|filter| self.check_filter(filter, is_req))?;
+        Ok(filters.into())
     }
 
-    fn check_filter(&self, mut filter: Filter, is_req: bool) -> Result<Filter, Reason> {
+    fn check_filter(&self, filter: &mut Filter, is_req: bool) -> Result<(), Reason> {
         // An empty search is none (NIP-50).
         filter.search.take_if(|search| search.trim().is_empty());
         match filter.search {
@@ -318,7 +322,7 @@ impl Session {
                 Err(Reason::unsupported("search is not offered"))
             }
             Some(_) if !is_req => Err(Reason::unsupported("search works only in a REQ")),
-            _ => Ok(filter),
+            _ => Ok(()),
         }
     }
 

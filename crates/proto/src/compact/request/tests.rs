@@ -1,0 +1,105 @@
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+use rand::seq::{IndexedRandom, SliceRandom};
+use zeolite_testkit::{TestRng, run_seeds};
+
+use super::*;
+use crate::parse::EventParser;
+
+/// Many are equal, or differ only in a late byte.
+fn hash(rng: &mut TestRng) -> [u8; 32] {
+    let mut hash = if rng.random_bool(0.7) { rng.random() } else { [0xab; 32] };
+    hash[[0, 7, 8, 31][rng.random_range(0..4)]] = rng.random_range(0..3);
+    hash
+}
+
+fn list(rng: &mut TestRng, element: fn(&mut TestRng) -> String) -> String {
+    let elements: Vec<_> = (0..rng.random_range(0..4)).map(|_| element(rng)).collect();
+    format!("[{}]", elements.join(","))
+}
+
+fn hex(rng: &mut TestRng) -> String {
+    format!("\"{}\"", PubKey(hash(rng)))
+}
+
+fn text(rng: &mut TestRng) -> String {
+    let texts = [r#""a""#, r#""é\n\"""#, r#""],[""#, &hex(rng), &hex(rng).to_uppercase()];
+    texts[rng.random_range(0..texts.len())].to_owned()
+}
+
+fn number(rng: &mut TestRng) -> String {
+    [0, 1, 7, 30_023, 65_535].choose(rng).unwrap().to_string()
+}
+
+fn filter(rng: &mut TestRng) -> String {
+    let mut names = ["ids", "authors", "kinds", "since", "until", "limit", "#e", "#p", "#t", "#P"];
+    names.shuffle(rng);
+    let members = names[..rng.random_range(0..6)].iter().map(|name| {
+        let value = match *name {
+            "ids" | "authors" | "#e" | "#p" => list(rng, hex),
+            "#t" | "#P" => list(rng, text),
+            "kinds" => list(rng, number),
+            _ => number(rng),
+        };
+        format!("\"{name}\":{value}")
+    });
+    format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+}
+
+fn request(rng: &mut TestRng) -> String {
+    let (verb, filters) =
+        *[("CLOSE", 0), ("REQ", 1), ("REQ", 3), ("COUNT", 2)].choose(rng).unwrap();
+    let filters: String = (0..filters).map(|_| format!(",{}", filter(rng))).collect();
+    format!("[\"{verb}\",{}{filters}]", text(rng))
+}
+
+/// The text with something inserted, replaced or removed, mostly outside its hashes.
+fn mutation(rng: &mut TestRng, text: &str) -> String {
+    let pieces = r##"| |"|\|,|:|[|]|{|}|0|9|e|A|&|-|.0|\u0061|99999999999999999999|"limit":1,|"#t":[],|},{"##;
+    let pieces: Vec<_> = pieces.split('|').collect();
+    let places: Vec<_> = text.match_indices(|it: char| !it.is_ascii_hexdigit()).collect();
+    let start = text.floor_char_boundary(places.choose(rng).unwrap().0 + rng.random_range(0..3));
+    let end = text.floor_char_boundary(start + rng.random_range(0..3));
+    [&text[..start], pieces.choose(rng).unwrap(), &text[end..]].concat()
+}
+
+/// False if the text is left to the general parser.
+fn is_read_equally(text: &str) -> bool {
+    let Some(message) = read(text) else { return false };
+    // A leading blank is not compact.
+    let general = ClientMsg::parse(&format!(" {text}"), &mut EventParser::new()).expect(text);
+    // `==` would ignore `Filter::written`.
+    assert_eq!(format!("{message:?}"), format!("{general:?}"), "{text}");
+    true
+}
+
+#[test]
+fn requests_equal_those_of_the_general_parser() {
+    run_seeds("requests_equal_those_of_the_general_parser", 300, |rng| {
+        let text = request(rng);
+        assert!(is_read_equally(&text), "{text}");
+        for _ in 0..100 {
+            is_read_equally(&mutation(rng, &text));
+        }
+    });
+}
+
+#[test]
+fn request_without_filters_or_with_too_many_is_not_read() {
+    let is_read = |filters| is_read_equally(&format!(r#"["REQ","s"{}]"#, ",{}".repeat(filters)));
+    assert_eq!(
+        [0, MESSAGE_FILTERS_MAX, MESSAGE_FILTERS_MAX + 1].map(is_read),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn hashes_are_sorted_and_distinct() {
+    run_seeds("hashes_are_sorted_and_distinct", 300, |rng| {
+        let count = rng.random_range(0..600) >> rng.random_range(0..8);
+        let hashes: Vec<_> = (0..count).map(|_| hash(rng)).collect();
+        let expected: BTreeSet<_> = hashes.iter().copied().collect();
+        assert!(sorted_hashes(hashes, PubKey).iter().map(|key| key.0).eq(expected));
+    });
+}
