@@ -254,6 +254,13 @@ pub(crate) const PROBED_GROUPS_MAX: usize = 16;
 /// filter: 64 refills are about 0.2 ms.
 pub(crate) const PROBES_MAX: usize = 4 * PROBED_GROUPS_MAX;
 
+/// Authors or tag values that are walked without a look at the indexes of kinds and of time. Those beyond
+/// [`PROBED_GROUPS_MAX`] cost as much as a sample of [`SAMPLED_EVENTS_MAX`].
+pub(crate) const UNCOMPARED_GROUPS_MAX: usize = 2 * PROBED_GROUPS_MAX;
+
+/// Looks without a match after which such a walk is planned again: they cost as much as the plan.
+pub(crate) const PROVISIONAL_MISSES_MAX: u64 = 64;
+
 /// Keys of a run that one refill tests with a sieve: about 4 us.
 pub(crate) const SIEVED_KEYS_MAX: usize = 2_048;
 

@@ -6,7 +6,8 @@
 //! To that comes the cost of opening the groups.
 //!
 //! Densities change on the way back in time. A walk that has met several times the expected entries
-//! is planned again from where it stands.
+//! is planned again from where it stands. A few authors or tag values are walked without a look at the
+//! kinds, of which apps name a dozen, and planned again as soon as some entries do not match.
 //!
 //! While most entries do not match, a second index tells which events need not be read.
 
@@ -14,13 +15,14 @@ mod candidate;
 
 use zeolite_proto::{Filter, Timestamp, Viewer};
 
-use self::candidate::{Candidate, Density, candidates};
+use self::candidate::{Candidate, Density, candidates, drop_broad};
 use super::explanation::{Considered, Dimension, Estimate};
 use super::merge::{Feed, Merge, Window};
 use crate::error::ReadError;
 use crate::limits::{
-    DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, PROBED_GROUPS_MAX, REACH_FACTOR,
-    REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR, SIEVE_NS, UNLIMITED_PLANNED,
+    DOUBT_FACTOR, DOUBT_LOOKS_MIN, FIND_ID_NS, LOOK_NS, PROBED_GROUPS_MAX, PROVISIONAL_MISSES_MAX,
+    REACH_FACTOR, REFILL_KEYS_MIN, SAMPLED_EVENTS_MAX, SECOND_INDEX_FACTOR, SIEVE_NS,
+    UNLIMITED_PLANNED,
 };
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Classes, Group, Sieve};
@@ -32,8 +34,8 @@ pub(crate) struct Plan {
     pub(crate) feed: Feed,
     /// The groups of a second index, one of which has each match. Empty if none is worth reading.
     pub(crate) second: Vec<Group>,
-    /// Looks after which the choice is doubted; `None` if there was no choice.
-    pub(crate) looks_before_doubt: Option<u64>,
+    /// Looks without a match after which the choice is doubted; `None` if there was no choice.
+    pub(crate) misses_before_doubt: Option<u64>,
 }
 
 /// The classes of the events that the filter wants and the viewer might read.
@@ -64,14 +66,24 @@ pub(crate) fn plan(
     if filter.matches_nothing() || window.oldest > window.below.time() {
         let feed = Feed::Walks(Merge::new(Vec::new()));
         let (chosen, considered) = (Dimension::Nothing, Vec::new());
-        return Ok(Plan { chosen, considered, feed, second: Vec::new(), looks_before_doubt: None });
+        return Ok(Plan {
+            chosen,
+            considered,
+            feed,
+            second: Vec::new(),
+            misses_before_doubt: None,
+        });
     }
     let ids = filter.ids.as_deref().map(<[_]>::len);
     let wanted = limit.unwrap_or(UNLIMITED_PLANNED).clamp(1, UNLIMITED_PLANNED) as f64;
     if let Some(count) = ids.filter(|count| *count <= PROBED_GROUPS_MAX) {
         return Ok(by_ids(count, Vec::new()));
     }
-    let mut all = candidates(filter, classes_of(filter, viewer), wanted, &snapshot.inner.keys);
+    let classes = classes_of(filter, viewer);
+    let mut all = candidates(filter, classes, wanted, &snapshot.inner.keys);
+    let is_provisional = attempt == Attempt::First
+        && snapshot.inner.keys.has_classes()
+        && drop_broad(&mut all, classes);
     if attempt == Attempt::Later {
         // A busy stranger may have the mark of a wanted author, and the sieve would never tell.
         all.retain(|candidate| {
@@ -91,7 +103,11 @@ pub(crate) fn plan(
         return Ok(by_ids(count, considered));
     }
     let looks = estimates[best].map(|estimate| estimate.looks);
-    let looks_before_doubt = looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR));
+    let misses_before_doubt = if is_provisional {
+        Some(PROVISIONAL_MISSES_MAX)
+    } else {
+        looks.map(|looks| DOUBT_LOOKS_MIN.max(looks * DOUBT_FACTOR))
+    };
     let second = second_index(&all, &estimates, best);
     let second = second.map(|at| std::mem::take(&mut all[at].keys)).unwrap_or_default();
     let mut candidate = all.swap_remove(best);
@@ -104,7 +120,7 @@ pub(crate) fn plan(
         None => Merge::new(candidate.cursors),
     };
     let (chosen, feed) = (candidate.dimension, Feed::Walks(merge));
-    Ok(Plan { chosen, considered, feed, second, looks_before_doubt })
+    Ok(Plan { chosen, considered, feed, second, misses_before_doubt })
 }
 
 /// The least dense index that knows something about an event which the best one does not.
@@ -132,7 +148,7 @@ fn by_ids(count: usize, mut considered: Vec<Considered>) -> Plan {
     let one = Considered { dimension: Dimension::Ids, groups: count, estimate: Some(estimate) };
     considered.insert(0, one);
     let feed = Feed::Ids(0, Vec::new());
-    Plan { chosen: Dimension::Ids, considered, feed, second: Vec::new(), looks_before_doubt: None }
+    Plan { chosen: Dimension::Ids, considered, feed, second: Vec::new(), misses_before_doubt: None }
 }
 
 fn considered((candidate, estimate): (&Candidate<'_>, &Option<Estimate>)) -> Considered {

@@ -98,7 +98,7 @@ struct Stream {
     rest_of_second: u64,
     /// The limit was reached, so there may be matches that are not given.
     is_cut: bool,
-    /// How many looks until the plan is doubted, and from there to the next time.
+    /// How many looks without a match until the plan is doubted, and from there to the next time.
     doubt: Option<(u64, u64)>,
     explanation: Explanation,
 }
@@ -133,7 +133,7 @@ impl Stream {
             left,
             rest_of_second: limit.rest_of_second,
             is_cut: left == Some(0),
-            doubt: plan.looks_before_doubt.map(|looks| (looks, looks)),
+            doubt: plan.misses_before_doubt.map(|misses| (misses, misses)),
             explanation: Explanation {
                 chosen,
                 considered,
@@ -288,7 +288,9 @@ impl Stream {
     fn doubt(&mut self, snapshot: &Snapshot<'_>, entry: Entry) -> Result<(), ReadError> {
         let Some((at, spacing)) = self.doubt else { return Ok(()) };
         let Feed::Walks(merge) = &self.feed else { return Ok(()) };
-        if self.explanation.looked < at || !merge.is_between_groups() {
+        // Every index has the matches.
+        let misses = self.explanation.looked.saturating_sub(self.explanation.matched);
+        if misses < at || !merge.is_between_groups() {
             return Ok(());
         }
         let window = Window { below: entry.end_of_group(), ..self.window };
@@ -302,8 +304,8 @@ impl Stream {
             self.explanation.replans += 1;
         }
         // Twice as rarely each time, so that plans stay a small part of the cost.
-        let spacing = (2 * spacing).max(plan.looks_before_doubt.unwrap_or(0));
-        self.doubt = Some((self.explanation.looked + spacing, spacing));
+        let spacing = (2 * spacing).max(plan.misses_before_doubt.unwrap_or(0));
+        self.doubt = Some((misses + spacing, spacing));
         Ok(())
     }
 

@@ -299,3 +299,31 @@ fn feed_leaves_the_index_of_kinds_if_a_busy_stranger_passes_its_sieve() {
     let plan = check(&store_of(&events), &events, &filter, 7);
     assert!(plan.replans == 1 && plan.looked < 3_000, "{plan}");
 }
+
+/// Each of 20 notes has a reaction. The first also has 3,000 newer events of a kind that shares its class with
+/// the kind 2000.
+fn reactions_and_a_flood() -> Vec<Event> {
+    let event = |n: u64| {
+        let mut id = [0; 32];
+        id[..8].copy_from_slice(&n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+        let (kind, note) = if n < 20 { (7, n as u8) } else { (2_016, 0) };
+        forged(id, 1, n, kind, &[("e", &hex(note))])
+    };
+    (0..3_020).map(event).collect()
+}
+
+#[test]
+fn few_tag_values_are_walked_without_a_look_at_the_kinds() {
+    let events = reactions_and_a_flood();
+    let filter = format!(r##"{{"kinds":[1,6,7,2001],"#e":[{}]}}"##, list(0..20));
+    let plan = check(&store_of(&events), &events, &filter, 7);
+    assert_eq!((plan.considered.len(), plan.looked), (1, 20), "{plan}");
+}
+
+#[test]
+fn walk_of_few_tag_values_is_left_soon_if_it_meets_other_kinds() {
+    let events = reactions_and_a_flood();
+    let filter = format!(r##"{{"kinds":[7,2000],"#e":[{}],"limit":50}}"##, list(0..10));
+    let plan = check(&store_of(&events), &events, &filter, 7);
+    assert!(plan.chosen == Dimension::Kinds && plan.looked < 200, "{plan}");
+}

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use zeolite_proto::{Filter, Kind, KindClass, PubKey, TagFilter, TagValue};
 
 use crate::error::ReadError;
-use crate::limits::{OPEN_NS, PROBED_GROUPS_MAX, PROBES_MAX, REFILL_KEYS_MIN};
+use crate::limits::{
+    OPEN_NS, PROBED_GROUPS_MAX, PROBES_MAX, REFILL_KEYS_MIN, UNCOMPARED_GROUPS_MAX,
+};
 use crate::scan::explanation::Dimension;
 use crate::scan::merge::{Cursor, Window, refill_together};
 use crate::snapshot::Snapshot;
@@ -96,6 +98,21 @@ pub(super) fn candidates<'f>(
     }
     bound_probes(&mut all);
     all
+}
+
+/// Drops the indexes of kinds and of time if it takes longer to look at them than to open all groups of
+/// another one. True if it has dropped any.
+pub(super) fn drop_broad(all: &mut Vec<Candidate<'_>>, classes: Classes) -> bool {
+    let is_broad =
+        |one: &Candidate<'_>| matches!(one.dimension, Dimension::Kinds | Dimension::Timeline);
+    let count = all.len();
+    // A kind without a class of its own is mostly rare, and its index short.
+    if classes.has_own()
+        && all.iter().any(|one| !is_broad(one) && one.groups <= UNCOMPARED_GROUPS_MAX)
+    {
+        all.retain(|one| !is_broad(one));
+    }
+    all.len() < count
 }
 
 /// Of very many candidates, keeps those with the fewest groups: looking at all of them would take

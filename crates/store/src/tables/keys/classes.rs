@@ -46,6 +46,11 @@ impl Classes {
         self.0 & !Self::OWN.0 == 0
     }
 
+    /// Whether any class stands for one kind.
+    pub(crate) fn has_own(self) -> bool {
+        self.overlaps(Self::OWN)
+    }
+
     pub(crate) fn overlaps(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
