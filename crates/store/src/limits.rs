@@ -237,6 +237,11 @@ pub(crate) const PREFETCHED_RECORD_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) const CACHE_LINE_BYTES: usize = 64;
 
+/// Records that are on their way into the cache while one is written, and the lines of each: 2 KiB. The
+/// processor follows a longer record by itself.
+pub(crate) const PREFETCHED_RECORDS: usize = 2;
+pub(crate) const PREFETCHED_RECORD_LINES: usize = 32;
+
 /// Leaves of the index that a snapshot remembers: one for each of six runs and five families.
 pub(crate) const REMEMBERED_LEAVES: usize = 32;
 

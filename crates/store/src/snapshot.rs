@@ -30,7 +30,7 @@ use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
-use crate::tables::runs::{DiskRun, DiskRuns, RunKeys, Walk};
+use crate::tables::runs::{DiskRun, DiskRuns, Pieces, Seek, Walk};
 use crate::tables::tree::TreeTxn;
 use crate::work::Step;
 
@@ -187,9 +187,9 @@ impl<'s> Snapshot<'s> {
     fn keys_of_id(&self, id: &EventId, run: &DiskRun) -> Result<Vec<IndexKey>, ReadError> {
         let span = Span::of_id(id);
         let mut keys = Vec::new();
-        let run = RunKeys::on_disk(&self.txn, run.id, &span)?;
-        RunKeys::touch_all(&self.txn, &[Some(run)]);
-        let mut pieces = run.pieces(&span)?;
+        let mut place = None;
+        Pieces::on_disk::<1>(&self.txn, [Seek { run: run.id, span: &span, place: &mut place }])?;
+        let Some(mut pieces) = place else { return Ok(keys) };
         while let Some(piece) = pieces.next(&span.keys)? {
             piece.push_greatest(usize::MAX, None, &mut keys);
         }

@@ -1,11 +1,11 @@
-//! File operations that differ between operating systems.
+//! Operations on files and memory that differ between systems.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use crate::limits::{PAGE_BYTES, READ_AHEAD_BYTES};
+use crate::limits::{CACHE_LINE_BYTES, PAGE_BYTES, READ_AHEAD_BYTES};
 
 /// Creates a directory that only its owner may enter, if there is none: stores hold private events.
 /// On Windows it inherits the rights of its parent.
@@ -83,6 +83,35 @@ pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
         }
         will_need(first.start.addr()..end);
     }
+}
+
+/// Asks the processor to bring the first of these bytes into its cache. Unlike a read, this delays no later
+/// instruction, and brings no page from the disk.
+#[inline]
+pub(crate) fn prefetch_line(bytes: &[u8]) {
+    #[cfg(target_arch = "x86_64")]
+    #[allow(unsafe_code, reason = "the standard library has no portable hint for this")]
+    // SAFETY: every x86-64 processor has the instruction, which changes nothing and never faults.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T0>(bytes.as_ptr().cast());
+    }
+    #[cfg(target_arch = "aarch64")]
+    #[allow(unsafe_code, reason = "the standard library has no portable hint for this")]
+    // SAFETY: every 64-bit Arm processor has the instruction, which changes nothing and never faults.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) bytes.as_ptr(), options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    let _no_hint = bytes;
+}
+
+/// As [`prefetch_line`], for up to so many lines of the cache.
+#[inline]
+pub(crate) fn prefetch_lines(bytes: &[u8], lines_max: usize) {
+    let bytes = &bytes[..bytes.len().min(lines_max * CACHE_LINE_BYTES)];
+    bytes.chunks(CACHE_LINE_BYTES).for_each(prefetch_line);
+    prefetch_line(&bytes[bytes.len().saturating_sub(1)..]);
 }
 
 /// Read-ahead for a walk over a table, while its values follow each other in the file.

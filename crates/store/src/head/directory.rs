@@ -2,10 +2,16 @@
 //!
 //! Prefixes are hashes, so each family is cut into buckets of about equal size by the value of the
 //! prefix. A bucket knows where its keys begin, and has a small Bloom filter, since most authors have
-//! nothing in most runs. Kinds, and ids that were made to collide, share a bucket and are searched there.
+//! nothing in most runs. Ids that were made to collide share a bucket, and are searched there.
+//!
+//! Kinds are no hashes, and have a list of their own. Most kinds that apps name are not in it.
 
 use std::ops::Range;
 
+use zeolite_proto::Kind;
+use zerocopy::IntoBytes;
+
+use crate::system::prefetch_line;
 use crate::tables::keys::{Family, IndexKey};
 
 /// A bucket takes 2 bytes for each key, and its filter lets about one absent prefix in 15 pass.
@@ -16,6 +22,8 @@ pub(super) struct Directory {
     families: [Range<usize>; Family::COUNT + 1],
     /// With one more for the end of the last.
     buckets: Vec<Bucket>,
+    /// The kinds that occur, in order, with the positions of their keys.
+    kinds: Vec<(Kind, Range<u32>)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -46,11 +54,26 @@ impl Directory {
             start = bucket.start.max(start);
             bucket.start = start;
         }
-        Self { families, buckets }
+        Self { families, buckets, kinds: list_kinds(keys) }
+    }
+
+    /// Brings the bucket that [`Self::find`] reads into the cache.
+    #[inline]
+    pub(super) fn prefetch(&self, key: &IndexKey) {
+        if let Some(family) = self.families.get(key.prefix().family_number()) {
+            prefetch_line(self.buckets[position(family, key).0].filter.as_bytes());
+        }
     }
 
     /// The positions of all keys that begin with the same six bytes, and of a few others.
     pub(super) fn find(&self, key: &IndexKey) -> Range<usize> {
+        if Family::of(key) == Some(Family::Kind) {
+            let Ok(at) = self.kinds.binary_search_by_key(&key.kind(), |(kind, _)| *kind) else {
+                return 0..0;
+            };
+            let (_, positions) = &self.kinds[at];
+            return positions.start as usize..positions.end as usize;
+        }
         let Some(family) = self.families.get(key.prefix().family_number()) else { return 0..0 };
         let (at, bits) = position(family, key);
         match self.buckets[at].filter & bits == bits {
@@ -58,6 +81,18 @@ impl Directory {
             false => 0..0,
         }
     }
+}
+
+fn list_kinds(keys: &[IndexKey]) -> Vec<(Kind, Range<u32>)> {
+    let mut kinds = Vec::new();
+    let mut start =
+        keys.partition_point(|key| key.prefix().family_number() < Family::Kind as usize);
+    while let Some(first) = keys.get(start).filter(|key| Family::of(key) == Some(Family::Kind)) {
+        let end = start + keys[start..].partition_point(|key| key.prefix() == first.prefix());
+        kinds.push((first.kind(), start as u32..end as u32));
+        start = end;
+    }
+    kinds
 }
 
 /// The bucket of a key, and its bits in the filter.
@@ -73,6 +108,16 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
+
+    #[test]
+    fn kind_has_exactly_its_keys() {
+        let key = |family: Family, kind: u64| IndexKey([(family as u64) << 56 | kind << 16, 0, 0]);
+        let of_kinds = [0, 1, 1, 65_535].map(|kind| key(Family::Kind, kind));
+        let keys = [&[key(Family::Expires, 0)][..], &of_kinds, &[key(Family::Author, 7)]].concat();
+        let directory = Directory::new(&keys);
+        let found = [0, 1, 7, 65_535].map(|kind| directory.find(&key(Family::Kind, kind)));
+        assert_eq!(found, [1..2, 2..4, 0..0, 4..5]);
+    }
 
     #[test]
     fn every_key_is_found_among_few_and_most_absent_ones_among_none() {

@@ -7,17 +7,22 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
 use zeolite_proto::{EventId, EventRef, Kind, Seq, Timestamp};
+use zerocopy::IntoBytes;
 
 use super::directory::Directory;
 use crate::error::ReadError;
 use crate::sums::change::Change;
 use crate::sums::{ItemKey, SumItem};
+use crate::system::{prefetch_line, prefetch_lines};
 use crate::tables::keys::{
     CLASS_BITS, Family, INDEX_KEY_BYTES, IndexKey, KeyMaker, TIMELINE_ENTRY_BYTES, TimelineEntry,
     count_below,
 };
 use crate::tables::removed::Removed;
 use crate::tables::runs::RunEntry;
+
+/// The keys of a usual bucket of the directory, or the newest ones of a long group.
+const PREFETCHED_KEYS: usize = 12;
 
 /// An entry of which each run in memory has a sorted list.
 pub(crate) trait InRun: RunEntry {
@@ -95,6 +100,25 @@ impl Run {
     ) -> Self {
         let directory = Directory::new(&index);
         Self { last_seq, events: timeline.len(), index, timeline, directory }
+    }
+
+    /// The first of two steps that bring the keys with this key's prefix into the cache.
+    #[inline]
+    pub(crate) fn prefetch_directory(&self, key: &IndexKey) {
+        self.directory.prefetch(key);
+    }
+
+    /// The second step.
+    #[inline]
+    pub(crate) fn prefetch_keys(&self, key: &IndexKey) {
+        let keys = &self.index[self.directory.find(key)];
+        if !keys.is_empty() {
+            prefetch_line(keys.as_bytes());
+            prefetch_lines(
+                keys[keys.len().saturating_sub(PREFETCHED_KEYS)..].as_bytes(),
+                PREFETCHED_KEYS,
+            );
+        }
     }
 
     /// The index keys of this id; usually none.

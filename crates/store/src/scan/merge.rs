@@ -195,7 +195,12 @@ pub(crate) fn refill_together<'c>(
     window: Window,
 ) -> Result<(), ReadError> {
     let due = cursors.filter_map(|cursor| Some((cursor.due_span(window)?, cursor)));
-    let (spans, cursors): (Vec<_>, Vec<_>) = due.unzip();
+    let mut spans = Vec::with_capacity(OPEN_BATCH_GROUPS);
+    let mut cursors = Vec::with_capacity(OPEN_BATCH_GROUPS);
+    for (span, cursor) in due {
+        spans.push(span);
+        cursors.push(cursor);
+    }
     let places = snapshot.locate(&spans)?;
     let runs = snapshot.runs.runs.len();
     for (at, cursor) in cursors.into_iter().enumerate() {

@@ -14,10 +14,13 @@ use super::merge::{Cursor, Feed, Merge, Window};
 use super::plan::{Attempt, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
-use crate::limits::{DEAD_LOOKS_MAX, READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX};
+use crate::limits::{
+    DEAD_LOOKS_MAX, PREFETCHED_RECORD_LINES, PREFETCHED_RECORDS, READ_BATCH_EVENTS,
+    SECOND_INDEX_ENTRIES_MAX,
+};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
-use crate::snapshot::batches::Extent;
+use crate::system::prefetch_lines;
 use crate::tables::keys::Group;
 use crate::tables::log::Stored;
 
@@ -199,6 +202,7 @@ impl Stream {
             if ahead.is_empty() {
                 self.read_ahead(snapshot, batch, ahead)?;
             }
+            self.prefetch_record(ahead, PREFETCHED_RECORDS);
             self.candidates.pop();
             self.explanation.looked += 1;
             let stored = ahead.pop().flatten();
@@ -224,12 +228,19 @@ impl Stream {
         for (seq, entry) in seqs.iter_mut().zip(entries) {
             *seq = entry.seq();
         }
-        let extent = match self.checksums {
-            Checksums::Verify => Extent::Whole,
-            Checksums::Skip => Extent::Beginning,
-        };
-        ahead.extend_from_slice(&snapshot.events(&seqs[..entries.len()], extent)?[..entries.len()]);
+        ahead.extend_from_slice(&snapshot.events(&seqs[..entries.len()])?[..entries.len()]);
+        (0..PREFETCHED_RECORDS).for_each(|distance| self.prefetch_record(ahead, distance));
         Ok(())
+    }
+
+    /// Lets a later record arrive in the cache while the sink works on earlier ones.
+    #[inline]
+    fn prefetch_record(&self, ahead: &[Option<Stored<'_>>], distance: usize) {
+        if self.checksums == Checksums::Verify
+            && let Some(Some(stored)) = ahead.iter().nth_back(distance)
+        {
+            prefetch_lines(stored.event.record(), PREFETCHED_RECORD_LINES);
+        }
     }
 
     /// Takes entries from the feed until there are candidates, or the feed has ended. While most entries
@@ -254,6 +265,7 @@ impl Stream {
             let expected = self.left.unwrap_or(u64::MAX).saturating_mul(looks_per_match);
             let count_max = if is_in_bulk { SECOND_INDEX_ENTRIES_MAX } else { batch };
             let count = expected.min(count_max as u64) as usize;
+            self.candidates.reserve(batch);
             merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
             let Some(&last) = self.candidates.last() else {
                 if merge.extend(self.window) {

@@ -1,36 +1,30 @@
 //! Reads of several events at once. Each is on a page of its own, and the processor waits for all of
 //! these pages hardly longer than for one.
 
-use std::hint::black_box;
-
 use zeolite_proto::{EventId, EventRef, Seq};
 
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::InHead;
-use crate::limits::{CACHE_LINE_BYTES, READ_BATCH_EVENTS};
+use crate::limits::READ_BATCH_EVENTS;
+use crate::system::prefetch_lines;
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
-use crate::tables::runs::RunKeys;
+use crate::tables::runs::{Pieces, Seek};
 use crate::work::Step;
 
 /// The events at the positions of their seqs or ids.
 pub(crate) type EventBatch<'s> = [Option<Stored<'s>>; READ_BATCH_EVENTS];
 
-/// How much of each record a reader will look at.
-#[derive(Clone, Copy)]
-pub(crate) enum Extent {
-    /// The fixed fields and the first tags.
-    Beginning,
-    Whole,
-}
+/// Lines of the cache with the fixed fields of a record, and its first tags.
+const BEGINNING_LINES: usize = 3;
 
 impl Snapshot<'_> {
     /// The events with up to [`READ_BATCH_EVENTS`] seqs, as far as they are not removed. Their checksums
     /// are not verified. An event that cannot be read is left out and counted: it must not spoil every
     /// answer that meets it.
-    pub(crate) fn events(&self, seqs: &[Seq], extent: Extent) -> Result<EventBatch<'_>, ReadError> {
+    pub(crate) fn events(&self, seqs: &[Seq]) -> Result<EventBatch<'_>, ReadError> {
         let mut events = [None; READ_BATCH_EVENTS];
         let Some(values) = self.txn.log_values::<READ_BATCH_EVENTS>(seqs, self.head.last_seq)
         else {
@@ -40,18 +34,7 @@ impl Snapshot<'_> {
             return Ok(events);
         };
         Step::Read.count(seqs.len());
-        // The processor follows a longer record by itself.
-        let lines = match extent {
-            Extent::Beginning => 4,
-            Extent::Whole => 12,
-        };
-        let mut touched = 0;
-        for value in values.iter().flatten().filter(|value| !value.is_empty()) {
-            for line in 0..lines {
-                touched ^= value[(line * CACHE_LINE_BYTES).min(value.len() - 1)];
-            }
-        }
-        black_box(touched);
+        values.iter().flatten().for_each(|value| prefetch_lines(value, BEGINNING_LINES));
         for ((&seq, value), event) in seqs.iter().zip(values).zip(&mut events) {
             let stored = match (self.head.find(seq), value) {
                 (InHead::Event(event), _) => event.into(),
@@ -124,24 +107,28 @@ impl Snapshot<'_> {
     fn likely_seqs(&self, ids: &[EventId]) -> Result<[Seq; READ_BATCH_EVENTS], ReadError> {
         let mut seqs = [Seq::ZERO; READ_BATCH_EVENTS];
         for run in &self.head.runs {
+            ids.iter().for_each(|id| run.prefetch_directory(&IndexKey::of_id(id, Seq::ZERO)));
+        }
+        for run in &self.head.runs {
             for (id, seq) in ids.iter().zip(&mut seqs) {
                 *seq = run.keys_of_id(id).first().map_or(*seq, IndexKey::seq);
             }
         }
         for (position, run) in self.runs.runs.iter().enumerate().rev() {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
-            let mut places = [None; READ_BATCH_EVENTS];
-            for ((id, seq), place) in ids.iter().zip(seqs).zip(&mut places) {
+            let mut missing = Vec::with_capacity(ids.len());
+            for (id, seq) in ids.iter().zip(&mut seqs) {
                 // Clients mostly ask for events that exist, so those that are left are in the last run.
-                if seq == Seq::ZERO && (position == 0 || filter.may_contain(id_head(id))?) {
-                    *place = Some(RunKeys::on_disk(&self.txn, run.id, &Span::of_id(id))?);
+                if *seq == Seq::ZERO && (position == 0 || filter.may_contain(id_head(id))?) {
+                    missing.push((Span::of_id(id), None, seq));
                 }
             }
-            RunKeys::touch_all(&self.txn, &places);
-            for ((id, seq), place) in ids.iter().zip(&mut seqs).zip(places) {
-                let span = Span::of_id(id);
-                if let Some(place) = place
-                    && let Some(piece) = place.pieces(&span)?.next(&span.keys)?
+            let seeks =
+                missing.iter_mut().map(|(span, place, _)| Seek { run: run.id, span, place });
+            Pieces::on_disk::<READ_BATCH_EVENTS>(&self.txn, seeks)?;
+            for (span, place, seq) in missing {
+                if let Some(mut pieces) = place
+                    && let Some(piece) = pieces.next(&span.keys)?
                 {
                     *seq = piece.greatest().seq();
                 }

@@ -8,29 +8,32 @@ use zeolite_proto::{Seq, Timestamp};
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::head::run::InRun;
-use crate::limits::SIEVED_KEYS_MAX;
+use crate::limits::{OPEN_BATCH_GROUPS, SIEVED_KEYS_MAX};
 use crate::tables::keys::{IndexKey, Span};
-use crate::tables::runs::RunKeys;
+use crate::tables::runs::{Pieces, Seek};
 use crate::work::Step;
 
-/// Where a span ends in each run on disk; `None` if the run has only older events.
-pub(crate) type Places<'t> = [Option<RunKeys<'t>>];
+/// Where a span ends in each run on disk; `None` if the run has none of its keys.
+pub(crate) type Places<'t> = [Option<Pieces<'t>>];
 
 impl Snapshot<'_> {
-    /// The [`Places`] of one span after the other. The processor, and the disk, wait for all their blocks
-    /// hardly longer than for one.
-    pub(crate) fn locate(&self, spans: &[Span<'_>]) -> Result<Vec<Option<RunKeys<'_>>>, ReadError> {
-        let mut places = Vec::with_capacity(spans.len() * self.runs.runs.len());
-        for span in spans {
-            let oldest = IndexKey::oldest(&span.keys);
-            for run in &self.runs.runs {
-                let is_recent = run.newest >= oldest;
-                places.push(
-                    is_recent.then(|| RunKeys::on_disk(&self.txn, run.id, span)).transpose()?,
-                );
-            }
+    /// The [`Places`] of one span after the other. Their keys in the head are fetched meanwhile.
+    pub(crate) fn locate(&self, spans: &[Span<'_>]) -> Result<Vec<Option<Pieces<'_>>>, ReadError> {
+        let oldest =
+            spans.iter().map(|span| IndexKey::oldest(&span.keys)).min().unwrap_or_default();
+        let in_head = self.head.runs.iter().filter(|run| run.newest() >= oldest);
+        for run in in_head.clone() {
+            spans.iter().for_each(|span| run.prefetch_directory(&span.keys.start));
         }
-        RunKeys::touch_all(&self.txn, &places);
+        let runs = &self.runs.runs;
+        let mut places = vec![None; spans.len() * runs.len()];
+        let pairs = spans.iter().flat_map(|span| runs.iter().map(move |run| (span, run)));
+        let recent = pairs.zip(&mut places).filter(|((_, run), _)| run.newest >= oldest);
+        let seeks = recent.map(|((span, run), place)| Seek { run: run.id, span, place });
+        Pieces::on_disk::<OPEN_BATCH_GROUPS>(&self.txn, seeks)?;
+        for run in in_head {
+            spans.iter().for_each(|span| run.prefetch_keys(&span.keys.start));
+        }
         Ok(places)
     }
 
@@ -92,8 +95,7 @@ impl Snapshot<'_> {
     ) -> Result<bool, ReadError> {
         Step::Read.count(1);
         let mut is_whole = true;
-        self.for_each_run(span, &self.locate(from_ref(span))?, |_, keys| {
-            let mut pieces = keys.pieces(span)?;
+        self.for_each_run(span, &self.locate(from_ref(span))?, |_, mut pieces| {
             while is_whole && let Some(piece) = pieces.next(&span.keys)? {
                 is_whole = piece.len() <= *budget;
                 if is_whole {
@@ -119,11 +121,10 @@ impl Snapshot<'_> {
         let start = out.len();
         let mut wanted = span.keys.clone();
         let mut has_more = false;
-        self.for_each_run(span, places, |newest, keys| {
+        self.for_each_run(span, places, |newest, mut pieces| {
             if newest < IndexKey::oldest(&wanted) {
                 return Ok(());
             }
-            let mut pieces = keys.pieces(span)?;
             let mut met = 0;
             while let Some(piece) = pieces.next(&wanted)? {
                 let before = out.len();
@@ -166,18 +167,18 @@ impl Snapshot<'_> {
         &self,
         span: &Span<'_>,
         places: &Places<'_>,
-        mut visit: impl FnMut(Timestamp, RunKeys<'_>) -> Result<(), ReadError>,
+        mut visit: impl FnMut(Timestamp, Pieces<'_>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
         let oldest = IndexKey::oldest(&span.keys);
         for run in self.head.runs.iter().rev().filter(|run| run.newest() >= oldest) {
             let keys = IndexKey::in_range(run, &span.keys);
             if !keys.is_empty() {
-                visit(run.newest(), RunKeys::InHead(keys))?;
+                visit(run.newest(), Pieces::in_head(keys, span))?;
             }
         }
-        for (run, keys) in self.runs.runs.iter().zip(places).rev() {
-            if let Some(keys) = keys {
-                visit(run.newest, *keys)?;
+        for (run, pieces) in self.runs.runs.iter().zip(places).rev() {
+            if let Some(pieces) = pieces {
+                visit(run.newest, *pieces)?;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 pub(crate) use self::block::BLOCK_BYTES;
 use self::block::{Block, KeyBlock};
 pub(crate) use self::rewrite::{BlockCursor, Rewritten};
-pub(crate) use self::seek::RunKeys;
+pub(crate) use self::seek::{Pieces, Seek};
 pub(crate) use self::walk::Walk;
 use super::id_filter::address_hash;
 use super::keys::{Family, INDEX_KEY_BYTES, IndexKey, TIMELINE_ENTRY_BYTES, TimelineEntry};

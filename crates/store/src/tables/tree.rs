@@ -1,7 +1,7 @@
 //! Searches in LMDB's trees without LMDB, for read transactions.
 //!
 //! LMDB finds one key at a time, always from the root, and waits for the memory at each level. Here a
-//! batch of seqs goes down level by level, so that their waits overlap, and sorted keys start from the
+//! batch of keys goes down level by level, so that their waits overlap, and sorted keys start from the
 //! leaf of the one before. `just bench-tree` compares the two.
 //!
 //! A search returns `None` wherever a page is not as expected, and where words have 32 bits.
@@ -9,7 +9,7 @@
 //! crash or find nothing. The number shares a cache line with the fields that a search reads anyway.
 
 use std::cell::{Cell, OnceCell};
-use std::hint::{black_box, select_unpredictable};
+use std::hint::select_unpredictable;
 use std::ops::Deref;
 
 use zeolite_proto::Seq;
@@ -20,7 +20,7 @@ use super::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 use super::{Table, Tables};
 use crate::error::ReadError;
 use crate::limits::{PREFETCHED_RECORD_BYTES_MAX, REMEMBERED_LEAVES};
-use crate::system::prefetch;
+use crate::system::{prefetch, prefetch_line, prefetch_lines};
 
 /// LMDB describes a table in so many bytes where words have 64 bits: the depth of its tree is at 6,
 /// and the number of its root at 40.
@@ -121,6 +121,21 @@ impl<'e> TreeTxn<'e> {
         }
         self.check_searched_pages(table)?;
         Ok(table.get_lower_than(&self.txn, key)?)
+    }
+
+    /// As [`Self::index_row_below`], for up to `N` keys.
+    pub(super) fn index_rows_below<const N: usize>(
+        &self,
+        keys: &[&[u8]],
+    ) -> Result<[Option<Row<'_>>; N], ReadError> {
+        let mut rows = [None; N];
+        if N > 1 && keys.len() > 1 {
+            rows = search!(self.index_runs, |tree| tree.rows_below(keys)).unwrap_or(rows);
+        }
+        for (key, row) in keys.iter().zip(&mut rows).filter(|(_, row)| row.is_none()) {
+            *row = self.index_row_below(key)?;
+        }
+        Ok(rows)
     }
 
     /// The value of `id_filters` under `key`. `next` is a greater key, with no other between them.
@@ -250,6 +265,52 @@ impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
         Some((node.key, self.value(&node)?))
     }
 
+    /// As [`Self::row_below`], for up to `N` keys.
+    fn rows_below<const N: usize>(self, keys: &[&[u8]]) -> Option<[Option<Row<'t>>; N]> {
+        let mut pages = [self.page(self.root.number)?; N];
+        let pages = pages.get_mut(..keys.len())?;
+        for _ in 1..self.root.depth {
+            let positions = self.last_below_each::<N>(pages, BRANCH, keys)?;
+            for (page, position) in pages.iter_mut().zip(positions) {
+                *page = self.page(page.node(position)?.page_below())?;
+                page.prefetch_offsets();
+            }
+        }
+        let positions = self.last_below_each::<N>(pages, LEAF, keys)?;
+        let mut rows = [None; N];
+        for (at, key) in keys.iter().enumerate() {
+            let node = pages[at].node(positions[at])?;
+            if is_less(node.key, key) {
+                rows[at] = Some((node.key, self.value(&node)?));
+            }
+        }
+        Some(rows)
+    }
+
+    /// The positions of [`Page::last_below`], each key in its page. The searches take their steps by turns.
+    fn last_below_each<const N: usize>(
+        self,
+        pages: &[Page<'t, PAGE_BYTES>],
+        flags: u16,
+        keys: &[&[u8]],
+    ) -> Option<[usize; N]> {
+        let mut starts = [0; N];
+        let mut lengths = [0; N];
+        for (page, length) in pages.iter().zip(&mut lengths) {
+            *length = self.checked(*page)?.nodes(flags)?;
+        }
+        for _ in 0..lengths.iter().max()?.next_power_of_two().ilog2() {
+            let ranges = starts.iter_mut().zip(&mut lengths);
+            for ((page, key), (start, length)) in pages.iter().zip(keys).zip(ranges) {
+                let half = *length / 2;
+                let is_below = is_less(page.node(*start + half)?.key, key);
+                *start = select_unpredictable(is_below, *start + half, *start);
+                *length -= half;
+            }
+        }
+        Some(starts)
+    }
+
     /// The value under `key`, if there is one. `next` is a greater key, with no other between them.
     fn get(self, key: &[u8], next: &[u8]) -> Option<Option<&'t [u8]>> {
         let node = self.node_below(next, &Cell::new(0))?;
@@ -264,7 +325,9 @@ impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
             for _ in 1..self.root.depth {
                 number = self.checked(self.page(number)?)?.last_below(BRANCH, key)?.page_below();
             }
-            page = self.checked(self.page(number)?)?;
+            page = self.page(number)?;
+            page.prefetch_offsets();
+            self.checked(page)?;
             last_leaf.set(number);
         }
         // If the first row of the leaf was deleted, the answer may be in the leaf before.
@@ -284,6 +347,7 @@ impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
             for (subtree, seq) in subtrees.iter_mut().zip(seqs) {
                 if !(child.first..child.end).contains(&seq.0) {
                     child = self.child(*subtree, *seq, last)?;
+                    prefetch_line(child.page.0);
                 }
                 *subtree = child;
             }
@@ -325,7 +389,7 @@ impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
         if self.map.residency.is_cold() {
             prefetch(beginnings);
         } else {
-            black_box(beginnings.fold(0, |touched, beginning| touched ^ beginning[0]));
+            beginnings.for_each(prefetch_line);
         }
     }
 
@@ -347,8 +411,8 @@ impl<'t, const PAGE_BYTES: usize> Tree<'t, PAGE_BYTES> {
     }
 }
 
-/// Brings the nodes at which the searches begin into the cache. This loop has no branch that is hard to
-/// predict, so the processor waits for all of them at once.
+/// Brings the nodes at which the searches begin into the cache, with their neighbours. It reads from
+/// each page.
 #[inline]
 fn touch_likely_nodes<const PAGE_BYTES: usize>(
     subtrees: &[Subtree<'_, PAGE_BYTES>],
@@ -356,12 +420,17 @@ fn touch_likely_nodes<const PAGE_BYTES: usize>(
     seqs: &[Seq],
     last: Seq,
 ) -> Option<()> {
-    let mut sum = 0;
     for (subtree, seq) in subtrees.iter().zip(seqs) {
-        let at = subtree.likely_position(subtree.page.nodes(flags)?, *seq, last);
-        sum += subtree.page.node(at)?.key.len();
+        let page = subtree.page;
+        let nodes = page.nodes(flags)?;
+        let at = subtree.likely_position(nodes, *seq, last);
+        // Three nodes of a branch share a line. A leaf without gaps has each seq where it is expected.
+        let has_gaps = subtree.end.wrapping_sub(subtree.first) != nodes as u64;
+        let reach = if flags == BRANCH { 3 } else { usize::from(has_gaps) };
+        for position in [at, at.saturating_sub(reach), (at + reach).min(nodes - 1)] {
+            prefetch_line(page.0.get(page.offset(position)?..)?);
+        }
     }
-    black_box(sum);
     Some(())
 }
 
@@ -409,7 +478,18 @@ impl<'t, const PAGE_BYTES: usize> Page<'t, PAGE_BYTES> {
 
     #[inline]
     fn node(self, position: usize) -> Option<Node<'t>> {
-        Node::at(self.0, u16_at(self.0, HEADER_BYTES + 2 * position)?.into())
+        Node::at(self.0, self.offset(position)?)
+    }
+
+    #[inline]
+    fn offset(self, position: usize) -> Option<usize> {
+        u16_at(self.0, HEADER_BYTES + 2 * position).map(usize::from)
+    }
+
+    /// For a page of the index, which has up to 100 nodes in 4 KiB.
+    #[inline]
+    fn prefetch_offsets(self) {
+        prefetch_lines(self.0, 3);
     }
 
     /// Whether this leaf has a key that is less than `key`, and one that is not.

@@ -15,7 +15,6 @@ use crate::scan::entry::Entry;
 use crate::scan::memory::{filter_bytes, vec_bytes};
 use crate::scan::merge::Window;
 use crate::scan::plan::classes_of;
-use crate::snapshot::batches::Extent;
 use crate::snapshot::{RemovedEvents, Snapshot};
 use crate::tables::keys::{Classes, Group, IndexKey, KeyMaker, hll_entry};
 
@@ -209,9 +208,7 @@ impl GroupCount {
         total: &mut Total,
     ) -> Result<(), ReadError> {
         let start = self.unread.len().saturating_sub(READ_BATCH_EVENTS);
-        for stored in
-            snapshot.events(&self.unread[start..], Extent::Beginning)?.into_iter().flatten()
-        {
+        for stored in snapshot.events(&self.unread[start..])?.into_iter().flatten() {
             let event = stored.event;
             if self.filter.matches(event) && !event.is_expired(now) && self.viewer.may_read(event) {
                 total.add(&event.pubkey());

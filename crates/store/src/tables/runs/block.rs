@@ -105,6 +105,8 @@ impl KeyBlock<'_> {
     pub(super) fn end_of_groups(&self, prefix: Prefix) -> usize {
         match self {
             Self::Packed(packed) => packed.groups_through(prefix),
+            // The head mostly gives the keys of one group.
+            Self::InMemory(keys @ [.., last]) if last.prefix() <= prefix => keys.len(),
             _ => search(0..self.len(), |at| self.whole_key(at).prefix() <= prefix),
         }
     }
@@ -121,8 +123,17 @@ impl KeyBlock<'_> {
             };
         }
         let prefix = self.whole_key(last).prefix();
-        let start = search(0..last, |at| self.whole_key(at).prefix() < prefix);
+        let is_earlier = |at| self.whole_key(at).prefix() < prefix;
+        let start = if is_earlier(0) { search(0..last, is_earlier) } else { 0 };
         BlockGroup { prefix, positions: start..end, start }
+    }
+
+    /// Brings a few keys before this position into the cache.
+    #[inline]
+    pub(super) fn prefetch_before(&self, position: usize) {
+        if let Self::Packed(packed) = self {
+            packed.prefetch_before(position);
+        }
     }
 
     /// The positions of a group's keys that are in a range, which has the prefix of the first class.
@@ -142,7 +153,12 @@ impl KeyBlock<'_> {
     #[inline]
     fn count_below_in(&self, positions: Range<usize>, bound: &IndexKey) -> usize {
         match self {
-            Self::InMemory(keys) => positions.start + count_below(&keys[positions], bound),
+            // Most bounds lie before or after all events of a group.
+            Self::InMemory(keys) => match &keys[positions.clone()] {
+                [.., last] if *last < *bound => positions.end,
+                keys @ [first, ..] if *first < *bound => positions.start + count_below(keys, bound),
+                _ => positions.start,
+            },
             _ => search(positions, |at| self.whole_key(at) < *bound),
         }
     }
@@ -172,7 +188,11 @@ impl KeyBlock<'_> {
                 let marks = packed.key_columns().marks;
                 positions.rfind(|at| sieve.passes(marks.get(*at) as u16))
             }
-            _ => positions.rfind(|at| sieve.passes(self.whole_key(*at).mark())),
+            Self::InMemory(keys) => {
+                let start = positions.start;
+                Some(start + keys[positions].iter().rposition(|key| sieve.passes(key.mark()))?)
+            }
+            Self::Unpacked(_) => positions.rfind(|at| sieve.passes(self.whole_key(*at).mark())),
         }
     }
 

@@ -19,6 +19,8 @@ use zerocopy::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::BLOCK_BYTES;
+use crate::limits::CACHE_LINE_BYTES;
+use crate::system::prefetch_lines;
 use crate::tables::keys::{IndexKey, KeyFields, MARK_BITS, Prefix, SHORT_PREFIX_PADDING};
 
 /// The first byte of a block. No key begins with either.
@@ -200,6 +202,14 @@ impl<'t> Packed<'t> {
 
     pub(super) fn len(&self) -> usize {
         self.header.keys()
+    }
+
+    /// Brings a few keys before this position into the cache.
+    #[inline]
+    pub(super) fn prefetch_before(&self, position: usize) {
+        let header = self.header;
+        let end = (header.groups() * header.group_bits() + position * header.key_bits()) / 8;
+        prefetch_lines(&self.bytes[end.saturating_sub(CACHE_LINE_BYTES)..end], 1);
     }
 
     /// Prefixes, and the positions at which their keys begin.

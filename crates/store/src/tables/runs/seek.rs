@@ -1,6 +1,5 @@
 //! The index keys of one group in one run, piece by piece, without copying them.
 
-use std::hint::black_box;
 use std::ops::Range;
 
 use zeolite_proto::Seq;
@@ -9,61 +8,24 @@ use super::block::{Block, KeyBlock};
 use super::packed::searched_part;
 use super::{BlockKey, block};
 use crate::error::ReadError;
-use crate::limits::CACHE_LINE_BYTES;
+use crate::system::{prefetch_line, prefetch_lines};
 use crate::tables::keys::{Classes, IndexKey, Prefix, Sieve, Span};
-use crate::tables::tree::{Row, TreeTxn};
+use crate::tables::tree::TreeTxn;
 use crate::work::Step;
 
-/// Where the keys of a span end in a run.
-#[derive(Clone, Copy)]
-pub(crate) enum RunKeys<'t> {
-    InHead(&'t [IndexKey]),
-    /// With the last row that begins below the end of the span.
-    OnDisk(&'t TreeTxn<'t>, u32, Option<Row<'t>>),
-}
+/// Lines of a block that are fetched for a search in it: those of 300 groups.
+const SEARCHED_LINES_MAX: usize = 32;
 
-impl<'t> RunKeys<'t> {
-    /// The search finds a block, and does not read it.
-    pub(crate) fn on_disk(
-        txn: &'t TreeTxn<'t>,
-        run: u32,
-        span: &Span<'_>,
-    ) -> Result<Self, ReadError> {
-        Ok(Self::OnDisk(txn, run, txn.index_row_below(BlockKey::new(run, &span.end()).as_bytes())?))
-    }
-
-    /// Brings the beginnings of the blocks into the cache: their headers, and the prefixes of their groups.
-    /// Each search would wait for one line after the other.
-    #[inline]
-    pub(crate) fn touch_all(txn: &TreeTxn<'_>, all: &[Option<Self>]) {
-        let blocks = all.iter().filter_map(|keys| match keys {
-            Some(Self::OnDisk(_, _, Some((_, block)))) => Some(*block),
-            _ => None,
-        });
-        let touch =
-            |bytes: &[u8]| bytes.iter().step_by(CACHE_LINE_BYTES).fold(0, |sum, byte| sum ^ byte);
-        txn.map.residency.read_together(blocks.clone(), || {
-            black_box(blocks.clone().fold(0, |sum, block| sum ^ block.first().unwrap_or(&0)));
-        });
-        black_box(blocks.fold(0, |sum, block| sum ^ touch(searched_part(block))));
-    }
-
-    #[inline]
-    pub(crate) fn pieces(self, span: &Span<'_>) -> Result<Pieces<'t>, ReadError> {
-        let (block, run) = match self {
-            Self::InHead(keys) => (Some(keys.into()), None),
-            Self::OnDisk(txn, run, row) => {
-                (block::<IndexKey>(&txn.tables.index_runs, run, row)?, Some((txn, run)))
-            }
-        };
-        let mut pieces =
-            Pieces { run, block: KeyBlock::InMemory(&[]), end: 0, classes: span.classes };
-        pieces.enter(block, span.end().prefix());
-        Ok(pieces)
-    }
+/// A search for the end of a span in a run on disk.
+pub(crate) struct Seek<'a, 't> {
+    pub(crate) run: u32,
+    pub(crate) span: &'a Span<'a>,
+    /// Gets the result; `None` if the run has no keys of the span's group.
+    pub(crate) place: &'a mut Option<Pieces<'t>>,
 }
 
 /// Goes through a group from its last class down, and through each class from its newest block down.
+#[derive(Clone, Copy)]
 pub(crate) struct Pieces<'t> {
     /// `None` in the head, where a run is one block.
     run: Option<(&'t TreeTxn<'t>, u32)>,
@@ -75,6 +37,64 @@ pub(crate) struct Pieces<'t> {
 }
 
 impl<'t> Pieces<'t> {
+    #[inline]
+    pub(crate) fn in_head(keys: &'t [IndexKey], span: &Span<'_>) -> Self {
+        Self::new(None, keys.into(), span)
+    }
+
+    /// Carries out the seeks, `N` at a time. The processor, and the disk, wait for all their blocks hardly
+    /// longer than for one.
+    pub(crate) fn on_disk<'a, const N: usize>(
+        txn: &'t TreeTxn<'t>,
+        seeks: impl IntoIterator<Item = Seek<'a, 't>>,
+    ) -> Result<(), ReadError>
+    where
+        't: 'a,
+    {
+        let mut seeks = seeks.into_iter().peekable();
+        while seeks.peek().is_some() {
+            let mut batch = [const { None }; N];
+            let mut count = 0;
+            for seek in seeks.by_ref().take(N) {
+                batch[count] = Some((BlockKey::new(seek.run, &seek.span.end()), seek));
+                count += 1;
+            }
+            let keys =
+                batch.each_ref().map(|one| one.as_ref().map_or(&[][..], |(key, _)| key.as_bytes()));
+            let rows = txn.index_rows_below::<N>(&keys[..count])?;
+            let blocks = rows[..count].iter().flatten().map(|(_, block)| *block);
+            blocks.clone().for_each(prefetch_line);
+            txn.map.residency.read_together(blocks.clone(), || {
+                blocks.for_each(|block| prefetch_lines(searched_part(block), SEARCHED_LINES_MAX));
+            });
+            for ((_, seek), row) in batch[..count].iter_mut().flatten().zip(&rows) {
+                let block = block::<IndexKey>(&txn.tables.index_runs, seek.run, *row)?;
+                let pieces = block.map(|block| Self::new(Some((txn, seek.run)), block, seek.span));
+                *seek.place = pieces.filter(|pieces| pieces.prefetch_group(seek.span));
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings the newest keys of the span's group into the cache. False if the run has none.
+    #[inline]
+    fn prefetch_group(&self, span: &Span<'_>) -> bool {
+        if self.end == 0 {
+            return true;
+        }
+        let last = self.block.group_before(self.end);
+        let is_of_span = last.prefix.in_class(0) == span.keys.end.prefix();
+        if is_of_span {
+            self.block.prefetch_before(last.positions.end);
+        }
+        is_of_span
+    }
+
+    #[inline]
+    fn new(run: Option<(&'t TreeTxn<'t>, u32)>, block: KeyBlock<'t>, span: &Span<'_>) -> Self {
+        Self { run, block, end: block.end_of_groups(span.end().prefix()), classes: span.classes }
+    }
+
     /// The next piece with keys in this range, which may shrink from call to call.
     #[inline]
     pub(crate) fn next(&mut self, range: &Range<IndexKey>) -> Result<Option<Piece<'t>>, ReadError> {

@@ -107,6 +107,13 @@ fn compare_rows_below_keys(page_bytes: usize) {
             found +=
                 usize::from(search!(txn.index_runs, |tree| tree.row_below(&key, &leaf)).is_some());
         }
+        for count in (0..=16).cycle().take(200) {
+            let keys: Vec<_> = (0..count).map(|_| key(rng.random_range(0..5_100))).collect();
+            let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
+            for (key, row) in keys.iter().zip(txn.index_rows_below::<16>(&keys).unwrap()) {
+                assert_eq!(row, tables.index_runs.get_lower_than(&txn, key).unwrap());
+            }
+        }
         assert!(changes < 3_000 || !IS_SEARCHED || found > 4_000, "{found} without LMDB");
     }
     if !IS_SEARCHED {
