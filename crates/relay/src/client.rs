@@ -49,9 +49,10 @@ use self::held::HeldRequests;
 use self::rate_limiter::{LimiterState, RateLimiter};
 use crate::admin::Admin;
 use crate::conn::Conn;
+use crate::conn::outbox::Following;
 use crate::conn::sockets::ConnectionGuard;
 use crate::ingest::SubmissionBatch;
-use crate::limits::{CLOSE_LINGER_MAX, READ_BYTES};
+use crate::limits::CLOSE_LINGER_MAX;
 use crate::live::fanout::FanoutIn;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::Reconciliation;
@@ -133,11 +134,11 @@ struct ConnReader<'a> {
     batch: &'a SubmissionBatch,
     session: Session,
     decoder: Decoder,
-    /// The size of the next read.
-    read_bytes: usize,
     /// How long the relay has waited for the rest of the current message.
     message_time: Duration,
     state: LimiterState,
+    /// What follows the current message.
+    following: Following,
     subscriptions: HashMap<SubKey, Arc<Subscription>, FxBuildHasher>,
     /// A few at most.
     reconciliations: Vec<Arc<Reconciliation>>,
@@ -158,9 +159,9 @@ impl<'a> ConnReader<'a> {
             session: Session::new(Arc::clone(&app.session), conn.login.logins()),
             decoder: Decoder::new(Role::Server, app.session.message_bytes_max)
                 .with_compression(conn.compression.get().is_some()),
-            read_bytes: READ_BYTES,
             message_time: Duration::ZERO,
             state: LimiterState::default(),
+            following: Following::Nothing,
             subscriptions: HashMap::default(),
             reconciliations: Vec::new(),
             held: None,

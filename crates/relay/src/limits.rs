@@ -97,11 +97,8 @@ pub(crate) const PAGE_COUNT_TIME_MAX: Duration = Duration::from_secs(3);
 pub(crate) const PAGE_COUNT_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const PAGE_COUNT_PAUSE_FACTOR: u32 = 20;
 
-/// Bytes of one read from a socket: most clients send less.
-pub(crate) const READ_BYTES: usize = 8 << 10;
-
-/// The same for a client that sends more. After each such read the tasks of other connections run:
-/// the runtime by itself would allow a hundred reads.
+/// Bytes of one read from a socket. After a read of this size the tasks of other connections run: the
+/// runtime by itself would allow a hundred reads.
 pub(crate) const READ_TURN_BYTES: usize = 64 << 10;
 
 /// A compressed message counts at least this much towards such a turn, for setting up its decoder.
@@ -376,9 +373,12 @@ pub(crate) const LONG_SLICE_BYTES: usize = 124 << 10;
 /// The buffer of a query worker: a long slice, and room for the usual last event.
 pub(crate) const FRAMES_BUFFER_BYTES: usize = 128 << 10;
 
-/// Results of this size are written by their job. Shorter ones wait for the connection's writer, so
-/// that the answers to many short queries share a write.
+/// Results of this size are written by their job even if its connection has other jobs. Shorter ones then
+/// wait for the connection's writer, so that the answers to many short queries share a write.
 pub(crate) const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
+
+/// Bytes up to which the answers to the requests of one read are gathered for one write.
+pub(crate) const SHARED_WRITE_BYTES: usize = 32 << 10;
 
 /// How long the first slice of a query may run on the thread of its socket: about as long as that
 /// thread takes to parse one read of [`READ_TURN_BYTES`].

@@ -143,7 +143,7 @@ pub fn prefix_header(prefix: &[u8]) -> [u8; 5] {
     [0, low, high, !low, !high]
 }
 
-/// Decompresses consecutive messages. It takes about 45 kB, so a server makes one for each message.
+/// Decompresses consecutive messages. It takes about 45 kB, so the connections of a server share one.
 pub struct Inflater(Inflate);
 
 impl Default for Inflater {
@@ -153,6 +153,11 @@ impl Default for Inflater {
 }
 
 impl Inflater {
+    /// Forgets all earlier messages and errors, so that the next message may be of another sender.
+    pub fn reset(&mut self) {
+        self.0.reset(false);
+    }
+
     /// Decompresses the payload of a [`Message::Compressed`].
     ///
     /// # Errors

@@ -246,6 +246,10 @@ impl ConnReader<'_> {
 
     async fn start(&self, job: Job) {
         let Self { app, conn, .. } = self;
+        if conn.outbox.is_write_due() {
+            tokio::task::yield_now().await;
+        }
+        conn.outbox.set_following(self.following);
         match app.inline_queries.run(&app.scheduler, conn, job, &app.metrics) {
             Inline::Ran(message) => {
                 if let Some(message) = message.and_then(|message| app.waiting_changes.keep(message))

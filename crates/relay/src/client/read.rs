@@ -1,11 +1,12 @@
 //! Reads a client's socket, and decodes the frames of each read into messages for `dispatch`.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -19,13 +20,20 @@ use super::rate_limiter::Backlog;
 use super::{ConnReader, End, suspend};
 use crate::admin::Admin;
 use crate::conn::Conn;
+use crate::conn::outbox::Following;
 use crate::ingest::SubmissionBatch;
 use crate::limits::{
     CLOSE_DRAIN_BYTES_MAX, INFLATE_COST_BYTES_MIN, MESSAGE_BYTES_PER_S_MIN, MESSAGE_TIME_MIN,
-    READ_BYTES, READ_TURN_BYTES,
+    READ_TURN_BYTES,
 };
 use crate::server::AppState;
 use crate::server::suspend::{PendingInput, StoppedReader};
+
+thread_local! {
+    /// The connections of a thread share these, so that an idle one has neither.
+    static READ_BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static INFLATER: RefCell<Inflater> = RefCell::default();
+}
 
 /// Reads until the connection ends, or is suspended: then it returns what it holds.
 pub(super) async fn run(
@@ -77,6 +85,20 @@ async fn readable_or_due(
         Some(due) => timeout_at(due, readable(conn, socket)).await.unwrap_or(Ok(())),
         None => readable(conn, socket).await,
     }
+}
+
+/// The bytes of one read. The thread keeps its buffer, unless they fill most of it.
+fn poll_read(socket: &mut OwnedReadHalf, cx: &mut Context<'_>) -> Poll<Result<Vec<u8>, End>> {
+    READ_BUFFER.with_borrow_mut(|buffer| {
+        buffer.clear();
+        buffer.reserve_exact(READ_TURN_BYTES);
+        let read = pin!(socket.read_buf(buffer)).poll(cx);
+        read.map(|read| match read {
+            Ok(0) | Err(_) => Err(End::Gone),
+            Ok(bytes) if bytes > READ_TURN_BYTES / 4 * 3 => Ok(mem::take(buffer)),
+            Ok(_) => Ok(buffer.clone()),
+        })
+    })
 }
 
 /// Ends the writer however the reader ends, also by a panic.
@@ -157,22 +179,14 @@ impl ConnReader<'_> {
         mut bytes: Vec<u8>,
     ) -> Result<(), End> {
         if bytes.is_empty() {
-            bytes.reserve_exact(self.read_bytes);
-            let mut read = pin!(socket.read_buf(&mut bytes));
-            match poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx))).await {
+            match poll_fn(|cx| Poll::Ready(poll_read(socket, cx))).await {
                 Poll::Pending => return self.apply_logins().await,
-                Poll::Ready(Ok(0) | Err(_)) => return Err(End::Gone),
-                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(read) => bytes = read?,
             }
         }
         let read = bytes.len();
         self.handle(&mut bytes).await?;
         self.apply_logins().await?;
-        if read >= self.read_bytes {
-            self.read_bytes = READ_TURN_BYTES;
-        } else if read < READ_BYTES {
-            self.read_bytes = READ_BYTES;
-        }
         if read >= READ_TURN_BYTES {
             tokio::task::yield_now().await;
         }
@@ -220,6 +234,11 @@ impl ConnReader<'_> {
                 return Err(End::Suspended(suspend::encode_unhandled(messages, bytes, close)));
             }
             let Some(Decoded { format, is_compressed, payload }) = messages.next() else { break };
+            self.following = if messages.as_slice().is_empty() {
+                Following::Nothing
+            } else {
+                Following::Messages
+            };
             let mut message = payload.into_bytes(bytes);
             if is_compressed {
                 // A few bytes can inflate to much work, so other connections get their turns in between.
@@ -249,7 +268,10 @@ impl ConnReader<'_> {
 
     /// Decompresses a message. The limits for size, memory and rate apply to the result.
     async fn inflate(&mut self, payload: &[u8], unread_bytes: usize) -> Result<Vec<u8>, Close> {
-        let message = Inflater::default().inflate(payload, self.decoder.message_bytes_max())?;
+        let message = INFLATER.with_borrow_mut(|inflater| {
+            inflater.reset();
+            inflater.inflate(payload, self.decoder.message_bytes_max())
+        })?;
         self.conn.unread_bytes.store(unread_bytes + message.capacity(), Ordering::Relaxed);
         if let Some(wait) = self.limiter().charge_bytes(message.len().saturating_sub(payload.len()))
         {

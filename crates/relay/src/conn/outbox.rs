@@ -39,6 +39,7 @@ use zeolite_proto::{Event, RelayMsg};
 use zeolite_session::SubKey;
 use zeolite_websocket::{Opcode, push_close, push_frame, push_head, push_text};
 
+pub(crate) use self::direct::Following;
 use self::tasks::ReaderPhase;
 use crate::conn::send_limit::SendLimit;
 use crate::limits::{
@@ -207,6 +208,7 @@ struct State {
     is_socket_lent: bool,
     /// The bytes of such writes that the metrics do not have yet.
     direct_bytes: u32,
+    following: Following,
     send_limit: Option<Arc<SendLimit>>,
 }
 

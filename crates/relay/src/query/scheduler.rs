@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use self::memory::{ScanMemory, keeps_turn};
 use super::{Job, JobOwner, JobStatus};
+use crate::conn::outbox::Following;
 use crate::conn::{Conn, ConnId};
 use crate::limits::{COUNTS_WAITING_MAX, NEG_MESSAGES_WAITING_MAX};
 
@@ -182,11 +183,18 @@ impl QueryScheduler {
     pub(crate) fn next(&self) -> Option<(Arc<Conn>, Job)> {
         let mut state = self.state.lock();
         while !state.is_closed {
-            if let Some(next) = state.start_next() {
+            if let Some((conn, job)) = state.start_next() {
                 if !state.deferred.is_empty() && !state.memory.is_scarce() {
                     self.filled.notify_one();
                 }
-                return Some(next);
+                let is_alone = state.queues[&conn.id].jobs.is_empty();
+                drop(state);
+                conn.outbox.set_following(if is_alone {
+                    Following::Nothing
+                } else {
+                    Following::Jobs
+                });
+                return Some((conn, job));
             }
             self.filled.wait(&mut state);
         }

@@ -103,6 +103,18 @@ fn live_events_reach_each_client_in_its_form() {
     }
 }
 
+/// The connections of a thread share their inflater.
+#[test]
+fn message_depends_on_no_message_of_another_client() {
+    let relay = relay(|config| config.server.worker_threads = Some(1));
+    let mut other = Client::connect(&relay, "");
+    other.subscribe("before");
+    // RFC 7692, 7.2.3.2: the last five bytes of the message before.
+    let reference = frame(true, TEXT | COMPRESSED, b"\xf2\x00\x11\x00\x00");
+    Client::connect(&relay, "").check_closed_after(&reference, 1002);
+    other.subscribe("after");
+}
+
 #[test]
 fn stored_events_share_a_window_unless_refused_or_logged_in() {
     let relay = relay(|config| config.auth.prompted = true);

@@ -11,12 +11,45 @@ use parking_lot::MutexGuard;
 use tokio::net::tcp::OwnedWriteHalf;
 
 use super::{Outbox, State, SubscriptionToken};
-use crate::limits::{DIRECT_WRITE_BYTES_MIN, LONG_SLICE_BYTES};
+use crate::limits::{DIRECT_WRITE_BYTES_MIN, LONG_SLICE_BYTES, SHARED_WRITE_BYTES};
+
+/// What follows the results of a connection's current job, and could share their write.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Following {
+    Nothing,
+    /// Other jobs wait for their turns.
+    #[default]
+    Jobs,
+    /// Other messages of the same read. The writer runs when they are handled.
+    Messages,
+}
+
+impl Following {
+    /// Shorter results wait for the writer.
+    fn direct_bytes_min(self) -> usize {
+        match self {
+            Self::Nothing => 1,
+            Self::Jobs => DIRECT_WRITE_BYTES_MIN,
+            Self::Messages => SHARED_WRITE_BYTES,
+        }
+    }
+}
 
 impl Outbox {
+    /// To be called before a job's slice.
+    pub(crate) fn set_following(&self, following: Following) {
+        self.state.lock().following = following;
+    }
+
+    /// Whether so much waits for a writer with nothing else to do that the reader should let it run.
+    pub(crate) fn is_write_due(&self) -> bool {
+        let state = self.state.lock();
+        state.taken_bytes == 0 && state.pending.len() >= SHARED_WRITE_BYTES
+    }
+
     /// As [`Outbox::results`], but the socket takes what it can at once if nothing waits.
     pub(crate) fn send_results(&self, token: &SubscriptionToken, frames: &mut Vec<u8>) -> bool {
-        if frames.len() < DIRECT_WRITE_BYTES_MIN {
+        if frames.len() < self.state.lock().following.direct_bytes_min() {
             return self.results(token, frames);
         }
         let Some(socket) = self.lend_socket(token) else { return self.results(token, frames) };
@@ -112,6 +145,22 @@ mod tests {
         assert!(outbox.send_results(&token, &mut slice(2)));
         assert_eq!(outbox.unsent(&[]), [&b"\x89\x00"[..], &slice(2)].concat());
         assert_eq!(outbox.take_direct_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn short_results_wait_for_the_writer_only_if_more_follows() {
+        for (following, bytes, is_written) in [
+            (Following::Nothing, 10, true),
+            (Following::Jobs, 10, false),
+            (Following::Messages, DIRECT_WRITE_BYTES_MIN, false),
+            (Following::Messages, SHARED_WRITE_BYTES, true),
+        ] {
+            let (outbox, token) = outbox();
+            let _far = connect(&outbox).await;
+            outbox.set_following(following);
+            assert!(outbox.send_results(&token, &mut vec![0; bytes]));
+            assert_eq!(outbox.sent_bytes() > 0, is_written, "{bytes} bytes");
+        }
     }
 
     #[tokio::test]
