@@ -14,7 +14,7 @@
 //!        |                      |  ^                                        |
 //!        +------ QueryScheduler ---> query x cores                          |
 //!                               |       |                                   |
-//!                        sender x cores |                                   |
+//!                    sender x (cores-1) |                                   |
 //!               live events ----+       +---- stored events                 +---- OK
 //!                               |       |                                   |
 //!                               +-------+---------> Outbox <----------------+
@@ -240,7 +240,8 @@ impl Stages<'_> {
         let queue = Arc::<SendQueue>::default();
         let closing = Arc::clone(&queue);
         self.supervisor.on_stop(move || closing.close());
-        for at in 0..self.cores {
+        // The fan-out works beside them.
+        for at in 0..self.cores - 1 {
             let queue = Arc::clone(&queue);
             let metrics = Arc::clone(&self.app.metrics);
             self.supervisor.start(format!("sender-{at}"), move || {
