@@ -92,7 +92,7 @@ impl<S> FilterIndex<S> {
     pub fn insert(&mut self, filters: &[impl FilterLists], subscriber: S) -> Handle {
         let mut keys = std::mem::take(&mut self.scratch);
         for filter in filters {
-            self.keyer.push_filter_keys(filter, &self.postings, &mut keys);
+            self.keyer.push_filter_keys(filter, |key| self.postings.count(key.hash), &mut keys);
         }
         let families = families(&keys);
         for family in &families {

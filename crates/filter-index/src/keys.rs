@@ -4,7 +4,6 @@ use std::hash::Hash;
 
 use crate::hash::KeyedHash;
 use crate::limits::PAIRS_MAX;
-use crate::postings::Postings;
 
 /// The lists of a filter (NIP-01).
 ///
@@ -90,11 +89,11 @@ impl Keyer {
     }
 
     /// Appends the keys of the most selective list of `filter`: every event that satisfies the filter
-    /// has one of them.
+    /// has one of them. `sharers` counts the subscribers that have a key already.
     pub(crate) fn push_filter_keys(
         &self,
         filter: &impl FilterLists,
-        postings: &Postings,
+        sharers: impl Fn(Key) -> usize,
         keys: &mut Vec<Key>,
     ) {
         if let Some(ids) = filter.ids() {
@@ -110,7 +109,7 @@ impl Keyer {
             }
         } else if let Some(word) = filter.word() {
             keys.push(self.key(Family::WORD, word));
-        } else if !self.push_rarest_tag(filter, postings, keys) {
+        } else if !self.push_rarest_tag(filter, sharers, keys) {
             match filter.kinds() {
                 Some(kinds) => keys.extend(kinds.map(|kind| self.key(Family::KIND, kind))),
                 None => keys.push(self.key(Family::UNINDEXED, ())),
@@ -122,7 +121,7 @@ impl Keyer {
     fn push_rarest_tag(
         &self,
         filter: &impl FilterLists,
-        postings: &Postings,
+        sharers: impl Fn(Key) -> usize,
         keys: &mut Vec<Key>,
     ) -> bool {
         let start = keys.len();
@@ -135,7 +134,7 @@ impl Keyer {
                 return true;
             }
             let new = &keys[tried..];
-            let sharers = new.iter().map(|key| postings.count(key.hash)).sum();
+            let sharers = new.iter().copied().map(&sharers).sum();
             let cost = (sharers, !NAMING_LETTERS.contains(&letter), new.len());
             if best.is_none_or(|best| cost < best) {
                 best = Some(cost);
@@ -212,14 +211,10 @@ pub(crate) mod tests {
     #[track_caller]
     fn check(filter: &str, expected: &[(u8, usize)]) {
         let keyer = Keyer::default();
-        let mut postings = Postings::new();
         let busy = keyer.key(Family(b't'), Value::from("busy"));
-        for slot in 0..3 {
-            postings.insert(slot, &[busy]);
-        }
         let parsed: Value = serde_json::from_str(filter).expect("JSON");
         let mut keys = Vec::new();
-        keyer.push_filter_keys(&parsed, &postings, &mut keys);
+        keyer.push_filter_keys(&parsed, |key| if key == busy { 3 } else { 0 }, &mut keys);
         let families: Vec<_> = keys.chunk_by(|one, next| one.family == next.family).collect();
         let counts: Vec<_> = families.iter().map(|keys| (keys[0].family.0, keys.len())).collect();
         assert_eq!(counts, expected, "{filter}");
