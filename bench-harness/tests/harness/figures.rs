@@ -187,7 +187,7 @@ fn section_and_its_headlines_are_renewed_although_another_fails() {
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1));
     assert!(error.ends_with("--only ingest\n"), "{error}");
-    let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
     let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
     let changed: Vec<&str> = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
     let [top, apps] = changed[..] else { panic!("{changed:?}") };
