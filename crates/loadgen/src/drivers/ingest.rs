@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use futures_util::future::{join_all, try_join_all};
 use rustc_hash::FxHashSet;
+use zeolite_proto::{Event, EventId, Kind, TagStr};
 
 use super::live::{self, Live};
 use super::publish::{Answers, closed_loop};
@@ -115,7 +116,8 @@ async fn measure(
     answers.report(sent.len(), row);
 
     let held = sent.iter().filter(|event| corpus.fate(event) == Fate::Held);
-    let held: Vec<_> = held.map(|event| event.view().id()).collect();
+    let disputed = deleted_deletions(sent);
+    let held: Vec<_> = held.map(Event::id).filter(|id| !disputed.contains(id)).collect();
     let refused: FxHashSet<_> = answers.refused.iter().collect();
     let (wrongly, accepted): (Vec<_>, Vec<_>) = held.iter().partition(|id| refused.contains(id));
     let sample: Vec<_> =
@@ -123,4 +125,16 @@ async fn measure(
     let missing = missing(&mut Socket::connect(target, 0).await?, &sample).await?;
     row.check_none("wrongly_refused", &wrongly).check_none("accepted_and_missing", &missing);
     Ok(rate_per_s)
+}
+
+/// The deletions that another deletion names. By NIP-09 they stay, but strfry removes them.
+fn deleted_deletions(events: &[Event]) -> FxHashSet<EventId> {
+    let deletions = events.iter().filter(|event| event.kind() == Kind::DELETION);
+    let tags = deletions.clone().flat_map(|event| event.view().letter_tags());
+    let named = tags.filter_map(|tag| match tag {
+        (b'e', TagStr::Hex(id)) => Some(EventId(*id)),
+        _ => None,
+    });
+    let named: FxHashSet<_> = named.collect();
+    deletions.map(Event::id).filter(|id| named.contains(id)).collect()
 }
