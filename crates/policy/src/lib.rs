@@ -41,7 +41,7 @@ pub use moderation::{Decision, Moderation};
 pub use network::Network;
 pub use plugin::{
     PluginEffect, PluginFault, PluginSource, PluginState, Ruling, push_question,
-    push_stored_question,
+    push_stored_question, push_stream_question,
 };
 pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,

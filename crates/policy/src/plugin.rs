@@ -8,25 +8,29 @@
 //!           ask                        answer
 //! Down ------------> Up  <---------------------------- pending, up to
 //!  ^   start          |                                 `plugin_pending_max`; the others wait
-//!  |                  | silent for too long, or dead: kill
+//!  |                  | silent for too long, or broken: kill
 //!  +---- pause -------+ what is pending and waiting: by `FailMode`
 //! ```
 //!
 //! Time that a question waits behind others does not count: the child is late if it gives no answer
 //! at all. Lines that are no answers are skipped, and do not extend its time.
+//!
+//! A child that ends with open questions may be broken, or may have met one event that it cannot read.
+//! A new child gets a *probe* first: if it ends at that too, the program is broken. Otherwise it gets the
+//! open questions again, one at a time. An event at which it then ends is *fatal*, and costs no other.
 
 mod protocol;
 #[cfg(test)]
 mod tests;
 
-pub use protocol::{PluginSource, push_question, push_stored_question};
+pub use protocol::{PluginSource, push_question, push_stored_question, push_stream_question};
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use zeolite_proto::{EventId, Reason};
 
-use self::protocol::read_answer;
+use self::protocol::{probe_id, probe_like, read_answer};
 use crate::limits::{PLUGIN_SUSPECT_AFTER_END, PLUGIN_SUSPECT_AFTER_REFUSALS};
 use crate::settings::{FailMode, Rules};
 
@@ -71,8 +75,13 @@ pub enum PluginFault {
 }
 
 struct Question {
-    token: u64,
+    /// `None` for the probe.
+    token: Option<u64>,
     id: EventId,
+    line: Vec<u8>,
+    /// Whether no other question may be open beside it.
+    is_alone: bool,
+    /// When it was last written.
     asked: Duration,
 }
 
@@ -95,7 +104,10 @@ pub struct PluginState {
     /// After a failure: for how long a new child must run to count as working without an answer.
     suspect_for: Option<Duration>,
     pending: VecDeque<Question>,
-    waiting: VecDeque<(u64, EventId, Vec<u8>)>,
+    waiting: VecDeque<Question>,
+    /// Whether the child's last answer was about the probe.
+    is_probed: bool,
+    fatal_event: Option<EventId>,
     effects: VecDeque<PluginEffect>,
 }
 
@@ -110,6 +122,8 @@ impl PluginState {
             suspect_for: None,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
+            is_probed: false,
+            fatal_event: None,
             effects: VecDeque::new(),
         }
     }
@@ -117,11 +131,12 @@ impl PluginState {
     /// Asks about an event; `line` is the whole question. Each token gets one ruling. The number of
     /// waiting questions has no bound here: the caller bounds it.
     pub fn ask(&mut self, now: Duration, token: u64, id: EventId, line: Vec<u8>) {
+        let token = Some(token);
         self.start_if_due(now);
         if matches!(self.child, Child::Down { .. }) {
             return self.rule_without(token);
         }
-        self.waiting.push_back((token, id, line));
+        self.waiting.push_back(Question { token, id, line, is_alone: false, asked: now });
         self.write(now);
     }
 
@@ -160,9 +175,10 @@ impl PluginState {
         let Question { token, asked, .. } = self.pending.remove(at).expect("it was just found");
         self.pause = PAUSE_MIN;
         self.active_at = now;
+        self.is_probed = token.is_none();
         if let Some(ruling) = ruling {
             self.suspect_for = None;
-            self.effects.push_back(PluginEffect::Ruled { token, ruling });
+            self.rule(token, ruling);
         } else {
             self.suspect_for = Some(PLUGIN_SUSPECT_AFTER_REFUSALS);
             self.effects.push_back(PluginEffect::Fault(PluginFault::Garbage));
@@ -178,9 +194,32 @@ impl PluginState {
 
     /// The child ended, cannot be written to, or could not be started.
     pub fn died(&mut self, now: Duration) {
-        if !matches!(self.child, Child::Down { .. }) {
-            self.fail(now, PluginFault::Died);
+        if matches!(self.child, Child::Down { .. }) {
+            return;
         }
+        let was_probed = std::mem::take(&mut self.is_probed);
+        if self.pending.front().is_none_or(|question| question.token.is_none()) {
+            return self.fail(now, PluginFault::Died);
+        }
+        self.effects.retain(|effect| !matches!(effect, PluginEffect::Write(_)));
+        self.effects.extend([PluginEffect::Fault(PluginFault::Died), PluginEffect::Kill]);
+        self.child = Child::Down { from: now };
+        self.start_if_due(now);
+        if let Some(fatal) = self.pending.pop_front_if(|question| was_probed && question.is_alone) {
+            self.fatal_event = Some(fatal.id);
+            self.rule_by_mode(
+                fatal.token,
+                Reason::blocked("the policy program ends at this event"),
+            );
+        } else {
+            self.repeat_pending_after_probe(now);
+        }
+        self.write(now);
+    }
+
+    /// The event at which a program that works otherwise has ended twice, if [`Self::died`] has found one.
+    pub fn take_fatal_event(&mut self) -> Option<EventId> {
+        self.fatal_event.take()
     }
 
     /// The program has changed: a new child replaces this one when all pending questions are
@@ -242,18 +281,29 @@ impl PluginState {
         }
     }
 
+    fn repeat_pending_after_probe(&mut self, now: Duration) {
+        let line = probe_like(&self.pending[0].line);
+        let probe = Question { token: None, id: probe_id(), line, is_alone: true, asked: now };
+        for question in self.pending.drain(..).rev() {
+            self.waiting.push_front(Question { is_alone: true, ..question });
+        }
+        self.waiting.push_front(probe);
+    }
+
     fn write(&mut self, now: Duration) {
         if !matches!(self.child, Child::Up) {
             return;
         }
+        // Questions that are to be alone wait before all others.
         while self.pending.len() < self.rules.plugin_pending_max
-            && let Some((token, id, line)) = self.waiting.pop_front()
+            && self.pending.front().is_none_or(|question| !question.is_alone)
+            && let Some(question) = self.waiting.pop_front()
         {
-            self.pending.push_back(Question { token, id, asked: now });
             match self.effects.back_mut() {
-                Some(PluginEffect::Write(lines)) => lines.extend_from_slice(&line),
-                _ => self.effects.push_back(PluginEffect::Write(line)),
+                Some(PluginEffect::Write(lines)) => lines.extend_from_slice(&question.line),
+                _ => self.effects.push_back(PluginEffect::Write(question.line.clone())),
             }
+            self.pending.push_back(Question { asked: now, ..question });
         }
     }
 
@@ -271,19 +321,26 @@ impl PluginState {
     }
 
     fn rule_all_without(&mut self) {
-        let pending = self.pending.drain(..).map(|question| question.token);
-        let waiting = self.waiting.drain(..).map(|(token, ..)| token);
-        let tokens: Vec<_> = pending.chain(waiting).collect();
-        for token in tokens {
-            self.rule_without(token);
+        while let Some(question) = self.pending.pop_front().or_else(|| self.waiting.pop_front()) {
+            self.rule_without(question.token);
         }
     }
 
-    fn rule_without(&mut self, token: u64) {
+    fn rule_without(&mut self, token: Option<u64>) {
+        self.rule_by_mode(token, Reason::error("the policy gave no answer"));
+    }
+
+    fn rule_by_mode(&mut self, token: Option<u64>, refusal: Reason) {
         let ruling = match self.rules.plugin_fail {
-            FailMode::Closed => Ruling::Reject(Reason::error("the policy gave no answer")),
+            FailMode::Closed => Ruling::Reject(refusal),
             FailMode::Open => Ruling::Accept,
         };
-        self.effects.push_back(PluginEffect::Ruled { token, ruling });
+        self.rule(token, ruling);
+    }
+
+    fn rule(&mut self, token: Option<u64>, ruling: Ruling) {
+        if let Some(token) = token {
+            self.effects.push_back(PluginEffect::Ruled { token, ruling });
+        }
     }
 }

@@ -170,6 +170,9 @@ impl UpPolicy {
         let now = self.start.elapsed();
         if lines.is_empty() {
             self.state.died(now);
+            if let Some(id) = self.state.take_fatal_event() {
+                tracing::warn!(command = self.command, %id, "the policy program ends at this event");
+            }
         }
         for line in lines {
             if self.program.is_some() {
@@ -244,6 +247,9 @@ impl UpPolicy {
         match (ruling, self.failure) {
             (Ruling::Accept, _) => self.verdicts.push(Verdict::Pass(message)),
             (_, Some(why)) => self.refuse(id, failed(why)),
+            (Ruling::Reject(reason), None) if answer.is_empty() => {
+                self.refuse(id, format!("policy: {}", reason.text));
+            }
             (_, None) => self.refuse(id, format!("policy: {}", program_message(answer))),
         }
     }
@@ -336,6 +342,12 @@ mod tests {
             (answering(r#""action":"maybe""#), 120, failed("it wrote a line that is no answer")),
             (format!("echo loaded; {}", answering(r#""action":"accept""#)), 120, message(1)),
             (format!("echo loaded; {}", rejecting(r#""msg":"no""#)), 120, "policy: no".into()),
+            (
+                answering(r#""action":"accept""#)
+                    .replace("; do ", "; do case $line in *zeolite*) ;; *) exit ;; esac; "),
+                120,
+                "policy: the policy program ends at this event".into(),
+            ),
             ("exit 0".into(), 120, failed("it has ended")),
             ("cat >/dev/null; true".into(), 1, failed("it gave no answer in time")),
         ] {

@@ -13,6 +13,18 @@ use zeolite_proto::{Event, EventId, Prefix, PubKey, Reason, Timestamp};
 use super::Ruling;
 use crate::limits::PLUGIN_MESSAGE_BYTES_MAX;
 
+const HEAD: &[u8] = br#"{"type":"new","event":"#;
+const TAIL_START: &str = r#","receivedAt":"#;
+
+/// The probe is a valid note without tags, which any working program can judge.
+const PROBE_ID: &str = "e4fa5ec88f12f4f4960941dd8b2d3eddb23b82375215a4ebc0025c893354ca11";
+const PROBE_FIELDS: &str = concat!(
+    r#""pubkey":"109b31ac8a929a93f21726c1b04ed391104088b2788e6afa6f82cc4c9d160d3f","#,
+    r#""created_at":1700000000,"kind":1,"tags":[],"content":"zeolite checks its policy program","#,
+    r#""sig":"3f112e17873a08153a8a08321b6632d20c537d08dd4c21ad1311fc98497d8348"#,
+    r#"903300fad002a7621e22ceebf9e9548e2ecf5574b4a5995c6c65de3c20f86b6f""#,
+);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PluginSource<'a> {
     Client(IpAddr),
@@ -29,8 +41,6 @@ pub fn push_question(
     source: PluginSource<'_>,
     login: Option<&PubKey>,
 ) {
-    out.extend_from_slice(br#"{"type":"new","event":"#);
-    event.view().push_json(out);
     let (kind, info) = match source {
         PluginSource::Client(address) => match address.to_canonical() {
             IpAddr::V4(v4) => ("IP4", v4.to_string()),
@@ -39,23 +49,46 @@ pub fn push_question(
         PluginSource::Import => ("Import", String::new()),
         PluginSource::Mirror(url) => ("Sync", url.to_owned()),
     };
+    out.extend_from_slice(HEAD);
+    event.view().push_json(out);
+    push_tail(out, received_at, kind, &info, login);
+}
+
+/// Appends the question to a mirror's own program, about an event from the relay at this URL.
+pub fn push_stream_question(out: &mut Vec<u8>, event: &Event, received_at: Timestamp, url: &str) {
+    out.extend_from_slice(HEAD);
+    event.view().push_json(out);
+    push_tail(out, received_at, "Stream", url, None);
+}
+
+/// Appends the question about an event, given as JSON on one line, that is about to be sent to
+/// another relay.
+pub fn push_stored_question(out: &mut Vec<u8>, event: &str, now: Timestamp) {
+    out.extend_from_slice(HEAD);
+    out.extend_from_slice(event.as_bytes());
+    push_tail(out, now, "Stored", "", None);
+}
+
+fn push_tail(out: &mut Vec<u8>, time: Timestamp, kind: &str, info: &str, login: Option<&PubKey>) {
     let info = serde_json::Value::from(info);
-    let rest = format!(r#","receivedAt":{received_at},"sourceType":"{kind}","sourceInfo":{info}"#);
-    out.extend_from_slice(rest.as_bytes());
+    let tail = format!(r#"{TAIL_START}{time},"sourceType":"{kind}","sourceInfo":{info}"#);
+    out.extend_from_slice(tail.as_bytes());
     if let Some(login) = login {
         out.extend_from_slice(format!(r#","authed":"{login}""#).as_bytes());
     }
     out.extend_from_slice(b"}\n");
 }
 
-/// Appends the question about an event, given as JSON on one line, that is about to be sent to
-/// another relay.
-pub fn push_stored_question(out: &mut Vec<u8>, event: &str, now: Timestamp) {
-    out.extend_from_slice(br#"{"type":"new","event":"#);
-    out.extend_from_slice(event.as_bytes());
-    let rest = format!(r#","receivedAt":{now},"sourceType":"Stored","sourceInfo":"""#);
-    out.extend_from_slice(rest.as_bytes());
-    out.extend_from_slice(b"}\n");
+/// The question about the probe, with the time and the source of another question.
+pub(super) fn probe_like(question: &[u8]) -> Vec<u8> {
+    let is_tail = |text: &[u8]| text == TAIL_START.as_bytes();
+    let tail = question.windows(TAIL_START.len()).rposition(is_tail);
+    let event = format!(r#"{{"id":"{PROBE_ID}",{PROBE_FIELDS}}}"#);
+    [HEAD, event.as_bytes(), tail.map_or(&b"}\n"[..], |at| &question[at..])].concat()
+}
+
+pub(super) fn probe_id() -> EventId {
+    EventId::from_hex(PROBE_ID).expect("64 digits")
 }
 
 #[derive(Deserialize)]
@@ -165,5 +198,16 @@ mod tests {
         for line in ["", "accept", "{}", "[]", r#"{"id":"x","action":"accept"}"#, "\u{0}"] {
             assert_eq!(read_answer(line.as_bytes()), None, "{line:?}");
         }
+    }
+
+    #[test]
+    fn probe_is_an_event_with_the_source_of_the_question() {
+        let mut question = Vec::new();
+        push_stored_question(&mut question, r#"{"content":",\"receivedAt\":1"}"#, Timestamp(5));
+        let probe: serde_json::Value = serde_json::from_slice(&probe_like(&question)).unwrap();
+        let event = zeolite_proto::EventParser::new().parse(&probe["event"].to_string()).unwrap();
+        assert_eq!(event.id(), probe_id());
+        assert_eq!(probe["receivedAt"], 5);
+        assert_eq!(probe["sourceType"], "Stored");
     }
 }

@@ -2,8 +2,9 @@
 
 use super::*;
 
+/// The probe has the number 0.
 fn id(number: u8) -> EventId {
-    EventId([number; 32])
+    if number == 0 { probe_id() } else { EventId([number; 32]) }
 }
 
 /// Handles the inputs of a script, such as `0 ask 1, 5 accept 1, 9 died`: each at a time in
@@ -44,6 +45,7 @@ fn word(effect: PluginEffect) -> String {
     match effect {
         PluginEffect::Start => "start".into(),
         PluginEffect::Kill => "kill".into(),
+        PluginEffect::Write(lines) if lines.starts_with(b"{") => "probe".into(),
         PluginEffect::Write(lines) => {
             format!("write {}", String::from_utf8_lossy(&lines).trim_end())
         }
@@ -105,9 +107,27 @@ fn each_question_gets_one_ruling() {
             "start, write 1, write 2, 2 accept, write 3, 3 accept, late, 1 error",
         ),
         (
-            "a child that ended is not waited for",
-            "0 ask 1, 1 died, 2 accept 1, 200 ask 2",
-            "start, write 1, died, kill, 1 error, start, write 2",
+            "a child that ends at the probe too is not waited for",
+            "0 ask 1, 1 died, 1 died, 2 accept 1, 200 ask 2",
+            "start, write 1, died, kill, start, probe, died, kill, 1 error, start, write 2",
+        ),
+        (
+            "a child that ends once costs no event",
+            "0 ask 1, 0 ask 2, 1 died, 1 ask 3, 1 ask 4, 2 reject 0, 3 accept 1, 4 accept 2",
+            "start, write 1, write 2, died, kill, start, probe, write 1, 1 accept, write 2, \
+             2 accept, write 3 4",
+        ),
+        (
+            "a fatal event costs no other",
+            "0 ask 1, 0 ask 2, 1 died, 2 accept 0, 3 died, 3 health, 4 accept 2",
+            "start, write 1, write 2, died, kill, start, probe, write 1, died, kill, start, \
+             1 blocked, write 2, working, 2 accept",
+        ),
+        (
+            "also if it is not the oldest question",
+            "0 ask 1, 0 ask 2, 1 died, 2 accept 0, 3 accept 1, 4 died, 5 accept 0, 6 died",
+            "start, write 1, write 2, died, kill, start, probe, write 1, 1 accept, write 2, died, \
+             kill, start, probe, write 2, died, kill, start, 2 blocked",
         ),
         (
             "a changed program takes over between two questions",
@@ -148,7 +168,7 @@ fn child_is_failing_until_a_new_one_proves_to_work() {
     for (name, script, expected) in [
         (
             "by an answer",
-            "0 health, 0 ask 1, 1 died, 200 ask 2, 200 health, 201 reject 2, 201 health",
+            "0 health, 0 ask 1, 1 died, 1 died, 200 ask 2, 200 health, 201 reject 2, 201 health",
             "working, failing, working",
         ),
         (
@@ -164,7 +184,7 @@ fn child_is_failing_until_a_new_one_proves_to_work() {
         ),
         (
             "unless the program has changed",
-            "0 ask 1, 1 died, 2 reload, 2 start, 1002 tick, 1002 health",
+            "0 ask 1, 1 died, 1 died, 2 reload, 2 start, 1002 tick, 1002 health",
             "working",
         ),
         (
