@@ -162,6 +162,8 @@ settings! { pub struct Settings {
         ("named", AuthAt::Named), ("people", AuthAt::People), ("all", AuthAt::All)]);
     /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
     up_plugin: Option<String>, optional(parsed("a text"));
+    /// A command that is asked about each event from the upstream in place of policy.plugin, or "none". Not set: policy.plugin is asked.
+    down_plugin: Option<String>, optional(parsed("a text"));
     /// The proxy for connections: that of ALL_PROXY, HTTPS_PROXY or HTTP_PROXY, none, or this one.
     proxy: Proxy = "environment",
         from_text("environment, none, or a socks5:// or http:// URL", Proxy::parse);
@@ -299,6 +301,9 @@ impl Settings {
     pub fn complete(&mut self, others: &[Self]) -> Result<(), String> {
         if self.up_plugin.is_some() && !self.dir.is_up() && !self.restore {
             return Err("up_plugin needs dir = \"up\" or \"both\", or restore".to_owned());
+        }
+        if self.down_plugin.is_some() && !self.dir.is_down() {
+            return Err("down_plugin needs dir = \"down\" or \"both\"".to_owned());
         }
         self.check_people().map_err(|conflict| conflict.to_string())?;
         if let Some(both) = self.upstreams().iter().find(|url| self.blocked_relays.contains(url)) {

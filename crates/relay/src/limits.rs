@@ -213,6 +213,27 @@ pub(crate) const VERIFIER_KEYS_MAX: usize = 65_536;
 /// Slices that wait for the policy program's thread. More wait in the queue.
 pub(crate) const PLUGIN_INBOX_SLICES: usize = 8;
 
+/// Open questions that keep a policy program busy. If it takes 10 ms for each, a client waits 80 ms for them.
+pub(crate) const PLUGIN_WINDOW_MIN: usize = 8;
+
+/// A quick program gets questions for this long at once, so that they share writes and wake-ups.
+pub(crate) const PLUGIN_QUEUE_TIME: Duration = Duration::from_millis(2);
+
+/// A sender with so few waiting events need not wait for its turn: an app sends some lists at once.
+pub(crate) const PLUGIN_SHORT_LANE_EVENTS: usize = 6;
+
+/// A mirror's events go to a policy program in parts of this size. A reload waits for the parts that are
+/// in the ingest queue: 2.6 s if the program takes 10 ms.
+pub(crate) const PLUGIN_PART_EVENTS: usize = 64;
+pub(crate) const PLUGIN_PARTS_QUEUED_MAX: usize = 4;
+
+/// How often an event that finds the ingest queue full looks whether it has become the only one of its
+/// connection.
+pub(crate) const PLUGIN_PERMIT_LOOK_PERIOD: Duration = Duration::from_millis(50);
+
+/// The reasons for refusals that are counted separately, for each mirror and for clients.
+pub(crate) const PLUGIN_REASONS_MAX: usize = 8;
+
 /// Bytes of one line of a policy program: an answer with its message has about 200.
 pub(crate) const PLUGIN_LINE_BYTES_MAX: u64 = 64 << 10;
 

@@ -9,6 +9,7 @@ mod status;
 mod store;
 pub(crate) mod summary;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ pub use status::MirrorStatus;
 pub(crate) use status::is_live;
 pub use store::MirroredStore;
 
-use self::setup::{Dialer, try_up_plugin};
+use self::setup::{Dialer, try_programs};
 use crate::config::Config;
 use crate::server::Core;
 
@@ -58,7 +59,11 @@ pub fn mirror_into<S>(
     target: Target<S>,
     ca: Option<&Path>,
 ) -> anyhow::Result<(Mirror<S>, MirrorStatus)> {
-    try_up_plugin(&settings)?;
+    anyhow::ensure!(
+        settings.down_plugin.is_none() || matches!(target, Target::Store(_)),
+        "down_plugin needs a store; with --into, the policy program of that relay judges the events"
+    );
+    try_programs(&settings, &mut BTreeSet::new())?;
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
 }
 

@@ -33,7 +33,7 @@ use self::threads::Threads;
 use crate::config::{Config, RulesDigest, machine};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::{self, access};
-use crate::ingest::plugin::try_program;
+use crate::ingest::plugin::{PolicyRefusals, try_program};
 use crate::ingest::{AdmitterIn, Pacer};
 use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::kept::KeptEphemerals;
@@ -79,6 +79,7 @@ pub(crate) struct Inherited {
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     /// The pace of collectors, which knows whether clients are active.
     pub(crate) pacer: Arc<Pacer>,
+    pub(crate) policy_refusals: Arc<PolicyRefusals>,
     /// The policy in force, if the configuration stays the same. Without it, its files are read.
     pub(crate) policy: Option<Arc<PolicyState>>,
     /// The events that the core before kept for late subscribers.
@@ -96,6 +97,7 @@ impl Default for Inherited {
             newest: watch::Sender::default(),
             ephemeral_feed: broadcast::Sender::new(EPHEMERALS_FOLLOWED_MAX),
             pacer: Arc::default(),
+            policy_refusals: Arc::default(),
             policy: None,
             kept_ephemerals: None,
             conversations: Arc::default(),

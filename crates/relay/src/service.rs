@@ -335,6 +335,7 @@ impl<'a> Service<'a> {
     fn status(&self, relay: &Relay) -> RelayStatus {
         let mut status = relay.http.status(relay.core.app(), self.addr);
         status.warnings.extend(relay.warnings());
+        status.policy_refusals = relay.core.inherited().policy_refusals.list();
         if self.lifetime == Lifetime::Permanent && self.setup.resolved.is_from_file() {
             let checked = (self.load)().and_then(|file| {
                 status.unapplied_settings = file.differences_from(&self.setup.resolved);

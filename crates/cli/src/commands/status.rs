@@ -6,8 +6,8 @@ use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::{
-    AccessSummary, Audience, CollectorSummary, MirrorSummary, RelayStatus, RunningRelay,
-    UpstreamSummary,
+    AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, RelayStatus,
+    RunningRelay, UpstreamSummary,
 };
 
 use super::store::open_to_read;
@@ -60,6 +60,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
+        lines.extend(status.iter().flat_map(|status| &status.policy_refusals).map(refusal_line));
         let warnings = status.iter().flat_map(|status| &status.warnings);
         lines.extend(warnings.map(|warning| ("warning", warning.clone())));
         for (name, text) in lines {
@@ -137,9 +138,20 @@ fn access_lines(access: &AccessSummary) -> Vec<Line> {
     lines
 }
 
+fn refusal_line(refusal: &PolicyRefusal) -> Line {
+    let PolicyRefusal { mirror, events, last_id, .. } = refusal;
+    let source = mirror.as_ref().map_or("clients".to_owned(), |name| format!("mirror {name}"));
+    let reason = refusal.reason.replace(['\n', '\t'], " ");
+    ("policy", format!("refused {events} of {source}: {reason} (the last: {last_id})"))
+}
+
 fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
-    let MirrorSummary { name, state, stored, sent, .. } = mirror;
+    let MirrorSummary { name, state, stored, sent, refused_down, refused_up, .. } = mirror;
     let mut details = Vec::new();
+    if refused_down + refused_up > 0 {
+        details
+            .push(format!("refused: {refused_down} on the way down, {refused_up} on the way up"));
+    }
     details.extend(mirror.last_trouble.iter().map(|why| format!("last trouble: {why}")));
     details.extend(mirror.missing.iter().map(|what| format!("missing: {what}")));
     details.extend(mirror.held_back.iter().cloned());

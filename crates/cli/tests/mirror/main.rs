@@ -7,6 +7,7 @@ mod collector_relay;
 mod compression;
 mod cpu_features;
 mod directions;
+mod down_policy;
 mod ephemeral;
 mod fake_relay;
 mod findings;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::HttpState;
 use crate::admin::AccessSummary;
+use crate::ingest::plugin::PolicyRefusal;
 use crate::mirrors::summary::MirrorSummary;
 use crate::mirrors::{MirrorStatus, upload_warning};
 use crate::server::AppState;
@@ -34,6 +35,9 @@ pub struct RelayStatus {
     /// Why a relay would not start with that file.
     #[serde(default)]
     pub config_error: Option<String>,
+    /// What policy programs have kept out of the store since the process began, the most frequent first.
+    #[serde(default)]
+    pub policy_refusals: Vec<PolicyRefusal>,
 }
 
 impl HttpState {
@@ -52,6 +56,7 @@ impl HttpState {
             warnings: self.mirrors.iter().filter_map(warning).collect(),
             unapplied_settings: Vec::new(),
             config_error: None,
+            policy_refusals: Vec::new(),
         }
     }
 }

@@ -163,7 +163,7 @@ impl AdmitterThread {
 
     fn take(&mut self, message: AdmitterIn, slices: &mut Slices) {
         match message {
-            AdmitterIn::Checked(slice) => _ = slices.waiting.insert(slice.number, slice),
+            AdmitterIn::Checked(slice) => slices.insert(slice),
             AdmitterIn::Expire(now) => {
                 self.known_ephemerals.forget_after(EPHEMERALS_KNOWN, self.start.elapsed());
                 if let Some(kept) = &self.kept_ephemerals {
@@ -463,13 +463,17 @@ pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
 
 /// Puts slices back in order. The ingest queue bounds what waits for an earlier one.
 #[derive(Default)]
-struct Slices {
+pub(super) struct Slices {
     next: u64,
     waiting: BTreeMap<u64, CheckedSlice>,
 }
 
 impl Slices {
-    fn next(&mut self) -> Option<CheckedSlice> {
+    pub(super) fn insert(&mut self, slice: CheckedSlice) {
+        self.waiting.insert(slice.number, slice);
+    }
+
+    pub(super) fn next(&mut self) -> Option<CheckedSlice> {
         let slice = self.waiting.remove(&self.next)?;
         self.next += 1;
         Some(slice)

@@ -75,6 +75,8 @@ pub(crate) struct Upstream {
     signatures: SignatureRecord,
     /// Whether `policy.authors_only`, and with it the quota of non-members, leaves its events alone.
     admits_all_authors: bool,
+    /// The name of its mirror, unless `policy.plugin` leaves its events alone.
+    judged_as: Option<Arc<str>>,
 }
 
 enum UpstreamKind {
@@ -111,7 +113,26 @@ impl Upstream {
             UpstreamKind::Collected(_) => Self::collected(url),
             _ => Self::relay(url),
         };
-        sibling.with_all_authors(self.admits_all_authors)
+        sibling.with_all_authors(self.admits_all_authors).judged_as(self.judged_as.as_deref())
+    }
+
+    /// Has `policy.plugin` judge its events, as those of the mirror with this name.
+    pub(crate) fn judged_as(self, mirror: Option<&str>) -> Self {
+        Self { judged_as: mirror.map(Arc::from), ..self }
+    }
+
+    pub(crate) fn is_judged(&self) -> bool {
+        self.judged_as.is_some()
+    }
+
+    /// Empty for an import.
+    pub(crate) fn url(&self) -> &str {
+        match &self.kind {
+            UpstreamKind::Relay(url) | UpstreamKind::Collected(url) | UpstreamKind::Node(url) => {
+                url
+            }
+            UpstreamKind::Import => "",
+        }
     }
 
     pub(crate) fn with_all_authors(self, admits_all_authors: bool) -> Self {
@@ -123,7 +144,12 @@ impl Upstream {
     }
 
     fn new(kind: UpstreamKind) -> Self {
-        Self { kind, signatures: SignatureRecord::default(), admits_all_authors: false }
+        Self {
+            kind,
+            signatures: SignatureRecord::default(),
+            admits_all_authors: false,
+            judged_as: None,
+        }
     }
 
     pub(crate) fn is_node(&self) -> bool {
@@ -231,17 +257,21 @@ impl Origin {
     }
 
     /// The sender as the policy program is told of it. `None` if the program is not asked: the
-    /// operator's imports are always accepted, and so are events that another node has accepted.
+    /// operator's imports are always accepted, and so are events that another node has accepted, and those
+    /// of a mirror with `down_plugin`.
     pub(super) fn plugin_source(&self) -> Option<PluginSource<'_>> {
         match &self.source {
             Source::Client { conn, .. } => Some(PluginSource::Client(conn.client.address)),
-            Source::Mirror(batch, _) => match &batch.upstream.kind {
-                UpstreamKind::Relay(url) | UpstreamKind::Collected(url) => {
-                    Some(PluginSource::Mirror(url))
-                }
-                UpstreamKind::Node(_) | UpstreamKind::Import => None,
-            },
+            Source::Mirror(batch, _) => {
+                batch.upstream.is_judged().then(|| PluginSource::Mirror(batch.upstream.url()))
+            }
         }
+    }
+
+    /// Of an event that the policy program judges; `None` for a client's.
+    pub(super) fn mirror_name(&self) -> Option<&str> {
+        let Source::Mirror(batch, _) = &self.source else { return None };
+        batch.upstream.judged_as.as_deref()
     }
 
     /// The publisher's key for the policy program: the author's if the client has logged in with

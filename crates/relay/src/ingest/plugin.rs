@@ -1,34 +1,43 @@
 //! The thread that asks the operator's policy program about events, between verifiers and admitter.
 //!
-//! `policy::plugin` has the rules and the protocol; here are the process, its pipes and the clock.
-//! A slice continues to the admitter once each of its events is decided. Nothing else waits for the
-//! program.
+//! ```text
+//! slices --> a lane for each sender --turns--> program
+//!                 |        ^------rulings--------+
+//!                 +--decided events, as new slices--> admitter
+//! ```
+//!
+//! The program is often the slowest stage, so senders take turns here as they do in the queue. An event
+//! waits for the earlier ones of its own sender, and for the few questions that the program has already.
 
 mod child;
+mod lanes;
+mod of_mirror;
+mod program;
+mod refusals;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::anyhow;
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, never};
 use rustc_hash::FxBuildHasher;
-use zeolite_mirror::program::{Process, ProgramFile, SkippedLines, try_command};
-use zeolite_policy::{
-    FailMode, PluginEffect, PluginFault, PluginState, Rules, Ruling, push_question,
-};
-use zeolite_proto::{Kind, Outcome};
+use zeolite_mirror::program::try_command;
+use zeolite_policy::{FailMode, Rules, push_question};
+use zeolite_proto::Kind;
 
-use self::child::{Child, FromChild};
-use super::admit::AdmitterIn;
+use self::lanes::{Lanes, Ticket};
+pub(crate) use self::of_mirror::MirrorProgram;
+use self::program::Program;
+pub use self::refusals::PolicyRefusal;
+pub(crate) use self::refusals::PolicyRefusals;
+use super::admit::{AdmitterIn, Slices};
+use super::origin::{Origin, SenderId};
 use super::verify::{Checked, CheckedSlice};
-use crate::limits::PLUGIN_ANSWERS_WAITING;
+use crate::limits::VERIFY_SLICE_EVENTS_MAX;
 use crate::metrics::Metrics;
 use crate::system::clock;
-
-/// How often an idle thread checks whether the program must be started again.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Fails if the program of `policy.plugin` cannot run. It runs the program for a second.
 pub(crate) fn try_program(rules: &Rules) -> anyhow::Result<()> {
@@ -37,40 +46,24 @@ pub(crate) fn try_program(rules: &Rules) -> anyhow::Result<()> {
 }
 
 pub(crate) struct PluginThread {
-    /// For the shell.
-    command: String,
-    pending_max: usize,
-    state: PluginState,
-    child: Option<Child>,
-    /// The child before it, which may still be ending.
-    terminated: Option<Process>,
-    generation: u64,
-    file: Option<ProgramFile>,
-    skipped: SkippedLines,
+    program: Program,
     fail_mode: FailMode,
     /// Whether events are refused because the program fails.
     refuses_all: Arc<AtomicBool>,
-    start: Instant,
+    refusals: Arc<PolicyRefusals>,
+    verified: Slices,
+    lanes: Lanes<SenderId, (Origin, Checked)>,
     /// By token.
     questions: HashMap<u64, Question, FxBuildHasher>,
     next_token: u64,
-    /// By number.
-    slices: HashMap<u64, UndecidedSlice, FxBuildHasher>,
-    from_child: (Sender<FromChild>, Receiver<FromChild>),
+    next_slice: u64,
     admitter: Sender<AdmitterIn>,
     metrics: Arc<Metrics>,
 }
 
-/// About the event at this place of a slice.
 struct Question {
-    slice: u64,
-    at: usize,
+    ticket: Ticket<SenderId>,
     since: Instant,
-}
-
-struct UndecidedSlice {
-    slice: CheckedSlice,
-    undecided: usize,
 }
 
 impl PluginThread {
@@ -80,23 +73,18 @@ impl PluginThread {
         admitter: Sender<AdmitterIn>,
         metrics: Arc<Metrics>,
         refuses_all: Arc<AtomicBool>,
+        refusals: Arc<PolicyRefusals>,
     ) -> Self {
         Self {
-            command: command.to_owned(),
-            pending_max: rules.plugin_pending_max,
             fail_mode: rules.plugin_fail,
             refuses_all,
-            state: PluginState::new(rules),
-            child: None,
-            terminated: None,
-            skipped: SkippedLines::default(),
-            generation: 0,
-            file: ProgramFile::of(command),
-            start: Instant::now(),
+            refusals,
+            verified: Slices::default(),
+            lanes: Lanes::new(rules.plugin_pending_max),
+            program: Program::new(command, rules, Arc::clone(&metrics)),
             questions: HashMap::default(),
             next_token: 0,
-            slices: HashMap::default(),
-            from_child: bounded(PLUGIN_ANSWERS_WAITING),
+            next_slice: 0,
             admitter,
             metrics,
         }
@@ -105,173 +93,78 @@ impl PluginThread {
     /// Runs until every verifier is gone. Events without an answer by then are decided without the
     /// program.
     pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) {
-        let never = crossbeam_channel::never();
-        let mut inbox = inbox;
-        while !(std::ptr::eq(inbox, &never) && self.slices.is_empty()) {
-            self.state.start_if_due(self.start.elapsed());
-            self.carry_out(&[]);
-            let answers = self.from_child.1.clone();
-            crossbeam_channel::select! {
-                recv(inbox) -> message => match message {
-                    Ok(AdmitterIn::Checked(slice)) => self.take(slice),
-                    Ok(message) => self.send(message),
-                    Err(_) => {
-                        inbox = &never;
-                        self.state.stop();
-                    }
-                },
-                recv(answers) -> answer => {
-                    if let Ok(answer) = answer {
-                        self.receive(&answer);
-                    }
+        loop {
+            match self.program.wait(inbox) {
+                Some(Ok(AdmitterIn::Checked(slice))) => self.add(slice),
+                Some(Ok(message)) => _ = self.admitter.send(message),
+                Some(Err(_)) => break,
+                None => {}
+            }
+            self.advance();
+        }
+        self.program.stop();
+        while !self.lanes.is_empty() {
+            self.program.wait(&never::<()>());
+            self.advance();
+        }
+    }
+
+    /// The program judges valid events, except requests to vanish (NIP-62) and those of some senders.
+    fn add(&mut self, slice: CheckedSlice) {
+        self.verified.insert(slice);
+        while let Some(slice) = self.verified.next() {
+            for (mut origin, checked) in slice.events {
+                let is_judged = origin.plugin_source().is_some();
+                if is_judged {
+                    // Or a backlog here would keep the events of others in the queue.
+                    origin.in_flight = None;
                 }
-                default(self.time_left()) => {}
+                let is_asked = is_judged
+                    && matches!(&checked, Checked::Valid(event) if event.view().kind() != Kind::VANISH);
+                self.lanes.push(origin.sender(), (origin, checked), is_asked);
             }
-            // Answers that waited for this thread are not late. A program may write without end.
-            let now = self.start.elapsed();
-            for answer in answers.try_iter().take(PLUGIN_ANSWERS_WAITING) {
-                self.receive(&answer);
-            }
-            self.state.tick(now);
-            self.reload_if_changed();
-            self.carry_out(&[]);
         }
     }
 
-    fn time_left(&self) -> Duration {
-        let deadline = self.state.deadline().unwrap_or(Duration::MAX);
-        deadline.saturating_sub(self.start.elapsed()).min(LOOK_EVERY)
-    }
-
-    /// Asks about every valid event of a slice whose sender the program judges. Requests to vanish
-    /// are always accepted (NIP-62).
-    fn take(&mut self, slice: CheckedSlice) {
-        let now = self.start.elapsed();
-        let (number, first_token) = (slice.number, self.next_token);
-        for (at, (origin, checked)) in slice.events.iter().enumerate() {
-            let Checked::Valid(event) = checked else { continue };
-            let Some(source) = origin.plugin_source() else { continue };
-            if event.view().kind() == Kind::VANISH {
-                continue;
-            }
-            let mut line = Vec::new();
-            let login = origin.login(&event.view().pubkey());
-            push_question(&mut line, event, clock::now(), source, login.as_ref());
-            let token = self.next_token;
-            self.next_token += 1;
-            self.questions.insert(token, Question { slice: number, at, since: Instant::now() });
-            self.state.ask(now, token, event.view().id(), line);
-        }
-        let undecided = usize::try_from(self.next_token - first_token).expect("one slice's events");
-        if undecided == 0 {
-            self.send(AdmitterIn::Checked(slice));
-        } else {
-            self.slices.insert(number, UndecidedSlice { slice, undecided });
-        }
-    }
-
-    fn receive(&mut self, answer: &FromChild) {
-        let now = self.start.elapsed();
-        let generation = self.generation;
-        match answer {
-            FromChild::Line(from, line) if *from == generation => {
-                self.state.answered(now, line);
-                self.carry_out(line);
-            }
-            FromChild::Gone(from) if *from == generation => {
-                self.state.died(now);
-                self.carry_out(&[]);
-            }
-            FromChild::Line(..) | FromChild::Gone(_) => {}
-        }
-    }
-
-    /// `line` is the line of the program that has caused the effects, if there is one.
-    fn carry_out(&mut self, line: &[u8]) {
+    fn advance(&mut self) {
         // Before the rulings, so that `/health` agrees with the answers that clients have.
-        let refuses_all = self.fail_mode == FailMode::Closed && self.state.is_failing();
+        let refuses_all = self.fail_mode == FailMode::Closed && self.program.is_failing();
         self.refuses_all.store(refuses_all, Ordering::Relaxed);
-        while let Some(effect) = self.state.poll() {
-            match effect {
-                PluginEffect::Start => self.start_child(),
-                PluginEffect::Write(lines) => {
-                    if !self.child.as_ref().is_some_and(|child| child.write(lines)) {
-                        self.state.died(self.start.elapsed());
-                    }
+        self.apply_rulings();
+        self.ask();
+        while let Some(events) = self.lanes.take_decided(VERIFY_SLICE_EVENTS_MAX) {
+            let slice = CheckedSlice { number: self.next_slice, events };
+            self.next_slice += 1;
+            let _stopping = self.admitter.send(AdmitterIn::Checked(slice));
+        }
+    }
+
+    fn apply_rulings(&mut self) {
+        for (token, ruling) in self.program.take_rulings() {
+            let Some(Question { ticket, since }) = self.questions.remove(&token) else { continue };
+            let time = since.elapsed();
+            self.metrics.policy_seconds.record(time.as_secs_f64());
+            let answer_time = (!self.program.is_failing()).then_some(time);
+            self.lanes.decide(ticket, answer_time, |(origin, checked)| {
+                if let Some(refusal) = self.refusals.count(origin.mirror_name(), origin.id, ruling)
+                {
+                    *checked = Checked::Refused(refusal);
                 }
-                PluginEffect::Kill => {
-                    if let Some(child) = self.child.take() {
-                        self.terminated = Some(child.terminate());
-                    }
-                }
-                PluginEffect::Ruled { token, ruling } => self.rule(token, ruling),
-                PluginEffect::Fault(fault) => self.log(fault, line),
-            }
+            });
         }
     }
 
-    fn start_child(&mut self) {
-        // This waits for it: two at once could overwrite each other's files.
-        self.terminated = None;
-        self.generation += 1;
-        let to_thread = self.from_child.0.clone();
-        match Child::start(&self.command, self.generation, self.pending_max, to_thread) {
-            Ok(child) => {
-                self.child = Some(child);
-                self.state.started(self.start.elapsed());
-            }
-            Err(error) => {
-                tracing::error!(%error, command = self.command, "the policy cannot be started");
-                self.state.died(self.start.elapsed());
-            }
-        }
-    }
-
-    fn rule(&mut self, token: u64, ruling: Ruling) {
-        let Some(Question { slice: number, at, since }) = self.questions.remove(&token) else {
-            return;
-        };
-        self.metrics.policy_seconds.record(since.elapsed().as_secs_f64());
-        let Some(UndecidedSlice { slice, undecided }) = self.slices.get_mut(&number) else {
-            return;
-        };
-        let checked = &mut slice.events[at].1;
-        match ruling {
-            Ruling::Accept => {}
-            Ruling::Reject(reason) => *checked = Checked::Refused(Outcome::Blocked(reason)),
-            Ruling::ShadowReject => *checked = Checked::Refused(Outcome::ShadowBlocked),
-        }
-        *undecided -= 1;
-        if *undecided == 0
-            && let Some(UndecidedSlice { slice, .. }) = self.slices.remove(&number)
-        {
-            self.send(AdmitterIn::Checked(slice));
-        }
-    }
-
-    fn send(&self, message: AdmitterIn) {
-        let _stopping = self.admitter.send(message);
-    }
-
-    fn log(&mut self, fault: PluginFault, line: &[u8]) {
-        let faults = &self.metrics.policy_faults;
-        let (counter, what) = match fault {
-            PluginFault::Late => (&faults.late, "gave no answer in time"),
-            PluginFault::Died => (&faults.died, "ended and is restarted"),
-            PluginFault::Unasked => (&faults.unasked, "answered what it was not asked"),
-            PluginFault::Garbage => {
-                faults.garbage.increment(1);
-                return self.skipped.log(line);
-            }
-        };
-        counter.increment(1);
-        tracing::warn!(command = self.command, "the policy {what}");
-    }
-
-    fn reload_if_changed(&mut self) {
-        if self.file.as_mut().is_some_and(ProgramFile::has_changed) {
-            tracing::info!(command = self.command, "the policy has changed and is restarted");
-            self.state.reload(self.start.elapsed());
+    fn ask(&mut self) {
+        while let Some((ticket, (origin, checked))) = self.lanes.next_question() {
+            let (Checked::Valid(event), Some(source)) = (checked, origin.plugin_source()) else {
+                unreachable!("no other events wait for a question");
+            };
+            let mut line = Vec::new();
+            let login = origin.login(&origin.author);
+            push_question(&mut line, event, clock::now(), source, login.as_ref());
+            self.program.ask(self.next_token, origin.id, line);
+            self.questions.insert(self.next_token, Question { ticket, since: Instant::now() });
+            self.next_token += 1;
         }
     }
 }

@@ -13,8 +13,8 @@ use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verificatio
 use crate::conn::Conn;
 use crate::limits::{
     BULK_COST_FACTOR, BULK_SLICE_EVENTS, EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX,
-    RECORD_BYTES_PER_COST, TURN_COST, UNPROVEN_COST, VERIFY_SLICE_COST_MAX,
-    VERIFY_SLICE_EVENTS_MAX, VERIFY_SLICE_EVENTS_SHARED,
+    PLUGIN_PERMIT_LOOK_PERIOD, RECORD_BYTES_PER_COST, TURN_COST, UNPROVEN_COST,
+    VERIFY_SLICE_COST_MAX, VERIFY_SLICE_EVENTS_MAX, VERIFY_SLICE_EVENTS_SHARED,
 };
 use crate::metrics::Metrics;
 use crate::metrics::activity::Receipt;
@@ -29,6 +29,7 @@ pub(crate) struct Ingest {
     first_permits: Arc<Semaphore>,
     /// The least an event counts for, so that the bound on bytes bounds events too.
     cost_bytes_min: usize,
+    has_policy_program: bool,
     metrics: Arc<Metrics>,
 }
 
@@ -40,8 +41,13 @@ impl Ingest {
             permits: Arc::new(Semaphore::new(INGEST_BYTES_MAX)),
             first_permits: Arc::new(Semaphore::new(FIRST_PERMITS as usize)),
             cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
+            has_policy_program: false,
             metrics,
         }
+    }
+
+    pub(crate) fn with_policy_program(self, has_policy_program: bool) -> Self {
+        Self { has_policy_program, ..self }
     }
 
     /// Waits while too many events are under way. The connection is not read meanwhile, so TCP
@@ -54,12 +60,31 @@ impl Ingest {
         let is_first = conn.outbox.ingest_began(cost_bytes);
         let permit = match is_first {
             true => acquire(&self.first_permits, 1).await,
+            false if self.has_policy_program => {
+                Box::pin(self.either_permit(conn, cost_bytes)).await
+            }
             false => acquire(&self.permits, cost_bytes).await,
         };
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
         let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
         Submission::new(source, event, Some(received))
+    }
+
+    /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
+    /// the earlier ones of its connection are answered.
+    async fn either_permit(&self, conn: &Conn, cost_bytes: usize) -> OwnedSemaphorePermit {
+        let as_first = async {
+            while conn.outbox.ingest_bytes() > cost_bytes {
+                tokio::time::sleep(PLUGIN_PERMIT_LOOK_PERIOD).await;
+            }
+            acquire(&self.first_permits, 1).await
+        };
+        tokio::select! {
+            biased;
+            permit = acquire(&self.permits, cost_bytes) => permit,
+            permit = as_first => permit,
+        }
     }
 
     /// Queues events of a mirror, once there is room for them. The outcomes come when all are on

@@ -15,6 +15,7 @@ use zeolite_proto::PubKey;
 use super::MirrorStatus;
 use crate::config::{Resolved, WrittenMirror};
 use crate::data_dir::secret_key::SecretKey;
+use crate::ingest::plugin::MirrorProgram;
 
 /// A `[[mirror]]` table, from which its mirror can be started any number of times.
 pub(crate) struct MirrorSetup {
@@ -35,9 +36,7 @@ impl MirrorSetup {
         // Each trial takes a second, and many mirrors may have the same program.
         let mut tried = BTreeSet::new();
         let load = |(at, settings): (usize, &Settings)| {
-            if tried.insert(settings.up_plugin.clone()) {
-                try_up_plugin(settings).with_context(|| format!("mirror.{at}"))?;
-            }
+            try_programs(settings, &mut tried).with_context(|| format!("mirror.{at}"))?;
             let dialer = Dialer::load(settings, None).with_context(|| format!("mirror.{at}"))?;
             let login = dialer.key.as_ref().map(|key| key.pubkey());
             let identity = MirrorIdentity { table: resolved.written_mirror(at), login };
@@ -47,10 +46,20 @@ impl MirrorSetup {
     }
 }
 
-/// Fails if the program of `up_plugin` cannot run. It runs the program for a second.
-pub(super) fn try_up_plugin(settings: &Settings) -> anyhow::Result<()> {
-    let tried = settings.up_plugin.as_deref().map_or(Ok(()), try_command);
-    tried.map_err(|why| anyhow!("up_plugin cannot be started: {why}"))
+/// Fails if a policy program of the mirror cannot run. It runs each for a second, unless it is among `tried`.
+pub(super) fn try_programs(
+    settings: &Settings,
+    tried: &mut BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let up = ("up_plugin", settings.up_plugin.as_deref());
+    for (key, command) in [up, ("down_plugin", MirrorProgram::command(settings))] {
+        if let Some(command) = command
+            && tried.insert(command.to_owned())
+        {
+            try_command(command).map_err(|why| anyhow!("{key} cannot be started: {why}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// The way to an upstream, and the key to log in with.

@@ -2,13 +2,15 @@
 //! clients, and reach live subscribers in the same way.
 
 mod collected;
+mod judged;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bip340_batch::Verifier;
 use futures_util::future::Either;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
 };
@@ -20,8 +22,9 @@ use zeolite_store::{ReadError, Store};
 use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
+use crate::ingest::plugin::MirrorProgram;
 use crate::ingest::{EventGate, Upstream, Verification};
-use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, VERIFIER_KEYS_MAX};
+use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_PARTS_QUEUED_MAX, VERIFIER_KEYS_MAX};
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 use crate::upkeep::members::await_current_members;
@@ -38,6 +41,11 @@ pub struct MirroredStore {
     is_trusted: bool,
     /// Only a collector that yields to clients has one, which its upstreams share.
     verifier: Option<Arc<Verifier>>,
+    /// The setting, and its program unless it is "none".
+    down_plugin: Option<String>,
+    program: Option<Arc<MirrorProgram>>,
+    /// Bounds what waits for `policy.plugin` in a relay, if that would judge the events.
+    queued_parts: Option<Arc<Semaphore>>,
 }
 
 /// A batch of events that a core has taken.
@@ -57,9 +65,18 @@ impl MirroredStore {
         let url = mirror.url.url();
         let yields = mirror.is_collector() && core.role().is_relay();
         let upstream = if yields { Upstream::collected(url) } else { Upstream::relay(url) };
-        let upstream = upstream.with_all_authors(mirror.all_authors);
-        let verifier = yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX)));
-        Self { verifier, ..Self::with_upstream(core, upstream, mirror.trust) }
+        let judged_as = mirror.down_plugin.is_none().then_some(mirror.name.as_str());
+        let upstream = upstream.with_all_authors(mirror.all_authors).judged_as(judged_as);
+        let Inherited { metrics, policy_refusals, .. } = core.inherited();
+        let program = MirrorProgram::of(mirror, Arc::clone(metrics), Arc::clone(policy_refusals));
+        let is_bounded = upstream.is_judged() && core.role().is_relay();
+        Self {
+            verifier: yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX))),
+            down_plugin: mirror.down_plugin.clone(),
+            program: program.map(Arc::new),
+            queued_parts: is_bounded.then(|| Arc::new(Semaphore::new(PLUGIN_PARTS_QUEUED_MAX))),
+            ..Self::with_upstream(core, upstream, mirror.trust)
+        }
     }
 
     pub(crate) fn with_upstream(core: &Core, upstream: Upstream, is_trusted: bool) -> Self {
@@ -71,6 +88,9 @@ impl MirroredStore {
             upstream: Arc::new(upstream),
             is_trusted,
             verifier: None,
+            down_plugin: None,
+            program: None,
+            queued_parts: None,
         }
     }
 
@@ -86,6 +106,16 @@ impl MirroredStore {
         admitted_at: Option<Timestamp>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
         self.submit_with(events, Verification::unless(self.is_trusted), admitted_at).await
+    }
+
+    async fn submit_whole(
+        &self,
+        events: Vec<Event>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send + use<> {
+        match &self.verifier {
+            Some(verifier) => Either::Left(self.submit_collected(events, verifier).await),
+            None => Either::Right(self.submit_at(events, None).await),
+        }
     }
 
     async fn submit_with(
@@ -109,9 +139,7 @@ impl MirroredStore {
                 return vec![Outcome::Failed; count];
             };
             // A batch that is never answered was not stored.
-            let mut answers = answers.await.unwrap_or_default().into_iter();
-            let outcomes = refusals.into_iter().map(|refusal| refusal.or_else(|| answers.next()));
-            outcomes.map(|outcome| outcome.unwrap_or(Outcome::Failed)).collect()
+            interleave(refusals, answers.await.unwrap_or_default())
         }
     }
 
@@ -163,9 +191,10 @@ impl LocalStore for MirroredStore {
         &self,
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
-        match &self.verifier {
-            Some(verifier) => Either::Left(self.submit_collected(events, verifier).await),
-            None => Either::Right(self.submit_at(events, None).await),
+        if self.program.is_some() || self.queued_parts().is_some() {
+            Either::Left(self.submit_judged(events).await)
+        } else {
+            Either::Right(self.submit_whole(events).await)
         }
     }
 
@@ -212,6 +241,9 @@ impl LocalStore for MirroredStore {
         if self.upstream.admits_all_authors() {
             rules += " all authors";
         }
+        if let Some(command) = &self.down_plugin {
+            rules += &format!(" down_plugin {command}");
+        }
         Some(Records::new(self.store.clone(), &rules, link.rules.evicts))
     }
 
@@ -222,6 +254,24 @@ impl LocalStore for MirroredStore {
             ..self.clone()
         })
     }
+}
+
+/// The outcomes of a batch, from the refusals before the queue and the answers for the other events.
+fn interleave(refusals: Vec<Option<Outcome>>, answers: Vec<Outcome>) -> Vec<Outcome> {
+    let mut answers = answers.into_iter();
+    let outcomes = refusals.into_iter().map(|refusal| refusal.or_else(|| answers.next()));
+    outcomes.map(|outcome| outcome.unwrap_or(Outcome::Failed)).collect()
+}
+
+/// The outcomes of a batch of `count` events, of which these first parts were submitted.
+async fn join_parts(parts: Vec<JoinHandle<Vec<Outcome>>>, count: usize) -> Vec<Outcome> {
+    let mut outcomes = Vec::with_capacity(count);
+    for part in parts {
+        let Ok(answered) = part.await else { break };
+        outcomes.extend(answered);
+    }
+    outcomes.resize(count, Outcome::Failed);
+    outcomes
 }
 
 /// Another node has applied the rules and acknowledged the event. It is refused only if it would be

@@ -18,6 +18,12 @@ pub struct MirrorSummary {
     pub state: String,
     pub stored: u64,
     pub sent: u64,
+    /// Events that the rules or a policy program have kept out of the store.
+    #[serde(default)]
+    pub refused_down: u64,
+    /// Events that `up_plugin` or the upstream has refused.
+    #[serde(default)]
+    pub refused_up: u64,
     pub last_trouble: Option<String>,
     /// What its latest catch-up has left incomplete, with the next step.
     pub missing: Vec<String>,
@@ -86,6 +92,8 @@ impl MirrorSummary {
             state: mirror.state(),
             stored: progress.counts.stored,
             sent: progress.counts.sent,
+            refused_down: progress.counts.blocked,
+            refused_up: progress.counts.refused,
             last_trouble: progress.trouble.clone(),
             missing: failures.map(with_advice).collect(),
             held_back: holds.map(with_advice).collect(),

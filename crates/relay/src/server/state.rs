@@ -104,7 +104,8 @@ impl AppState {
         Ok(Self {
             session: Arc::new(config.session_limits()),
             store,
-            ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics)),
+            ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics))
+                .with_policy_program(config.policy.plugin.is_some()),
             pacer: Arc::clone(&inherited.pacer),
             scheduler: Arc::new(QueryScheduler::new(config.server.client_memory_bytes_max)),
             inline_queries: InlineQueries::new(queries),

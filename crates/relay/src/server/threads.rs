@@ -42,7 +42,7 @@ use super::supervisor::Supervisor;
 use super::{AppState, Inherited, OpenStore, Role};
 use crate::config::Config;
 use crate::data_dir::retention_floor;
-use crate::ingest::plugin::PluginThread;
+use crate::ingest::plugin::{PluginThread, PolicyRefusals};
 use crate::ingest::{
     self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Quota, Removals,
     Replication, Screen, Verifiers,
@@ -121,7 +121,7 @@ pub(super) fn start(
         ephemeral_feed,
         to_committer,
     )?;
-    let checked = stages.plugin(to_admitter.clone())?;
+    let checked = stages.plugin(to_admitter.clone(), Arc::clone(&inherited.policy_refusals))?;
     stages.verifiers(&verifiers, &checked)?;
     stages.members(contacts)?;
     let start_retention = stages.retention(queue, to_admitter.clone(), clock, strangers)?;
@@ -362,12 +362,17 @@ impl Stages<'_> {
     }
 
     /// Asks the policy program, if there is one. Returns where verified events go.
-    fn plugin(&mut self, admitter: Sender<AdmitterIn>) -> io::Result<Sender<AdmitterIn>> {
+    fn plugin(
+        &mut self,
+        admitter: Sender<AdmitterIn>,
+        refusals: Arc<PolicyRefusals>,
+    ) -> io::Result<Sender<AdmitterIn>> {
         let rules = &self.config.policy;
         let Some(command) = &rules.plugin else { return Ok(admitter) };
         let metrics = Arc::clone(&self.app.metrics);
         let refuses_all = Arc::clone(&self.app.plugin_refuses_all);
-        let plugin = PluginThread::new(command, rules.clone(), admitter, metrics, refuses_all);
+        let plugin =
+            PluginThread::new(command, rules.clone(), admitter, metrics, refuses_all, refusals);
         let (to_plugin, inbox) = bounded(PLUGIN_INBOX_SLICES);
         self.supervisor.start("plugin", move || plugin.run(&inbox))?;
         Ok(to_plugin)

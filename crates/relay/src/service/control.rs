@@ -24,6 +24,7 @@ use super::channel::Channel;
 pub use crate::admin::{AccessSummary, Audience};
 use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
+pub use crate::ingest::plugin::PolicyRefusal;
 use crate::ingest::{Upstream, Verification};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;

@@ -49,6 +49,11 @@ impl Outbox {
         *before == bytes
     }
 
+    /// The bytes of the events that are not answered.
+    pub(crate) fn ingest_bytes(&self) -> usize {
+        self.state.lock().ingest_bytes
+    }
+
     /// Events of this many bytes were answered, with these frames.
     pub(crate) fn ingest_ended(&self, bytes: usize, frames: &[u8]) {
         let wake_reader = self.change(|state| {

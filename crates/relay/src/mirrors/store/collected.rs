@@ -9,7 +9,7 @@ use bip340_batch::Verifier;
 use tokio::task::JoinHandle;
 use zeolite_proto::{Event, Outcome, Verified};
 
-use super::MirroredStore;
+use super::{MirroredStore, join_parts};
 use crate::ingest::Verification;
 use crate::limits::{COLLECT_VERIFY_EVENTS, VERIFY_SLICE_EVENTS_SHARED};
 use crate::mirrors::link::CoreLink;
@@ -35,16 +35,7 @@ impl MirroredStore {
             };
             self.submit_in_turns(chunk, &verification, &mut parts).await;
         }
-        let count = events.len();
-        async move {
-            let mut outcomes = Vec::with_capacity(count);
-            for part in parts {
-                let Ok(answered) = part.await else { break };
-                outcomes.extend(answered);
-            }
-            outcomes.resize(count, Outcome::Failed);
-            outcomes
-        }
+        join_parts(parts, events.len())
     }
 
     /// Adds a task to `parts` for each turn, which ends with the outcomes of its events.

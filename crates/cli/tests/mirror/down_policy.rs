@@ -1,0 +1,175 @@
+//! Policy programs beside mirrors: that of the relay, and `down_plugin`.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, eventually, id_of, ids_of};
+
+use crate::fake_relay::{Behaviour, FakeRelay};
+use crate::support::{BASE, Mirror, between, finding, ids_at, notes};
+
+/// Notes its questions in the file of its first argument, and sleeps for its second. It rejects the word
+/// `spam`, and ends at a `p` tag without a value.
+const PROGRAM: &str = r#"
+while read -r line; do
+    printf '%s\n' "$line" >> "$1"
+    [ -z "$2" ] || sleep "$2"
+    id=${line#*'"id":"'}
+    id=${id%%'"'*}
+    case $line in
+        *'["p"]'*) exit 1 ;;
+        *spam*) printf '{"id":"%s","action":"reject","msg":"no\\nspam"}\n' $id ;;
+        *) printf '{"id":"%s","action":"accept"}\n' $id ;;
+    esac
+done
+"#;
+
+const OF_RELAY: &str = "policy.plugin = 'sh policy.sh of-relay'\n";
+
+fn site(config: &str) -> Mirror {
+    let site = Mirror::new();
+    site.0.write("policy.sh", PROGRAM);
+    site.0.write("a.toml", config);
+    site
+}
+
+fn serve(site: &Mirror) -> RelayProcess {
+    let line = "serve --listen 127.0.0.1:0 --db db --config a.toml";
+    RelayProcess::start(&mut site.0.command_of(env!("CARGO_BIN_EXE_zeolite-relay"), line))
+}
+
+fn holding(events: &[Value]) -> FakeRelay {
+    let upstream = FakeRelay::start(Behaviour::default());
+    upstream.hold(events);
+    upstream
+}
+
+fn table(name: &str, upstream: &FakeRelay, more: &str) -> String {
+    format!("[[mirror]]\nname = '{name}'\nurl = '{}'\n{more}\n", upstream.url)
+}
+
+fn questions(site: &Mirror, file: &str) -> Vec<Value> {
+    let text = fs::read_to_string(site.0.path(file)).unwrap_or_default();
+    text.lines().map_while(|line| serde_json::from_str(line).ok()).collect()
+}
+
+fn spam(seed: u64) -> Value {
+    Factory::new(seed).note(0, BASE, "spam")
+}
+
+fn fatal() -> Value {
+    Factory::new(9).draft(0).at(BASE + 50).tag(&["p"]).build()
+}
+
+/// The unit tests of the lanes count the events that a client waits for.
+#[test]
+fn client_overtakes_the_backlogs_of_a_mirror_and_of_a_client_that_fills_the_queue() {
+    let upstream = holding(&notes(1, BASE, 1_000));
+    let slow = "policy.plugin = 'sh policy.sh of-relay 0.05'\nserver.ingest_events_max = 1000\n";
+    let site = site(&format!("{slow}{}", table("m", &upstream, "")));
+    let relay = serve(&site);
+    eventually("the mirror is judged", || !questions(&site, "of-relay").is_empty());
+    let flood: Vec<_> = notes(2, BASE, 1_000).iter().map(|note| json!(["EVENT", note])).collect();
+    let mut flooders = [(); 4].map(|()| relay.client());
+    for (flooder, part) in flooders.iter_mut().zip(flood.chunks(250)) {
+        flooder.send_all(part);
+    }
+    eventually("the queue is full", || relay.metric("zeolite_events_received_total") >= 1_000);
+    relay.client().publish_all(&notes(3, BASE, 3));
+    assert!(questions(&site, "of-relay").len() < 700);
+    relay.signal("KILL");
+}
+
+#[test]
+fn mirror_is_judged_by_the_program_of_the_relay_by_its_own_or_by_none() {
+    let events = [1, 2, 3].map(|seed| [notes(seed, BASE, 100), vec![spam(seed)]].concat());
+    let [shared, own, free] = events.each_ref().map(|events| holding(events));
+    let tables = [
+        table("shared", &shared, ""),
+        table("own", &own, "down_plugin = 'sh policy.sh of-mirror'"),
+        table("free", &free, "down_plugin = 'none'"),
+    ];
+    let site = site(&format!("{OF_RELAY}{}", tables.concat()));
+    let relay = serve(&site);
+    for name in ["shared", "own", "free"] {
+        relay.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
+    }
+    let kept = events[0][..100].iter().chain(&events[1][..100]).chain(&events[2]);
+    assert_eq!(ids_at(&relay.url), ids_of(kept));
+    for (file, source, events) in
+        [("of-relay", "Sync", &events[0]), ("of-mirror", "Stream", &events[1])]
+    {
+        let asked = questions(&site, file);
+        assert_eq!(ids_of(asked.iter().map(|question| &question["event"])), ids_of(events));
+        assert!(asked.iter().all(|question| question["sourceType"] == source));
+    }
+    assert!(!relay.client().try_publish(&spam(4)).expect("an answer").0);
+    site.relay("reload --db db");
+    let status = site.relay("status --db db").stdout;
+    for (source, seed) in [("mirror shared", 1), ("mirror own", 2), ("clients", 4)] {
+        let line = format!("of {source}: blocked: no spam (the last: {})", id_of(&spam(seed)));
+        assert!(status.contains(&line), "{status}");
+    }
+}
+
+#[test]
+fn refused_events_are_fetched_when_the_mirror_gets_another_program() {
+    let upstream = holding(&[spam(1)]);
+    let site = site(OF_RELAY);
+    site.ok(&upstream.url, "--once --config a.toml");
+    assert!(site.ids().is_empty());
+    site.ok(&upstream.url, "--once --config a.toml --down-plugin none");
+    assert_eq!(site.ids().len(), 1);
+}
+
+#[test]
+fn event_at_which_a_program_ends_is_named_and_costs_the_mirror_no_other() {
+    let sound = notes(1, BASE, 100);
+    let upstream = holding(&[sound.clone(), vec![fatal()]].concat());
+    let own = "down_plugin = 'sh policy.sh of-mirror'";
+    for config in [format!("{OF_RELAY}{}", table("m", &upstream, "")), table("m", &upstream, own)] {
+        let site = site(&config);
+        // The second run has no other event to ask about.
+        for flags in ["", "--full"] {
+            let ran = site.0.ok(&format!("--db db --config a.toml --once {flags}"));
+            assert!(ran.stderr.contains(&id_of(&fatal())), "{ran:?}");
+            assert_eq!(site.ids(), ids_of(&sound));
+        }
+    }
+}
+
+#[test]
+fn event_at_which_the_program_ends_costs_other_clients_nothing() {
+    let site = site(OF_RELAY);
+    let relay = serve(&site);
+    let mut sender = relay.client();
+    let mut other = relay.client();
+    for note in notes(1, BASE, 5) {
+        sender.send_all(&[json!(["EVENT", fatal()])]);
+        other.publish(&note);
+        let reason = "blocked: the policy program ends at this event";
+        sender.expect(json!(["OK", fatal()["id"], false, reason]));
+    }
+    site.relay("status --db db");
+}
+
+#[test]
+fn own_program_that_ends_at_every_event_is_a_failure() {
+    let upstream = holding(&notes(1, BASE, 20));
+    let site = site(&table("m", &upstream, "down_plugin = 'read -r question'"));
+    let ran = site.0.run("--json --db db --config a.toml --once");
+    assert!(ran.code == 1 && finding(&ran.json(), "local_failure").is_some(), "{ran:?}");
+    assert!(site.ids().is_empty());
+}
+
+#[test]
+fn own_program_that_would_not_be_asked_is_an_error() {
+    let url = "ws://127.0.0.1:1";
+    for (ran, cause) in [
+        (Mirror::new().run(url, "--once --down-plugin ./missing"), "no file ./missing"),
+        (Mirror::new().run(url, "--once --dir up --down-plugin cat"), "down_plugin needs dir"),
+        (between(url, "ws://127.0.0.1:2", "--once --down-plugin cat"), "down_plugin needs a store"),
+    ] {
+        assert!(ran.code != 0 && ran.stderr.contains(cause), "{ran:?}");
+    }
+}

@@ -1,0 +1,250 @@
+//! The order in which the policy program is asked.
+//!
+//! What the program was asked cannot be overtaken, so it gets only as many questions as keep it busy: the
+//! *window*. Senders fill it by turns. A sender with few events may have one question beyond it.
+//!
+//! As in TCP Vegas, the window grows while answers are about as quick as the quickest, and shrinks otherwise.
+//! So it stays small for a program that handles one event after the other, and grows for one that works on many.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::Hash;
+use std::time::Duration;
+
+use crate::limits::{PLUGIN_QUEUE_TIME, PLUGIN_SHORT_LANE_EVENTS, PLUGIN_WINDOW_MIN};
+
+pub(super) struct Lanes<K, T> {
+    lanes: HashMap<K, Lane<T>>,
+    /// Each sender of `lanes` with [`Lane::has_turn`], once.
+    turns: VecDeque<K>,
+    /// Senders whose lanes have changed, so that they may be due for a question beyond the window.
+    changed: VecDeque<K>,
+    decided: VecDeque<T>,
+    window: usize,
+    window_max: usize,
+    /// The open questions that count against the window.
+    in_window: usize,
+    quickest: Duration,
+}
+
+/// The events of one sender, from its first undecided one.
+struct Lane<T> {
+    slots: VecDeque<Slot<T>>,
+    /// The number of the first slot.
+    first: usize,
+    /// The numbers of the slots that wait for their question.
+    unasked: VecDeque<usize>,
+    has_turn: bool,
+}
+
+struct Slot<T> {
+    event: T,
+    is_decided: bool,
+}
+
+/// Stands for an open question.
+pub(super) struct Ticket<K> {
+    sender: K,
+    number: usize,
+    is_in_window: bool,
+}
+
+impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
+    pub(super) fn new(window_max: usize) -> Self {
+        Self {
+            lanes: HashMap::new(),
+            turns: VecDeque::new(),
+            changed: VecDeque::new(),
+            decided: VecDeque::new(),
+            window: PLUGIN_WINDOW_MIN.min(window_max),
+            window_max,
+            in_window: 0,
+            quickest: Duration::MAX,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lanes.values().all(|lane| lane.slots.is_empty())
+    }
+
+    /// An event that is not asked about only waits for the earlier ones of its sender.
+    pub(super) fn push(&mut self, sender: K, event: T, is_asked: bool) {
+        let is_first = self.lanes.get(&sender).is_none_or(|lane| lane.slots.is_empty());
+        if is_first && !is_asked {
+            return self.decided.push_back(event);
+        }
+        if is_first {
+            self.changed.push_back(sender.clone());
+        }
+        let lane = self.lanes.entry(sender.clone()).or_insert_with(Lane::new);
+        if is_asked {
+            lane.unasked.push_back(lane.first + lane.slots.len());
+        }
+        lane.slots.push_back(Slot { event, is_decided: !is_asked });
+        if !std::mem::replace(&mut lane.has_turn, true) {
+            self.turns.push_back(sender);
+        }
+    }
+
+    pub(super) fn next_question(&mut self) -> Option<(Ticket<K>, &T)> {
+        let beyond_window = self.next_short_lane();
+        let is_in_window = beyond_window.is_none();
+        let sender = beyond_window.or_else(|| self.next_turn())?;
+        self.in_window += usize::from(is_in_window);
+        let lane = self.lanes.get_mut(&sender)?;
+        let number = lane.unasked.pop_front()?;
+        Some((Ticket { sender, number, is_in_window }, &lane.slots[number - lane.first].event))
+    }
+
+    /// `answer_time` is `None` if the event was decided without the program.
+    pub(super) fn decide(
+        &mut self,
+        Ticket { sender, number, is_in_window }: Ticket<K>,
+        answer_time: Option<Duration>,
+        apply: impl FnOnce(&mut T),
+    ) {
+        if let Some(time) = answer_time {
+            self.adjust_window(time);
+        }
+        self.in_window -= usize::from(is_in_window);
+        let lane = self.lanes.get_mut(&sender).expect("a lane stays while a question is open");
+        let slot = &mut lane.slots[number - lane.first];
+        apply(&mut slot.event);
+        slot.is_decided = true;
+        while let Some(slot) = lane.slots.pop_front_if(|slot| slot.is_decided) {
+            lane.first += 1;
+            self.decided.push_back(slot.event);
+        }
+        if lane.slots.is_empty() && !lane.has_turn {
+            self.lanes.remove(&sender);
+        } else {
+            self.changed.push_back(sender);
+        }
+    }
+
+    /// The events of each sender are in their order. `None` if there are none.
+    pub(super) fn take_decided(&mut self, events_max: usize) -> Option<Vec<T>> {
+        let count = self.decided.len().min(events_max);
+        (count > 0).then(|| self.decided.drain(..count).collect())
+    }
+
+    /// A sender with few events and no open question.
+    fn next_short_lane(&mut self) -> Option<K> {
+        let is_due = |lane: &Lane<T>| {
+            lane.slots.len() <= PLUGIN_SHORT_LANE_EVENTS
+                && lane.unasked.front() == Some(&lane.first)
+        };
+        let mut changed = std::iter::from_fn(|| self.changed.pop_front());
+        changed.find(|sender| self.lanes.get(sender).is_some_and(is_due))
+    }
+
+    fn next_turn(&mut self) -> Option<K> {
+        while self.in_window < self.window {
+            let sender = self.turns.pop_front()?;
+            let lane = self.lanes.get_mut(&sender).expect("a lane stays while it has a turn");
+            if !lane.unasked.is_empty() {
+                self.turns.push_back(sender.clone());
+                return Some(sender);
+            }
+            lane.has_turn = false;
+            if lane.slots.is_empty() {
+                self.lanes.remove(&sender);
+            }
+        }
+        None
+    }
+
+    fn adjust_window(&mut self, answer_time: Duration) {
+        self.quickest = self.quickest.min(answer_time);
+        if answer_time > 2 * self.quickest + PLUGIN_QUEUE_TIME {
+            self.window = (self.window - 1).max(PLUGIN_WINDOW_MIN);
+        } else if 2 * self.in_window > self.window {
+            // Quick answers to a few questions say nothing about many.
+            self.window += 1;
+        }
+        self.window = self.window.min(self.window_max);
+    }
+}
+
+impl<T> Lane<T> {
+    fn new() -> Self {
+        Self { slots: VecDeque::new(), first: 0, unasked: VecDeque::new(), has_turn: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(10);
+
+    /// A program that answers its oldest questions at each step. An event is its sender and a number.
+    struct Rig {
+        lanes: Lanes<u32, (u32, u32)>,
+        open: VecDeque<(Ticket<u32>, u32)>,
+        steps: u32,
+    }
+
+    impl Rig {
+        fn new() -> Self {
+            Self { lanes: Lanes::new(1_000), open: VecDeque::new(), steps: 0 }
+        }
+
+        fn send(&mut self, sender: u32, count: u32) {
+            (0..count).for_each(|number| self.lanes.push(sender, (sender, number), true));
+        }
+
+        fn step(&mut self, answers: usize) -> Vec<(u32, u32)> {
+            while let Some((ticket, _)) = self.lanes.next_question() {
+                self.open.push_back((ticket, self.steps));
+            }
+            self.steps += 1;
+            for (ticket, asked) in self.open.drain(..answers.min(self.open.len())).rev() {
+                self.lanes.decide(ticket, Some(STEP * (self.steps - asked)), |_| {});
+            }
+            self.lanes.take_decided(usize::MAX).unwrap_or_default()
+        }
+    }
+
+    #[test]
+    fn event_of_a_light_sender_waits_for_a_dozen_others_whatever_their_backlogs() {
+        for (senders, backlog) in [(1, 8_000), (300, 100)] {
+            let mut rig = Rig::new();
+            // A quiet time before must not widen the window.
+            for _ in 0..100 {
+                rig.send(0, 1);
+                rig.step(1);
+            }
+            (1..=senders).for_each(|sender| rig.send(sender, backlog));
+            for _ in 0..50 {
+                rig.step(1);
+                rig.send(0, 3);
+                for number in 0..3 {
+                    assert!((0..12).any(|_| rig.step(1) == [(0, number)]), "{senders} senders");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn window_grows_for_a_program_that_works_on_many_events() {
+        let mut rig = Rig::new();
+        rig.send(1, 50_000);
+        assert_eq!((0..30).map(|_| rig.step(usize::MAX).len()).max(), Some(1_000));
+    }
+
+    #[test]
+    fn events_leave_in_the_order_of_their_sender_and_no_lane_stays() {
+        let mut rig = Rig::new();
+        let mut left = Vec::new();
+        for number in 0..600 {
+            rig.lanes.push(number % 3, (number % 3, number), number % 5 != 0);
+            if number % 7 == 0 {
+                left.extend(rig.step(5));
+            }
+        }
+        left.extend((0..100).flat_map(|_| rig.step(5)));
+        left.sort_by_key(|(sender, _)| *sender);
+        assert!(left.is_sorted() && left.len() == 600);
+        assert!(rig.lanes.lanes.is_empty());
+    }
+}

@@ -1,0 +1,121 @@
+//! A mirror's own policy program (`down_plugin`). It judges events before they enter the ingest queue, so
+//! no client waits for it. The upstreams of a mirror share one process, as those of a stream of strfry do.
+
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use crossbeam_channel::{Receiver, Sender, never, unbounded};
+use tokio::sync::oneshot;
+use zeolite_mirror::Settings;
+use zeolite_policy::{Rules, push_stream_question};
+use zeolite_proto::{Event, Outcome};
+
+use super::PolicyRefusals;
+use super::program::Program;
+use crate::metrics::Metrics;
+use crate::system::clock;
+
+pub(crate) struct MirrorProgram {
+    /// Each upstream has one request at most. `None` ends the thread.
+    requests: Sender<Option<Request>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Request {
+    events: Vec<Event>,
+    url: String,
+    reply: oneshot::Sender<Vec<Option<Outcome>>>,
+}
+
+impl MirrorProgram {
+    /// `None` unless the mirror has a program of its own.
+    pub(crate) fn command(mirror: &Settings) -> Option<&str> {
+        mirror.down_plugin.as_deref().filter(|command| !command.trim().eq_ignore_ascii_case("none"))
+    }
+
+    /// The first event starts the process.
+    pub(crate) fn of(
+        mirror: &Settings,
+        metrics: Arc<Metrics>,
+        refusals: Arc<PolicyRefusals>,
+    ) -> Option<Self> {
+        let rules = Rules { plugin_answer_ms_max: mirror.timeout_s * 1000 / 2, ..Rules::default() };
+        let program = Program::new(Self::command(mirror)?, rules, metrics);
+        let asker = Asker { program, mirror: mirror.name.clone(), refusals };
+        let (requests, inbox) = unbounded();
+        let thread =
+            thread::Builder::new().name("plugin".to_owned()).spawn(move || asker.run(&inbox));
+        if let Err(error) = &thread {
+            tracing::error!(%error, mirror = mirror.name, "the policy cannot be started");
+        }
+        Some(Self { requests, thread: thread.ok() })
+    }
+
+    /// The refusal of each event from the relay at this URL; `None` for an accepted one.
+    pub(crate) async fn judge(&self, events: &[Event], url: &str) -> Vec<Option<Outcome>> {
+        let (reply, refusals) = oneshot::channel();
+        _ = self.requests.send(Some(Request {
+            events: events.to_vec(),
+            url: url.to_owned(),
+            reply,
+        }));
+        refusals.await.unwrap_or_else(|_| vec![Some(Outcome::Failed); events.len()])
+    }
+}
+
+impl Drop for MirrorProgram {
+    /// Gives the process its time to end.
+    fn drop(&mut self) {
+        _ = self.requests.send(None);
+        if let Some(thread) = self.thread.take() {
+            _ = thread.join();
+        }
+    }
+}
+
+struct Asker {
+    program: Program,
+    mirror: String,
+    refusals: Arc<PolicyRefusals>,
+}
+
+impl Asker {
+    fn run(mut self, inbox: &Receiver<Option<Request>>) {
+        let mut token = 0;
+        let mut message = Some(inbox.recv());
+        loop {
+            match message {
+                Some(Ok(Some(request))) => {
+                    let first_token = token;
+                    token += request.events.len() as u64;
+                    self.answer(request, first_token);
+                }
+                Some(_) => return self.program.stop(),
+                // They belong to a request that was given up.
+                None => _ = self.program.take_rulings(),
+            }
+            message = self.program.wait(inbox);
+        }
+    }
+
+    fn answer(&mut self, Request { events, url, reply }: Request, first_token: u64) {
+        for (token, event) in (first_token..).zip(&events) {
+            let mut line = Vec::new();
+            push_stream_question(&mut line, event, clock::now(), &url);
+            self.program.ask(token, event.id(), line);
+        }
+        let mut refusals = vec![None; events.len()];
+        let mut open = events.len();
+        while open > 0 && !reply.is_closed() {
+            self.program.wait(&never::<()>());
+            for (token, ruling) in self.program.take_rulings() {
+                let Some(at) = token.checked_sub(first_token).map(|at| at as usize) else {
+                    continue;
+                };
+                refusals[at] = self.refusals.count(Some(&self.mirror), events[at].id(), ruling);
+                open -= 1;
+            }
+        }
+        _ = reply.send(refusals);
+    }
+}

@@ -1,0 +1,92 @@
+//! What policy programs have refused since the start, for `status`.
+
+use std::cmp::Reverse;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use zeolite_policy::Ruling;
+use zeolite_proto::{EventId, Outcome};
+
+use crate::limits::PLUGIN_REASONS_MAX;
+
+const OTHER_REASONS: &str = "other reasons";
+
+/// The events of one source that a policy program has refused for one reason.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PolicyRefusal {
+    /// The name of the mirror that brought them; `None` for clients.
+    pub mirror: Option<String>,
+    /// As the program gave it, so it may quote a stranger.
+    pub reason: String,
+    /// Their number.
+    pub events: u64,
+    /// The id of the latest one, in hex.
+    pub last_id: String,
+}
+
+#[derive(Default)]
+pub(crate) struct PolicyRefusals(Mutex<Vec<PolicyRefusal>>);
+
+impl PolicyRefusals {
+    /// Returns the outcome of the event, unless the ruling accepts it.
+    pub(super) fn count(
+        &self,
+        mirror: Option<&str>,
+        id: EventId,
+        ruling: Ruling,
+    ) -> Option<Outcome> {
+        let (mut reason, outcome) = match ruling {
+            Ruling::Accept => return None,
+            Ruling::Reject(reason) => (reason.to_string(), Outcome::Blocked(reason)),
+            Ruling::ShadowReject => ("shadowReject".to_owned(), Outcome::ShadowBlocked),
+        };
+        let mut all = self.0.lock();
+        let is_of_source = |known: &PolicyRefusal| known.mirror.as_deref() == mirror;
+        let position = |reason: &str| {
+            all.iter().position(|known| is_of_source(known) && known.reason == reason)
+        };
+        let reasons = all.iter().filter(|known| is_of_source(known)).count();
+        if reasons >= PLUGIN_REASONS_MAX && position(&reason).is_none() {
+            reason = OTHER_REASONS.to_owned();
+        }
+        let at = position(&reason).unwrap_or(all.len());
+        if at == all.len() {
+            let mirror = mirror.map(str::to_owned);
+            all.push(PolicyRefusal { mirror, reason, ..PolicyRefusal::default() });
+        }
+        all[at].events += 1;
+        all[at].last_id = id.to_string();
+        Some(outcome)
+    }
+
+    /// The most frequent first.
+    pub(crate) fn list(&self) -> Vec<PolicyRefusal> {
+        let mut all = self.0.lock().clone();
+        all.sort_by_key(|refusal| Reverse(refusal.events));
+        all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::Reason;
+
+    use super::*;
+
+    #[test]
+    fn reasons_without_end_are_counted_together_and_hide_no_other_source() {
+        let refusals = PolicyRefusals::default();
+        let id = EventId([0; 32]);
+        for number in 0..100 {
+            refusals.count(None, id, Ruling::Reject(Reason::blocked(number.to_string())));
+        }
+        refusals.count(Some("m"), id, Ruling::ShadowReject);
+        let all = refusals.list();
+        assert_eq!(all.len(), PLUGIN_REASONS_MAX + 2);
+        assert_eq!(all[0].reason, OTHER_REASONS);
+        assert_eq!(all.iter().map(|refusal| refusal.events).sum::<u64>(), 101);
+        assert_eq!(all[all.len() - 1].reason, "shadowReject");
+    }
+}
