@@ -1,5 +1,6 @@
 // The policy program of a life. It rejects events with the word "forbidden", is slow now and then,
-// and exits at each request while the file `policy-crashes` exists.
+// and exits at each request while the file `policy-crashes` exists. It also exits at a quarter of the
+// events that it would reject.
 
 #include <stdio.h>
 #include <string.h>
@@ -19,6 +20,7 @@ int main(void) {
       usleep(10000);
       prctl(PR_SET_NAME, "policy");
     }
+    if (strstr(line, "forbidden") && id[strlen(member)] < '4') return 1;
     const char *action = strstr(line, "forbidden") ? "reject" : "accept";
     printf("{\"id\":\"%.64s\",\"action\":\"%s\",\"msg\":\"\"}\n", id + strlen(member), action);
     fflush(stdout);

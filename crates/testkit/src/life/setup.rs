@@ -236,10 +236,14 @@ impl Life {
         if let Some(direction) = self.setup.mirror.filter(|_| role == Role::Main) {
             let dir = format!("{direction:?}").to_lowercase();
             let mode = if self.setup.reads_pages { "req" } else { "auto" };
-            let mirror = json!({
+            let mut mirror = json!({
                 "name": "mirror", "url": url, "dir": dir, "mode": mode, "audit_s": AUDIT_S,
                 "auth_key_file": "mirror.key",
             });
+            // A reload draws `has_search` anew, and so moves the mirror between the two programs.
+            if self.setup.has_program && dir != "up" && self.limits.has_search {
+                mirror["down_plugin"] = self.machine.policy_program().into();
+            }
             append(&mut config["mirror"], mirror);
         }
     }
