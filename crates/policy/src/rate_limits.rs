@@ -95,7 +95,7 @@ fn filter_cost(filter: &Filter) -> u64 {
         Filter { search: Some(_), .. } => 10,
         Filter { limit: Some(0), .. } => 1,
         Filter { ids: Some(_), .. } | Filter { authors: Some(_), .. } => 1,
-        Filter { tags, .. } if !tags.is_empty() => 2,
+        _ if filter.indexable_tags().next().is_some() => 2,
         _ => 5,
     };
     walk + (filter.value_count() / VALUES_PER_TOKEN) as u64

@@ -33,20 +33,22 @@ pub struct Filter {
     pub limit: Option<u64>,
     /// A full-text query (NIP-50).
     pub search: Option<Box<str>>,
-    /// The first values in the filter's text, which sorted lists do not show.
+    /// How the filter's text was read, which its sorted lists do not show.
     pub written: Written,
 }
 
-/// Details of a filter's text that do not change its matches. They are ignored when filters are
+/// How a filter's text was read. Details that do not change its matches are ignored when filters are
 /// compared.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Written {
     pub(crate) hll_offset: Option<HllOffset>,
+    /// Set by [`Filter::imply_empty_d`].
+    implies_empty_d: bool,
 }
 
 impl PartialEq for Written {
-    fn eq(&self, _: &Self) -> bool {
-        true
+    fn eq(&self, other: &Self) -> bool {
+        self.implies_empty_d == other.implies_empty_d
     }
 }
 
@@ -180,7 +182,36 @@ impl AsRef<[Filter]> for Filter {
 impl Filter {
     /// Whether the event satisfies every condition (`limit` and `search` aside).
     pub fn matches(&self, event: EventRef<'_>) -> bool {
-        self.matches_fields(event) && self.tags.iter().all(|tag| tag.matches(event))
+        self.matches_fields(event)
+            && self.tags.iter().all(|tag| tag.matches(event) || self.is_implied(tag, event))
+    }
+
+    /// Reads the filter as clients mean it: an empty value of `#d` then also matches the events whose
+    /// address ends with nothing. Those are all replaceable events, and addressable ones without a `d`
+    /// tag.
+    ///
+    /// Call it after the conditions are set. The filter's JSON does not show it.
+    pub fn imply_empty_d(&mut self) {
+        let has_address =
+            |kind: &Kind| matches!(kind.class(), KindClass::Replaceable | KindClass::Addressable);
+        self.written.implies_empty_d = self.tags.iter().any(TagFilter::allows_empty_d)
+            && self.kinds.as_deref().is_none_or(|kinds| kinds.iter().any(has_address));
+    }
+
+    /// The conditions that only an event with such a tag meets, so that an index of tags has every
+    /// match. Without [`Self::imply_empty_d`] that is all of them.
+    pub fn indexable_tags(&self) -> impl Iterator<Item = &TagFilter> {
+        self.tags.iter().filter(|tag| !self.may_be_implied(tag))
+    }
+
+    #[inline]
+    pub(crate) fn may_be_implied(&self, tag: &TagFilter) -> bool {
+        self.written.implies_empty_d && tag.allows_empty_d()
+    }
+
+    /// Whether the event meets the condition by its address.
+    fn is_implied(&self, tag: &TagFilter, event: EventRef<'_>) -> bool {
+        self.may_be_implied(tag) && has_empty_d(event)
     }
 
     /// Whether the event satisfies every condition but those on tags.
@@ -238,7 +269,7 @@ impl fmt::Display for Filter {
     }
 }
 
-/// As a client sends it. Parsing it gives an equal filter.
+/// As a client sends it. Parsing it gives an equal filter, apart from [`Filter::imply_empty_d`].
 impl Serialize for Filter {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let mut object = to.serialize_map(None)?;
@@ -281,6 +312,11 @@ impl Serialize for TagValue {
     }
 }
 
+/// Whether the event has an address, and nothing after its author.
+pub(crate) fn has_empty_d(event: EventRef<'_>) -> bool {
+    event.address().is_some_and(|address| address.d.is_empty())
+}
+
 /// Searches by the first eight bytes, which takes no branch, and nearly always decides.
 fn has_hash<T: Ord>(list: &[T], value: &T, bytes: impl Fn(&T) -> &[u8; 32]) -> bool {
     let head = |hash: &T| u64::from_be_bytes(bytes(hash).as_chunks().0[0]);
@@ -303,6 +339,10 @@ impl TagFilter {
         }
         let mut tags = event.letter_tags();
         tags.any(|(letter, value)| letter == self.letter && self.has(value))
+    }
+
+    fn allows_empty_d(&self) -> bool {
+        self.letter == b'd' && !self.all && self.has(TagStr::Text(b""))
     }
 
     pub(crate) fn has(&self, value: TagStr<'_>) -> bool {

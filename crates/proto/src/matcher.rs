@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 use zeolite_filter_index::{EventValues, FilterLists};
 
-use crate::filter::{Filter, TagFilter, TagValue};
+use crate::filter::{Filter, TagFilter, TagValue, has_empty_d};
 use crate::record::{EventRef, TagStr};
 
 /// Tag sections up to this size are walked for each filter: about 30 tags, which costs less than
@@ -23,11 +23,12 @@ const LOOK_UP_STEPS: usize = 5;
 pub struct Matcher<'a> {
     event: EventRef<'a>,
     sorted: OnceCell<SortedTags<'a>>,
+    has_empty_d: OnceCell<bool>,
 }
 
 impl<'a> Matcher<'a> {
     pub fn new(event: EventRef<'a>) -> Self {
-        Self { event, sorted: OnceCell::new() }
+        Self { event, sorted: OnceCell::new(), has_empty_d: OnceCell::new() }
     }
 
     /// Whether the event satisfies every condition (`limit` and `search` aside).
@@ -35,8 +36,11 @@ impl<'a> Matcher<'a> {
         if self.event.tags_bytes() <= WALKED_BYTES_MAX {
             return filter.matches(self.event);
         }
+        let is_implied = |tag: &TagFilter| {
+            filter.may_be_implied(tag) && *self.has_empty_d.get_or_init(|| has_empty_d(self.event))
+        };
         filter.matches_fields(self.event)
-            && filter.tags.iter().all(|tag| tag.matches_sorted(self.sorted()))
+            && filter.tags.iter().all(|tag| tag.matches_sorted(self.sorted()) || is_implied(tag))
     }
 
     /// How long that takes at most, in steps of 10 to 30 ns.
@@ -102,7 +106,7 @@ impl FilterLists for Filter {
 
     /// Each value of `&x` is a condition of its own.
     fn tags(&self) -> impl Iterator<Item = (u8, impl ExactSizeIterator<Item = impl Hash>)> {
-        self.tags.iter().flat_map(|tag| {
+        self.indexable_tags().flat_map(|tag| {
             let size = if tag.all { 1 } else { tag.values.len().max(1) };
             let lists = tag.values.chunks(size);
             lists.map(|values| (tag.letter, values.iter().map(TagValue::view)))

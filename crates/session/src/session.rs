@@ -315,6 +315,7 @@ impl Session {
     }
 
     fn check_filter(&self, filter: &mut Filter, is_req: bool) -> Result<(), Reason> {
+        filter.imply_empty_d();
         // An empty search is none (NIP-50).
         filter.search.take_if(|search| search.trim().is_empty());
         match filter.search {

@@ -25,7 +25,10 @@ pub use client::{RelayEndpoint, WsClient, exchange};
 pub use factory::{BASE, Draft, Factory, Ids, canonical_id, id_of, ids_of, notes};
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub use life::Lives;
-pub use oracle::{OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_may_read};
+pub use oracle::{
+    OracleLimits, OracleOutcome, OracleStore, oracle_matches, oracle_matches_for_client,
+    oracle_may_read,
+};
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use reference::check_tables;
 pub use seeds::{Scheduler, new_seed, run_fixed_seeds, run_seeds};

@@ -70,6 +70,7 @@ pub struct OracleLimits {
 pub struct OracleStore {
     own_urls: Vec<String>,
     limits: Option<OracleLimits>,
+    is_for_clients: bool,
     /// Includes events that have expired since: they are hidden, not gone.
     kept: Vec<Value>,
     /// (target id, who asked).
@@ -93,6 +94,12 @@ impl OracleStore {
     #[must_use]
     pub fn with_limits(self, limits: OracleLimits) -> Self {
         Self { limits: Some(limits), ..self }
+    }
+
+    /// The same with the matches of [`oracle_matches_for_client`].
+    #[must_use]
+    pub fn for_clients(self) -> Self {
+        Self { is_for_clients: true, ..self }
     }
 
     pub fn publish(&mut self, event: &Value, now: u64) -> OracleOutcome {
@@ -169,7 +176,8 @@ impl OracleStore {
     }
 
     fn visible(&self, filters: &[Value], now: u64) -> Vec<&Value> {
-        let matches = |event: &Value| filters.iter().any(|filter| oracle_matches(event, filter));
+        let is_match = if self.is_for_clients { oracle_matches_for_client } else { oracle_matches };
+        let matches = |event: &Value| filters.iter().any(|filter| is_match(event, filter));
         let mut hits: Vec<_> =
             self.kept.iter().filter(|event| !is_expired(event, now) && matches(event)).collect();
         sort(&mut hits);
@@ -426,6 +434,17 @@ pub fn oracle_matches(event: &Value, filter: &Value) -> bool {
         "limit" | "search" => true,
         tag => tag_condition(event, filter, tag, wanted),
     })
+}
+
+/// The same for a filter that came over a socket, where `"#d":[""]` also finds an empty `d` in an address.
+pub fn oracle_matches_for_client(event: &Value, filter: &Value) -> bool {
+    let wants_empty = filter.get("#d").is_some_and(|wanted| one_of(wanted, &Value::from("")));
+    if wants_empty && address(event).is_some_and(|(_, _, d)| d.is_empty()) {
+        let mut rest = filter.clone();
+        rest.as_object_mut().expect("a filter is an object").remove("#d");
+        return oracle_matches(event, &rest);
+    }
+    oracle_matches(event, filter)
 }
 
 fn tag_condition(event: &Value, filter: &Value, member: &str, wanted: &Value) -> bool {

@@ -145,3 +145,30 @@ fn a_held_store_is_explained() {
     let code = holder.wait().expect("it was ours").code();
     assert_eq!(code, Some(130));
 }
+
+#[test]
+fn empty_d_copies_profiles_and_neither_sends_nor_deletes_them() {
+    const FILTER: &str = r##"{"#d":[""]}"##;
+    let mut factory = Factory::new(1);
+    let tagged = factory.draft(0).kind(30_000).at(BASE).tag(&["d", ""]).build();
+    let profile = |at: usize| factory.draft(at).kind(0).at(BASE + at as u64).build();
+    let profiles: Vec<_> = (1..30).map(profile).collect();
+    // The first pages have only profiles.
+    let source = Relay::start("[query]\ndefault_limit = 10\nmax_limit = 10");
+    publish(&source.url, &profiles);
+    publish(&source.url, std::slice::from_ref(&tagged));
+    for mode in ["negentropy", "req"] {
+        let flags = format!("--once --mode {mode} --filter {FILTER}");
+        let mirror = Mirror::new();
+        mirror.ok(&source.url, &format!("{flags} --dir both"));
+        assert_eq!(mirror.ids(), ids_of([&tagged]), "{mode}");
+        mirror.ok(&source.url, &format!("{flags} --full"));
+        assert_eq!(mirror.ids(), ids_of(profiles.iter().chain([&tagged])), "{mode}");
+
+        let target = Relay::start("");
+        mirror.ok(&target.url, &format!("{flags} --dir up"));
+        assert_eq!(ids_at(&target.url), ids_of([&tagged]), "{mode}");
+        mirror.relay(&format!("delete --db db {FILTER}"));
+        assert_eq!(mirror.ids(), ids_of(&profiles), "{mode}");
+    }
+}

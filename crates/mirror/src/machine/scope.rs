@@ -8,7 +8,7 @@ use zeolite_proto::{EventRef, Filter, Kind};
 
 use super::members::Members;
 use super::window::{Piece, Role, Window};
-use crate::settings::Settings;
+use crate::settings::{Direction, Settings};
 
 /// What a collector copies from one upstream.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,7 +36,12 @@ struct Followed {
 
 impl Scope {
     pub(super) fn new(settings: &Settings) -> Self {
-        Self::of_filters(settings.all_filters(), settings.vanish)
+        let mut filters = settings.all_filters().to_vec();
+        // A copy has what the upstream shows to a client. What may be sent out is read literally.
+        if settings.dir == Direction::Down {
+            filters.iter_mut().for_each(Filter::imply_empty_d);
+        }
+        Self::of_filters(&filters, settings.vanish)
     }
 
     fn of_filters(main: &[Filter], with_vanish: bool) -> Self {

@@ -105,6 +105,28 @@ fn a_missing_d_tag_is_not_an_empty_one() {
     assert!(!parse(r##"{"#d":[""]}"##).matches(parsed.view()));
 }
 
+#[test]
+fn implied_empty_d_matches_by_the_address() {
+    let mut filter = parse(r##"{"#d":["","wanted"]}"##);
+    filter.imply_empty_d();
+    for (kind, tag, is_match) in [
+        (0, r#"["t","a"]"#, true),
+        (10_002, r#"["d","ignored"]"#, true),
+        (30_000, r#"["t","a"]"#, true),
+        (30_000, r#"["d"]"#, true),
+        (30_000, r#"["d","wanted"]"#, true),
+        (30_000, r#"["d","other"]"#, false),
+        (1, r#"["t","a"]"#, false),
+        (1, r#"["d",""]"#, true),
+    ] {
+        for more in [0, 200] {
+            let tags = format!("[{}{tag}]", r#"["f","12345678"],"#.repeat(more));
+            let parsed = EventParser::new().parse(&event(100, kind, &tags, "\"\"")).unwrap();
+            assert_eq!(Matcher::new(parsed.view()).satisfies(&filter), is_match, "{kind} {tag}");
+        }
+    }
+}
+
 /// Lists are sorted and free of doubles.
 #[test]
 fn lists_lose_their_doubles() {

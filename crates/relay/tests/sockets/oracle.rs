@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use zeolite_testkit::{
-    Factory, OracleLimits, OracleOutcome, OracleStore, Universe, WsClient, oracle_matches,
-    run_seeds,
+    Factory, OracleLimits, OracleOutcome, OracleStore, Universe, WsClient,
+    oracle_matches_for_client, run_seeds,
 };
 
 use crate::support::{TestRelay, relay};
@@ -59,7 +59,7 @@ fn relay_answers_like_the_oracle() {
     run_seeds("relay_answers_like_the_oracle", 6, |rng| {
         let relay = relay_for_universe(limits);
         let mut universe = Universe::new(Factory::new(rng.random()));
-        let mut oracle = OracleStore::new(&[Universe::OWN_URL]).with_limits(limits);
+        let mut oracle = OracleStore::new(&[Universe::OWN_URL]).for_clients().with_limits(limits);
         let (mut client, mut watcher) = (relay.client(), relay.client());
         let live: Vec<_> = (0..3).map(|_| universe.filters(rng)).collect();
         for (at, filters) in live.iter().enumerate() {
@@ -95,7 +95,9 @@ fn relay_answers_like_the_oracle() {
 
 /// The event comes once for each matching subscription, in any order of these.
 fn expect_live(watcher: &mut WsClient, live: &[Vec<Value>], event: &Value) {
-    let wants = |filters: &Vec<Value>| filters.iter().any(|filter| oracle_matches(event, filter));
+    let wants = |filters: &Vec<Value>| {
+        filters.iter().any(|filter| oracle_matches_for_client(event, filter))
+    };
     let wanted = (0..live.len()).filter(|&at| wants(&live[at]));
     let mut expected: Vec<_> = wanted.map(|at| at.to_string()).collect();
     while !expected.is_empty() {
@@ -113,7 +115,7 @@ fn concurrent_publishers_end_like_the_oracle() {
     run_seeds("concurrent_publishers_end_like_the_oracle", 10, |rng| {
         let relay = relay_for_universe(limits);
         let mut universe = Universe::new(Factory::new(rng.random()));
-        let mut oracle = OracleStore::new(&[Universe::OWN_URL]);
+        let mut oracle = OracleStore::new(&[Universe::OWN_URL]).for_clients();
         let mut clients: Vec<_> = (0..3).map(|_| relay.client()).collect();
         let mut waiting = vec![HashSet::new(); clients.len()];
         for event in &universe.shuffled(200, rng) {

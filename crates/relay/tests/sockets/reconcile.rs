@@ -307,3 +307,31 @@ fn steps_of_each_read_are_counted_when_its_answer_arrives() {
     reconcile(&mut client, &json!({}), [], 0);
     assert_counted("NEG-OPEN");
 }
+
+#[test]
+fn empty_d_finds_the_same_events_live_stored_counted_and_reconciled() {
+    let relay = relay(|_| {});
+    let mut factory = Factory::new(1);
+    let wanted = [0, 3, 30_000].map(|kind| factory.draft(0).kind(kind).build());
+    let others =
+        [factory.note(0, TIME, "a note"), factory.draft(0).kind(30_000).tag(&["d", "a"]).build()];
+    let mut watchers = [
+        json!({"#d": [""]}),
+        json!({"#d": [""], "kinds": [0, 1, 3, 30_000]}),
+        json!({"#d": ["", "b"], "authors": [factory.pubkey(0)]}),
+    ]
+    .map(|filter| (relay.client(), filter));
+    for (client, filter) in &mut watchers {
+        assert!(client.query("live", filter).is_empty());
+    }
+    for event in others.iter().chain(&wanted) {
+        relay.client().publish(event);
+    }
+    for (mut client, filter) in watchers {
+        wanted.iter().for_each(|event| client.expect(json!(["EVENT", "live", event])));
+        assert_eq!(ids(&client.query("stored", &filter)), ids(&wanted), "{filter}");
+        client.send(&json!(["COUNT", "count", filter]));
+        assert_eq!(client.answer()[2]["count"], wanted.len(), "{filter}");
+        assert_eq!(reconcile(&mut client, &filter, [], 0).1, ids(&wanted), "{filter}");
+    }
+}

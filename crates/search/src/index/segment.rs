@@ -131,7 +131,7 @@ impl Segment {
 fn key_lists(filter: &Filter) -> Vec<Vec<Key<'_>>> {
     let authors = filter.authors.iter().map(|keys| keys.iter().map(Key::Author).collect());
     let kinds = filter.kinds.iter().map(|kinds| kinds.iter().copied().map(Key::Kind).collect());
-    let tags = filter.tags.iter().flat_map(|tag| {
+    let tags = filter.indexable_tags().flat_map(|tag| {
         let lists = tag.values.chunks(if tag.all { 1 } else { usize::MAX });
         lists.map(|values| values.iter().map(|value| Key::Tag(tag.letter, value.view())).collect())
     });

@@ -32,6 +32,7 @@ impl Probe {
     pub(super) fn begin(&mut self, filter: Filter, client: &mut Client) {
         self.cancel(client);
         self.timeless = Filter { since: None, until: None, ..filter.clone() };
+        self.timeless.imply_empty_d();
         self.filter = Some(filter);
     }
 

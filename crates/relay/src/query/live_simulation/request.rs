@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde_json::Value;
 use zeolite_proto::Seq;
-use zeolite_testkit::oracle_matches;
+use zeolite_testkit::oracle_matches_for_client;
 
 use super::history::{History, Stored};
 
@@ -40,7 +40,7 @@ impl Request {
     }
 
     pub(super) fn wants(&self, event: &Value) -> bool {
-        self.filters.iter().any(|filter| oracle_matches(event, filter))
+        self.filters.iter().any(|filter| oracle_matches_for_client(event, filter))
     }
 
     pub(super) fn saw_ephemeral(&self, id: &str) -> bool {
@@ -131,7 +131,9 @@ impl Request {
         let mut wanted = BTreeSet::new();
         for filter in &self.filters {
             let mut matching: Vec<_> = below()
-                .filter(|stored| there_until(stored, done) && oracle_matches(&stored.json, filter))
+                .filter(|stored| {
+                    there_until(stored, done) && oracle_matches_for_client(&stored.json, filter)
+                })
                 .collect();
             matching.sort_by_key(|stored| {
                 (std::cmp::Reverse(stored.json["created_at"].as_u64()), stored.id.clone())

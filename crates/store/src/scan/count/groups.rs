@@ -81,7 +81,8 @@ impl GroupCount {
         let groups = match (filter.authors.as_deref(), &filter.tags[..]) {
             _ if filter.ids.is_some() || !keys.has_classes() => return None,
             (Some(authors), []) => groups_of_authors(authors, classes, viewer, keys),
-            (None, [tag]) if is_decided_by_classes(&filter, viewer, classes) => {
+            (None, [_]) if is_decided_by_classes(&filter, viewer, classes) => {
+                let tag = filter.indexable_tags().next()?;
                 let [value] = &tag.values[..] else { return None };
                 vec![(keys.tag(tag.letter, value.view(), classes), Subject::TagValue)]
             }

@@ -69,7 +69,7 @@ pub(super) fn candidates<'f>(
         }
         all.push(candidate);
     }
-    for tag in &filter.tags {
+    for tag in filter.indexable_tags() {
         push_tag(tag, classes, &mut all);
     }
     if let Some(kinds) = kinds {

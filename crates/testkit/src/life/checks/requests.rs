@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::life::authors::{MEMBERS, PRIVILEGED, TOPICS, WORDS};
 use crate::life::events::Number;
 use crate::life::{DAY, HOUR, Life, PRIVATE_KINDS};
-use crate::{WsClient, oracle_matches, oracle_may_read};
+use crate::{WsClient, oracle_matches_for_client, oracle_may_read};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
@@ -43,7 +43,8 @@ impl Life {
         let written = self.authors.written.iter().rev().step_by(7).take(20);
         let ids: Vec<_> = written.map(|&number| self.authors.events[number].id.clone()).collect();
         let mut filter = match self.rng.random_range(0..9) {
-            0 | 1 => json!({}),
+            0 => json!({}),
+            1 => json!({"#d": [""]}),
             2 => json!({"kinds": [1, 7]}),
             3 => json!({"kinds": [0, 30_023, 30_311]}),
             4 => json!({"authors": [key]}),
@@ -83,7 +84,7 @@ impl Life {
         let mut matches = held.to_vec();
         matches.retain(|&number| {
             let event = &events[number];
-            oracle_matches(&event.json, &request.filter)
+            oracle_matches_for_client(&event.json, &request.filter)
                 && word.is_none_or(|word| event.has_word(word))
                 && (reader == Some(PRIVILEGED)
                     || oracle_may_read(&event.json, &PRIVATE_KINDS, &logins))

@@ -67,12 +67,15 @@ impl Page {
         // Some relays take an `until` of 0 for no bound.
         let until = (span.until + slack).clamp(1, CREATED_AT_MAX);
         let asked = Span { since: span.since.saturating_sub(slack), until };
+        // Whatever the relay takes for a match fills the page, also if the mirror drops it.
+        let mut as_answered = timeless.clone();
+        as_answered.imply_empty_d();
         Self {
             span,
             limit,
             is_widened: slack > 0,
             filters: vec![asked.bound(timeless).limit(limit as u64)],
-            timeless: timeless.clone(),
+            timeless: as_answered,
             items: Vec::new(),
             distinct: HashSet::new(),
             hint: EoseHint::None,
