@@ -4,7 +4,7 @@
 //! |---|---|
 //! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
 //! | writing | `indexer`: follows the log; `pace`; `removals`; `expunge`; `followers` |
-//! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `timer` |
+//! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `time_blocks`; `timer` |
 
 mod checkpoint;
 mod directory;
@@ -19,6 +19,7 @@ mod scan;
 mod schema;
 mod search;
 mod segment;
+mod time_blocks;
 mod timer;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -73,6 +73,12 @@ pub(crate) const STEPS_PER_CHECK: usize = 4_096;
 /// Consecutive entries for which the postings of each word are read in one go, a byte each.
 pub(crate) const WINDOW_ENTRIES: usize = 1_024;
 
+/// Consecutive entries whose oldest and newest time are kept in memory: 24 kB for a million.
+pub(crate) const TIME_BLOCK_ENTRIES: u32 = 1_024;
+
+/// The newest matches are sought in 1/256 of the time in which they must lie, then in 1/16, then in all.
+pub(crate) const NEWEST_SPAN_DIVISORS: [u64; 3] = [256, 16, 1];
+
 /// Logins whose follow lists rank a search. Further ones are mostly the keys of group chats.
 pub(crate) const READERS_MAX: usize = 32;
 

@@ -1,13 +1,14 @@
 //! The best events that a search has found so far. Equal notes take one place.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use zeolite_proto::{EventId, PubKey, Seq, Timestamp};
 
 use super::rank::Rank;
 use crate::query::Coverage;
 
+#[derive(Clone, Copy)]
 pub(super) struct Hit {
     pub(super) seq: Seq,
     pub(super) id: EventId,
@@ -19,7 +20,18 @@ pub(super) struct Hit {
     pub(super) text: Option<u64>,
 }
 
+#[derive(PartialEq, Eq, Hash)]
+enum Place {
+    Event(Seq),
+    Text(u64),
+}
+
 impl Hit {
+    /// Equal for hits that take one place.
+    fn place(&self) -> Place {
+        self.text.map_or(Place::Event(self.seq), Place::Text)
+    }
+
     /// Of equal notes the greatest is shown, so that a copy does not hide the original.
     fn precedence(&self) -> impl Ord + use<> {
         (self.is_followed, Reverse((self.time, self.seq)))
@@ -69,6 +81,10 @@ impl BestHits {
         self.by_rank.keys().filter(|rank| rank.coverage >= coverage).count()
     }
 
+    pub(super) fn worst(&self) -> Option<Rank> {
+        self.by_rank.keys().next().copied()
+    }
+
     pub(super) fn has_room(&self, rank: &Rank) -> bool {
         self.by_rank.len() < self.capacity || self.by_rank.keys().next() < Some(rank)
     }
@@ -76,4 +92,18 @@ impl BestHits {
     pub(super) fn into_best_first(self) -> impl Iterator<Item = (Rank, Hit)> {
         self.by_rank.into_iter().rev()
     }
+}
+
+/// A page with all of the `newest` hits, and as many of the `best` as fit beside them. It keeps the order
+/// of the best, and ends with those that are only new.
+pub(super) fn fill_page(best: impl Iterator<Item = Hit>, newest: &[Hit], limit: usize) -> Vec<Seq> {
+    let mut reserved: HashSet<_> = newest.iter().map(Hit::place).collect();
+    let mut page = Vec::new();
+    for hit in best {
+        if reserved.remove(&hit.place()) || page.len() + reserved.len() < limit {
+            page.push(hit.seq);
+        }
+    }
+    page.extend(newest.iter().filter(|hit| reserved.contains(&hit.place())).map(|hit| hit.seq));
+    page
 }

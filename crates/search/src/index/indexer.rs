@@ -278,6 +278,12 @@ fn publish(index: &SearchIndex, files: &Index, checkpoint: &Checkpoint) -> Resul
     segments.sort_by_key(|segment| Reverse(segment.seqs.max_value()));
     // The old files are unmapped after the lock is released.
     let old = index.view();
+    for segment in &mut segments {
+        let id = segment.reader.segment_id();
+        if let Some(same) = old.segments.iter().find(|old| old.reader.segment_id() == id) {
+            segment.time_blocks.clone_from(&same.time_blocks);
+        }
+    }
     let (segments, through) = (segments.into(), Seq(checkpoint.through));
     *index.view.lock() = View { segments, through, followers: Arc::clone(&old.followers) };
     Ok(())

@@ -40,7 +40,7 @@ const FOLLOW_GAIN: f32 = 0.5;
 pub(super) struct Rank {
     pub(super) coverage: Coverage,
     score: Score,
-    time: Timestamp,
+    pub(super) time: Timestamp,
     pub(super) seq: Seq,
 }
 
@@ -57,6 +57,11 @@ enum Score {
 }
 
 impl Rank {
+    /// The rank of a full match among the newest ones.
+    pub(super) fn by_time(time: Timestamp, seq: Seq) -> Self {
+        Self { coverage: Coverage::Full, score: Score::ByTime, time, seq }
+    }
+
     /// Whether it is better than any note with this text, however new.
     pub(super) fn beats_text(&self, coverage: Coverage, bm25: f32) -> bool {
         let Score::Note(score) = self.score else { return false };

@@ -14,6 +14,7 @@ use zeolite_proto::{Kind, PubKey, Seq, TagStr};
 use zeolite_store::{RemovedBlock, Store};
 
 use super::followers::short_key;
+use super::time_blocks::TimeBlocks;
 use crate::document::{Document, Fields};
 use crate::limits::{CODE_BYTES_MAX, LONG_TEXT_TERMS, PREFIX_CHARS_MAX, SHORT_POSITIONS};
 use crate::text::{Terms, Text};
@@ -90,6 +91,7 @@ pub(super) struct Segment {
     pub(super) seqs: Column<u64>,
     pub(super) times: Column<u64>,
     pub(super) people: Column<u64>,
+    pub(super) time_blocks: TimeBlocks,
 }
 
 impl Segment {
@@ -99,7 +101,7 @@ impl Segment {
             Ok(column.unwrap_or_else(|| Column::build_empty_column(reader.max_doc())))
         };
         let (seqs, times, people) = (column(SEQ)?, column(TIME)?, column(PERSON)?);
-        Ok(Self { reader: reader.clone(), seqs, times, people })
+        Ok(Self { reader: reader.clone(), seqs, times, people, time_blocks: TimeBlocks::default() })
     }
 }
 

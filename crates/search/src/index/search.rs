@@ -1,5 +1,7 @@
 //! The search for one filter: the events that the index lacks, then the index, then the ranking by
 //! responses.
+//!
+//! Half of a page of notes is kept for the newest matches, since many apps show results by time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,14 +11,15 @@ use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq, TagStr, Timestamp, V
 use zeolite_store::{ScanState, SliceBudget};
 
 use super::followers::{FOLLOW_LIST, followed_by, short_key};
-use super::hits::{BestHits, Hit};
-use super::rank::Ranker;
+use super::hits::{BestHits, Hit, fill_page};
+use super::rank::{Rank, Ranker};
 use super::segment::{Candidates, Pass};
 use super::timer::{Stage, Timer};
 use super::{Result, SearchIndex, View};
 use crate::document::Document;
 use crate::limits::{
-    FEW_RESULTS, READERS_MAX, RERANKED_NOTES, RESPONSES_MAX, RESULTS_MAX, TAIL_EVENTS_MAX,
+    FEW_RESULTS, NEWEST_SPAN_DIVISORS, READERS_MAX, RERANKED_NOTES, RESPONSES_MAX, RESULTS_MAX,
+    TAIL_EVENTS_MAX,
 };
 use crate::query::{Coverage, Reference};
 use crate::request::SearchRequest;
@@ -50,13 +53,15 @@ impl Search {
         if self.limit == 0 || filter.matches_nothing() {
             return Ok(Vec::new());
         }
-        let reranked = if query.is_for_people || query.sorts_by_time { 0 } else { RERANKED_NOTES };
+        let is_by_text = !query.is_for_people && !query.sorts_by_time;
+        let reranked = if is_by_text { RERANKED_NOTES } else { 0 };
         let capacity = self.limit.max(reranked);
         // A client that names events or authors, or that pages by time, wants each event.
         let is_open = filter.ids.is_none() && filter.authors.is_none() && !query.sorts_by_time;
         let hides_copies = is_open && !query.phrases.is_empty();
         let best = BestHits::new(capacity);
-        let mut hits = Hits { search: &self, filter, ranker, hides_copies, best, read: 0 };
+        let newest = BestHits::new(if is_by_text { self.limit / 2 } else { 0 });
+        let mut hits = Hits { search: &self, filter, ranker, hides_copies, best, newest, read: 0 };
         let allows_partial = query.phrases.len() > 1 && !query.sorts_by_time;
 
         for lookup in self.lookups(filter, query.references.as_deref()) {
@@ -70,6 +75,10 @@ impl Search {
             if hits.best.count(Coverage::Name) < capacity {
                 hits.read_index(&view, Pass::AllPhrases, timer).await?;
             }
+            // With fewer hits, every match has been read.
+            if hits.best.count(Coverage::Full) == capacity {
+                hits.read_newest(&view, timer).await?;
+            }
             let has_forms = query.phrases.iter().any(|phrase| !phrase.forms.is_empty());
             if has_forms && (query.sorts_by_time || hits.best.count(Coverage::Full) < self.limit) {
                 hits.read_index(&view, Pass::Related, timer).await?;
@@ -79,7 +88,7 @@ impl Search {
                 hits.read_index(&view, Pass::AnyPhrase, timer).await?;
             }
         }
-        let Hits { ranker, mut best, .. } = hits;
+        let Hits { ranker, mut best, newest, .. } = hits;
         let full = best.count(Coverage::Related);
         best.truncate(if allows_partial && full < FEW_RESULTS { full + FEW_RESULTS } else { full });
 
@@ -89,10 +98,11 @@ impl Search {
                 let responders = self.responders(hit.id, hit.author, timer).await?;
                 ranker.boost(&mut rank, short_key(&hit.author.0), responders);
             }
-            ranks.push((rank, hit.seq));
+            ranks.push((rank, hit));
         }
         ranks.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
-        Ok(ranks.iter().take(self.limit).map(|(_, seq)| *seq).collect())
+        let newest: Vec<_> = newest.into_best_first().map(|(_, hit)| hit).collect();
+        Ok(fill_page(ranks.into_iter().map(|(_, hit)| hit), &newest, self.limit))
     }
 
     /// Filters for the candidates that the store finds without the index.
@@ -165,6 +175,8 @@ struct Hits<'a> {
     /// Whether equal notes are shown once.
     hides_copies: bool,
     best: BestHits,
+    /// The newest that have the words as they are typed.
+    newest: BestHits,
     /// The events that [`Self::read_slice`] has found in the store.
     read: u64,
 }
@@ -187,6 +199,31 @@ impl Hits<'_> {
             text: post.map(|fields| index.keys.of_text(event.kind(), &fields.text)),
         };
         self.best.insert(rank, hit);
+        if rank.coverage >= Coverage::Full && self.newest.capacity() > 0 {
+            self.newest.insert(Rank::by_time(hit.time, seq), hit);
+        }
+    }
+
+    /// The hits that a pass looks for.
+    fn sought(&self, pass: Pass) -> &BestHits {
+        if matches!(pass, Pass::Newest { .. }) { &self.newest } else { &self.best }
+    }
+
+    /// Reads the matches that are newer than those seen so far. A common word has enough of them in a small
+    /// part of that time, so it goes back in growing steps.
+    async fn read_newest(&mut self, view: &View, timer: &mut Timer) -> Result<()> {
+        let indexed = view.segments.iter().map(|segment| segment.times.max_value()).max();
+        let top = indexed.unwrap_or(0).min(self.filter.until.map_or(u64::MAX, |time| time.0));
+        let mut until = top;
+        for divisor in NEWEST_SPAN_DIVISORS {
+            let Some(oldest) = self.newest.worst().filter(|rank| rank.time.0 <= until) else {
+                break;
+            };
+            let since = until.min(top - (top - oldest.time.0) / divisor);
+            self.read_index(view, Pass::Newest { since, until }, timer).await?;
+            until = since.saturating_sub(1);
+        }
+        Ok(())
     }
 
     /// Reads the events after `indexed`, newest first.
@@ -202,7 +239,7 @@ impl Hits<'_> {
 
     /// Reads the best candidates of the index, and the next best if too many fail.
     async fn read_index(&mut self, view: &View, pass: Pass, timer: &mut Timer) -> Result<()> {
-        let (mut capacity, mut below) = (self.best.capacity() + FEW_RESULTS, None);
+        let (mut capacity, mut below) = (self.sought(pass).capacity() + FEW_RESULTS, None);
         loop {
             let mut candidates = Candidates::new(capacity, below);
             for segment in view.segments.iter() {
@@ -215,10 +252,10 @@ impl Hits<'_> {
             let mut ranks = candidates.into_best_first().into_iter();
             while ranks.len() > 0 && timer.allows(Stage::Store).await {
                 self.read_slice(timer, |hits| {
-                    Some(ranks.find(|rank| hits.best.has_room(rank))?.seq)
+                    Some(ranks.find(|rank| hits.sought(pass).has_room(rank))?.seq)
                 })?;
             }
-            if !below.is_some_and(|rank| self.best.has_room(&rank)) {
+            if !below.is_some_and(|rank| self.sought(pass).has_room(&rank)) {
                 return Ok(());
             }
             capacity = RESULTS_MAX.min(4 * capacity);

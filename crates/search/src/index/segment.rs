@@ -31,6 +31,11 @@ pub(super) enum Pass {
     /// All phrases, at least one of them only in a related form.
     Related,
     AnyPhrase,
+    /// As `AllPhrases`, ranked by time, within a part of the filter's times.
+    Newest {
+        since: u64,
+        until: u64,
+    },
 }
 
 /// The best ranks below a bound.
@@ -87,26 +92,37 @@ impl Segment {
         candidates: &mut Candidates,
         timer: &mut Timer,
     ) -> Result<()> {
-        let times = filter.since.unwrap_or_default().0..=filter.until.map_or(u64::MAX, |at| at.0);
-        if self.times.max_value() < *times.start() || self.times.min_value() > *times.end() {
+        let times = match pass {
+            Pass::Newest { since, until } => since..=until,
+            _ => filter.since.unwrap_or_default().0..=filter.until.map_or(u64::MAX, |at| at.0),
+        };
+        let docs = self.time_blocks.entries(&self.times, &times);
+        if docs.is_empty() {
             return Ok(());
         }
         for length in Length::ALL {
             let mut walk = Walk::open(self, ranker, keys, pass, length, times.clone())?;
-            if walk.skip() == TERMINATED {
+            walk.doc = docs.start;
+            if walk.skip() >= docs.end {
                 continue;
             }
             for list in key_lists(filter) {
-                walk.conditions.push(self.any_of(&list, keys, timer).await?);
+                walk.conditions.push(self.any_of(&list, &docs, keys, timer).await?);
             }
-            while walk.doc < self.reader.max_doc() && timer.allows(Stage::Index).await {
-                walk.advance(candidates);
+            while walk.doc < docs.end && timer.allows(Stage::Index).await {
+                walk.advance(docs.end, candidates);
             }
         }
         Ok(())
     }
 
-    async fn any_of(&self, list: &[Key<'_>], keys: &KeyHasher, timer: &mut Timer) -> Result<AnyOf> {
+    async fn any_of(
+        &self,
+        list: &[Key<'_>],
+        within: &Range<DocId>,
+        keys: &KeyHasher,
+        timer: &mut Timer,
+    ) -> Result<AnyOf> {
         if list.len() <= CURSORS_MAX {
             let lists = list.iter().map(|key| self.postings(&keys.term(*key), false));
             return Ok(AnyOf::Few(lists.collect::<Result<_, _>>()?));
@@ -114,11 +130,14 @@ impl Segment {
         let mut docs = BitSet::with_max_value(self.reader.max_doc());
         for key in list {
             let mut postings = self.postings(&keys.term(*key), false)?;
-            Work::count_skimmed(postings.doc_freq() as usize);
-            while postings.doc() != TERMINATED {
-                docs.insert(postings.doc());
-                postings.advance();
+            let mut doc = seek(&mut postings, within.start);
+            let mut steps = 0;
+            while doc < within.end {
+                docs.insert(doc);
+                doc = postings.advance();
+                steps += 1;
             }
+            Work::count_skimmed(steps);
             if !timer.allows(Stage::Index).await {
                 break;
             }
@@ -201,10 +220,10 @@ impl<'a> Walk<'a> {
         })
     }
 
-    /// Does a bounded amount of work.
-    fn advance(&mut self, candidates: &mut Candidates) {
+    /// Does a bounded amount of work on the entries before `end`.
+    fn advance(&mut self, end: DocId, candidates: &mut Candidates) {
         let cursors: usize = self.phrases.iter().map(|one| 1 + one.relatives.len()).sum();
-        let (mut steps, end) = (0, self.segment.reader.max_doc());
+        let mut steps = 0;
         // Positions take long to read, so phrases of several terms go entry by entry.
         let has_only_words = self.phrases.iter().map(|one| one.terms.len()).max() == Some(1);
         let window = if has_only_words { WINDOW_ENTRIES as DocId } else { 1 };
@@ -237,7 +256,11 @@ impl<'a> Walk<'a> {
             while matches != 0 {
                 let offset = 64 * word + matches.trailing_zeros() as usize;
                 matches &= matches - 1;
-                if let Some(rank) = self.rank(docs.start, offset, candidates.threshold()) {
+                let rank = match self.pass {
+                    Pass::Newest { .. } => self.rank_by_time(docs.start + offset as DocId),
+                    _ => self.rank(docs.start, offset, candidates.threshold()),
+                };
+                if let Some(rank) = rank {
                     candidates.offer(rank);
                 }
             }
@@ -266,6 +289,26 @@ impl<'a> Walk<'a> {
         self.conditions.iter_mut().fold(next, |doc, condition| condition.seek(doc))
     }
 
+    /// `None` outside the times that it looks for.
+    fn wanted_time(&self, doc: DocId) -> Option<Timestamp> {
+        self.segment.times.first(doc).filter(|time| self.times.contains(time)).map(Timestamp)
+    }
+
+    fn is_ruled_out(&mut self, doc: DocId) -> bool {
+        Length::of(self.lengths.fieldnorm(doc)) != self.length
+            || self.segment.reader.is_deleted(doc)
+            || self.conditions.iter_mut().any(|condition| condition.seek(doc) != doc)
+            || self.excluded.iter_mut().any(|postings| seek(postings, doc) == doc)
+    }
+
+    fn rank_by_time(&mut self, doc: DocId) -> Option<Rank> {
+        let time = self.wanted_time(doc)?;
+        if self.is_ruled_out(doc) {
+            return None;
+        }
+        Some(Rank::by_time(time, Seq(self.segment.seqs.first(doc)?)))
+    }
+
     fn rank(&mut self, window: DocId, offset: usize, threshold: Option<&Rank>) -> Option<Rank> {
         let (segment, ranker, doc) = (self.segment, self.ranker, window + offset as DocId);
         let terms = self.lengths.fieldnorm(doc);
@@ -282,22 +325,18 @@ impl<'a> Walk<'a> {
         }
         let coverage = match self.pass {
             Pass::Names => Coverage::Name,
-            Pass::AllPhrases => Coverage::Full,
+            Pass::AllPhrases | Pass::Newest { .. } => Coverage::Full,
             Pass::Related if related == 0 => return None,
             Pass::Related | Pass::AnyPhrase => ranker.query.coverage_of(exact, related)?,
         };
-        if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25))
-            || Length::of(terms) != self.length
-            || segment.reader.is_deleted(doc)
-            || self.conditions.iter_mut().any(|condition| condition.seek(doc) != doc)
-            || self.excluded.iter_mut().any(|postings| seek(postings, doc) == doc)
+        if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25)) || self.is_ruled_out(doc)
         {
             return None;
         }
         Some(ranker.rank(&Signals {
             coverage,
             bm25,
-            time: Timestamp(segment.times.first(doc).filter(|time| self.times.contains(time))?),
+            time: self.wanted_time(doc)?,
             seq: Seq(segment.seqs.first(doc)?),
             person: if ranker.query.is_for_people { segment.people.first(doc)? } else { 0 },
             is_whole_name: seek(&mut self.whole_name, doc) == doc,
@@ -328,7 +367,7 @@ impl PhraseCursor {
         length: Length,
     ) -> Result<Self> {
         let mut relatives = Vec::new();
-        if pass != Pass::AllPhrases {
+        if matches!(pass, Pass::Related | Pass::AnyPhrase) {
             let forms = phrase.forms.iter().map(|form| form.as_str().trim());
             let parts = forms.clone().map(|form| keys.term(Key::Part(form)));
             for term in forms.skip(1).map(|form| length.term(form)).chain(parts) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_testkit::{Factory, TestRng, id_of};
@@ -181,4 +181,45 @@ fn equal_notes_take_one_place() {
     });
     world.login(&reader);
     assert_eq!(world.ask(&first)[0], id_of(&copies[7]));
+}
+
+#[test]
+fn page_has_the_best_and_the_newest_matches_in_any_order_of_arrival() {
+    let mut factory = Factory::unsigned(1);
+    // Only old notes are short, which makes them the best.
+    let note = |age: u64| {
+        let rest = if age < 2_200 { "and more ".repeat(20) } else { String::new() };
+        factory.note(0, TIME - 60 * age, &format!("tea {age} {rest}"))
+    };
+    let notes: Vec<_> = (0..2_500).map(note).collect();
+    let mut shuffled = notes.clone();
+    shuffled.shuffle(&mut TestRng::seed_from_u64(1));
+    for arrival in [notes.clone(), notes.iter().rev().cloned().collect(), shuffled] {
+        World::with(&arrival).before_and_after_indexing(|world| {
+            for (skipped, half) in [(0, 100), (0, 2), (1_000, 100), (1_470, 10)] {
+                let until = &notes[skipped]["created_at"];
+                let kinds = Vec::from_iter(1..15);
+                let filter =
+                    json!({"search": "tea", "kinds": kinds, "until": until, "limit": 2 * half});
+                let expected = [&notes[2_200..][..half], &notes[skipped..][..half]].concat();
+                assert_eq!(world.ask(&[filter]), ids(&expected), "{skipped} {half}");
+            }
+        });
+    }
+}
+
+#[test]
+fn exact_name_comes_before_newer_profiles_and_notes() {
+    let mut factory = Factory::unsigned(1);
+    let mut events =
+        vec![factory.draft(0).kind(0).at(TIME / 2).content(r#"{"name":"Ada"}"#).build()];
+    for author in 1..100 {
+        events.push(factory.note(author, TIME, &format!("I have met Ada {author} times")));
+    }
+    let mut world = World::with(&events);
+    world.before_and_after_indexing(|world| {
+        assert_eq!(world.ask(&[json!({"search": "ada", "limit": 10})])[0], id_of(&events[0]));
+    });
+    world.add(&Vec::from_iter((1..30).map(|author| profile(&mut factory, author, "Ada Fan"))));
+    assert_eq!(people(&world, "ada")[0], id_of(&events[0]));
 }

@@ -32,7 +32,7 @@ impl Search {
         let long_lists = (values / CURSORS_MAX).min(2 + filter.tags.len()).min(CURSORS_MAX);
         let view = self.index.view();
         let entries = view.segments.iter().map(|segment| segment.reader.max_doc()).max();
-        self.limit.max(RERANKED_NOTES) * HIT_BYTES
+        (self.limit.max(RERANKED_NOTES) + self.limit / 2) * HIT_BYTES
             + postings * POSTINGS_BYTES
             + query.phrases.len() * WINDOW_ENTRIES
             + values * VALUE_BYTES
