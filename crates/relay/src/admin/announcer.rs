@@ -1,4 +1,4 @@
-//! Publishes the members and roles as events that the relay signs itself (NIP-43).
+//! Publishes the members, the roles and a profile as events that the relay signs itself (NIP-43).
 //!
 //! ```text
 //! policy (what holds) ----+
@@ -11,6 +11,7 @@
 
 mod lists;
 mod notices;
+mod profile;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use zeolite_proto::{EventId, EventParser, Kind, Outcome, PubKey, Timestamp};
 
 use self::lists::{ListRules, StoredLists};
 use self::notices::Notices;
+use self::profile::OwnProfile;
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::data_dir::relay_key::RelayKey;
@@ -48,10 +50,11 @@ pub(super) fn is_list(kind: Kind) -> bool {
     lists::KINDS.contains(&kind)
 }
 
-/// An event without content that is still to be signed.
+/// An event that is still to be signed.
 struct Draft {
     kind: Kind,
     tags: Value,
+    content: String,
     at: Timestamp,
 }
 
@@ -60,6 +63,7 @@ pub(crate) struct Announcer {
     app: Arc<AppState>,
     node: Option<Arc<Node>>,
     rules: ListRules,
+    profile: Option<OwnProfile>,
     sender: Arc<Upstream>,
     /// Taken before the policy is read, so that the later state is published later.
     lists_turn: Mutex<()>,
@@ -97,6 +101,7 @@ impl Announcer {
             app: Arc::clone(core.app()),
             node,
             rules: ListRules::new(config),
+            profile: OwnProfile::new(config),
             sender: Arc::new(Upstream::import()),
             lists_turn: Mutex::new(()),
             runtime: core.runtime().handle().clone(),
@@ -193,6 +198,10 @@ impl Announcer {
             self.submit(&key, notices.take_due(&policy, clock::now()))?;
             compared.notices = Some(notices);
         }
+        if let Some(profile) = &self.profile {
+            let due = profile.due(&self.app.store, author, &policy, clock::now())?;
+            self.submit(&key, Vec::from_iter(due)).context("the relay's profile")?;
+        }
         Ok(compared)
     }
 
@@ -224,8 +233,9 @@ impl Announcer {
         }
         let mut parser = EventParser::new();
         let mut events = Vec::with_capacity(drafts.len());
-        for Draft { kind, tags, at } in drafts {
-            events.push(parser.parse(&key.sign(kind, &tags, at).1.to_string())?);
+        for Draft { kind, tags, content, at } in drafts {
+            let (_, event) = key.sign_with_content(kind, &tags, &content, at);
+            events.push(parser.parse(&event.to_string())?);
         }
         let stored = async {
             let ingest = &self.app.ingest;

@@ -59,15 +59,25 @@ impl SecretKey {
 
     /// Signs an event without content. Returns its id and its JSON.
     pub fn sign(&self, kind: Kind, tags: &Value, at: Timestamp) -> (EventId, Value) {
+        self.sign_with_content(kind, tags, "", at)
+    }
+
+    pub(crate) fn sign_with_content(
+        &self,
+        kind: Kind,
+        tags: &Value,
+        content: &str,
+        at: Timestamp,
+    ) -> (EventId, Value) {
         let pubkey = self.pubkey().to_string();
-        let preimage = json!([0, pubkey, at.0, kind.0, tags, ""]).to_string();
+        let preimage = json!([0, pubkey, at.0, kind.0, tags, content]).to_string();
         let id = EventId(Sha256::digest(preimage).into());
         // The nonce is made of the key and the message (BIP-340). Randomness would only hide the
         // key from who measures the signer's power use.
         let sig = self.0.sign_raw(&id.0, &[0; 32]).expect("a nonce of a hash is never zero");
         let event = json!({
             "id": id.to_string(), "pubkey": pubkey, "created_at": at.0, "kind": kind.0,
-            "tags": tags, "content": "", "sig": faster_hex::hex_string(&sig.to_bytes()),
+            "tags": tags, "content": content, "sig": faster_hex::hex_string(&sig.to_bytes()),
         });
         (id, event)
     }

@@ -445,3 +445,44 @@ fn list_names_roles_and_drops_a_holder_who_has_left() {
     assert!(leave(&mut client_as(&relay, &[BOB]), BOB).0);
     await_list(&relay, [ALICE]);
 }
+
+/// Waits until the key that apps take for the owner has this name, and returns what it says about itself.
+fn await_owner(relay: &TestRelay, name: &str) -> String {
+    let filter = json!({"kinds": [0], "authors": [relay.document()["pubkey"]]});
+    let mut content = Value::Null;
+    eventually(name, || {
+        let Some(profile) = stored(relay, &filter).pop() else { return false };
+        check_signed_by(relay, &profile);
+        content = serde_json::from_str(profile["content"].as_str().unwrap()).unwrap();
+        content["name"] == name
+    });
+    content["about"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn profile_of_the_relay_follows_its_name_and_that_of_its_owner() {
+    let relay = relay(|config| {
+        configure(config);
+        config.relay.name = Some("The Club".to_owned());
+        config.relay.contact = Some(pubkey(ALICE).to_npub());
+    });
+    assert!(await_owner(&relay, "Owner of The Club").ends_with(&pubkey(ALICE).to_npub()));
+    let profile = Factory::new(1).draft(ALICE).kind(0).content(r#"{"name":"Alice"}"#).build();
+    client_as(&relay, &[ALICE]).publish(&profile);
+    command(&relay, "changerelayname", json!(["The \"Café\""]));
+    await_owner(&relay, "Alice (owner of The \"Café\")");
+}
+
+#[test]
+fn profile_of_the_relay_names_the_administrator_only_to_members() {
+    for members_only in [true, false] {
+        let relay = relay(|config| {
+            configure(config);
+            config.relay.name = Some("The Club".to_owned());
+            config.auth.members_only = members_only;
+            config.auth.prompted = true;
+        });
+        let about = await_owner(&relay, "Owner of The Club");
+        assert_eq!(about.contains(&pubkey(ADMIN).to_npub()), members_only);
+    }
+}

@@ -124,7 +124,8 @@ impl StoredLists {
     pub(super) fn due(&self, roles: &Roles, members: MemberList, now: Timestamp) -> Vec<Draft> {
         // Later than all before, so that it replaces them and no deletion of the same second hits it.
         let at = now.max(self.newest.saturating_add(1));
-        let draft = |kind, tags: Tags| Draft { kind, tags: json!(tags), at };
+        let draft =
+            |kind, tags: Tags| Draft { kind, tags: json!(tags), content: String::new(), at };
         let mut drafts = Vec::new();
         for (id, role) in roles.by_id() {
             let tags = role_tags(id, role);

@@ -109,7 +109,8 @@ impl Notices {
                 Some(newest) if newest == now => deferred.push(key),
                 newest => {
                     let at = newest.map_or(now, |newest| now.max(newest.saturating_add(1)));
-                    drafts.push(Draft { kind, tags: json!([["-"], ["p", key]]), at });
+                    let tags = json!([["-"], ["p", key]]);
+                    drafts.push(Draft { kind, tags, content: String::new(), at });
                 }
             }
         }

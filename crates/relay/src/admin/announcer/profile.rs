@@ -1,0 +1,78 @@
+//! The profile of the relay's key. With invitations that key is `pubkey` in the information document, so
+//! apps show it as the relay's owner.
+
+use serde_json::{Value, json};
+use zeolite_policy::Policy;
+use zeolite_proto::{Kind, PubKey, TagStr, Timestamp, profile_name};
+use zeolite_settings::read;
+use zeolite_store::{ReadError, Store};
+
+use super::Draft;
+use super::lists::{filter, scan};
+use crate::config::Config;
+
+/// In a `client` tag (NIP-89), it tells the relay's profile from one that the operator has signed.
+const CLIENT: &str = "zeolite";
+
+pub(super) struct OwnProfile {
+    relay_name: Option<String>,
+    owner: Option<PubKey>,
+}
+
+impl OwnProfile {
+    /// `None` unless apps take the relay's key for its owner.
+    pub(super) fn new(config: &Config) -> Option<Self> {
+        if !config.invites.enabled || config.relay.pubkey.is_some() {
+            return None;
+        }
+        let contact = config.relay.contact.as_deref().and_then(|text| read::pubkey(text).ok());
+        // The public is not told who administers.
+        let admins = &config.admin.pubkeys;
+        let only_admin = admins.first().filter(|_| admins.len() == 1 && config.auth.members_only);
+        Some(Self { relay_name: config.relay.name.clone(), owner: contact.or(only_admin.copied()) })
+    }
+
+    /// The profile to sign, unless the stored one is to stay.
+    pub(super) fn due(
+        &self,
+        store: &Store,
+        author: PubKey,
+        policy: &Policy,
+        now: Timestamp,
+    ) -> Result<Option<Draft>, ReadError> {
+        if self.owner == Some(author) {
+            return Ok(None);
+        }
+        let mut owner_name = None;
+        if let Some(owner) = self.owner {
+            scan(store, &[filter(owner, &[Kind::METADATA])], |profile| {
+                owner_name = profile_name(&profile.content());
+            })?;
+        }
+        let changed_name = policy.moderation.relay_name.as_deref().filter(|name| !name.is_empty());
+        let relay_name = changed_name.or(self.relay_name.as_deref()).unwrap_or("this relay");
+        let content = self.content(relay_name, owner_name).to_string();
+
+        let mut is_due = true;
+        scan(store, &[filter(author, &[Kind::METADATA])], |stored| {
+            // A version replaces only those of earlier seconds.
+            is_due = stored.tag_value(b"client") == Some(TagStr::Text(CLIENT.as_bytes()))
+                && stored.created_at() < now
+                && *stored.content() != *content.as_bytes();
+        })?;
+        let tags = json!([["-"], ["client", CLIENT]]);
+        Ok(is_due.then_some(Draft { kind: Kind::METADATA, tags, content, at: now }))
+    }
+
+    fn content(&self, relay_name: &str, owner_name: Option<String>) -> Value {
+        let name = match owner_name {
+            Some(owner_name) => format!("{owner_name} (owner of {relay_name})"),
+            None => format!("Owner of {relay_name}"),
+        };
+        let mut about = format!("This key signs for {relay_name}, and reads no messages.");
+        if let Some(owner) = self.owner {
+            about += &format!(" The owner is nostr:{}", owner.to_npub());
+        }
+        json!({ "name": name, "about": about, "bot": true })
+    }
+}
