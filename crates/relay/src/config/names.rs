@@ -32,10 +32,14 @@ const SIMILARITY_MIN: f64 = 0.8;
 /// Names the setting that was probably meant: one with a similar name, in whatever table. If that
 /// one removes data, the next best would mislead, so the hint points to the list of all.
 pub(super) fn hint(name: &str, settings: &[Setting<'_>]) -> String {
+    let is_in_table = name.contains('.');
     let name = name.rsplit('.').next().unwrap_or(name);
     let ranked = settings.iter().map(|setting| (strsim::jaro(name, setting.name), &setting.key));
     // Of equal ones the first: `listen` before `metrics.listen`.
     match ranked.rev().max_by(|(one, _), (other, _)| one.total_cmp(other)) {
+        Some((SIMILARITY_MIN.., meant)) if is_in_table && !meant.contains('.') => {
+            format!("; did you mean {meant}? In a file it stands above the first table")
+        }
         Some((SIMILARITY_MIN.., meant)) if !removes_data(meant) => {
             format!("; did you mean {meant}?")
         }

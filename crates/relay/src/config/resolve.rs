@@ -242,7 +242,12 @@ fn read_file(path: &str, text: &str) -> Result<(Vec<Given>, BTreeMap<String, Str
         let start = error.span().unwrap_or_default().start;
         let line_start = text.get(..start).and_then(|it| it.rfind('\n')).map_or(0, |at| at + 1);
         let line = text[line_start..].lines().next().unwrap_or_default();
-        format!("{}: {}{}", source(start), error.message(), syntax_hint(line))
+        let hint = if error.message().starts_with("duplicate key") {
+            repetition_hint(&text[..line_start], line)
+        } else {
+            syntax_hint(line).to_owned()
+        };
+        format!("{}: {}{hint}", source(start), error.message())
     })?;
     let (mut values, mut lines) = (Vec::new(), BTreeMap::new());
     for (key, value) in root.into_inner() {
@@ -276,6 +281,32 @@ fn read_file(path: &str, text: &str) -> Result<(Vec<Given>, BTreeMap<String, Str
         Given { name, value, source: source(start) }
     });
     Ok((given.collect(), lines))
+}
+
+/// The next step for a line that repeats a table or a setting of the text `before` it, as happens when a
+/// block of the manual is appended to a file.
+fn repetition_hint(before: &str, line: &str) -> String {
+    let name_in = |line: &str| -> String {
+        line.chars().take_while(|c| !"=#".contains(*c)).filter(|c| !c.is_whitespace()).collect()
+    };
+    let name = name_in(line);
+    let earlier: Vec<_> = before.lines().map(name_in).collect();
+    let place = match earlier.iter().rposition(|earlier| *earlier == name) {
+        Some(at) => format!("on line {}", at + 1),
+        None => "further up".to_owned(),
+    };
+    let table = name.trim_matches(['[', ']']);
+    let shown = hide_possible_secrets(&name);
+    if !name.starts_with('[') {
+        format!("; {shown} is already set {place}: keep one of the two lines")
+    } else if ARRAYS.contains(&table) {
+        format!("; to have several, begin each with [[{table}]]")
+    } else {
+        format!(
+            "; the table {shown} already begins {place}: move these settings there, in place of any \
+             with the same name, and remove this line"
+        )
+    }
 }
 
 /// The next step for a line that is not TOML. It quotes nothing, since the line may hold a secret.
