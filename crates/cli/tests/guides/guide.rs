@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `sh` | Each command runs and must succeed. One that ends with `# keeps running` starts a server |
 //! | `#> text` in it | The command before must print this. Numbers and `..` stand for anything |
-//! | `toml` | The relay must accept it as its configuration |
+//! | `toml` | It is merged into the file of the service, which is reloaded if it runs |
 //! | any language with `not-run` | nothing |
 //! | `text`, `json` | nothing: it shows output |
 //! | `rust` | nothing here. The tests of `zeolite-db` find it in the examples |
 //!
-//! The page finds the Debian package installed below a temporary directory, with a free port for 7447. Only
+//! The page finds the Debian package installed below a temporary directory, with free ports for 7447 and 7448. Only
 //! `apt-get`, `systemctl`, `cargo run` of an example, and the tools that need the user `zeolite` are stand-ins.
 
 use std::collections::VecDeque;
@@ -19,25 +19,28 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use toml::{Table, Value};
 use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, free_port};
 
-const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
-const PACKAGED_CONFIGURATION: &str = include_str!("../../../../scripts/deploy/relay.toml");
+pub(crate) const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
+pub(crate) const PACKAGED_CONFIGURATION: &str =
+    include_str!("../../../../scripts/deploy/relay.toml");
+const SERVICE_FILE: &str = "etc/zeolite/relay.toml";
 const INSTALLATION: &str = include_str!("../../../../docs/install.md");
 
 const STAND_INS: [(&str, &str); 5] = [
     ("apt-get", ""),
     ("cargo", r#"example=$5; shift 6; exec "$EXAMPLES/$example" "$@""#),
     ("zeolitectl", r#"exec zeolite-relay --config "$ROOT/etc/zeolite/relay.toml" "$@""#),
-    ("install", r#"shift 7; mkdir -p "$1""#),
+    ("install", r#"if [ "$1" = -d ]; then mkdir -p "$8"; else ln -sf "$PWD/$1" "$2"; fi"#),
     ("chown", ""),
 ];
 
-struct Block {
+pub(crate) struct Block {
     /// The heading above it.
-    section: String,
-    info: String,
-    body: String,
+    pub(crate) section: String,
+    pub(crate) info: String,
+    pub(crate) body: String,
 }
 
 pub(crate) struct Guide {
@@ -46,6 +49,7 @@ pub(crate) struct Guide {
     /// The variables that earlier commands have set.
     assignments: String,
     port: u16,
+    pub(crate) metrics_port: u16,
     /// The servers stand before the directory, so that they end before it is removed.
     pub(crate) servers: Vec<RelayProcess>,
     pub(crate) dir: TestDir,
@@ -60,22 +64,42 @@ impl Guide {
     }
 
     pub(crate) fn on_port(port: u16, page: &str, values: &[(&str, &str)]) -> Self {
-        let dir = TestDir::new(RELAY);
-        let localise = |text: &str| {
-            let text = text.replace("7447", &port.to_string());
-            ["/etc/", "/var/"]
-                .iter()
-                .fold(text, |text, top| text.replace(top, &dir.path(&top[1..]).to_string_lossy()))
+        let mut guide = Self {
+            blocks: VecDeque::new(),
+            assignments: String::new(),
+            port,
+            metrics_port: free_port(),
+            servers: Vec::new(),
+            dir: TestDir::new(RELAY),
+            printed: String::new(),
         };
-        for name in ["bin", "etc/zeolite", "etc/cron.daily", "var/lib/zeolite"] {
-            fs::create_dir_all(dir.path(name)).expect("a directory");
+        for name in ["bin", "etc/zeolite", "etc/cron.daily", "var/lib/zeolite", "var/log/zeolite"] {
+            fs::create_dir_all(guide.dir.path(name)).expect("a directory");
         }
-        dir.write("etc/zeolite/relay.toml", localise(PACKAGED_CONFIGURATION));
+        guide.dir.write(SERVICE_FILE, guide.localise(PACKAGED_CONFIGURATION));
         for (name, script) in STAND_INS {
-            let name = format!("bin/{name}");
-            dir.write(&name, format!("#!/bin/sh\n{script}\n"));
-            fs::set_permissions(dir.path(&name), Permissions::from_mode(0o700)).expect("our file");
+            guide.stand_in(&format!("bin/{name}"), script);
         }
+        guide.turn_to(page, values);
+        guide
+    }
+
+    /// Puts a shell script in the place of a program. Those in `bin` are found by their names.
+    pub(crate) fn stand_in(&self, path: &str, script: &str) {
+        self.dir.write(path, format!("#!/bin/sh\n{script}\n"));
+        fs::set_permissions(self.dir.path(path), Permissions::from_mode(0o700)).expect("our file");
+    }
+
+    fn localise(&self, text: &str) -> String {
+        let text = text.replace("7447", &self.port.to_string());
+        let text = text.replace(":7448", &format!(":{}", self.metrics_port));
+        ["/etc/", "/var/"]
+            .iter()
+            .fold(text, |text, top| text.replace(top, &self.dir.path(&top[1..]).to_string_lossy()))
+    }
+
+    /// Follows a link: the next blocks are those of another page, on the same machine.
+    pub(crate) fn turn_to(&mut self, page: &str, values: &[(&str, &str)]) {
         for (placeholder, _) in values {
             assert!(page.contains(placeholder), "the page has no {placeholder}");
         }
@@ -85,15 +109,8 @@ impl Guide {
                 line.replace(placeholder, value)
             }) + "\n"
         };
-        let blocks = read_blocks(&localise(page).lines().map(fill_in).collect::<String>());
-        Self {
-            blocks,
-            assignments: String::new(),
-            port,
-            servers: Vec::new(),
-            dir,
-            printed: String::new(),
-        }
+        self.blocks = read_blocks(&self.localise(page).lines().map(fill_in).collect::<String>());
+        self.printed.clear();
     }
 
     /// Follows the page on installation first, which leaves an open relay running.
@@ -140,8 +157,10 @@ impl Guide {
                 .iter()
                 .for_each(|(command, samples)| self.run(command, samples)),
             "toml" => {
-                self.dir.write("block.toml", &block.body);
-                self.dir.ok("config --config block.toml");
+                let file = fs::read_to_string(self.dir.path(SERVICE_FILE)).expect("our file");
+                self.dir.write(SERVICE_FILE, add_settings(&file, &block.body));
+                let command = if self.servers.is_empty() { "config" } else { "reload" };
+                self.run_until_it_prints(&format!("zeolitectl {command}"), &[]);
             }
             "text" | "json" | "rust" => {}
             info => assert!(info.ends_with(" not-run"), "{info:?} below {:?}", block.section),
@@ -229,7 +248,20 @@ pub(crate) fn examples() -> PathBuf {
     Path::new(RELAY).with_file_name("examples")
 }
 
-fn read_blocks(page: &str) -> VecDeque<Block> {
+/// Merges a block into a file as docs/configuration.md#add-to-your-file says.
+pub(crate) fn add_settings(file: &str, block: &str) -> String {
+    let mut file: Table = file.parse().expect(file);
+    for (key, added) in block.parse::<Table>().expect(block) {
+        match (file.get_mut(&key), added) {
+            (Some(Value::Table(table)), Value::Table(added)) => table.extend(added),
+            (Some(Value::Array(tables)), Value::Array(added)) => tables.extend(added),
+            (_, added) => _ = file.insert(key, added),
+        }
+    }
+    file.to_string()
+}
+
+pub(crate) fn read_blocks(page: &str) -> VecDeque<Block> {
     let mut blocks = VecDeque::new();
     let mut section = "";
     let mut lines = page.lines();
@@ -238,6 +270,8 @@ fn read_blocks(page: &str) -> VecDeque<Block> {
             section = line.trim_start_matches('#').trim();
         } else if let Some(info) = line.trim_start().strip_prefix("```") {
             let body = lines.by_ref().take_while(|line| line.trim() != "```");
+            let indent = &line[..line.len() - line.trim_start().len()];
+            let body = body.map(|line| line.strip_prefix(indent).unwrap_or(line));
             blocks.push_back(Block {
                 section: section.to_owned(),
                 info: info.to_owned(),

@@ -124,7 +124,18 @@ fn page_on_a_private_relay_works() {
     guide.run("zeolitectl import profiles.jsonl", &[]);
     guide.follow();
     assert_eq!(guide.servers[0].metric("zeolite_members"), 1);
-    guide.run("test -s var/backups/zeolite/first/members.jsonl", &[]);
+    guide.run("test -s var/backups/zeolite/after-setup/members.jsonl", &[]);
+
+    guide.turn_to(include_str!("../../../../docs/invitations.md"), &[("'LINK'", "$link")]);
+    guide.follow_until("End an invitation");
+    let link = guide.printed.lines().last().expect("invite prints the link").to_owned();
+    guide.run(&format!("link='{link}'"), &[]);
+    guide.follow();
+    guide.run("zeolitectl admin listinvitations $link", &["deleted"]);
+
+    guide.turn_to(include_str!("../../../../docs/backup.md"), &[]);
+    guide.follow();
+    guide.run("zeolitectl status", &["read only members"]);
 }
 
 #[test]

@@ -2,25 +2,35 @@
 
 use serde_json::{Value, json};
 use zeolite_proto::PubKey;
-use zeolite_testkit::{Factory, eventually, free_port, ids_of, now};
+use zeolite_testkit::{Factory, eventually, ids_of, now};
 
 use super::guide::Guide;
 use crate::support::{Relay, ids_at, publish};
 
 /// NIP-19's example of a secret key, and its public key.
 const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
-const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
+pub(crate) const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
 
 const START: &str = "systemctl start zeolite-relay";
 
 /// Notes of this moment by one author.
-fn notes(author: usize, text: &str) -> Vec<Value> {
+pub(crate) fn notes(author: usize, text: &str) -> Vec<Value> {
     let mut factory = Factory::new(1);
     (0..20).map(|number| factory.note(author, now(), &format!("{text} {number}"))).collect()
 }
 
 fn npub(author: usize) -> String {
     PubKey::from_hex(&Factory::new(1).pubkey(author)).expect("a key").to_npub()
+}
+
+/// The machine of a reader who has set up a public relay, and follows a link from that page. It has no events.
+pub(crate) fn after_walkthrough(upstream: &Relay) -> Guide {
+    let page = include_str!("../../../../docs/walkthrough.md");
+    let values = [("npub1..", NPUB), ("wss://upstream.example", &upstream.url)];
+    let mut guide = Guide::new(page, &values).after_installation();
+    guide.dir.write("strfry.ndjson", "");
+    guide.follow();
+    guide
 }
 
 #[test]
@@ -31,11 +41,9 @@ fn page_on_a_public_relay_works() {
     publish(&upstream.url, std::slice::from_ref(&profile));
     let page = include_str!("../../../../docs/walkthrough.md");
     let (_, spammer) = page.split_once("spammer=").expect("it names a key");
-    let metrics_port = free_port().to_string();
     let values = [
         ("npub1..", NPUB),
         ("wss://upstream.example", &upstream.url),
-        ("7448", &metrics_port),
         (&spammer[..64], &factory.pubkey(1)),
     ];
     let mut guide = Guide::new(page, &values).after_installation();
@@ -49,7 +57,7 @@ fn page_on_a_public_relay_works() {
         ids_at(&guide.servers[0].url) == ids_of(&kept)
     });
     guide.run(
-        &format!("curl -sS http://127.0.0.1:{metrics_port}/metrics"),
+        &format!("curl -sS http://127.0.0.1:{}/metrics", guide.metrics_port),
         &["zeolite_mirror_live"],
     );
 }
@@ -92,16 +100,18 @@ fn page_on_moderation_works() {
 
 #[test]
 fn page_on_monitoring_works() {
-    let mut guide = Guide::new(include_str!("../../../../docs/monitoring.md"), &[]);
-    guide.run(START, &[]);
+    let upstream = Relay::start("");
+    let mut guide = after_walkthrough(&upstream);
+    guide.turn_to(include_str!("../../../../docs/monitoring.md"), &[]);
     guide.follow();
     assert_eq!(guide.printed, "ok\n");
 }
 
 #[test]
 fn page_on_backup_and_repair_works() {
-    let mut guide = Guide::new(include_str!("../../../../docs/backup.md"), &[]);
-    guide.run(START, &[]);
+    let upstream = Relay::start("");
+    let mut guide = after_walkthrough(&upstream);
+    guide.turn_to(include_str!("../../../../docs/backup.md"), &[]);
     let [early, late] = [notes(0, "before the backup"), notes(0, "after it")];
     publish(&guide.servers[0].url, &early);
     guide.follow_until("Restore");
