@@ -61,10 +61,12 @@ impl ClientsConfig {
         client
     }
 
-    /// The entries of the address header, last first.
+    /// The entries of the address header, last first. Each is decoded by itself: otherwise a client could
+    /// hide what the proxy has appended, and pass for the proxy.
     fn entries<'a>(&self, headers: &'a HeaderMap) -> impl Iterator<Item = &'a str> {
         let lists = headers.get_all(&self.address_header).iter().rev();
-        lists.flat_map(|list| list.to_str().unwrap_or_default().rsplit(',')).map(str::trim)
+        let entries = lists.flat_map(|list| list.as_bytes().rsplit(|byte| *byte == b','));
+        entries.map(|entry| str::from_utf8(entry).unwrap_or_default().trim())
     }
 
     pub(super) fn trusts(&self, address: IpAddr) -> bool {
@@ -92,6 +94,7 @@ mod tests {
             ("127.0.0.1", &[], "127.0.0.1"),
             ("127.0.0.1", &["198.51.100.7"], "198.51.100.7"),
             ("127.0.0.1", &["6.6.6.6, 198.51.100.7"], "198.51.100.7"),
+            ("127.0.0.1", &["é, 198.51.100.7"], "198.51.100.7"),
             ("127.0.0.1", &["6.6.6.6", "198.51.100.7"], "198.51.100.7"),
             ("127.0.0.1", &["6.6.6.6, 198.51.100.7, 10.1.2.3"], "198.51.100.7"),
             ("127.0.0.1", &["10.9.9.9, 10.1.2.3"], "10.9.9.9"),
