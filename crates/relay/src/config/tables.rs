@@ -3,7 +3,7 @@
 //! The variables, `config --example` and the list in `docs/reference/settings.md` come from them as well.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use hyper::header::HeaderName;
@@ -259,12 +259,19 @@ settings! { pub struct ClientsConfig {
     connection_bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Bytes that are read from it at once after a pause.
     connection_bytes_burst: u64 = 16 << 20, traffic();
+    /// Addresses to which no rate applies, nor another limit of this table: your own machines.
+    exempt: Vec<Network>, list(network());
     /// Proxies that are trusted to name the address of a client.
-    trusted_proxies: Vec<Network>,
-        list(from_reader("an IP address or a range, \"10.0.0.0/8\"", Network::read));
+    trusted_proxies: Vec<Network>, list(network());
     /// The header in which they name it.
     address_header: HeaderName = "x-forwarded-for", parsed("the name of an HTTP header");
 } }
+
+impl ClientsConfig {
+    pub(crate) fn exempts(&self, address: IpAddr) -> bool {
+        self.exempt.iter().any(|network| network.contains(address))
+    }
+}
 
 settings! { pub struct AdminConfig {
     /// Keys that may administrate over HTTP (NIP-86); empty: it is not offered.
@@ -288,6 +295,10 @@ settings! { pub struct MetricsConfig {
     /// A separate address for /metrics and /health; the relay's address then refuses /metrics.
     listen: Option<SocketAddr>, optional(socket_address("\"127.0.0.1:7448\""));
 } }
+
+fn network() -> Form<Network> {
+    from_reader("an IP address or a range, \"10.0.0.0/8\"", Network::read)
+}
 
 fn searched_kinds() -> Form<BTreeSet<Kind>> {
     let list: Form<BTreeSet<Kind>> = list(kind());

@@ -7,6 +7,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use zeolite_policy::{TokenBucket, client_group};
 
+use crate::config::ClientsConfig;
 use crate::limits::CLIENTS_MAX;
 
 /// Buckets count by the second, so one use costs the seconds of a minute.
@@ -14,14 +15,15 @@ const COST: u64 = 60;
 
 pub(crate) struct AddressLimiter {
     per_min: u64,
+    clients: ClientsConfig,
     start: Instant,
     buckets: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
 impl AddressLimiter {
     /// The uses of a minute may come at once.
-    pub(crate) fn new(per_min: u64) -> Self {
-        Self { per_min, start: Instant::now(), buckets: Mutex::default() }
+    pub(crate) fn new(per_min: u64, clients: &ClientsConfig) -> Self {
+        Self { per_min, clients: clients.clone(), start: Instant::now(), buckets: Mutex::default() }
     }
 
     fn allows_any(&self) -> bool {
@@ -29,12 +31,18 @@ impl AddressLimiter {
     }
 
     pub(crate) fn has_room(&self, address: IpAddr) -> bool {
+        if self.clients.exempts(address) {
+            return true;
+        }
         let buckets = self.buckets.lock();
         self.take(&mut buckets.get(&group(&buckets, address)).copied().unwrap_or_default())
     }
 
     /// Counts one use. False if the address has none left.
     pub(crate) fn pay(&self, address: IpAddr) -> bool {
+        if self.clients.exempts(address) {
+            return true;
+        }
         let mut buckets = self.buckets.lock();
         let group = group(&buckets, address);
         self.take(buckets.entry(group).or_default())
@@ -65,13 +73,21 @@ mod tests {
 
     #[test]
     fn addresses_of_one_network_share_their_uses_and_others_keep_theirs() {
-        let limiter = AddressLimiter::new(1);
+        let limiter = AddressLimiter::new(1, &ClientsConfig::default());
         let [first, same, other] =
             ["2001:db8::1", "2001:db8::2", "2001:db8:1::1"].map(|text| text.parse().unwrap());
         assert!(limiter.has_room(first) && limiter.pay(first));
         limiter.sweep();
         assert!(!limiter.has_room(same) && !limiter.pay(same));
         assert!(limiter.pay(other));
-        assert!(!AddressLimiter::new(0).pay(other));
+        assert!(!AddressLimiter::new(0, &ClientsConfig::default()).pay(other));
+    }
+
+    #[test]
+    fn exempt_address_never_runs_out() {
+        let exempt = vec!["192.0.2.0/24".parse().unwrap()];
+        let limiter = AddressLimiter::new(1, &ClientsConfig { exempt, ..ClientsConfig::default() });
+        let address = "192.0.2.1".parse().unwrap();
+        assert!((0..3).all(|_| limiter.has_room(address) && limiter.pay(address)));
     }
 }

@@ -27,6 +27,7 @@ pub(crate) enum Resource {
 type Buckets = [Mutex<TokenBucket>; 3];
 
 /// What the connections of an address share.
+#[derive(Default)]
 struct AddressBudget {
     buckets: Buckets,
     send_limit: Option<Arc<SendLimit>>,
@@ -35,6 +36,8 @@ struct AddressBudget {
 /// All clients that are connected, or have spent more than has been refilled since.
 pub(crate) struct Clients {
     shared: Arc<Shared>,
+    /// For the addresses of `clients.exempt`.
+    unlimited: Arc<Shared>,
     by_group: Mutex<HashMap<IpAddr, Arc<AddressBudget>>>,
 }
 
@@ -60,7 +63,8 @@ pub(crate) struct ClientQuota {
 impl Clients {
     pub(crate) fn new(limits: ClientsConfig) -> Self {
         let shared = Arc::new(Shared { limits, start: Instant::now() });
-        Self { shared, by_group: Mutex::default() }
+        let unlimited = Arc::new(Shared { limits: ClientsConfig::default(), start: shared.start });
+        Self { shared, unlimited, by_group: Mutex::default() }
     }
 
     /// Registers one more connection, unless its address has too many. Addresses beyond
@@ -74,6 +78,15 @@ impl Clients {
         address: IpAddr,
         connections_max: Option<usize>,
     ) -> Option<ClientQuota> {
+        if self.shared.limits.exempts(address) {
+            // It shares no budget with the rest of its /64.
+            let shared = Arc::clone(&self.unlimited);
+            return Some(ClientQuota {
+                own: Buckets::default(),
+                of_address: Arc::default(),
+                shared,
+            });
+        }
         let mut by_group = self.by_group.lock();
         let budget = self.budget(&mut by_group, address);
         // Each connection holds one reference, and the table another.
@@ -87,6 +100,9 @@ impl Clients {
     /// The limit of an address, without registering a connection.
     pub(crate) fn send_limit(&self, address: IpAddr) -> Option<Arc<SendLimit>> {
         self.shared.limits.sent_bytes_per_s?;
+        if self.shared.limits.exempts(address) {
+            return None;
+        }
         self.budget(&mut self.by_group.lock(), address).send_limit.clone()
     }
 
@@ -234,6 +250,31 @@ mod tests {
         assert!(first.charge_bytes(100).is_zero() && second.charge_bytes(100).is_zero());
         assert!(!first.charge_bytes(1).is_zero(), "its own");
         assert!(!third.charge_bytes(1).is_zero(), "the address's");
+    }
+
+    #[test]
+    fn exempt_address_has_no_limit_and_its_neighbour_has_all() {
+        let clients = Clients::new(ClientsConfig {
+            connections_max: Some(1),
+            events_per_s: Some(1),
+            queries_per_s: Some(1),
+            bytes_per_s: Some(1),
+            sent_bytes_per_s: Some(1),
+            connection_events_per_s: Some(1),
+            connection_queries_per_s: Some(1),
+            connection_bytes_per_s: Some(1),
+            exempt: vec!["2001:db8::1".parse().unwrap()],
+            ..ClientsConfig::default()
+        });
+        for (from, is_exempt) in [("2001:db8::1", true), ("2001:db8::2", false)] {
+            let quota = clients.register(address(from)).unwrap();
+            assert_eq!(clients.register(address(from)).is_some(), is_exempt);
+            for resource in [Resource::Events, Resource::Queries, Resource::Bytes] {
+                assert_eq!(quota.pay(resource, 1 << 25).is_ok(), is_exempt);
+            }
+            assert_eq!(quota.send_limit().is_none(), is_exempt);
+            assert_eq!(clients.send_limit(address(from)).is_none(), is_exempt);
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use zeolite_store::event_bytes;
 
 use self::usage::Usage;
 use super::origin::{Origin, Source};
-use crate::config::Config;
+use crate::config::{ClientsConfig, Config};
 use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
@@ -34,6 +34,7 @@ const SAVED_FRACTION: u64 = 16;
 pub(crate) struct DailyQuota {
     bytes_max: u64,
     admins: Vec<PubKey>,
+    clients: ClientsConfig,
     state: Mutex<State>,
     /// Locked while the file is written.
     dir: Mutex<PathBuf>,
@@ -68,6 +69,7 @@ impl DailyQuota {
         Some(Self {
             bytes_max,
             admins: config.admin.pubkeys.iter().copied().collect(),
+            clients: config.clients.clone(),
             state: Mutex::new(State { usage, has_changed, ..State::default() }),
             dir: Mutex::new(config.db.clone()),
         })
@@ -86,6 +88,7 @@ impl DailyQuota {
         if (policy.rules.retention.keeps_for_good(event) && !is_request)
             || self.admins.contains(&event.pubkey())
             || policy.is_member(&event.pubkey())
+            || self.clients.exempts(conn.client.address)
         {
             return Ok(None);
         }

@@ -96,3 +96,16 @@ fn deletions_end_at_twice_the_quota() {
     client.publish(&deletion(1));
     check_refused(&mut client, &deletion(2), USED_UP);
 }
+
+#[test]
+fn exempt_address_has_no_quota_and_no_rate_and_the_clients_of_its_proxy_do() {
+    let relay = relay(|config| {
+        public(config);
+        config.clients.events_per_s = Some(1);
+        config.clients.events_burst = 4;
+        config.clients.exempt = vec!["127.0.0.1".parse().unwrap()];
+    });
+    let notes: Vec<_> = (1..10).map(|second| large(0, 1, second)).collect();
+    relay.client().publish_all(&notes);
+    use_up(&mut client_at(&relay, "192.0.2.1"));
+}
