@@ -35,7 +35,10 @@ pub use conversations::Conversations;
 pub use guests::{Guest, Guests};
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
-pub use management::{FollowUp, METHODS, Method, encode_params, manage, methods};
+pub use management::{
+    FollowUp, METHODS, Method, check_param_count, check_params, encode_params, encode_requests,
+    manage, methods,
+};
 pub use members::Follows;
 pub use moderation::{Decision, Moderation};
 pub use network::Network;

@@ -1,6 +1,7 @@
 //! Management of a running relay (NIP-86): its methods, and what each does to [`Moderation`].
 
 mod roles;
+mod surplus;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -9,6 +10,7 @@ use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
 use self::roles::{FIRST_NUMBER, ROLE_METHODS, whole_number};
+pub use self::surplus::{check_param_count, check_params, encode_requests};
 use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
 use crate::network::Network;
@@ -118,7 +120,7 @@ pub static METHODS: [Method; 24] = [
             Ok(RemoveAuthor(key))
         },
     ),
-    method("unbanpubkey", "KEY", "lifts a ban", Replicated(Key), |state, params| {
+    method("unbanpubkey", "KEY [REASON]", "lifts a ban", Replicated(Key), |state, params| {
         state.banned_pubkeys.remove(&params.pubkey()?);
         Ok(Done)
     }),
@@ -139,7 +141,7 @@ pub static METHODS: [Method; 24] = [
     ),
     method(
         "unallowpubkey",
-        "KEY",
+        "KEY [REASON]",
         "removes an allowed or invited member; their events stay",
         Replicated(Key),
         |state, params| {
@@ -247,7 +249,7 @@ pub static METHODS: [Method; 24] = [
             Ok(Disconnect(network))
         },
     ),
-    method("unblockip", "RANGE", "lifts a block", Replicated(Range), |state, params| {
+    method("unblockip", "RANGE [REASON]", "lifts a block", Replicated(Range), |state, params| {
         state.blocked_networks.remove(&params.network()?);
         Ok(Done)
     }),
@@ -389,7 +391,7 @@ impl MethodCall {
     }
 }
 
-/// The parameters of a request. Those beyond the method's are ignored.
+/// The parameters of a request. Those beyond the method's are left to [`check_params`].
 struct Params<'a> {
     method: &'static str,
     values: &'a [Value],

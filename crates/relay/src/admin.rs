@@ -40,7 +40,7 @@ use anyhow::ensure;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
-use zeolite_policy::{FollowUp, manage, methods};
+use zeolite_policy::{FollowUp, check_param_count, check_params, manage, methods};
 use zeolite_proto::{PubKey, Seq};
 use zeolite_store::{ArchivePart, Store};
 
@@ -227,6 +227,10 @@ impl Admin {
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
         let method = request["method"].as_str().unwrap_or_default();
         let params = request["params"].as_array().map_or(&[][..], Vec::as_slice);
+        if !request["params"].is_null() && !request["params"].is_array() {
+            return Err(r#"expected {"method": .., "params": [..]}"#.to_owned());
+        }
+        refuse_surplus(method, params)?;
         let reply = match method {
             "dryrun" => Ok(Reply::bare(self.dry_run(caller, params)?)),
             "listupstreams" => Ok(Reply::bare(upstreams::list(&self.mirrors))),
@@ -333,4 +337,15 @@ impl Admin {
             | FollowUp::Disconnect(_) => Ok(true.into()),
         }
     }
+}
+
+/// Fails if the method would ignore one of these parameters.
+fn refuse_surplus(method: &str, params: &[Value]) -> Result<(), String> {
+    let params_max = match method {
+        "listupstreams" | "listclaims" => 0,
+        "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
+        "createclaim" => 3,
+        _ => return check_params(method, params),
+    };
+    check_param_count(method, params, params_max)
 }

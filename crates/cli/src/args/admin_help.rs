@@ -37,6 +37,9 @@ const ADMIN_HELP: &str = "\
 KEY is a public key, in hex or as npub1... CODE is an invite code or its link. Invitations need
 invites.enabled, and `zeolite-relay invite` is the short way to make one.
 
+A method for one key, event, kind or address also takes several, before the reason: each becomes a
+request, up to the first that fails. Put a text of several words in quotes.
+
 A method says on standard error what it has changed, or why nothing did. It fails if something else
 overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to
 block a trusted proxy, a node, or with --url your own address.
@@ -57,4 +60,5 @@ goes to the address of the setting listen, by default ws://127.0.0.1:7447.
 Examples:
   zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam
   zeolite-relay admin --config /etc/zeolite/relay.toml unallowpubkey npub1...
+  xargs zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey < keys.txt
   zeolite-relay admin --url wss://relay.example --key ./admin.key listbannedpubkeys";

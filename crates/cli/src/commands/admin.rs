@@ -12,7 +12,7 @@ use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
-use zeolite_policy::{FollowUp, Moderation, encode_params, manage};
+use zeolite_policy::{FollowUp, Moderation, encode_requests, manage};
 use zeolite_proto::Kind;
 use zeolite_settings::read;
 
@@ -37,16 +37,30 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = Relay::find(args, config)?;
-    let params = with_empty_code(args);
-    let request = body(&args.method, &params)?;
+    let requests = encode_requests(&args.method, &with_empty_code(args));
+    let requests = requests.map_err(anyhow::Error::msg)?;
+    for (at, params) in requests.iter().enumerate() {
+        send(&relay, args, params).map_err(|error| match requests.len() {
+            1 => error,
+            all => error.context(format!(
+                "stopped at entry {} of {all}, and sent none of those after it",
+                at + 1
+            )),
+        })?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Sends one request, and prints its answer.
+fn send(relay: &Relay, args: &AdminArgs, params: &[Value]) -> anyhow::Result<()> {
+    let request = json!({ "method": args.method, "params": params });
     // `None` for a request that only the relay may understand.
     let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes()).ok();
     if args.dry_run {
         let effects = relay.ask(&dry_run_of(&request))?;
         let effects = effects.map_err(|refusal| anyhow!("{refusal}; nothing was changed"))?.result;
         if let Some(members) = effects["members"].as_u64() {
-            terminal::print(format_args!("{members} members would be removed"))?;
-            return Ok(Exit::Done);
+            return terminal::print(format_args!("{members} members would be removed"));
         }
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
         if matches!(follow_up, Some(FollowUp::Disconnect(_))) {
@@ -55,15 +69,14 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
                 effects["connections"]
             ))?;
         }
-        return Ok(Exit::Done);
+        return Ok(());
     }
     let is_ban = matches!(follow_up, Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_)));
     // Other relays do not know this method, and the ban itself reports any other refusal.
     let effects = if is_ban { relay.ask(&dry_run_of(&request))?.ok() } else { None };
     let Success { result, message } = relay.ask(&request)?.map_err(anyhow::Error::msg)?;
     if args.method == "createclaim" {
-        print_invitation(&relay, result.as_str().or(params.first().map(String::as_str)))?;
-        return Ok(Exit::Done);
+        return print_invitation(relay, result.as_str().or(params.first().and_then(Value::as_str)));
     }
     print(result)?;
     if let Some(message) = message {
@@ -72,7 +85,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     if let Some(events) = effects.and_then(|effects| effects.result["events"].as_u64()) {
         terminal::say(format_args!("{events} events are being removed"));
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// `createclaim 2d` leaves out the code. No lifetime that people write is as long as a code must be.
@@ -199,11 +212,6 @@ fn local_url(config: &Config) -> String {
     }
     let scheme = if config.tls.key_file.is_some() { "wss" } else { "ws" };
     format!("{scheme}://{address}")
-}
-
-fn body(method: &str, params: &[String]) -> anyhow::Result<Value> {
-    let params = encode_params(method, params).map_err(anyhow::Error::msg)?;
-    Ok(json!({ "method": method, "params": params }))
 }
 
 fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {

@@ -120,3 +120,22 @@ fn local_and_signed_requests_are_logged_with_a_whole_reason_and_a_bound() {
     assert_eq!(logged("changerelaydescription"), 2);
     assert!(!log.contains(&description), "{log}");
 }
+
+#[test]
+fn all_keys_of_a_list_are_banned_or_the_command_fails() {
+    let dir = test_dir();
+    let _relay = dir.serve(&format!("db --set admin.pubkeys={PUBLIC}"));
+    let [a, b, c] = ["aa", "bb", "cc"].map(|digits| digits.repeat(32));
+    for (params, code, said, banned) in [
+        (format!("{a} {}", &b[1..]), 1, "entry 2 of 2 is wrong", 0),
+        (format!("{a} spam bot"), 1, "in quotes", 0),
+        (format!("{a} {b} --dry-run"), 0, "", 0),
+        (format!("{a} {PUBLIC} {b}"), 1, "stopped at entry 2 of 3", 1),
+        (format!("{a} {b} {c}"), 0, "", 3),
+    ] {
+        let ran = dir.run(&format!("admin --db db banpubkey {params}"));
+        assert!(ran.code == code && ran.stderr.contains(said), "{ran:?}");
+        let listed = dir.ok("admin --db db listbannedpubkeys").stdout;
+        assert_eq!(listed.matches("pubkey").count(), banned, "{params}");
+    }
+}

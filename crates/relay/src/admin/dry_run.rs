@@ -12,13 +12,14 @@ use zeolite_store::count;
 
 use super::action::Action;
 use super::enforcer::connections_in;
-use super::{Admin, Caller, claims};
+use super::{Admin, Caller, claims, refuse_surplus};
 use crate::server::AppState;
 
 impl Admin {
     /// The parameters are a method and its parameters.
     pub(super) fn dry_run(&self, caller: Caller, params: &[Value]) -> Result<Value, String> {
         let (method, params) = params.split_first().unwrap_or((&Value::Null, &[]));
+        refuse_surplus(method.as_str().unwrap_or_default(), params)?;
         if let Some(action) = Action::of(method.as_str().unwrap_or_default(), params) {
             self.guard(action, caller)?;
         }

@@ -196,13 +196,13 @@ fn blocked_address_loses_its_connections_and_gets_no_new_ones() {
 #[test]
 fn words_stand_beside_the_result_of_a_change_only() {
     let relay = relay(configure);
-    let answer = |method: &str| {
-        let body = json!({"method": method, "params": [7]}).to_string();
+    let answer = |method: &str, params: &[u16]| {
+        let body = json!({"method": method, "params": params}).to_string();
         post(&relay, &token(&relay, ADMIN, &body), &body).1
     };
     let message = "new events of kind 7 are refused, and stored ones stay";
-    assert_eq!(answer("disallowkind"), json!({"result": true, "message": message}));
-    assert_eq!(answer("listdisallowedkinds"), json!({"result": [7]}));
+    assert_eq!(answer("disallowkind", &[7]), json!({"result": true, "message": message}));
+    assert_eq!(answer("listdisallowedkinds", &[]), json!({"result": [7]}));
 }
 
 /// NIP-56. The work for one report is bounded: ten events, and ten reasons for each.
@@ -228,4 +228,18 @@ fn reported_events_are_listed_until_an_administrator_decides() {
     assert_eq!(list(), json!([]));
     report(notes[2..].iter().map(|note| json!(["e", note["id"], "x"])).collect());
     assert_eq!(list().as_array().unwrap().len(), 10);
+}
+
+#[test]
+fn no_method_ignores_a_parameter() {
+    let relay = relay(crate::invitations::configure);
+    for method in command(&relay, "supportedmethods", json!([])).as_array().unwrap() {
+        let direct =
+            refusal(&relay, method.as_str().unwrap(), json!(["a", "b", "c", "d", "e", "f"]));
+        let dry = refusal(&relay, "dryrun", json!([method, "a", "b", "c", "d", "e", "f"]));
+        assert!(direct.contains(" takes ") && dry == direct, "{direct}; {dry}");
+    }
+    let why = refusal(&relay, "banpubkey", json!([pubkey(1), pubkey(2)]));
+    assert!(why.contains("one request for each"), "{why}");
+    assert_eq!(command(&relay, "listbannedpubkeys", json!([])), json!([]));
 }

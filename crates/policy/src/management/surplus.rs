@@ -1,0 +1,154 @@
+//! Parameters that a method would not use. They are refused, or become requests of their own.
+
+use serde_json::Value;
+use zeolite_settings::read;
+
+use super::Parameter::{self, Holder, Id, Key, Kind, Range, RoleId, Text};
+use super::Scope::{Local, Replicated};
+use super::{Method, encode_params, find_method};
+use crate::network::Network;
+
+/// A word with so many hex digits was meant as a key or an id, which have 64.
+const MISTYPED_HEX_DIGITS_MIN: usize = 48;
+
+/// Fails if [`manage`](super::manage) would ignore a parameter, or take a second key, id or address
+/// for the reason. Unknown methods pass.
+pub fn check_params(method: &str, params: &[Value]) -> Result<(), String> {
+    let Some(known) = find_method(method) else { return Ok(()) };
+    if let Replicated(subject @ (Key | Id | Range)) = known.scope {
+        match params.get(1) {
+            None | Some(Value::Null) => {}
+            Some(Value::String(reason)) if !resembles(subject, reason) => {}
+            Some(_) => {
+                return Err(format!(
+                    "{method}: parameter 2 must be a reason in words; send one request for each \
+                     key, id or address"
+                ));
+            }
+        }
+    }
+    check_param_count(method, params, params_max(known))
+}
+
+/// Fails if there are more than `max` parameters. Clients fill unused places with null or an empty text,
+/// so those pass.
+pub fn check_param_count(method: &str, params: &[Value], max: usize) -> Result<(), String> {
+    if params.iter().skip(max).all(|value| value.is_null() || value.as_str() == Some("")) {
+        return Ok(());
+    }
+    let advice = "put a text of several words in quotes";
+    Err(match max {
+        0 => format!("{method} takes no parameter"),
+        1 => format!("{method} takes one parameter; {advice}"),
+        _ => format!("{method} takes at most {max} parameters; {advice}"),
+    })
+}
+
+/// The parameters of each request for what a person typed, as by [`encode_params`]. Several keys, ids,
+/// kinds or addresses make a request each, and share the reason after them. Fails if any is wrong.
+pub fn encode_requests(method: &str, typed: &[String]) -> Result<Vec<Vec<Value>>, String> {
+    let Some((_, further)) = typed.split_first() else { return Ok(vec![Vec::new()]) };
+    let parameter = find_method(method).and_then(|method| method.scope.parameter());
+    let is_subject = |text: &&String| parameter.is_some_and(|subject| resembles(subject, text));
+    let (subjects, rest) = typed.split_at(1 + further.iter().take_while(is_subject).count());
+    let mut requests = Vec::new();
+    for (at, subject) in subjects.iter().enumerate() {
+        let params = encode_params(method, &[std::slice::from_ref(subject), rest].concat());
+        let params = params.map_err(|error| match subjects.len() {
+            1 => error,
+            all => format!("entry {} of {all} is wrong, so none was sent: {error}", at + 1),
+        })?;
+        check_params(method, &params)?;
+        requests.push(params);
+    }
+    Ok(requests)
+}
+
+fn params_max(method: &Method) -> usize {
+    match method.scope {
+        Local(None) => 0,
+        Local(Some(_)) | Replicated(Kind | Text) => 1,
+        // NIP-86 gives a reason also for lifting a ban. The relay logs it with the request.
+        Replicated(Key | Id | Range | Holder) => 2,
+        Replicated(RoleId) if method.name == "deleterole" => 1,
+        Replicated(RoleId) => 5,
+    }
+}
+
+/// Whether a text is such a parameter, or a mistyped one. Either would be lost as a reason.
+fn resembles(parameter: Parameter, text: &str) -> bool {
+    let text = text.trim();
+    let is_code = |prefixes: [&str; 2]| {
+        let has_prefix = prefixes.iter().any(|prefix| text.starts_with(prefix));
+        let hex_digits = text.bytes().filter(u8::is_ascii_hexdigit).count();
+        let is_hex = hex_digits >= MISTYPED_HEX_DIGITS_MIN && hex_digits * 10 >= text.len() * 9;
+        (has_prefix || is_hex) && !text.contains(' ')
+    };
+    match parameter {
+        Key => read::pubkey(text).is_ok() || is_code(["npub1", "nprofile1"]),
+        Id => read::event_id(text).is_ok() || is_code(["note1", "nevent1"]),
+        Range => {
+            let is_numeric = text.chars().all(|c| c.is_ascii_hexdigit() || ".:/*".contains(c));
+            Network::read(text).is_ok() || (is_numeric && text.matches(['.', ':']).count() >= 3)
+        }
+        // These methods take no reason.
+        Kind => !text.is_empty(),
+        Text | RoleId | Holder => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use serde_json::json;
+    use zeolite_proto::PubKey;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+    use crate::management::methods;
+
+    #[test]
+    fn every_method_takes_the_parameters_of_its_help_and_no_more() {
+        for method in methods() {
+            let count = method.params.split_whitespace().count();
+            let check = |count| check_params(method.name, &vec![json!("word"); count]);
+            assert!(check(count).is_ok() && check(count + 1).is_err(), "{}", method.name);
+        }
+        assert_eq!(check_params("allowkind", &[json!(1), json!(""), Value::Null]), Ok(()));
+    }
+
+    #[test]
+    fn each_key_gets_a_request_unless_one_is_mistyped() {
+        run_seeds("each_key_gets_a_request_unless_one_is_mistyped", 100, |rng| {
+            let keys: Vec<_> = (0..rng.random_range(1..6)).map(|_| PubKey(rng.random())).collect();
+            let spell = |key: &PubKey| if rng.random() { key.to_npub() } else { key.to_string() };
+            let mut typed: Vec<_> = keys.iter().map(spell).collect();
+            let mut expected: Vec<_> = keys.iter().map(|key| vec![json!(key)]).collect();
+            if rng.random() {
+                let reason = format!("same as {}", keys[0]);
+                expected.iter_mut().for_each(|params| params.push(json!(reason)));
+                typed.push(reason);
+            }
+            assert_eq!(encode_requests("banpubkey", &typed), Ok(expected));
+            typed[rng.random_range(0..keys.len())].remove(rng.random_range(5..50));
+            assert!(encode_requests("banpubkey", &typed).is_err(), "{typed:?}");
+        });
+    }
+
+    #[test]
+    fn lists_are_split_and_other_surplus_is_refused() {
+        for (method, line, requests) in [
+            ("blockip", "192.0.2.1 2001:db8::/64 bad", Some(2)),
+            ("blockip", "192.0.2.1 192.0.2.300", None),
+            ("blockip", "192.0.2.1 flood 192.0.2.2", None),
+            ("disallowkind", "4 7 1063", Some(3)),
+            ("disallowkind", "4 spam", None),
+            ("changerelayname", "My relay", None),
+            ("methodofanotherrelay", "a b c", Some(1)),
+        ] {
+            let typed: Vec<_> = line.split(' ').map(str::to_owned).collect();
+            let encoded = encode_requests(method, &typed);
+            assert_eq!(encoded.ok().map(|all| all.len()), requests, "{method} {line}");
+        }
+    }
+}
