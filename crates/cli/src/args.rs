@@ -3,10 +3,11 @@
 mod admin_help;
 mod membership;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::admin_help::admin_help;
 use self::membership::{INIT_HELP, INVITE_HELP};
@@ -418,6 +419,20 @@ pub struct OutArgs {
 }
 
 impl Cli {
+    /// Parses a command line. Unlike [`Parser::try_parse_from`], it keeps a `--set` before the command
+    /// if another one follows it.
+    pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let program = Self::command().mut_arg("set", |set| set.global(false));
+        let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
+        let program = program.mut_subcommands(|command| command.args(set.clone()));
+        let matches = program.try_get_matches_from(line)?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        let behind =
+            matches.subcommand().and_then(|(_, command)| command.get_many::<String>("set"));
+        cli.settings.set.extend(behind.into_iter().flatten().cloned());
+        Ok(cli)
+    }
+
     /// The value of `--listen`, which may stand before or behind the command.
     pub fn listen(&self) -> Result<Option<&String>, &'static str> {
         match (&self.command, &self.serve.listen) {
@@ -453,8 +468,6 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
@@ -499,6 +512,14 @@ mod tests {
             let cli = Cli::try_parse_from(line.split(' ')).expect(line);
             assert_eq!(cli.settings.db.as_deref(), db, "{line}");
             assert_eq!(cli.listen().expect(line).map(String::as_str), listen, "{line}");
+        }
+    }
+
+    #[test]
+    fn set_counts_on_both_sides_of_the_command() {
+        for line in ["--set a --set b", "--set a stats --set b", "stats --set a --set b"] {
+            let cli = Cli::read(format!("zeolite-relay {line}").split(' ').map(OsString::from));
+            assert_eq!(cli.expect(line).settings.set, ["a", "b"], "{line}");
         }
     }
 

@@ -80,6 +80,10 @@ pub fn main(cli: Cli) -> ExitCode {
         return finish(PROGRAM, init::main(args, &cli.settings));
     }
     let Settings { db, config, set } = &cli.settings;
+    let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
+    if matches!(cli.command, Some(Command::Reload | Command::Upgrade)) && !set.iter().all(is_db) {
+        terminal::say("warning: --set does not reach the running relay; change its file instead");
+    }
     let flags =
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
     let resolved = flags().and_then(|flags| {

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use zeolite_cli::args::Cli;
 use zeolite_cli::commands;
 use zeolite_relay::system::crash::Allocator;
@@ -11,5 +10,6 @@ use zeolite_relay::system::crash::Allocator;
 static ALLOCATOR: Allocator = Allocator::SYSTEM;
 
 fn main() -> ExitCode {
-    commands::main(Cli::try_parse().unwrap_or_else(|error| commands::exit_with(&error)))
+    let cli = Cli::read(std::env::args_os());
+    commands::main(cli.unwrap_or_else(|error| commands::exit_with(&error)))
 }

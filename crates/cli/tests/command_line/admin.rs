@@ -139,3 +139,12 @@ fn all_keys_of_a_list_are_banned_or_the_command_fails() {
         assert_eq!(listed.matches("pubkey").count(), banned, "{params}");
     }
 }
+
+#[test]
+fn reload_says_that_it_passes_no_setting_on() {
+    let dir = test_dir();
+    let _relay = dir.serve("db");
+    for (flags, warns) in [("--set db=db", false), ("--db db --set relay.name=new", true)] {
+        assert_eq!(dir.ok(&format!("reload {flags}")).stderr.contains("does not reach"), warns);
+    }
+}
