@@ -116,6 +116,18 @@ test('with the keyboard alone, the address is copied and a reported author is ba
   })
 })
 
+test('an administrator deletes the events from an address', async t => {
+  const relay = await startRelay(t, ADMIN)
+  await relay.publish(note, spam)
+  await visit(relay, { signer: admin }, async ({ click, see }) => {
+    await click('Log in')
+    await click('Usage')
+    await click('Delete events')
+    await click('Confirm')
+    await see('2 events removed')
+  })
+})
+
 test('an administrator decides on reports, sees usage, and edits lists and names', async t => {
   const relay = await startRelay(t, ADMIN)
   await relay.publish(profile, note, spam, reportOf(note))

@@ -293,8 +293,8 @@ pub struct AdminArgs {
     /// Its parameters
     #[arg(value_name = "PARAM", allow_negative_numbers = true)]
     pub params: Vec<String>,
-    /// Only say how many events a ban would remove, connections blockip would close, or members
-    /// revokeclaim would remove
+    /// Only say how many events a ban or deleteeventsfrom would remove, connections blockip would
+    /// close, or members revokeclaim would remove
     #[arg(long)]
     pub dry_run: bool,
     /// The ws:// or wss:// URL of a relay elsewhere [default: the relay that runs on the store]

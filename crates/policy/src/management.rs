@@ -263,9 +263,13 @@ pub static METHODS: [Method; 24] = [
         Local(None),
         |_, _| Ok(FollowUp::ListTopAuthors),
     ),
-    method("listtopclients", "", "lists the addresses with most traffic", Local(None), |_, _| {
-        Ok(FollowUp::ListTopClients)
-    }),
+    method(
+        "listtopclients",
+        "",
+        "lists the busiest addresses of the last minutes",
+        Local(None),
+        |_, _| Ok(FollowUp::ListTopClients),
+    ),
     method(
         "listmembers",
         "[KEY]",

@@ -29,11 +29,13 @@ mod links;
 mod membership;
 mod preview;
 mod reports;
+mod senders;
 mod summary;
 mod upstreams;
 mod usage;
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::ensure;
@@ -115,6 +117,8 @@ impl Reply {
 pub(crate) struct Admin {
     app: Arc<AppState>,
     store: Store,
+    /// Of the store.
+    dir: PathBuf,
     auth: AdminAuth,
     mirrors: Vec<MirrorStatus>,
     readers: Audience,
@@ -138,6 +142,7 @@ impl Admin {
         Self {
             app: Arc::clone(core.app()),
             store: core.store().clone(),
+            dir: config.db.clone(),
             invites: InviteRules::new(config, own_urls.first().cloned().unwrap_or_default()),
             readers: Audience::of_readers(config),
             protected: Protected::new(config),
@@ -234,6 +239,9 @@ impl Admin {
         let reply = match method {
             "dryrun" => Ok(Reply::bare(self.dry_run(caller, params)?)),
             "listupstreams" => Ok(Reply::bare(upstreams::list(&self.mirrors))),
+            "listrecentevents" => Ok(self.list_recent_events(caller, params).map_err(explain)?),
+            // It may fail after it has removed some, so it is logged in any case.
+            "deleteeventsfrom" => self.delete_events_from(params).map_err(explain),
             "supportedmethods" => Ok(Reply::bare(self.supported_methods())),
             _ if claims::METHODS.contains(&method) => {
                 Ok(self.manage_claims(caller.key(), method, params)?)
@@ -258,7 +266,7 @@ impl Admin {
     fn supported_methods(&self) -> Value {
         let mut names: Vec<_> = methods().map(|method| method.name).collect();
         names.retain(|name| *name != "supportedmethods");
-        names.push("listupstreams");
+        names.extend(["listupstreams", "listrecentevents", "deleteeventsfrom"]);
         if self.has_invitations() {
             names.extend(claims::METHODS);
         }
@@ -339,11 +347,16 @@ impl Admin {
     }
 }
 
+fn explain(error: anyhow::Error) -> String {
+    format!("{error:#}")
+}
+
 /// Fails if the method would ignore one of these parameters.
 fn refuse_surplus(method: &str, params: &[Value]) -> Result<(), String> {
     let params_max = match method {
         "listupstreams" | "listclaims" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
+        "listrecentevents" | "deleteeventsfrom" => 1,
         "createclaim" => 3,
         _ => return check_params(method, params),
     };

@@ -9,9 +9,11 @@ mod duplicates;
 pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
+pub(crate) mod recent;
 pub(crate) mod registry;
 pub(crate) mod send_limit;
 pub(crate) mod sockets;
+pub(crate) mod usage;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
@@ -22,10 +24,11 @@ use zeolite_websocket::Compression;
 
 use crate::conn::clients::{ClientInfo, ClientQuota};
 use crate::conn::duplicates::DuplicateScore;
-use crate::conn::log::Usage;
+use crate::conn::log::AppHeaders;
 use crate::conn::login::{AuthService, Login};
 use crate::conn::outbox::{Outbox, OutboxBounds, SubscriptionToken};
 use crate::conn::send_limit::{SendLimit, Throttled};
+use crate::conn::usage::{Tracking, Usage};
 use crate::limits::{LOOKS_PER_S, PROVEN_SIGNATURES, SILENT_PINGS_MAX};
 
 /// A connection of this process. A number is never used twice.
@@ -41,6 +44,7 @@ impl fmt::Display for ConnId {
 pub(crate) struct Conn {
     pub(crate) id: ConnId,
     pub(crate) client: ClientInfo,
+    pub(crate) headers: AppHeaders,
     pub(crate) login: Login,
     pub(crate) outbox: Outbox,
     /// Set before the first frame, if the handshake agreed on it.
@@ -48,6 +52,7 @@ pub(crate) struct Conn {
     pub(crate) signatures: SignatureRecord,
     pub(crate) duplicates: DuplicateScore,
     pub(crate) usage: Usage,
+    pub(crate) tracking: Arc<Tracking>,
     /// Notified when a query worker has finished a job of this connection.
     pub(crate) job_done: Notify,
     /// Bytes that were read and belong to no whole message yet.
@@ -67,18 +72,21 @@ impl Conn {
         client: ClientInfo,
         auth: &Arc<AuthService>,
         bounds: impl Into<Arc<OutboxBounds>>,
+        tracking: Arc<Tracking>,
     ) -> Self {
         let send_limit = client.quota.as_ref().and_then(ClientQuota::send_limit);
         let outbox = Outbox::new(bounds).with_send_limit(send_limit.cloned());
         Self {
             id,
             client,
+            headers: AppHeaders::default(),
             login: Login::new(auth),
             outbox,
             compression: OnceLock::new(),
             signatures: SignatureRecord::default(),
             duplicates: DuplicateScore::default(),
             usage: Usage::default(),
+            tracking,
             job_done: Notify::new(),
             unread_bytes: AtomicUsize::new(0),
             subscription_bytes: AtomicUsize::new(0),
@@ -176,7 +184,7 @@ impl Conn {
         static AUTH: std::sync::LazyLock<Arc<AuthService>> =
             std::sync::LazyLock::new(|| AuthService::new(Default::default(), Arc::default()));
         let client = ClientInfo { address: std::net::Ipv4Addr::LOCALHOST.into(), quota: None };
-        Arc::new(Self::new(ConnId(id), client, &AUTH, OutboxBounds::new(1 << 24)))
+        Arc::new(Self::new(ConnId(id), client, &AUTH, OutboxBounds::new(1 << 24), Arc::default()))
     }
 
     /// The messages that wait for the client, which reads them.

@@ -140,7 +140,7 @@ pub(crate) const OVER_BUDGET_PAUSE_JITTER: f64 = 0.4;
 /// Refusals between two such pauses. A flood gets 256 a second, at 2 us each 0.05 % of a core.
 pub(crate) const OVER_BUDGET_AT_ONCE: u16 = 64;
 
-/// Seconds in which the next two limits apply, to ended connections and to refused events each.
+/// Seconds in which the next two limits apply, to each type of line about clients.
 pub(crate) const LOG_PERIOD_S: u64 = 10;
 
 /// Lines about all clients: 50 a second of 250 bytes are 1 GB a day.
@@ -151,6 +151,26 @@ pub(crate) const LOG_LINES_OF_CLIENT_MAX: usize = 20;
 
 /// Characters of a logged text that may quote a client.
 pub(crate) const LOG_TEXT_CHARS_MAX: usize = 160;
+
+/// Characters of the logged filters of a slow request, and the values that are shown of each list.
+pub(crate) const LOG_FILTERS_CHARS_MAX: usize = 2_000;
+pub(crate) const LOG_FILTER_VALUES_MAX: usize = 5;
+
+/// The use by an address is kept for the current period and two before it: 10 to 15 minutes.
+pub(crate) const RECENT_PERIOD_S: u64 = 300;
+pub(crate) const RECENT_PERIODS: usize = 3;
+
+/// Addresses whose use is kept. Their table has up to 16,384 places of 144 bytes: 2.4 MB.
+pub(crate) const RECENT_ADDRESSES_MAX: usize = 7_000;
+
+/// Seconds after which the use by an open connection is added to that of its address.
+pub(crate) const RECENT_REPORT_S: u64 = 30;
+
+/// Stored events whose address is kept, of 56 bytes each: 5.6 MB. At 20 a second they last 83 minutes.
+pub(crate) const RECENT_EVENTS_MAX: usize = 100_000;
+
+/// The periods for which it is kept at most: a day.
+pub(crate) const RECENT_EVENT_PERIODS: u32 = (86_400 / RECENT_PERIOD_S) as u32;
 
 // Events on their way into the store. A cost of 1 is one index key, about a microsecond in memory
 // and on the way to disk.

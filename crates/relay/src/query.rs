@@ -14,7 +14,8 @@ pub(crate) mod withheld;
 
 #[cfg(feature = "search")]
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use metrics::Counter;
 use zeolite_proto::{Filter, SubId};
@@ -122,7 +123,10 @@ fn run_slice(
     context.frames.reserve_exact(FRAMES_BUFFER_BYTES);
     let mut status = job.run(context, clock::now());
     context.frames.shrink_to(4 * FRAMES_BUFFER_BYTES);
-    metrics.query_slice_seconds.record(start.elapsed().as_secs_f64());
+    let time = start.elapsed();
+    metrics.query_slice_seconds.record(time.as_secs_f64());
+    conn.usage.query_us.fetch_add(time.as_micros() as u64, Ordering::Relaxed);
+    log_if_slow(job, conn, time, &status);
     metrics.sent_bytes.increment(conn.outbox.take_direct_bytes());
     let message = match &mut status {
         JobStatus::Done(message) => message.take(),
@@ -132,4 +136,15 @@ fn run_slice(
         metrics.query_seconds.record(query.received.elapsed());
     }
     (status, message)
+}
+
+/// Logs a request when it becomes slow, since its client may not wait for the end, and at its end.
+fn log_if_slow(job: &mut Job, conn: &Conn, slice_time: Duration, status: &JobStatus) {
+    let Some(slow) = conn.tracking.slow_request else { return };
+    let Some(work) = job.add_work(slice_time) else { return };
+    let is_finished = matches!(status, JobStatus::Done(_));
+    let was_logged = work.time - slice_time > slow;
+    if work.time > slow && (is_finished || !was_logged) {
+        conn.log_slow_request(&work, is_finished);
+    }
 }

@@ -31,6 +31,7 @@ pub use self::state::AppState;
 use self::supervisor::{in_background, outside_runtime};
 use self::threads::Threads;
 use crate::config::{Config, RulesDigest, machine};
+use crate::conn::recent::RecentClients;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::{self, access};
 use crate::ingest::plugin::{PolicyRefusals, try_program};
@@ -86,6 +87,8 @@ pub(crate) struct Inherited {
     pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
     /// The answers of signers and wallets that members wait for.
     pub(crate) conversations: Arc<Mutex<Conversations>>,
+    /// What each address has done lately.
+    pub(crate) recent_clients: Arc<RecentClients>,
     /// The nodes of the cluster whose hosts the others call.
     pub(crate) roster: Arc<Mutex<Roster>>,
 }
@@ -101,6 +104,7 @@ impl Default for Inherited {
             policy: None,
             kept_ephemerals: None,
             conversations: Arc::default(),
+            recent_clients: Arc::default(),
             roster: Arc::default(),
         }
     }

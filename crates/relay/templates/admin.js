@@ -31,6 +31,8 @@ const WARNINGS = {
 
 const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can join again with an open invitation; a ban prevents that.']
 
+const DELETION_WARNING = ['Delete the recent events from this address?', 'What it has stored within a day is deleted, whoever wrote it. Many people can share one address.']
+
 const SIGNER_KIND = 24133
 const SIGNER_WARNING = ['Disallow the messages of signer apps?', 'If your signer app talks through this relay, you cannot sign here any more, not even to take this back.']
 
@@ -221,17 +223,20 @@ async function usageView() {
   const clients = await manage('listtopclients')
   const authorRow = ({ pubkey, events, bytes }) =>
     entryRow(person(pubkey), `${pubkey === relayKey ? 'This relay · ' : ''}${plural(events, 'event')} · ${formatBytes(bytes)}`, authorButtons(pubkey))
-  const clientRow = ({ ip, connections, events, queries, bytes }) => {
+  const clientRow = ({ ip, connections, connects, events, queries, query_ms, bytes }) => {
     const detail = [plural(connections, 'connection'), plural(events, 'event'), plural(queries, 'query', 'queries'), formatBytes(bytes)]
-    return entryRow(element('code', ip), detail.join(' · '), decisionButton('Block address', 'blockip', ip))
+    const effort = element('div', `Connected ${plural(connects, 'time')} · ${query_ms} ms for queries`)
+    // The row stays, so that the address can be blocked as well.
+    const deleteEvents = button('Delete events', () => attempt(() => decide('deleteeventsfrom', ip, DELETION_WARNING)), 'danger')
+    return entryRow(element('code', ip), [detail.join(' · '), effort], [deleteEvents, decisionButton('Block address', 'blockip', ip)])
   }
   return [
     element('h3', 'Authors'),
     element('p.muted', 'By size, among the events that arrived last.'),
     rows(authors, 'No events are stored.', authorRow),
     element('h3', 'Addresses'),
-    element('p.muted', 'By the traffic of their open connections.'),
-    rows(clients, 'Nobody is connected.', clientRow),
+    element('p.muted', 'By their use in the last 10 to 15 minutes, also on connections that have ended.'),
+    rows(clients, 'Nobody was connected.', clientRow),
   ]
 }
 

@@ -3,7 +3,9 @@
 use zeolite_policy::methods;
 
 /// The methods that the relay has beside those of the policy: name, parameters and effect.
-const RELAY_METHODS: [(&str, &str, &str); 6] = [
+const RELAY_METHODS: [(&str, &str, &str); 8] = [
+    ("listrecentevents", "[ID|RANGE]", "lists the newest events with their senders' addresses"),
+    ("deleteeventsfrom", "RANGE", "removes the events that an address has lately stored"),
     ("listupstreams", "", "lists the relays that mirrors connect to, with their states"),
     (
         "createclaim",
@@ -37,8 +39,8 @@ const ADMIN_HELP: &str = "\
 KEY is a public key, in hex or as npub1... CODE is an invite code or its link. Invitations need
 invites.enabled, and `zeolite-relay invite` is the short way to make one.
 
-A method for one key, event, kind or address also takes several, before the reason: each becomes a
-request, up to the first that fails. Put a text of several words in quotes.
+A method that bans, blocks or allows, or takes that back, accepts several entries before the reason.
+Each becomes a request, up to the first that fails. Put a text of several words in quotes.
 
 A method says on standard error what it has changed, or why nothing did. It fails if something else
 overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to

@@ -2,13 +2,18 @@
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
-use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually};
+use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually, id_of};
 
 use crate::support::{TIME, test_dir};
+
+/// It tries to end its field.
+const USER_AGENT: &str = "app\" client=192.0.2.1";
 
 fn client_behind_proxy(relay: &RelayProcess) -> WsClient {
     let mut request = relay.url.as_str().into_client_request().expect("a URL");
     request.headers_mut().insert("x-forwarded-for", "203.0.113.7".parse().expect("a header"));
+    request.headers_mut().insert("user-agent", USER_AGENT.parse().expect("a header"));
+    request.headers_mut().insert("origin", "https://app.example".parse().expect("a header"));
     WsClient::upgrade(request, relay.raw()).expect("the relay accepts it")
 }
 
@@ -86,4 +91,60 @@ fn each_mistake_in_the_configuration_is_warned_of_once() {
         assert_eq!(warnings.map(|text| log.matches(text).count()), expected, "{log}");
         assert_eq!(log.matches("Connection refused").count(), 1, "{log}");
     }
+}
+
+#[test]
+fn events_and_slow_requests_are_logged_only_on_demand_and_where_addresses_may_be() {
+    let on = "clients.log_events = true\nclients.log_slow_ms = 0";
+    let hidden = format!("log = 'info,zeolite_relay::conn::log=off'\n{on}");
+    let dir = test_dir();
+    dir.write("a.toml", "");
+    let relay = dir.serve("db --config a.toml --set clients.trusted_proxies=127.0.0.1");
+    let mut client = client_behind_proxy(&relay);
+    let mut factory = Factory::new(1);
+    let filter = json!({"#t": ["a\nb\u{9b}"]});
+    let ids = ["", &hidden, "clients.log_slow_ms = 600000", on].map(|settings| {
+        dir.write("a.toml", settings);
+        dir.ok("reload --db db");
+        let note = factory.note(0, TIME, settings);
+        client.publish(&note);
+        client.query("q", &filter);
+        for request in [json!(["COUNT", "c", filter]), json!(["NEG-OPEN", "n", filter, "61"])] {
+            client.send(&request);
+            client.answer();
+        }
+        id_of(&note)
+    });
+    eventually("the last one is logged", || {
+        relay.log().matches("finished=true").count() >= 3 && relay.log().contains(&ids[3])
+    });
+    let log = relay.log();
+    let app = r#"user_agent="app\" client=192.0.2.1" origin="https://app.example""#;
+    let author = factory.pubkey(0);
+    let line =
+        format!("event accepted client=203.0.113.7 id={} author={author} kind=1 {app}\n", ids[3]);
+    assert!(log.contains(&line) && log.matches("event accepted").count() == 1, "{log}");
+    let end = format!(r##"finished=true filters="[{{\"#t\":[\"a\\nb\u{{9b}}\"]}}]" {app}"##);
+    for verb in ["REQ", "COUNT", "NEG"] {
+        let start = format!("slow request client=203.0.113.7 verb={verb} ms=");
+        let lines = log.lines().filter(|line| line.contains(&start) && line.ends_with(&end));
+        assert_eq!(lines.count(), 1, "{verb} in {log}");
+    }
+}
+
+#[test]
+fn reload_keeps_the_use_and_the_events_of_an_address() {
+    let dir = test_dir();
+    let relay = dir.serve("db --set clients.trusted_proxies=127.0.0.1");
+    let mut factory = Factory::new(1);
+    let note = factory.note(0, TIME, "first");
+    client_behind_proxy(&relay).publish(&note);
+    let mut client = client_behind_proxy(&relay);
+    client.publish(&factory.note(0, TIME, "second"));
+    log_after(&relay, 1);
+    dir.ok("reload --db db");
+    let top = dir.ok("admin --db db listtopclients").json();
+    assert_eq!(json!([top["connections"], top["connects"], top["events"]]), json!([1, 2, 2]));
+    let sent = dir.ok(&format!("admin --db db listrecentevents {}", id_of(&note))).json();
+    assert_eq!(json!([sent["ip"], sent["content"]]), json!(["203.0.113.7", "first"]));
 }

@@ -12,7 +12,7 @@ use zeolite_store::count;
 
 use super::action::Action;
 use super::enforcer::connections_in;
-use super::{Admin, Caller, claims, refuse_surplus};
+use super::{Admin, Caller, claims, explain, refuse_surplus};
 use crate::server::AppState;
 
 impl Admin {
@@ -28,6 +28,10 @@ impl Admin {
                 let turn = self.app.policy.invitations().turn();
                 let (_, members) = self.revocation(&turn.ledger, params)?;
                 Ok(json!({ "events": 0, "connections": 0, "members": members }))
+            }
+            Some("deleteeventsfrom") => {
+                let events = self.events_from(params).map_err(explain)?;
+                Ok(json!({ "events": events.len(), "connections": 0 }))
             }
             Some(method) if claims::METHODS.contains(&method) => {
                 Ok(json!({ "events": 0, "connections": 0 }))

@@ -30,9 +30,13 @@ impl Protected {
         }
     }
 
+    pub(super) fn proxy_in(&self, range: Network) -> Option<&Network> {
+        self.proxies.iter().find(|proxy| range.covers(**proxy))
+    }
+
     /// May wait for the resolver.
     fn check_block(&self, range: Network, caller: Caller) -> Result<(), String> {
-        if let Some(proxy) = self.proxies.iter().find(|proxy| range.covers(**proxy)) {
+        if let Some(proxy) = self.proxy_in(range) {
             return Err(format!(
                 "this would block the proxy {proxy} (clients.trusted_proxies), and with it all of its \
                  clients; block a client's own address, which listtopclients shows"

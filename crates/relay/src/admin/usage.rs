@@ -1,9 +1,8 @@
-//! Who uses the relay most. Computed on request, so that serving clients costs nothing more.
+//! Who uses the relay most.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use serde::Serialize;
@@ -12,6 +11,7 @@ use zeolite_policy::client_group;
 use zeolite_proto::{PubKey, Seq};
 use zeolite_store::{ReadError, Store, event_bytes};
 
+use crate::conn::recent::UsageCounts;
 use crate::conn::registry::Registry;
 use crate::limits::{SCAN_SLICE_EVENTS_MAX, USAGE_ENTRIES_MAX, USAGE_EVENTS_MAX, USAGE_READ_MAX};
 
@@ -21,13 +21,17 @@ struct AuthorUsage {
     bytes: u64,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct ClientUsage {
+    /// Those that are open.
     connections: u64,
+    connects: u64,
     events: u64,
     queries: u64,
-    /// In both directions.
+    query_ms: u64,
     bytes: u64,
+    #[serde(skip)]
+    weight: u64,
 }
 
 /// The authors whose events take most space, among the events that arrived last. Gift wraps are
@@ -52,21 +56,32 @@ pub(super) fn top_authors(store: &Store) -> Result<Value, ReadError> {
     Ok(largest("pubkey", authors, |usage| usage.bytes))
 }
 
-/// The addresses whose open connections had most traffic.
+/// The addresses that have used the relay most in the last minutes.
 pub(super) fn top_clients(registry: &Registry) -> Value {
-    let mut clients: HashMap<String, ClientUsage> = HashMap::new();
+    let mut open: HashMap<IpAddr, u64> = HashMap::new();
     for conn in registry.select(|_| true) {
-        let usage = clients.entry(range_of(conn.client.address)).or_default();
-        usage.connections += 1;
-        usage.events += conn.usage.events.load(Ordering::Relaxed);
-        usage.queries += conn.usage.queries.load(Ordering::Relaxed);
-        usage.bytes += conn.usage.received_bytes.load(Ordering::Relaxed) + conn.outbox.sent_bytes();
+        conn.report_usage();
+        *open.entry(client_group(conn.client.address)).or_default() += 1;
     }
-    largest("ip", clients, |usage| usage.bytes)
+    let mut recent = registry.tracking.recent.usage();
+    for group in open.keys() {
+        recent.entry(*group).or_default();
+    }
+    let mut clients = HashMap::new();
+    for (group, counts) in recent {
+        let connections = open.get(&group).copied().unwrap_or_default();
+        let UsageCounts { connects, events, queries, query_us, bytes } = counts;
+        // A connection that only stays open takes a socket all the same.
+        let weight = UsageCounts { connects: connects.max(connections), ..counts }.weight();
+        let query_ms = query_us / 1_000;
+        let usage = ClientUsage { connections, connects, events, queries, query_ms, bytes, weight };
+        clients.insert(range_of(group), usage);
+    }
+    largest("ip", clients, |usage| usage.weight)
 }
 
 /// The addresses of one client, as `blockip` takes them: with IPv6, a client has a whole /64.
-fn range_of(address: IpAddr) -> String {
+pub(super) fn range_of(address: IpAddr) -> String {
     match client_group(address) {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("{address}/64"),

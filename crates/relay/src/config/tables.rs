@@ -265,6 +265,10 @@ settings! { pub struct ClientsConfig {
     trusted_proxies: Vec<Network>, list(network());
     /// The header in which they name it.
     address_header: HeaderName = "x-forwarded-for", parsed("the name of an HTTP header");
+    /// Whether each accepted event of a client is logged, with its address and its app.
+    log_events: bool = false, switch();
+    /// Milliseconds of work from which a request is logged, with its filters, its address and its app.
+    log_slow_ms: Option<u64> = "off", or("off", milliseconds(0, 600_000));
 } }
 
 impl ClientsConfig {

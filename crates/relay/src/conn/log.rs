@@ -1,37 +1,58 @@
-//! Log lines about clients: ended connections and refused events.
+//! Log lines about clients: ended connections, refused and accepted events, and slow requests. They
+//! are all in this module, since operators turn it off to keep addresses out of the log.
 //!
 //! Strangers cause these lines, so their number is limited and their text is escaped.
 //! `scripts/deploy/fail2ban-filter.conf` depends on the order of the fields.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use hyper::header::{HeaderMap, HeaderValue, ORIGIN, USER_AGENT};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tracing::Level;
 use zeolite_policy::client_group;
-use zeolite_proto::{Kind, PubKey, Reason, Timestamp};
+use zeolite_proto::{EventId, Filter, Kind, PubKey, Reason};
 
 use crate::conn::Conn;
-use crate::limits::{LOG_LINES_MAX, LOG_LINES_OF_CLIENT_MAX, LOG_TEXT_CHARS_MAX};
+use crate::limits::{
+    LOG_FILTER_VALUES_MAX, LOG_FILTERS_CHARS_MAX, LOG_LINES_MAX, LOG_LINES_OF_CLIENT_MAX,
+    LOG_TEXT_CHARS_MAX,
+};
 use crate::system::clock;
 
 static ENDED: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
+static EPHEMERAL: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
+static SLOW: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static REFUSED: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 
-/// Counts what a client has sent on one connection.
-pub(crate) struct Usage {
-    pub(crate) since: Timestamp,
-    pub(crate) events: AtomicU64,
-    /// `REQ`, `COUNT` and `NEG-OPEN`.
-    pub(crate) queries: AtomicU64,
-    pub(crate) received_bytes: AtomicU64,
+/// What a client's handshake says of its app. Any client can make these up.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct AppHeaders {
+    user_agent: Option<Box<str>>,
+    origin: Option<Box<str>>,
 }
 
-impl Default for Usage {
-    fn default() -> Self {
-        Self { since: clock::now(), events: 0.into(), queries: 0.into(), received_bytes: 0.into() }
+impl AppHeaders {
+    pub(crate) fn new(headers: &HeaderMap) -> Self {
+        let text = |value: &HeaderValue| {
+            shorten(&String::from_utf8_lossy(value.as_bytes())).into_boxed_str()
+        };
+        Self {
+            user_agent: headers.get(USER_AGENT).map(text),
+            origin: headers.get(ORIGIN).map(text),
+        }
     }
+}
+
+/// A request, and the time of its slices so far.
+pub(crate) struct RequestWork<'a> {
+    pub(crate) verb: &'static str,
+    pub(crate) filters: &'a [Filter],
+    pub(crate) time: Duration,
 }
 
 impl Conn {
@@ -66,6 +87,57 @@ impl Conn {
             );
         }
     }
+
+    /// Every stored event gets its line, so that each can be traced. The limits on storing bound these.
+    pub(super) fn log_accepted(&self, id: EventId, author: PubKey, kind: Kind) {
+        if tracing::enabled!(Level::INFO)
+            && (!kind.is_ephemeral() || EPHEMERAL.lock().allows(self.client.address))
+        {
+            tracing::info!(
+                client = %self.client.address.to_canonical(),
+                %id,
+                %author,
+                kind = kind.0,
+                user_agent = self.headers.user_agent.as_deref(),
+                origin = self.headers.origin.as_deref(),
+                "event accepted"
+            );
+        }
+    }
+
+    pub(crate) fn log_slow_request(&self, work: &RequestWork<'_>, is_finished: bool) {
+        if tracing::enabled!(Level::INFO) && SLOW.lock().allows(self.client.address) {
+            let filters = outline(work.filters);
+            tracing::info!(
+                client = %self.client.address.to_canonical(),
+                verb = %work.verb,
+                ms = work.time.as_millis() as u64,
+                finished = is_finished,
+                filters,
+                user_agent = self.headers.user_agent.as_deref(),
+                origin = self.headers.origin.as_deref(),
+                "slow request"
+            );
+        }
+    }
+}
+
+/// Filters with the beginning of each list, so that 500 authors do not hide the other conditions.
+fn outline(filters: &[Filter]) -> String {
+    let outline_one = |filter: &Filter| {
+        let mut filter = json!(filter);
+        let members = filter.as_object_mut().into_iter().flat_map(|members| members.values_mut());
+        for list in members.filter_map(Value::as_array_mut) {
+            if list.len() > LOG_FILTER_VALUES_MAX {
+                let more = list.len() - LOG_FILTER_VALUES_MAX;
+                list.truncate(LOG_FILTER_VALUES_MAX);
+                list.push(format!("{more} more").into());
+            }
+        }
+        filter
+    };
+    let all: Value = filters.iter().map(outline_one).collect();
+    all.to_string().chars().take(LOG_FILTERS_CHARS_MAX).collect()
 }
 
 /// The beginning of a stranger's text. Log it as a string field, which is escaped.
@@ -75,10 +147,16 @@ pub(crate) fn shorten(text: &str) -> String {
 
 /// Resets the limits, and logs how many lines were above them.
 pub(crate) fn end_period() {
-    let [connections, refusals] = [&ENDED, &REFUSED]
+    let [connections, refusals, ephemerals, requests] = [&ENDED, &REFUSED, &EPHEMERAL, &SLOW]
         .map(|limiter| std::mem::replace(&mut *limiter.lock(), LineLimiter::new()).skipped);
-    if connections + refusals > 0 {
-        tracing::info!(connections, refusals, "too many lines about clients; skipped");
+    if connections + refusals + ephemerals + requests > 0 {
+        tracing::info!(
+            connections,
+            refusals,
+            ephemerals,
+            requests,
+            "too many lines about clients; skipped"
+        );
     }
 }
 
@@ -111,6 +189,14 @@ impl LineLimiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outline_has_the_beginning_of_each_list_and_is_bounded() {
+        let filter = Filter { limit: Some(9), ..Filter::new().kinds(0..500) };
+        let expected = r#"[{"kinds":[0,1,2,3,4,"495 more"],"limit":9}]"#;
+        assert_eq!(outline(std::slice::from_ref(&filter)), expected);
+        assert_eq!(outline(&vec![filter; 100]).len(), LOG_FILTERS_CHARS_MAX);
+    }
 
     #[test]
     fn flood_of_one_client_hides_no_other_and_lines_of_all_are_bounded() {

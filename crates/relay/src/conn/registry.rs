@@ -13,12 +13,14 @@ use crate::conn::clients::ClientInfo;
 use crate::conn::login::AuthService;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::sockets::Sockets;
+use crate::conn::usage::Tracking;
 use crate::conn::{Conn, ConnId};
-use crate::limits::LOOKS_PER_S;
+use crate::limits::{LOOKS_PER_S, RECENT_REPORT_S};
 
 pub(crate) struct Registry {
     /// All sockets, also before they have upgraded to WebSocket.
     pub(crate) sockets: Arc<Sockets>,
+    pub(crate) tracking: Arc<Tracking>,
     next_id: AtomicU64,
     outbox: Arc<OutboxBounds>,
     /// The present limit for bytes that wait for one socket, if it is below that of the outbox.
@@ -31,9 +33,10 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(connections_max: usize, outbox: OutboxBounds) -> Self {
+    pub(crate) fn new(connections_max: usize, outbox: OutboxBounds, tracking: Tracking) -> Self {
         Self {
             sockets: Sockets::new(connections_max),
+            tracking: tracking.into(),
             next_id: AtomicU64::new(1),
             outbox: outbox.into(),
             waiting_bytes_max: AtomicUsize::new(usize::MAX),
@@ -44,13 +47,9 @@ impl Registry {
         }
     }
 
-    pub(crate) fn register(&self, client: ClientInfo, auth: &Arc<AuthService>) -> Arc<Conn> {
-        self.insert(self.new_conn(client, auth))
-    }
-
     pub(crate) fn new_conn(&self, client: ClientInfo, auth: &Arc<AuthService>) -> Conn {
         let id = ConnId(self.next_id.fetch_add(1, Ordering::Relaxed));
-        Conn::new(id, client, auth, Arc::clone(&self.outbox))
+        Conn::new(id, client, auth, Arc::clone(&self.outbox), Arc::clone(&self.tracking))
     }
 
     pub(crate) fn insert(&self, conn: Conn) -> Arc<Conn> {
@@ -60,8 +59,9 @@ impl Registry {
         conn
     }
 
-    pub(crate) fn unregister(&self, id: ConnId) {
-        self.conns.lock().remove(&id);
+    pub(crate) fn unregister(&self, conn: &Conn) {
+        conn.report_usage();
+        self.conns.lock().remove(&conn.id);
         if self.is_stopping() {
             self.unregistered.notify_one();
         }
@@ -104,11 +104,15 @@ impl Registry {
         self.conns.lock().len()
     }
 
-    /// Pings idle clients and closes dead connections. Called [`LOOKS_PER_S`] times a second, so it
-    /// looks at a part of them each time.
+    /// Pings idle clients, closes dead connections and reports use. Called [`LOOKS_PER_S`] times a
+    /// second, so it looks at a part of them each time.
     pub(crate) fn keep_alive(&self, nth: u64, ping_s: u16) {
+        const LOOKS_PER_REPORT: u64 = LOOKS_PER_S * RECENT_REPORT_S;
         for conn in self.select(|id| id.0 % LOOKS_PER_S == nth % LOOKS_PER_S) {
             conn.keep_alive(ping_s);
+            if conn.id.0 % LOOKS_PER_REPORT == nth % LOOKS_PER_REPORT {
+                conn.report_usage();
+            }
         }
     }
 
@@ -179,10 +183,11 @@ mod tests {
 
     impl Fixture {
         fn new(conns: usize) -> Self {
-            let registry = Registry::new(conns, OutboxBounds::new(1 << 20));
+            let registry = Registry::new(conns, OutboxBounds::new(1 << 20), Tracking::default());
             let auth = AuthService::new(LoginTerms::default(), Arc::default());
             let client = || ClientInfo { address: Ipv4Addr::LOCALHOST.into(), quota: None };
-            let conns = (0..conns).map(|_| registry.register(client(), &auth)).collect();
+            let conns =
+                (0..conns).map(|_| registry.insert(registry.new_conn(client(), &auth))).collect();
             Self { registry, conns, looks: 0 }
         }
 
@@ -216,6 +221,18 @@ mod tests {
             }
         }
         assert!(pings.iter().all(|pings| *pings == 1), "each client once in {PING_S} s");
+    }
+
+    #[test]
+    fn open_connections_report_their_use_in_time_and_once() {
+        let mut fixture = Fixture::new(200);
+        for _ in 0..2 {
+            for _ in 0..RECENT_REPORT_S * LOOKS_PER_S {
+                fixture.look();
+            }
+            let usage = fixture.registry.tracking.recent.usage();
+            assert_eq!(usage.values().map(|counts| counts.connects).sum::<u64>(), 200);
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use zeolite_websocket::{Compression, breaks_compression};
 use super::{Answer, HttpState, empty, send_queue, text, with_close};
 use crate::config::Config;
 use crate::conn::clients::ClientInfo;
+use crate::conn::log::AppHeaders;
 use crate::conn::sockets::ConnectionGuard;
 use crate::server::AppState;
 use crate::server::suspend::{PendingInput, SuspendedConn};
@@ -27,6 +28,7 @@ pub(super) struct Upgrade {
     socket: UpgradeFut,
     /// If a proxy asked for it.
     client: Option<ClientInfo>,
+    headers: AppHeaders,
     compression: Option<Compression>,
     claims_node: bool,
 }
@@ -40,9 +42,11 @@ impl Upgrade {
         guard: ConnectionGuard,
         peer: ClientInfo,
     ) {
-        let Self { socket, client, compression, claims_node } = self;
+        let Self { socket, client, headers, compression, claims_node } = self;
         let Some((socket, early)) = upgraded(socket).await else { return };
-        let conn = app.registry.register(client.unwrap_or(peer), &http.auth);
+        let mut conn = app.registry.new_conn(client.unwrap_or(peer), &http.auth);
+        conn.headers = headers;
+        let conn = app.registry.insert(conn);
         http.admin.enforcer.close_if_blocked(&conn);
         if let Some(compression) = compression {
             conn.compression.get_or_init(|| compression);
@@ -93,7 +97,8 @@ pub(super) fn start_upgrade(
                 None
             };
             let claims_node = request.uri().query() == Some(cluster::NODE_QUERY);
-            *upgrading.lock() = Some(Upgrade { socket, client, compression, claims_node });
+            let headers = AppHeaders::new(request.headers());
+            *upgrading.lock() = Some(Upgrade { socket, client, headers, compression, claims_node });
             answer.map(|_| Full::default())
         }
         Err(_) => text(StatusCode::BAD_REQUEST, "not a WebSocket handshake\n"),

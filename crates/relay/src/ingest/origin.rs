@@ -366,6 +366,9 @@ impl Answer {
 
     fn push_ok(&self, conn: &Conn, is_hidden: bool, frames: &mut Vec<u8>) {
         let Self { origin, outcome } = self;
+        if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
+            conn.on_accepted(origin.id, origin.author, origin.receipt.kind);
+        }
         let outcome = match outcome {
             Outcome::Duplicate if is_hidden => Outcome::Stored,
             outcome => outcome.clone(),

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, Seq, SubId, Timestamp, Viewer};
 #[cfg(feature = "search")]
@@ -17,6 +17,7 @@ use super::with_kept::{ScanWithKept, may_want_kept};
 use super::withheld::WithheldJob;
 use super::{QueryContext, request_text};
 use crate::conn::Conn;
+use crate::conn::log::RequestWork;
 use crate::limits::SMALL_QUERY_WALKS_MAX;
 use crate::live::fanout::{FanoutIn, Replay};
 use crate::live::subscription::{Subscription, parsed_filter_bytes};
@@ -61,6 +62,7 @@ pub(crate) struct Query {
     /// Made in the first slice: what is admitted before that is part of the stored events.
     scan: Option<StoredScan>,
     is_large: bool,
+    work: Duration,
 }
 
 enum StoredScan {
@@ -80,6 +82,7 @@ pub(crate) struct Count {
     /// The memory of the filters, which its connection counts.
     request_bytes: usize,
     is_large: bool,
+    work: Duration,
 }
 
 impl Job {
@@ -87,7 +90,15 @@ impl Job {
         let viewer = subscription.conn.login.viewer();
         let received = Instant::now();
         let is_large = is_large(&subscription.filters);
-        Self::Query(Query { received, subscription, viewer, ephemeral_seq, scan: None, is_large })
+        Self::Query(Query {
+            received,
+            subscription,
+            viewer,
+            ephemeral_seq,
+            scan: None,
+            is_large,
+            work: Duration::ZERO,
+        })
     }
 
     pub(crate) fn count(conn: &Arc<Conn>, sub: SubId, filters: Arc<[Filter]>) -> Self {
@@ -95,7 +106,16 @@ impl Job {
         let is_large = is_large(&filters);
         let request_bytes = filters.iter().map(parsed_filter_bytes).sum();
         conn.subscription_bytes.fetch_add(request_bytes, Ordering::Relaxed);
-        Self::Count(Count { conn, sub, filters, viewer, stored: None, request_bytes, is_large })
+        Self::Count(Count {
+            conn,
+            sub,
+            filters,
+            viewer,
+            stored: None,
+            request_bytes,
+            is_large,
+            work: Duration::ZERO,
+        })
     }
 
     /// The memory of the request that it answers.
@@ -139,6 +159,18 @@ impl Job {
             Self::Count(count) => Some(request_text("COUNT", &count.sub, &count.filters)),
             Self::Reconcile(job) => job.request(),
         }
+    }
+
+    /// Adds the time of a slice to that of its request. `None` for a job that no message has asked for.
+    pub(super) fn add_work(&mut self, time: Duration) -> Option<RequestWork<'_>> {
+        let (verb, filters, work) = match self {
+            Self::Query(query) => ("REQ", &*query.subscription.filters, &mut query.work),
+            Self::Count(count) => ("COUNT", &*count.filters, &mut count.work),
+            Self::Reconcile(job) => return Some(job.add_work(time)),
+            Self::Replay(_) | Self::Withheld(_) => return None,
+        };
+        *work += time;
+        Some(RequestWork { verb, filters, time: *work })
     }
 
     pub(super) fn is_searching(&self) -> bool {

@@ -20,6 +20,7 @@ use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::clients::Clients;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
+use crate::conn::usage::Tracking;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue};
 use crate::live::fanout::{FanoutIn, FanoutSender};
@@ -96,6 +97,7 @@ impl AppState {
         let search_kinds = config.search.kinds.iter().copied();
         let events_max = config.server.ingest_events_max;
         let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
+        let tracking = Tracking::new(&config.clients, &inherited.recent_clients);
         let unknown_messages_per_min = match config.auth.unknown_signer_messages_per_min {
             // Apps must still reach the signers and wallets that have the key of a member.
             0 => LoginTerms::default().unknown_signer_messages_per_min,
@@ -122,7 +124,7 @@ impl AppState {
             newest: inherited.newest.subscribe(),
             newest_at_start: newest,
             private_readers: PrivateReaders::default(),
-            registry: Registry::new(role.connections_max(), outbox),
+            registry: Registry::new(role.connections_max(), outbox, tracking),
             stopped: Mutex::default(),
             clients: Clients::new(config.clients.clone()),
             wrong_codes: AddressLimiter::new(config.invites.wrong_codes_per_min, &config.clients),

@@ -20,7 +20,7 @@ use super::threads::Threads;
 use super::{AppState, Core, OpenStore};
 use crate::conn::Conn;
 use crate::conn::clients::ClientInfo;
-use crate::conn::log::Usage;
+use crate::conn::log::AppHeaders;
 use crate::conn::login::{AuthService, LoginState};
 use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
 use crate::live::subscription::Subscription;
@@ -37,6 +37,8 @@ pub(crate) struct SuspendedConn {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConnState {
     address: IpAddr,
+    #[serde(default)]
+    headers: AppHeaders,
     /// As an offer in the handshake.
     compression: Option<String>,
     login: LoginState,
@@ -150,6 +152,7 @@ impl StoppedConn {
         requests.extend(others.map(|text| OpenRequest { text, position: None, answered: None }));
         let state = ConnState {
             address: conn.client.address,
+            headers: conn.headers.clone(),
             compression: conn.compression.get().map(|agreed| agreed.response_header()),
             login: conn.login.save(),
             since: conn.usage.since.0,
@@ -186,13 +189,13 @@ impl ConnState {
         }
         conn.idle_s = self.idle_s.into();
         conn.login.restore(self.login, app.newest_at_start);
-        conn.usage = Usage {
-            since: Timestamp(self.since),
-            events: self.events.into(),
-            queries: self.queries.into(),
-            received_bytes: self.received_bytes.into(),
-        };
+        conn.headers = self.headers;
+        conn.usage.since = Timestamp(self.since);
+        conn.usage.events = self.events.into();
+        conn.usage.queries = self.queries.into();
+        conn.usage.received_bytes = self.received_bytes.into();
         conn.outbox.restore(self.unsent, self.sent_bytes);
+        let _reported_when_it_stopped = conn.take_unreported();
         (app.registry.insert(conn), self.input)
     }
 }

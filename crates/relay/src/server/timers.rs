@@ -34,6 +34,7 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
             let _later = admitter.try_send(AdmitterIn::Expire(clock.now()));
             app.reconciliations.end_idle(Instant::now());
             app.clients.sweep();
+            app.registry.tracking.recent.tick(Instant::now());
             app.wrong_codes.sweep();
             app.unknown_signer_messages.sweep();
             if let Some(quota) = daily_quota.clone().filter(|quota| quota.tick()) {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, WsClient, eventually, now};
+use zeolite_testkit::{Factory, WsClient, eventually, ids_of, now};
 
 use crate::support::{TIME, TestRelay, pubkey, relay, relay_in};
 
@@ -242,4 +242,38 @@ fn no_method_ignores_a_parameter() {
     let why = refusal(&relay, "banpubkey", json!([pubkey(1), pubkey(2)]));
     assert!(why.contains("one request for each"), "{why}");
     assert_eq!(command(&relay, "listbannedpubkeys", json!([])), json!([]));
+}
+
+#[test]
+fn spammer_who_reconnects_is_listed_before_a_reader_and_loses_only_own_events() {
+    let relay = relay(|config| {
+        configure(config);
+        config.clients.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    });
+    let connect =
+        |address: &str| relay.client_with("127.0.0.1", ("x-forwarded-for", address)).unwrap();
+    let mut factory = Factory::new(1);
+    let kept =
+        [factory.draft(0).padded_to(100_000).build(), factory.note(ADMIN, TIME, "passed on")];
+    let mut reader = connect("192.0.2.1");
+    reader.publish(&kept[0]);
+    reader.query("q", &json!({"authors": [pubkey(0)]}));
+    let spam = (1..=8).map(|author| factory.note(author, TIME, "spam"));
+    for (number, event) in spam.chain(kept.clone()).enumerate() {
+        assert!(connect(&format!("2001:db8::{number}")).try_publish(&event).unwrap().0);
+    }
+    let top = || command(&relay, "listtopclients", json!([]))[0].clone();
+    eventually("its connections have ended", || top()["connections"] == 0);
+    let top = top();
+    assert_eq!(
+        json!([top["ip"], top["connects"], top["events"]]),
+        json!(["2001:db8::/64", 10, 10])
+    );
+
+    assert!(refusal(&relay, "listrecentevents", json!([])).contains("only the operator"));
+    assert!(refusal(&relay, "deleteeventsfrom", json!(["0.0.0.0/0"])).contains("has a proxy"));
+    assert_eq!(command(&relay, "dryrun", json!(["deleteeventsfrom", top["ip"]]))["events"], 8);
+    assert_eq!(relay.client().query("q", &json!({})).len(), 10);
+    command(&relay, "deleteeventsfrom", json!([top["ip"]]));
+    assert_eq!(ids_of(&relay.client().query("q", &json!({}))), ids_of(&kept));
 }

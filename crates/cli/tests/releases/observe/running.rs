@@ -120,6 +120,7 @@ fn observe_methods(
             _ if method.ends_with("pubkey") || method.ends_with("event") => format!("{hex} why"),
             _ if method.ends_with("kind") => format!("{}", 100 + number),
             _ if method.ends_with("ip") => format!("192.0.2.{number} why"),
+            "deleteeventsfrom" => "203.0.113.7".to_owned(),
             "deleterole" => "id".to_owned(),
             _ if method.ends_with("role") => "id label description 1 1".to_owned(),
             _ => "https://relay.example/text".to_owned(),

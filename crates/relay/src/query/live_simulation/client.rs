@@ -44,7 +44,7 @@ impl Client {
     pub(super) fn new(id: u64, bounds: OutboxBounds) -> Self {
         let auth = AuthService::new(LoginTerms::default(), Arc::default());
         let info = ClientInfo { address: Ipv4Addr::LOCALHOST.into(), quota: None };
-        let conn = Arc::new(Conn::new(ConnId(id), info, &auth, bounds));
+        let conn = Arc::new(Conn::new(ConnId(id), info, &auth, bounds, Arc::default()));
         let logins = conn.login.logins();
         Self {
             conn,

@@ -13,6 +13,7 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use zeolite_websocket::push_text;
 
 use super::{ItemSet, Reconciliation};
+use crate::conn::log::RequestWork;
 use crate::limits::{INLINE_RECONCILE_BYTES_MAX, SMALL_QUERY_WALKS_MAX};
 use crate::live::subscription::parsed_filter_bytes;
 use crate::query::{JobStatus, QueryContext};
@@ -26,8 +27,10 @@ pub(crate) struct ReconcileJob {
     response: Response,
     /// After the last slice.
     scan_bytes: usize,
-    /// The time it took so far.
+    /// The time it took so far, without building the set.
     spent: Duration,
+    /// The time of all its slices.
+    work: Duration,
 }
 
 enum Failure {
@@ -80,11 +83,18 @@ impl ReconcileJob {
             response: Response::default(),
             scan_bytes: 0,
             spent: Duration::ZERO,
+            work: Duration::ZERO,
         }
     }
 
     pub(crate) fn key(&self) -> NegKey {
         self.reconciliation.key
+    }
+
+    pub(crate) fn add_work(&mut self, time: Duration) -> RequestWork<'_> {
+        self.work += time;
+        let filters = std::slice::from_ref(&self.reconciliation.filter);
+        RequestWork { verb: "NEG", filters, time: self.work }
     }
 
     pub(crate) fn request_bytes(&self) -> usize {

@@ -117,7 +117,7 @@ impl Life {
         MEMBERS.contains(&key) || (key == GUEST && self.is_guest_allowed)
     }
 
-    /// The flooder reconnects for each note.
+    /// The flooder reconnects for each note. The operator may then remove what it has stored.
     pub(super) fn one_address_floods(&mut self) {
         let Some(quota) = self.address_quota() else {
             return;
@@ -125,6 +125,7 @@ impl Life {
         self.note("one address floods");
         let address = self.new_address();
         let mut accepted = Vec::new();
+        let mut new = Vec::new();
         for number in self.authors.write(Traffic::Flood, self.machine.now()) {
             let mut client = self.connect_from(address, Role::Main, None);
             self.send_events(&mut client, &[number]);
@@ -134,10 +135,15 @@ impl Life {
             }
             if answer[2] == true {
                 accepted.push(number);
+                new.extend((!has_prefix(&answer, "duplicate:")).then_some(number));
             }
         }
         let bytes = self.limits.counted_bytes(&self.authors.events, accepted);
         assert!(bytes <= quota, "one address stores {bytes} bytes");
+        // A node would also ban them, which `operator_deletes` covers.
+        if !self.setup.has_second_node && address.to_bits().is_multiple_of(2) {
+            self.operator_removes_flood(address, new);
+        }
     }
 
     /// Opens many large requests, and reads nothing.

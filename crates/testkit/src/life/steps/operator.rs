@@ -1,10 +1,12 @@
 //! What the operator does to a relay in service.
 
+use std::net::Ipv4Addr;
+
 use rand::RngExt;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::life::authors::{COLLECTED, GUEST, MEMBERS, STRANGER, TOPICS, Traffic};
+use crate::life::authors::{COLLECTED, GUEST, MEMBERS, OWNER, STRANGER, TOPICS, Traffic};
 use crate::life::events::Number;
 use crate::life::model::{Bans, Receipt};
 use crate::life::relay::Role;
@@ -74,6 +76,22 @@ impl Life {
                 assert!(was_banned || oracle_matches(&event.json, &filter), "delete bans {event}");
                 self.change_bans(|bans| bans.events.insert(number));
             }
+        }
+    }
+
+    pub(super) fn operator_removes_flood(&mut self, address: Ipv4Addr, mut flood: Vec<Number>) {
+        self.administer(&format!("deleteeventsfrom {address}"));
+        flood.retain(|&number| self.authors.events[number].author != Some(OWNER));
+        // A mirror may bring them back at once.
+        if !self.setup.roles().contains(&Role::Upstream) {
+            let stored = self.export(Role::Main, "");
+            assert!(
+                !flood.iter().any(|number| stored.contains(number)),
+                "a part of the flood stays"
+            );
+        }
+        for number in flood {
+            self.model(Role::Main).note_removal(number);
         }
     }
 

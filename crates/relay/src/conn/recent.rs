@@ -1,0 +1,193 @@
+//! What each address has done lately, also on connections that have ended: how much it has used, and
+//! which events it has stored. Both are in bounded memory only, and last through a reload.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use zeolite_policy::client_group;
+use zeolite_proto::EventId;
+
+use crate::limits::{
+    RECENT_ADDRESSES_MAX, RECENT_EVENT_PERIODS, RECENT_EVENTS_MAX, RECENT_PERIOD_S, RECENT_PERIODS,
+};
+
+/// The rates of `init` allow 20 events, 200 queries and 5 MB a second. These weights make them equal.
+const EVENT_WEIGHT_BYTES: u64 = 250_000;
+const QUERY_WEIGHT_BYTES: u64 = 25_000;
+
+/// What a connection or an address has used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UsageCounts {
+    /// Connections that it has opened.
+    pub(crate) connects: u64,
+    pub(crate) events: u64,
+    pub(crate) queries: u64,
+    pub(crate) query_us: u64,
+    /// In both directions.
+    pub(crate) bytes: u64,
+}
+
+impl UsageCounts {
+    /// One number to rank by. By bytes alone, any reader would come before a spammer.
+    pub(crate) fn weight(self) -> u64 {
+        (self.connects + self.events) * EVENT_WEIGHT_BYTES
+            + (self.queries + self.query_us / 1_000) * QUERY_WEIGHT_BYTES
+            + self.bytes
+    }
+
+    pub(super) fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+        Self {
+            connects: operation(self.connects, other.connects),
+            events: operation(self.events, other.events),
+            queries: operation(self.queries, other.queries),
+            query_us: operation(self.query_us, other.query_us),
+            bytes: operation(self.bytes, other.bytes),
+        }
+    }
+}
+
+/// The current period comes first.
+type Periods = [UsageCounts; RECENT_PERIODS];
+
+/// An event that a client has stored. It may have been removed since.
+#[derive(Clone, Copy)]
+pub(crate) struct RecentEvent {
+    pub(crate) id: EventId,
+    pub(crate) address: IpAddr,
+    period: u32,
+}
+
+pub(crate) struct RecentClients {
+    start: Instant,
+    /// By IPv4 address or /64.
+    usage: Mutex<HashMap<IpAddr, Periods>>,
+    events: Mutex<Events>,
+}
+
+#[derive(Default)]
+struct Events {
+    /// The current one, since the start.
+    period: u32,
+    oldest_first: VecDeque<RecentEvent>,
+}
+
+impl Default for RecentClients {
+    fn default() -> Self {
+        Self { start: Instant::now(), usage: Mutex::default(), events: Mutex::default() }
+    }
+}
+
+impl RecentClients {
+    pub(super) fn add_usage(&self, address: IpAddr, counts: UsageCounts) {
+        let mut usage = self.usage.lock();
+        if usage.len() >= RECENT_ADDRESSES_MAX {
+            // The lighter half goes, so that a flood of addresses hides no heavy user.
+            let mut weights: Vec<_> = usage.values().map(|it| total(it).weight()).collect();
+            let median = *weights.select_nth_unstable(usage.len() / 2).1;
+            usage.retain(|_, periods| total(periods).weight() > median);
+        }
+        let periods = usage.entry(client_group(address)).or_default();
+        periods[0] = periods[0].plus(counts);
+    }
+
+    /// By IPv4 address or /64.
+    pub(crate) fn usage(&self) -> HashMap<IpAddr, UsageCounts> {
+        self.usage.lock().iter().map(|(group, periods)| (*group, total(periods))).collect()
+    }
+
+    pub(super) fn add_event(&self, address: IpAddr, id: EventId) {
+        let Events { period, oldest_first } = &mut *self.events.lock();
+        match oldest_first.len() {
+            // Doubling would overshoot. Pages take memory only once they are written.
+            0 => oldest_first.reserve_exact(RECENT_EVENTS_MAX),
+            RECENT_EVENTS_MAX => _ = oldest_first.pop_front(),
+            _ => {}
+        }
+        oldest_first.push_back(RecentEvent { id, address, period: *period });
+    }
+
+    /// The newest first.
+    pub(crate) fn events(&self, is_meant: impl Fn(&RecentEvent) -> bool) -> Vec<RecentEvent> {
+        self.events.lock().oldest_first.iter().rev().copied().filter(is_meant).collect()
+    }
+
+    /// Forgets what is too old. To be called every second.
+    pub(crate) fn tick(&self, now: Instant) {
+        let period = (now.duration_since(self.start).as_secs() / RECENT_PERIOD_S) as u32;
+        let mut events = self.events.lock();
+        let passed = period.saturating_sub(std::mem::replace(&mut events.period, period));
+        let old =
+            events.oldest_first.partition_point(|it| it.period + RECENT_EVENT_PERIODS <= period);
+        events.oldest_first.drain(..old);
+        drop(events);
+        for _ in 0..RECENT_PERIODS.min(passed as usize) {
+            self.usage.lock().retain(|_, periods| {
+                periods.rotate_right(1);
+                periods[0] = UsageCounts::default();
+                total(periods) != UsageCounts::default()
+            });
+        }
+    }
+}
+
+fn total(periods: &Periods) -> UsageCounts {
+    periods.iter().copied().fold(UsageCounts::default(), UsageCounts::plus)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::time::Duration;
+
+    use super::*;
+
+    const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+
+    fn events(events: u64) -> UsageCounts {
+        UsageCounts { events, ..UsageCounts::default() }
+    }
+
+    #[test]
+    fn use_is_forgotten_within_15_minutes_and_an_event_within_a_day() {
+        let recent = RecentClients::default();
+        recent.add_usage(ADDRESS, events(1));
+        recent.add_event(ADDRESS, EventId([1; 32]));
+        for (seconds, addresses, events) in
+            [(899, 1, 1), (900, 0, 1), (86_399, 0, 1), (86_400, 0, 0)]
+        {
+            recent.tick(recent.start + Duration::from_secs(seconds));
+            assert_eq!((recent.usage().len(), recent.events(|_| true).len()), (addresses, events));
+        }
+    }
+
+    #[test]
+    fn flood_of_addresses_is_bounded_and_hides_no_heavy_user() {
+        let recent = RecentClients::default();
+        recent.add_usage(ADDRESS, events(2));
+        for number in 0..2 * RECENT_ADDRESSES_MAX as u32 {
+            recent.add_usage(Ipv4Addr::from_bits(number).into(), events(1));
+        }
+        let usage = recent.usage();
+        assert!(usage.len() <= RECENT_ADDRESSES_MAX);
+        assert_eq!(usage[&ADDRESS], events(2));
+    }
+
+    #[test]
+    fn oldest_event_makes_room() {
+        let recent = RecentClients::default();
+        recent.add_event(ADDRESS, EventId([1; 32]));
+        (0..RECENT_EVENTS_MAX).for_each(|_| recent.add_event(ADDRESS, EventId([2; 32])));
+        assert_eq!(recent.events(|_| true).len(), RECENT_EVENTS_MAX);
+        assert!(recent.events(|event| event.id == EventId([1; 32])).is_empty());
+    }
+}

@@ -1,0 +1,93 @@
+//! Counts what one connection uses, and passes that on to its address.
+//!
+//! A message only adds to a counter of its connection. The table of addresses gets the difference now
+//! and then, and when the connection ends.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use zeolite_proto::{EventId, Kind, PubKey, Timestamp};
+
+use crate::config::ClientsConfig;
+use crate::conn::Conn;
+use crate::conn::recent::{RecentClients, UsageCounts};
+use crate::system::clock;
+
+/// Where the connections of a relay report, and what they log.
+#[derive(Default)]
+pub(crate) struct Tracking {
+    pub(crate) recent: Arc<RecentClients>,
+    logs_events: bool,
+    /// The work from which a request is logged.
+    pub(crate) slow_request: Option<Duration>,
+}
+
+impl Tracking {
+    pub(crate) fn new(config: &ClientsConfig, recent: &Arc<RecentClients>) -> Self {
+        Self {
+            recent: Arc::clone(recent),
+            logs_events: config.log_events,
+            slow_request: config.log_slow_ms.map(Duration::from_millis),
+        }
+    }
+}
+
+pub(crate) struct Usage {
+    pub(crate) since: Timestamp,
+    pub(crate) events: AtomicU64,
+    /// `REQ`, `COUNT` and `NEG-OPEN`.
+    pub(crate) queries: AtomicU64,
+    /// The time of their slices.
+    pub(crate) query_us: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    /// The part that its address has got.
+    reported: Mutex<UsageCounts>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self {
+            since: clock::now(),
+            events: 0.into(),
+            queries: 0.into(),
+            query_us: 0.into(),
+            received_bytes: 0.into(),
+            reported: Mutex::default(),
+        }
+    }
+}
+
+impl Conn {
+    /// Adds the use since the last call to that of the address.
+    pub(crate) fn report_usage(&self) {
+        let counts = self.take_unreported();
+        if counts != UsageCounts::default() {
+            self.tracking.recent.add_usage(self.client.address, counts);
+        }
+    }
+
+    pub(crate) fn take_unreported(&self) -> UsageCounts {
+        let usage = &self.usage;
+        let mut reported = usage.reported.lock();
+        let all = UsageCounts {
+            connects: 1,
+            events: usage.events.load(Ordering::Relaxed),
+            queries: usage.queries.load(Ordering::Relaxed),
+            query_us: usage.query_us.load(Ordering::Relaxed),
+            bytes: usage.received_bytes.load(Ordering::Relaxed) + self.outbox.sent_bytes(),
+        };
+        all.since(std::mem::replace(&mut *reported, all))
+    }
+
+    /// For an event of this client that was stored, or passed on as an ephemeral one.
+    pub(crate) fn on_accepted(&self, id: EventId, author: PubKey, kind: Kind) {
+        if !kind.is_ephemeral() {
+            self.tracking.recent.add_event(self.client.address, id);
+        }
+        if self.tracking.logs_events {
+            self.log_accepted(id, author, kind);
+        }
+    }
+}
