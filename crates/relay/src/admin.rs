@@ -239,6 +239,11 @@ impl Admin {
         let reply = match method {
             "dryrun" => Ok(Reply::bare(self.dry_run(caller, params)?)),
             "listupstreams" => Ok(Reply::bare(upstreams::list(&self.mirrors))),
+            "listreportedpubkeys" => {
+                let moderation = Arc::clone(&self.app.policy.current().moderation);
+                let people = reports::people(&self.store, &moderation);
+                Ok(Reply::bare(people.map_err(|error| error.to_string())?))
+            }
             "listrecentevents" => Ok(self.list_recent_events(caller, params).map_err(explain)?),
             // It may fail after it has removed some, so it is logged in any case.
             "deleteeventsfrom" => self.delete_events_from(params).map_err(explain),
@@ -266,7 +271,12 @@ impl Admin {
     fn supported_methods(&self) -> Value {
         let mut names: Vec<_> = methods().map(|method| method.name).collect();
         names.retain(|name| *name != "supportedmethods");
-        names.extend(["listupstreams", "listrecentevents", "deleteeventsfrom"]);
+        names.extend([
+            "listupstreams",
+            "listreportedpubkeys",
+            "listrecentevents",
+            "deleteeventsfrom",
+        ]);
         if self.has_invitations() {
             names.extend(claims::METHODS);
         }
@@ -354,7 +364,7 @@ fn explain(error: anyhow::Error) -> String {
 /// Fails if the method would ignore one of these parameters.
 fn refuse_surplus(method: &str, params: &[Value]) -> Result<(), String> {
     let params_max = match method {
-        "listupstreams" | "listclaims" => 0,
+        "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
         "listrecentevents" | "deleteeventsfrom" => 1,
         "createclaim" => 3,

@@ -3,7 +3,8 @@
 use zeolite_policy::methods;
 
 /// The methods that the relay has beside those of the policy: name, parameters and effect.
-const RELAY_METHODS: [(&str, &str, &str); 8] = [
+const RELAY_METHODS: [(&str, &str, &str); 9] = [
+    ("listreportedpubkeys", "", "lists reported people who are not banned"),
     ("listrecentevents", "[ID|RANGE]", "lists the newest events with their senders' addresses"),
     ("deleteeventsfrom", "RANGE", "removes the events that an address has lately stored"),
     ("listupstreams", "", "lists the relays that mirrors connect to, with their states"),

@@ -1,10 +1,11 @@
-//! `listeventsneedingmoderation`: the events that users have reported (NIP-56).
+//! `listeventsneedingmoderation` and `listreportedpubkeys`: what users have reported (NIP-56).
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use zeolite_policy::Moderation;
-use zeolite_proto::{EventId, EventRef, Filter, Kind, TagRef, TagStr};
+use zeolite_proto::{EventId, EventRef, Filter, Kind, PubKey, TagRef, TagStr};
 use zeolite_store::{ReadError, Scan, ScanState, SliceBudget, Store};
 
 use crate::limits::{
@@ -15,27 +16,16 @@ use crate::system::clock;
 
 const REPORT: Kind = Kind(1984);
 
-/// Stored events that the newest reports name (NIP-56) and no administrator has decided on, with
-/// their reasons. The work is bounded whatever the reports hold, and no read transaction is held
-/// for long.
+/// Stored events that the newest reports name and no administrator has decided on, with their reasons.
 pub(super) fn undecided(store: &Store, moderation: &Moderation) -> Result<Value, ReadError> {
-    let filter =
-        Filter { kinds: Some([REPORT].into()), limit: Some(REPORTS_READ_MAX), ..Filter::default() };
-    let mut scan = Scan::of_everything(store, &[filter]);
     let mut reported: BTreeMap<EventId, Vec<String>> = BTreeMap::new();
-    let mut read = |report: EventRef<'_>| {
-        for (id, reason) in targets(report) {
-            if !moderation.is_event_settled(&id) {
-                let reasons = reported.entry(id).or_default();
-                if reasons.len() < REPORT_REASONS_MAX && !reasons.contains(&reason) {
-                    reasons.push(reason);
-                }
+    read_newest(store, |report| {
+        for (id, reason) in targets(report, b"e") {
+            if !moderation.is_event_settled(&EventId(id)) {
+                add_reason(reported.entry(EventId(id)).or_default(), reason);
             }
         }
-        true
-    };
-    let budget = SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX };
-    while scan.slice(clock::now(), budget, &mut |_, report| read(report))? == ScanState::More {}
+    })?;
     let mut list = Vec::new();
     for (id, reasons) in reported {
         if store.contains(&id)? {
@@ -45,18 +35,67 @@ pub(super) fn undecided(store: &Store, moderation: &Moderation) -> Result<Value,
     Ok(list.into())
 }
 
-/// The events that a report names, each with a reason.
-fn targets(report: EventRef<'_>) -> Vec<(EventId, String)> {
+#[derive(Default)]
+struct ReportedPerson {
+    reasons: Vec<String>,
+    reporters: BTreeSet<PubKey>,
+}
+
+/// The people whom the newest reports are about and who are not banned, by their number of reporters.
+pub(super) fn people(store: &Store, moderation: &Moderation) -> Result<Value, ReadError> {
+    let mut reported: BTreeMap<PubKey, ReportedPerson> = BTreeMap::new();
+    read_newest(store, |report| {
+        // The report of an event names its author too, without a reason.
+        let names_event = !targets(report, b"e").is_empty();
+        for (key, reason) in targets(report, b"p") {
+            let is_about_person = !names_event || !reason.is_empty();
+            if is_about_person && !moderation.banned_pubkeys.contains_key(&PubKey(key)) {
+                let person = reported.entry(PubKey(key)).or_default();
+                person.reporters.insert(report.pubkey());
+                add_reason(&mut person.reasons, reason);
+            }
+        }
+    })?;
+    let mut reported = Vec::from_iter(reported);
+    reported.sort_by_key(|(_, person)| Reverse(person.reporters.len()));
+    let entries = reported.into_iter().map(|(key, ReportedPerson { reasons, reporters })| {
+        json!({ "pubkey": key, "reason": reasons.join(", "), "reporters": reporters.len() })
+    });
+    Ok(entries.collect())
+}
+
+/// The work is bounded whatever the reports hold, and no read transaction is held for long.
+fn read_newest(store: &Store, mut read: impl FnMut(EventRef<'_>)) -> Result<(), ReadError> {
+    let filter =
+        Filter { kinds: Some([REPORT].into()), limit: Some(REPORTS_READ_MAX), ..Filter::default() };
+    let mut scan = Scan::of_everything(store, &[filter]);
+    let mut sink = |_, report: EventRef<'_>| {
+        read(report);
+        true
+    };
+    let budget = SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX };
+    while scan.slice(clock::now(), budget, &mut sink)? == ScanState::More {}
+    Ok(())
+}
+
+fn add_reason(reasons: &mut Vec<String>, reason: String) {
+    if reasons.len() < REPORT_REASONS_MAX && !reasons.contains(&reason) {
+        reasons.push(reason);
+    }
+}
+
+/// The ids or keys in a report's tags of this name, each with a reason.
+fn targets(report: EventRef<'_>, name: &[u8]) -> Vec<([u8; 32], String)> {
     let named = |tag: TagRef<'_>| {
         let mut strings = tag.strings();
-        if strings.next() != Some(TagStr::Text(b"e")) {
+        if strings.next() != Some(TagStr::Text(name)) {
             return None;
         }
         let Some(TagStr::Hex(id)) = strings.next() else { return None };
         let reason = strings.next().map(TagStr::to_bytes).unwrap_or_default();
         // 40 characters, of at most four bytes.
         let start = String::from_utf8_lossy(&reason[..reason.len().min(160)]);
-        Some((EventId(*id), start.chars().take(40).collect()))
+        Some((*id, start.chars().take(40).collect()))
     };
     report.tags().take(REPORT_TAGS_READ_MAX).filter_map(named).take(REPORTED_EVENTS_MAX).collect()
 }

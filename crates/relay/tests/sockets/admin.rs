@@ -277,3 +277,22 @@ fn spammer_who_reconnects_is_listed_before_a_reader_and_loses_only_own_events() 
     command(&relay, "deleteeventsfrom", json!([top["ip"]]));
     assert_eq!(ids_of(&relay.client().query("q", &json!({}))), ids_of(&kept));
 }
+
+#[test]
+fn reported_people_are_listed_by_their_reporters_until_they_are_banned() {
+    let relay = relay(configure);
+    let (mut client, mut factory) = (relay.client(), Factory::new(1));
+    for (reporter, tags) in [
+        (0, json!([["p", pubkey(5), "impersonation"]])),
+        (0, json!([["p", pubkey(6), "spam"], ["p", pubkey(6), "spam"]])),
+        (1, json!([["p", pubkey(6), "spam"]])),
+        (1, json!([["e", "ab".repeat(32), "spam"], ["p", pubkey(7)]])),
+    ] {
+        client.publish(&factory.draft(reporter).kind(1984).tags(tags).build());
+    }
+    let spammer = json!({"pubkey": pubkey(6), "reason": "spam", "reporters": 2});
+    let impostor = json!({"pubkey": pubkey(5), "reason": "impersonation", "reporters": 1});
+    assert_eq!(command(&relay, "listreportedpubkeys", json!([])), json!([spammer, impostor]));
+    command(&relay, "banpubkey", json!([pubkey(6)]));
+    assert_eq!(command(&relay, "listreportedpubkeys", json!([])), json!([impostor]));
+}
