@@ -148,6 +148,9 @@ pub enum Command {
     Scan(ScanArgs),
     /// Remove the events that filters select; they may come back by import or from clients
     ///
+    /// `search` reads the text that apps can search. With the word include:all it reads the whole
+    /// content and all tags, such as a profile's picture: {"search":"spam.example include:all"}
+    ///
     /// On a running node of a cluster the events are banned, which removes them from all nodes
     /// and keeps them out until `admin allowevent`.
     Delete(DeleteArgs),

@@ -1,5 +1,6 @@
 //! Searches by which an operator selects events, for example to remove them.
 
+use serde_json::Value;
 use zeolite_proto::EventRef;
 
 use crate::layout::read_strings;
@@ -8,10 +9,13 @@ use crate::text::Text;
 
 /// A search that finds only what is typed: whole words with their punctuation, in any case and
 /// spelling. It needs no index. Neither the query nor the event is cut, and a key or id is text.
+///
+/// It reads the fields that clients can search. With `include:all` it reads the whole content and all tags.
 #[derive(Debug)]
 pub struct ExactSearch {
     phrases: Vec<Text>,
     excluded: Vec<Text>,
+    reads_all: bool,
 }
 
 /// A search that would select more than was meant.
@@ -28,12 +32,13 @@ pub enum ExactSearchError {
 
 impl ExactSearch {
     pub fn parse(search: &str) -> Result<Self, ExactSearchError> {
-        let mut exact = Self { phrases: Vec::new(), excluded: Vec::new() };
+        let mut exact = Self { phrases: Vec::new(), excluded: Vec::new(), reads_all: false };
         let mut has_words = false;
         for clause in clauses(search) {
             if clause.is_extension() {
-                // These two would leave out no event, so ignoring them selects no more.
                 let text = clause.text.to_ascii_lowercase();
+                exact.reads_all |= text == "include:all" && !clause.is_excluded;
+                // These two would leave out no event, so ignoring them selects no more.
                 if text.starts_with("include:") || text.starts_with("sort:") {
                     continue;
                 }
@@ -55,12 +60,42 @@ impl ExactSearch {
 
     /// Whether the event has all phrases and no excluded one. The caller decides which kinds count.
     pub fn matches(&self, event: EventRef<'_>) -> bool {
+        if self.reads_all {
+            return self.matches_fields(&all_fields(event));
+        }
         let is_match = read_strings(event, usize::MAX, |strings| {
             let fields = strings.titles.into_iter().chain(strings.texts);
-            let fields: Vec<_> = fields.map(Text::exact).collect();
-            let has = |phrase: &Text| fields.iter().any(|field| field.contains(phrase));
-            self.phrases.iter().all(has) && !self.excluded.iter().any(has)
+            self.matches_fields(&fields.map(Text::exact).collect::<Vec<_>>())
         });
         is_match == Some(true)
     }
+
+    /// Whether it has `include:all`, and so finds text in events of any kind.
+    pub fn reads_all(&self) -> bool {
+        self.reads_all
+    }
+
+    fn matches_fields(&self, fields: &[Text]) -> bool {
+        let has = |phrase: &Text| fields.iter().any(|field| field.contains(phrase));
+        self.phrases.iter().all(has) && !self.excluded.iter().any(has)
+    }
+}
+
+/// The content and the values of all tags. The strings of JSON are added, since escapes can hide a word.
+fn all_fields(event: EventRef<'_>) -> Vec<Text> {
+    let text = |bytes: &[u8]| Text::exact(&String::from_utf8_lossy(bytes));
+    let content = event.content();
+    let mut fields = vec![text(&content)];
+    let values = event.tags().flat_map(|tag| tag.strings().skip(1));
+    fields.extend(values.map(|value| text(&value.to_bytes())));
+    let mut unread = Vec::from_iter(serde_json::from_slice::<Value>(&content).ok());
+    while let Some(value) = unread.pop() {
+        match value {
+            Value::String(string) => fields.push(Text::exact(&string)),
+            Value::Array(values) => unread.extend(values),
+            Value::Object(members) => unread.extend(members.into_values()),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+    fields
 }

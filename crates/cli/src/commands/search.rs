@@ -2,7 +2,7 @@
 //! of that answer is read. So no index is needed, and no match is missed.
 
 use anyhow::Context;
-use zeolite_proto::{EventRef, Filter};
+use zeolite_proto::{EventRef, Filter, Kind};
 use zeolite_relay::config::Config;
 use zeolite_search::ExactSearch;
 
@@ -85,6 +85,7 @@ impl Selector {
                 }
                 kinds.extend_from_slice(named);
             }
+            None if search.reads_all() => kinds.extend((0..=u16::MAX).map(Kind)),
             None => kinds.extend(&config.search.kinds),
         }
         kinds.retain(|kind| !private.cover(*kind));

@@ -165,3 +165,22 @@ fn index_of_the_last_release_is_rebuilt() {
     let filter = json!({"search": note["content"], "authors": [note["pubkey"]]});
     assert!(relay.client().query("q", &filter).contains(&note));
 }
+
+#[test]
+fn include_all_reads_the_whole_content_and_the_tags_of_public_events() {
+    let mut factory = Factory::new(1);
+    let events = [
+        factory.draft(0).kind(0).content(r#"{"picture":"https://faces.example/p/0.jpg"}"#).build(),
+        factory.draft(1).kind(0).content(r#"{"a":[{"b":"https:\/\/f\u0061ces.example"}]}"#).build(),
+        factory.draft(2).kind(0).content("{no JSON, FACES.example").build(),
+        factory.draft(3).kind(7).tag(&["emoji", "a", "https://cdn.faces.example/a"]).build(),
+        factory.draft(4).kind(0).content(r#"{"picture":"https://surfaces.example"}"#).build(),
+        factory.draft(5).kind(4).content("faces.example").build(),
+    ];
+    let dir = store_with(&events);
+    assert_eq!(run(&dir, "scan --count", &[json!({"search": "faces.example"})]).stdout, "0\n");
+    let search = [json!({"search": "faces.example include:all"})];
+    assert_eq!(found(&dir, "scan", &search), ids_of(&events[..4]));
+    assert_eq!(run(&dir, "delete", &search).code, 0);
+    assert_eq!(found(&dir, "export", &[]), ids_of(&events[4..]));
+}
