@@ -1,8 +1,12 @@
 //! `stats`: what the store holds and what it costs.
 
-use zeolite_store::Stats;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use super::store::open_to_read;
+use zeolite_proto::{Kind, Seq};
+use zeolite_store::{Stats, Store, event_bytes};
+
+use super::store::{SLICE, open_to_read};
 use super::{Exit, terminal};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir;
@@ -11,8 +15,28 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     let store = open_to_read(config)?;
     let exempt = data_dir::exempt(&config.rules().retention);
     let exempt_bytes = exempt.map(|exempt| store.exempt_bytes(&exempt)).transpose()?;
-    terminal::print(render(&store.stats()?, exempt_bytes))?;
+    let stats = store.stats()?;
+    terminal::print(render(&stats, exempt_bytes))?;
+    // Last, since only these figures need every event to be read.
+    for (kind, bytes) in bytes_by_kind(&store, stats.last_seq)? {
+        terminal::print(format_args!("bytes.kind.{kind} {bytes}"))?;
+    }
     Ok(Exit::Done)
+}
+
+/// The parts of `stored.bytes`, the largest first.
+fn bytes_by_kind(store: &Store, through: Seq) -> anyhow::Result<Vec<(Kind, u64)>> {
+    let mut kinds: BTreeMap<Kind, u64> = BTreeMap::new();
+    let mut after = Seq::ZERO;
+    while after < through {
+        after = store.read_log(after, through, SLICE, &mut |_, event| {
+            *kinds.entry(event.kind()).or_default() += event_bytes(event);
+            true
+        })?;
+    }
+    let mut kinds = Vec::from_iter(kinds);
+    kinds.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    Ok(kinds)
 }
 
 /// One figure a line, its name first: easy to read for scripts.

@@ -65,6 +65,23 @@ fn scanning_answers_like_a_relay_without_limits() {
     assert!(plan.contains("by timeline: ") && plan.contains(", 3 matched"), "{plan}");
 }
 
+#[test]
+fn bytes_of_a_kind_are_what_its_deletion_frees() {
+    let dir = test_dir();
+    store(&dir);
+    let figures = || {
+        let stats = dir.ok("stats --db store").stdout;
+        ["stored.bytes ", "bytes.kind.1 ", "bytes.kind.7 "].map(|name| {
+            let bytes = stats.lines().find_map(|line| line.strip_prefix(name));
+            bytes.map_or(0, |bytes| bytes.parse::<u64>().unwrap())
+        })
+    };
+    let [all, notes, reactions] = figures();
+    assert_eq!(all, notes + reactions);
+    dir.ok("delete {\"kinds\":[7]} --db store");
+    assert_eq!(figures(), [notes, notes, 0]);
+}
+
 /// Reading never makes a store.
 #[test]
 fn a_missing_store_is_an_error() {
