@@ -1,8 +1,9 @@
 //! The pages on running, copying, moderating, monitoring and backing up a relay.
 
 use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_proto::PubKey;
-use zeolite_testkit::{Factory, eventually, ids_of, now};
+use zeolite_testkit::{Factory, WsClient, eventually, ids_of, now};
 
 use super::guide::Guide;
 use crate::support::{Relay, ids_at, publish};
@@ -10,8 +11,6 @@ use crate::support::{Relay, ids_at, publish};
 /// NIP-19's example of a secret key, and its public key.
 const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
 pub(crate) const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
-
-const START: &str = "systemctl start zeolite-relay";
 
 /// Notes of this moment by one author.
 pub(crate) fn notes(author: usize, text: &str) -> Vec<Value> {
@@ -88,12 +87,21 @@ fn page_on_copying_a_relay_works() {
 
 #[test]
 fn page_on_moderation_works() {
-    let mut guide =
-        Guide::new(include_str!("../../../../docs/moderation.md"), &[("npub1..", &npub(1))]);
-    guide.run(START, &[]);
+    let upstream = Relay::start("");
+    let mut guide = after_walkthrough(&upstream);
+    guide.turn_to(include_str!("../../../../docs/moderation.md"), &[("npub1..", &npub(1))]);
     let url = guide.servers[0].url.clone();
     let kept = notes(0, "hello");
     publish(&url, &[kept.clone(), notes(1, "buy"), notes(2, "visit spam.example")].concat());
+    let mut factory = Factory::new(1);
+    let picture = r#"{"picture":"https://faces.example/1.jpg"}"#;
+    publish(&url, &[factory.draft(3).at(now()).kind(0).content(picture).build()]);
+    for key in 10..20 {
+        let mut request = url.as_str().into_client_request().expect("a URL");
+        request.headers_mut().insert("x-forwarded-for", "203.0.113.7".parse().expect("a header"));
+        let mut spammer = WsClient::upgrade(request, guide.servers[0].raw()).expect("it is let in");
+        spammer.publish(&factory.note(key, now(), &key.to_string()));
+    }
     guide.follow();
     eventually("only the good notes are left", || ids_at(&url) == ids_of(&kept));
 }
