@@ -40,6 +40,8 @@ macro_rules! series {
 }
 
 series! {
+    /// 1 while `/health` answers 200, 0 while it answers 503
+    healthy: Gauge = "zeolite_healthy",
     /// always 1. By `version`
     build_info: Configured = "zeolite_build_info",
     /// when the relay started, in seconds since 1970
@@ -128,12 +130,15 @@ series! {
     commit_seconds: Histogram = "zeolite_commit_seconds",
     /// how many events a commit held
     commit_events: Histogram = "zeolite_commit_events",
-    /// 1 while the store accepts events, 0 while it is full or its disk fails
+    /// 1 while the store accepts events, 0 while it is full, damaged or its disk fails, and without a store
     store_writable: Gauge = "zeolite_store_writable",
     /// size of the store's file, with free pages
     store_file_bytes: Gauge = "zeolite_store_file_bytes",
     /// size to which the store's file can grow: `store.map_bytes`, or less if the disk ends before
     store_capacity_bytes: Gauge = "zeolite_store_capacity_bytes",
+    /// what new events can take before the store is full: with the free pages of its file, and without
+    /// the reserve for deletions
+    store_room_bytes: Gauge = "zeolite_store_room_bytes",
     /// events in the search index
     search_events: Gauge = "zeolite_search_events",
     /// events that the search index has still to read; above 5,000 searches miss some
@@ -440,7 +445,8 @@ mod tests {
             let words = file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             let used =
                 words.filter(|word| word.starts_with("zeolite_") || word.starts_with("process_"));
-            for used in used.map(|word| word.trim_end_matches("_bucket")) {
+            for used in used.map(|word| word.trim_end_matches("_bucket").trim_end_matches("_count"))
+            {
                 assert!(TABLE.iter().any(|(name, _)| *name == used), "there is no {used}");
             }
         }

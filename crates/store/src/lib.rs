@@ -276,6 +276,12 @@ impl Store {
         write::free_space::capacity(&self.0)
     }
 
+    /// What new events can take before the store [is full](Self::is_full), as of the last commit. Free
+    /// pages in the file count, and [the reserve](Self::reserve_bytes) does not. 0 if it is read-only.
+    pub fn room_bytes(&self) -> usize {
+        self.0.free_space().room_bytes()
+    }
+
     pub fn options(&self) -> &Options {
         &self.0.options
     }

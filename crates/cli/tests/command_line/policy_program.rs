@@ -94,6 +94,7 @@ fn health_fails_with_the_program_and_recovers_without_events() {
         let health = relay.get("/health", "");
         health.starts_with("HTTP/1.1 503") && health.contains("policy program")
     });
+    relay.await_metric("zeolite_healthy", 0);
     fs::remove_file(dir.path("broken")).unwrap();
     eventually("it is healthy", || relay.get("/health", "").starts_with("HTTP/1.1 200"));
     relay.client().publish(&Factory::new(1).note(0, TIME, "y"));

@@ -23,6 +23,7 @@ fn mirror_serves_metrics_and_health() {
         let stored = format!("zeolite_mirror_events_total{{mirror=\"{name}\",outcome=\"stored\"}}");
         live.await_metric(&stored, 25);
         live.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
+        assert_eq!(live.metric("zeolite_healthy"), 1);
         let health = live.get("/health", "");
         let (head, body) = health.split_once("\r\n\r\n").expect("an HTTP answer");
         assert!(head.starts_with("HTTP/1.1 200 "), "{head}");

@@ -134,6 +134,7 @@ impl Monitor {
     /// Sets the gauges that are measured only on request.
     fn render(&self) -> String {
         let metrics = &self.metrics;
+        metrics.healthy.set(f64::from(self.fault().is_none()));
         if let Some((app, store)) = &self.core {
             metrics.connections.set(app.registry.len() as f64);
             metrics.connections_max.set(app.registry.connections_max() as f64);
@@ -144,6 +145,7 @@ impl Monitor {
             metrics.store_writable.set(f64::from(store.refuses_because().is_none()));
             metrics.store_file_bytes.set(store.file_bytes() as f64);
             metrics.store_capacity_bytes.set(store.capacity_bytes() as f64);
+            metrics.store_room_bytes.set(store.room_bytes() as f64);
             let (events, lag) = app.search_progress();
             metrics.search_events.set(events as f64);
             metrics.search_lag_events.set(lag as f64);

@@ -49,7 +49,26 @@ fn health_is_503_if_the_store_is_full() {
     // Less than what is kept free for deletions.
     let relay = relay(|config| config.store.map_bytes = 2 << 20);
     check(&relay.get("/health", ""), "503", &["the store is full"]);
-    assert_eq!(relay.metric("zeolite_store_writable"), 0);
+    for series in ["zeolite_healthy", "zeolite_store_writable", "zeolite_store_room_bytes"] {
+        assert_eq!(relay.metric(series), 0, "{series}");
+    }
+}
+
+/// A third of this store is its reserve, so the size of its file gives no warning.
+#[test]
+fn room_falls_below_a_tenth_of_the_capacity_before_events_are_refused() {
+    const CAPACITY: usize = 6 << 20;
+    let relay = relay(|config| config.store.map_bytes = CAPACITY);
+    let mut factory = Factory::new(1);
+    let mut client = relay.client();
+    let mut notes = (TIME..).map(|at| factory.note(0, at, &". ".repeat(25_000)));
+    while relay.metric("zeolite_store_room_bytes") >= CAPACITY as u64 / 10 {
+        client.publish(&notes.next().unwrap());
+    }
+    assert_eq!(relay.metric("zeolite_healthy"), 1);
+    let accepted = notes.take_while(|note| client.try_publish(note).unwrap().0).count();
+    assert!((8..=14).contains(&accepted), "a tenth has held {accepted} notes of 50 kB");
+    assert_eq!(relay.metric("zeolite_store_room_bytes"), 0);
 }
 
 /// RFC 6455, 4.2.

@@ -47,6 +47,11 @@ impl FreeSpace {
         })
     }
 
+    /// What new events may take.
+    pub(crate) fn room_bytes(self) -> usize {
+        if self.is_full { 0 } else { self.bytes.saturating_sub(self.reserve_bytes) }
+    }
+
     pub(super) fn has_half_of_reserve(self) -> bool {
         self.bytes >= self.reserve_bytes / 2
     }

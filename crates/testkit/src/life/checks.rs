@@ -163,6 +163,11 @@ impl Life {
                 relay.endpoint.get("/health", "").lines().last()
             ));
         }
+        for series in ["zeolite_healthy", "zeolite_store_room_bytes"] {
+            if relay.endpoint.metric(series) == 0 {
+                return Some(format!("/health answers 200, and {series} is 0"));
+            }
+        }
         if own.role != Role::Main {
             return None;
         }
