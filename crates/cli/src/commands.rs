@@ -111,7 +111,7 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
         Ok(Err(error)) => (ExitCode::from(FAILED), error),
         Err(error) => (Exit::Usage.into(), error),
     };
-    terminal::say(format_args!("{program}: {error:#}"));
+    terminal::say_at(tracing::Level::ERROR, format_args!("{program}: {error:#}"));
     code
 }
 
@@ -190,6 +190,6 @@ pub(crate) fn configure(
     flags: &[(&str, Option<&String>)],
 ) -> anyhow::Result<Resolved> {
     let resolved = config::load(file, set, flags)?;
-    resolved.warnings.iter().for_each(|warning| terminal::say(format_args!("warning: {warning}")));
+    resolved.warnings.iter().for_each(terminal::warn);
     Ok(resolved)
 }

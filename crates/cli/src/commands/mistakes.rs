@@ -42,14 +42,14 @@ pub(super) fn tolerate(cli: &Cli, error: anyhow::Error) -> anyhow::Result<Resolv
         return Err(error);
     };
     if matches!(need, Need::Nothing) {
-        terminal::say(format_args!("warning: {error:#}\nthis command does not need it"));
+        terminal::warn(format_args!("{error:#}\nthis command does not need it"));
         return Ok(resolved);
     }
     let Some(db) = find_store(&cli.settings, &resolved.config.db) else {
         return Err(anyhow!("{error:#}\nrepair it, or name the store with --db"));
     };
-    terminal::say(format_args!(
-        "warning: {error:#}\nusing the store {} without the other settings of the file",
+    terminal::warn(format_args!(
+        "{error:#}\nusing the store {} without the other settings of the file",
         db.display()
     ));
     resolved.config.db = db;

@@ -79,9 +79,7 @@ impl Selector {
             Some(named) => {
                 for kind in named.iter().filter(|kind| private.cover(**kind)) {
                     let kind = kind.0;
-                    terminal::say(format_args!(
-                        "warning: kind {kind} is private, and not searched"
-                    ));
+                    terminal::warn(format_args!("kind {kind} is private, and not searched"));
                 }
                 kinds.extend_from_slice(named);
             }

@@ -30,7 +30,7 @@ use crate::args::TemporaryArgs;
 pub(super) fn main(args: &TemporaryArgs<'_>) -> anyhow::Result<anyhow::Result<Exit>> {
     let resolved = settings::load(args)?;
     for warning in &resolved.warnings {
-        terminal::say(format_args!("warning: {warning}"));
+        terminal::warn(warning);
     }
     Ok(run(args, resolved))
 }

@@ -11,7 +11,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use tracing::Level;
 use zeolite_relay::system::escape::escape_controls;
+use zeolite_relay::system::log::with_priority;
 use zeolite_settings::secrets::hide_secrets;
 
 /// Time after which a progress bar appears: short runs end without one.
@@ -35,8 +37,17 @@ pub(crate) fn say(text: impl Display) {
     let _ = writeln!(io::stderr(), "{}", escape_controls(&hide_secrets(&text.to_string())));
 }
 
+/// The same, with a priority for systemd's journal.
+pub(crate) fn say_at(level: Level, text: impl Display) {
+    say(with_priority(level, &text.to_string()));
+}
+
+pub(crate) fn warn(warning: impl Display) {
+    say_at(Level::WARN, format_args!("warning: {warning}"));
+}
+
 pub(crate) fn complain(error: impl Display) {
-    say(format_args!("zeolite-relay: {error}"));
+    say_at(Level::ERROR, format_args!("zeolite-relay: {error}"));
 }
 
 /// False if standard output was closed, as by `| head`. That is no error.

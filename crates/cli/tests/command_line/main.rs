@@ -36,6 +36,7 @@ mod repair;
 mod retention;
 mod round_trip;
 mod search;
+mod service;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod small_machine;
 mod status;

@@ -11,16 +11,21 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use libc::{O_CLOEXEC, O_CREAT, O_WRONLY, SA_ONSTACK, SIG_DFL, SIGABRT, SIGBUS, SIGSEGV, c_int};
+use tracing::Level;
 
 pub use self::allocator::Allocator;
+use super::log::with_priority;
 
-const DAMAGED: &[u8] = b"\n\
+const DAMAGED: &str = "\n\
     The process was ended while it worked on the store, most likely by a damaged page of data.mdb.\n\
     `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` makes a sound store of the rest.\n";
 
-const OUT_OF_MEMORY: &[u8] = b"\n\
+const OUT_OF_MEMORY: &str = "\n\
     The process ran out of memory. The store needs no check. Give the process more memory, or lower\n\
     server.client_memory_bytes_max, store.head_bytes_max and negentropy.memory_bytes_max.\n";
+
+/// Those two as they are written. The handler cannot allocate, so they are made before it is set.
+static TEXTS: OnceLock<[String; 2]> = OnceLock::new();
 
 /// 0: the signal ends the process.
 static EXIT_CODE: AtomicI32 = AtomicI32::new(0);
@@ -33,6 +38,9 @@ static MARKER: OnceLock<CString> = OnceLock::new();
 #[allow(unsafe_code, reason = "the standard library has no signal handlers")]
 pub fn explain(exit_code: u8) {
     EXIT_CODE.store(exit_code.into(), Ordering::Relaxed);
+    TEXTS.get_or_init(|| {
+        [DAMAGED, OUT_OF_MEMORY].map(|text| with_priority(Level::ERROR, text).into_owned())
+    });
     let handler: extern "C" fn(c_int) = say_and_exit;
     // SAFETY: a `sigaction` of zeros is a valid one, with no signals blocked; the handler has the
     // signature that goes with these flags, and calls nothing that a signal could have interrupted.
@@ -62,7 +70,11 @@ pub(crate) fn create_on_crash(marker: &Path) {
 #[allow(unsafe_code, reason = "only system calls are allowed in a signal handler")]
 extern "C" fn say_and_exit(signal: c_int) {
     let is_out_of_memory = allocator::has_failed();
-    let text = if is_out_of_memory { OUT_OF_MEMORY } else { DAMAGED };
+    let text = match TEXTS.get() {
+        Some([_, out_of_memory]) if is_out_of_memory => out_of_memory.as_str(),
+        Some([damaged, _]) => damaged.as_str(),
+        None => "",
+    };
     // SAFETY: all calls are async-signal-safe, `OnceLock::get` does not block, and all texts are static.
     unsafe {
         if !is_out_of_memory && let Some(marker) = MARKER.get() {

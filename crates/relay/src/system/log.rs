@@ -3,6 +3,7 @@
 //! counted.
 
 mod aliases;
+mod journal;
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -25,6 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 use zeolite_settings::secrets::hide_secrets;
 
+pub use self::journal::with_priority;
 use super::escape::escape_controls;
 use crate::config::{Config, LogFormat};
 
@@ -114,7 +116,10 @@ impl Write for Output {
             None if io::stderr().is_terminal() => {
                 io::stderr().write_all(escape_except_colours(&text).as_bytes())
             }
-            None => io::stderr().write_all(escape_controls(&text).as_bytes()),
+            None => {
+                let level = journal::level_of(&text);
+                io::stderr().write_all(with_priority(level, &escape_controls(&text)).as_bytes())
+            }
         };
         if written.is_err() {
             FAILED_LINES.fetch_add(1, Ordering::Relaxed);

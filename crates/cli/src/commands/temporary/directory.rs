@@ -79,9 +79,7 @@ impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.path) {
             let path = self.path.display();
-            terminal::say(format_args!(
-                "warning: cannot remove {path}: {error}; remove it by hand"
-            ));
+            terminal::warn(format_args!("cannot remove {path}: {error}; remove it by hand"));
         }
     }
 }
