@@ -33,7 +33,7 @@ use zeolite_relay::config::{self, Config, Resolved};
 use zeolite_relay::data_dir;
 use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::service::{self, Loader};
-use zeolite_relay::system::crash;
+use zeolite_relay::system::{crash, permissions};
 
 /// The result of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,12 @@ pub fn main(cli: Cli) -> ExitCode {
         configure(config.as_deref(), set, &flags).or_else(|error| mistakes::tolerate(&cli, error))
     });
     let load = || config::load(config.as_deref(), set, &flags()?);
-    finish(PROGRAM, resolved.map(|resolved| run(cli.command.as_ref(), resolved, &load)))
+    let ran = resolved.map(|resolved| {
+        let db = resolved.config.db.clone();
+        run(cli.command.as_ref(), resolved, &load)
+            .map_err(|error| permissions::explain(error, Some(&db)))
+    });
+    finish(PROGRAM, ran)
 }
 
 /// Ends the program with help, or with the error of a command line, which may repeat a secret.
@@ -109,7 +114,7 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
     let (code, error) = match result {
         Ok(Ok(exit)) => return exit.into(),
         Ok(Err(error)) => (ExitCode::from(FAILED), error),
-        Err(error) => (Exit::Usage.into(), error),
+        Err(error) => (Exit::Usage.into(), permissions::explain(error, None)),
     };
     terminal::say_at(tracing::Level::ERROR, format_args!("{program}: {error:#}"));
     code

@@ -26,7 +26,7 @@ use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into, upload_warning};
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::system::log::Log;
-use zeolite_relay::system::{crash, make_room_for_upstreams};
+use zeolite_relay::system::{crash, make_room_for_upstreams, permissions};
 use zeolite_store::DATA_FILE;
 
 use self::args::CommandLine;
@@ -48,7 +48,8 @@ pub fn main() -> ExitCode {
     let resolved = configure(cli.config.as_deref(), &cli.set, &[("db", cli.db.as_ref())]);
     let ran = resolved.and_then(|resolved| {
         let selection = select(&cli, &resolved)?;
-        Ok(run(&cli, selection, &resolved.config))
+        let ran = run(&cli, selection, &resolved.config);
+        Ok(ran.map_err(|error| permissions::explain(error, Some(&resolved.config.db))))
     });
     finish("zeolite-mirror", ran)
 }

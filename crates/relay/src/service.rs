@@ -50,7 +50,7 @@ use crate::server::suspend::SuspendedConn;
 use crate::server::timers::return_memory;
 use crate::server::{Core, Inherited, OpenStore, supervisor};
 use crate::system::log::Log;
-use crate::system::systemd;
+use crate::system::{permissions, systemd};
 
 /// Reads the configuration again.
 pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
@@ -356,6 +356,8 @@ impl<'a> Service<'a> {
             Some(_) => format!("the {name} failed, and the relay runs as before"),
             None => format!("the {name} failed, and the relay has stopped"),
         });
+        let result =
+            result.map_err(|error| permissions::explain(error, Some(&self.setup.config().db)));
         match &result {
             Ok(report) => report.lines().for_each(|line| tracing::info!("{line}")),
             Err(error) => tracing::warn!("{error:#}"),

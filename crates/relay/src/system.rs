@@ -5,6 +5,7 @@ pub mod crash;
 pub(crate) mod descriptors;
 pub mod escape;
 pub mod log;
+pub mod permissions;
 pub(crate) mod systemd;
 
 pub use self::descriptors::make_room_for_upstreams;

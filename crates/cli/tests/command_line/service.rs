@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 
+use zeolite_testkit::{CommandOutput, RelayProcess};
+
 use crate::support::test_dir;
 
 #[test]
@@ -37,4 +39,21 @@ fn lines_have_priorities_only_if_they_go_to_the_journal() {
             );
         }
     }
+}
+
+#[test]
+fn start_and_reload_name_the_sandbox_for_a_file_that_it_hides() {
+    let dir = test_dir();
+    let start = "--config a.toml --db db --listen 127.0.0.1:0";
+    dir.write("a.toml", "");
+    let _relay = RelayProcess::start(dir.command(start).env("INVOCATION_ID", "1"));
+    for setting in ["policy.plugin", "log_file"] {
+        dir.write("a.toml", format!("{setting} = '/tmp/zeolite-no-such-directory/file'"));
+        for line in [start, "reload --db db"] {
+            let ran = CommandOutput::of(dir.command(line).env("INVOCATION_ID", "1"));
+            assert_eq!(ran.stderr.matches("hides /tmp/").count(), 1, "{line}: {ran:?}");
+        }
+    }
+    let ran = CommandOutput::of(dir.command(start).env_remove("INVOCATION_ID"));
+    assert!(ran.code == 1 && !ran.stderr.contains("sandbox"), "{ran:?}");
 }

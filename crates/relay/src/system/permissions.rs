@@ -1,0 +1,156 @@
+//! What to do when the system refuses a file or a port: for its owner, or in the sandbox of a service.
+//!
+//! Errors are judged by their text. Many have lost their type in LMDB, in a policy program's output or on
+//! the way from another process.
+
+use std::env;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{self, Path, PathBuf};
+
+use anyhow::anyhow;
+use rustix::process::geteuid;
+use zeolite_store::DATA_FILE;
+
+const DENIED: &str = "Permission denied";
+const READ_ONLY: &str = "Read-only file system";
+const MISSING: [&str; 4] =
+    ["No such file", "there is no file", "is not there", "Cannot find module"];
+
+/// What `ProtectHome` and `PrivateTmp` hide.
+const HIDDEN: [&str; 5] = ["/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/"];
+
+/// Begins the line with the advice.
+const HEADING: &str = "\nTo fix it: ";
+
+#[derive(Clone, Copy)]
+struct Process {
+    user: u32,
+    is_service: bool,
+}
+
+/// Adds a line of advice to an error that the rights of this process have caused, and returns any other
+/// as it is. `db` is the directory of the store, if that is known.
+pub fn explain(error: anyhow::Error, db: Option<&Path>) -> anyhow::Error {
+    let process =
+        Process { user: geteuid().as_raw(), is_service: env::var_os("INVOCATION_ID").is_some() };
+    let text = format!("{error:#}");
+    match advice(&text, db, process) {
+        // The error of a reload or an upgrade has the advice of the process that met it.
+        Some(advice) if !text.contains(HEADING) => anyhow!("{text}{HEADING}{advice}"),
+        _ => error,
+    }
+}
+
+fn advice(error: &str, db: Option<&Path>, process: Process) -> Option<String> {
+    let is_denied = error.contains(DENIED);
+    let is_missing = MISSING.iter().any(|words| error.contains(words));
+    if process.is_service
+        && (is_denied || is_missing)
+        && let Some(hidden) = hidden_directory(error)
+    {
+        return Some(format!(
+            "the sandbox of the packaged service hides {hidden}. Move programs, keys and settings to \
+             /etc/zeolite, and data to the service's directory in /var/lib; see \
+             docs/install.md#allow-another-directory"
+        ));
+    }
+    if error.contains(READ_ONLY) {
+        let advice = "choose a directory that this process may write to. In a container, that is a \
+                      volume. For a service, add the directory to ReadWritePaths= in its unit; see \
+                      docs/install.md#allow-another-directory";
+        return Some(advice.to_owned());
+    }
+    is_denied.then(|| advice_on_rights(error, db, process.user))
+}
+
+fn hidden_directory(error: &str) -> Option<&'static str> {
+    let mut words = error.split([' ', '"', '\'']);
+    words.find_map(|word| HIDDEN.into_iter().find(|hidden| word.starts_with(hidden)))
+}
+
+fn advice_on_rights(error: &str, db: Option<&Path>, user: u32) -> String {
+    if error.contains("listen on ") {
+        return "choose a port from 1024 up, or give the program CAP_NET_BIND_SERVICE".to_owned();
+    }
+    let name = user_name(user);
+    // LMDB's errors name no file.
+    let db = db.filter(|db| error.contains(&*db.to_string_lossy()) || error.contains("lmdb: "));
+    if let Some(db) = db.and_then(|db| path::absolute(db).ok())
+        && let Some((file, owner)) = file_of_another_user(&db, user)
+    {
+        return format!(
+            "{} belongs to the user {}, and this process runs as {name}. If the relay runs as {name}, \
+             give it the store: `sudo chown -RH {name} {db:?}`. Run all commands as the relay's user, \
+             as `sudo zeolitectl` does",
+            file.display(),
+            user_name(owner)
+        );
+    }
+    format!(
+        "this process runs as the user {name}, who needs access to that path and to each directory \
+         above it; `namei -l PATH` shows their owners"
+    )
+}
+
+/// With its owner. `None` for a directory that holds other things than a store, since that must not be
+/// given away.
+fn file_of_another_user(db: &Path, user: u32) -> Option<(PathBuf, u32)> {
+    let entries = fs::read_dir(db).into_iter().flatten().flatten();
+    let files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    if !files.is_empty() && !files.contains(&db.join(DATA_FILE)) {
+        return None;
+    }
+    [db.to_owned()].into_iter().chain(files).find_map(|file| {
+        let owner = file.metadata().ok()?.uid();
+        (owner != user).then_some((file, owner))
+    })
+}
+
+/// The number, if the user has no name, as in a container.
+fn user_name(user: u32) -> String {
+    let number = user.to_string();
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let line = users.lines().find(|line| line.split(':').nth(2) == Some(number.as_str()));
+    line.and_then(|line| line.split(':').next()).map_or(number, str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STRANGER: Process = Process { user: 3_999_999, is_service: false };
+
+    #[test]
+    fn each_refusal_gets_its_own_advice() {
+        let service = Process { is_service: true, ..STRANGER };
+        for (error, process, expected) in [
+            ("/srv/db: Read-only file system (os error 30)", service, "ReadWritePaths="),
+            ("/home/ada/db: Permission denied (os error 13)", service, "hides /home/"),
+            ("can't open file '/tmp/a.py': No such file or directory", service, "hides /tmp/"),
+            ("/home/ada/db: Permission denied (os error 13)", STRANGER, "as the user 3999999"),
+            ("/srv/home/key.pem: Permission denied (os error 13)", service, "as the user 3999999"),
+            ("listen on 127.0.0.1:80: Permission denied (os error 13)", STRANGER, "1024"),
+        ] {
+            let advice = advice(error, None, process).unwrap();
+            assert!(advice.contains(expected), "{error}: {advice}");
+        }
+        assert_eq!(advice("/etc/a.toml: No such file or directory", None, service), None);
+    }
+
+    #[test]
+    fn chown_is_advised_only_for_a_store_of_another_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let advises_chown = |place: &str, process: Process| {
+            let error = format!("{place}: {DENIED}");
+            advice(&error, Some(dir.path()), process).unwrap().contains("chown -RH")
+        };
+        fs::write(dir.path().join("other"), "").unwrap();
+        assert!(!advises_chown("lmdb", STRANGER));
+        fs::write(dir.path().join(DATA_FILE), "").unwrap();
+        assert!(advises_chown("lmdb", STRANGER));
+        assert!(advises_chown(dir.path().to_str().unwrap(), STRANGER));
+        assert!(!advises_chown("key.pem", STRANGER));
+        assert!(!advises_chown("lmdb", Process { user: geteuid().as_raw(), ..STRANGER }));
+    }
+}
