@@ -68,6 +68,11 @@ impl RelayAddress {
         }
     }
 
+    /// Whether the host is in a network that hides addresses: Tor or I2P.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.host().trim_end_matches('.').rsplit('.').next(), Some("onion" | "i2p"))
+    }
+
     pub fn scheme(&self) -> &'static str {
         if self.is_tls() { "wss" } else { "ws" }
     }

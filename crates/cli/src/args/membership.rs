@@ -7,7 +7,12 @@ It writes the file that --config names, by default relay.toml, and prints the ne
 it asks for what the flags leave out. With the Debian package, run `sudo zeolitectl init`.
 
 It replaces a file only after a question or with --force. The old file then stays beside the new one,
-which keeps its store and its address.
+which keeps its store.
+
+--domain decides how clients reach the relay:
+  relay.example                     through a reverse proxy, which adds TLS
+  192.168.1.20, umbrel.local:4848   directly and without TLS, by default on port 7447
+  NAME.onion                        through Tor, with limits for each connection
 
 Examples:
   zeolite-relay init

@@ -1,6 +1,7 @@
 //! `init`: writes the configuration of a public, a private or a personal relay, and says what to do next.
 
 mod answers;
+mod route;
 mod site;
 mod size_limit;
 mod steps;
@@ -21,7 +22,7 @@ use super::{Exit, terminal};
 use crate::args::{InitArgs, Settings};
 
 /// The settings that the new file takes over from flags, variables and the old file.
-const KEPT_SETTINGS: [&str; 3] = ["db", "listen", "clients.trusted_proxies"];
+const KEPT_SETTINGS: [&str; 4] = ["db", "listen", "clients.trusted_proxies", "metrics.listen"];
 
 /// The outer error is one of usage, after which nothing was written.
 pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyhow::Result<Exit>> {
@@ -42,7 +43,7 @@ pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyho
             "{file} exists; name another file with --config, or replace it with --force"
         );
     }
-    let answers = Answers::collect(args)?;
+    let answers = Answers::collect(args, &site)?;
     Ok(write(&site, &template::render(&answers, &site), is_replaced).and_then(|()| {
         terminal::print(steps::describe(&answers, &site))?;
         Ok(Exit::Done)

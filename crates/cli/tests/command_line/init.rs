@@ -6,7 +6,7 @@ use std::io::Write;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use zeolite_testkit::{CommandOutput, TestDir};
 
-use crate::support::test_dir;
+use crate::support::{PUBLIC, SECRET, test_dir};
 
 /// NIP-19's examples.
 const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
@@ -65,6 +65,71 @@ fn each_purpose_gives_a_whole_configuration_with_limits_and_the_next_steps() {
 }
 
 #[test]
+fn url_leads_to_where_the_relay_listens() {
+    for (domain, url, listen, step) in [
+        ("192.168.1.20", "ws://192.168.1.20:7447", "0.0.0.0:7447", "port 7447"),
+        ("192.168.1.20:80", "ws://192.168.1.20", "0.0.0.0:80", "port 80"),
+        ("umbrel.local:4848", "ws://umbrel.local:4848", "0.0.0.0:4848", "port 4848"),
+        ("ws://[fd00::80]/nostr", "ws://[fd00::80]:7447/nostr", "[::]:7447", "port 7447"),
+        ("localhost:4848", "ws://localhost:4848", "127.0.0.1:4848", "2. Add"),
+        ("a.lan:81 --set listen=82", "ws://a.lan:81", "127.0.0.1:82", "to ws://127.0.0.1:82"),
+        ("A.ONION", "ws://a.onion", "127.0.0.1:7447", "HiddenServicePort 80 127.0.0.1:7447"),
+        ("a.i2p", "ws://a.i2p", "127.0.0.1:7447", "to ws://127.0.0.1:7447"),
+        ("wss://a.example:7447", "wss://a.example:7447", "127.0.0.1:7446", "proxy 127.0.0.1:7446"),
+    ] {
+        let dir = test_dir();
+        let steps = dir.ok(&format!("init public --owner {NPUB} --domain {domain}")).stdout;
+        assert!(steps.contains(&format!("Add {url} ")) && steps.contains(step), "{steps}");
+        let settings = settings(&dir, "relay.toml");
+        assert_eq!(settings["relay"]["urls"][0].as_str(), Some(url));
+        assert_eq!(settings["listen"].as_str(), Some(listen), "{domain}");
+    }
+}
+
+#[test]
+fn relay_without_a_proxy_trusts_no_header_and_hides_its_metrics() {
+    for (domain, listen) in [("a.onion", "127.0.0.1:7447"), ("a.local", "0.0.0.0:7447")] {
+        let dir = test_dir();
+        dir.write("relay.toml", "listen = '0.0.0.0:7447'\nclients.trusted_proxies = ['127.0.0.1']");
+        dir.ok(&format!("init private --owner {NPUB} --domain {domain} --force"));
+        let settings = settings(&dir, "relay.toml");
+        assert_eq!(settings["listen"].as_str(), Some(listen));
+        assert_eq!(settings["metrics"]["listen"].as_str(), Some("127.0.0.1:7448"));
+        assert_eq!(settings["clients"].get("trusted_proxies"), None);
+    }
+}
+
+#[test]
+fn clients_of_tor_share_no_limit() {
+    let dir = test_dir();
+    dir.ok(&format!("init public --owner {NPUB} --domain a.onion"));
+    let clients = &settings(&dir, "relay.toml")["clients"];
+    for limit in
+        ["connections_max", "events_per_s", "queries_per_s", "bytes_per_s", "sent_bytes_per_s"]
+    {
+        assert_eq!(clients[limit].as_str(), Some("any"), "{limit}");
+    }
+    assert_eq!(clients["connection_events_per_s"].as_integer(), Some(20));
+}
+
+#[test]
+fn owner_in_hex_needs_a_confirmation_or_gets_a_warning() {
+    let dir = test_dir();
+    let line = "init public --domain club.example --force";
+    let refused = typing(&dir, &format!("{line} --owner 0x{}", SECRET.to_uppercase()), "\n");
+    assert!(refused.code == 2 && !dir.path("relay.toml").exists(), "{refused:?}");
+
+    let asked = typing(&dir, line, &format!("{SECRET}\nn\n{PUBLIC}\ny\n"));
+    assert!(asked.stderr.contains(&NPUB[..12]) && !asked.stderr.contains(&NPUB[..13]), "{asked:?}");
+    assert_eq!(settings(&dir, "relay.toml")["admin"]["pubkeys"][0].as_str(), Some(NPUB));
+
+    for (owner, is_warned) in [(SECRET, true), (NPUB, false)] {
+        let ran = dir.ok(&format!("{line} --owner {owner}"));
+        assert_eq!(ran.stderr.contains("may be your secret key"), is_warned, "{ran:?}");
+    }
+}
+
+#[test]
 fn start_warns_of_a_limit_that_the_disk_cannot_hold_and_not_of_that_of_init() {
     let dir = test_dir();
     dir.ok(&format!("init public --domain club.example --owner {NPUB}"));
@@ -115,6 +180,7 @@ fn wrong_or_missing_flag_is_named_and_nothing_is_written() {
         (String::new(), "public, private or personal is missing"),
         (format!("private --owner {NPUB}"), "--domain is missing"),
         (format!("private --domain me@club.example --owner {NPUB}"), "--domain: "),
+        (format!("private --domain 0.0.0.0:7447 --owner {NPUB}"), "no app can connect"),
         (format!("private --domain club.example --owner {NSEC}"), "secret key"),
         (format!("personal --domain club.example --owner {NPUB}"), "--from is missing"),
         (format!("public --domain club.example --owner {NPUB} --set log=warn"), "in the file"),

@@ -1,12 +1,32 @@
-//! The warning about a relay that strangers can reach and use without limits.
+//! The warning about a relay that strangers can use without limits, or whose metrics they can read.
 
 use std::net::SocketAddr;
 
+use zeolite_mirror::RelayAddress;
+
 use crate::config::Config;
+
+const PUBLIC_METRICS: &str = "clients of Tor or I2P seem to be on this machine, so they can read \
+    /metrics and share the limits of one address; set metrics.listen, and see docs/tls.md#tor";
+
+pub(super) fn warning(config: &Config, addr: SocketAddr) -> Option<String> {
+    let urls = &config.relay.urls;
+    let anonymous = urls.iter().filter(|url| is_anonymous(url)).count();
+    match anonymous {
+        1.. if config.metrics.listen.is_none() => Some(PUBLIC_METRICS.to_owned()),
+        // Limits for each address would hold for all clients together.
+        1.. if anonymous == urls.len() => None,
+        _ => missing_limits(config, addr),
+    }
+}
+
+fn is_anonymous(url: &str) -> bool {
+    RelayAddress::parse(url).is_ok_and(|address| address.is_anonymous())
+}
 
 /// Names the missing limits with the values of `docs/tuning.md`. `None` if all are set, or if only
 /// this machine can connect.
-pub(super) fn warning(config: &Config, addr: SocketAddr) -> Option<String> {
+fn missing_limits(config: &Config, addr: SocketAddr) -> Option<String> {
     let clients = &config.clients;
     let limits = [
         (clients.connections_max.is_some(), "clients.connections_max = 100"),
@@ -56,6 +76,13 @@ mod tests {
         ] {
             assert_eq!(warning(&Config::default(), addr.parse().unwrap()).is_some(), is_public);
         }
+    }
+
+    #[test]
+    fn onion_address_needs_a_separate_one_for_metrics() {
+        let warning_of = |toml: &str| warning(&config(toml), "0.0.0.0:1".parse().unwrap());
+        assert_eq!(warning_of("relay.urls = ['a.example', 'a.onion']").unwrap(), PUBLIC_METRICS);
+        assert_eq!(warning_of("relay.urls = ['a.onion']\nmetrics.listen = '127.0.0.1:2'"), None);
     }
 
     #[test]

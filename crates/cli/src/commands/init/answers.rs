@@ -9,6 +9,8 @@ use zeolite_proto::PubKey;
 use zeolite_settings::read;
 use zeolite_settings::secrets::{SECRET_KEY, has_secret};
 
+use super::route::Route;
+use super::site::Site;
 use crate::args::{InitArgs, RelayPurpose};
 use crate::commands::terminal;
 
@@ -18,9 +20,12 @@ const PURPOSES: &str = "\
   personal  it collects your events and those of your follows, and only you may write
 Which relay do you want?";
 
+/// Enough of an npub to recognise it, and too little to give away a secret key.
+const NPUB_CHARS_SHOWN: usize = 12;
+
 pub(super) struct Answers {
     pub purpose: RelayPurpose,
-    pub address: RelayAddress,
+    pub route: Route,
     pub owner: PubKey,
     pub name: String,
     /// Only a personal relay has one.
@@ -28,7 +33,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub(super) fn collect(args: &InitArgs) -> anyhow::Result<Self> {
+    pub(super) fn collect(args: &InitArgs, site: &Site) -> anyhow::Result<Self> {
         let purpose = match args.purpose {
             Some(purpose) => purpose,
             None => answer(None, "public, private or personal", PURPOSES, |text| {
@@ -38,11 +43,13 @@ impl Answers {
         };
         let is_personal = purpose == RelayPurpose::Personal;
         ensure!(is_personal || args.from.is_none(), "--from is only for a personal relay");
-        let question = "Which domain points to this machine, such as relay.example.com?";
-        let address = answer(args.domain.as_deref(), "--domain", question, read_address)?;
+        let question = "Which domain or address leads to this machine, such as relay.example.com?";
+        let route = answer(args.domain.as_deref(), "--domain", question, |text| {
+            Route::new(text, read_address(text)?, site)
+        })?;
+        let address = &route.address;
         let question = "What is your public key (npub1...)?";
-        let owner =
-            answer(args.owner.as_deref(), "--owner", question, |text| Ok(read::pubkey(text)?))?;
+        let owner = answer(args.owner.as_deref(), "--owner", question, read_owner)?;
         let mut indexer = None;
         if is_personal {
             let question = "Which relay has your relay list? Many are on wss://purplepag.es.";
@@ -56,7 +63,7 @@ impl Answers {
             String::new()
         };
         let name = if name.is_empty() { address.host().to_owned() } else { name };
-        Ok(Self { purpose, address, owner, name, indexer })
+        Ok(Self { purpose, route, owner, name, indexer })
     }
 }
 
@@ -64,6 +71,31 @@ fn read_address(text: &str) -> anyhow::Result<RelayAddress> {
     let address = RelayAddress::read(text)?;
     ensure!(!address.url().contains(['?', '#']), "a relay's URL has no ? or #");
     Ok(address)
+}
+
+/// In hex, nothing tells a secret key from a public one.
+fn read_owner(text: &str) -> anyhow::Result<PubKey> {
+    let owner = read::pubkey(text)?;
+    let is_hex = text.to_ascii_lowercase().contains(&owner.to_string());
+    if !is_hex {
+        return Ok(owner);
+    }
+    let npub = owner.to_npub();
+    let start = &npub[..NPUB_CHARS_SHOWN];
+    if is_interactive() {
+        let question = format!(
+            "A key in hex may be your secret key, and the relay will publish it.\n\
+             Does your app show a public key that begins with {start}?"
+        );
+        ensure!(confirm(&question)?, "copy the key that begins with npub1 from your app");
+    } else {
+        terminal::warn(format_args!(
+            "--owner is in hex, so it may be your secret key, and the relay will publish it. Unless your \
+             app shows a public key that begins with {start}, do not start the relay: delete the file, \
+             and run init with your npub"
+        ));
+    }
+    Ok(owner)
 }
 
 fn read_name(text: &str) -> anyhow::Result<String> {

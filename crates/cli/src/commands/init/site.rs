@@ -1,12 +1,10 @@
-//! Where the relay will run, and what follows from that: its file, its store and its address.
+//! Where the relay will run, and what follows from that: its file and its store.
 
 use std::env;
-use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
 
 use anyhow::Context;
-use zeolite_policy::Network;
-use zeolite_relay::config::{self, Resolved};
+use zeolite_relay::config::{self, Config, Resolved};
 use zeolite_relay::service::control::RunningRelay;
 
 use super::size_limit;
@@ -16,8 +14,7 @@ use crate::args::Settings;
 pub(super) const SERVICE_FILE: &str = "/etc/zeolite/relay.toml";
 const SERVICE_DB: &str = "/var/lib/zeolite/relay";
 
-/// The address from which a proxy on Docker's host reaches a container.
-const DOCKER_GATEWAY: &str = "172.17.0.1";
+const NO_FILE: &str = "/dev/null";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Installation {
@@ -33,8 +30,10 @@ pub(super) struct Site {
     /// An absolute path, as that of the store is, so that commands work in any directory.
     pub file: PathBuf,
     pub db: PathBuf,
-    pub listen: SocketAddr,
-    pub trusted_proxies: Vec<String>,
+    /// What flags and variables set.
+    pub chosen: Resolved,
+    /// The same, over the file that is replaced.
+    pub old: Config,
     /// The value for `store.events_bytes_max`.
     pub size_limit: String,
 }
@@ -45,6 +44,7 @@ impl Site {
         let variable = env::var_os("ZEOLITE_CONFIG").filter(|path| !path.is_empty());
         let file = settings.config.clone().or(variable.map(Into::into));
         let file = path::absolute(file.unwrap_or_else(|| "relay.toml".into()))?;
+        let chosen = load(Path::new(NO_FILE), settings)?;
         let given = read_given(&file, settings)?;
         let config = &given.config;
         // The image sets both variables.
@@ -62,14 +62,8 @@ impl Site {
             Installation::Service => SERVICE_DB.into(),
             _ => file.with_file_name("zeolite-data"),
         };
-        let mut trusted_proxies: Vec<String> =
-            config.clients.trusted_proxies.iter().map(Network::to_string).collect();
-        if trusted_proxies.is_empty() {
-            trusted_proxies
-                .push(if is_container { DOCKER_GATEWAY } else { "127.0.0.1" }.to_owned());
-        }
         let size_limit = size_limit::for_store(&db);
-        Ok(Self { installation, file, db, listen: config.listen, trusted_proxies, size_limit })
+        Ok(Self { installation, file, db, chosen, old: given.config, size_limit })
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -83,16 +77,18 @@ impl Site {
 
 /// A file with a mistake may name a store, which a new file must not leave behind.
 fn read_given(file: &Path, settings: &Settings) -> anyhow::Result<Resolved> {
-    let load =
-        |file: &Path| config::load(Some(file), &settings.set, &[("db", settings.db.as_ref())]);
-    let without_file = load(Path::new("/dev/null"))?;
+    let without_file = load(Path::new(NO_FILE), settings)?;
     if !file.exists() {
         return Ok(without_file);
     }
-    match load(file) {
+    match load(file, settings) {
         Err(_) if without_file.is_given("db") => Ok(without_file),
         loaded => loaded.context(
             "name the store with --db, since the file that would be replaced cannot be read",
         ),
     }
+}
+
+fn load(file: &Path, settings: &Settings) -> anyhow::Result<Resolved> {
+    config::load(Some(file), &settings.set, &[("db", settings.db.as_ref())])
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::answers::Answers;
+use super::route::{Route, Transport};
 use super::site::{Installation, SERVICE_FILE, Site};
 use crate::args::RelayPurpose;
 
@@ -13,14 +14,11 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
         Installation::Container => "docker exec relay zeolite-relay".to_owned(),
         Installation::Plain => format!("zeolite-relay --config {file}"),
     };
+    let keeps_listen = answers.route.listen == site.old.listen && !site.chosen.is_given("listen");
     let start = match site.installation {
-        Installation::Container => format!(
-            "Start a container with this file. One that runs does not read it, so remove that first (`docker rm -f relay`):\n     \
-             docker run -d --name relay -p 127.0.0.1:{0}:{0} -v events:/data -e ZEOLITE_CONFIG={file} zeolite\n   \
-             With compose.yaml, which has Caddy, add CONFIG={file} to .env instead, run `docker compose up -d --force-recreate`, and skip the next step.",
-            site.listen.port()
-        ),
-        Installation::Service if site.is_running() => {
+        Installation::Container => start_container(answers, site),
+        // A reload cannot change `listen`.
+        Installation::Service if site.is_running() && keeps_listen => {
             format!("The relay still runs with its old settings. Apply the file:\n     {program} reload")
         }
         Installation::Plain if site.is_running() => format!(
@@ -32,7 +30,7 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
         }
         Installation::Plain => format!("Start the relay:\n     {program}"),
     };
-    let url = answers.address.url();
+    let url = answers.route.address.url();
     let last = match answers.purpose {
         RelayPurpose::Public => {
             format!("Add {url} to your app, and see how the relay is doing:\n     {program} status")
@@ -44,7 +42,7 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
     };
     let mut text = format!("Wrote {}. Next:\n", site.file.display());
     for (step, number) in
-        [Some(start), proxy(answers, site), Some(last)].into_iter().flatten().zip(1..)
+        [Some(start), connect(&answers.route, site), Some(last)].into_iter().flatten().zip(1..)
     {
         text += &format!("\n{number}. {step}\n");
     }
@@ -56,21 +54,60 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
     text.trim_end().to_owned()
 }
 
-/// `None` for a relay without TLS.
-fn proxy(answers: &Answers, site: &Site) -> Option<String> {
-    let (domain, _) = answers
-        .address
-        .url()
-        .strip_prefix("wss://")
-        .map(|rest| rest.split_once('/').unwrap_or((rest, "")))?;
-    let mut target = site.listen;
+fn start_container(answers: &Answers, site: &Site) -> String {
+    let route = &answers.route;
+    let file = quoted(&site.file);
+    let port = route.listen.port();
+    let published = match route.transport {
+        Transport::Direct => route.address.port().to_string(),
+        Transport::Loopback => format!("127.0.0.1:{}", route.address.port()),
+        Transport::Proxy | Transport::Anonymous => format!("127.0.0.1:{port}"),
+    };
+    let mut text = format!(
+        "Start a container with this file. One that runs does not read it, so remove that first (`docker rm -f relay`):\n     \
+         docker run -d --name relay --log-driver local -p {published}:{port} -v events:/data -e ZEOLITE_CONFIG={file} zeolite"
+    );
+    if route.transport == Transport::Proxy {
+        let size_limit = match answers.purpose {
+            RelayPurpose::Public => site.size_limit.replace(' ', ""),
+            _ => "any".to_owned(),
+        };
+        text += &format!(
+            "\n   With compose.yaml, which has Caddy, set CONFIG={file} and SIZE_LIMIT={size_limit} in .env instead, run `docker compose up -d --force-recreate`, and skip the next step."
+        );
+    }
+    text
+}
+
+/// What makes the URL lead to the relay. `None` if it does so already.
+fn connect(route: &Route, site: &Site) -> Option<String> {
+    let address = &route.address;
+    let port = address.port();
+    let mut target = route.listen;
     if target.ip().is_unspecified() {
         target.set_ip([127, 0, 0, 1].into());
     }
-    Some(format!(
-        "Let Caddy add TLS. Install it, put these lines into /etc/caddy/Caddyfile, and run `sudo systemctl restart caddy`:\n     \
-         {domain} {{\n         reverse_proxy {target}\n     }}"
-    ))
+    let is_reached = route.is_listening_at_url() || site.installation == Installation::Container;
+    Some(match route.transport {
+        Transport::Proxy => format!(
+            "Let Caddy add TLS. Install it, put these lines into /etc/caddy/Caddyfile, and run `sudo systemctl restart caddy`:\n     \
+             {address} {{\n         reverse_proxy {target}\n     }}"
+        ),
+        Transport::Anonymous if address.host().ends_with(".onion") && !address.is_tls() => format!(
+            "Let Tor forward to the relay. In /etc/tor/torrc, this line must follow the HiddenServiceDir of your address; then run `sudo systemctl restart tor`:\n     \
+             HiddenServicePort {port} {target}"
+        ),
+        Transport::Loopback if is_reached => return None,
+        Transport::Direct if is_reached => format!(
+            "Everybody who can reach port {port} of this machine can connect, without encryption. Let your firewall open it to your own network.\n   \
+             Some apps, most of all those in a browser, need wss://; docs/tls.md shows how to add it."
+        ),
+        _ => format!(
+            "The relay listens on {}, so let your proxy or tunnel forward {} to ws://{target}.",
+            route.listen,
+            address.url()
+        ),
+    })
 }
 
 /// For a shell.

@@ -3,8 +3,23 @@
 use toml::Value;
 
 use super::answers::Answers;
+use super::route::{Route, Transport};
 use super::site::Site;
 use crate::args::RelayPurpose;
+
+const ADDRESS_LIMITS: &str = r#"# The limits for each address.
+connections_max = 100
+events_per_s = 20
+queries_per_s = 200
+bytes_per_s = "1 MB"
+sent_bytes_per_s = "5 MB"
+"#;
+
+const CONNECTION_LIMITS: &str = r#"# All clients arrive from one address, so the limits are for each connection.
+connection_events_per_s = 20
+connection_queries_per_s = 200
+connection_bytes_per_s = "1 MB"
+"#;
 
 pub(super) fn render(answers: &Answers, site: &Site) -> String {
     let owner = Value::from(answers.owner.to_npub());
@@ -20,17 +35,18 @@ pub(super) fn render(answers: &Answers, site: &Site) -> String {
         ),
     };
     let db = Value::from(site.db.to_string_lossy().as_ref());
-    let listen = Value::from(site.listen.to_string());
+    let listen = Value::from(answers.route.listen.to_string());
     let name = Value::from(answers.name.as_str());
-    let url = Value::from(answers.address.url());
-    let proxies = Value::from(site.trusted_proxies.clone());
+    let url = Value::from(answers.route.address.url());
+    let clients = clients(&answers.route);
+    let metrics = metrics(&answers.route);
     format!(
         r#"# {title}
 # `zeolite-relay config --example` explains all settings. After a change, run `reload`.
 
 # The directory with the events, the members and the relay's key. `backup` copies it.
 db = {db}
-# The address to which the reverse proxy connects.
+# The address to which clients connect, or the proxy in front of the relay.
 listen = {listen}
 
 [relay]
@@ -47,16 +63,35 @@ urls = [{url}]
 pubkeys = [{owner}]
 
 [clients]
-# The reverse proxy, which names the address of each client. Otherwise all share one address.
-trusted_proxies = {proxies}
-# The limits for each address.
-connections_max = 100
-events_per_s = 20
-queries_per_s = 200
-bytes_per_s = "1 MB"
-sent_bytes_per_s = "5 MB"
+{clients}
+{metrics}{own_part}"#
+    )
+}
 
-{own_part}"#
+fn clients(route: &Route) -> String {
+    let limits = match route.transport {
+        Transport::Anonymous => CONNECTION_LIMITS,
+        _ => ADDRESS_LIMITS,
+    };
+    if route.trusted_proxies.is_empty() {
+        return limits.to_owned();
+    }
+    let proxies = Value::from(route.trusted_proxies.clone());
+    format!(
+        "# The reverse proxy, which names the address of each client. Otherwise all share one address.
+trusted_proxies = {proxies}
+{limits}"
+    )
+}
+
+fn metrics(route: &Route) -> String {
+    let Some(listen) = route.metrics_listen else { return String::new() };
+    format!(
+        r#"[metrics]
+# Keeps /metrics from the relay's clients, to whom it would show when private events arrive.
+listen = "{listen}"
+
+"#
     )
 }
 
