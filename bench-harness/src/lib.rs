@@ -4,6 +4,8 @@
 //! [`instance::Instance`] of a relay, whose store [`bench::Bench`] has filled. Rows go to
 //! [`results`], and from there to [`report`], [`cmp`] and the page of [`figures`].
 
+// Processes are measured through `/proc`.
+#![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 
 pub mod aging;

@@ -1,5 +1,6 @@
 //! The harness from outside: small runs of its commands, and the pages that it writes.
 
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
 
 mod aging;

@@ -1,5 +1,7 @@
 //! `zeolite-load`: corpora, and load over real sockets.
 
+// Processes are measured through `/proc`.
+#![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
 
 pub mod aging;

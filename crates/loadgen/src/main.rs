@@ -1,11 +1,11 @@
 //! The `zeolite-load` program.
 
-use std::process::ExitCode;
+#[cfg(target_os = "linux")]
+fn main() -> std::process::ExitCode {
+    zeolite_loadgen::commands::main(clap::Parser::parse())
+}
 
-use clap::Parser;
-use zeolite_loadgen::cli::Cli;
-use zeolite_loadgen::commands;
-
-fn main() -> ExitCode {
-    commands::main(Cli::parse())
+#[cfg(not(target_os = "linux"))]
+fn main() -> anyhow::Result<()> {
+    anyhow::bail!("zeolite-load needs Linux, since it measures processes through /proc")
 }

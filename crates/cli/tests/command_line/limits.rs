@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, Stdio};
 
-use zeolite_testkit::{CommandOutput, Factory, TestDir, peak_memory_bytes, signal};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, signal};
 
 use crate::support::{TIME, test_dir};
 
@@ -21,6 +21,7 @@ fn start_import(dir: &TestDir) -> (Child, ChildStdin) {
 }
 
 /// An import takes the same memory for 270 MB as for 90 MB, which fill all its queues.
+#[cfg(target_os = "linux")]
 #[test]
 fn a_long_stream_takes_constant_memory() {
     let dir = test_dir();
@@ -29,7 +30,7 @@ fn a_long_stream_takes_constant_memory() {
     let mut feed = |times: usize| {
         (0..times).for_each(|_| stdin.write_all(text.as_bytes()).expect("it reads"));
         // Everything written was read, except for a pipe's buffer and the present chunks.
-        peak_memory_bytes(child.id()).expect("it is running") >> 20
+        zeolite_testkit::peak_memory_bytes(child.id()).expect("it is running") >> 20
     };
     let early = feed(150);
     let late = feed(300);

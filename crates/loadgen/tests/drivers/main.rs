@@ -1,5 +1,6 @@
 //! Every driver against a relay without faults, and against faults that it must notice.
 
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "a panic in a test is its report")]
 
 mod relay;

@@ -141,6 +141,14 @@ fn crates_use_only_what_the_architecture_allows() {
     }
 }
 
+/// Its build script fails on other systems, and with it `cargo test --workspace`.
+#[test]
+fn procfs_is_a_dependency_only_on_linux() {
+    for name in MAY_USE.iter().map(|(name, _)| *name).chain(["../bench-harness"]) {
+        assert!(!dependencies(name).contains(&"procfs".to_owned()), "{name}");
+    }
+}
+
 #[test]
 fn pure_crates_do_no_io_and_read_no_clock() {
     for name in PURE {
