@@ -87,7 +87,7 @@ fn url_leads_to_where_the_relay_listens() {
 }
 
 #[test]
-fn relay_without_a_proxy_trusts_no_header_and_hides_its_metrics() {
+fn relay_without_a_proxy_hides_its_metrics_and_never_trusts_tor() {
     for (domain, listen) in [("a.onion", "127.0.0.1:7447"), ("a.local", "0.0.0.0:7447")] {
         let dir = test_dir();
         dir.write("relay.toml", "listen = '0.0.0.0:7447'\nclients.trusted_proxies = ['127.0.0.1']");
@@ -95,7 +95,7 @@ fn relay_without_a_proxy_trusts_no_header_and_hides_its_metrics() {
         let settings = settings(&dir, "relay.toml");
         assert_eq!(settings["listen"].as_str(), Some(listen));
         assert_eq!(settings["metrics"]["listen"].as_str(), Some("127.0.0.1:7448"));
-        assert_eq!(settings["clients"].get("trusted_proxies"), None);
+        assert_eq!(settings["clients"].get("trusted_proxies").is_none(), domain == "a.onion");
     }
 }
 

@@ -112,18 +112,18 @@ fn choose_listen(transport: Transport, address: &RelayAddress, old: SocketAddr) 
     }
 }
 
-/// Where no proxy writes the header, trust would let clients choose their addresses.
 fn choose_proxies(transport: Transport, site: &Site) -> Vec<String> {
-    let texts =
-        |proxies: &[Network]| -> Vec<String> { proxies.iter().map(Network::to_string).collect() };
-    let old = &site.old.clients.trusted_proxies;
-    match transport {
-        Transport::Anonymous | Transport::Direct => {
-            texts(&site.chosen.config.clients.trusted_proxies)
-        }
-        _ if !old.is_empty() => texts(old),
-        _ if site.installation == Installation::Container => vec![DOCKER_GATEWAY.to_owned()],
-        _ => vec![Ipv4Addr::LOCALHOST.to_string()],
+    let (given, default) = match transport {
+        // Tor passes on the client's own header, so trust would let clients choose their addresses.
+        Transport::Anonymous => (&site.chosen.config, None),
+        // No client comes from there, and the daily quota of addresses is on only with a trusted proxy.
+        Transport::Direct => (&site.chosen.config, Some("127.0.0.1")),
+        _ if site.installation == Installation::Container => (&site.old, Some(DOCKER_GATEWAY)),
+        _ => (&site.old, Some("127.0.0.1")),
+    };
+    match &given.clients.trusted_proxies[..] {
+        [] => Vec::from_iter(default.map(str::to_owned)),
+        proxies => proxies.iter().map(Network::to_string).collect(),
     }
 }
 

@@ -78,7 +78,7 @@ fn clients(route: &Route) -> String {
     }
     let proxies = Value::from(route.trusted_proxies.clone());
     format!(
-        "# The reverse proxy, which names the address of each client. Otherwise all share one address.
+        "# A reverse proxy at this address names that of each client. Otherwise its clients share one.
 trusted_proxies = {proxies}
 {limits}"
     )
