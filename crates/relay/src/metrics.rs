@@ -453,6 +453,17 @@ mod tests {
     }
 
     #[test]
+    fn dashboard_begins_with_the_health_and_describes_each_panel() {
+        let dashboard = include_str!("../../../scripts/deploy/monitoring/dashboard.json");
+        let dashboard: serde_json::Value = serde_json::from_str(dashboard).unwrap();
+        let panels = dashboard["panels"].as_array().unwrap();
+        assert!(panels[0]["targets"][0]["expr"].as_str().unwrap().starts_with("zeolite_healthy"));
+        for panel in panels.iter().filter(|panel| panel["type"] != "row") {
+            assert!(panel["description"].is_string(), "{}", panel["title"]);
+        }
+    }
+
+    #[test]
     fn reference_lists_every_metric() {
         let rows: String =
             TABLE.iter().map(|(name, help)| format!("| `{name}` |{help} |\n")).collect();

@@ -6,7 +6,10 @@ tests:
     input_series:
       - { series: 'up{job="zeolite"}', values: 1x400 }
       - { series: 'zeolite_store_writable', values: 1x400 }
-      - { series: 'zeolite_store_file_bytes', values: 50x400 }
+      - { series: 'zeolite_store_file_bytes', values: 95x400 }
+      - { series: 'zeolite_store_room_bytes', values: 50x400 }
+      - { series: 'zeolite_healthy', values: 1x387 0x13 }
+      - { series: 'zeolite_publish_seconds_count', values: 0+600x400 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
       - { series: 'zeolite_evicted_bytes_total', values: 0x300 100x100 }
       - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
@@ -39,7 +42,10 @@ tests:
     input_series:
       - { series: 'up{job="zeolite"}', values: 0x400 }
       - { series: 'zeolite_store_writable', values: 0x400 }
-      - { series: 'zeolite_store_file_bytes', values: 95x400 }
+      - { series: 'zeolite_store_file_bytes', values: 67x400 }
+      - { series: 'zeolite_store_room_bytes', values: 0x400 }
+      - { series: 'zeolite_healthy{instance="alone"}', values: 0x400 }
+      - { series: 'zeolite_publish_seconds_count', values: 0+6x370 2220+600x30 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
       - { series: 'zeolite_evicted_bytes_total', values: 0x200 100x100 200x100 }
       - { series: 'zeolite_store_capacity_bytes', values: 100x400 }
@@ -48,7 +54,7 @@ tests:
       - { series: 'zeolite_connections_max', values: 100x400 }
       - { series: 'zeolite_clients_shed_total', values: 0+1x400 }
       - { series: 'zeolite_policy_faults_total', values: 0+1x400 }
-      - { series: 'zeolite_mirror_connected', values: 0x400 }
+      - { series: 'zeolite_mirror_connected{mirror="away"}', values: 0x400 }
       - { series: 'zeolite_mirror_live', values: 0x400 }
       - { series: 'zeolite_mirror_upstream_unread{mirror="pair"}', values: 1x400 }
       - { series: 'zeolite_mirror_people_unread{mirror="people",who="named"}', values: 1x400 }
@@ -66,7 +72,7 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 17 }]
+        exp_samples: [{ value: 19 }]
   - name: of two upstreams, only the unread one is named
     interval: 1m
     input_series:
@@ -79,3 +85,13 @@ tests:
         eval_time: 390m
         exp_samples:
           - { labels: '{alertname="ZeoliteUpstreamUnread",upstream="wss://b.example"}', value: 1 }
+  - name: one burst, and a busy relay without history, are no flood
+    interval: 1m
+    input_series:
+      - { series: 'zeolite_publish_seconds_count{instance="burst"}', values: 0x30 5000x30 }
+      - { series: 'zeolite_over_budget_total{instance="burst",what="events"}', values: 0x30 5000x30 }
+      - { series: 'zeolite_publish_seconds_count{instance="busy"}', values: 90000+900x60 }
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
+        eval_time: 60m
+        exp_samples: []

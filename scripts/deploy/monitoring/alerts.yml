@@ -10,22 +10,45 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: Read the log of the relay. If it runs, check metrics.listen.
 
+      - alert: ZeoliteUnhealthy
+        # A relay that tries again can be healthy for a moment. ZeoliteNodeNotReady gives a node more time.
+        expr: avg_over_time(zeolite_healthy[2m]) < 0.5 unless max_over_time(zeolite_cluster_not_ready[2m]) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses all new events"
+          description: /health has the reason. See docs/monitoring.md#check-the-health
+
       - alert: ZeoliteStoreNotWritable
         # A mirror between two relays has no store.
-        expr: zeolite_store_writable == 0 and zeolite_store_file_bytes > 0
+        expr: avg_over_time(zeolite_store_writable[2m]) < 0.5 and zeolite_store_file_bytes > 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} stores no events"
-          description: The store is full or its disk fails. /health has the reason.
+          description: The store is full or damaged, or its disk fails. /health has the reason.
 
       - alert: ZeoliteStoreNearlyFull
-        expr: zeolite_store_file_bytes / zeolite_store_capacity_bytes > 0.9
-        for: 15m
+        expr: zeolite_store_room_bytes / (zeolite_store_capacity_bytes > 0) < 0.1
+        for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has less than 10 % of room to grow"
-          description: Enlarge the disk or store.map_bytes, or set store.events_bytes_max and run compact.
+          summary: "{{ $labels.instance }} has less than 10 % of its store left for new events"
+          description: Enlarge the disk or store.map_bytes, or set store.events_bytes_max.
+
+      - alert: ZeoliteEventFlood
+        # Clients publish five times as much as usual, or keep exceeding their rates. Neither depends on
+        # their keys or connections, and the events of mirrors and imports do not count.
+        expr: >-
+          (rate(zeolite_publish_seconds_count[5m]) > 2)
+          > 5 * quantile_over_time(0.5, rate(zeolite_publish_seconds_count[5m])[1d:1m] offset 10m)
+          or sum without (what) (rate(zeolite_over_budget_total{what="events"}[5m])) > 1
+        # Longer than the window, so that a single burst is no flood.
+        for: 6m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} gets a flood of events"
+          description: Find the address, block it and remove its events. See docs/moderation.md#stop-a-wave-of-spam
 
       - alert: ZeoliteHistoryShrinking
         # One pass frees a sixteenth of the limit, so this takes two.
@@ -79,7 +102,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} takes over a second for most queries"
-          description: If zeolite_query_slice_seconds is high, add memory for the file cache. Else set clients.queries_per_s.
+          description: If zeolite_query_slice_seconds is high, add memory for the file cache. Else see docs/moderation.md#find-expensive-requests
 
       - alert: ZeolitePolicyProgramFailing
         expr: increase(zeolite_policy_faults_total{fault!="garbage"}[5m]) > 0
@@ -114,9 +137,10 @@ groups:
           description: zeolite-relay status and the log name the person and the relays.
 
       - alert: ZeoliteMirrorBehind
-        # The two alerts above name the cause, where they apply.
+        # The three alerts above name the cause, where they apply.
         expr: >-
           zeolite_mirror_live == 0
+          unless zeolite_mirror_connected == 0
           unless ignoring (upstream) zeolite_mirror_upstream_unread == 1
           unless ignoring (who) zeolite_mirror_people_unread{who="named"} > 0
         for: 6h
