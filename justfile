@@ -88,6 +88,12 @@ check-clients *CLIENTS:
 check-strfry:
     cargo test --workspace --test strfry
 
+# Cause each outage beside a real Prometheus, and check which alerts fire; needs `apt install prometheus`. Only some: `just check-alerts store_full`
+[group('check against other software')]
+check-alerts *SCENARIOS:
+    promtool test rules scripts/deploy/monitoring/alerts.test.yml
+    cargo build && python3 -B scripts/outages/check.py target/debug {{SCENARIOS}}
+
 # The Autobahn test suite against the WebSocket codec; needs jq and wstest (`pip install autobahntestsuite`, Python 2.7)
 [group('check against other software')]
 autobahn CASES="*":
