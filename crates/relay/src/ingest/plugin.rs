@@ -81,7 +81,7 @@ impl PluginThread {
             refusals,
             verified: Slices::default(),
             lanes: Lanes::new(rules.plugin_pending_max),
-            program: Program::new(command, rules, Arc::clone(&metrics)),
+            program: Program::new(command, rules, Some(Arc::clone(&metrics))),
             questions: HashMap::default(),
             next_token: 0,
             next_slice: 0,

@@ -67,8 +67,7 @@ impl MirroredStore {
         let upstream = if yields { Upstream::collected(url) } else { Upstream::relay(url) };
         let judged_as = mirror.down_plugin.is_none().then_some(mirror.name.as_str());
         let upstream = upstream.with_all_authors(mirror.all_authors).judged_as(judged_as);
-        let Inherited { metrics, policy_refusals, .. } = core.inherited();
-        let program = MirrorProgram::of(mirror, Arc::clone(metrics), Arc::clone(policy_refusals));
+        let program = MirrorProgram::of(mirror, Arc::clone(&core.inherited().policy_refusals));
         let is_bounded = upstream.is_judged() && core.role().is_relay();
         Self {
             verifier: yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX))),

@@ -12,7 +12,6 @@ use zeolite_proto::{Event, Outcome};
 
 use super::PolicyRefusals;
 use super::program::Program;
-use crate::metrics::Metrics;
 use crate::system::clock;
 
 pub(crate) struct MirrorProgram {
@@ -34,13 +33,9 @@ impl MirrorProgram {
     }
 
     /// The first event starts the process.
-    pub(crate) fn of(
-        mirror: &Settings,
-        metrics: Arc<Metrics>,
-        refusals: Arc<PolicyRefusals>,
-    ) -> Option<Self> {
+    pub(crate) fn of(mirror: &Settings, refusals: Arc<PolicyRefusals>) -> Option<Self> {
         let rules = Rules { plugin_answer_ms_max: mirror.timeout_s * 1000 / 2, ..Rules::default() };
-        let program = Program::new(Self::command(mirror)?, rules, metrics);
+        let program = Program::new(Self::command(mirror)?, rules, None);
         let asker = Asker { program, mirror: mirror.name.clone(), refusals };
         let (requests, inbox) = unbounded();
         let thread =

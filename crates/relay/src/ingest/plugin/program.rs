@@ -31,11 +31,12 @@ pub(super) struct Program {
     from_child: (Sender<FromChild>, Receiver<FromChild>),
     /// With their tokens.
     rulings: Vec<(u64, Ruling)>,
-    metrics: Arc<Metrics>,
+    /// `None` for a mirror's own program, whose faults do not affect clients.
+    metrics: Option<Arc<Metrics>>,
 }
 
 impl Program {
-    pub(super) fn new(command: &str, rules: Rules, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(command: &str, rules: Rules, metrics: Option<Arc<Metrics>>) -> Self {
         Self {
             command: command.to_owned(),
             pending_max: rules.plugin_pending_max,
@@ -164,17 +165,20 @@ impl Program {
     }
 
     fn log(&mut self, fault: PluginFault, line: &[u8]) {
-        let faults = &self.metrics.policy_faults;
-        let (counter, what) = match fault {
-            PluginFault::Late => (&faults.late, "gave no answer in time"),
-            PluginFault::Died => (&faults.died, "ended and is restarted"),
-            PluginFault::Unasked => (&faults.unasked, "answered what it was not asked"),
-            PluginFault::Garbage => {
-                faults.garbage.increment(1);
-                return self.skipped.log(line);
+        if let Some(faults) = self.metrics.as_ref().map(|metrics| &metrics.policy_faults) {
+            match fault {
+                PluginFault::Late => faults.late.increment(1),
+                PluginFault::Died => faults.died.increment(1),
+                PluginFault::Unasked => faults.unasked.increment(1),
+                PluginFault::Garbage => faults.garbage.increment(1),
             }
+        }
+        let what = match fault {
+            PluginFault::Late => "gave no answer in time",
+            PluginFault::Died => "ended and is restarted",
+            PluginFault::Unasked => "answered what it was not asked",
+            PluginFault::Garbage => return self.skipped.log(line),
         };
-        counter.increment(1);
         tracing::warn!(command = self.command, "the policy {what}");
     }
 
