@@ -17,7 +17,12 @@ fn page_on_moving_from_another_relay_works() {
     let upstream = Relay::start("");
     let mut guide = after_walkthrough(&upstream);
     let policies = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/policies");
-    let values = [("/usr/share/zeolite/policies", policies)];
+    let other = Relay::start("");
+    let values = [
+        ("/usr/share/zeolite/policies", policies),
+        ("wss://one.example", &upstream.url),
+        ("wss://two.example", &other.url),
+    ];
     guide.turn_to(include_str!("../../../../docs/migration.md"), &values);
 
     let [strfry, haven, sqlite] = ["strfry", "haven", "sqlite"].map(|text| notes(0, text));
