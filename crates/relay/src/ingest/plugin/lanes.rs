@@ -12,6 +12,10 @@ use std::time::Duration;
 
 use crate::limits::{PLUGIN_QUEUE_TIME, PLUGIN_SHORT_LANE_EVENTS, PLUGIN_WINDOW_MIN};
 
+/// The first answers include the start of the program. Those after them must find no queue, or the
+/// quickest answer would be a slow one.
+const FIRST_WINDOW: usize = 2;
+
 pub(super) struct Lanes<K, T> {
     lanes: HashMap<K, Lane<T>>,
     /// Each sender of `lanes` with [`Lane::has_turn`], once.
@@ -55,7 +59,7 @@ impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
             turns: VecDeque::new(),
             changed: VecDeque::new(),
             decided: VecDeque::new(),
-            window: PLUGIN_WINDOW_MIN.min(window_max),
+            window: FIRST_WINDOW.min(window_max),
             window_max,
             in_window: 0,
             quickest: Duration::MAX,
@@ -223,6 +227,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn slow_start_of_a_program_does_not_widen_the_window() {
+        let mut rig = Rig::new();
+        rig.send(1, 1_000);
+        for step in 0..500 {
+            rig.step(usize::from(step >= 100));
+        }
+        assert_eq!(rig.lanes.window, PLUGIN_WINDOW_MIN);
     }
 
     #[test]
