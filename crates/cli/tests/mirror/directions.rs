@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use serde_json::json;
-use zeolite_testkit::{Factory, eventually, id_of, ids_of, signal};
+use zeolite_testkit::{Factory, TestDir, eventually, id_of, ids_of, signal};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Mirror, Relay, ids_at, notes, publish};
@@ -154,7 +154,8 @@ fn empty_d_copies_profiles_and_neither_sends_nor_deletes_them() {
     let profile = |at: usize| factory.draft(at).kind(0).at(BASE + at as u64).build();
     let profiles: Vec<_> = (1..30).map(profile).collect();
     // The first pages have only profiles.
-    let source = Relay::start("[query]\ndefault_limit = 10\nmax_limit = 10");
+    let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
+    let source = dir.serve("db --set query.default_limit=10 --set query.max_limit=10");
     publish(&source.url, &profiles);
     publish(&source.url, std::slice::from_ref(&tagged));
     for mode in ["negentropy", "req"] {
