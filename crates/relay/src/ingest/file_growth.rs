@@ -10,7 +10,13 @@ const GROWTH_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct FileGrowth {
     store: Store,
+    allowance: Allowance,
+}
+
+/// The growth that removals may cause until the next restart.
+struct Allowance {
     start: Sizes,
+    bytes: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -30,16 +36,49 @@ impl Sizes {
 
 impl FileGrowth {
     pub(crate) fn new(store: Store) -> Self {
-        Self { start: Sizes::of(&store), store }
+        Self { allowance: Allowance { start: Sizes::of(&store), bytes: GROWTH_BYTES_MAX }, store }
     }
 
     pub(super) fn restart(&mut self) {
-        self.start = Sizes::of(&self.store);
+        self.allowance.restart(Sizes::of(&self.store));
     }
 
     /// Whether the file has grown much since the restart, although it holds less.
     pub(super) fn is_wasteful(&self) -> bool {
-        self.store.file_bytes() > self.start.file_bytes + GROWTH_BYTES_MAX
-            && Sizes::of(&self.store).stored_bytes < self.start.stored_bytes
+        self.allowance.is_exceeded(Sizes::of(&self.store))
+    }
+}
+
+impl Allowance {
+    /// One wave of removals gets one allowance: it ends when the store stops shrinking.
+    fn restart(&mut self, now: Sizes) {
+        let growth = now.file_bytes.saturating_sub(self.start.file_bytes);
+        let is_shrinking = now.stored_bytes < self.start.stored_bytes;
+        self.bytes =
+            if is_shrinking { self.bytes.saturating_sub(growth) } else { GROWTH_BYTES_MAX };
+        self.start = now;
+    }
+
+    fn is_exceeded(&self, now: Sizes) -> bool {
+        now.file_bytes > self.start.file_bytes + self.bytes
+            && now.stored_bytes < self.start.stored_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allowance_is_renewed_only_after_the_wave_of_removals() {
+        let sizes =
+            |file_mib: usize, stored_bytes| Sizes { file_bytes: file_mib << 20, stored_bytes };
+        let mut allowance = Allowance { start: sizes(10, 9), bytes: GROWTH_BYTES_MAX };
+        assert!(!allowance.is_exceeded(sizes(14, 8)));
+        allowance.restart(sizes(15, 8));
+        assert!(!allowance.is_exceeded(sizes(15, 7)));
+        assert!(allowance.is_exceeded(sizes(16, 7)));
+        allowance.restart(sizes(15, 8));
+        assert!(!allowance.is_exceeded(sizes(19, 7)));
     }
 }
