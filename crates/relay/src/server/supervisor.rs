@@ -1,13 +1,14 @@
 //! Starts threads, notices when one panics, and waits for their end.
 //!
 //! `threads` starts the threads of a relay through a [`Supervisor`], and they end with their `Core`.
-//! These are all other threads. The first five must outlive a reload, so the process owns them.
+//! These are all other threads. The first six must outlive a reload, so the process owns them.
 //!
 //! | threads | owner | why |
 //! |---|---|---|
 //! | `service` ([`runtime`]) | `service.rs` | signals, commands and TLS continue between two relays |
 //! | `mirror` ([`runtime`]) | `mirrors/set.rs` | unchanged mirrors stay connected |
 //! | `collector` ([`background_runtime`]) | `mirrors/set.rs` | the same, for the mirrors that yield to clients |
+//! | `plugin` of a mirror | `ingest/plugin/of_mirror.rs` | it ends with its mirror |
 //! | `predecessor` | `service/handover.rs` | it waits for the end of the process before an upgrade |
 //! | the log's writer | `system/log.rs` | a process has one log |
 //! | `plugin-reader`, `plugin-writer`, `plugin-end` | the thread `plugin` | they end with one run of the policy program |

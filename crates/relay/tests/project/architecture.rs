@@ -91,8 +91,12 @@ const RELAY_MODULES: [&str; 19] = [
 ];
 
 /// The files of `relay` that may start a thread or a runtime. The first explains the others.
-const THREAD_STARTERS: [&str; 3] =
-    ["server/supervisor.rs", "service/handover.rs", "ingest/plugin/child.rs"];
+const THREAD_STARTERS: [&str; 4] = [
+    "server/supervisor.rs",
+    "service/handover.rs",
+    "ingest/plugin/child.rs",
+    "ingest/plugin/of_mirror.rs",
+];
 
 fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
