@@ -12,7 +12,7 @@ import sys
 import tempfile
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -93,6 +93,14 @@ def play(steps: Steps, stop: threading.Event) -> None:
             return
 
 
+def let_play(playing: list[Future[None]], seconds: int) -> None:
+    """Raises the error of a scenario that has failed."""
+    time.sleep(seconds)
+    for scenario in playing:
+        if scenario.done():
+            scenario.result()
+
+
 def check(rules: str, relays: dict[str, Relay], prometheus: Prometheus) -> bool:
     scripts = [SCENARIOS[name].script(relay) for name, relay in relays.items()]
     for steps in scripts:
@@ -112,13 +120,11 @@ def check(rules: str, relays: dict[str, Relay], prometheus: Prometheus) -> bool:
             deadline = time.monotonic() + OUTAGE_S_MAX
             for name in relays:
                 while SCENARIOS[name].alerts - prometheus.fired(name) and time.monotonic() < deadline:
-                    time.sleep(1)
-            time.sleep(WATCH_S)
+                    let_play(playing, 1)
+            let_play(playing, WATCH_S)
             results = [report(name, relay, prometheus) for name, relay in relays.items()]
         finally:
             stop.set()
-    for played in playing:
-        played.result()
     return all(results)
 
 

@@ -1,6 +1,7 @@
 """Relays, mirrors and Prometheus as processes that listen on loopback."""
 
 import os
+import signal
 import socket
 import subprocess
 import time
@@ -54,9 +55,9 @@ class Server:
                 time.sleep(0.1)
         raise RuntimeError(f"{command[0]} does not start:\n{log.read_text()}")
 
-    def kill(self) -> None:
+    def kill(self, by: signal.Signals = signal.SIGKILL) -> None:
         if self.process:
-            self.process.kill()
+            self.process.send_signal(by)
             self.process.wait()
 
     def get(self, path: str) -> str:
@@ -122,5 +123,5 @@ class Relay(Server):
 
     def query(self) -> None:
         with closing(Client(self.port)) as client:
-            client.send("REQ", "notes", {"limit": 10})
+            client.send("REQ", "notes", {"limit": 50})
             client.receive("EOSE")

@@ -7,6 +7,7 @@ and then about once a second. Its relay runs on after it has ended.
 import mmap
 import resource
 import secrets
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -28,7 +29,7 @@ class Scenario:
 
 SCENARIOS: dict[str, Scenario] = {}
 
-SMALL_STORE = "store.map_bytes = '6 MiB'"
+SMALL_STORE = "store.map_bytes = '6 MiB'\nstore.head_bytes_max = '1 MiB'"
 LARGE_NOTE = 50_000
 
 # It accepts every event, after it has run the commands in the file `fault`.
@@ -169,8 +170,12 @@ def disk_fails(relay: Relay) -> Steps:
 def page_damaged(relay: Relay) -> Steps:
     relay.start()
     assert relay.publish_note(100)
+    # These fill further pages, so that a start does not need the first one.
+    for _ in range(30):
+        assert relay.publish(next(relay.authors).sign("," * 1_000))
     yield
-    relay.kill()
+    # After a kill the start itself would read the page, and fail.
+    relay.kill(signal.SIGTERM)
     file = relay.directory / "db/data.mdb"
     data = bytearray(file.read_bytes())
     for page in range(0, len(data), mmap.PAGESIZE):
@@ -224,8 +229,9 @@ def spam_above_the_rate(relay: Relay) -> Steps:
 
 @fires("QueriesSlow")
 def queries_slow(relay: Relay) -> Steps:
-    relay.start("clients.sent_bytes_per_s = 150000", "clients.sent_bytes_burst = 1024", "live.outbox_bytes_max = 1024")
-    for _ in range(10):
+    """The results are larger than an outbox, so the query waits for its client's rate."""
+    relay.start("clients.sent_bytes_per_s = '600 kB'", "clients.sent_bytes_burst = '1 KiB'")
+    for _ in range(50):
         assert relay.publish_note(LARGE_NOTE)
     while True:
         yield
