@@ -107,6 +107,13 @@ pub fn open_to_read(config: &Config) -> anyhow::Result<Store> {
 
 /// Adds what the user can do about it.
 pub fn advise(error: OpenError) -> anyhow::Error {
+    // A store in a directory that this user may not enter seems to be missing.
+    if let OpenError::Missing(dir) = &error
+        && let Err(cause) = fs::metadata(dir.join(DATA_FILE))
+        && cause.kind() == io::ErrorKind::PermissionDenied
+    {
+        return anyhow::Error::from(cause).context(dir.display().to_string());
+    }
     let advice = match &error {
         OpenError::Format { found, expected } if found > expected => {
             "a later version has converted it; use that version, or restore a backup of before"
