@@ -160,7 +160,8 @@ impl Life {
         self.authors.events.find(&rest[..64]).unwrap_or_else(|| {
             let event: Value = serde_json::from_str(line).expect("an event is JSON");
             let is_about_members = matches!(event["kind"].as_u64(), Some(8000 | 8001 | 13_534));
-            assert!(is_about_members, "nobody wrote {event}");
+            let is_relays_profile = event["kind"] == 0 && event["tags"][1][1] == "zeolite";
+            assert!(is_about_members || is_relays_profile, "nobody wrote {event}");
             self.authors.events.add(None, event)
         })
     }
