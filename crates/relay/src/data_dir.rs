@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
@@ -165,6 +165,12 @@ pub(crate) fn write_json(dir: &Path, name: &str, content: &impl Serialize) -> io
 /// Replaces a file beside the events in one step: after a crash it has its old content or the
 /// new one. Only its owner can read it, at any moment.
 pub(crate) fn replace_file(dir: &Path, name: &str, content: &str) -> io::Result<()> {
+    fs::rename(write_successor(dir, name, content)?, dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Writes and syncs the next content of a file under another name, and returns that path.
+fn write_successor(dir: &Path, name: &str, content: &str) -> io::Result<PathBuf> {
     let fresh = dir.join(format!("{name}.new"));
     // A file that a crash left behind would keep its mode. If it stays, the next step fails.
     let _there_is_none = fs::remove_file(&fresh);
@@ -172,8 +178,7 @@ pub(crate) fn replace_file(dir: &Path, name: &str, content: &str) -> io::Result<
     let mut file = options.write(true).create_new(true).mode(0o600).open(&fresh)?;
     file.write_all(content.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&fresh, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    Ok(fresh)
 }
 
 #[cfg(test)]

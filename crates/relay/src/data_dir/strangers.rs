@@ -5,15 +5,16 @@
 //! member's. So a lost line or file removes nothing, and new lines need no sync.
 
 use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use zeolite_proto::EventId;
 
-use crate::data_dir::replace_file;
+use crate::data_dir::write_successor;
 
 pub(crate) const FILE: &str = "strangers.txt";
 
@@ -60,19 +61,68 @@ pub(crate) fn read(dir: &Path) -> io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Replaces the file. Without entries it is removed.
-pub(crate) fn write(dir: &Path, entries: &[Entry]) -> io::Result<()> {
-    if entries.is_empty() {
-        return match fs::remove_file(dir.join(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        };
-    }
-    replace_file(dir, FILE, &format!("{FIRST_LINE}{}", lines(entries)))
+/// The file of a running relay. The admitter appends before each commit, so that a kill leaves no event
+/// unlisted. It does not wait while retention writes the whole file.
+pub(crate) struct StrangerFile {
+    dir: PathBuf,
+    state: Mutex<FileState>,
 }
 
-pub(crate) fn append(dir: &Path, entries: &[Entry]) -> io::Result<()> {
-    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(dir.join(FILE))?;
+struct FileState {
+    /// The entries that retention may not know yet.
+    appended: Vec<Entry>,
+    is_stale: bool,
+}
+
+impl StrangerFile {
+    pub(crate) fn new(dir: &Path) -> Self {
+        // Its last line may be torn.
+        Self {
+            dir: dir.to_owned(),
+            state: Mutex::new(FileState { appended: Vec::new(), is_stale: true }),
+        }
+    }
+
+    /// Whether it may lack an entry, so that it has to be written anew.
+    pub(crate) fn is_stale(&self) -> bool {
+        self.state.lock().is_stale
+    }
+
+    pub(crate) fn append(&self, entries: &[Entry]) {
+        let mut state = self.state.lock();
+        state.is_stale |= append(&self.dir.join(FILE), entries).is_err();
+        state.appended.extend(entries);
+    }
+
+    /// The caller is about to learn of all that was appended, and will give it to later rewrites.
+    pub(crate) fn forget_appended(&self) {
+        self.state.lock().appended.clear();
+    }
+
+    /// Replaces it by these entries and those appended lately. Without any it is removed.
+    pub(crate) fn rewrite(&self, entries: &[Entry]) -> io::Result<()> {
+        let successor =
+            write_successor(&self.dir, FILE, &format!("{FIRST_LINE}{}", lines(entries)));
+
+        let mut state = self.state.lock();
+        state.is_stale = true;
+        let successor = successor?;
+        append(&successor, &state.appended)?;
+        fs::rename(successor, self.dir.join(FILE))?;
+        if entries.is_empty() && state.appended.is_empty() {
+            fs::remove_file(self.dir.join(FILE))?;
+        }
+        state.is_stale = false;
+        drop(state);
+        File::open(&self.dir)?.sync_all()
+    }
+}
+
+fn append(path: &Path, entries: &[Entry]) -> io::Result<()> {
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     let first_line = if file.metadata()?.len() == 0 { FIRST_LINE } else { "" };
     file.write_all(format!("{first_line}{}", lines(entries)).as_bytes())
 }
@@ -101,6 +151,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn entry_unknown_to_retention_is_in_the_file_at_once_and_outlasts_a_rewrite() {
+        let dir = tempfile::tempdir().unwrap();
+        let [gone, kept, late] =
+            [1, 2, 3].map(|byte| Entry { id: EventId([byte; 32]), group: SenderGroup(0) });
+        let file = StrangerFile::new(dir.path());
+        file.append(&[gone, kept]);
+        file.forget_appended();
+        file.append(&[late]);
+        assert_eq!(read(dir.path()).unwrap(), [gone, kept, late]);
+        file.rewrite(&[kept]).unwrap();
+        assert_eq!(read(dir.path()).unwrap(), [kept, late]);
+    }
+
+    #[test]
     fn damage_loses_only_the_lines_that_it_hits() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
@@ -108,9 +172,11 @@ mod tests {
             let mut random =
                 || Entry { id: EventId(rng.random()), group: SenderGroup(rng.random()) };
             let entries: Vec<_> = (0..20).map(|_| random()).collect();
-            write(dir.path(), &[]).unwrap();
-            append(dir.path(), &entries[..5]).unwrap();
-            append(dir.path(), &entries[3..]).unwrap();
+            let file = StrangerFile::new(dir.path());
+            file.rewrite(&[]).unwrap();
+            assert!(!path.exists());
+            file.append(&entries[..5]);
+            file.append(&entries[3..]);
             let whole = read(dir.path()).unwrap();
             assert!(whole.len() == 20 && entries.iter().all(|entry| whole.contains(entry)));
 

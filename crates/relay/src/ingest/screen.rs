@@ -12,6 +12,7 @@ use zeolite_store::{Scan, SliceBudget, Store};
 
 use super::origin::Origin;
 use super::quota::{Charge, NO_ROOM, Permanence, Quota};
+use crate::data_dir::strangers::StrangerFile;
 use crate::limits::FORMER_MEMBER_LOOKS_MAX;
 use crate::live::kept::Standing;
 use crate::system::clock;
@@ -22,6 +23,7 @@ pub(crate) struct Screen {
     quota: Arc<Quota>,
     /// To retention.
     stored: Sender<Vec<Charge>>,
+    file: Arc<StrangerFile>,
     /// The strangers' events of the current batch, which the quota counts already.
     pending: HashMap<EventId, Charge>,
 }
@@ -32,8 +34,9 @@ impl Screen {
         conversations: Arc<Mutex<Conversations>>,
         quota: Arc<Quota>,
         stored: Sender<Vec<Charge>>,
+        file: Arc<StrangerFile>,
     ) -> Self {
-        Self { store, conversations, quota, stored, pending: HashMap::new() }
+        Self { store, conversations, quota, stored, file, pending: HashMap::new() }
     }
 
     /// Notes the requests and answers among ephemeral events, before anybody receives them.
@@ -114,7 +117,10 @@ impl Screen {
         for (_, refused) in self.pending.drain() {
             self.quota.release(&refused);
         }
+        let entries: Vec<_> = stored.iter().map(|charge| charge.entry).collect();
+        // Retention takes all that is in the file to have been sent to it.
         let _stopping = self.stored.send(stored);
+        self.file.append(&entries);
     }
 
     /// Whether this is a deletion or a request to vanish by somebody with a stored event that no stranger

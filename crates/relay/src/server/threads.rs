@@ -194,7 +194,13 @@ fn stranger_quota(app: &AppState) -> anyhow::Result<Option<(Screen, StrangerList
     // The quota bounds what waits in it.
     let (stored, arrivals) = unbounded();
     let list = StrangerList::open(app.store.clone(), &policy, Arc::clone(&quota), arrivals)?;
-    let screen = Screen::new(app.store.clone(), Arc::clone(&app.conversations), quota, stored);
+    let screen = Screen::new(
+        app.store.clone(),
+        Arc::clone(&app.conversations),
+        quota,
+        stored,
+        Arc::clone(&list.file),
+    );
     Ok(Some((screen, list)))
 }
 

@@ -15,7 +15,7 @@ use zeolite_policy::{Fate, Policy, Retention};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
-use crate::data_dir::strangers::{self, Entry, FILE, SenderGroup};
+use crate::data_dir::strangers::{self, Entry, FILE, SenderGroup, StrangerFile};
 use crate::ingest::{Charge, Permanence, Quota};
 use crate::limits::{PURGE_SLICE_EVENTS, STRANGERS_SLACK_FRACTION, STRANGERS_SWEEP_PERIOD};
 
@@ -26,7 +26,7 @@ pub(crate) struct Listed {
     pub(crate) charge: Charge,
 }
 
-/// The list of a running relay. Its file follows a moment later.
+/// The list of a running relay.
 pub(crate) struct StrangerList {
     store: Store,
     quota: Arc<Quota>,
@@ -35,8 +35,7 @@ pub(crate) struct StrangerList {
     charges: Vec<Charge>,
     /// Replaced and deleted events. The caller wipes them from the archive, which has no quota.
     pub(super) gone: Vec<EventId>,
-    /// Whether the file may differ from `charges`, so that it has to be written anew.
-    is_file_stale: bool,
+    pub(crate) file: Arc<StrangerFile>,
     swept_at: Instant,
     /// The latest removal since there was room.
     removed_at: Option<Instant>,
@@ -60,14 +59,13 @@ impl StrangerList {
             quota.add(charge);
         }
         Ok(Self {
+            file: Arc::new(StrangerFile::new(store.dir())),
             store,
             bytes_limit: quota.bytes_max,
             quota,
             arrivals,
             charges,
             gone,
-            // Its last line may be torn.
-            is_file_stale: true,
             swept_at: Instant::now(),
             removed_at: None,
             has_warned: false,
@@ -78,14 +76,15 @@ impl StrangerList {
         self.quota.bytes()
     }
 
-    /// Takes in these events and all that wait, and saves the list.
+    /// Takes in these events and all that wait.
     pub(super) fn add(&mut self, mut arrived: Vec<Charge>) {
+        self.file.forget_appended();
         arrived.extend(self.arrivals.try_iter().flatten());
         if arrived.is_empty() {
             return;
         }
         self.charges.extend(&arrived);
-        if self.is_file_stale || strangers::append(self.store.dir(), &entries(&arrived)).is_err() {
+        if self.file.is_stale() {
             self.rewrite();
         }
     }
@@ -172,11 +171,10 @@ impl StrangerList {
     }
 
     fn rewrite(&mut self) {
-        let written = strangers::write(self.store.dir(), &entries(&self.charges));
+        let written = self.file.rewrite(&entries(&self.charges));
         if let Err(error) = &written {
             tracing::warn!(%error, "{FILE} could not be saved, so a restart may forget new entries");
         }
-        self.is_file_stale = written.is_err();
     }
 }
 
