@@ -214,12 +214,13 @@ struct Run<'a, 'r> {
 
 impl Run<'_, '_> {
     fn all(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
+        let ruled_through = self.pass.store.snapshot()?.ceiling();
         for at in 0..self.pass.retention.rules.len() {
             if !self.rule(at)? {
                 return Ok(false);
             }
         }
-        Ok(self.size(strangers)? && self.archive()?)
+        Ok(self.size(strangers, ruled_through)? && self.archive()?)
     }
 
     /// Removes slices until `fill` finds no more.
@@ -259,7 +260,32 @@ impl Run<'_, '_> {
         })
     }
 
-    fn size(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
+    /// The bytes of the events that are too old for a rule, and came after it was applied. The next pass
+    /// removes them, so nothing has to go in their place.
+    fn too_old_bytes(&self, ruled_through: Seq) -> Result<u64, ReadError> {
+        let Pass { store, retention, now, is_dry, .. } = *self.pass;
+        if is_dry || retention.rules.iter().all(|rule| rule.age_s_max.is_none()) {
+            return Ok(0);
+        }
+        let through = store.snapshot()?.ceiling();
+        let mut after = ruled_through;
+        let mut bytes = 0;
+        loop {
+            let reached = store.read_log(after, through, SLICE, &mut |_, event| {
+                if matches!(retention.fate(event, now), Fate::TooOld(_)) {
+                    bytes += event_bytes(event);
+                }
+                true
+            })?;
+            // After a failed commit the log can end before `through`.
+            if reached >= through || reached == after {
+                return Ok(bytes);
+            }
+            after = reached;
+        }
+    }
+
+    fn size(&mut self, strangers: &Strangers<'_>, ruled_through: Seq) -> anyhow::Result<bool> {
         let Pass { store, retention, is_dry, .. } = *self.pass;
         let Some(exempt) = exempt(retention) else { return Ok(true) };
         let stored_bytes = match is_dry {
@@ -279,6 +305,7 @@ impl Run<'_, '_> {
         let hidden_bytes = store.hidden_bytes(self.present, &exempt)?;
         let bytes =
             bytes.min(BoundedSize::new(store, retention).bytes()?).saturating_sub(hidden_bytes);
+        let bytes = bytes.saturating_sub(self.too_old_bytes(ruled_through)?);
 
         let mut strangers = strangers()?;
         strangers.retain(|found| found.charge.permanence == Permanence::Removable);

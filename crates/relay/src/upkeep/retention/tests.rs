@@ -2,6 +2,7 @@ use std::ops::Range;
 
 use rand::RngExt;
 use tempfile::TempDir;
+use zeolite_policy::RetentionRule;
 use zeolite_proto::{EventParser, Verified};
 use zeolite_store::{Durability, Options, Removal, Writer};
 use zeolite_testkit::{Factory, run_seeds};
@@ -115,6 +116,17 @@ fn expired_events_that_wait_for_their_removal_displace_nothing() {
     store.now += DAY;
     store.pass(|_, _| {});
     assert_eq!(store.count(OLD..NOW), 150);
+}
+
+#[test]
+fn events_too_old_for_a_rule_that_arrive_during_a_pass_displace_nothing() {
+    let mut store = Bounded::with_room_for(160);
+    store.retention.rules.push(RetentionRule { age_s_max: Some(DAY), ..RetentionRule::default() });
+    store.add(NOTE, [NOW; 100]);
+    let mut imported = Some(OLD..OLD + 200);
+    store.pass(|store, _| store.add(NOTE, imported.take().into_iter().flatten()));
+    store.pass(|_, _| {});
+    assert_eq!(store.dates(), [NOW; 100]);
 }
 
 #[test]
