@@ -69,6 +69,9 @@ const COMPOSITE_BYTES_MAX: usize = 1024;
 const TEXT_BYTES_MAX: usize = 4096;
 
 impl FromRelay {
+    /// The id of an `OK false` that names no event. The Python package `nostr-relay` refuses so.
+    pub const NO_ID: EventId = EventId([0; 32]);
+
     /// The error says, for people, why the text is not a message that a client understands.
     pub fn parse(json: &str, events: &mut EventParser) -> Result<Self, String> {
         if let Some(message) = Self::parse_compact_event(json, events) {
@@ -116,8 +119,12 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
             }
             "OK" => {
                 let id = text(seq)?.to_ascii_lowercase();
-                let id = EventId::from_hex(&id).map_err(A::Error::custom)?;
                 let accepted = required(flag(&any(seq)?), "a flag")?;
+                let id = if id.is_empty() && !accepted {
+                    FromRelay::NO_ID
+                } else {
+                    EventId::from_hex(&id).map_err(A::Error::custom)?
+                };
                 FromRelay::Ok { id, accepted, text: optional_text(seq)? }
             }
             "EOSE" => FromRelay::Eose { sub: text(seq)?, hint: hint(&any(seq)?) },

@@ -42,6 +42,14 @@ fn every_message_parses() {
         (format!(r#"["OK","{upper}",false,"blocked: no",9]"#), ok(false, "blocked: no")),
         (format!(r#"["OK","{hex}","true"]"#), ok(true, "")),
         (format!(r#"["OK","{hex}",0,null]"#), ok(false, "")),
+        (
+            r#"["OK","",false,"invalid: too old"]"#.to_owned(),
+            FromRelay::Ok {
+                id: FromRelay::NO_ID,
+                accepted: false,
+                text: "invalid: too old".into(),
+            },
+        ),
         (r#"["EOSE","s"]"#.into(), eose(EoseHint::None)),
         (r#"["EOSE","s",[]]"#.into(), eose(EoseHint::None)),
         (r#"["EOSE","s",["finish"]]"#.into(), eose(EoseHint::Finish)),
