@@ -63,6 +63,24 @@ impl Kind {
         matches!(self, Self::GIFT_WRAP | Self::EPHEMERAL_GIFT_WRAP)
     }
 
+    /// True for kinds that are not written for the public. A search leaves them out by default, and a
+    /// restore never sends them.
+    pub fn is_confidential(self) -> bool {
+        match self.0 {
+            // Direct messages, seals, their contents and gift wraps (NIP-04, NIP-17, NIP-59).
+            4 | 13..=15 | 1059 | 1060 => true,
+            // Keys and messages of encrypted groups (NIP-EE).
+            443..=445 => true,
+            // Wallets (NIP-60), also of the former kind.
+            7374..=7376 | 17_375 | 37_375 => true,
+            // Drafts and their relays (NIP-23, NIP-37, NIP-99).
+            1234 | 10_013 | 30_024 | 30_403 | 31_234 => true,
+            // The data of applications (NIP-78).
+            78 | 30_078 => true,
+            _ => false,
+        }
+    }
+
     /// True for requests to join or leave, which a relay answers itself (NIP-43).
     pub fn is_membership_request(self) -> bool {
         matches!(self, Self::JOIN_REQUEST | Self::LEAVE_REQUEST)

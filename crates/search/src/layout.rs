@@ -74,15 +74,11 @@ pub fn default_kinds() -> Vec<u16> {
 
 fn is_searched_by_default(kind: Kind) -> bool {
     match kind.0 {
-        // Private messages, with their seals, wraps and keys.
-        4 | 13..=15 | 443..=445 | 1059 | 1060 => false,
-        // Wallets, drafts, and the data of applications.
-        7374..=7376 | 17375 | 37375 | 1234 | 30024 | 30403 | 31234 | 78 | 30078 => false,
         // Deletions, reposts, reactions and zaps, which only point to other events.
         5..=7 | 16 | 17 | 62 | 9734 | 9735 => false,
         // Lists of follows, mutes and relays.
-        3 | 10000 | 10002 | 10013 | 10050 => false,
-        _ => !kind.is_ephemeral(),
+        3 | 10000 | 10002 | 10050 => false,
+        _ => !kind.is_ephemeral() && !kind.is_confidential(),
     }
 }
 

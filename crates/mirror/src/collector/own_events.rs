@@ -20,21 +20,10 @@ use crate::settings::{RestoreAnyway, Settings};
 
 /// Whether an event was written for everybody, and may be published by anybody.
 fn is_public(event: EventRef<'_>) -> bool {
-    let is_private_kind = matches!(
-        event.kind().0,
-        // Direct messages, seals, their contents and gift wraps (NIP-04, NIP-17, NIP-59).
-        4 | 13 | 14 | 15 | 1059 | 1060
-        // Messages of encrypted groups (NIP-EE).
-        | 444 | 445
-        // Wallets (NIP-60).
-        | 7374
-            ..=7376 | 17_375
-        // Drafts and their relays (NIP-23, NIP-37, NIP-99), and the data of applications (NIP-78).
-        | 1234 | 10_013 | 30_024 | 30_403 | 31_234 | 78 | 30_078
-    );
+    let kind = event.kind();
     // An `h` tag binds an event to a group on one relay (NIP-29), and `-` protects it (NIP-70).
     let is_bound = [b"h", b"-"].iter().any(|name| event.tags_named(*name).next().is_some());
-    !is_private_kind && !is_bound && !event.kind().is_ephemeral() && event.has_signature()
+    !kind.is_confidential() && !is_bound && !kind.is_ephemeral() && event.has_signature()
 }
 
 /// Whether every newer version of an event that the filter matches is matched too.
@@ -220,6 +209,7 @@ mod tests {
             (14, json!([]), false),
             (1059, json!([]), false),
             (30_024, json!([["d", "draft"]]), false),
+            (37_375, json!([["d", "wallet"]]), false),
             (9, json!([["h", "group"]]), false),
             (1, json!([["-"]]), false),
         ] {
