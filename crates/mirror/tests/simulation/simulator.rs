@@ -28,6 +28,8 @@ enum Happening {
     ToRelay(Side, u64, String),
     Disconnect(Side, u64),
     Connect(Side),
+    /// The relay begins to read the connection, and greets.
+    Listen(Side, u64, Vec<Reaction>),
     Deadline,
     /// The local side takes the next events it was given.
     Commit,
@@ -41,6 +43,7 @@ enum Happening {
 struct Connection {
     number: u64,
     is_up: bool,
+    is_deaf: bool,
     /// When the latest text of each lane arrives: texts of one lane do not overtake one another.
     lanes: BTreeMap<String, Duration>,
     /// Bytes on their way from the relay.
@@ -216,6 +219,11 @@ impl<'r> Simulator<'r> {
                     },
                 );
             }
+            Happening::Listen(side, connection, greeting) if self.is_on(side, connection) => {
+                self.connections[side as usize].is_deaf = false;
+                self.react(side, greeting);
+            }
+            Happening::ToRelay(side, ..) if self.connections[side as usize].is_deaf => {}
             Happening::ToRelay(side, connection, text) if self.is_on(side, connection) => {
                 let relay = match (side, &mut self.into) {
                     (Side::Into, Some(into)) => into,
@@ -275,7 +283,12 @@ impl<'r> Simulator<'r> {
         };
         let wall = Timestamp(WALL + self.now.as_secs());
         self.handle(side, Input::Connected { wall, limits });
-        self.react(side, greeting);
+        let deaf_for = self.relay(side).behaviour.deaf_for;
+        if deaf_for.is_zero() {
+            return self.react(side, greeting);
+        }
+        self.connections[side as usize].is_deaf = true;
+        self.at(self.now + deaf_for, Happening::Listen(side, number, greeting));
     }
 
     /// When a text arrives that is sent now and takes so long.

@@ -265,8 +265,12 @@ impl Upstream {
     }
 
     pub(crate) fn fan_out(&self, event: &Event, out: &mut Vec<Reaction>) {
+        let is_heeded = |filter: &&Filter| {
+            let has_time = filter.since.max(filter.until) > Some(Timestamp(0));
+            !self.behaviour.live_needs_condition || filter.value_count() > 0 || has_time
+        };
         for (sub, filters) in &self.live {
-            if filters.iter().any(|filter| filter.matches(event.view())) {
+            if filters.iter().filter(is_heeded).any(|filter| filter.matches(event.view())) {
                 send_event(sub, event, out);
             }
         }

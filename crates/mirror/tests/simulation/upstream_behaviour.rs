@@ -85,6 +85,10 @@ pub(crate) struct Behaviour {
     pub is_busy: u32,
     /// A message is not answered.
     pub ignores: u32,
+    /// For so long after the handshake it drops all messages. Then it greets. Applies to profiles too.
+    pub deaf_for: Duration,
+    /// No new event matches a filter without a list or a time above 0. Applies to profiles too.
+    pub live_needs_condition: bool,
     /// Its NIP-77 sets hold only so many of the newest events.
     pub set_events_max: usize,
     /// Served by `REQ`, and in no NIP-77 set.
@@ -151,6 +155,8 @@ impl Default for Behaviour {
             drops: 0,
             is_busy: 0,
             ignores: 0,
+            deaf_for: Duration::ZERO,
+            live_needs_condition: false,
             set_events_max: usize::MAX,
             unlisted: HashSet::new(),
             guards_private_kinds: false,
