@@ -83,6 +83,11 @@ check-clients *CLIENTS:
     cargo build && npm install --prefix scripts/clients --no-package-lock && node scripts/clients/run.mjs target/debug/zeolite-relay {{CLIENTS}}
     node scripts/clients/private-relay.test.mjs target/debug/zeolite-relay
 
+# The mirror against up to six relays of other makers, of which it installs three; needs Node and Python. Only some: `just check-relays nostr-sdk restore`
+[group('check against other software')]
+check-relays *ARGS:
+    cargo build && scripts/relays/run.sh target/debug {{ARGS}}
+
 # The mirror against strfry; fails unless STRFRY_BIN is the absolute path of its program
 [group('check against other software')]
 check-strfry:

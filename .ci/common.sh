@@ -81,3 +81,12 @@ install_npm() {
       --no-audit --no-fund --no-update-notifier &&
     cat "$1"/package*.json >"$stamp"
 }
+
+# install_pip REQUIREMENTS TO [FLAGS]: installs the wheels that the file names in the folder TO, for PYTHONPATH.
+install_pip() {
+  cmp -s "$1" "$2/installed.txt" && return
+  rm -rf "$2"
+  python3 -m pip install --quiet --disable-pip-version-check --no-cache-dir --no-compile --only-binary :all: \
+    --target "$2" --requirement "$1" "${@:3}" &&
+    cp "$1" "$2/installed.txt"
+}

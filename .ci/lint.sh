@@ -117,17 +117,9 @@ lint_shell() {
   run shellcheck shellcheck --external-sources "${shell[@]}"
 }
 
-install_python_tools() {
-  cmp -s .ci/lint/requirements.txt "$tools/python/installed.txt" && return
-  rm -rf "$tools/python"
-  python3 -m pip install --quiet --disable-pip-version-check --no-cache-dir --no-compile --only-binary :all: \
-    --target "$tools/python" --requirement .ci/lint/requirements.txt &&
-    cp .ci/lint/requirements.txt "$tools/python/installed.txt"
-}
-
 lint_python() {
   [ "${#python[@]}" != 0 ] || return 0
-  if ! install_python_tools; then
+  if ! install_pip .ci/lint/requirements.txt "$tools/python"; then
     skip "ruff and mypy" "they need a network and Python with pip: apt install python3-pip"
     return
   fi
@@ -171,12 +163,13 @@ copy_javascript() {
   done
   ln -s "$PWD/target/page/node_modules" "$1/scripts/page/node_modules"
   ln -s "$PWD/target/page-library/node_modules" "$1/scripts/page/library/node_modules"
+  ln -s "$PWD/target/relays/node_modules" "$1/scripts/relays/node_modules"
 }
 
 lint_javascript() {
   local home=$tools/javascript
   if ! { has_node && install_npm .ci/lint "$home" && install_npm scripts/page target/page &&
-    install_npm scripts/page/library target/page-library; }; then
+    install_npm scripts/page/library target/page-library && install_npm scripts/relays target/relays; }; then
     skip "ESLint and tsc" "they need a network, npm and Node 20.19 or newer: apt install nodejs npm"
     return
   fi

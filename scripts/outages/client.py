@@ -1,4 +1,4 @@
-"""As much of a Nostr client as outages need, without dependencies."""
+"""As much of a Nostr client as the checks of outages and of other relays need, without dependencies."""
 
 import hashlib
 import json
@@ -28,11 +28,11 @@ class Author:
     secret: int
     pubkey: str
 
-    def sign(self, content: str, kind: int = 1, tags: list[list[str]] | None = None) -> Event:
+    def sign(self, content: str, kind: int = 1, tags: list[list[str]] | None = None, age_s: int = 0) -> Event:
         """Signs by BIP-340 with the nonce 1. That is fast, and gives the key away."""
         event: Event = {
             "pubkey": self.pubkey,
-            "created_at": int(time.time()),
+            "created_at": int(time.time()) - age_s,
             "kind": kind,
             "tags": tags or [],
             "content": content,
@@ -78,8 +78,8 @@ class Client:
     def send(self, *message: object) -> None:
         self.socket.sendall(frame(json.dumps(message).encode()))
 
-    def receive(self, verb: str) -> list[Any]:
-        """Skips all messages before the next one with this verb."""
+    def receive(self, *verbs: str) -> list[Any]:
+        """Skips all messages before the next one with one of these verbs."""
         while head := self.input.read(2):
             first, length = head
             if length >= 126:
@@ -87,7 +87,7 @@ class Client:
             payload = self.input.read(length)
             if first == TEXT_FRAME:
                 message: list[Any] = json.loads(payload)
-                if message[0] == verb:
+                if message[0] in verbs:
                     return message
         raise ConnectionError("the relay has closed the connection")
 
