@@ -173,6 +173,10 @@ impl Client {
         Self { patience, ..self }
     }
 
+    pub(crate) fn patience(&self) -> Patience {
+        self.patience
+    }
+
     /// Whether any message has had a good answer, on any connection.
     pub(crate) fn has_answered(&self) -> bool {
         self.answered_bytes_max > 0

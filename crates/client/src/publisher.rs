@@ -163,6 +163,9 @@ impl Publisher {
             Incoming::Disconnected { reason } => self.reconnect(reason, news)?,
             Incoming::Received(FromRelay::Ok { id, accepted, text }) => {
                 self.upload.take_answer(&id, accepted, &text, &mut self.client);
+                if let Some(reason) = self.upload.take_reconnect_reason() {
+                    self.reconnect(reason, news)?;
+                }
             }
             Incoming::Received(FromRelay::Notice { text }) => {
                 self.client.take_notice(&text, true);

@@ -3,23 +3,33 @@
 mod dropped;
 mod ephemerals;
 mod suspects;
+mod throttle;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, Kind, TagStr};
+use zeolite_proto::{Event, EventId, FromRelay, Kind, KindClass, TagStr, Timestamp};
 
 use self::dropped::SKIPPED_AFTER;
 use self::ephemerals::Ephemerals;
 pub use self::suspects::SizeBound;
 use self::suspects::Suspects;
+use self::throttle::Throttle;
 use crate::client::{Action, Asker, Client, Ending};
 use crate::knowledge::Knowledge;
 use crate::limits::WAITING_EVENTS_MAX;
 use crate::refusal::{Refusal, Refused, prefix, reports_newer_version};
 
-/// Events without an `OK` that a relay gets before it has answered any.
-const IN_FLIGHT_START: usize = 128;
+/// Events without an `OK` that a relay gets before it has answered any. The number doubles with each
+/// round trip, and a rate limit shows before many events have counted against it.
+const IN_FLIGHT_START: usize = 8;
+
+/// How many times longer a rate limit is waited out for events than for requests. The default makes it 80
+/// minutes, since haven refills once an hour.
+const RATE_PATIENCE_FACTOR: u32 = 40;
+
+/// After so long a pause, stored events are read again: they may have been deleted meanwhile.
+const REREAD_AFTER: Duration = Duration::from_secs(60);
 
 /// Ids read from the local side at once.
 const READ_IDS_MAX: usize = 512;
@@ -94,6 +104,8 @@ struct Sending {
     event: Event,
     why_sent: UploadReason,
     sent_at: Duration,
+    /// Its place among all events that were sent.
+    number: u64,
     /// Bytes of its message, once it was sent.
     bytes: usize,
     /// How often the relay has failed on it and taken another event afterwards.
@@ -112,6 +124,7 @@ impl Sending {
             event,
             why_sent,
             sent_at: Duration::ZERO,
+            number: 0,
             bytes: 0,
             failures: 0,
             failed_after: None,
@@ -156,6 +169,11 @@ pub struct Upload {
     answered_sent_at: Duration,
     /// When the events from before are sent again, unless another `OK` comes.
     repeat_at: Option<Duration>,
+    sent: u64,
+    throttle: Throttle,
+    /// For each kind, the newest time that a refusal without an id has called too old, and its text.
+    too_old: HashMap<Kind, (Timestamp, String)>,
+    reconnect_reason: Option<String>,
     suspects: Suspects,
     health: Health,
     /// The smallest event that the relay has accepted.
@@ -255,6 +273,9 @@ impl Upload {
     fn finish(&mut self, id: EventId, why_sent: UploadReason, outcome: UploadOutcome) {
         self.catch_up_events -= usize::from(self.busy.remove(&id) == Some(true));
         self.suspects.forget(&id);
+        if self.busy.is_empty() {
+            self.throttle = Throttle::default();
+        }
         self.events.push_back(UploadEvent::Done { id, why_sent, outcome });
     }
 
@@ -285,9 +306,15 @@ impl Upload {
         self.catch_up_events
     }
 
+    /// About how long the events without an outcome will take, if the relay limits their rate.
+    pub fn time_left(&self) -> Option<Duration> {
+        Some(self.throttle.time_per_event()?.mul_f64(self.busy.len() as f64))
+    }
+
     /// Gives the relay another chance.
     pub fn renew(&mut self) {
         self.verdict = None;
+        self.too_old.clear();
         self.breakers = 0;
         self.ignored = 0;
     }
@@ -306,6 +333,7 @@ impl Upload {
         self.ready.clear();
         self.in_flight.clear();
         self.busy.clear();
+        self.throttle = Throttle::default();
         self.bytes = 0;
         self.catch_up_events = 0;
     }
@@ -323,17 +351,25 @@ impl Upload {
             }
             return;
         }
-        self.send(client);
-        self.read(client);
+        if client.now() >= self.throttle.resume_at {
+            self.send(client);
+            self.read(client);
+        }
     }
 
     fn send(&mut self, client: &mut Client) {
         self.is_on_trial &= self.is_asking();
         while client.may_send()
             && !self.is_on_trial
-            && self.in_flight.len() < self.in_flight_max
+            && self.in_flight.len() < self.in_flight_max.min(self.throttle.in_flight_max())
             && let Some(sending) = self.ready.pop_front()
         {
+            if let Some((until, text)) = self.too_old.get(&sending.event.kind())
+                && sending.event.created_at() <= *until
+            {
+                self.settle(&sending, UploadOutcome::Refused(text.clone()), client);
+                continue;
+            }
             let id = sending.event.id();
             let message = sending.event.message();
             if self.size_bound(message.len(), client.known()).is_some() {
@@ -367,6 +403,8 @@ impl Upload {
     }
 
     fn put_in_flight(&mut self, mut sending: Sending, message: String, client: &mut Client) {
+        self.sent += 1;
+        sending.number = self.sent;
         sending.sent_at = client.now();
         sending.bytes = message.len();
         client.send(message);
@@ -389,8 +427,11 @@ impl Upload {
         }
     }
 
-    /// Takes an `OK`.
+    /// Takes an `OK`. Call [`Self::take_reconnect_reason`] afterwards.
     pub fn take_answer(&mut self, id: &EventId, accepted: bool, text: &str, client: &mut Client) {
+        if *id == FromRelay::NO_ID {
+            return self.take_refusal_without_id(text, client);
+        }
         let prefix = if text.is_empty() { "" } else { prefix(text) };
         let outcome = match (accepted, prefix) {
             (true, "duplicate") => UploadOutcome::Duplicate,
@@ -425,6 +466,7 @@ impl Upload {
         }
         client.note_answer(Asker::Upload, sending.sent_at, sending.bytes);
         self.accepted += 1;
+        self.throttle.note_answer();
         if self
             .control
             .as_ref()
@@ -436,7 +478,36 @@ impl Upload {
         self.settle(&sending, outcome, client);
     }
 
+    fn slow_down(&mut self, sending: Sending, text: String, client: &mut Client) {
+        let pause = self.throttle.pause(sending.sent_at, client.now());
+        let patience = client.patience().rate_limit.saturating_mul(RATE_PATIENCE_FACTOR);
+        if client.now() - self.throttle.stalled_at >= patience {
+            self.verdict = Some(UploadOutcome::Failed(text));
+        }
+        // A relay may close the idle connection in each pause.
+        client.note_gain();
+        // A profile or list keeps its turn. Other events make way, as the limit may be for their kind or author.
+        if sending.event.kind().class() == KindClass::Replaceable {
+            self.ready.push_front(sending);
+        } else {
+            self.ready.push_back(sending);
+        }
+        if pause.is_some_and(|pause| pause >= REREAD_AFTER) {
+            for sending in std::mem::take(&mut self.ready).into_iter().rev() {
+                if sending.why_sent == UploadReason::Live {
+                    self.ready.push_front(sending);
+                } else {
+                    self.bytes -= sending.event.record_bytes();
+                    self.waiting.push_front(sending.event.id());
+                }
+            }
+        }
+    }
+
     fn refuse(&mut self, mut sending: Sending, refused: Refused, client: &mut Client) {
+        if refused.kind == Refusal::RateLimited {
+            return self.slow_down(sending, refused.text, client);
+        }
         if refused.kind == Refusal::Failed && sending.failed_after != Some(self.accepted) {
             sending.failed_after = Some(self.accepted);
             sending.failures += 1;
@@ -459,9 +530,10 @@ impl Upload {
             Refusal::Auth if self.accepted == 0 || client.login().is_missing() => {
                 UploadOutcome::Barred(text)
             }
-            Refusal::RateLimited | Refusal::Failed => UploadOutcome::Failed(text),
+            Refusal::Failed => UploadOutcome::Failed(text),
             _ => {
                 client.note_answer(Asker::Upload, sending.sent_at, 0);
+                self.throttle.note_answer();
                 self.in_flight_max = self.limits.send_events_max.min(self.in_flight_max + 1);
                 UploadOutcome::Refused(text)
             }

@@ -3,7 +3,7 @@
 //! | from the relay | goes to |
 //! |---|---|
 //! | `EVENT`, `EOSE`, `CLOSED`, `NEG-MSG`, `NEG-ERR` | the member whose number precedes the subscription id |
-//! | `OK` | the members that have sent this id |
+//! | `OK` | the members that have sent this id; without an id, the one that has sent any |
 //! | `NOTICE` | the members that wait for an answer; a denial of NIP-77 only to the one that tried it |
 //! | `AUTH` and the login's `OK` | every member, also one that comes later |
 //!
@@ -45,7 +45,7 @@ pub(super) enum Reservation {
 pub(super) enum Dismissal {
     /// The relay's limit leaves no room for the member, which was told nothing and needs another socket.
     NoRoom,
-    /// The member has too many live subscriptions to share this socket.
+    /// The member has too many live subscriptions to share this socket, or its `OK`s have no id.
     Outgrown,
     /// The member's last input tells why.
     Disconnected,
@@ -323,6 +323,16 @@ impl Router {
     fn route_ok(&mut self, id: EventId, accepted: bool, text: &str) {
         if self.login.take_answer(id, accepted, text) {
             return self.answer_logins();
+        }
+        let is_sender = |seat: &Seat| seat.is_active() && seat.may_have_sent(&id);
+        if id == FromRelay::NO_ID && self.seats.iter().filter(|seat| is_sender(seat)).count() > 1 {
+            while let Some(at) = self.seats.iter().position(is_sender) {
+                self.dismiss(
+                    at,
+                    Dismissal::Outgrown,
+                    "the relay does not say whose event it refuses",
+                );
+            }
         }
         for seat in self.active_mut().filter(|seat| seat.may_have_sent(&id)) {
             seat.receive(FromRelay::Ok { id, accepted, text: text.into() });

@@ -1,9 +1,10 @@
-//! Events that get no `OK`: the relay sends a notice in its place, skips it, or the connection is lost.
+//! Events that get no `OK`: the relay sends a notice in its place, leaves out the id, skips it,
+//! or the connection is lost.
 
 use std::time::Duration;
 
 use super::suspects::DropCause;
-use super::{Health, IN_FLIGHT_START, Sending, Upload, UploadEvent, UploadOutcome};
+use super::{Health, Sending, Upload, UploadEvent, UploadOutcome};
 use crate::client::{Client, Complaint};
 use crate::refusal::{Refusal, Refused};
 
@@ -13,6 +14,9 @@ const AFTER_NOTICE_MAX: Duration = Duration::from_secs(1);
 /// How long after the latest `OK` the earlier events without one count as skipped. nostr-rs-relay drops an `OK`
 /// while 128 others wait to be sent.
 pub(super) const SKIPPED_AFTER: Duration = Duration::from_secs(2);
+
+/// Skipped events that are sent again at once.
+const REPEATED_MAX: usize = 128;
 
 /// Notices in place of answers in a row, without any `OK`, until the relay counts as one that takes no events.
 const IGNORED_MAX: u32 = 5;
@@ -32,9 +36,35 @@ impl Upload {
         }
     }
 
-    /// When an event counts as dropped after such a notice, or as skipped.
+    /// When an event counts as dropped after such a notice, or as skipped, or else when a pause ends.
     pub fn deadline(&self) -> Option<Duration> {
-        self.trial_notice.as_ref().map(|(due, _)| *due).or(self.repeat_at)
+        let resume_at = self.time_left().map(|_| self.throttle.resume_at);
+        self.trial_notice.as_ref().map(|(due, _)| *due).or(self.repeat_at).or(resume_at)
+    }
+
+    /// Why the upload needs a new connection, if it does.
+    pub fn take_reconnect_reason(&mut self) -> Option<String> {
+        self.reconnect_reason.take()
+    }
+
+    /// Such a refusal counts only for an event that is alone in flight, so otherwise the earliest goes again
+    /// alone. With each one, nostr-relay doubles a delay of all answers on that connection, from 2 s on. So the
+    /// connection is replaced, and events that are sure to be refused are not sent.
+    pub(super) fn take_refusal_without_id(&mut self, text: &str, client: &mut Client) {
+        let Some(event) = self.in_flight.values().next().map(|it| it.event.clone()) else {
+            return;
+        };
+        if self.in_flight.len() == 1 && !self.ephemerals.is_asking() {
+            if text.ends_with("is too old") {
+                self.too_old.insert(event.kind(), (event.created_at(), text.to_owned()));
+            }
+            self.take_answer(&event.id(), false, text, client);
+        }
+        let mut unanswered = self.take_in_flight(Duration::MAX);
+        unanswered.sort_by_key(|sending| sending.number);
+        unanswered.into_iter().rev().for_each(|sending| self.ready.push_front(sending));
+        self.in_flight_max = 1;
+        self.reconnect_reason = Some(format!("the relay refuses an event without its id: {text}"));
     }
 
     /// Sends skipped events once more, and leaves them in flight, so that a late `OK` still counts.
@@ -46,7 +76,7 @@ impl Upload {
         let mut skipped: Vec<&Sending> =
             in_flight.filter(|sending| sending.sent_at <= self.answered_sent_at).collect();
         skipped.sort_by_key(|sending| sending.event.id());
-        for sending in skipped.into_iter().take(IN_FLIGHT_START) {
+        for sending in skipped.into_iter().take(REPEATED_MAX) {
             client.send(sending.event.message());
             self.events.push_back(UploadEvent::Sent);
         }

@@ -56,6 +56,10 @@ impl Ephemerals {
         true
     }
 
+    pub(super) fn is_asking(&self) -> bool {
+        !self.unanswered.is_empty()
+    }
+
     fn has_room(&self) -> bool {
         self.unanswered.len() < self.events_max && self.bytes < self.bytes_max
     }

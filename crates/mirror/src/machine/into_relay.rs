@@ -131,6 +131,10 @@ impl IntoRelay {
         self.peer.is_settled()
     }
 
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        self.peer.time_left()
+    }
+
     pub(super) fn take_trouble(&mut self) -> Option<String> {
         self.peer.take_trouble()
     }

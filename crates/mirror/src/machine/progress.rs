@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::cause::Cause;
 use super::collection::{Collection, UpstreamState};
@@ -46,6 +47,8 @@ pub struct Progress {
     pub need_waiting: u64,
     /// Ids waiting to be sent.
     pub have_waiting: u64,
+    /// About how long the events that wait to be sent will take, if a relay limits their rate.
+    pub time_left: Option<Duration>,
     /// The latest trouble, for people.
     pub trouble: Option<String>,
     /// What is missing or may be, as of the latest catch-up, the gravest first.

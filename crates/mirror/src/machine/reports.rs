@@ -69,8 +69,9 @@ impl Machine {
             }
             PeerEvent::LoggedIn => self.logged_in(),
             // A collector's key is for all relays, and it reads each as far as that relay lets it.
+            // An upload learns from each `OK` whether it has needed the login.
             PeerEvent::LoginRefused { is_served: true, .. }
-                if self.strategy.subject == Subject::People => {}
+                if self.strategy.subject == Subject::People || !self.settings.dir.is_down() => {}
             PeerEvent::LoginRefused { text, is_served: true } => self.refused_login = Some(text),
             PeerEvent::LoginRefused { text, .. } if self.settings.is_bounded() => {
                 self.evidence.add(Observation::LoginRefused(text.clone()));

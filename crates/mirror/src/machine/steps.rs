@@ -171,6 +171,8 @@ impl Machine {
         let (down, up) = self.peer.waiting();
         progress.need_waiting = down as u64;
         progress.have_waiting = up as u64;
+        progress.time_left =
+            self.peer.time_left().max(self.into.as_ref().and_then(|into| into.time_left()));
     }
 
     pub(super) fn finish(&mut self, end: End) {

@@ -18,6 +18,7 @@ mod refusals;
 mod released_api;
 mod samples;
 mod scenarios;
+mod sending;
 mod simulator;
 mod store;
 mod support;

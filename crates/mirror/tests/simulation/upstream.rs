@@ -8,6 +8,7 @@ mod nostream;
 mod profile;
 mod rnostr;
 mod strfry;
+mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use zeolite_testkit::TestRng;
 
 pub(crate) use self::profile::Profile;
 use self::profile::RateCounter;
+pub(crate) use self::writes::EventRate;
 use crate::store::Store;
 use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 
@@ -64,6 +66,9 @@ pub(crate) struct Upstream {
     /// When the messages of the last minute came that it has not dropped.
     taken: VecDeque<Duration>,
     rate: RateCounter,
+    event_rate: RateCounter,
+    /// On this connection.
+    refusals_without_id: u32,
 }
 
 impl Upstream {
@@ -88,12 +93,15 @@ impl Upstream {
             now: Duration::ZERO,
             taken: VecDeque::new(),
             rate: RateCounter::default(),
+            event_rate: RateCounter::default(),
+            refusals_without_id: 0,
         }
     }
 
     pub(crate) fn connect(&mut self) -> Vec<Reaction> {
         self.live.clear();
         self.sessions.clear();
+        self.refusals_without_id = 0;
         self.is_logged_in = false;
         self.has_sent_challenge = false;
         self.connections += 1;
@@ -191,6 +199,11 @@ impl Upstream {
         }
         let message = ClientMsg::parse(text, &mut EventParser::new());
         let message = message.unwrap_or_else(|error| panic!("{error}: {text}"));
+        if let ClientMsg::Event(event) = &message
+            && let Some(refusal) = self.refuse_write(event)
+        {
+            return refusal;
+        }
         if let Some(profile) = self.behaviour.profile {
             return self.answer_as(profile, message);
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use zeolite_proto::EventId;
 
-use crate::upstream::Profile;
+use crate::upstream::{EventRate, Profile};
 
 /// How a relay answers `NEG-OPEN`.
 #[derive(Clone, Debug)]
@@ -75,6 +75,13 @@ pub(crate) struct Behaviour {
     pub requires_login: bool,
     /// An `EVENT` is refused for being too fast.
     pub limits_rate: u32,
+    pub event_rate: Option<EventRate>,
+    /// Events that are older at the start are refused.
+    pub age_max_s: u64,
+    /// All events are refused.
+    pub is_paid: bool,
+    /// Its refusals have an empty id, and a few of them silence the connection.
+    pub refuses_without_id: bool,
     /// The answer contains an event that does not match.
     pub adds_unasked: u32,
     /// The `EOSE` comes before the events.
@@ -150,6 +157,10 @@ impl Default for Behaviour {
             members_only: HashSet::new(),
             requires_login: false,
             limits_rate: 0,
+            event_rate: None,
+            age_max_s: u64::MAX,
+            is_paid: false,
+            refuses_without_id: false,
             adds_unasked: 0,
             early_eose: 0,
             drops: 0,

@@ -204,7 +204,9 @@ impl Seat {
     }
 
     pub(super) fn may_have_sent(&self, id: &EventId) -> bool {
-        self.has_lost_count || self.sent.contains(id)
+        self.has_lost_count
+            || self.sent.contains(id)
+            || (*id == FromRelay::NO_ID && !self.sent.is_empty())
     }
 
     /// Takes a message of the relay, whose subscription id has no prefix any more.

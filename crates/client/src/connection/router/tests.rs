@@ -257,3 +257,14 @@ fn socket_is_useless_if_the_relay_is_silent_towards_all() {
     hear(&mut router, r#"["EOSE","1:f1"]"#);
     assert!(!router.is_useless_for(0));
 }
+
+#[test]
+fn refusal_without_an_id_reaches_a_member_only_if_no_other_is_sending() {
+    for (senders, expected) in [(1, "ok 0 false"), (2, "disconnected")] {
+        let mut router = router(3, 20);
+        (0..senders).for_each(|member| router.send(member, event(7)));
+        hear(&mut router, r#"["OK","",false,"no"]"#);
+        assert_eq!(mail(&mut router, 0), [expected]);
+        assert_eq!(mail(&mut router, 2), NOTHING);
+    }
+}

@@ -32,6 +32,7 @@ impl Scheduler {
             progress.counts.add(&visit.progress.counts);
             progress.need_waiting += visit.progress.need_waiting;
             progress.have_waiting += visit.progress.have_waiting;
+            progress.time_left = progress.time_left.max(visit.progress.time_left);
         }
         let is_up = |it: &Upstream| it.has_answered && it.notes.failure.is_none();
         // A node of a cluster may have no host to call.

@@ -22,7 +22,10 @@ impl Peer {
                 return self.take_login_answer(accepted, &text);
             }
             FromRelay::Ok { id, accepted, text } => {
-                return self.upload.take_answer(&id, accepted, &text, client);
+                self.upload.take_answer(&id, accepted, &text, client);
+                return self
+                    .events
+                    .extend(self.upload.take_reconnect_reason().map(PeerEvent::Fault));
             }
             FromRelay::Auth { challenge } => {
                 let now = client.now();

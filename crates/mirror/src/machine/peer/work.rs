@@ -1,6 +1,7 @@
 //! What a machine has a peer do. Each method passes the work on to the part that owns it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use zeolite_client::Refused;
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
@@ -140,6 +141,10 @@ impl Peer {
     /// Ids that wait to be fetched, and events that a catch-up waits to be sent.
     pub(in crate::machine) fn waiting(&self) -> (usize, usize) {
         (self.download.waiting(), self.upload.catch_up_events())
+    }
+
+    pub(in crate::machine) fn time_left(&self) -> Option<Duration> {
+        self.upload.time_left()
     }
 
     /// Whether there is room for what another answer or page may list.

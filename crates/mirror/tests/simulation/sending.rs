@@ -1,0 +1,143 @@
+//! Relays that limit the rate of events, or refuse them without their ids, for every way of sending.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_mirror::{Cause, Direction, End, Settings};
+use zeolite_proto::{Event, Filter};
+use zeolite_testkit::{TestRng, run_seeds};
+
+use crate::simulator::Simulator;
+use crate::store::Store;
+use crate::support::{HOUR, history, ids, mirror, once};
+use crate::upstream::{EventRate, Profile};
+use crate::upstream_behaviour::Behaviour;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A mirror that sends from its store, with or without NIP-77.
+fn upload<'r>(mut behaviour: Behaviour, events: &[Event], rng: &'r mut TestRng) -> Simulator<'r> {
+    if rng.random() {
+        behaviour.negentropy = Behaviour::without_negentropy().negentropy;
+    }
+    let dir = *[Direction::Up, Direction::Both].choose(rng).expect("two");
+    let mut simulator = mirror(Settings { dir, ..once() }, behaviour, &[], rng);
+    events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+    simulator
+}
+
+fn limited(rate: EventRate) -> Behaviour {
+    Behaviour { event_rate: Some(rate), ..Behaviour::default() }
+}
+
+fn held(store: &Store) -> Vec<Event> {
+    store.query(&Filter::new())
+}
+
+#[test]
+fn rate_limit_is_used_up_and_the_time_left_is_told() {
+    run_seeds("rate_limit_is_used_up_and_the_time_left_is_told", 4, |rng| {
+        let by_second = EventRate::Bucket { burst: 5, refill: 5, period: MINUTE / 60 };
+        for (rate, count, least) in [
+            (EventRate::NOSTREAM, 101, 8 * MINUTE),
+            (EventRate::KHATRU, 45, HOUR),
+            (EventRate::HAVEN, 180, 8 * HOUR),
+            (by_second, 155, MINUTE / 2),
+        ] {
+            let mut simulator = upload(limited(rate), &history(count, 10, &[1]), rng);
+            simulator.run(least / 2);
+            let told = simulator.machine.progress().time_left.expect("a time");
+            assert_eq!(simulator.end(), End::Converged, "{rate:?}");
+            assert_eq!(held(&simulator.upstream.store).len() as u64, count);
+            let took = simulator.now();
+            assert!(took < least * 2, "{rate:?} took {took:?}");
+            let left = took - least / 2;
+            assert!(left / 2 < told && told < left * 2, "{rate:?}: {told:?} for {left:?}");
+            assert!(simulator.counts().sent < 4 * count, "{rate:?}: {:?}", simulator.counts());
+        }
+    });
+}
+
+#[test]
+fn rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay() {
+    run_seeds("rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay", 4, |rng| {
+        let rate = EventRate::Bucket { burst: 5, refill: 0, period: HOUR };
+        let mut simulator = upload(limited(rate), &history(20, 10, &[1]), rng);
+        assert!(!simulator.end().is_success() && simulator.now() < 2 * HOUR);
+        assert!(simulator.finding(Cause::NotAccepted).expect("a failure").contains("slow down"));
+    });
+}
+
+#[test]
+fn events_that_are_removed_during_a_long_pause_are_not_sent() {
+    run_seeds("events_that_are_removed_during_a_long_pause_are_not_sent", 4, |rng| {
+        let mut simulator = upload(limited(EventRate::KHATRU), &history(20, 10, &[1]), rng);
+        simulator.run(MINUTE);
+        simulator.local.store = Store::new();
+        assert_eq!((simulator.end(), held(&simulator.upstream.store).len()), (End::Converged, 5));
+    });
+}
+
+#[test]
+fn refusal_without_an_id_costs_only_its_event() {
+    run_seeds("refusal_without_an_id_costs_only_its_event", 10, |rng| {
+        // 60 are young enough.
+        let events = history(100, 10, &[1]);
+        let refused = ids(events.iter().filter(|_| rng.random_ratio(1, 8)));
+        let is_paid = rng.random_ratio(1, 5);
+        let taken = &ids(&events[..if is_paid { 0 } else { 60 }]) - &refused;
+        let behaviour = Behaviour {
+            refuses_without_id: true,
+            age_max_s: 690,
+            is_paid,
+            refused,
+            ..Behaviour::default()
+        };
+        let mut simulator = upload(behaviour, &events, rng);
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!(ids(&held(&simulator.upstream.store)), taken);
+        assert_eq!(simulator.counts().refused as usize, 100 - taken.len());
+        assert!(simulator.now() < 3 * MINUTE, "{:?}", simulator.now());
+    });
+}
+
+#[test]
+fn second_relay_and_live_upload_get_all_that_the_relay_takes() {
+    run_seeds("second_relay_and_live_upload_get_all_that_the_relay_takes", 6, |rng| {
+        let events = history(40, 10, &[1]);
+        let behaviour = Behaviour {
+            refuses_without_id: rng.random(),
+            age_max_s: 390,
+            ..limited(EventRate::NOSTREAM)
+        };
+        let mut pair =
+            Simulator::between_relays(once(), [Behaviour::default(), behaviour.clone()], rng);
+        events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
+        assert_eq!(pair.end(), End::Converged);
+        assert_eq!(ids(&held(&pair.into.expect("a relay").store)), ids(&events[..30]));
+
+        let settings =
+            Settings { dir: Direction::Up, live_only: rng.random(), ..Settings::default() };
+        let mut live = mirror(settings, behaviour, &[], rng);
+        events.iter().for_each(|event| live.publish_here_at(MINUTE, event.clone()));
+        live.run(HOUR / 2);
+        assert_eq!(ids(&held(&live.upstream.store)), ids(&events[..30]));
+    });
+}
+
+#[test]
+fn refused_login_that_costs_an_upload_nothing_is_no_failure() {
+    run_seeds("refused_login_that_costs_an_upload_nothing_is_no_failure", 2, |rng| {
+        for profile in [Profile::Strfry, Profile::Nostream] {
+            let settings =
+                Settings { dir: Direction::Up, auth_key_file: Some("key".into()), ..once() };
+            let mut simulator = mirror(settings, profile.behaviour(), &[], rng);
+            history(5, 10, &[1]).iter().for_each(|event| _ = simulator.local.store.publish(event));
+            assert_eq!(
+                (simulator.end(), held(&simulator.upstream.store).len()),
+                (End::Converged, 5)
+            );
+        }
+    });
+}

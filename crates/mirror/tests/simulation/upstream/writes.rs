@@ -1,0 +1,88 @@
+//! The rules by which a relay refuses events. They apply before those of any profile.
+
+use std::time::Duration;
+
+use serde_json::json;
+use zeolite_proto::Event;
+
+use super::{Reaction, Upstream};
+use crate::simulator::WALL;
+
+/// nostr-relay doubles its delay with each refusal. After so many it exceeds the default timeout.
+const REFUSALS_UNTIL_SILENCE: u32 = 5;
+
+/// A limit for the rate of events.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum EventRate {
+    /// Refused events count too. The count halves in each period, and is dropped after a silent one.
+    Decaying {
+        events: u32,
+        period: Duration,
+    },
+    Bucket {
+        burst: u32,
+        refill: u32,
+        period: Duration,
+    },
+}
+
+impl EventRate {
+    pub(crate) const NOSTREAM: Self =
+        Self::Decaying { events: 12, period: Duration::from_secs(60) };
+    /// With `ApplySaneDefaults`.
+    pub(crate) const KHATRU: Self =
+        Self::Bucket { burst: 5, refill: 2, period: Duration::from_secs(180) };
+    pub(crate) const HAVEN: Self =
+        Self::Bucket { burst: 100, refill: 10, period: Duration::from_secs(3600) };
+}
+
+impl Upstream {
+    /// `None` if the event passes.
+    pub(super) fn refuse_write(&mut self, event: &Event) -> Option<Vec<Reaction>> {
+        let created_at = event.created_at().0;
+        let refusal = if self.exceeds_event_rate() {
+            Some("rate-limited: slow down".to_owned())
+        } else if self.behaviour.is_paid {
+            Some("blocked: pubkey not admitted".to_owned())
+        } else if WALL.saturating_sub(created_at) > self.behaviour.age_max_s {
+            Some(format!("invalid: {created_at} is too old"))
+        } else if self.behaviour.refuses_without_id && self.behaviour.refused.contains(&event.id())
+        {
+            Some("rejected: not allowed".to_owned())
+        } else {
+            None
+        };
+        let mut id = event.id().to_string();
+        if refusal.is_some() && self.behaviour.refuses_without_id {
+            id.clear();
+            self.refusals_without_id += 1;
+        }
+        if self.refusals_without_id >= REFUSALS_UNTIL_SILENCE {
+            return Some(Vec::new());
+        }
+        let text = json!(["OK", id, false, refusal?]).to_string();
+        let lane = if self.behaviour.profile.is_some() { "" } else { "ok" };
+        Some(vec![Reaction::Send { lane: lane.to_owned(), text }])
+    }
+
+    fn exceeds_event_rate(&mut self) -> bool {
+        let counter = &mut self.event_rate;
+        let before = std::mem::replace(&mut counter.at, self.now);
+        match self.behaviour.event_rate {
+            None => false,
+            Some(EventRate::Decaying { events, period }) => {
+                let periods = (self.now - before).div_duration_f64(period);
+                let kept = if periods < 1.0 { counter.used / periods.exp2() } else { 0.0 };
+                counter.used = kept + 1.0;
+                counter.used > f64::from(events)
+            }
+            Some(EventRate::Bucket { burst, refill, period }) => {
+                let refills = |at: Duration| at.div_duration_f64(period).floor();
+                let refilled = (refills(self.now) - refills(before)) * f64::from(refill);
+                let used = (counter.used - refilled).max(0.0) + 1.0;
+                counter.used = used.min(f64::from(burst));
+                used > f64::from(burst)
+            }
+        }
+    }
+}
