@@ -52,6 +52,7 @@ use self::tls::Trust;
 use self::traffic::{CountedStream, TrafficCounter};
 use self::upgrade::UpgradeError;
 use crate::address::RelayAddress;
+use crate::guard::Network;
 use crate::hosts::{Held, Hosts, wait_out};
 use crate::limits::RelayLimits;
 use crate::proxy::{Proxy, ProxyServer, UnusableVariable};
@@ -103,6 +104,7 @@ struct Learnt {
     information: tokio::sync::Mutex<Information>,
     line: Mutex<Bandwidth>,
     backoff: Mutex<Backoff>,
+    network: Mutex<Network>,
     /// Why the latest attempt has failed, and when.
     failure: Mutex<Option<(DialFailure, Instant)>>,
 }
@@ -174,6 +176,16 @@ impl Connector {
     /// Takes over the outcome of an attempt that another connector has made in this one's place.
     pub(crate) fn set_last_failure(&self, failure: Option<DialFailure>) {
         *self.learnt.failure.lock() = failure.map(|failure| (failure, Instant::now()));
+    }
+
+    /// Where the connections of this connector and its clones have led so far.
+    pub fn network(&self) -> Network {
+        *self.learnt.network.lock()
+    }
+
+    pub(crate) fn note_network(&self, network: Network) {
+        let mut known = self.learnt.network.lock();
+        *known = network.max(*known);
     }
 
     /// The bytes of this connector's connections, and of those of its siblings.

@@ -32,6 +32,32 @@ const LABEL_BYTES_MAX: usize = 63;
 #[error("{0}; if you trust the lists, set allow_private (--allow-private)")]
 pub struct Forbidden(String);
 
+/// Where a connection has led, in the order of precedence if connections differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Network {
+    /// Anybody can connect there.
+    #[default]
+    Public,
+    /// This machine.
+    Loopback,
+    /// Any other address, as in a home network or a VPN.
+    Private,
+}
+
+impl Network {
+    /// Judges the address that was connected, or the URL if only a proxy knows that.
+    pub(crate) fn of(address: &RelayAddress, connected: Option<IpAddr>) -> Self {
+        match connected {
+            Some(ip) if check_resolved(ip).is_ok() => Self::Public,
+            Some(ip) if ip.to_canonical().is_loopback() => Self::Loopback,
+            None if check_url(address).is_ok() => Self::Public,
+            None if address.is_loopback() => Self::Loopback,
+            _ => Self::Private,
+        }
+    }
+}
+
 /// Judges a URL by its text alone.
 pub fn check_url(address: &RelayAddress) -> Result<(), Forbidden> {
     let host = address.host().to_ascii_lowercase();

@@ -18,6 +18,7 @@ use super::allowance::Allowance;
 use super::router::{Mail, MemberId, Reservation, Router};
 use super::{CLOSE_MAX, Ending, Outgoing, serve, wall};
 use crate::connector::{Connector, DialFailure};
+use crate::guard::Network;
 
 /// How long a member that does not take its mail may keep the others waiting. They give a relay 30 s.
 const CONGESTION_MAX: Duration = Duration::from_secs(5);
@@ -49,6 +50,7 @@ struct Lesson {
     /// The outcome of the dial, once it has one.
     dial: Option<Result<(), Option<DialFailure>>>,
     has_low_bandwidth: bool,
+    network: Network,
 }
 
 impl Link {
@@ -90,6 +92,7 @@ impl Link {
         let (outgoing, to_write) = mpsc::unbounded_channel();
         self.update(|state| {
             state.lesson.dial = Some(Ok(()));
+            state.lesson.network = connector.network();
             state.outgoing = Some(outgoing.clone());
             state.router.connect(wall(), limits);
         });
@@ -179,6 +182,7 @@ impl Ticket {
         if let Some(dial) = lesson.dial {
             connector.set_last_failure(dial.err().flatten());
         }
+        connector.note_network(lesson.network);
         if lesson.has_low_bandwidth {
             connector.note_low_bandwidth();
         }

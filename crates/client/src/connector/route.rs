@@ -10,7 +10,7 @@ use tokio_util::either::Either;
 use super::failure::{DialError, DialFailure};
 use super::traffic::CountedStream;
 use super::{Connector, Reach, Stream, dial, tls};
-use crate::guard::{self, Forbidden};
+use crate::guard::{self, Forbidden, Network};
 use crate::hosts::{LookupError, Resolved};
 use crate::proxy::{Protocol, ProxyServer};
 
@@ -50,6 +50,8 @@ impl Connector {
             Some(proxy) => self.connect_through(proxy, deadline).await?,
             None => self.connect_directly(resolved.map(|found| found.ips), deadline).await?,
         };
+        let connected = stream.peer_addr().ok().filter(|_| proxy.is_none());
+        self.note_network(Network::of(&self.address, connected.map(|peer| peer.ip())));
         let stream = CountedStream::new(stream, &self.traffic);
         let Some(tls) = tls else {
             return Ok(Dialed { stream: Either::Left(stream), start, deadline });

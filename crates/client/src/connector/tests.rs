@@ -110,6 +110,18 @@ async fn dial_uses_the_addresses_of_its_one_lookup() {
 }
 
 #[tokio::test]
+async fn public_name_is_judged_by_the_address_that_was_connected() {
+    let server = serve(&http("404 No")).await;
+    let url = format!("ws://home.example:{}", server.port);
+    let connector = Fixture::new("none").sibling(&url, UNGUARDED);
+    fail(&connector).await;
+    assert_eq!(connector.network(), Network::Loopback);
+    for (ip, expected) in [("100.64.0.1", Network::Private), ("1.2.3.4", Network::Public)] {
+        assert_eq!(Network::of(&connector.address, ip.parse().ok()), expected);
+    }
+}
+
+#[tokio::test]
 async fn onion_names_and_names_for_socks_are_never_looked_up() {
     let proxy = serve(&http("502 No")).await;
     for (proxy, url, expected) in [

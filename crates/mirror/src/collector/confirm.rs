@@ -8,6 +8,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
+use zeolite_client::Connector;
+use zeolite_client::guard::Network;
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 
 use super::own_events::OwnEvents;
@@ -54,7 +56,9 @@ async fn run_anonymously<S: LocalStore>(
 ) -> Ended {
     // A pool gives the mirrors without a signer connections of their own.
     assert!(run.signer.is_none(), "a visit with a login confirms nothing");
-    run.with_store(|store| Confirming { store, own, view }).run(stop).await
+    let connector = run.upstream.clone();
+    let network_max = if run.settings.allow_private { Network::Loopback } else { Network::Public };
+    run.with_store(|store| Confirming { store, own, view, connector, network_max }).run(stop).await
 }
 
 /// Which stored events count as present in a comparison.
@@ -68,6 +72,9 @@ struct Confirming<S> {
     store: Arc<S>,
     own: Arc<OwnEvents>,
     view: LocalView,
+    connector: Connector,
+    /// A private network takes the place of a login. Loopback is let through for trials on one machine.
+    network_max: Network,
 }
 
 impl<S: LocalStore> LocalStore for Confirming<S> {
@@ -77,10 +84,11 @@ impl<S: LocalStore> LocalStore for Confirming<S> {
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
         let own = Arc::clone(&self.own);
+        let is_public = self.connector.network() <= self.network_max;
         let unconfirmed: Vec<(usize, EventId)> = events
             .iter()
             .enumerate()
-            .filter(|(_, event)| own.needs_confirmation(event.view()))
+            .filter(|(_, event)| is_public && own.needs_confirmation(event.view()))
             .map(|(at, event)| (at, event.id()))
             .collect();
         let outcomes = self.store.submit(events).await;

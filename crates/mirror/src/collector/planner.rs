@@ -61,7 +61,7 @@ pub(super) struct Route {
     pub is_home: bool,
     /// Why it is never called.
     pub forbidden: Option<String>,
-    /// Whether anybody may call it, so that what it serves without a login is public.
+    /// Whether its URL looks public. A visit that confirms also judges the address that it reaches.
     pub is_open: bool,
     pub wants: Wants,
     /// The wants for a named person's events that no current list sends there.

@@ -151,7 +151,11 @@ impl<S: LocalStore> Visits<S> {
     fn record_name(&self, task: Task) -> String {
         let name = format!("{task:?} {}", self.settings.name);
         match &self.own {
-            Some(own) if task == Task::Confirm => format!("{name} {}", own.public_ids.generation()),
+            Some(own) if task == Task::Confirm => {
+                // What was read on loopback without this setting is not confirmed.
+                let reach = if self.settings.allow_private { " loopback" } else { "" };
+                format!("{name} {}{reach}", own.public_ids.generation())
+            }
             _ => name,
         }
     }

@@ -148,3 +148,14 @@ fn lost_list_of_ids_is_filled_again_although_the_relay_has_not_changed() {
         }
     }
 }
+
+#[test]
+fn relay_at_a_private_address_confirms_nothing_although_the_list_names_it() {
+    let mut people = People::new();
+    let [home, other] = [Upstream::start(), Upstream::start()];
+    home.hold(&[people.relay_list(ALICE, &[&home, &other]), people.note(ALICE)]);
+    let flags = format!("--people {} --from {} --from {}", people.key(ALICE), home.url, other.url);
+    let summary = Collector::new().collect(&format!("{flags} --restore"));
+    assert_eq!(other.seen().published, Ids::new());
+    assert_eq!(summary["held_back"], 2);
+}

@@ -200,7 +200,7 @@ impl Scheduler {
                 Cause::HeldBack,
                 unconfirmed.len() as u64,
                 "that no relay is known to have served without a login: such events may be from a \
-                 members-only relay, an import or another copy",
+                 members-only relay, one at a private address, an import or another copy",
                 "--restore --dry-run lists them; if none is private, --restore-anyway=unconfirmed \
                  sends them to all write relays",
             ),
