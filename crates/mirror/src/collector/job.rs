@@ -17,6 +17,9 @@ pub(super) enum Task {
     Authors,
     /// Fetches what collected events refer to. It has no wants.
     Context,
+    /// Reads all deletions of the named people before a restore, without a record: one may have reached the
+    /// relay long after its date.
+    Deletions,
     /// Reads the named people's events without a login, to learn which of them are public.
     Confirm,
     Restore,
@@ -30,7 +33,7 @@ impl Task {
 
     /// Whether it may find a deletion or a newer version that a restore must know.
     pub(super) fn precedes_restore(self) -> bool {
-        self.collects() || self == Self::Confirm
+        self.collects() || matches!(self, Self::Deletions | Self::Confirm)
     }
 }
 

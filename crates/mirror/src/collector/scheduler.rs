@@ -27,7 +27,7 @@ use super::lists::Lists;
 use super::notes::Notes;
 use super::planner::{Sources, Url};
 use super::upstream::Upstream;
-use super::wants::{Batches, Selector, Wants};
+use super::wants::{Batches, DELETIONS, Selector, Wants};
 use crate::machine::{Counts, Selection};
 use crate::settings::{AuthAt, Settings};
 
@@ -65,6 +65,8 @@ pub(super) struct Start {
     pub is_live: bool,
     /// Whether the job has had no turn in this run.
     pub is_first: bool,
+    /// Whether NIP-77 is of no use to this visit, which has no record that would tell it so.
+    pub skips_negentropy: bool,
     pub goal: VisitGoal,
 }
 
@@ -285,7 +287,7 @@ impl Scheduler {
             for (task, job) in &upstream.jobs {
                 let Some(turn) = job.due_turn(now) else { continue };
                 let is_barred = (*task == Task::Restore && !may_restore)
-                    || (*task == Task::Confirm && !may_confirm)
+                    || (matches!(task, Task::Deletions | Task::Confirm) && !may_confirm)
                     || (self.settings.live_only && turn != Turn::Live);
                 if !is_barred {
                     let has_failed = upstream.notes.failure.is_some();
@@ -308,6 +310,10 @@ impl Scheduler {
             VisitGoal::Filters
         } else if id.1 == Task::Restore {
             VisitGoal::Restore(self.selector.restored(&job.wants))
+        } else if id.1 == Task::Deletions {
+            let people = job.wants.iter().map(|(_, person)| person);
+            let exact = vec![Filter::new().authors(people).kinds(DELETIONS)];
+            VisitGoal::People(Selection { exact, ..Selection::default() })
         } else if id.1 == Task::Context {
             let targets = self.context.routes.get(&id.0).map_or(&[][..], |(_, targets)| targets);
             VisitGoal::People(Selection { exact: context_filters(targets), ..Selection::default() })
@@ -342,6 +348,12 @@ impl Scheduler {
             confirms: upstream.is_open && !logs_in,
             is_live: turn == Turn::Live,
             is_first: job.result.is_none(),
+            skips_negentropy: match id.1 {
+                // The ids are known, so there is nothing to compare.
+                Task::Context => true,
+                Task::Deletions | Task::Restore => upstream.method == Some("req"),
+                _ => false,
+            },
             goal,
             job: id,
         }

@@ -26,7 +26,7 @@ pub(super) struct Upstream {
     pub forbidden: Option<String>,
     /// As in [`Route`].
     pub unlisted: Wants,
-    required: Wants,
+    pub required: Wants,
     /// The people whose events go back there once they are cleared.
     pub restores: Wants,
     /// Whether this process calls it, and not another node.

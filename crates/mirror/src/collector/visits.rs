@@ -124,6 +124,7 @@ impl<S: LocalStore> Visits<S> {
         let mut settings = Settings {
             url: start.address.clone(),
             once: !start.is_live,
+            mode: if start.skips_negentropy { Mode::Req } else { own.mode },
             full: own.full && start.is_first,
             trust: own.trust && start.is_named,
             auth_key_file: own.auth_key_file.clone().filter(|_| start.logs_in),
@@ -135,10 +136,6 @@ impl<S: LocalStore> Visits<S> {
                 settings.up_plugin = None;
                 settings.restore = false;
                 settings.dry_run = false;
-                // The ids of the context are known, so there is nothing to compare.
-                if start.job.1 == Task::Context {
-                    settings.mode = Mode::Req;
-                }
             }
             VisitGoal::Restore(filters) => {
                 settings.dir = Direction::Up;
@@ -182,7 +179,7 @@ impl<S: LocalStore> Visits<S> {
         let visit = Visit {
             is_listed: !is_named,
             record_name: selected.is_some().then(|| self.record_name(job.1)),
-            keeps_record: job.1 != Task::Context,
+            keeps_record: !matches!(job.1, Task::Context | Task::Deletions),
             tally: self.census.as_ref().filter(|_| selected.is_some()).map(|it| it.tally(number)),
             claims: is_confirming.then(|| Arc::clone(&self.confirming)),
             selection: selected,

@@ -20,7 +20,7 @@ const BATCH_PEOPLE_MAX: usize = 100;
 const SPARE_BATCHES_MAX: usize = 10;
 const SPARE_BATCHES_LEFT: usize = 1;
 
-const DELETIONS: [u16; 2] = [Kind::DELETION.0, Kind::VANISH.0];
+pub(super) const DELETIONS: [u16; 2] = [Kind::DELETION.0, Kind::VANISH.0];
 
 /// The kinds that address the people whom they tag: notes, replies, messages, reposts, reactions, reports,
 /// zaps, articles and invitations. The contact lists that tag a popular person are 100 times as large.

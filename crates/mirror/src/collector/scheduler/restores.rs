@@ -1,7 +1,7 @@
 //! When the people's events are confirmed and restored, and what is said about those that are not.
 //!
 //! ```text
-//!   collect --> confirm --> clear each person whose relays were all read --> restore
+//!   collect --> confirm, read all deletions --> clear each person whose relays were all read --> restore
 //! ```
 //!
 //! A collector that stays begins such a round each `audit_s`. A person stays cleared until the next
@@ -53,6 +53,9 @@ enum Obstacle {
 
 impl Scheduler {
     pub(super) fn review_restores(&mut self, now: Duration) {
+        for upstream in self.upstreams.values_mut().filter(|_| self.settings.restore) {
+            upstream.set_job(Task::Deletions, &upstream.restores | &upstream.required);
+        }
         if now >= self.restores.next_round_at {
             self.begin_round(now);
         }
@@ -93,7 +96,7 @@ impl Scheduler {
         let own = self.own_wants();
         for (task, job) in self.upstreams.values_mut().flat_map(|upstream| &mut upstream.jobs) {
             match task {
-                Task::Confirm => job.repeat(&own, now),
+                Task::Deletions | Task::Confirm => job.repeat(&own, now),
                 Task::Collect if self.settings.restore && job.visit.is_none() => {
                     job.added.extend(own.intersection(&job.wants));
                 }
@@ -139,7 +142,7 @@ impl Scheduler {
 
     fn why_unread<'u>(&self, upstream: &'u Upstream) -> Option<&'u str> {
         let mut jobs = upstream.jobs.iter().filter(|(task, _)| match task {
-            Task::Lookup | Task::Collect => true,
+            Task::Lookup | Task::Collect | Task::Deletions => true,
             Task::Confirm => self.must_confirm(upstream),
             Task::Authors | Task::Context | Task::Restore => false,
         });

@@ -62,7 +62,9 @@ impl Scheduler {
         };
         let activity = |progress: &Progress| progress.counts.received + progress.counts.rounds;
         let has_answered = activity(&progress) > activity(&visit.progress);
-        upstream.method = progress.method.or(upstream.method);
+        if id.1.collects() || upstream.method.is_none() {
+            upstream.method = progress.method.or(upstream.method);
+        }
         visit.progress = progress;
         if has_answered {
             self.note_answer(&id.0, now);
@@ -150,7 +152,9 @@ impl Scheduler {
             job.due_at = if job.has_failed() { job.due_at } else { now + wait };
         } else {
             job.note_result(turn, JobResult::of_end(&end, findings), now, rotation);
-            if matches!(id.1, Task::Confirm | Task::Restore) && (is_optional || !job.has_failed()) {
+            if matches!(id.1, Task::Deletions | Task::Confirm | Task::Restore)
+                && (is_optional || !job.has_failed())
+            {
                 // The next round repeats the job.
                 job.due_at = Duration::MAX;
             }

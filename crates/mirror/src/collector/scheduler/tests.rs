@@ -326,6 +326,7 @@ fn each_round_of_a_restore_follows_a_new_reading_of_all_relays() {
             assert_eq!(world.scheduler.restore_failure().is_some(), is_one_dead);
             if let Some(first) = world.started.iter().position(|job| job.1 == Task::Restore) {
                 assert_eq!(count(&world.started[..first], Task::Confirm), 5);
+                assert_eq!(count(&world.started[..first], Task::Deletions), 5);
             }
             // The next round begins, and the wait for a dead relay is over.
             world.now += 2 * HOUR;
