@@ -14,6 +14,7 @@ mod manuals;
 mod members;
 mod mistakes;
 mod repair;
+pub(crate) mod restore_lines;
 mod retention;
 mod search;
 mod stats;

@@ -21,7 +21,7 @@ pub use limits::Limits;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
     PersonReport, PersonState, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record,
-    SetStep, Side, Summary, UpstreamReport, UpstreamState,
+    RestoreReport, SetStep, Side, Summary, UpstreamReport, UpstreamState,
 };
 pub use mirror::Mirror;
 pub use net::{

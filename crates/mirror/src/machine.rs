@@ -15,6 +15,7 @@
 //! | `catch_up` | which window is compared, read or offered next |
 //! | `transfers` | the events under way, and why one side lacks an event |
 //! | `coverage`, `memory` | which spans were read; with the peer's habits they make the `record` |
+//! | `delivery` | in a restore, which events the upstream has, and why it lacks the others |
 //! | `verdict` | what was observed, and what follows from it |
 //! | `strategy` | how much is asked and how long is waited: all that tells a collector's visit from a mirror |
 //! | `schedule` | when the next catch-up begins |
@@ -25,6 +26,7 @@ mod cause;
 mod claims;
 mod collection;
 mod coverage;
+mod delivery;
 mod interface;
 mod into_relay;
 mod limits;
@@ -53,7 +55,10 @@ use zeolite_client::RelayLimits;
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, Timestamp};
 
 pub use cause::Cause;
-pub use collection::{Collection, PersonReport, PersonState, UpstreamReport, UpstreamState};
+pub use collection::{
+    Collection, PersonReport, PersonState, RestoreReport, UpstreamReport, UpstreamState,
+};
+pub(crate) use delivery::{Delivery, SharedDelivery};
 pub use interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
 };

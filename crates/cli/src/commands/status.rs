@@ -10,6 +10,7 @@ use zeolite_relay::service::control::{
     RunningRelay, UpstreamSummary,
 };
 
+use super::restore_lines::{restore_lines, time_left};
 use super::store::open_to_read;
 use super::{Exit, terminal};
 
@@ -155,11 +156,18 @@ fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
     details.extend(mirror.last_trouble.iter().map(|why| format!("last trouble: {why}")));
     details.extend(mirror.missing.iter().map(|what| format!("missing: {what}")));
     details.extend(mirror.held_back.iter().cloned());
+    for UpstreamSummary { url, reason, restore, .. } in &mirror.upstreams {
+        if let Some(report) = restore {
+            details.extend(restore_lines(url, report, reason.as_deref()));
+        }
+    }
     if let Some(collector) = &mirror.collector {
         details.extend(collector_totals(mirror, collector));
     }
     details.extend(upstream_outcomes(&mirror.upstreams));
-    let mut lines = vec![("mirror", format!("{name}, {state}; {stored} stored, {sent} sent"))];
+    let left = time_left(mirror.seconds_left);
+    let mut lines =
+        vec![("mirror", format!("{name}, {state}; {stored} stored, {sent} sent{left}"))];
     // They quote strangers, who must not forge a line. The terminal escapes the other controls.
     lines.extend(details.iter().map(|text| ("", text.replace(['\n', '\t'], " "))));
     lines

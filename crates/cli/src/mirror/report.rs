@@ -17,6 +17,7 @@ use zeolite_relay::mirrors::MirrorStatus;
 use self::people::Detail;
 use super::args::CommandLine;
 use super::outcome::RunOutcome;
+use crate::commands::restore_lines::time_left;
 use crate::commands::terminal;
 
 /// Time between two lines where there is no terminal, unless the phase changes.
@@ -116,9 +117,12 @@ impl Reporter {
         bar.set_message(if let [only] = &*self.statuses {
             let progress = only.progress.borrow();
             let phase = progress.phase.name();
+            let left = time_left(progress.time_left.map(|time| time.as_secs()));
             match &progress.collection {
-                Some(found) => format!("{phase}: {stored} stored, {}", collection::brief(found)),
-                None => format!("{phase} {rate:.0}/s"),
+                Some(found) => {
+                    format!("{phase}: {stored} stored{left}, {}", collection::brief(found))
+                }
+                None => format!("{phase} {rate:.0}/s{left}"),
             }
         } else {
             format!("{stored} stored, {rate:.0}/s, mirrors: {}", self.phases())

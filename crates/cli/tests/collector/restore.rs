@@ -1,5 +1,6 @@
 //! `--restore`.
 
+mod arrival;
 mod dry_run;
 mod in_relay;
 mod origin;
@@ -67,7 +68,7 @@ fn only_own_public_events_go_back_to_write_relays_even_with_the_flag() {
         people.event(ALICE, 1, json!([["-"]])),
     ];
     let to_bob = json!([["p", people.key(BOB)]]);
-    others.extend([4, 13, 14, 1059].map(|kind| people.event(ALICE, kind, to_bob.clone())));
+    others.extend([4, 13, 14, 1059, 37_375].map(|kind| people.event(ALICE, kind, to_bob.clone())));
     let all = [&public[..], &others].concat();
     let collector = Collector::new();
     import(&collector, &all);

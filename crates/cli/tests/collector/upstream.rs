@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -30,6 +30,15 @@ pub(crate) enum Fault {
     RefusesTags,
     /// Each message to the client takes a millisecond or more.
     Slow,
+    /// An event of this kind is not stored, and gets this answer.
+    Drops(u16, Verdict),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Verdict {
+    Accepted,
+    Blocked,
+    BlockedWithoutId,
 }
 
 /// What the proxy has seen. The test's own requests go past it.
@@ -41,6 +50,8 @@ pub(crate) struct Seen {
     /// The ids of the events that went to the client, with repetitions.
     pub(crate) served: Vec<String>,
     pub(crate) published: Ids,
+    /// In their order, with repetitions.
+    pub(crate) published_kinds: Vec<Value>,
     pub(crate) requests_for_ids: usize,
     /// All messages of clients, one after the other.
     pub(crate) requests: String,
@@ -210,6 +221,11 @@ impl Proxy {
         self.seen().requests += &message.to_string();
         if message[0] == "EVENT" {
             self.seen().published.insert(id_of(&message[1]));
+            self.seen().published_kinds.push(message[1]["kind"].clone());
+            if matches!(self.fault, Fault::Drops(kind, _) if message[1]["kind"] == kind) {
+                // The relay refuses this event, and `inspect_answer` changes its answer.
+                message[1]["sig"] = "12".repeat(64).into();
+            }
         }
         if self.fault == Fault::NeedsKinds && message[0] == "REQ" && message[2]["kinds"].is_null() {
             // The relay closes this request, and `inspect_answer` changes its words.
@@ -224,6 +240,17 @@ impl Proxy {
     }
 
     fn inspect_answer(&self, message: &mut Value) {
+        if let Fault::Drops(_, verdict) = self.fault
+            && message[0] == "OK"
+            && message[2] == false
+        {
+            let text = format!("blocked: {} is not paid for", message[1]);
+            *message = match verdict {
+                Verdict::Accepted => json!(["OK", message[1], true, ""]),
+                Verdict::Blocked => json!(["OK", message[1], false, text]),
+                Verdict::BlockedWithoutId => json!(["OK", "", false, text]),
+            };
+        }
         if self.fault == Fault::NeedsKinds && message[0] == "CLOSED" {
             message[2] = "blocked: filters must specify at least one kind".into();
         }

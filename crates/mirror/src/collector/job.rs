@@ -201,6 +201,11 @@ impl Job {
         self.result.is_none() || !self.added.is_empty() || is_pending
     }
 
+    /// Whether its visit waits for a rate limit, which may take days.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.visit.as_ref().is_some_and(|visit| visit.progress.time_left.is_some())
+    }
+
     pub(super) fn begin(&mut self, turn: Turn) {
         self.has_news = false;
         self.visit = Some(Running {

@@ -1,18 +1,19 @@
 //! A visit that restores. Only events that may be sent are in its sets, and only they can be read. So the
 //! relay learns not even the id of another one.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use zeolite_client::RelayAddress;
-use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, PubKey, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Kind, KindClass, Outcome, PubKey, Timestamp};
 use zeolite_store::ReadError;
 
 use super::own_events::OwnEvents;
 use super::urls::read_entry;
-use crate::machine::{End, ReconcileError};
+use crate::machine::{Delivery, End, ReconcileError, SharedDelivery};
 use crate::net::{Ended, LocalSet, LocalStore, Run};
 use crate::settings::Settings;
 
@@ -20,17 +21,19 @@ use crate::settings::Settings;
 pub(super) async fn visit<S: LocalStore>(
     run: Run<S>,
     own: Arc<OwnEvents>,
+    delivery: SharedDelivery,
     stop: CancellationToken,
 ) -> Ended {
     let settings = run.settings.clone();
-    let Sendable { compared, uncompared } =
+    let Sendable { all, compared, uncompared } =
         match own.read(move |own| Sendable::find(own, &settings)).await {
             Ok(sendable) => sendable,
             Err(failure) => return Ended::without_call(failure.into()),
         };
-    let mut ended = run.with_store(|store| Restored { store, own, ids: compared }).run(stop).await;
+    *delivery.lock() = Delivery::new(all.into_iter().map(|(id, kind, _)| (id, kind)));
+    let ended = run.with_store(|store| Restored { store, own, ids: compared }).run(stop).await;
     if ended.summary.end == End::DryRun {
-        ended.would_send.extend(uncompared);
+        uncompared.into_iter().for_each(|id| delivery.lock().note_absent(id));
     }
     ended
 }
@@ -38,6 +41,8 @@ pub(super) async fn visit<S: LocalStore>(
 /// The events that may go to one relay.
 #[derive(Default)]
 struct Sendable {
+    /// In the order of sending.
+    all: Vec<(EventId, Kind, Timestamp)>,
     compared: HashSet<EventId>,
     /// The unconfirmed ones in a dry run, which must not show the relay their ids.
     uncompared: Vec<EventId>,
@@ -55,13 +60,27 @@ impl Sendable {
             if has_vanished || own.hold(event, settings.restore_anyway).is_some() {
                 return;
             }
+            sendable.all.push((event.id(), event.kind(), event.created_at()));
             if settings.dry_run && own.needs_confirmation(event) {
                 sendable.uncompared.push(event.id());
             } else {
                 sendable.compared.insert(event.id());
             }
         })?;
+        sendable.all.sort_by_key(|(_, kind, created_at)| (rank(*kind), Reverse(*created_at)));
         Ok(sendable)
+    }
+}
+
+/// A relay may take only a few events. Apps need the profile and the lists to find all others.
+fn rank(kind: Kind) -> u8 {
+    match kind.0 {
+        0 | 3 | 10_002 => 0,
+        _ if kind.class() == KindClass::Replaceable => 1,
+        // Sets (NIP-51).
+        30_000..=30_015 | 30_030 => 2,
+        5 | 62 => 3,
+        _ => 4,
     }
 }
 

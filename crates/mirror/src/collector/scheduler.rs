@@ -28,7 +28,7 @@ use super::notes::Notes;
 use super::planner::{Sources, Url};
 use super::upstream::Upstream;
 use super::wants::{Batches, DELETIONS, Selector, Wants};
-use crate::machine::{Counts, Selection};
+use crate::machine::{Counts, Selection, SharedDelivery};
 use crate::settings::{AuthAt, Settings};
 
 /// URLs of one host that dial or catch up at the same time, if lists name them, and else.
@@ -68,6 +68,7 @@ pub(super) struct Start {
     /// Whether NIP-77 is of no use to this visit, which has no record that would tell it so.
     pub skips_negentropy: bool,
     pub goal: VisitGoal,
+    pub delivery: SharedDelivery,
 }
 
 /// What a visit moves.
@@ -186,7 +187,8 @@ impl Scheduler {
     /// Whether any of these jobs waits for its first reading at a relay that may be called.
     fn owes(&self, is_meant: impl Fn(Task) -> bool, now: Duration) -> bool {
         let is_owed = |upstream: &Upstream| {
-            let mut jobs = upstream.jobs.iter().filter(|(task, _)| is_meant(**task));
+            let mut jobs =
+                upstream.jobs.iter().filter(|(task, job)| is_meant(**task) && !job.is_throttled());
             jobs.any(|(_, job)| job.is_owed() && (job.visit.is_some() || upstream.may_call(now)))
         };
         self.needs_plan || !self.looking_up.is_empty() || self.upstreams.values().any(is_owed)
@@ -355,6 +357,7 @@ impl Scheduler {
                 _ => false,
             },
             goal,
+            delivery: upstream.delivery.clone(),
             job: id,
         }
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use zeolite_client::RelayAddress;
 use zeolite_client::guard::host_key;
-use zeolite_proto::{EventId, Timestamp};
+use zeolite_proto::Timestamp;
 
-use super::job::{Job, Reading, Task};
+use super::job::{Job, Reading, Running, Task};
 use super::notes::{Fault, RelayNotes};
 use super::planner::Route;
 use super::wants::{Topic, Want, Wants, count_people};
-use crate::machine::{UpstreamReport, UpstreamState};
+use crate::machine::{SharedDelivery, UpstreamReport, UpstreamState};
 
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
@@ -45,7 +45,7 @@ pub(super) struct Upstream {
     /// The events of its visits that have ended.
     pub stored: u64,
     pub sent: u64,
-    pub would_send: Vec<EventId>,
+    pub delivery: SharedDelivery,
 }
 
 impl Upstream {
@@ -73,7 +73,7 @@ impl Upstream {
             people: 0,
             stored: 0,
             sent: 0,
-            would_send: Vec::new(),
+            delivery: SharedDelivery::default(),
         };
         if route.is_named {
             upstream.end_wait();
@@ -217,6 +217,10 @@ impl Upstream {
         self.notes.failure.is_some() || result.is_some_and(|it| it.state == UpstreamState::Refused)
     }
 
+    pub(super) fn running_restore(&self) -> Option<&Running> {
+        self.jobs.get(&Task::Restore)?.visit.as_ref()
+    }
+
     pub(super) fn is_visited(&self) -> bool {
         self.jobs.values().any(|job| job.visit.is_some())
     }
@@ -271,7 +275,8 @@ impl Upstream {
             stored: self.stored + visits().map(|it| it.progress.counts.stored).sum::<u64>(),
             sent: self.sent + visits().map(|it| it.progress.counts.accepted).sum::<u64>(),
             single_copies: 0,
-            would_send: self.would_send.clone(),
+            would_send: Vec::new(),
+            restore: None,
             next_visit: next_visit.map(Timestamp),
         }
     }

@@ -159,6 +159,7 @@ impl<S: LocalStore> Visits<S> {
 
     fn start(&mut self, start: Start, socket: Option<SocketLease>) {
         let settings = self.settings(&start);
+        let delivery = Arc::clone(&start.delivery);
         let Start { job, number, address, is_named, logs_in, confirms, is_first, goal, .. } = start;
         let is_confirming = job.1 == Task::Confirm;
         // In later rounds of a restore, the visit also looks for deletions since the relay's last turn.
@@ -182,6 +183,7 @@ impl<S: LocalStore> Visits<S> {
             keeps_record: !matches!(job.1, Task::Context | Task::Deletions),
             tally: self.census.as_ref().filter(|_| selected.is_some()).map(|it| it.tally(number)),
             claims: is_confirming.then(|| Arc::clone(&self.confirming)),
+            delivery: (job.1 == Task::Restore).then(|| Arc::clone(&delivery)),
             selection: selected,
             on_caught_up: Box::new(move |news| _ = caught_up.send((id.clone(), news))),
         };
@@ -206,7 +208,7 @@ impl<S: LocalStore> Visits<S> {
         let task = match (job.1, self.own.clone()) {
             (Task::Restore, own) => {
                 let own = own.expect("only people are restored");
-                self.tasks.spawn(restore::visit(run, own, stop.clone()))
+                self.tasks.spawn(restore::visit(run, own, delivery, stop.clone()))
             }
             (Task::Confirm, Some(own)) if confirms => {
                 self.tasks.spawn(confirm::visit(run, own, unless_confirmed, stop.clone()))
@@ -246,12 +248,11 @@ impl<S: LocalStore> Visits<S> {
                 let Some(job) = self.jobs.remove(&task) else { return };
                 let Some(running) = self.running.remove(&job) else { return };
                 let progress = running.progress.borrow().clone();
-                let Ended { summary, has_answered, would_send } =
+                let Ended { summary, has_answered } =
                     ended.map_or_else(|| panicked(&progress.counts), |it| *it);
                 let findings = progress.findings.clone();
                 let failure = running.connector.last_failure();
                 scheduler.note_progress(&job, progress, now);
-                scheduler.note_would_send(&job, would_send);
                 scheduler.note_end(
                     &job,
                     VisitEnd { summary, findings, has_answered, failure },
@@ -284,5 +285,5 @@ impl<S: LocalStore> Visits<S> {
 fn panicked(counts: &Counts) -> Ended {
     let end = End::Incomplete("its task has failed; please report this".to_owned());
     let summary = Summary { end, counts: counts.clone() };
-    Ended { summary, has_answered: true, would_send: Vec::new() }
+    Ended { summary, has_answered: true }
 }

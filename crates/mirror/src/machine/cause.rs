@@ -27,7 +27,7 @@ macro_rules! causes {
 
 causes! {
     /// A relay requires a login, or refuses the key. What it serves without the login is copied. For a
-    /// collector, a refused key counts only if the relay then serves nothing.
+    /// collector or an upload, a refused key counts only if the relay then serves or takes nothing.
     Login = "login", failure;
     /// NIP-77 does not work, and `mode = "negentropy"` allows nothing else.
     NoNegentropy = "no_negentropy", failure;
@@ -92,6 +92,8 @@ causes! {
     BlockListUnread = "block_list_unread", note;
     /// A named person's list has lost most of its entries.
     ShrunkList = "shrunk_list", note;
+    /// After a restore, events that may be sent are on none of the `write` relays.
+    OnNoRelay = "on_no_relay", failure;
 }
 
 #[cfg(test)]

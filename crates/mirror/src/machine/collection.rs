@@ -1,5 +1,8 @@
 //! The report of a mirror with many upstreams.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
 use zeolite_proto::{EventId, PubKey, Timestamp};
 
 /// What a mirror with several upstreams, or with people, has found where.
@@ -134,6 +137,23 @@ pub struct UpstreamReport {
     pub would_send: Vec<EventId>,
     /// When it is called again, if it is waiting for that.
     pub next_visit: Option<Timestamp>,
+    /// `None` unless it is a write relay in a restore.
+    pub restore: Option<RestoreReport>,
+}
+
+/// What one write relay has of the people's events.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The events that may be sent there; 0 until the restore there begins.
+    pub events: u64,
+    /// How many of them it has; `None` until it is compared with the store.
+    pub present: Option<u64>,
+    /// The number of the others for each reason, which may be in the relay's words.
+    pub lacking: BTreeMap<String, u64>,
+    /// About how long the rest will take, while the relay limits the rate.
+    pub seconds_left: Option<u64>,
 }
 
 /// The outcome of an upstream.

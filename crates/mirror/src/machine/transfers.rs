@@ -13,6 +13,7 @@ use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
 use self::ledger::{Ledger, Mark};
 use super::claims::Claimant;
+use super::delivery::{Delivery, SharedDelivery};
 use super::peer::{Peer, Room};
 use super::progress::Counts;
 use super::record::IdLists;
@@ -49,8 +50,8 @@ pub(super) struct Transfers {
     claimant: Option<Arc<Claimant>>,
     /// Events that this machine needed and another one has brought.
     settled: u64,
-    /// The events that a dry run would send, if they are asked for.
-    would_send: Option<Vec<EventId>>,
+    /// `None` unless this is a restore.
+    delivery: Option<SharedDelivery>,
 }
 
 impl Transfers {
@@ -70,7 +71,7 @@ impl Transfers {
             local_failures: 0,
             claimant: None,
             settled: 0,
-            would_send: None,
+            delivery: None,
         }
     }
 
@@ -135,13 +136,12 @@ impl Transfers {
         self.scope = scope;
     }
 
-    /// Has a dry run keep the ids of the events that it would send.
-    pub(super) fn list_would_send(&mut self) {
-        self.would_send = Some(Vec::new());
+    pub(super) fn set_delivery(&mut self, delivery: Option<SharedDelivery>) {
+        self.delivery = delivery;
     }
 
-    pub(super) fn take_would_send(&mut self) -> Vec<EventId> {
-        self.would_send.take().unwrap_or_default()
+    pub(super) fn with_delivery<T>(&self, action: impl FnOnce(&mut Delivery) -> T) -> Option<T> {
+        self.delivery.as_ref().map(|delivery| action(&mut delivery.lock()))
     }
 
     pub(super) fn remember_less(&mut self) {
@@ -198,10 +198,8 @@ impl Transfers {
         if self.is_dry_run {
             self.counts.need = 0;
             self.counts.have = 0;
-            if let Some(ids) = &mut self.would_send {
-                ids.clear();
-            }
         }
+        self.with_delivery(Delivery::forget_comparison);
     }
 
     pub(super) fn begin_comparison(&mut self) {
@@ -402,6 +400,7 @@ impl Transfers {
     /// Begins to send what only the local side has.
     pub(super) fn send(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
         let mut found = Found::default();
+        self.with_delivery(|delivery| have.iter().for_each(|id| delivery.note_absent(*id)));
         let (_, waiting) = peer.waiting();
         for id in have.iter().filter(|_| self.direction.is_up() && !self.is_barred) {
             if self.ledger.is_explained_there(id) || self.ledger.has(id, Mark::Skipped) {
@@ -413,15 +412,26 @@ impl Transfers {
             } else if self.is_dry_run {
                 self.ledger.mark(id, Mark::Skipped);
                 self.counts.have += 1;
-                if let Some(ids) = &mut self.would_send {
-                    ids.push(*id);
-                }
+            } else if let Some(delivery) = &self.delivery {
+                delivery.lock().defer(*id);
             } else {
                 found.is_cut |= !peer.send_stored(*id);
             }
         }
         self.counts.have += (peer.waiting().1 - waiting) as u64;
         found
+    }
+
+    /// Begins to send what a restore has found missing, in its order. False if there is nothing.
+    /// `is_compared` if no window is left for another stage.
+    pub(super) fn send_deferred(&mut self, is_compared: bool, peer: &mut Peer) -> bool {
+        let Some(delivery) = &self.delivery else { return false };
+        let mut delivery = delivery.lock();
+        delivery.is_compared = is_compared;
+        let due = delivery.due.len();
+        delivery.due.retain(|_, id| !peer.send_stored(*id));
+        self.counts.have += (due - delivery.due.len()) as u64;
+        due > 0
     }
 
     /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
@@ -457,6 +467,7 @@ impl Transfers {
             UploadEvent::EphemeralAnswered(fate) => self.count_fate(&fate),
             UploadEvent::Done { id, why_sent, outcome: fate } => {
                 self.count_fate(&fate);
+                self.with_delivery(|delivery| delivery.note_outcome(id, &fate));
                 return self.note_fate(id, why_sent, fate);
             }
         }

@@ -393,6 +393,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         }
         // No observation has these causes. A collector gives its own advice.
         Cause::NotRestored
+        | Cause::OnNoRelay
         | Cause::HeldBack
         | Cause::UncheckedVersions
         | Cause::PersonUnread

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use zeolite_proto::EventId;
-
 use super::claims::{Claimant, Claims};
+use super::delivery::SharedDelivery;
 use super::progress::End;
 use super::scope::{Scope, Selection};
 use super::strategy::{Strategy, Subject};
@@ -35,13 +34,14 @@ impl Machine {
         self.transfers.share(claimant);
     }
 
+    pub(crate) fn set_delivery(&mut self, delivery: Option<SharedDelivery>) {
+        self.transfers.set_delivery(delivery);
+    }
+
     /// Makes this a collector's visit.
     pub(crate) fn become_visit(&mut self, subject: Subject, is_listed: bool) {
         self.strategy = Strategy::of_visit(&self.settings, subject, self.into.is_none(), is_listed);
         self.peer.set_strategy(&self.strategy);
-        if self.settings.restore {
-            self.transfers.list_would_send();
-        }
         if is_listed {
             self.transfers.remember_less();
         }
@@ -80,11 +80,6 @@ impl Machine {
             let reason = self.progress.trouble.clone().unwrap_or_default();
             self.finish(End::Unreachable(reason));
         }
-    }
-
-    /// The events that the dry run of a restore has found missing at the upstream.
-    pub(crate) fn take_would_send(&mut self) -> Vec<EventId> {
-        self.transfers.take_would_send()
     }
 
     /// Whether the upstream has answered any message.

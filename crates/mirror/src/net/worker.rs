@@ -26,7 +26,8 @@ use super::records::RecordKeeper;
 use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
-    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, Selection, Side, Subject, Summary,
+    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, Selection, SharedDelivery, Side,
+    Subject, Summary,
 };
 use crate::settings::Settings;
 
@@ -72,6 +73,8 @@ pub(crate) struct Visit {
     /// False if no later visit has the same filters.
     pub keeps_record: bool,
     pub tally: Option<Tally>,
+    /// `None` unless it restores.
+    pub delivery: Option<SharedDelivery>,
     /// The ids under way in place of the pool's, if it matters that this visit gets an event itself.
     pub claims: Option<Arc<Claims>>,
     /// Is told of the end of each catch-up of a live visit.
@@ -92,15 +95,13 @@ pub(crate) struct Ended {
     pub summary: Summary,
     /// Whether the upstream has answered any message.
     pub has_answered: bool,
-    /// What the dry run of a restore would send.
-    pub would_send: Vec<EventId>,
 }
 
 impl Ended {
     /// The end of a visit that has not called its upstream.
     pub(crate) fn without_call(end: End) -> Self {
         let summary = Summary { end, counts: Counts::default() };
-        Self { summary, has_answered: false, would_send: Vec::new() }
+        Self { summary, has_answered: false }
     }
 }
 
@@ -173,6 +174,7 @@ impl<S: LocalStore> Run<S> {
             let subject =
                 if visit.selection.is_some() { Subject::People } else { Subject::Filters };
             machine.become_visit(subject, visit.is_listed);
+            machine.set_delivery(visit.delivery.clone());
         }
         Worker {
             machine,
@@ -206,9 +208,8 @@ impl<S: LocalStore> Run<S> {
             worker.carry_out_all();
             if let Some(summary) = worker.summary.take() {
                 let has_answered = worker.machine.has_answered();
-                let would_send = worker.machine.take_would_send();
                 worker.close().await;
-                return Ended { summary, has_answered, would_send };
+                return Ended { summary, has_answered };
             }
             let wants_messages = worker.machine.wants_messages(Side::From);
             tokio::select! {

@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 use zeolite_mirror::{
-    Cause, Collection, Finding, PersonReport, Progress, Settings, UpstreamReport, UpstreamState,
+    Cause, Collection, Finding, PersonReport, Progress, RestoreReport, Settings, UpstreamReport,
+    UpstreamState,
 };
 
 use super::MirrorStatus;
@@ -24,6 +25,9 @@ pub struct MirrorSummary {
     /// Events that `up_plugin` or the upstream has refused.
     #[serde(default)]
     pub refused_up: u64,
+    /// About how long its uploads will take, while a relay limits their rate.
+    #[serde(default)]
+    pub seconds_left: Option<u64>,
     pub last_trouble: Option<String>,
     /// What its latest catch-up has left incomplete, with the next step.
     pub missing: Vec<String>,
@@ -76,6 +80,8 @@ pub struct UpstreamSummary {
     pub sent: u64,
     /// When it is called again, in seconds since 1970, if it is waiting for that.
     pub next_visit: Option<u64>,
+    /// `None` unless it is a write relay in a restore.
+    pub restore: Option<RestoreReport>,
 }
 
 impl MirrorSummary {
@@ -94,6 +100,7 @@ impl MirrorSummary {
             sent: progress.counts.sent,
             refused_down: progress.counts.blocked,
             refused_up: progress.counts.refused,
+            seconds_left: progress.time_left.map(|time| time.as_secs()),
             last_trouble: progress.trouble.clone(),
             missing: failures.map(with_advice).collect(),
             held_back: holds.map(with_advice).collect(),
@@ -147,6 +154,7 @@ impl UpstreamSummary {
             stored: report.stored,
             sent: report.sent,
             next_visit: report.next_visit.map(|time| time.0),
+            restore: report.restore.clone(),
         }
     }
 }

@@ -20,6 +20,7 @@ pub(super) fn progress(name: Option<&str>, progress: &Progress, seconds: f64) ->
         "seconds": seconds,
         "to_fetch": progress.need_waiting,
         "to_send": progress.have_waiting,
+        "seconds_left": progress.time_left.map(|time| time.as_secs()),
         "trouble": progress.trouble,
         "findings": progress.findings.iter().map(finding).collect::<Value>(),
     });
@@ -169,6 +170,7 @@ fn upstream(upstream: &UpstreamReport) -> Value {
         "sent": upstream.sent,
         "single_copies": upstream.single_copies,
         "would_send": in_hex(&upstream.would_send),
+        "restore": upstream.restore,
     })
 }
 

@@ -5,6 +5,7 @@ use zeolite_mirror::{Cause, Collection, Finding, PersonReport, PersonState};
 
 use super::collection::{counted, private_addresses, relays};
 use super::text::{finding, one_line};
+use crate::commands::restore_lines::restore_lines;
 
 /// Named people with a line of their own.
 const PEOPLE_MAX: usize = 5;
@@ -34,7 +35,7 @@ pub(super) enum Detail {
     Verbose,
 }
 
-/// The named people, and then their follows.
+/// The named people, their follows, and the write relays of a restore.
 pub(super) fn verdicts(collection: &Collection, detail: Detail) -> Vec<String> {
     let mut named: Vec<&PersonReport> = collection.named_people.iter().collect();
     named.sort_by_key(|person| person.state == PersonState::Read);
@@ -58,6 +59,12 @@ pub(super) fn verdicts(collection: &Collection, detail: Detail) -> Vec<String> {
         lines.push(format!("and {} more", named.len() - shown));
     }
     lines.extend(follows(collection, detail));
+    for relay in &collection.upstreams {
+        if let Some(report) = &relay.restore {
+            let quoting = restore_lines(&relay.url, report, relay.reason.as_deref());
+            lines.extend(quoting.iter().map(|line| one_line(line)));
+        }
+    }
     lines
 }
 

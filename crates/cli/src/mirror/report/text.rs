@@ -4,6 +4,7 @@ use zeolite_mirror::{Collection, End, Finding, Progress, Summary};
 
 use super::people::{self, Detail};
 use super::{collection, moved};
+use crate::commands::restore_lines::time_left;
 use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
 
 /// Characters of a stranger's text that a row of a list shows.
@@ -12,11 +13,12 @@ const QUOTED_CHARS_MAX: usize = 300;
 pub(super) fn line(progress: &Progress, seconds: f64) -> String {
     let Progress { phase, counts, need_waiting, have_waiting, trouble, .. } = progress;
     let rate = moved(counts) as f64 / seconds;
+    let left = time_left(progress.time_left.map(|time| time.as_secs()));
     let found = progress.collection.as_deref().map(|it| format!("; {}", collection::brief(it)));
     let trouble = trouble.as_ref().map(|trouble| format!("; {trouble}")).unwrap_or_default();
     format!(
         "{}: {} stored, {} sent, {need_waiting} to fetch, {have_waiting} to send, \
-         {rate:.0} events/s{}{trouble}",
+         {rate:.0} events/s{left}{}{trouble}",
         phase.name(),
         counts.stored,
         counts.sent,

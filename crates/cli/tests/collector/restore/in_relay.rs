@@ -30,6 +30,7 @@ fn members_only_relay_restores_public_events_and_keeps_its_own() {
     homes.iter().for_each(|home| assert_not_shown(home, &secret));
     let status = collector.relay("status --db db").stdout;
     assert!(status.contains("restore holds back 1 event"), "{status}");
+    assert!(status.contains(&format!("Restore: {url} has 2 of 2 events")), "{status}");
 
     // The same store, without the configuration that has kept it private.
     drop(relay);

@@ -53,6 +53,7 @@ impl Scheduler {
     fn findings(&self) -> Vec<Finding> {
         let mut findings = self.findings_of_people(&self.judge_people());
         findings.extend(self.restore_failure());
+        findings.extend(self.restores.on_no_relay.clone());
         findings.extend(self.findings_of_relays());
         findings.extend(self.unanswering_relays());
         findings.extend(self.restore_notes());
@@ -149,6 +150,10 @@ impl Scheduler {
             let mut report = upstream.report(self.settings.is_bounded());
             let copies = single_copies.and_then(|copies| copies.get(&upstream.number));
             report.single_copies = copies.copied().unwrap_or(0);
+            report.restore = self.restore_report(upstream);
+            if self.settings.dry_run {
+                report.would_send = upstream.delivery.lock().unsent();
+            }
             report
         };
         let mut upstreams: Vec<_> = self.ours().map(report).collect();

@@ -7,10 +7,10 @@
 //! A collector that stays begins such a round each `audit_s`. A person stays cleared until the next
 //! round, so that a relay which fails on an upload does not stop the uploads to the others.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use zeolite_proto::{Filter, PubKey};
+use zeolite_proto::{EventId, Filter, PubKey};
 
 use super::Scheduler;
 use super::people::enumerate;
@@ -19,7 +19,7 @@ use crate::collector::own_events::HeldEvents;
 use crate::collector::planner::Url;
 use crate::collector::upstream::Upstream;
 use crate::collector::wants::{Topic, Wants};
-use crate::machine::{Cause, Finding};
+use crate::machine::{Cause, Finding, RestoreReport, SharedDelivery};
 
 #[derive(Debug, Default)]
 pub(super) struct Restores {
@@ -33,6 +33,9 @@ pub(super) struct Restores {
     /// Whether the people were judged in this round.
     is_judged: bool,
     is_count_due: bool,
+    /// A restore has ended since `on_no_relay` was found.
+    pub has_results: bool,
+    pub on_no_relay: Option<Finding>,
 }
 
 impl Restores {
@@ -82,6 +85,38 @@ impl Scheduler {
                 job.repeat(&newly_cleared, now);
             }
         }
+        let is_restoring = self.owes(|task| task == Task::Restore, now)
+            || self.upstreams.values().any(|upstream| upstream.running_restore().is_some());
+        if !is_restoring && !self.settings.dry_run && std::mem::take(&mut self.restores.has_results)
+        {
+            self.restores.on_no_relay = self.find_events_on_no_relay();
+        }
+    }
+
+    fn find_events_on_no_relay(&self) -> Option<Finding> {
+        let mut arrived: HashMap<EventId, bool> = HashMap::new();
+        for upstream in self.upstreams.values().filter(|upstream| !upstream.restores.is_empty()) {
+            for (id, has_arrived) in upstream.delivery.lock().arrivals() {
+                *arrived.entry(id).or_default() |= has_arrived;
+            }
+        }
+        let all = arrived.len();
+        arrived.retain(|_, has_arrived| !*has_arrived);
+        let count = arrived.len() as u64;
+        let example = arrived.keys().min()?;
+        let what = format!("no write relay has {count} of the {all} events, such as {example}");
+        let advice = "add a relay that takes them to the relay list, or have one lift its refusal, \
+                      and restore again; --since or --filter leaves them out";
+        Some(Finding::new(Cause::OnNoRelay, true, count, what, advice))
+    }
+
+    pub(super) fn restore_report(&self, upstream: &Upstream) -> Option<RestoreReport> {
+        let mut write_relays = self.restores.write_relays.values();
+        let time_left = upstream.running_restore().and_then(|visit| visit.progress.time_left);
+        write_relays.any(|urls| urls.contains(upstream.address.url())).then(|| RestoreReport {
+            seconds_left: time_left.map(|time| time.as_secs()),
+            ..upstream.delivery.lock().report()
+        })
     }
 
     /// Has the people's events read again, since a deletion may be younger than a relay's latest turn.
@@ -93,6 +128,9 @@ impl Scheduler {
         };
         self.restores.cleared.clear();
         self.restores.is_judged = false;
+        for upstream in self.upstreams.values_mut().filter(|it| it.running_restore().is_none()) {
+            upstream.delivery = SharedDelivery::default();
+        }
         let own = self.own_wants();
         for (task, job) in self.upstreams.values_mut().flat_map(|upstream| &mut upstream.jobs) {
             match task {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use zeolite_client::DialFailure;
-use zeolite_proto::EventId;
 
 use super::{JobId, Scheduler};
 use crate::collector::job::{JobResult, Reading, Running, Task, Turn};
@@ -79,15 +78,6 @@ impl Scheduler {
         }
     }
 
-    /// Notes what the dry run of a restore has found missing at a relay.
-    pub(in crate::collector) fn note_would_send(&mut self, id: &JobId, ids: Vec<EventId>) {
-        if let Some(upstream) = self.upstreams.get_mut(&id.0)
-            && id.1 == Task::Restore
-        {
-            upstream.would_send = ids;
-        }
-    }
-
     /// Notes that a live visit has ended a catch-up. Note its progress first.
     pub(in crate::collector) fn note_caught_up(
         &mut self,
@@ -118,6 +108,7 @@ impl Scheduler {
     pub(in crate::collector) fn note_end(&mut self, id: &JobId, ended: VisitEnd, now: Duration) {
         let VisitEnd { summary: Summary { end, counts }, findings, has_answered, failure } = ended;
         self.counts.add(&counts);
+        self.restores.has_results |= id.1 == Task::Restore;
         if has_answered {
             self.note_answer(&id.0, now);
         }

@@ -127,7 +127,9 @@ impl Comparing {
             }
             if let Some(task) = self.queue.waiting.pop_front() {
                 self.compare(task, work);
-            } else if !work.is_idle() {
+            } else if !work.is_idle()
+                || work.transfers.send_deferred(self.queue.left.is_empty(), work.peer)
+            {
                 break;
             } else if !self.begin_round(work) {
                 self.queue.left.iter().for_each(|window| self.staged.doubt(window));

@@ -19,6 +19,8 @@ pub(super) struct Offering {
     /// Ids of the local side that the upstream is still to be asked for, and those that it lacks.
     unknown: Vec<EventId>,
     absent: Vec<EventId>,
+    /// A restore has asked for the events that the upstream has accepted.
+    has_read_back: bool,
     /// The upstream does not say which events it has, so all are sent.
     is_blind: bool,
     health: LocalHealth,
@@ -32,6 +34,7 @@ impl Offering {
             listing: None,
             unknown: Vec::new(),
             absent: Vec::new(),
+            has_read_back: false,
             is_blind: false,
             health: LocalHealth::new(work),
         }
@@ -59,7 +62,7 @@ impl Offering {
         if self.listing.is_some() || !self.unknown.is_empty() || !self.absent.is_empty() {
             return false;
         }
-        if self.waiting.is_empty() && work.is_idle() {
+        if self.waiting.is_empty() && work.is_idle() && !self.go_on_restoring(work) {
             if self.health.end_round(work) != Round::Failed {
                 return true;
             }
@@ -71,6 +74,22 @@ impl Offering {
             self.listing = Some((id, window));
         }
         false
+    }
+
+    /// Sends what a restore has found missing, and then asks for it. False if nothing is left to do.
+    fn go_on_restoring(&mut self, work: &mut Work<'_>) -> bool {
+        if work.transfers.send_deferred(true, work.peer) {
+            return true;
+        }
+        if self.is_blind || std::mem::replace(&mut self.has_read_back, true) {
+            return false;
+        }
+        self.unknown = work.transfers.with_delivery(|it| it.accepted()).unwrap_or_default();
+        if !self.unknown.is_empty() {
+            // A relay may store after its `OK`, or cache answers. The end of the pause has the ids looked up.
+            work.peer.pause();
+        }
+        !self.unknown.is_empty()
     }
 
     pub(super) fn reconciled(
@@ -94,8 +113,14 @@ impl Offering {
 
     pub(super) fn take(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
         match event {
-            DownloadEvent::Came(event) => work.transfers.note_present(&event.id()),
-            DownloadEvent::Withheld(id) => self.absent.push(id),
+            DownloadEvent::Came(event) => {
+                work.transfers.with_delivery(|delivery| delivery.note_served(&event.id()));
+                work.transfers.note_present(&event.id());
+            }
+            DownloadEvent::Withheld(id) => {
+                work.transfers.with_delivery(|delivery| delivery.note_absent(id));
+                self.absent.push(id);
+            }
             DownloadEvent::Settled { .. } => {}
             DownloadEvent::Unserved(ids, _) => {
                 self.is_blind = true;

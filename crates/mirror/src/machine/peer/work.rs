@@ -143,6 +143,10 @@ impl Peer {
         (self.download.waiting(), self.upload.catch_up_events())
     }
 
+    pub(in crate::machine) fn pause(&mut self) {
+        self.client.pause();
+    }
+
     pub(in crate::machine) fn time_left(&self) -> Option<Duration> {
         self.upload.time_left()
     }

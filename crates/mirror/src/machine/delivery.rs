@@ -1,0 +1,145 @@
+//! Which events of a restore one relay has, and why it lacks the others. The machine of the visit writes
+//! this, and the collector reads it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use zeolite_client::UploadOutcome;
+use zeolite_proto::{EventId, Kind};
+
+use super::collection::RestoreReport;
+
+/// Different refusals that are quoted.
+const REASONS_MAX: usize = 8;
+
+/// A word with so many digits is a time, an id or a key, which would make a reason of each refusal.
+const VARYING_DIGITS_MIN: usize = 10;
+
+pub(crate) type SharedDelivery = Arc<Mutex<Delivery>>;
+
+/// What became of an event that the relay has lacked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Unsent,
+    Accepted,
+    /// The relay has accepted it, and lacked it afterwards.
+    NotKept,
+    /// The relay says that it has the event, or a newer version.
+    Superseded,
+    /// The index of the reason.
+    Refused(usize),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Delivery {
+    /// The events that may go to the relay, each with its place in the order of sending.
+    events: HashMap<EventId, (usize, Kind)>,
+    fates: HashMap<EventId, Fate>,
+    reasons: Vec<String>,
+    /// Events that wait for the end of a comparison, by their places.
+    pub(super) due: BTreeMap<usize, EventId>,
+    /// Whether the relay has each event without a fate.
+    pub(super) is_compared: bool,
+}
+
+impl Delivery {
+    pub(crate) fn new(in_order: impl Iterator<Item = (EventId, Kind)>) -> Self {
+        let events = in_order.enumerate().map(|(place, (id, kind))| (id, (place, kind))).collect();
+        Self { events, ..Self::default() }
+    }
+
+    pub(super) fn forget_comparison(&mut self) {
+        self.fates.retain(|_, fate| *fate != Fate::Unsent);
+        self.due.clear();
+        self.is_compared = false;
+    }
+
+    pub(super) fn defer(&mut self, id: EventId) {
+        self.due.extend(self.events.get(&id).map(|(place, _)| (*place, id)));
+    }
+
+    pub(crate) fn note_absent(&mut self, id: EventId) {
+        let fate = self.fates.entry(id).or_insert(Fate::Unsent);
+        if *fate == Fate::Accepted {
+            *fate = Fate::NotKept;
+        }
+    }
+
+    pub(super) fn note_served(&mut self, id: &EventId) {
+        self.fates.remove(id);
+    }
+
+    pub(super) fn note_outcome(&mut self, id: EventId, outcome: &UploadOutcome) {
+        let fate = match outcome {
+            UploadOutcome::Accepted | UploadOutcome::Duplicate => Fate::Accepted,
+            UploadOutcome::Superseded => Fate::Superseded,
+            UploadOutcome::TooLarge { .. } => self.refused("too large for the relay"),
+            UploadOutcome::Refused(text)
+            | UploadOutcome::Failed(text)
+            | UploadOutcome::Barred(text) => self.refused(text),
+            UploadOutcome::Protected | UploadOutcome::Unread => {
+                self.refused("not in the store any more")
+            }
+        };
+        self.fates.insert(id, fate);
+    }
+
+    fn refused(&mut self, text: &str) -> Fate {
+        let varies =
+            |word: &str| word.bytes().filter(u8::is_ascii_digit).count() >= VARYING_DIGITS_MIN;
+        let words: Vec<&str> =
+            text.split(' ').map(|word| if varies(word) { ".." } else { word }).collect();
+        let reason =
+            if text.is_empty() { "refused without a reason".to_owned() } else { words.join(" ") };
+        if self.reasons.len() < REASONS_MAX && !self.reasons.contains(&reason) {
+            self.reasons.push(reason.clone());
+        }
+        Fate::Refused(self.reasons.iter().position(|known| *known == reason).unwrap_or(REASONS_MAX))
+    }
+
+    fn with_fate(&self, wanted: &[Fate]) -> Vec<EventId> {
+        let found = self.fates.iter().filter(|(_, fate)| wanted.contains(fate));
+        let mut ids: Vec<EventId> = found.map(|(id, _)| *id).collect();
+        ids.sort_by_key(|id| self.events.get(id));
+        ids
+    }
+
+    pub(super) fn accepted(&self) -> Vec<EventId> {
+        self.with_fate(&[Fate::Accepted, Fate::NotKept])
+    }
+
+    pub(crate) fn unsent(&self) -> Vec<EventId> {
+        self.with_fate(&[Fate::Unsent])
+    }
+
+    /// Each event, and whether it is known to have arrived.
+    pub(crate) fn arrivals(&self) -> impl Iterator<Item = (EventId, bool)> {
+        self.events.iter().map(|(id, (_, kind))| {
+            let has_arrived = match self.fates.get(id) {
+                None => self.is_compared,
+                Some(Fate::Accepted | Fate::Superseded) => true,
+                // Some relays obey these without storing them.
+                Some(Fate::NotKept) => [Kind::DELETION, Kind::VANISH].contains(kind),
+                Some(Fate::Unsent | Fate::Refused(_)) => false,
+            };
+            (*id, has_arrived)
+        })
+    }
+
+    pub(crate) fn report(&self) -> RestoreReport {
+        let mut lacking = BTreeMap::<String, u64>::new();
+        for fate in self.fates.values().filter(|_| self.is_compared) {
+            let reason = match fate {
+                Fate::Accepted | Fate::Superseded => continue,
+                Fate::Unsent => "not sent yet",
+                Fate::NotKept => "accepted, and then not served",
+                Fate::Refused(at) => self.reasons.get(*at).map_or("other refusals", String::as_str),
+            };
+            *lacking.entry(reason.to_owned()).or_default() += 1;
+        }
+        let events = self.events.len() as u64;
+        let present = self.is_compared.then(|| events - lacking.values().sum::<u64>());
+        RestoreReport { events, present, lacking, seconds_left: None }
+    }
+}
