@@ -221,6 +221,13 @@ impl Upstream {
         self.jobs.get(&Task::Restore)?.visit.as_ref()
     }
 
+    /// What can be followed live there. A relay that refuses mentions may serve the people's own events.
+    pub(super) fn served_wants(&self) -> Option<&Wants> {
+        let authors = self.jobs.get(&Task::Authors).filter(|job| !job.has_failed());
+        let job = if self.is_down() { authors } else { self.jobs.get(&Task::Collect) };
+        job.filter(|_| self.notes.failure.is_none()).map(|job| &job.wants)
+    }
+
     pub(super) fn is_visited(&self) -> bool {
         self.jobs.values().any(|job| job.visit.is_some())
     }

@@ -14,7 +14,7 @@ use zeolite_proto::{EventId, Filter, PubKey};
 
 use super::Scheduler;
 use super::people::enumerate;
-use crate::collector::job::Task;
+use crate::collector::job::{Job, Reading, Task};
 use crate::collector::own_events::HeldEvents;
 use crate::collector::planner::Url;
 use crate::collector::upstream::Upstream;
@@ -135,7 +135,7 @@ impl Scheduler {
         for (task, job) in self.upstreams.values_mut().flat_map(|upstream| &mut upstream.jobs) {
             match task {
                 Task::Deletions | Task::Confirm => job.repeat(&own, now),
-                Task::Collect if self.settings.restore && job.visit.is_none() => {
+                Task::Collect | Task::Authors if self.settings.restore && job.visit.is_none() => {
                     job.added.extend(own.intersection(&job.wants));
                 }
                 _ => {}
@@ -179,12 +179,17 @@ impl Scheduler {
     }
 
     fn why_unread<'u>(&self, upstream: &'u Upstream) -> Option<&'u str> {
-        let mut jobs = upstream.jobs.iter().filter(|(task, _)| match task {
-            Task::Lookup | Task::Collect | Task::Deletions => true,
-            Task::Confirm => self.must_confirm(upstream),
-            Task::Authors | Task::Context | Task::Restore => false,
-        });
-        upstream.outage().or_else(|| jobs.find_map(|(_, job)| job.why_unread()))
+        let why_unread = |(task, job): (&Task, &'u Job)| match task {
+            // The people's deletions are asked for with their events too.
+            Task::Lookup if job.reading() == Reading::Done => None,
+            Task::Collect if upstream.jobs.contains_key(&Task::Authors) => None,
+            Task::Confirm if !self.must_confirm(upstream) => None,
+            Task::Lookup | Task::Collect | Task::Authors | Task::Deletions | Task::Confirm => {
+                job.why_unread()
+            }
+            Task::Context | Task::Restore => None,
+        };
+        upstream.outage().or_else(|| upstream.jobs.iter().find_map(why_unread))
     }
 
     /// Whether a restore needs the visit that confirms to succeed. Where the collector logs in, a relay

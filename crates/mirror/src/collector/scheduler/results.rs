@@ -166,7 +166,8 @@ impl Scheduler {
             }
             upstream.jobs.remove(&id.1);
         }
-        self.needs_plan |= was_down != upstream.is_down() || !upstream.is_planned;
+        self.needs_plan |=
+            was_down != upstream.is_down() || !upstream.is_planned || id.1 == Task::Authors;
         match (end, fault) {
             (End::Unreachable(reason), Some(fault)) => {
                 let is_whole_server = failure == Some(DialFailure::Unreachable);

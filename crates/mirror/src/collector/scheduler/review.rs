@@ -249,14 +249,15 @@ impl Scheduler {
         let nothing = Wants::new();
         let mut urls: Vec<Url> = Vec::new();
         let mut offers = Vec::new();
-        for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.is_ours && !it.is_down()) {
+        for (url, upstream) in self.upstreams.iter().filter(|(_, it)| it.is_ours) {
             if let Some(job) = upstream.jobs.get(&Task::Collect).filter(|it| now >= it.unfit_until)
+                && let Some(served) = upstream.served_wants()
             {
                 // New events are expected only where a list says so.
                 let wants = if upstream.unlisted.is_empty() {
-                    Cow::Borrowed(&job.wants)
+                    Cow::Borrowed(served)
                 } else {
-                    Cow::Owned(&job.wants - &upstream.unlisted)
+                    Cow::Owned(served - &upstream.unlisted)
                 };
                 urls.push(Url::clone(url));
                 offers.push((wants, job.live.as_ref().unwrap_or(&nothing)));
