@@ -543,6 +543,9 @@ impl Client {
         if asker != Asker::Upload {
             self.refusals += 1;
             self.pace.note_refusal(now);
+            if refused.is_about_kinds() {
+                self.pace.restrain();
+            }
         }
         if self.login.may_change(refused.kind, &refused.text, sent_at, now) {
             let was_early = self.login.deadline().is_some();

@@ -1,8 +1,8 @@
 //! Which kinds go into one request, for relays that refuse some kinds, or filters without any.
 //!
 //! A relay refuses a request as a whole. So refused kinds get a piece of their own, and the others are served.
-//! A filter without kinds becomes one piece for the usual kinds, one for the private ones, and a few long
-//! lists of all others, which nearly always have no events.
+//! Private kinds are set apart on suspicion, so each is asked for alone. A filter without kinds becomes one piece
+//! for the usual kinds, those of the private ones, and a few long lists of all others, which seldom have events.
 
 use std::ops::RangeInclusive;
 
@@ -11,8 +11,8 @@ use zeolite_proto::{Filter, Kind};
 /// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
 pub const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
 
-/// Refused kinds that are kept apart from the others. Further ones are found by shortening the list.
-const KINDS_APART_MAX: usize = 32;
+/// Refused kinds that are kept apart from the others. A collector's own filters name 43.
+const KINDS_APART_MAX: usize = 64;
 
 /// Profiles, notes, reactions, zaps and other common public events, and the lists, sets and articles in the two
 /// ranges: 87 kinds, which fit into one list.
@@ -26,11 +26,17 @@ const USUAL_KIND_RANGES: [RangeInclusive<u16>; 2] = [10_000..=10_030, 30_000..=3
 const RARE_KINDS_PER_LIST: usize = 5_041;
 
 /// What refusals have shown. It is not kept across restarts, since one refusal teaches it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KindRules {
     apart: [Option<Kind>; KINDS_APART_MAX],
     /// The relay refuses filters without kinds.
     pub needs_kinds: bool,
+}
+
+impl Default for KindRules {
+    fn default() -> Self {
+        Self { apart: [None; KINDS_APART_MAX], needs_kinds: false }
+    }
 }
 
 impl KindRules {
@@ -52,7 +58,8 @@ impl KindRules {
     }
 
     fn has_apart(&self, kind: Kind) -> bool {
-        self.apart.contains(&Some(kind)) || (self.needs_kinds && PRIVATE_KINDS.contains(&kind))
+        let mut apart = self.apart.iter().map_while(|place| *place);
+        apart.any(|apart| apart == kind) || (self.needs_kinds && PRIVATE_KINDS.contains(&kind))
     }
 
     /// Filters that together match the stored events that `filter` matches.
@@ -62,7 +69,7 @@ impl KindRules {
             Some(kinds) => (kinds.to_vec(), Vec::new()),
             None if self.needs_kinds => {
                 let stored = (0..=u16::MAX).map(Kind).filter(|kind| !kind.is_ephemeral());
-                stored.partition(|kind| is_usual(*kind) || PRIVATE_KINDS.contains(kind))
+                stored.partition(|kind| is_usual(*kind) || self.has_apart(*kind))
             }
             None => return vec![filter.clone()],
         };
@@ -71,7 +78,12 @@ impl KindRules {
         if apart.is_empty() {
             return vec![filter.clone()];
         }
-        let lists = [&others[..], &apart].into_iter().chain(rare.chunks(RARE_KINDS_PER_LIST));
+        let (private, refused): (Vec<Kind>, Vec<Kind>) =
+            apart.into_iter().partition(|kind| PRIVATE_KINDS.contains(kind));
+        let lists = [&others[..], &refused]
+            .into_iter()
+            .chain(private.chunks(1))
+            .chain(rare.chunks(RARE_KINDS_PER_LIST));
         lists.filter(|kinds| !kinds.is_empty()).map(with_kinds).collect()
     }
 }
@@ -97,7 +109,7 @@ mod tests {
         kinds.sort_unstable();
         assert!(kinds.into_iter().eq((0..20_000).chain(30_000..=u16::MAX)));
         assert!(pieces[0].value_count() <= 100);
-        assert_eq!(pieces[1], Filter::new().kinds([4, 1059]));
-        assert!(pieces[2..].iter().all(|piece| is_rare(piece) && piece.to_string().len() < 32_000));
+        assert_eq!(pieces[1..3], [4, 1059].map(|kind| Filter::new().kinds([kind])));
+        assert!(pieces[3..].iter().all(|piece| is_rare(piece) && piece.to_string().len() < 32_000));
     }
 }

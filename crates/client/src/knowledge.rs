@@ -1,9 +1,10 @@
 //! What is known about a relay: the limits that it states, and those that it has shown.
 
-use serde::{Deserialize, Serialize};
-use zeolite_proto::{Event, Filter, Kind, Timestamp};
+mod narrowing;
 
-use crate::kinds::PRIVATE_KINDS;
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{Event, Filter, Timestamp};
+
 use crate::limits::RelayLimits;
 use crate::lists::{List, ListLimits};
 use crate::refusal::{Refusal, Refused};
@@ -76,7 +77,7 @@ pub struct Knowledge {
     stated: RelayLimits,
     /// Also those limits of lists that refusals have shown.
     lists: ListLimits,
-    /// The relay's refusal of a filter without kinds, since which such a filter gets all of them.
+    /// The relay's refusal of a filter without kinds. It stays if kinds have not helped.
     kindless_refusal: Option<Refused>,
     /// The most subscriptions that it has let be open, once it has refused one more.
     subscriptions_max: Option<usize>,
@@ -138,34 +139,13 @@ impl Knowledge {
         is_recent.then(|| Refused::new(Refusal::Final, text))
     }
 
-    /// Keeps the kinds apart that a refusal of this filter is about. False if there are none.
-    pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
-        let (private, public): (Vec<Kind>, Vec<Kind>) =
-            filter.kinds.iter().flatten().partition(|kind| PRIVATE_KINDS.contains(kind));
-        let kinds = if refused.kind == Refusal::Auth && !public.is_empty() {
-            private
-        } else {
-            refused.named_kinds(filter)
-        };
-        self.lists.kind_rules.set_apart(&kinds)
-    }
-
-    /// Gives all kinds to filters that have none.
-    pub fn note_kindless_refusal(&mut self, refused: Refused) {
-        self.lists.kind_rules.needs_kinds = true;
-        self.kindless_refusal = Some(refused);
-    }
-
-    pub fn kindless_refusal(&self) -> Option<&Refused> {
-        self.kindless_refusal.as_ref()
-    }
-
     pub(crate) fn state(&mut self, limits: RelayLimits) {
         self.stated = limits;
     }
 
     /// Forgets the limits that a passing fault may have feigned.
     pub(crate) fn renew(&mut self) {
+        self.kindless_refusal.take_if(|_| !self.lists.kind_rules.needs_kinds);
         self.subscriptions_max = None;
         self.request_bytes_max = usize::MAX;
     }

@@ -103,8 +103,13 @@ impl Pace {
         if self.is_after_hold(sent_at) {
             self.held_at = Some(now);
             self.next_at = self.next_at.max(now + self.backoff.next(self.jitter).min(HOLD_MAX));
-            self.restraint = UNANSWERED_MAX - 1;
+            self.restrain();
         }
+    }
+
+    /// Goes on with one request at a time.
+    pub(crate) fn restrain(&mut self) {
+        self.restraint = UNANSWERED_MAX - 1;
     }
 
     pub(crate) fn pause(&mut self, now: Duration) {

@@ -51,7 +51,12 @@ impl Refused {
 
     /// Whether the objection is to the kinds that a filter has or lacks.
     pub fn is_about_kinds(&self) -> bool {
-        self.is_objection() && has(&self.text.to_ascii_lowercase(), "kind")
+        self.is_objection() && has(&self.text.to_ascii_lowercase(), KIND_WORDS)
+    }
+
+    /// Whether the same request may be served with other kinds. A login is often wanted for only some.
+    pub fn may_be_about_kinds(&self) -> bool {
+        self.kind == Refusal::Auth || self.is_about_kinds()
     }
 
     /// Whether it may only say that some events need a login. A quota ends all further answers too.
@@ -60,11 +65,13 @@ impl Refused {
         prefix(text) == "auth-required" && !has(text, RATE_WORDS) && !has(text, EXCESS_WORDS)
     }
 
-    /// The kinds of a filter whose numbers follow the word "kind" in an objection.
+    /// The kinds of a filter whose numbers follow the word "kind", up to the name of a NIP.
     pub(crate) fn named_kinds(&self, filter: &Filter) -> Vec<Kind> {
         let text = self.text.to_ascii_lowercase();
         let rest = match text.split_once("kind") {
-            Some((_, rest)) if self.is_objection() => rest,
+            Some((_, rest)) if self.may_be_about_kinds() => {
+                rest.split("nip").next().unwrap_or(rest)
+            }
             _ => return Vec::new(),
         };
         let numbers =
@@ -77,6 +84,11 @@ impl Refused {
 const PREFIXES: &str = "\
     duplicate, pow, blocked, rate-limited, invalid, restricted, mute, error, auth-required, \
     unsupported, closed, policy";
+
+const KIND_WORDS: &str = "kind, gift wrap, giftwrap, direct message, private message, dms";
+
+/// Words of a policy after the prefix `error`, which rust-nostr gives to all its refusals of filters.
+const POLICY_WORDS: &str = "not allowed, forbidden, cannot request";
 
 const LIST_WORDS: &str = "kinds, authors, pubkeys, ids, tags, tag values, filter items, keys";
 
@@ -151,6 +163,7 @@ impl Refusal {
             _ if has(text, FAULT_WORDS) => Self::Failed,
             "error" if has(text, ERROR_WORDS) => Self::Failed,
             _ if has(text, UNSUPPORTED_WORDS) => Self::Final,
+            "error" if has(text, POLICY_WORDS) => Self::Final,
             "error" => Self::Failed,
             _ => Self::Unclear,
         }
@@ -242,6 +255,7 @@ mod tests {
             ("error: oops", None, Failed),
             ("closed: unknown subscription handle", None, Failed),
             ("error: unsupported filter", None, Final),
+            ("error: you cannot request another user's gift wrap", None, Final),
             ("PROTOCOL-ERROR", None, Final),
             ("invalid: limit 0", None, Final),
             ("ERROR: bad req: filter validation failed: kind not allowed: 10006", None, Final),
@@ -287,6 +301,7 @@ mod tests {
         for (text, expected) in [
             ("ERROR: bad req: filter validation failed: kind not allowed: 10006", &[10_006][..]),
             ("blocked: Kinds 4, 1059 and 99999 are not served", &[4, 1059]),
+            ("restricted: no kind-4 without a login, see NIP-01", &[4]),
             ("blocked: at most 3 kind values", &[]),
             ("blocked: kind 7 is not served", &[]),
             ("too many kinds in filter: 4", &[]),

@@ -26,6 +26,7 @@ mod guards;
 mod history;
 mod live;
 mod people;
+mod refusals;
 mod reports;
 mod restarts;
 mod restore;

@@ -1,5 +1,6 @@
 //! A real relay behind a proxy that records the messages, and can hold them back or spoil them.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -28,6 +29,10 @@ pub(crate) enum Fault {
     NeedsKinds,
     /// A filter for mentions is refused, and one for authors is served.
     RefusesTags,
+    /// A filter with kind 4 needs a login, in the words of `@nostr-relay/core`.
+    RefusesMessages,
+    /// A `REQ` for other kinds is refused, in the words of strfry.
+    AllowsKinds(&'static [u64]),
     /// Each message to the client takes a millisecond or more.
     Slow,
     /// An event of this kind is not stored, and gets this answer.
@@ -39,6 +44,29 @@ pub(crate) enum Verdict {
     Accepted,
     Blocked,
     BlockedWithoutId,
+}
+
+impl Fault {
+    /// The words with which a filter of a `REQ` or a `NEG-OPEN` is refused.
+    fn refusal(self, filter: &Value, is_req: bool) -> Option<String> {
+        let mut kinds = filter["kinds"].as_array().into_iter().flatten().filter_map(Value::as_u64);
+        match self {
+            Self::NeedsKinds if is_req && filter["kinds"].is_null() => {
+                Some("blocked: filters must specify at least one kind".into())
+            }
+            Self::RefusesTags if filter["#p"].is_array() => {
+                Some("restricted: mentions are private".into())
+            }
+            Self::RefusesMessages => kinds
+                .any(|kind| kind == 4)
+                .then(|| "restricted: we can't serve DMs to unauthenticated users".into()),
+            Self::AllowsKinds(allowed) if is_req => {
+                let kind = kinds.find(|kind| !allowed.contains(kind))?;
+                Some(format!("ERROR: bad req: filter validation failed: kind not allowed: {kind}"))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// What the proxy has seen. The test's own requests go past it.
@@ -55,6 +83,8 @@ pub(crate) struct Seen {
     pub(crate) requests_for_ids: usize,
     /// All messages of clients, one after the other.
     pub(crate) requests: String,
+    /// The words for refused requests, by the ids of their subscriptions.
+    refusals: HashMap<String, String>,
 }
 
 #[derive(Clone)]
@@ -227,11 +257,12 @@ impl Proxy {
                 message[1]["sig"] = "12".repeat(64).into();
             }
         }
-        if self.fault == Fault::NeedsKinds && message[0] == "REQ" && message[2]["kinds"].is_null() {
+        let mut filters = message.as_array().into_iter().flatten().skip(2);
+        if let Some(text) =
+            filters.find_map(|filter| self.fault.refusal(filter, message[0] == "REQ"))
+        {
             // The relay closes this request, and `inspect_answer` changes its words.
-            message[2]["kinds"] = "no list".into();
-        }
-        if self.fault == Fault::RefusesTags && message[2]["#p"].is_array() {
+            self.seen().refusals.insert(message[1].to_string(), text);
             message[2]["kinds"] = "no list".into();
         }
         let asks_for_ids = message[0] == "REQ" && message[2]["ids"].is_array();
@@ -251,8 +282,10 @@ impl Proxy {
                 Verdict::BlockedWithoutId => json!(["OK", "", false, text]),
             };
         }
-        if self.fault == Fault::NeedsKinds && message[0] == "CLOSED" {
-            message[2] = "blocked: filters must specify at least one kind".into();
+        if (message[0] == "CLOSED" || message[0] == "NEG-ERR")
+            && let Some(text) = self.seen().refusals.get(&message[1].to_string())
+        {
+            message[2] = text.as_str().into();
         }
         if message[0] == "EVENT" {
             self.seen().served.push(id_of(&message[2]));

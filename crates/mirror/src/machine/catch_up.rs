@@ -11,13 +11,13 @@ mod outlining;
 mod own_ranges;
 mod privilege_check;
 mod reading;
+mod refusals;
 mod work;
 
 use std::collections::HashSet;
 use std::time::Duration;
 
-use zeolite_client::{Knowledge, List, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
-use zeolite_proto::Kind;
+use zeolite_client::{Knowledge, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
 
 use self::comparing::{Comparing, SampleSizes};
 use self::list_check::ListCheck;
@@ -28,7 +28,6 @@ use self::work::Setback;
 pub(super) use self::work::Work;
 use super::cause::Cause;
 use super::interface::{ComparisonId, Differences, ReconcileError};
-use super::limits::PIECES_MAX;
 use super::peer::{DownloadEvent, PageEvent, Probed, SessionEvent};
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
@@ -313,7 +312,8 @@ impl CatchUp {
             }
         }
         if self.settings.mode == Mode::Negentropy {
-            windows.clear();
+            // Only a query shows whether the upstream refuses these kinds, or just their sets.
+            windows.retain(|window| self.is_apart(window));
         }
         self.paged = Window::merge(windows);
         if self.paged.is_empty() {
@@ -369,96 +369,9 @@ impl CatchUp {
                 work.coverage.note_change();
                 self.plan(work);
             }
-            Some(Setback::Refused(window, refused))
-                if self.change_pieces(&window, &refused, work) =>
-            {
-                work.peer.note_gain();
-                self.plan(work);
-            }
-            Some(Setback::Refused(window, refused))
-                if self.costs_only_its_kinds(&window, &refused) =>
-            {
-                let kinds = window.piece.filter.kinds.as_deref().unwrap_or_default().to_vec();
-                work.evidence.add(Observation::KindsRefused { kinds, text: refused.text });
-                match &mut self.stage {
-                    Stage::Comparing(comparing) => comparing.skip(&window),
-                    Stage::Reading(reading) => reading.skip(&window),
-                    _ => {}
-                }
-            }
-            Some(Setback::Refused(window, refused)) => match &mut self.stage {
-                Stage::Comparing(comparing) => comparing.leave(window, refused, work),
-                Stage::Reading(reading) => reading.give_up(&window, refused, work),
-                _ => {}
-            },
+            Some(Setback::Refused(window, refused)) => self.take_refusal(window, refused, work),
         }
         true
-    }
-
-    /// Whether a refused window has only kinds that the upstream has named, or private ones that the filter does
-    /// not name, while other kinds are left to copy. Without deletions those could not be judged.
-    fn costs_only_its_kinds(&self, window: &Window, refused: &Refused) -> bool {
-        let filter = &window.piece.filter;
-        let rules = self.planned_for.kind_rules;
-        let is_private = rules.needs_kinds && refused.kind == Refusal::Auth;
-        let is_deletion = |kind: &Kind| [Kind::DELETION, Kind::VANISH].contains(kind);
-        let is_served = |other: &Window| !rules.is_apart(&other.piece.filter);
-        (refused.is_about_kinds() || is_private)
-            && rules.is_apart(filter)
-            && !filter.kinds.iter().flatten().any(is_deletion)
-            && self.scope.windows(Role::Main, self.planned_for).iter().any(is_served)
-    }
-
-    /// Has the filters cut so that a refusal costs only what is refused. False if that cannot help.
-    fn change_pieces(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
-        let filter = &window.piece.filter;
-        if is_rare(filter) {
-            return false;
-        }
-        if work.peer.known_mut().set_kinds_apart(filter, refused) {
-            return true;
-        }
-        if refused.is_about_kinds() && self.planned_for.kind_rules.is_apart(filter) {
-            return false;
-        }
-        let demands_kinds = refused.is_about_kinds() && filter.kinds.is_none();
-        if !demands_kinds && self.shorten_lists(window, refused, work) {
-            return true;
-        }
-        let may_get_kinds = filter.kinds.is_none()
-            && refused.is_objection()
-            && !self.planned_for.kind_rules.needs_kinds
-            && !work.coverage.has(window.piece.key);
-        if may_get_kinds {
-            work.peer.known_mut().note_kindless_refusal(refused.clone());
-        }
-        may_get_kinds
-    }
-
-    /// Has the filters cut into smaller pieces. False if that cannot help.
-    fn shorten_lists(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
-        let may_help = match refused.kind {
-            Refusal::LongList | Refusal::TooLarge => true,
-            _ if window.piece.role == Role::Private => false,
-            // Smaller pieces would have to be read from the beginning.
-            Refusal::Final | Refusal::Unclear => !work.coverage.has(window.piece.key),
-            Refusal::RateLimited | Refusal::Crowded | Refusal::Failed | Refusal::Auth => false,
-        };
-        let filter = &window.piece.filter;
-        let Some(list) = List::to_blame(filter, &refused.text).filter(|_| may_help) else {
-            return false;
-        };
-        let mut lists = work.peer.known().lists();
-        // A relay that refuses a filter with kinds as it has refused one without does not object to their number.
-        if list == List::Kinds && work.peer.known().kindless_refusal() == Some(refused) {
-            return false;
-        }
-        lists.shorten(list, filter);
-        let is_few = self.scope.count_pieces(lists) <= PIECES_MAX;
-        if is_few {
-            work.peer.known_mut().set_lists(lists);
-        }
-        is_few
     }
 
     pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
@@ -496,7 +409,12 @@ impl CatchUp {
     }
 
     pub(super) fn take_lookup(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
-        if let Stage::Offering(offering) = &mut self.stage {
+        if let DownloadEvent::Unserved(_, refused) = &event
+            && matches!(self.stage, Stage::Offering(_))
+            && work.peer.narrow_ids(refused)
+        {
+            self.plan(work);
+        } else if let Stage::Offering(offering) = &mut self.stage {
             offering.take(event, work);
         }
     }
@@ -504,6 +422,9 @@ impl CatchUp {
     /// The upstream lists events and refuses requests for their ids. Pages may still bring them.
     pub(super) fn take_unserved(&mut self, refused: Refused, work: &mut Work<'_>) {
         if matches!(self.stage, Stage::Comparing(_)) {
+            if work.peer.narrow_ids(&refused) {
+                return self.plan(work);
+            }
             let text = format!("it does not give events by id: {}", refused.text);
             self.no_negentropy = Some(Refused::new(refused.kind, text));
             self.plan(work);

@@ -65,7 +65,7 @@ causes! {
     /// The filter includes kind 4 or 1059, and the mirror did not log in, or its key reads no messages
     /// of others. No client can tell how many such events are hidden.
     PrivateKinds = "private_kinds", note;
-    /// The filter leaves out deletions.
+    /// The filter leaves out deletions, or the upstream refuses them.
     NoDeletions = "no_deletions", note;
     /// The mirror only sampled the history that an earlier run had read.
     PastNotRead = "past_not_read", note;
@@ -75,8 +75,8 @@ causes! {
     HeldBack = "held_back", note;
     /// A restore does not send replaceable events whose newer versions the filter would hide.
     UncheckedVersions = "unchecked_versions", note;
-    /// The upstream refuses some kinds by name, and serves the others. The note lists them. If it
-    /// refuses all kinds of the filter, or deletions, that is the failure `refused`.
+    /// The upstream refuses some kinds, or wants a login for them. The note lists them, and the others are
+    /// copied and followed. If it refuses all kinds of the filter, that is the failure `refused`.
     RefusedKinds = "refused_kinds", note;
     /// Events that only their authors may publish (NIP-70) were not copied. `--trust` lets them in.
     Protected = "protected", note;

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use zeolite_client::{Refusal, Refused, UploadEvent, UploadOutcome};
+use zeolite_client::{Refusal, Refused, UploadEvent, UploadOutcome, is_rare};
 use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 use zeolite_reconcile::{FrameLimit, Intermediary, SetItem, SortedSet};
 
@@ -65,8 +65,8 @@ struct Comparison {
 /// A list of the upstream's items that waits to be compared with this relay's.
 struct List {
     id: ComparisonId,
-    /// Until its reading begins.
-    window: Option<Window>,
+    filter: Filter,
+    is_asked: bool,
     /// Sorted.
     upstream: Vec<Item>,
     own: Vec<SetItem>,
@@ -358,8 +358,8 @@ impl IntoRelay {
             }
             ReconcileStep::Answer(message) => self.pass_on(&message),
             ReconcileStep::List { filter, items } => {
-                let window = Window::new(&filter, Role::Main);
-                self.lists.push_back(List { id, window, upstream: items, own: Vec::new() });
+                let list = List { id, filter, is_asked: false, upstream: items, own: Vec::new() };
+                self.lists.push_back(list);
             }
         }
     }
@@ -456,9 +456,12 @@ impl IntoRelay {
         while !self.peer.is_paging()
             && let Some(list) = self.lists.front_mut()
         {
-            if let Some(window) = list.window.take() {
-                let is_thorough = list.upstream.is_empty();
-                self.peer.read(window, PageOptions { past: Past::Unread, is_thorough });
+            if !std::mem::replace(&mut list.is_asked, true) {
+                let pieces = self.peer.known().lists().split(&list.filter);
+                for window in pieces.iter().filter_map(|piece| Window::new(piece, Role::Main)) {
+                    let is_thorough = list.upstream.is_empty() && !is_rare(&window.piece.filter);
+                    self.peer.read(window, PageOptions { past: Past::Unread, is_thorough });
+                }
             } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
                 self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));
             }
@@ -480,7 +483,18 @@ impl IntoRelay {
                 let text = format!("its pages do not show all {}", window.span);
                 return self.events.push_back(IntoEvent::Observed(Observation::LocalFailed(text)));
             }
-            PageEvent::Refused(_, refused) => {
+            PageEvent::Refused(window, refused) => {
+                let piece = &window.piece.filter;
+                if self.peer.known_mut().narrow(std::slice::from_ref(&list.filter), piece, &refused)
+                {
+                    list.is_asked = false;
+                    list.own.clear();
+                    return self.peer.stop_paging();
+                }
+                // The mirror fails, after it has copied the other kinds.
+                if self.peer.known().lists().kind_rules.is_apart(piece) {
+                    return self.observe_refusal(refused);
+                }
                 self.observe_refusal(refused.clone());
                 ReconcileError::Unsupported(refused.text)
             }

@@ -20,9 +20,6 @@ pub(super) const WINDOWS_WAITING_MAX: usize = 4096;
 /// Filters in one request, which nearly every relay takes.
 pub(super) const FILTERS_MAX: usize = 10;
 
-/// Pieces into which refusals may cut a mirror's filters: 10,000 authors in lists of 5.
-pub(super) const PIECES_MAX: usize = 2048;
-
 /// Ids that are remembered as present at an upstream without NIP-77: 2 Mi entries of 9 B in a table
 /// that is half full, 36 MB. The upstream is asked about all further ones at each audit.
 pub(super) const PRESENT_IDS_MAX: usize = 2 << 20;

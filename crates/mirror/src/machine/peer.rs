@@ -95,6 +95,8 @@ pub(super) struct Peer {
     session: Session,
     download: Download,
     lookup: Download,
+    /// The relay wants kinds in requests for ids too.
+    refuses_bare_ids: bool,
     paging: Paging,
     upload: Upload,
     scope: Scope,
@@ -133,6 +135,7 @@ impl Peer {
             session: Session::default(),
             download: Download::new(Asker::Download, limits),
             lookup: Download::new(Asker::Lookup, limits),
+            refuses_bare_ids: false,
             paging: Paging::new(limits),
             upload: Upload::new(
                 UploadLimits {

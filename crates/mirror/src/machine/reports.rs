@@ -1,5 +1,6 @@
 //! Passes what the relays report on to the other parts of the machine.
 
+use zeolite_client::KindRules;
 use zeolite_proto::Event;
 
 use super::cause::Cause;
@@ -108,8 +109,9 @@ impl Machine {
     }
 
     fn take_page(&mut self, event: PageEvent) {
-        // Refused gift wraps are tried by pages too, whatever the method for all else.
-        let is_compared = self.strategy.subject == Subject::People
+        // Refused kinds are tried by pages too, whatever the method for all else.
+        let has_refused_kinds = self.peer.known().lists().kind_rules != KindRules::default();
+        let is_compared = (self.strategy.subject == Subject::People || has_refused_kinds)
             && self.evidence.first(Cause::NoNegentropy).is_none()
             && self.evidence.first(Cause::Contradicted).is_none();
         if !is_compared || self.progress.method.is_none() {

@@ -130,6 +130,10 @@ impl Scope {
         pieces.filter_map(|piece| Window::new(&piece, role)).collect()
     }
 
+    pub(super) fn main_filters(&self) -> Vec<Filter> {
+        self.of(Role::Main).cloned().collect()
+    }
+
     pub(super) fn count_pieces(&self, limits: ListLimits) -> usize {
         self.of(Role::Main).map(|filter| limits.count(filter)).fold(0, usize::saturating_add)
     }
@@ -140,7 +144,7 @@ impl Scope {
         if let Some(followed) = &self.followed {
             return followed.filters.clone();
         }
-        let mut live: Vec<Filter> = self.of(Role::Main).cloned().collect();
+        let mut live = self.main_filters();
         for deletions in self.of(Role::OtherDeletions) {
             let is_plain = |filter: &&mut Filter| {
                 filter.authors == deletions.authors

@@ -115,6 +115,10 @@ pub(super) struct SetCheck {
     bottom: Option<Bottom>,
     /// The relay has given an event by its id.
     serves_ids: bool,
+    /// The relay wants the window's kinds in requests for ids too.
+    refuses_bare_ids: bool,
+    /// The mirror sends events meanwhile, which may be older than all of the set.
+    is_growing: bool,
     witnesses: Witnesses,
     /// How many refusals the relay had given when the check began.
     earlier_refusals: u64,
@@ -134,6 +138,8 @@ impl SetCheck {
             session: SessionState { is_open, interruptions: 0 },
             bottom: None,
             serves_ids: false,
+            is_growing: false,
+            refuses_bare_ids: peer.refuses_bare_ids(),
             witnesses: Witnesses::default(),
             earlier_refusals: peer.refusals(),
             doubt: None,
@@ -165,6 +171,10 @@ impl SetCheck {
         {
             self.stage = Stage::Members;
         }
+    }
+
+    pub(super) fn note_upload(&mut self) {
+        self.is_growing = true;
     }
 
     fn set_bottom(&mut self, ids: &[[u8; 32]], upper: Bound, is_descended: bool) {
@@ -234,8 +244,11 @@ impl SetCheck {
         self.awaited = Awaited::Answer;
     }
 
-    fn probe(&mut self, filter: Filter, peer: &mut Peer) {
+    fn probe(&mut self, mut filter: Filter, peer: &mut Peer) {
         let limit = filter.limit.unwrap_or(filter.value_count() as u64);
+        if self.refuses_bare_ids && filter.limit.is_none() {
+            filter = Filter { ids: filter.ids, ..self.window.piece.filter.clone() };
+        }
         peer.probe(filter.limit(limit));
         self.awaited = Awaited::Probe;
     }
@@ -331,6 +344,11 @@ impl SetCheck {
             }
             (Awaited::Sample(_), Ok(events), _) => self.witnesses.add(&events, self.window.span),
             (Awaited::Sample(Sample::Private), Err(_), _) => {}
+            (Awaited::Probe, Err(refused), Stage::Anchor { .. } | Stage::Confirm)
+                if refused.may_be_about_kinds() && !self.refuses_bare_ids =>
+            {
+                self.refuses_bare_ids = true;
+            }
             (_, Err(refused), _) if matches!(refused.kind, Refusal::Auth | Refusal::LongList) => {
                 self.verdict = Some(Checked::Unproven(refused));
             }
@@ -421,9 +439,11 @@ impl SetCheck {
                 });
                 let ids: Vec<EventId> = lists.flatten().copied().map(EventId).collect();
                 self.stage = Stage::Members;
-                if self.bottom_ids().is_empty() && !ids.is_empty() {
+                let has_older =
+                    ids.first().is_some_and(|oldest| !self.bottom_ids().contains(oldest));
+                if has_older && (self.bottom_ids().is_empty() || self.is_growing) {
                     self.verdict = Some(Checked::Outdated { is_explained: false });
-                } else if ids.first().is_some_and(|oldest| !self.bottom_ids().contains(oldest)) {
+                } else if has_older {
                     let how = "a set of older events has some that the set of all lacks";
                     self.verdict = Some(Checked::Contradicted(how.to_owned()));
                 } else if page == Some(ids.len()) {

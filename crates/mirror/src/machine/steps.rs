@@ -1,11 +1,13 @@
 //! What the machine does after its inputs: it lets the parts work, begins and ends catch-ups, and
 //! publishes its progress.
 
-use zeolite_client::prefix;
+use zeolite_client::{Refusal, Refused, prefix};
+use zeolite_proto::Filter;
 
 use super::catch_up::Occasion;
 use super::cause::Cause;
 use super::interface::Effect;
+use super::peer::Peer;
 use super::progress::{End, Phase, Summary};
 use super::schedule::Due;
 use super::verdict::{Observation, conclude};
@@ -134,8 +136,8 @@ impl Machine {
     /// Publishes the findings, and returns the result.
     fn conclude(&mut self) -> End {
         let mut evidence = self.evidence.clone();
-        if let Some(refused) = self.peer.live_refusal(self.strategy.subject) {
-            evidence.add(Observation::LiveRefused(refused.text.clone()));
+        for (piece, refused) in self.peer.live_refusals(self.strategy.subject) {
+            evidence.add(observe_live_refusal(&self.peer, piece, refused));
         }
         if let Some(text) = self.peer.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
@@ -186,5 +188,16 @@ impl Machine {
         self.note_progress();
         let summary = Summary { end, counts: self.progress.counts.clone() };
         self.peer.push_effect(Effect::Finished(Box::new(summary)));
+    }
+}
+
+/// A relay that refuses some kinds is still followed live.
+fn observe_live_refusal(peer: &Peer, piece: &Filter, refused: &Refused) -> Observation {
+    let text = refused.text.clone();
+    let is_lasting = refused.is_objection() || refused.kind == Refusal::Auth;
+    if is_lasting && peer.known().lists().kind_rules.is_apart(piece) && !peer.is_live_refused() {
+        Observation::KindsRefused { kinds: piece.kinds.iter().flatten().copied().collect(), text }
+    } else {
+        Observation::LiveRefused(text)
     }
 }

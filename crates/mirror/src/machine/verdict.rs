@@ -3,7 +3,7 @@
 //! The parts of a machine only add [`Observation`]s to the [`Evidence`]. [`conclude`] alone decides
 //! whether the mirror is complete, and what to tell its user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{EventId, Kind};
@@ -28,9 +28,9 @@ pub(super) enum Observation {
         text: String,
     },
     DeletionsRefused(String),
-    /// The upstream names these kinds as the reason of a refusal, and serves the others.
+    /// The upstream refuses these kinds, and serves the others.
     KindsRefused {
-        kinds: Vec<Kind>,
+        kinds: BTreeSet<Kind>,
         text: String,
     },
     /// The upstream has ended answers with these words, and left out events that need a login.
@@ -149,6 +149,11 @@ impl Evidence {
         };
         self.is_changed = true;
         let observed = self.observed.entry(cause).or_default();
+        if let Observation::KindsRefused { kinds: further, .. } = &observation
+            && let [Observation::KindsRefused { kinds, .. }] = &mut observed.kept[..]
+        {
+            return kinds.extend(further);
+        }
         let is_repeated = observed.kept.contains(&observation);
         let counts_events = matches!(
             cause,
@@ -436,7 +441,7 @@ mod tests {
             (Observation::NotAccepted { id, text: "error".into() }, false),
             (Observation::Contradicted("cut".into()), true),
             (Observation::Withheld(3), true),
-            (Observation::KindsRefused { kinds: vec![Kind(7)], text: "kind 7".into() }, true),
+            (Observation::KindsRefused { kinds: [Kind(7)].into(), text: "kind 7".into() }, true),
             (Observation::Redacted("auth-required".into()), true),
             (Observation::TooLarge { id, bytes: 200_000 }, true),
             (Observation::RefusedThere("blocked".into()), true),

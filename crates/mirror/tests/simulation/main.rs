@@ -15,6 +15,7 @@ mod network;
 mod pairs;
 mod real_relays;
 mod refusals;
+mod refused_kinds;
 mod released_api;
 mod samples;
 mod scenarios;

@@ -61,13 +61,14 @@ fn windows_are_read_page_by_page_after_any_refusal() {
         (r#"["NEG-ERR","SUB","blocked: no reconciliation here",{"why":"policy"}]"#, 1),
         (r#"["NEG-ERR","SUB","PROTOCOL-ERROR"]"#, 1),
         (r#"["NEG-ERR","SUB","error: unsupported filter"]"#, 1),
-        (r#"["NEG-ERR","SUB","auth-required: log in"]"#, 1),
         (r#"["NEG-ERR","SUB"]"#, 1),
         (r#"["CLOSED","SUB","unsupported: what is that"]"#, 1),
         (r#"["CLOSED","SUB"]"#, 1),
         (r#"["NOTICE","ERROR: bad msg: negentropy disabled"]"#, 1),
         (r#"["NOTICE","Unknown message type: NEG-OPEN"]"#, 1),
         (r#"["NOTICE","invalid: unrecognised command"]"#, 1),
+        // Public kinds may need no login.
+        (r#"["NEG-ERR","SUB","auth-required: log in"]"#, 3),
         // Malformed messages.
         (r#"["NEG-MSG","SUB","zz"]"#, 1),
         (r#"["NEG-MSG","SUB",""]"#, 1),

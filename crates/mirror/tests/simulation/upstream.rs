@@ -2,6 +2,7 @@
 
 mod chorus;
 mod khatru;
+pub(crate) mod kind_refusal;
 mod nosflare;
 mod nostr_rs_relay;
 mod nostream;
@@ -202,6 +203,9 @@ impl Upstream {
         if let ClientMsg::Event(event) = &message
             && let Some(refusal) = self.refuse_write(event)
         {
+            return refusal;
+        }
+        if let Some(refusal) = self.refuse_kinds(&message) {
             return refusal;
         }
         if let Some(profile) = self.behaviour.profile {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use zeolite_proto::EventId;
 
+use crate::upstream::kind_refusal::KindRefusal;
 use crate::upstream::{EventRate, Profile};
 
 /// How a relay answers `NEG-OPEN`.
@@ -112,6 +113,8 @@ pub(crate) struct Behaviour {
     pub authors_read: usize,
     pub refuses_empty_filter: bool,
     pub refuses_ids: bool,
+    /// It applies in front of a profile too.
+    pub kind_refusal: Option<KindRefusal>,
     pub style: Style,
     /// In this time every `REQ` is refused with an error.
     pub outage: Range<Duration>,
@@ -177,6 +180,7 @@ impl Default for Behaviour {
             authors_read: usize::MAX,
             refuses_empty_filter: false,
             refuses_ids: false,
+            kind_refusal: None,
             style: Style::Closed,
             outage: Duration::ZERO..Duration::ZERO,
             ignores_until: false,

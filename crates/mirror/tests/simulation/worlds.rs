@@ -16,9 +16,9 @@ use crate::support::{ids, mirror, once};
 use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 
 /// What `docs/reference/mirror.md` promises: the requests that are under way, and then five a second.
-const REFUSALS_PER_SECOND_MAX: usize = 20;
+pub(crate) const REFUSALS_PER_SECOND_MAX: usize = 20;
 
-const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
+pub(crate) const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
 
 /// How many of the newest events the checks look at, at least.
 const MIRROR_SET_SAMPLE: usize = 24;
@@ -26,7 +26,7 @@ const COLLECTOR_SET_SAMPLE: usize = 1;
 const LIST_SAMPLE: usize = 20;
 
 /// The newest first.
-fn draw_events(rng: &mut TestRng) -> Vec<Event> {
+pub(crate) fn draw_events(rng: &mut TestRng) -> Vec<Event> {
     let mut factory = Factory::unsigned(21);
     let authors = *[3, 130].choose(rng).expect("two");
     let step_max = *[2, 60, 100_000].choose(rng).expect("three");
@@ -42,7 +42,7 @@ fn draw_events(rng: &mut TestRng) -> Vec<Event> {
     (0..count).map(event).collect()
 }
 
-fn draw_filter(events: &[Event], rng: &mut TestRng) -> Filter {
+pub(crate) fn draw_filter(events: &[Event], rng: &mut TestRng) -> Filter {
     let mut filter = Filter::new();
     if rng.random_ratio(1, 3) {
         filter = filter.kinds(KINDS);

@@ -125,7 +125,9 @@ impl Comparing {
             if work.peer.now() < self.retries.resume_at() {
                 break;
             }
-            if let Some(task) = self.queue.waiting.pop_front() {
+            if let Some(task) =
+                self.queue.waiting.pop_front_if(|task| work.peer.turn_to(&task.window))
+            {
                 self.compare(task, work);
             } else if !work.is_idle()
                 || work.transfers.send_deferred(self.queue.left.is_empty(), work.peer)
@@ -216,14 +218,9 @@ impl Comparing {
             }
             Checked::Outdated { is_explained: false } => self.note_dirty(task, is_cut, work),
             Checked::Contradicted(how) => self.setback = Some(Setback::Contradicted(how)),
-            Checked::Unproven(refused)
-                if refused.kind == Refusal::LongList || refused.is_about_kinds() =>
-            {
-                self.refuse(task, refused, work);
-            }
             Checked::Unproven(Refused { kind, text }) => {
                 let text = format!("its set cannot be checked: {text}");
-                self.leave(task.window, Refused::new(kind, text), work);
+                self.setback = Some(Setback::Refused(task.window, Refused::new(kind, text)));
             }
         }
     }
@@ -418,6 +415,9 @@ impl Comparing {
         }
         let down = work.transfers.fetch(&need, work.peer);
         let up = work.transfers.send(if is_main { &have } else { &[] }, work.peer);
+        if up.differs && comparison.task.rounds == 0 {
+            comparison.check.iter_mut().for_each(SetCheck::note_upload);
+        }
         comparison.differs |= down.differs || up.differs;
         comparison.is_cut |= down.is_cut || up.is_cut;
         comparison.is_answered = work.peer.is_session_answered();
@@ -447,11 +447,7 @@ impl Comparing {
     fn refuse(&mut self, task: Task, refused: Refused, work: &mut Work<'_>) {
         match refused.kind {
             Refusal::TooLarge => self.split(task.window, refused.text, work),
-            Refusal::LongList => self.setback = Some(Setback::Refused(task.window, refused)),
-            _ if refused.is_about_kinds() => {
-                self.setback = Some(Setback::Refused(task.window, refused))
-            }
-            _ => self.leave(task.window, refused, work),
+            _ => self.setback = Some(Setback::Refused(task.window, refused)),
         }
     }
 
@@ -477,9 +473,11 @@ impl Comparing {
         }
     }
 
-    /// Leaves out a window whose kinds the upstream refuses.
-    pub(super) fn skip(&mut self, window: &Window) {
-        self.staged.doubt(window);
+    /// Leaves this window for pages, and goes on with the others.
+    pub(super) fn leave_only(&mut self, window: Window) {
+        if window.piece.role != Role::EarlyDeletions {
+            self.queue.left.push(window);
+        }
     }
 
     /// Leaves this window and all of its role for pages. The upstream may still reconcile the main

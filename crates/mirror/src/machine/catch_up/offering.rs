@@ -68,7 +68,8 @@ impl Offering {
             }
             self.waiting = self.windows.clone();
         }
-        if let Some(window) = self.waiting.pop() {
+        if let Some(window) = self.waiting.pop_if(|window| work.peer.turn_to(window)) {
+            self.is_blind &= !work.peer.refuses_bare_ids();
             let id =
                 work.compare(ReconcileStep::List { filter: window.filter(), items: Vec::new() });
             self.listing = Some((id, window));

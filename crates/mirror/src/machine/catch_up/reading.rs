@@ -193,7 +193,8 @@ impl Reading {
             }
             PageEvent::Empty(window) => {
                 self.refusals = 0;
-                if !window.is_deletions() {
+                let is_apart = work.peer.known().lists().kind_rules.is_apart(&window.piece.filter);
+                if !window.is_deletions() && !is_apart {
                     work.evidence.add(Observation::ShowedNothing);
                 }
             }

@@ -10,7 +10,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use zeolite_client::{Asker, Client, Ending, Refusal, Refused, RequestId};
+use zeolite_client::{Asker, Client, Ending, List, Refusal, Refused, RequestId};
 use zeolite_proto::{Event, EventId, Filter, KindClass};
 
 use crate::limits::Limits;
@@ -82,6 +82,8 @@ impl Batch {
 pub(super) struct Download {
     asker: Asker,
     limits: Limits,
+    /// The conditions that go with the ids, at a relay that refuses ids alone.
+    piece: Option<Filter>,
     fresh: VecDeque<EventId>,
     missed: VecDeque<Missed>,
     /// Ids that another machine has claimed, and whether each was missed before.
@@ -108,6 +110,7 @@ impl Download {
         Self {
             asker,
             limits: limits.clone(),
+            piece: None,
             fresh: VecDeque::new(),
             missed: VecDeque::new(),
             deferred: Vec::new(),
@@ -151,6 +154,19 @@ impl Download {
         (!self.deferred.is_empty()).then_some(self.recheck_at)
     }
 
+    pub(super) fn piece(&self) -> Option<&Filter> {
+        self.piece.as_ref()
+    }
+
+    /// Asks for ids within this piece from now on. False while those of another are wanted.
+    pub(super) fn turn_to(&mut self, piece: &Filter) -> bool {
+        if self.is_idle() && self.piece() != Some(piece) {
+            self.piece = Some(piece.clone());
+            self.control = None;
+        }
+        self.piece() == Some(piece)
+    }
+
     /// Adds an id whose event is to be fetched. False if there is no room for it.
     pub(super) fn push(&mut self, id: EventId) -> bool {
         if self.wanted.contains(&id) {
@@ -167,7 +183,8 @@ impl Download {
     /// Notes an event that the relay has served. Others than regular ones may be gone in a moment.
     pub(super) fn note_served(&mut self, event: &Event) {
         let is_lasting = event.kind().class() == KindClass::Regular;
-        if is_lasting || self.control.is_none() {
+        let is_within = self.piece().is_none_or(|piece| piece.matches(event.view()));
+        if is_within && (is_lasting || self.control.is_none()) {
             self.control = Some(event.id());
         }
     }
@@ -205,6 +222,7 @@ impl Download {
             Self { control: self.control, claimant, ..Self::new(self.asker, &self.limits) };
         let old = std::mem::replace(self, cleared);
         self.events = old.events;
+        self.piece = old.piece;
         old.wanted.into_iter().collect()
     }
 
@@ -217,7 +235,8 @@ impl Download {
         {
             let known = client.known();
             // 67 bytes for each id, and the rest of the message.
-            let by_bytes = (known.request_bytes_max() - 200) / 67;
+            let beside = 200 + self.piece().map_or(0, |piece| piece.to_string().len());
+            let by_bytes = UNCUT_IDS.max(known.request_bytes_max().saturating_sub(beside) / 67);
             let size = self.size.min(known.results_max().unwrap_or(usize::MAX)).min(by_bytes);
             let may_cut = self.is_unsteady || known.largest_answer() >= 2 * UNCUT_IDS;
             let assumed = if may_cut { UNCUT_IDS } else { RARELY_CUT_IDS };
@@ -300,9 +319,10 @@ impl Download {
         let needs_control = is_retry && self.asker == Asker::Download;
         let is_asked = |id: &EventId| ids.iter().any(|(missed, _)| missed.id == *id);
         let control = self.control.filter(|control| needs_control && !is_asked(control));
-        let filter = Filter::new().ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
+        let piece = self.piece.clone().unwrap_or_default();
+        let filter = piece.ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
         // Some relays answer requests without a limit only up to a default.
-        let limit = filter.value_count() as u64;
+        let limit = List::Ids.len(&filter) as u64;
         let request = client.ask(self.asker, &[filter.limit(limit)]);
         let control = control.map(|id| (id, false));
         self.batches.push(Batch { request, is_retry, ids, delivered: 0, control });
@@ -351,7 +371,7 @@ impl Download {
                 self.size = self.size.min(half.max(UNCUT_IDS));
                 self.put_back(&batch);
             }
-            Ending::Refused(refused) if batch.ids.len() == 1 || refused.kind == Refusal::Auth => {
+            Ending::Refused(refused) if batch.ids.len() == 1 || refused.may_be_about_kinds() => {
                 self.put_back(&batch);
                 self.give_up(refused, client);
             }

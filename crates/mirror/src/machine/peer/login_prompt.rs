@@ -3,8 +3,8 @@
 //!
 //! If the relay refuses the login, one more request shows whether it serves the mirror without it.
 
-use zeolite_client::{Asker, Client, Ending, List, Refusal};
-use zeolite_proto::{Filter, Timestamp};
+use zeolite_client::{Asker, Client, Ending, List, PRIVATE_KINDS, Refusal};
+use zeolite_proto::{Filter, Kind, Timestamp};
 
 use crate::machine::scope::private_part;
 
@@ -13,7 +13,7 @@ const VALUES_MAX: usize = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct LoginPrompt {
-    /// The request for the mirror's first filter.
+    /// The request for the mirror's first filter, with public kinds only if it has any.
     main: Option<Filter>,
     /// The requests that have no answer yet, the last first.
     waiting: Vec<Filter>,
@@ -31,7 +31,7 @@ impl LoginPrompt {
         let main = main.first().map(|filter| small(filter, wall));
         let mut waiting: Vec<_> = private.into_iter().chain(main.clone()).collect();
         waiting.dedup();
-        Self { main, waiting, ..Self::default() }
+        Self { main: main.map(public_part), waiting, ..Self::default() }
     }
 
     pub(super) fn pump(&mut self, client: &mut Client) {
@@ -80,6 +80,13 @@ impl LoginPrompt {
     pub(super) fn is_done(&self) -> bool {
         self.waiting.is_empty()
     }
+}
+
+/// Notes stand for all kinds, since a relay may want a login for any filter that can match private ones.
+fn public_part(filter: Filter) -> Filter {
+    let kinds = filter.kinds.as_deref().unwrap_or(&[Kind(1)]).iter().copied();
+    let public: Box<[Kind]> = kinds.filter(|kind| !PRIVATE_KINDS.contains(kind)).collect();
+    if public.is_empty() { filter } else { Filter { kinds: Some(public), ..filter } }
 }
 
 /// A request like `filter` that has hardly any answer.

@@ -233,6 +233,16 @@ impl Paging {
     ) {
         let Some(at) = self.find(request) else { return };
         let Some((_, mut page)) = self.readers[at].asked.take() else { return };
+        // A pager tries common kinds where a filter without kinds shows nothing. Their refusal shows no more.
+        let is_trial = page.filters()[0].kinds != self.readers[at].window.piece.filter.kinds;
+        let ending = match ending {
+            Ending::Refused(refused)
+                if is_trial && (refused.is_objection() || !refused.kind.may_pass()) =>
+            {
+                Ending::Answered { hint: EoseHint::None, is_clean: false }
+            }
+            ending => ending,
+        };
         match ending {
             Ending::Answered { hint, .. } => {
                 page.hint = hint;

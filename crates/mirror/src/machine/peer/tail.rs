@@ -1,17 +1,18 @@
 //! The live subscriptions at a relay. They are opened before the sets are compared, so that nothing is
 //! missed meanwhile. They have no `since`, which would hide back-dated events.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use zeolite_client::{
-    Asker, BACKOFF_MAX, Backoff, Client, Ending, List, ListLimits, LiveForm, Refusal, Refused,
-    RequestId, is_rare,
+    Asker, BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, Refusal, Refused, RequestId,
+    is_rare,
 };
 use zeolite_proto::{Filter, Timestamp};
 
 use super::probe::is_far_beyond;
-use crate::machine::limits::{FILTERS_MAX, PIECES_MAX};
-use crate::machine::scope::is_gift_wraps;
+use crate::machine::limits::FILTERS_MAX;
+use crate::machine::scope::{is_gift_wraps, private_part};
 
 /// Subscriptions that stay free for the catch-up.
 const SUBSCRIPTIONS_FREE: usize = 2;
@@ -54,6 +55,11 @@ struct Subscription {
 }
 
 impl Subscription {
+    fn new(filters: Vec<Filter>, now: Duration) -> Self {
+        let state = State::Closed { retry_at: now };
+        Self { filters, state, backoff: Backoff::default(), refusal: None, was_live: false }
+    }
+
     fn id(&self) -> Option<RequestId> {
         match self.state {
             State::Opening { id, .. } | State::Live { id, .. } => Some(id),
@@ -141,13 +147,11 @@ impl Tail {
         !self.subscriptions.is_empty() && self.subscriptions.iter().all(is_live)
     }
 
-    /// Why not every new event arrives.
-    pub(super) fn refusal(&self, is_meant: impl Fn(&Filter) -> bool) -> Option<&Refused> {
-        let mut meant = self
-            .subscriptions
-            .iter()
-            .filter(|subscription| subscription.filters.iter().any(&is_meant));
-        meant.find_map(|subscription| subscription.refusal.as_ref())
+    /// The pieces whose new events do not arrive, and why.
+    pub(super) fn refusals(&self) -> impl Iterator<Item = (&Filter, &Refused)> {
+        self.subscriptions.iter().flat_map(|Subscription { filters, refusal, .. }| {
+            filters.iter().filter_map(|piece| Some((piece, refusal.as_ref()?)))
+        })
     }
 
     pub(super) fn deadlines(&self, client: &Client) -> impl Iterator<Item = Duration> {
@@ -259,8 +263,13 @@ impl Tail {
             self.filters.iter().flat_map(|filter| lists.split(filter)).collect();
         // The relay would test each new event against the long lists. Audits bring those kinds.
         pieces.retain(|piece| !is_rare(piece));
-        pieces.sort_by_key(|piece| lists.kind_rules.is_apart(piece));
-        let group = |piece: &Filter| (is_gift_wraps(piece), lists.kind_rules.is_apart(piece));
+        let group = |piece: &Filter| {
+            let is_apart = lists.kind_rules.is_apart(piece);
+            let private = private_part(piece).filter(|_| is_apart).and_then(|part| part.kinds);
+            // Private kinds may be served, so they get a subscription before the kinds that are refused.
+            (is_apart, Reverse(private), is_gift_wraps(piece))
+        };
+        pieces.sort_by_cached_key(group);
         for piece in pieces {
             // With its limit or its time.
             let piece_bytes = piece.to_string().len() + 32;
@@ -275,13 +284,7 @@ impl Tail {
                 }
                 _ => {
                     bytes = piece_bytes;
-                    self.subscriptions.push(Subscription {
-                        filters: vec![piece],
-                        state: State::Closed { retry_at: client.now() },
-                        backoff: Backoff::default(),
-                        refusal: None,
-                        was_live: false,
-                    });
+                    self.subscriptions.push(Subscription::new(vec![piece], client.now()));
                 }
             }
         }
@@ -336,6 +339,8 @@ impl Tail {
             }
         } else if subscription.refusal.is_none() && self.try_another_form(at, &refused, client) {
             return self.restart(client);
+        } else if self.divide(at, &refused, client) {
+            return;
         }
         let subscription = &mut self.subscriptions[at];
         // Once the subscription is lost for good, a catch-up shows whether the relay can still be read.
@@ -354,33 +359,48 @@ impl Tail {
     fn try_another_form(&mut self, at: usize, refused: &Refused, client: &mut Client) -> bool {
         let filters = &self.subscriptions[at].filters;
         let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
-        if filters.iter().any(|filter| client.known_mut().set_kinds_apart(filter, refused)) {
+        let is_apart = client.known().lists().kind_rules.is_apart(&filters[0]);
+        let may_be_form = !is_apart && !refused.is_about_kinds();
+        if may_be_form && refused.is_objection() && is_zero {
+            return ask_for_less(client);
+        }
+        let known = client.known_mut();
+        if filters.iter().any(|filter| known.set_kinds_apart(filter, refused)) {
             return true;
         }
-        // The catch-up decides whether filters get kinds, and the subscriptions are then made anew.
-        let lacks_kinds = filters.iter().any(|filter| filter.kinds.is_none());
-        let is_apart = client.known().lists().kind_rules.is_apart(&filters[0]);
-        match refused.kind {
-            _ if refused.is_about_kinds() && (lacks_kinds || is_apart) => return false,
-            Refusal::Final | Refusal::Unclear if is_zero => return ask_for_less(client),
-            Refusal::Final | Refusal::Unclear | Refusal::TooLarge if filters.len() > 1 => {
-                self.halvings += 1;
-                return true;
-            }
-            Refusal::LongList | Refusal::TooLarge => {}
-            _ => return false,
+        let may_be_number =
+            (may_be_form && refused.is_objection()) || refused.kind == Refusal::TooLarge;
+        if may_be_number && filters.len() > 1 {
+            self.halvings += 1;
+            return true;
         }
-        let mut lists = client.known().lists();
-        let Some(largest) = filters.iter().max_by_key(|filter| filter.value_count()) else {
+        let has_kinds = filters.iter().any(|filter| filter.kinds.is_some());
+        if refused.may_be_about_kinds() && has_kinds && filters.len() > 1 {
+            // Dividing the subscription shows which filter is meant.
             return false;
-        };
-        let Some(list) = List::to_blame(largest, &refused.text) else { return false };
-        lists.shorten(list, largest);
-        let is_few = self.filters.iter().all(|filter| lists.count(filter) <= PIECES_MAX);
-        if is_few {
-            client.known_mut().set_lists(lists);
         }
-        is_few
+        let suspect = filters.iter().max_by_key(|filter| filter.value_count());
+        suspect.is_some_and(|suspect| known.narrow(&self.filters, suspect, refused))
+    }
+
+    /// Makes two subscriptions of one if only some of its filters may be refused. A login gives access to
+    /// private kinds only in the filters that name its key.
+    fn divide(&mut self, at: usize, refused: &Refused, client: &Client) -> bool {
+        let filters = &self.subscriptions[at].filters;
+        let first = &filters[0];
+        let may_differ = if private_part(first).as_ref() == Some(first) {
+            client.login().is_accepted()
+        } else {
+            !client.known().lists().kind_rules.is_apart(first)
+        };
+        if !may_differ || filters.len() == 1 || !refused.may_be_about_kinds() {
+            return false;
+        }
+        let halves = filters.chunks(filters.len().div_ceil(2));
+        let halves: Vec<_> =
+            halves.map(|half| Subscription::new(half.to_vec(), client.now())).collect();
+        self.subscriptions.splice(at..=at, halves);
+        true
     }
 }
 

@@ -64,9 +64,14 @@ impl Peer {
         self.client.redaction()
     }
 
-    pub(in crate::machine) fn live_refusal(&self, subject: Subject) -> Option<&Refused> {
+    pub(in crate::machine) fn live_refusals(
+        &self,
+        subject: Subject,
+    ) -> impl Iterator<Item = (&Filter, &Refused)> {
         // A collector's refused gift wraps have a note of their own.
-        self.tail.refusal(|filter| subject == Subject::Filters || !is_gift_wraps(filter))
+        self.tail
+            .refusals()
+            .filter(move |(piece, _)| subject == Subject::Filters || !is_gift_wraps(piece))
     }
 
     /// Begins a NIP-77 session. Returns the most bytes that its messages may have.
@@ -95,6 +100,28 @@ impl Peer {
 
     pub(in crate::machine) fn probe(&mut self, filter: Filter) {
         self.probe.begin(filter, &mut self.client);
+    }
+
+    pub(in crate::machine) fn refuses_bare_ids(&self) -> bool {
+        self.refuses_bare_ids
+    }
+
+    /// Changes the requests for ids after their refusal. False if that cannot help.
+    pub(in crate::machine) fn narrow_ids(&mut self, refused: &Refused) -> bool {
+        match self.download.piece() {
+            Some(piece) => {
+                self.client.known_mut().narrow(&self.scope.main_filters(), piece, refused)
+            }
+            None => {
+                refused.may_be_about_kinds() && !std::mem::replace(&mut self.refuses_bare_ids, true)
+            }
+        }
+    }
+
+    /// Says that the next ids are of this window. False while they must wait for those of another.
+    pub(in crate::machine) fn turn_to(&mut self, window: &Window) -> bool {
+        let piece = &window.piece.filter;
+        !self.refuses_bare_ids || (self.lookup.turn_to(piece) && self.download.turn_to(piece))
     }
 
     /// False if there is no room for the id.

@@ -1,0 +1,80 @@
+//! A refusal costs a collector only the refused part.
+
+use serde_json::Value;
+use zeolite_testkit::{id_of, now};
+
+use crate::collector::{Collector, entry};
+use crate::people::{ALICE, BOB, People};
+use crate::support::finding;
+use crate::upstream::{Fault, Upstream};
+
+const NOTES: &str = r#"--filter {"kinds":[1]}"#;
+
+/// An index with this note, by which Alice follows Bob, and both use one relay.
+fn index_of(home: &Upstream, note: &Value, people: &mut People) -> Upstream {
+    Upstream::holding(&[
+        people.relay_list(ALICE, &[home]),
+        people.relay_list(BOB, &[home]),
+        people.contact_list(ALICE, &[BOB]),
+        note.clone(),
+    ])
+}
+
+/// Returns the relay's state after the restore.
+fn check_restored_and_followed(fault: Fault) -> Value {
+    let mut people = People::new();
+    let home = Upstream::with(fault, "");
+    let lost = people.note(ALICE);
+    let index = index_of(&home, &lost, &mut people);
+    let flags = format!("{} --follows --inboxes all", people.alice_from(&index.url));
+    let collector = Collector::new();
+    let summary = collector.collect(&format!("{flags} --restore"));
+    assert!(home.ids().contains(&id_of(&lost)), "{summary}");
+
+    let _running = collector.start_live(&flags);
+    // The first may come before a collector hangs up.
+    for person in [ALICE, BOB, ALICE] {
+        let note = [people.note_at(person, now())];
+        home.hold(&note);
+        collector.await_events(&note);
+    }
+    entry(&summary, &home.url)["state"].clone()
+}
+
+#[test]
+fn relay_that_refuses_messages_is_restored_and_followed() {
+    assert_eq!(check_restored_and_followed(Fault::RefusesMessages), "complete");
+}
+
+#[test]
+fn relay_that_refuses_mentions_is_restored_and_followed() {
+    assert_eq!(check_restored_and_followed(Fault::RefusesTags), "refused");
+}
+
+#[test]
+fn refused_lists_and_deletions_are_notes_that_stop_only_a_restore() {
+    let mut people = People::new();
+    let home = Upstream::with(Fault::AllowsKinds(&[0, 1, 62, 10_002]), "");
+    let note = people.note(ALICE);
+    home.hold([&note, &people.relay_list(ALICE, &[&home])]);
+    let flags = people.alice_from(&home.url);
+    let collector = Collector::new();
+    let summary = collector.collect(&format!("{flags} {NOTES}"));
+    assert_eq!(collector.has([&note]), [true]);
+    for cause in ["refused_kinds", "no_deletions"] {
+        assert!(finding(&summary, cause).is_some(), "{cause}: {summary}");
+    }
+    collector.fail(&format!("{flags} {NOTES} --restore"), "not_restored");
+    // A filter without kinds is served, and has the deletions.
+    collector.collect(&format!("{flags} --restore"));
+}
+
+#[test]
+fn person_is_unread_if_each_kind_of_the_filter_is_refused() {
+    let mut people = People::new();
+    let allowed = Fault::AllowsKinds(&[0, 5, 62, 10_002, 10_006, 10_050]);
+    let home = Upstream::with(allowed, "[negentropy]\nenabled = false");
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
+    let flags = format!("{} {NOTES}", people.alice_from(&index.url));
+    Collector::new().fail(&flags, "person_unread");
+}

@@ -1,0 +1,94 @@
+//! A refusal costs only the refused part. The filters are cut until the refused kinds have windows of their own.
+//! Such a window is still asked for by a page and offered, and all others go on as before.
+
+use zeolite_client::{Refusal, Refused};
+use zeolite_proto::Kind;
+
+use super::{CatchUp, Stage, Work};
+use crate::machine::strategy::Subject;
+use crate::machine::verdict::Observation;
+use crate::machine::window::{Role, Window};
+use crate::settings::Mode;
+
+impl CatchUp {
+    pub(super) fn take_refusal(&mut self, window: Window, refused: Refused, work: &mut Work<'_>) {
+        if self.narrow(&window, &refused, work) {
+            // NIP-77 may have been refused for the same kinds.
+            self.no_negentropy.take_if(|earlier| earlier.text.ends_with(&refused.text));
+            work.peer.note_gain();
+            return self.plan(work);
+        }
+        let is_of_kinds = self.is_of_some_kinds(&window, &refused);
+        let is_note = is_of_kinds && !self.is_demanded(&window, &refused, work);
+        match &mut self.stage {
+            Stage::Comparing(comparing) if is_of_kinds => comparing.leave_only(window),
+            Stage::Comparing(comparing) => comparing.leave(window, refused, work),
+            Stage::Reading(reading) if is_note => {
+                reading.skip(&window);
+                if has_deletions(&window) {
+                    work.evidence.add(Observation::DeletionsRefused(refused.text.clone()));
+                }
+                let kinds = kinds(&window).iter().copied().collect();
+                work.evidence.add(Observation::KindsRefused { kinds, text: refused.text });
+            }
+            Stage::Reading(reading) => reading.give_up(&window, refused, work),
+            _ => {}
+        }
+    }
+
+    /// Has the filters cut into other pieces. False if that cannot help.
+    fn narrow(&self, window: &Window, refused: &Refused, work: &mut Work<'_>) -> bool {
+        // The live subscription has met a refusal meanwhile.
+        if work.peer.known().lists() != self.planned_for {
+            return true;
+        }
+        let is_page = matches!(self.stage, Stage::Reading(_));
+        let may_be_of_negentropy =
+            !is_page && refused.kind != Refusal::LongList && !refused.is_about_kinds();
+        if may_be_of_negentropy && self.settings.mode == Mode::Auto && self.settings.dir.is_down() {
+            // The pages that follow will show.
+            return false;
+        }
+        // Smaller pieces would have to be read from the beginning.
+        let is_worth_trials = is_page
+            && !work.coverage.has(window.piece.key)
+            && window.piece.role != Role::Private
+            && !self.is_of_some_kinds(window, refused);
+        let filters = self.scope.main_filters();
+        let known = work.peer.known_mut();
+        known.narrow(&filters, &window.piece.filter, refused)
+            || (is_worth_trials && known.narrow_by_trial(&filters, &window.piece.filter, refused))
+    }
+
+    /// Whether a window has only kinds that were set apart. Gift wraps have a note of their own.
+    pub(super) fn is_apart(&self, window: &Window) -> bool {
+        window.piece.role != Role::Private
+            && self.planned_for.kind_rules.is_apart(&window.piece.filter)
+    }
+
+    /// Whether a window is refused for its kinds, and the settings ask for others too.
+    fn is_of_some_kinds(&self, window: &Window, refused: &Refused) -> bool {
+        let rules = &self.planned_for.kind_rules;
+        (refused.is_objection() || refused.kind == Refusal::Auth)
+            && self.is_apart(window)
+            && !self.settings.all_filters().iter().all(|filter| rules.is_apart(filter))
+    }
+
+    /// Whether a mirror fails without a window: it has the filter's deletions, or kinds that the filter names
+    /// and that a login would bring.
+    fn is_demanded(&self, window: &Window, refused: &Refused, work: &Work<'_>) -> bool {
+        let filters = self.settings.all_filters().iter();
+        let mut named = filters.flat_map(|filter| filter.kinds.iter().flatten());
+        let needs_login =
+            refused.kind == Refusal::Auth && named.any(|kind| kinds(window).contains(kind));
+        work.strategy.subject == Subject::Filters && (has_deletions(window) || needs_login)
+    }
+}
+
+fn kinds(window: &Window) -> &[Kind] {
+    window.piece.filter.kinds.as_deref().unwrap_or_default()
+}
+
+fn has_deletions(window: &Window) -> bool {
+    kinds(window).iter().any(|kind| [Kind::DELETION, Kind::VANISH].contains(kind))
+}

@@ -1,0 +1,229 @@
+//! A refusal costs only the refused part: random upstreams that refuse some kinds, in every mode and direction.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings, UpstreamState};
+use zeolite_proto::Event;
+use zeolite_testkit::{Factory, TestRng, run_seeds};
+
+use crate::simulator::{Simulator, WALL};
+use crate::store::{Store, parse};
+use crate::support::mirror;
+use crate::upstream::kind_refusal::KindRefusal;
+use crate::upstream_behaviour::Behaviour;
+use crate::worlds::{KINDS, REFUSALS_PER_SECOND_MAX, draw_events, draw_filter};
+
+/// A mirror has caught up by then, and no audit has begun.
+const SETTLED: Duration = Duration::from_secs(300);
+
+/// The one of [`KINDS`] that only audits bring from a relay that refuses filters without kinds.
+const RARE_KIND: u16 = 42;
+
+fn draw_refusal(rng: &mut TestRng) -> KindRefusal {
+    let private = [&[4][..], &[1059], &[4, 1059]].choose(rng).expect("three").to_vec();
+    let mut any = vec![4, 5, 6, 7, 42, 62, 1059, 1984, 9735];
+    any.retain(|_| rng.random());
+    let (text, kinds, refuses_kindless) = match rng.random_range(0..8) {
+        0 => return KindRefusal { refuses_logins: rng.random(), ..KindRefusal::auth_dm() },
+        1 => ("auth-required: who are you?", private, rng.random()),
+        2 => ("restricted: no kind-KIND for strangers, see NIP-42", private, rng.random()),
+        3 => ("blocked: no DMs here", private, rng.random()),
+        4 => ("blocked: not here", private, false),
+        5 => ("blocked: one of these kinds is not served", any, false),
+        6 => ("error: kind KIND is not allowed", any, rng.random()),
+        _ => ("ERROR: bad req: filter validation failed: kind not allowed: KIND", any, false),
+    };
+    KindRefusal {
+        kinds,
+        text,
+        text_after_login: rng.random::<bool>().then_some(text),
+        refuses_kindless,
+        refuses_sets: refuses_kindless || rng.random(),
+        refuses_logins: rng.random_ratio(1, 4),
+    }
+}
+
+fn draw_settings(events: &[Event], rng: &mut TestRng) -> Settings {
+    let once = rng.random();
+    Settings {
+        filter: draw_filter(events, rng),
+        dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
+        mode: *[Mode::Auto, Mode::Req, Mode::Negentropy].choose(rng).expect("three"),
+        auth_key_file: rng.random::<bool>().then(|| "key".into()),
+        once,
+        live_only: !once && rng.random_ratio(1, 4),
+        ..Settings::default()
+    }
+}
+
+/// The other habits cost requests, and no events.
+fn draw_behaviour(refusal: &KindRefusal, mode: Mode, rng: &mut TestRng) -> Behaviour {
+    let has_sets = mode == Mode::Negentropy || rng.random();
+    let has_short_lists = !refusal.refuses_kindless && rng.random_ratio(1, 4);
+    Behaviour {
+        kind_refusal: Some(refusal.clone()),
+        kinds_max: if has_short_lists { 10 } else { usize::MAX },
+        accepts_limit_zero: rng.random_ratio(3, 4),
+        gives_eose_hints: rng.random(),
+        spells_differently: rng.random_ratio(1, 4),
+        ..if has_sets { Behaviour::default() } else { Behaviour::without_negentropy() }
+    }
+}
+
+/// Publishes an event of each kind on both sides. Returns those of the upstream, and the local ones.
+fn publish_news(simulator: &mut Simulator<'_>) -> [Vec<Event>; 2] {
+    let mut factory = Factory::unsigned(21);
+    let now = WALL + SETTLED.as_secs();
+    let [theirs, ours] = [0, 1].map(|author| {
+        KINDS.map(|kind| parse(&factory.draft(author).kind(kind).at(now).build())).to_vec()
+    });
+    theirs.iter().for_each(|event| simulator.publish_there_at(SETTLED, event.clone()));
+    ours.iter().for_each(|event| simulator.publish_here_at(SETTLED, event.clone()));
+    simulator.run(SETTLED + Duration::from_secs(5));
+    [theirs, ours]
+}
+
+struct World {
+    settings: Settings,
+    refusal: KindRefusal,
+    is_visit: bool,
+}
+
+impl World {
+    fn missing_kinds(&self, events: &[Event], sink: &Store) -> Vec<u16> {
+        let wanted = events.iter().filter(|event| self.settings.filter.matches(event.view()));
+        wanted.filter(|event| sink.get(&event.id()).is_none()).map(|event| event.kind().0).collect()
+    }
+
+    fn trace(&self, simulator: &Simulator<'_>) -> String {
+        let Self { settings, refusal, is_visit } = self;
+        let Settings { dir, mode, once, live_only, auth_key_file: key, filter, .. } = settings;
+        format!(
+            "{dir:?} {mode:?}, once: {once}, live only: {live_only}, visit: {is_visit}, {key:?}, \
+             {} values, with kinds: {}\n{refusal:?}\n{}\n{:?}",
+            filter.value_count(),
+            filter.kinds.is_some(),
+            simulator.upstream.behaviour.faults(),
+            simulator.machine.progress()
+        )
+    }
+
+    /// All events have gone up. Only refused kinds have not come down, and a finding says so.
+    fn check_events(&self, simulator: &Simulator<'_>, theirs: &[Event], ours: &[Event]) {
+        let trace = self.trace(simulator);
+        let unsent = self.missing_kinds(ours, &simulator.upstream.store);
+        assert!(unsent.is_empty() || !self.settings.dir.is_up(), "not sent: {unsent:?}: {trace}");
+        if !self.settings.dir.is_down() {
+            return;
+        }
+        let note = simulator.finding(Cause::RefusedKinds).unwrap_or_default();
+        for kind in self.missing_kinds(theirs, &simulator.local.store) {
+            assert!(self.refusal.kinds.contains(&kind), "kind {kind} is missing: {trace}");
+            let is_named = note.split([' ', ',']).any(|word| word == kind.to_string());
+            let has_failed = simulator.machine.progress().is_incomplete();
+            assert!(is_named || has_failed, "no word of kind {kind}: {trace}");
+        }
+    }
+
+    /// A mirror fails only for what its user has asked for: a login, kinds that need one, or deletions.
+    fn check_verdict(&self, simulator: &Simulator<'_>) {
+        let Self { settings, refusal, is_visit } = self;
+        let trace = self.trace(simulator);
+        let is_for_people = *is_visit && settings.filter.authors.is_some();
+        let is_key_refused = refusal.refuses_logins && settings.auth_key_file.is_some();
+        let is_read_whole = settings.dir.is_down() && settings.filter.kinds.is_none();
+        let progress = simulator.machine.progress();
+        for failure in progress.findings.iter().filter(|finding| finding.is_failure) {
+            let is_due = match failure.cause {
+                Cause::Login => is_key_refused || (settings.dir.is_down() && !is_read_whole),
+                Cause::Refused => {
+                    is_read_whole && refusal.kinds.iter().any(|kind| [5, 62].contains(kind))
+                }
+                _ => false,
+            };
+            assert!(is_due && !is_for_people, "{:?}: {trace}", failure.cause);
+        }
+        let is_well = match &simulator.summary {
+            Some(summary) => settings.once && summary.end.is_success(),
+            None => !settings.once && progress.state().0 == UpstreamState::Live,
+        };
+        assert!(is_well || progress.is_incomplete(), "{trace}");
+        let refusals = simulator.upstream.refusals_per_second();
+        assert!(refusals <= REFUSALS_PER_SECOND_MAX, "{refusals} refusals a second: {trace}");
+    }
+}
+
+#[test]
+fn refusal_of_some_kinds_costs_no_other_event() {
+    run_seeds("refusal_of_some_kinds_costs_no_other_event", 100, |rng| {
+        let events = draw_events(rng);
+        let settings = draw_settings(&events, rng);
+        let refusal = draw_refusal(rng);
+        let behaviour = draw_behaviour(&refusal, settings.mode, rng);
+        let world = World { settings: settings.clone(), refusal, is_visit: rng.random() };
+        let (ours, theirs): (Vec<_>, Vec<_>) = events.into_iter().partition(|_| rng.random());
+        let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        let shared = &theirs[..theirs.len() / 3];
+        ours.iter().chain(shared).for_each(|event| _ = simulator.local.store.publish(event));
+        if world.is_visit {
+            simulator.make_machine = Machine::visiting;
+            simulator.restart(settings.clone(), Duration::ZERO);
+        }
+        simulator.run(SETTLED);
+        world.check_verdict(&simulator);
+        if !settings.live_only {
+            world.check_events(&simulator, &theirs, &ours);
+            // Only events of refused kinds may go up although the upstream has them.
+            let unknown =
+                shared.iter().filter(|event| world.refusal.kinds.contains(&event.kind().0));
+            let sent_max = (ours.len() + unknown.count()) as u64;
+            assert!(
+                simulator.counts().sent <= sent_max,
+                "sent too much: {}",
+                world.trace(&simulator)
+            );
+        }
+        if !settings.once {
+            let [mut theirs, ours] = publish_news(&mut simulator);
+            let names_all_kinds = world.refusal.refuses_kindless && settings.filter.kinds.is_none();
+            theirs.retain(|event| !names_all_kinds || event.kind().0 != RARE_KIND);
+            world.check_events(&simulator, &theirs, &ours);
+        }
+    });
+}
+
+/// As a source, that relay must serve requests for ids alone.
+#[test]
+fn refusal_of_some_kinds_by_the_second_relay_costs_no_other_event() {
+    run_seeds("refusal_of_some_kinds_by_the_second_relay_costs_no_other_event", 24, |rng| {
+        let events = draw_events(rng);
+        let settings =
+            Settings { mode: Mode::Auto, live_only: false, ..draw_settings(&events, rng) };
+        let mut refusal = draw_refusal(rng);
+        refusal.refuses_kindless &= !settings.dir.is_up();
+        let behaviours = [Behaviour::default(), draw_behaviour(&refusal, settings.mode, rng)];
+        let (ours, theirs): (Vec<_>, Vec<_>) = events.into_iter().partition(|_| rng.random());
+        let mut simulator = Simulator::between_relays(settings.clone(), behaviours, rng);
+        let second = simulator.into.as_mut().expect("a second relay");
+        ours.iter().for_each(|event| _ = second.store.publish(event));
+        theirs.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        simulator.run(SETTLED);
+
+        let world = World { settings, refusal, is_visit: false };
+        let trace = world.trace(&simulator);
+        let has_failed = simulator.machine.progress().is_incomplete();
+        if world.settings.dir.is_down() {
+            let second = simulator.into.as_ref().expect("a second relay");
+            assert!(world.missing_kinds(&theirs, &second.store).is_empty(), "{trace}");
+        }
+        if world.settings.dir.is_up() {
+            for kind in world.missing_kinds(&ours, &simulator.upstream.store) {
+                assert!(has_failed && world.refusal.kinds.contains(&kind), "kind {kind}: {trace}");
+            }
+        } else {
+            assert!(!has_failed, "{trace}");
+        }
+    });
+}
