@@ -31,3 +31,7 @@ pub(crate) const SYNC_VERIFIERS: usize = 2;
 
 /// How long closing waits for the blocking work of syncs, such as the lookup of a host name.
 pub(crate) const SYNC_SHUTDOWN_MAX: Duration = Duration::from_secs(5);
+
+/// Refused pieces of a filter after which a relay that has served none is not asked for the others.
+#[cfg(feature = "sync")]
+pub(crate) const SYNC_REFUSALS_MAX: usize = 20;

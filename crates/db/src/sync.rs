@@ -15,7 +15,7 @@ use zeolite_mirror::{
 use zeolite_proto::{Filter, Timestamp};
 
 pub(crate) use self::local::Local;
-use self::newest::newest;
+use self::newest::{Failure, newest};
 use crate::db::{Db, supported};
 use crate::error::Error;
 use crate::limits::SYNC_RETRY_MAX;
@@ -70,8 +70,9 @@ impl Db {
     /// subscriptions allows: nine filters at a relay that allows 20. An event that several relays offer by
     /// NIP-77 is downloaded from one.
     ///
-    /// A filter with a `limit` gets the relay's newest matches up to it, and no older ones. A filter with
-    /// `authors` also gets their deletions and requests to vanish.
+    /// A filter with a `limit` gets the relay's newest matches up to it, and no older ones. Its sync ends
+    /// if the relay refuses every part of it for good. A filter with `authors` also gets their deletions and
+    /// requests to vanish.
     pub fn sync(&self, url: &str, filters: impl AsRef<[Filter]>) -> Result<SyncHandle, Error> {
         let failed = |why: &dyn Display| Error::Sync { url: url.into(), reason: why.to_string() };
         let url = RelayAddress::parse(url).map_err(|error| failed(&error))?;
@@ -101,6 +102,15 @@ impl Db {
 impl Local {
     async fn run(self, mut mirror: Mirror<Self>, stop: CancellationToken) {
         let Some(since) = stop.run_until_cancelled(self.since(&mirror)).await else { return };
+        let since = match since {
+            Ok(since) => since,
+            Err(refusal) => {
+                return mirror.progress.send_modify(|progress| {
+                    progress.phase = Phase::Finished;
+                    progress.trouble = Some(format!("the relay refuses the filter: {refusal}"));
+                });
+            }
+        };
         mirror.settings.filter.since = since.max(mirror.settings.filter.since);
         let progress = mirror.progress.clone();
         let end = mirror.run_in(self.pool().clone(), stop).await.end;
@@ -108,16 +118,17 @@ impl Local {
     }
 
     /// Turns the filter's limit into a time, since a mirror copies all matches. Tries until the relay
-    /// answers. `None` if all matches are wanted.
-    async fn since(&self, mirror: &Mirror<Self>) -> Option<Timestamp> {
-        let limit = mirror.settings.filter.limit?;
+    /// answers, or refuses for good. `None` if all matches are wanted.
+    async fn since(&self, mirror: &Mirror<Self>) -> Result<Option<Timestamp>, String> {
+        let Some(limit) = mirror.settings.filter.limit else { return Ok(None) };
         let mut pause = Duration::from_secs(1);
         let events = loop {
             let patience = Duration::from_secs(mirror.settings.timeout_s);
             let connection = self.pool().connection(mirror.upstream.clone());
             match newest(connection, &mirror.settings.filter, patience).await {
                 Ok(events) => break events,
-                Err(trouble) => {
+                Err(Failure::Refused(text)) => return Err(text),
+                Err(Failure::Temporary(trouble)) => {
                     mirror.progress.send_modify(|progress| progress.trouble = Some(trouble))
                 }
             }
@@ -129,6 +140,6 @@ impl Local {
         self.submit(events).await.await;
         // Fewer events than the limit may mean that the relay has a lower one, so only an empty answer
         // proves that there is no long history.
-        oldest.or((limit == 0).then(|| self.0.now()))
+        Ok(oldest.or((limit == 0).then(|| self.0.now())))
     }
 }

@@ -1,67 +1,163 @@
-//! Asks a relay for the newest matches of a filter with a limit.
+//! Asks a relay for the newest matches of a filter with a limit. The client of `zeolite_client` sets the
+//! pace, and decides what a refusal means.
 
 use std::cmp::Reverse;
+use std::slice;
 use std::time::Duration;
 
-use tokio::time::timeout;
-use zeolite_mirror::{Connection, Input, split_filter};
+use tokio::time::{Instant, timeout_at};
+use zeolite_client::{Action, Asker, Client, Ending, Refusal, Refused, Reply};
+use zeolite_mirror::{Connection, Input};
 use zeolite_proto::{Event, Filter, FromRelay};
 
-/// The newest first. A long filter is asked for piece by piece, and each answer may take `patience`.
+use crate::limits::SYNC_REFUSALS_MAX;
+
+pub(super) enum Failure {
+    /// Another attempt may succeed.
+    Temporary(String),
+    /// The relay refuses every part of the filter, with these words.
+    Refused(String),
+}
+
+/// The newest first, without the parts of the filter that the relay refuses. Each answer may take `timeout`.
 pub(super) async fn newest(
     mut connection: Connection,
     filter: &Filter,
-    patience: Duration,
-) -> Result<Vec<Event>, String> {
+    timeout: Duration,
+) -> Result<Vec<Event>, Failure> {
     let limit = filter.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
     if limit == 0 {
         return Ok(Vec::new());
     }
+    let mut client = Client::new(timeout, false, 0.0);
     connection.reconnect(Duration::ZERO);
-    if let Some(Input::Disconnected { reason }) = connection.next(true).await.pop() {
-        return Err(reason);
+    for input in connection.next(true).await {
+        match input {
+            Input::Connected { limits, .. } => client.connect(limits),
+            Input::Disconnected { reason } => return Err(Failure::Temporary(reason)),
+            _ => {}
+        }
     }
-    let mut events: Vec<Event> = Vec::new();
-    for (number, mut piece) in split_filter(filter).into_iter().enumerate() {
-        // Older events cannot be among the newest any more.
-        piece.since = piece.since.max(events.get(limit - 1).map(Event::created_at));
-        let sub = format!("p{number}");
-        let answer = timeout(patience, ask(&mut connection, &sub, &piece, limit));
-        events.extend(answer.await.map_err(|_| "the relay does not finish its answer")??);
-        events.sort_by_key(|event| (Reverse(event.created_at()), event.id()));
-        events.dedup();
-        events.truncate(limit);
-    }
-    connection.close().await;
-    Ok(events)
+    let start = Instant::now();
+    let mut query = Query { connection, client, start, filter, limit, events: Vec::new() };
+    query.ask_for_pieces().await?;
+    query.connection.close().await;
+    Ok(query.events)
 }
 
-async fn ask(
-    connection: &mut Connection,
-    own: &str,
-    filter: &Filter,
+struct Query<'a> {
+    connection: Connection,
+    client: Client,
+    /// The beginning of the client's clock.
+    start: Instant,
+    filter: &'a Filter,
     limit: usize,
-) -> Result<Vec<Event>, String> {
-    connection.send(format!(r#"["REQ","{own}",{filter}]"#));
-    let mut events = Vec::new();
-    let mut is_complete = false;
-    while !is_complete && events.len() < limit {
-        for input in connection.next(true).await {
-            match input {
-                Input::Disconnected { reason } => return Err(reason),
-                Input::Received(FromRelay::Closed { sub, text })
-                    if *sub == *own && !is_complete =>
-                {
-                    return Err(format!("the relay refuses the filter: {text}"));
+    events: Vec<Event>,
+}
+
+impl Query<'_> {
+    fn pieces(&self) -> std::vec::IntoIter<Filter> {
+        self.client.known().lists().split(self.filter).into_iter()
+    }
+
+    async fn ask_for_pieces(&mut self) -> Result<(), Failure> {
+        let mut pieces = self.pieces();
+        let mut is_served = false;
+        let mut refusals = Vec::new();
+        while let Some(mut piece) = pieces.next()
+            && (is_served || refusals.len() < SYNC_REFUSALS_MAX)
+        {
+            // Older events cannot be among the newest any more.
+            piece.since = piece.since.max(self.events.get(self.limit - 1).map(Event::created_at));
+            match self.ask(&piece).await? {
+                None => is_served = true,
+                Some(refused) if refused.kind.may_pass() && refused.kind != Refusal::Unclear => {
+                    return Err(Failure::Temporary(format!("REQ refused: {}", refused.text)));
                 }
-                Input::Received(FromRelay::Eose { sub, .. }) => is_complete |= *sub == *own,
-                Input::Received(FromRelay::Event { event, .. }) if filter.matches(event.view()) => {
-                    events.push(event);
-                }
-                _ => {}
+                Some(refused) if self.narrow(&piece, &refused, is_served) => pieces = self.pieces(),
+                Some(refused) => refusals.push(refused.text),
+            }
+        }
+        match refusals.into_iter().next() {
+            Some(text) if !is_served => Err(Failure::Refused(text)),
+            _ => Ok(()),
+        }
+    }
+
+    fn narrow(&mut self, piece: &Filter, refused: &Refused, is_served: bool) -> bool {
+        let filters = slice::from_ref(self.filter);
+        let known = self.client.known_mut();
+        known.narrow(filters, piece, refused)
+            || (!is_served && known.narrow_by_trial(filters, piece, refused))
+    }
+
+    /// Asks for as long as the client advises. Returns the refusal, if the piece is not served.
+    async fn ask(&mut self, piece: &Filter) -> Result<Option<Refused>, Failure> {
+        loop {
+            while !self.client.may_send() {
+                self.exchange(self.client.free_at()).await?;
+            }
+            let ending = self.ask_once(piece).await?;
+            self.events.sort_by_key(|event| (Reverse(event.created_at()), event.id()));
+            self.events.dedup();
+            self.events.truncate(self.limit);
+            match ending {
+                Some(Ending::Again(_)) => {}
+                Some(Ending::Refused(refused)) => return Ok(Some(refused)),
+                Some(Ending::Answered { .. }) | None => return Ok(None),
             }
         }
     }
-    connection.send(format!(r#"["CLOSE","{own}"]"#));
-    Ok(events)
+
+    /// `None` if the limit is reached before the answer ends. Some relays ignore it.
+    async fn ask_once(&mut self, piece: &Filter) -> Result<Option<Ending>, Failure> {
+        self.client.flush_closes();
+        let request = self.client.ask(Asker::Paging, slice::from_ref(piece));
+        let late_at = self.client.now() + self.client.timeout();
+        let earlier_events = self.events.len();
+        while self.events.len() - earlier_events < self.limit {
+            let deadline = self.client.complaint_deadline().map_or(late_at, |at| at.min(late_at));
+            if let Some(reply) = self.exchange(deadline).await? {
+                return Ok(Some(reply.ending));
+            }
+            if self.client.now() >= late_at {
+                return Err(Failure::Temporary("the relay does not finish its answer".into()));
+            }
+        }
+        self.client.close(request);
+        Ok(None)
+    }
+
+    /// Sends the client's messages, and gives it the next ones that come before `deadline`.
+    async fn exchange(&mut self, deadline: Duration) -> Result<Option<Reply>, Failure> {
+        // Without a key or an upload there are no other actions.
+        while let Some(Action::Send(text)) = self.client.next_action() {
+            self.connection.send(text);
+        }
+        let inputs = timeout_at(self.start + deadline, self.connection.next(true)).await;
+        self.client.set_now(self.start.elapsed());
+        let mut reply = None;
+        for input in inputs.unwrap_or_default() {
+            match input {
+                Input::Disconnected { reason } => return Err(Failure::Temporary(reason)),
+                Input::Received(message) => reply = self.handle(message).or(reply),
+                _ => {}
+            }
+        }
+        Ok(reply.or_else(|| self.client.take_dropped()?.1.pop()))
+    }
+
+    fn handle(&mut self, message: FromRelay) -> Option<Reply> {
+        match message {
+            FromRelay::Eose { sub, hint } => return self.client.take_eose(&sub, hint),
+            FromRelay::Closed { sub, text } => return self.client.take_closed(&sub, &text),
+            FromRelay::Notice { text } => self.client.take_notice(&text, false),
+            FromRelay::Event { sub, event } if self.filter.matches(event.view()) => {
+                self.client.take_event(&sub, &event)?;
+                self.events.push(event);
+            }
+            _ => {}
+        }
+        None
+    }
 }

@@ -8,6 +8,8 @@ mod consumers;
 mod feeds;
 mod nostr_sdk;
 mod package;
+#[cfg(feature = "sync")]
+mod refusals;
 mod relay;
 mod storage;
 mod streams;

@@ -14,9 +14,13 @@ pub(crate) fn relay() -> (Runtime, LocalRelay, String) {
 }
 
 pub(crate) fn empty_relay() -> (Runtime, LocalRelay, String) {
+    relay_of(RelayBuilder::default())
+}
+
+pub(crate) fn relay_of(builder: RelayBuilder) -> (Runtime, LocalRelay, String) {
     let runtime = Runtime::new().unwrap();
     let rate_limit = RateLimit { notes_per_minute: u32::MAX, ..RateLimit::default() };
-    let relay = LocalRelay::new(RelayBuilder::default().rate_limit(rate_limit));
+    let relay = LocalRelay::new(builder.rate_limit(rate_limit));
     runtime.block_on(relay.run()).unwrap();
     let url = runtime.block_on(relay.url()).to_string().trim_end_matches('/').to_owned();
     (runtime, relay, url)

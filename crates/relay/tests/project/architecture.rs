@@ -65,7 +65,17 @@ const MAY_USE: [(&str, &[&str]); 20] = [
         ],
     ),
     ("live", &["zeolite-proto", "zeolite-filter-index"]),
-    ("db", &["zeolite-proto", "bip340-batch", "zeolite-store", "zeolite-mirror", "zeolite-live"]),
+    (
+        "db",
+        &[
+            "zeolite-proto",
+            "bip340-batch",
+            "zeolite-store",
+            "zeolite-client",
+            "zeolite-mirror",
+            "zeolite-live",
+        ],
+    ),
     ("loadgen", &["zeolite-proto", "zeolite-websocket"]),
     ("testkit", &[]),
 ];
