@@ -8,6 +8,7 @@
 //! ```
 //!
 //! A [`Client`] says what to send and reads the answers. Its caller moves them over a [`Connection`].
+//! The example `publish` shows a [`Publisher`], which does both.
 
 #![forbid(unsafe_code)]
 

@@ -3,6 +3,8 @@
 
 mod api;
 #[cfg(feature = "sync")]
+mod client_example;
+#[cfg(feature = "sync")]
 mod collect;
 mod consumers;
 mod feeds;
