@@ -193,13 +193,13 @@ pub struct FiguresArgs {
     /// Renew only these sections, in this order, and leave the others as they are
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = crate::figures::section_names())]
     pub only: Vec<String>,
-    /// The same as `--only collecting`
+    /// An alias of `--only collecting`
     #[arg(long, hide = true)]
     pub only_collecting: bool,
-    /// The same as `--only members`
+    /// An alias of `--only members`
     #[arg(long, hide = true)]
     pub only_members: bool,
-    /// The same as `--only visits`
+    /// An alias of `--only visits`
     #[arg(long, hide = true)]
     pub only_visits: bool,
     /// How often each scenario is measured [default: once or twice]

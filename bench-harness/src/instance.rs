@@ -96,7 +96,7 @@ impl<'a> Instance<'a> {
         disk_bytes(&self.store())
     }
 
-    /// The same without free pages; `None` if the relay has no command that removes them.
+    /// The store's size without free pages; `None` if the relay has no command that removes them.
     pub(crate) fn compacted_bytes(&self) -> anyhow::Result<Option<u64>> {
         let command = &self.installed.engine.compact;
         if command.is_empty() {

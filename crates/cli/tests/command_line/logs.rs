@@ -6,7 +6,7 @@ use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually, id_of};
 
 use crate::support::{TIME, test_dir};
 
-/// It tries to end its field.
+/// A user agent that tries to end its field in the log.
 const USER_AGENT: &str = "app\" client=192.0.2.1";
 
 fn client_behind_proxy(relay: &RelayProcess) -> WsClient {
