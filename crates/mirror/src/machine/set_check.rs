@@ -7,7 +7,8 @@
 //! 4. Ask the set for each event that came. One that it lacks may be newer than the set. It is a
 //!    contradiction if a new set lacks it too, and the relay still serves it.
 //!
-//! Where the relay refuses step 3 or ignores its `until`, a set up to that time takes its place.
+//! Where the relay refuses step 3 or ignores its `until`, a set up to that time takes its place. Where hidden
+//! events may have filled the answer, such a set is asked for too.
 
 mod sampler;
 mod witnesses;
@@ -119,6 +120,8 @@ pub(super) struct SetCheck {
     refuses_bare_ids: bool,
     /// The mirror sends events meanwhile, which may be older than all of the set.
     is_growing: bool,
+    /// It does not give all of the oldest events that it lists.
+    hides_oldest: bool,
     witnesses: Witnesses,
     /// How many refusals the relay had given when the check began.
     earlier_refusals: u64,
@@ -140,6 +143,7 @@ impl SetCheck {
             serves_ids: false,
             is_growing: false,
             refuses_bare_ids: peer.refuses_bare_ids(),
+            hides_oldest: false,
             witnesses: Witnesses::default(),
             earlier_refusals: peer.refusals(),
             doubt: None,
@@ -269,6 +273,8 @@ impl SetCheck {
         peer: &mut Peer,
         is_withheld: &dyn Fn(&EventId) -> bool,
     ) {
+        self.hides_oldest |=
+            !self.sampler.is_repetition() && self.bottom_ids().iter().any(is_withheld);
         let anchors = self.bottom_ids().iter().filter(|id| !is_withheld(id)).take(ids);
         let filter = Filter::new().ids(anchors);
         if filter.matches_nothing() {
@@ -356,6 +362,7 @@ impl SetCheck {
                 self.sampler.refusal = Some(refused)
             }
             (_, Ok(events), Stage::Anchor { ids }) => {
+                self.hides_oldest |= events.is_empty();
                 match events.iter().map(|event| event.created_at().0).min() {
                     Some(oldest) => {
                         self.serves_ids = true;
@@ -389,7 +396,8 @@ impl SetCheck {
 
     fn take_older(&mut self, events: &[Event], until: u64, peer: &Peer) {
         self.witnesses.add(events, self.window.span);
-        self.stage = Stage::Members;
+        self.stage =
+            if self.hides_oldest { Stage::Narrow { until, page: None } } else { Stage::Members };
         let times = || events.iter().map(|event| event.created_at().0);
         let Some(oldest) = times().min().filter(|_| !self.bottom_ids().is_empty()) else { return };
         if times().filter(|time| *time > until.max(1)).count() > 1 {

@@ -30,7 +30,7 @@ pub(super) enum Sample {
 pub(super) struct Sampler {
     /// Those that are still to be asked for, the last first.
     waiting: Vec<(Filter, Sample)>,
-    is_brief: bool,
+    events: u64,
     /// The limit of a brief check's samples, once it has a reason to take wider ones.
     wide_events: Option<u64>,
     /// The relay's refusal of the whole sample.
@@ -49,11 +49,16 @@ impl Sampler {
             waiting.extend(private.map(|private| (private, Sample::Private)));
             waiting.push((filter, Sample::Whole));
         }
-        Self { waiting, is_brief: events == SAMPLE_EVENTS_BRIEF, wide_events: None, refusal: None }
+        Self { waiting, events, wide_events: None, refusal: None }
     }
 
     pub(super) fn is_brief(&self) -> bool {
-        self.is_brief
+        self.events == SAMPLE_EVENTS_BRIEF
+    }
+
+    /// Whether it has the size for a set that was checked a short while ago.
+    pub(super) fn is_repetition(&self) -> bool {
+        self.events == SAMPLE_EVENTS_MIN
     }
 
     /// Asks for the next sample, if there is one.
@@ -64,14 +69,14 @@ impl Sampler {
     }
 
     pub(super) fn note_empty_set(&mut self) {
-        if self.is_brief {
+        if self.is_brief() {
             self.wide_events = Some(SAMPLE_EVENTS_EMPTY_SET);
         }
     }
 
     /// Has a brief sample that was empty taken again, since a hidden event may have filled it.
     pub(super) fn note_empty(&mut self, sample: Sample, window: &Window) {
-        if !self.is_brief || self.wide_events.is_some() {
+        if !self.is_brief() || self.wide_events.is_some() {
             return;
         }
         self.wide_events = Some(SAMPLE_EVENTS_WIDE);

@@ -10,9 +10,8 @@
 
 use crate::machine::span::Span;
 
-/// The first step down, in seconds. Each is twice the one before, and from a day on four times.
+/// The first step down, in seconds. Each is twice the one before.
 const FIRST_DEPTH_S: u64 = 4;
-const DAY_S: u64 = 24 * 3600;
 
 /// Pages in the search above the first visible event.
 const FINE_STEPS_MAX: u64 = 128;
@@ -48,8 +47,7 @@ pub(super) struct Ladder {
 impl Ladder {
     /// A search in `span`, from whose end a page was empty. `None` if the span is too short for one.
     pub(super) fn new(span: Span) -> Option<Self> {
-        let deeper = |depth: &u64| depth.checked_mul(if *depth < DAY_S { 2 } else { 4 });
-        let depths = std::iter::successors(Some(FIRST_DEPTH_S), deeper);
+        let depths = std::iter::successors(Some(FIRST_DEPTH_S), |depth| depth.checked_mul(2));
         let depths = depths.take_while(|depth| *depth < span.until - span.since);
         let mut rungs: Vec<u64> = depths.map(|depth| span.until - depth).collect();
         // A page from there shows what lies below the span, and bisection what lies just above that.

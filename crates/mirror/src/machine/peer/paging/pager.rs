@@ -31,7 +31,7 @@ const SMALL_LIMIT: usize = 4;
 /// The first page of a recent gap. It is large, so that hidden events do not fill it.
 const RECENT_GAP_LIMIT: usize = 100;
 
-/// By how much the limit grows after a full page.
+/// By how much the limit grows after a page with new events.
 const LIMIT_GROWTH: usize = 8;
 
 /// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
@@ -181,6 +181,9 @@ impl Pager {
                 let may_be_exclusive = habits.bounds == Bounds::Unknown && self.is_blank();
                 let bounds = if may_be_exclusive { Bounds::Exclusive } else { habits.bounds };
                 let limit = if since == 0 { sizes.usual } else { 2 };
+                // At nostr-relay no event matches a filter without a condition. Widening leaves a `since` of 1.
+                let is_bare = filter.value_count() == 0 && self.until == Span::ALL.until;
+                let open = if is_bare { open.max(2) } else { open };
                 Page::new(filter, Span { since: open, until: self.until }, limit, bounds)
             }
             Step::Ladder(ladder) => page(filter, open, ladder.until(), sizes.usual)
@@ -398,8 +401,8 @@ impl Pager {
         self.advances.count += 1;
         self.advances.seconds = (newest - oldest).max(1);
         self.advances.was_short = page.len() < page.limit.min(known.largest_answer());
-        let grown =
-            self.limit.map(|limit| if page.is_full() { limit * LIMIT_GROWTH } else { limit });
+        // Also after a short page: small ones overlap too little to show that a relay loses events.
+        let grown = self.limit.map(|limit| limit * LIMIT_GROWTH);
         self.limit = grown.filter(|limit| *limit < sizes.usual);
         self.step = Step::Page;
     }
