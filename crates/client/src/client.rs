@@ -131,6 +131,7 @@ pub struct Client {
     timeout: Duration,
     patience: Patience,
     is_up: bool,
+    connected_at: Duration,
     actions: VecDeque<Action>,
     known: Knowledge,
     pace: Pace,
@@ -218,8 +219,13 @@ impl Client {
         self.is_up
     }
 
+    pub(crate) fn connected_at(&self) -> Duration {
+        self.connected_at
+    }
+
     pub fn connect(&mut self, limits: RelayLimits) {
         self.is_up = true;
+        self.connected_at = self.now;
         self.known.state(limits);
         self.login.connect(self.now);
         self.note_progress();
@@ -514,6 +520,22 @@ impl Client {
             self.close(id);
         }
         Some((complaint, replies))
+    }
+
+    /// Closes the requests from before this time to which the relay has not reacted, so that they are sent again.
+    /// Some relays drop what comes right after the handshake.
+    pub fn take_unanswered(&mut self, sent_before: Duration) -> Vec<Reply> {
+        let early = self.requests.iter().filter(|request| request.sent_at < sent_before);
+        let replies: Vec<Reply> = early
+            .filter(|request| !request.is_live && request.events == 0 && request.taint.is_none())
+            .map(|&Request { asker, id, .. }| Reply {
+                asker,
+                id,
+                ending: Ending::Again(Refusal::RateLimited),
+            })
+            .collect();
+        replies.iter().for_each(|reply| self.close(reply.id));
+        replies
     }
 
     fn judge_taint(&mut self, asker: Asker, sent_at: Duration, taint: Taint) -> Ending {

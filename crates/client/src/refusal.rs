@@ -128,7 +128,7 @@ const INVALID_EVENT_WORDS: &str =
 /// Other words by which a notice is a complaint.
 const COMPLAINT_WORDS: &str = "\
     error, reject, refus, denied, not allowed, forbidden, cannot, can't, could not, too many, \
-    exceed, must, failed, database, internal";
+    exceed, must, failed, database, internal, filter";
 
 fn has(text: &str, words: &str) -> bool {
     // "blocked" is no sign of a locked database.

@@ -405,6 +405,12 @@ impl Upload {
     fn put_in_flight(&mut self, mut sending: Sending, message: String, client: &mut Client) {
         self.sent += 1;
         sending.number = self.sent;
+        if self.health != Health::Answering && client.now() < client.connected_at() + SKIPPED_AFTER
+        {
+            // The relay may not listen yet, and then no later `OK` shows that events were skipped.
+            self.repeat_at = Some(client.now() + 2 * SKIPPED_AFTER);
+            self.answered_sent_at = client.now();
+        }
         sending.sent_at = client.now();
         sending.bytes = message.len();
         client.send(message);

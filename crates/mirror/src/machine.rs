@@ -124,6 +124,8 @@ pub struct Machine {
     duplicates_before: u64,
     /// The upstream has refused the login, and is read without it.
     refused_login: Option<String>,
+    /// An event on its way to the local side. If it is new there, the live subscription has missed it.
+    missed_live: Option<EventId>,
     /// Something was handled since the latest effects were worked out.
     is_stale: bool,
 }
@@ -164,6 +166,7 @@ impl Machine {
             failed: 0,
             duplicates_before: 0,
             refused_login: None,
+            missed_live: None,
             is_stale: false,
             scope,
             settings,
@@ -253,9 +256,14 @@ impl Machine {
             return;
         }
         self.peer.known_mut().restore(record.habits);
-        self.coverage.restore(record.pieces, record.outlines);
+        self.coverage.restore(record.pieces, record.outlines, record.unshown_kinds);
         self.memory.restore(record.state);
         self.transfers.restore(&record.ids);
+        // Older programs keep no sample, and their list cannot be checked without one.
+        if record.ids.withheld_sample.is_empty() && !record.ids.withheld.is_empty() {
+            self.transfers.forget_withheld();
+            self.coverage.forget_outlines();
+        }
     }
 
     /// What a later machine can [`resume`](Self::resume) from.
@@ -264,6 +272,7 @@ impl Machine {
             habits: self.peer.known().habits().clone(),
             pieces: self.coverage.pieces(),
             outlines: self.coverage.outlines(),
+            unshown_kinds: self.coverage.unshown_kinds().map(<[u16]>::to_vec),
             state: self.memory.state(&self.transfers),
             ids: self.transfers.lists(),
         }
@@ -376,7 +385,9 @@ impl Machine {
     fn reconnect(&mut self, reason: String) {
         let fruitless = self.peer.disconnect(&reason);
         self.memory.set_followed(None, &self.transfers);
+        // A relay that has hung up at each `NEG-OPEN` was not fruitless, and is still to be asked for pages.
         let is_silent = self.transfers.counts().connections >= self.strategy.silent_connections_max
+            && fruitless > 0
             && !self.peer.has_answered();
         if self.strategy.gives_up && (is_silent || fruitless >= FRUITLESS_CONNECTIONS_MAX) {
             return self.finish(End::Unreachable(reason));
@@ -415,6 +426,12 @@ impl Machine {
                 outcome => outcome,
             };
             let Some(entry) = self.transfers.note_ingested(id, outcome) else { continue };
+            if self.missed_live.take_if(|missed| missed == id).is_some()
+                && matches!(outcome, Outcome::Stored)
+            {
+                self.evidence.add(Observation::LiveSilent);
+                self.peer.reopen_live();
+            }
             let has_failed = matches!(outcome, Outcome::Full | Outcome::Failed);
             self.failed = if has_failed { self.failed + 1 } else { 0 };
             match (outcome, entry.origin) {

@@ -1,7 +1,7 @@
 //! A catch-up: its stages, and how it is planned anew when the upstream shows a limit.
 //!
 //! ```text
-//!   list check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id) --> privilege check
+//!   list check --> record check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id) --> privilege check
 //! ```
 
 mod comparing;
@@ -9,8 +9,10 @@ mod list_check;
 mod offering;
 mod outlining;
 mod own_ranges;
+mod presence_check;
 mod privilege_check;
 mod reading;
+mod record_check;
 mod refusals;
 mod work;
 
@@ -24,6 +26,7 @@ use self::list_check::ListCheck;
 use self::offering::Offering;
 use self::privilege_check::PrivilegeCheck;
 use self::reading::Reading;
+use self::record_check::RecordCheck;
 use self::work::Setback;
 pub(super) use self::work::Work;
 use super::cause::Cause;
@@ -59,9 +62,10 @@ pub(super) enum Occasion {
 enum Stage {
     Idle,
     Lists(ListCheck),
+    Record(Box<RecordCheck>),
     Comparing(Box<Comparing>),
     Reading(Box<Reading>),
-    Offering(Offering),
+    Offering(Box<Offering>),
     Privileges(PrivilegeCheck),
 }
 
@@ -236,7 +240,8 @@ impl CatchUp {
             let is_last_stage = matches!(self.stage, Stage::Privileges(_));
             let next = match &mut self.stage {
                 Stage::Idle => None,
-                Stage::Lists(check) => check.pump(work.peer).then(|| self.compare(work)),
+                Stage::Lists(check) => check.pump(work.peer).then(|| self.check_record(work)),
+                Stage::Record(check) => check.pump(work).then(|| self.compare(work)),
                 Stage::Comparing(comparing) => {
                     comparing.pump(work).map(|left| self.read(left, work))
                 }
@@ -260,6 +265,14 @@ impl CatchUp {
             }
             self.plan(work);
         }
+    }
+
+    fn check_record(&mut self, work: &mut Work<'_>) -> Stage {
+        if self.occasion == Occasion::Addition || !self.settings.dir.is_down() {
+            return self.compare(work);
+        }
+        let effort = work.strategy.effort_between_audits;
+        Stage::Record(Box::new(RecordCheck::new(&self.windows(&[Role::Main]), effort, work)))
     }
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
@@ -344,7 +357,7 @@ impl CatchUp {
             return Stage::Idle;
         }
         let windows = self.paged.iter().filter(|window| !window.is_deletions());
-        Stage::Offering(Offering::new(windows.cloned().collect(), work))
+        Stage::Offering(Box::new(Offering::new(windows.cloned().collect(), work)))
     }
 
     fn check_privileges(&self, work: &mut Work<'_>) -> Stage {
@@ -383,6 +396,7 @@ impl CatchUp {
     pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
         match &mut self.stage {
             Stage::Comparing(comparing) => comparing.take_probed(probed, work),
+            Stage::Record(check) => check.take(probed, work),
             Stage::Privileges(check) => check.take(&probed, work),
             Stage::Lists(check) => {
                 work.peer.note_gain();
@@ -445,7 +459,7 @@ impl CatchUp {
             Stage::Comparing(comparing) => comparing.reconciled(id, result, work),
             Stage::Reading(reading) => reading.reconciled(id, result, work),
             Stage::Offering(offering) => offering.reconciled(id, result, work),
-            Stage::Idle | Stage::Lists(_) | Stage::Privileges(_) => {}
+            Stage::Idle | Stage::Lists(_) | Stage::Record(_) | Stage::Privileges(_) => {}
         }
     }
 }

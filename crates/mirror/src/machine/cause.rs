@@ -50,7 +50,7 @@ causes! {
     /// The upstream's NIP-77 sets lack events that it serves, so the mirror reads it page by page. This
     /// is a failure with `mode = "negentropy"`.
     Contradicted = "contradicted", note;
-    /// The upstream refuses the live subscription, so new events arrive only with each comparison. This
+    /// The upstream refuses or ignores the live subscription, so new events arrive only with each comparison. This
     /// is a failure with `live_only`.
     NotLive = "not_live", note;
     /// Events exceed the other relay's message size. The note has the ids of the first ten.

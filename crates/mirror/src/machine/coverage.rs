@@ -1,11 +1,12 @@
 //! Which spans of time were read page by page, for each piece of the filters.
 //!
 //! A span counts only once the local side has answered all its events, and so has them on disk. It is
-//! never read whole again. Relays accept back-dated events, so three lanes skim it within a budget:
+//! never read whole again. Relays accept back-dated events, so three lanes skim it within a budget, and
+//! go on for as long as they find new events:
 //!
 //! | lane | when | where | events |
 //! |---|---|---|---|
-//! | newest | each catch-up | from the end, for as long as it finds new events | 1 in 400 |
+//! | newest | each catch-up | from the end | 1 in 400 |
 //! | recent | each audit | the last three days, in turns | 1 in 50 |
 //! | past | each audit | all, in turns | all in 30 days |
 //!
@@ -15,7 +16,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use zeolite_proto::Timestamp;
+use zeolite_client::PRIVATE_KINDS;
+use zeolite_proto::{Kind, Timestamp};
 
 use super::members::Members;
 use super::outline::Outline;
@@ -84,6 +86,8 @@ pub(super) struct Coverage {
     barred_for_all: Spans,
     /// Pieces of which a page has brought a new event.
     news: HashSet<PieceKey>,
+    /// The private kinds that no page has had, and that the upstream may hide. Older programs do not record them.
+    unshown_kinds: Option<Vec<u16>>,
     outlines: BTreeMap<PieceKey, Outline>,
     /// Grows whenever the outlines are dropped.
     outline_epoch: u64,
@@ -95,8 +99,10 @@ impl Coverage {
         &mut self,
         pieces: BTreeMap<PieceKey, Covered>,
         outlines: BTreeMap<PieceKey, Outline>,
+        unshown_kinds: Option<Vec<u16>>,
     ) {
         self.pieces = pieces;
+        self.unshown_kinds = unshown_kinds;
         self.outlines = outlines;
     }
 
@@ -130,6 +136,24 @@ impl Coverage {
         self.barred.clear();
         self.barred_for_all = Spans::default();
         self.pieces.retain(|_, covered| covered.used_at + UNUSED_S > wall.0);
+        if self.pieces.values().all(|covered| covered.spans.is_empty()) {
+            self.begin_unshown_kinds();
+        }
+    }
+
+    pub(super) fn unshown_kinds(&self) -> Option<&[u16]> {
+        self.unshown_kinds.as_deref()
+    }
+
+    /// Begins to record them, unless it does.
+    pub(super) fn begin_unshown_kinds(&mut self) {
+        self.unshown_kinds.get_or_insert_with(|| PRIVATE_KINDS.map(|kind| kind.0).to_vec());
+    }
+
+    pub(super) fn note_shown(&mut self, kind: Kind) {
+        if let Some(kinds) = &mut self.unshown_kinds {
+            kinds.retain(|unshown| *unshown != kind.0);
+        }
     }
 
     /// Has a window added as soon as the events of the ticket are answered. What lies after `until` is

@@ -135,6 +135,10 @@ impl IntoRelay {
         self.peer.time_left()
     }
 
+    pub(super) fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
     pub(super) fn take_trouble(&mut self) -> Option<String> {
         self.peer.take_trouble()
     }

@@ -1,9 +1,11 @@
 //! Keeps the record of a machine true: what it was read under, and when it ages.
 
+use zeolite_client::Knowledge;
 use zeolite_proto::Timestamp;
 
 use super::catch_up::Occasion;
 use super::coverage::{Coverage, ROTATION_S, ROTATION_STEP_MAX_S};
+use super::members::short_hash;
 use super::record::State;
 use super::span::Span;
 use super::transfers::Transfers;
@@ -40,10 +42,13 @@ impl Memory {
         &mut self,
         wall: Timestamp,
         audit_s: u64,
+        known: &mut Knowledge,
         transfers: &mut Transfers,
     ) -> Occasion {
+        transfers.ledger().vary_samples(short_hash(wall.0.to_string()));
         if self.state.ids_since.is_none_or(|since| wall.0 >= since + ROTATION_S) {
             self.state.ids_since = Some(wall.0);
+            known.habits_mut().checked_lists = None;
             transfers.forget_outdated();
             transfers.forget_withheld();
         }
@@ -68,10 +73,11 @@ impl Memory {
     /// The upstream may lose events. So each is asked for once in a rotation, in the order of ids.
     fn doubt_present(&mut self, elapsed_s: u64, transfers: &mut Transfers) {
         let by_time = u64::MAX / ROTATION_S * elapsed_s.min(ROTATION_STEP_MAX_S);
-        let by_count = (u64::MAX / transfers.present().max(1)).saturating_mul(DOUBTED_IDS_MIN);
+        let by_count =
+            (u64::MAX / transfers.ledger().present().max(1)).saturating_mul(DOUBTED_IDS_MIN);
         let share = by_time.max(by_count);
         let start = self.state.present_cursor;
-        transfers.doubt_present(|beginning| beginning.wrapping_sub(start) < share);
+        transfers.ledger().doubt_present(|beginning| beginning.wrapping_sub(start) < share);
         self.state.present_cursor = start.wrapping_add(share);
     }
 

@@ -45,6 +45,13 @@ use crate::settings::Settings;
 /// How long a relay that has never answered may be silent after `NEG-OPEN` until a request shows whether it works.
 const UNPROVEN_SESSION_MAX: Duration = Duration::from_secs(2);
 
+/// nostream drops messages until it has set a connection up, and then sends its challenge. So what was sent so soon
+/// after the handshake, and before any answer, is repeated once if the relay stays silent.
+const EARLY: Duration = Duration::from_millis(1500);
+
+/// That silence at a relay that has sent nothing yet, and may only be slow. After any message it is [`EARLY`].
+const FIRST_SILENCE_MAX: Duration = Duration::from_secs(4);
+
 /// What has happened at a relay.
 #[derive(Debug)]
 pub(super) enum PeerEvent {
@@ -111,6 +118,8 @@ pub(super) struct Peer {
     connected_at: (Timestamp, Duration),
     /// When the latest message came.
     heard_at: Duration,
+    /// Messages from before this time are early. `None` once they were repeated.
+    early_until: Option<Duration>,
     has_answered: bool,
     first_answer_max: Option<Duration>,
     /// Whether an answer was due when the parts were pumped last.
@@ -153,6 +162,7 @@ impl Peer {
             fruitless: 0,
             connected_at: Default::default(),
             heard_at: Duration::ZERO,
+            early_until: None,
             has_answered: false,
             first_answer_max: None,
             was_asking: false,
@@ -227,6 +237,7 @@ impl Peer {
 
     pub(super) fn connect(&mut self, wall: Timestamp, limits: RelayLimits) {
         self.connected_at = (wall, self.now());
+        self.early_until = Some(self.now() + EARLY);
         self.client.connect(limits);
         self.was_asking = false;
         if self.has_key {
@@ -328,6 +339,7 @@ impl Peer {
     /// Asks and sends as far as there is room.
     pub(super) fn pump(&mut self, room: Room) {
         self.end_dropped();
+        self.repeat_early();
         self.client.flush_closes();
         self.login_prompt.pump(&mut self.client);
         if self.is_greeted() {
@@ -352,6 +364,7 @@ impl Peer {
         self.was_asking = is_asking;
         if self.idle_deadline().is_some_and(|at| self.now() >= at) {
             let text = format!("no progress for {} s", self.timeout().as_secs());
+            self.session.forget_drops();
             self.was_asking = false;
             self.events.push_back(PeerEvent::Fault(text));
         }
@@ -396,6 +409,20 @@ impl Peer {
         }
     }
 
+    fn early_deadline(&self) -> Option<Duration> {
+        let (_, connected_at) = self.connected_at;
+        let silent_at = connected_at + FIRST_SILENCE_MAX.min(self.timeout() * 3 / 4);
+        self.early_until
+            .map(|_| if self.heard_at > connected_at { self.heard_at + EARLY } else { silent_at })
+    }
+
+    fn repeat_early(&mut self) {
+        let is_due = self.early_deadline().is_some_and(|at| self.now() >= at);
+        let Some(until) = self.early_until.take_if(|_| is_due) else { return };
+        self.client.take_unanswered(until).into_iter().for_each(|reply| self.take_reply(reply));
+        self.session.repeat_opening(until, &mut self.client);
+    }
+
     /// Events that were asked for and have not come.
     pub(super) fn asked(&self) -> usize {
         self.download.asked() + self.lookup.asked() + self.paging.asked()
@@ -433,7 +460,8 @@ impl Peer {
     /// When a request is to show whether the relay works at all. A set may take long, or NIP-77 be ignored.
     fn proof_deadline(&self) -> Option<Duration> {
         let needs_proof = self.is_unproven() && !self.client.is_asking();
-        if needs_proof { Some(self.session.asked_at()? + UNPROVEN_SESSION_MAX) } else { None }
+        let wait = if self.tail.is_overdue() { Duration::ZERO } else { UNPROVEN_SESSION_MAX };
+        if needs_proof { Some(self.session.asked_at()? + wait) } else { None }
     }
 
     /// When something here waits for time to pass.
@@ -445,11 +473,12 @@ impl Peer {
             client.complaint_deadline(),
             self.idle_deadline(),
             self.proof_deadline(),
+            self.early_deadline(),
             self.session.deadline(client),
             self.download.deadline(),
             self.upload.deadline(),
         ];
-        let deadlines = own.into_iter().flatten().chain(self.tail.deadlines(client));
+        let deadlines = own.into_iter().flatten().chain(self.tail.deadlines());
         deadlines.filter(|at| self.is_up() && *at > self.now()).min()
     }
 }

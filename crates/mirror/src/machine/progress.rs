@@ -66,7 +66,8 @@ impl Progress {
     /// How a mirror with one upstream stands, and why if that is not good.
     pub fn state(&self) -> (UpstreamState, Option<&str>) {
         let failure = self.findings.iter().find(|finding| finding.is_failure);
-        match (self.phase, failure) {
+        let not_live = self.findings.iter().find(|finding| finding.cause == Cause::NotLive);
+        match (self.phase, failure.or(not_live)) {
             (Phase::Connecting, _) if self.trouble.is_some() => {
                 (UpstreamState::Dead, self.trouble.as_deref())
             }

@@ -23,6 +23,7 @@ pub struct Record {
     pub(super) pieces: BTreeMap<PieceKey, Covered>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) outlines: BTreeMap<PieceKey, Outline>,
+    pub(super) unshown_kinds: Option<Vec<u16>>,
     pub(super) state: State,
     pub(super) ids: IdLists,
 }
@@ -54,6 +55,9 @@ pub(super) struct IdLists {
     /// 16 bytes each.
     #[serde(with = "base64_text")]
     pub withheld: Vec<u8>,
+    /// Some of those ids, whole, so that they can be asked for.
+    #[serde(with = "base64_text")]
+    pub withheld_sample: Vec<u8>,
     /// 8 bytes each.
     #[serde(with = "base64_text")]
     pub present: Vec<u8>,

@@ -30,6 +30,7 @@ impl Machine {
             PeerEvent::Live(event) => self.receive(event, Origin::Live),
             PeerEvent::Download(DownloadEvent::Came(event)) => self.receive(event, Origin::Fetched),
             PeerEvent::Page(PageEvent::Came(event, piece)) => {
+                self.coverage.note_shown(event.kind());
                 self.receive(event, Origin::Paged(piece))
             }
             PeerEvent::Unasked => self.transfers.counts_mut().unasked += 1,
@@ -98,6 +99,9 @@ impl Machine {
     fn receive(&mut self, event: Event, origin: Origin) {
         if self.is_local_lost {
             return;
+        }
+        if origin != Origin::Live && self.peer.has_missed_live(&event) {
+            self.missed_live.get_or_insert(event.id());
         }
         // The subscription for people who were dropped stays open until its successor is.
         let is_expected = origin == Origin::Live && self.peer.is_changing_tail();

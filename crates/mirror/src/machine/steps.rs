@@ -19,7 +19,10 @@ impl Machine {
         self.transfers.set_now(now);
         if let Some(into) = &mut self.into {
             into.advance(now);
-            self.progress.trouble = into.take_trouble().or(self.progress.trouble.take());
+            if let Some(trouble) = into.take_trouble() {
+                self.progress.trouble = Some(trouble);
+                self.evidence.note_change();
+            }
         }
         while let Some(event) = self.into.as_mut().and_then(|into| into.poll()) {
             self.take_into_event(event);
@@ -44,12 +47,14 @@ impl Machine {
         // Before, for what the catch-up waits for; after, for what it found.
         self.peer.pump(self.transfers.room());
         self.is_stale |= self.take_peer_events();
-        let is_settled =
-            self.peer.is_settled() && self.into.as_ref().is_none_or(|into| into.is_settled());
-        if self.connection != ConnectionState::Up || !is_settled {
+        if self.connection != ConnectionState::Up || !self.is_settled() {
             return;
         }
         if self.settings.live_only {
+            // No catch-up follows a gap, which would bring the findings up to date.
+            if self.schedule.take_due(self.peer.now()).is_some() {
+                self.conclude();
+            }
             return self.peer.note_gain();
         }
         self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
@@ -69,6 +74,10 @@ impl Machine {
         }
     }
 
+    fn is_settled(&self) -> bool {
+        self.peer.is_settled() && self.into.as_ref().is_none_or(|into| into.is_settled())
+    }
+
     fn begin_catch_up(&mut self, due: Due) {
         if due == Due::Timer {
             self.peer.renew();
@@ -81,9 +90,15 @@ impl Machine {
         let occasion = if due == Due::Addition && self.catch_up.is_complete() {
             Occasion::Addition
         } else {
-            self.memory.begin(wall, self.settings.audit_s, &mut self.transfers)
+            self.memory.begin(
+                wall,
+                self.settings.audit_s,
+                self.peer.known_mut(),
+                &mut self.transfers,
+            )
         };
         self.memory.set_followed(Some(wall), &self.transfers);
+        self.missed_live = None;
         self.duplicates_before = self.transfers.counts().duplicate;
         self.evidence.forget(Cause::PrivateKinds);
         if !self.peer.is_logged_in() {
@@ -136,8 +151,13 @@ impl Machine {
     /// Publishes the findings, and returns the result.
     fn conclude(&mut self) -> End {
         let mut evidence = self.evidence.clone();
-        for (piece, refused) in self.peer.live_refusals(self.strategy.subject) {
-            evidence.add(observe_live_refusal(&self.peer, piece, refused));
+        for peer in [&self.peer].into_iter().chain(self.into.as_ref().map(|into| into.peer())) {
+            for (piece, refused) in peer.live_refusals(self.strategy.subject) {
+                evidence.add(observe_live_refusal(peer, piece, refused));
+            }
+            if peer.is_live_overdue() {
+                evidence.add(Observation::LiveSilent);
+            }
         }
         if let Some(text) = self.peer.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
@@ -152,7 +172,7 @@ impl Machine {
         let phase = match self.connection {
             ConnectionState::Over => Phase::Finished,
             ConnectionState::Down | ConnectionState::Parked => Phase::Connecting,
-            ConnectionState::Up if !self.peer.is_settled() => Phase::Tail,
+            ConnectionState::Up if !self.is_settled() => Phase::Tail,
             ConnectionState::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
             ConnectionState::Up if self.catch_up.is_running() => Phase::CatchUp,
             ConnectionState::Up if self.schedule.is_due() && !self.settings.live_only => {

@@ -237,14 +237,9 @@ impl Transfers {
         }
     }
 
-    /// The number of ids that the upstream is known to have.
-    pub(super) fn present(&self) -> u64 {
-        self.ledger.present()
-    }
-
-    /// Has the upstream asked again about the ids whose first eight bytes are chosen.
-    pub(super) fn doubt_present(&mut self, is_doubted: impl Fn(u64) -> bool) {
-        self.ledger.doubt_present(is_doubted);
+    /// For the checks of what is remembered.
+    pub(super) fn ledger(&mut self) -> &mut Ledger {
+        &mut self.ledger
     }
 
     pub(super) fn changes(&self) -> u64 {
@@ -305,6 +300,7 @@ impl Transfers {
             self.ledger.mark(id, Mark::Withheld);
         }
         self.ledger.mark(id, Mark::Skipped);
+        self.ledger.sample_withheld(id);
         self.counts.gone += 1;
     }
 

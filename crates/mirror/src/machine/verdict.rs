@@ -70,6 +70,8 @@ pub(super) enum Observation {
     Skimmed,
     LocalFailed(String),
     LiveRefused(String),
+    /// The live subscription has no answer, or has not brought a new event that a catch-up has found.
+    LiveSilent,
     /// A new event was dropped, and no audit will find it.
     LiveDropped,
     TooLarge {
@@ -111,7 +113,7 @@ impl Observation {
             Self::ShowedNothing => Cause::NothingShown,
             Self::Skimmed => Cause::PastNotRead,
             Self::LocalFailed(_) => Cause::LocalFailure,
-            Self::LiveRefused(_) | Self::LiveDropped => Cause::NotLive,
+            Self::LiveRefused(_) | Self::LiveSilent | Self::LiveDropped => Cause::NotLive,
             Self::TooLarge { .. } => Cause::TooLarge,
             Self::NotAccepted { .. } => Cause::NotAccepted,
             Self::RefusedThere(_) => Cause::RefusedThere,
@@ -186,6 +188,10 @@ impl Evidence {
 
     pub(super) fn forget(&mut self, cause: Cause) {
         self.observed.remove(&cause);
+    }
+
+    pub(super) fn note_change(&mut self) {
+        self.is_changed = true;
     }
 
     /// Whether something was added since the last call.
@@ -335,6 +341,7 @@ fn say(observation: &Observation) -> String {
         }
         Observation::LocalFailed(text) => format!("the local side has failed: {text}"),
         Observation::LiveRefused(text) => format!("the live subscription is refused: \"{text}\""),
+        Observation::LiveSilent => "the relay sends nothing on the live subscription".into(),
         Observation::LiveDropped => "new events came faster than they could be passed on".into(),
         Observation::TooLarge { id, bytes } => format!("{id} ({bytes} bytes)"),
         Observation::NotAccepted { id, text } => {

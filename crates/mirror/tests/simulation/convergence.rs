@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Direction, Mode, Phase, Settings};
 use zeolite_proto::{Event, Filter, Kind};
-use zeolite_testkit::{Factory, TestRng, Universe, run_fixed_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, run_seeds};
 
 use crate::simulator::Simulator;
 use crate::store::parse;
@@ -84,8 +84,7 @@ fn is_kept(event: &Event) -> bool {
 /// Apart from what their rules explain, and without endless messages.
 #[test]
 fn both_sides_are_equal_once_nothing_fails() {
-    // Five early `EOSE`s in a row make events count as withheld, which rare seeds draw.
-    run_fixed_seeds("both_sides_are_equal_once_nothing_fails", 40, |rng| {
+    run_seeds("both_sides_are_equal_once_nothing_fails", 40, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random_range(0..1000)));
         let behaviour = draw_habits(rng);
         let settings = Settings {

@@ -41,6 +41,16 @@ fn cut_set_is_noticed_whatever_the_sink_holds() {
 }
 
 #[test]
+fn set_that_is_cut_within_a_long_run_of_hidden_events_is_noticed() {
+    let events = history(300, 10, &[1]);
+    let behaviour =
+        Behaviour { set_events_max: 100, hidden: ids(&events[50..250]), ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 100));
+}
+
+#[test]
 fn cut_set_is_a_failure_if_only_negentropy_is_allowed() {
     let behaviour = Behaviour { set_events_max: 100, ..Behaviour::default() };
     let mut rng = rng();
@@ -121,7 +131,7 @@ fn login_that_a_rate_limit_drops_is_repeated() {
 }
 
 #[test]
-fn withheld_events_are_explained_and_not_asked_for_after_a_restart() {
+fn withheld_events_are_explained_and_only_sampled_after_a_restart() {
     let events = history(200, 10, &[1, 4]);
     let private = ids(events.iter().filter(|event| event.kind().0 == 4));
     let behaviour = Behaviour { guards_private_kinds: true, ..Behaviour::default() };
@@ -135,8 +145,8 @@ fn withheld_events_are_explained_and_not_asked_for_after_a_restart() {
         simulator.restart(once(), HOUR);
     }
     simulator.end();
-    let mut asked = simulator.upstream.asked.iter().flat_map(|filter| filter.ids.iter().flatten());
-    assert!(!asked.any(|id| private.contains(id)));
+    let asked = simulator.upstream.asked.iter().flat_map(|filter| filter.ids.iter().flatten());
+    assert!((25..=50).contains(&asked.filter(|id| private.contains(id)).count()));
 }
 
 #[test]
@@ -331,6 +341,21 @@ fn events_below_whole_pages_of_hidden_ones_are_found() {
     }
 }
 
+#[test]
+fn history_below_weeks_of_hidden_events_is_found_if_it_is_longer_than_those() {
+    for step in (56_000..66_000).step_by(1_000) {
+        let events = history(150, step, &[1]);
+        let behaviour = Behaviour {
+            hidden: ids(&events[18..75]),
+            results_max: 20,
+            ..Behaviour::without_negentropy()
+        };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 93), "{step}");
+    }
+}
+
 /// Pages shrink after a lost connection, or when a relay is under load.
 #[test]
 fn events_below_hidden_ones_are_found_although_pages_shrink_during_the_search() {
@@ -468,14 +493,10 @@ fn set_that_an_outage_has_emptied_is_compared_again() {
     let outage = Duration::ZERO..Duration::from_secs(1);
     let behaviour = Behaviour { outage, style: Style::NoticeAndEose, ..Behaviour::default() };
     let settings = Settings { filter: Filter::new().kinds([1]), ..once() };
-    zeolite_testkit::run_fixed_seeds(
-        "set_that_an_outage_has_emptied_is_compared_again",
-        60,
-        |rng| {
-            let behaviour = Behaviour { drops: 6, ..behaviour.clone() };
-            let mut simulator = mirror(settings.clone(), behaviour, &events, rng);
-            events[..200].iter().for_each(|event| _ = simulator.local.store.publish(event));
-            assert!(!simulator.end().is_success() || simulator.stored() == 400);
-        },
-    );
+    zeolite_testkit::run_seeds("set_that_an_outage_has_emptied_is_compared_again", 60, |rng| {
+        let behaviour = Behaviour { drops: 6, ..behaviour.clone() };
+        let mut simulator = mirror(settings.clone(), behaviour, &events, rng);
+        events[..200].iter().for_each(|event| _ = simulator.local.store.publish(event));
+        assert!(!simulator.end().is_success() || simulator.stored() == 400);
+    });
 }

@@ -161,11 +161,13 @@ fn lack_of_negentropy_is_remembered_for_a_day() {
     let silent = Behaviour::with(Negentropy::Silent);
     for behaviour in [Profile::Khatru.behaviour(), Profile::Chorus.behaviour(), silent] {
         let rng = &mut TestRng::seed_from_u64(4);
+        // The first message of a connection is repeated if it has no answer.
+        let repeated = u64::from(behaviour.profile.is_none());
         let mut simulator = mirror(once(), behaviour, &history(50, 600, &[1]), rng);
         for (pause_h, neg_opens) in [(0, 1), (20, 1), (5, 2)] {
             simulator.restart(once(), Duration::from_secs(pause_h * 3600));
             assert_eq!(simulator.end(), End::Converged);
-            assert_eq!(simulator.upstream.neg_opens, neg_opens, "after {pause_h} hours");
+            assert_eq!(simulator.upstream.neg_opens, neg_opens + repeated, "after {pause_h} hours");
         }
     }
 }

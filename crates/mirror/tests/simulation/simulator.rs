@@ -165,7 +165,7 @@ impl<'r> Simulator<'r> {
         self.inbox.clear();
         self.local.unanswered = 0;
         self.local.is_followed = false;
-        self.connections[0].is_up = false;
+        self.connections.iter_mut().for_each(|connection| connection.is_up = false);
         self.summary = None;
         self.now += pause;
         self.upstream.served = 0;

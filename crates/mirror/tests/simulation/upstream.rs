@@ -122,6 +122,16 @@ impl Upstream {
         }
     }
 
+    fn heeds(&self, filter: &Filter) -> bool {
+        let has_time = filter.since.max(filter.until) > Some(Timestamp(0));
+        !self.behaviour.live_needs_condition || filter.value_count() > 0 || has_time
+    }
+
+    /// Ends all subscriptions, and tells nobody.
+    pub(crate) fn lose_subscriptions(&mut self) {
+        self.live.clear();
+    }
+
     /// The matches of a filter as this relay reads it, in its order.
     fn visible(&self, filter: &Filter) -> Vec<Event> {
         let behaviour = &self.behaviour;
@@ -282,12 +292,8 @@ impl Upstream {
     }
 
     pub(crate) fn fan_out(&self, event: &Event, out: &mut Vec<Reaction>) {
-        let is_heeded = |filter: &&Filter| {
-            let has_time = filter.since.max(filter.until) > Some(Timestamp(0));
-            !self.behaviour.live_needs_condition || filter.value_count() > 0 || has_time
-        };
         for (sub, filters) in &self.live {
-            if filters.iter().filter(is_heeded).any(|filter| filter.matches(event.view())) {
+            if filters.iter().any(|filter| self.heeds(filter) && filter.matches(event.view())) {
                 send_event(sub, event, out);
             }
         }
@@ -432,6 +438,7 @@ impl Upstream {
             let limit = filter.limit.filter(|_| !behaviour.ignores_limit);
             let limit = limit.unwrap_or(u64::MAX).min(behaviour.results_max);
             let mut all = self.visible(filter);
+            all.retain(|_| self.heeds(filter));
             all.retain(|event| self.is_logged_in || !self.is_guarded(event));
             if behaviour.sends_oldest_first {
                 all.reverse();

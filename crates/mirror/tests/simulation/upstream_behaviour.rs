@@ -95,7 +95,7 @@ pub(crate) struct Behaviour {
     pub ignores: u32,
     /// For so long after the handshake it drops all messages. Then it greets. Applies to profiles too.
     pub deaf_for: Duration,
-    /// No new event matches a filter without a list or a time above 0. Applies to profiles too.
+    /// No event matches a filter without a list or a time above 0. In a profile this holds only for new events.
     pub live_needs_condition: bool,
     /// Its NIP-77 sets hold only so many of the newest events.
     pub set_events_max: usize,

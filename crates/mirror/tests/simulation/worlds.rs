@@ -1,6 +1,9 @@
 //! Upstreams that are drawn from all behaviours, alone and combined. A mirror is complete or says that it
 //! is not, it ends, and it is polite. `just simulate-mirror` runs 10,000 worlds.
 
+mod live;
+mod memory;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -8,7 +11,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings};
 use zeolite_proto::{Event, Filter, Timestamp};
-use zeolite_testkit::{Factory, TestRng, run_fixed_seeds, run_seeds};
+use zeolite_testkit::{Factory, TestRng, run_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::parse;
@@ -78,7 +81,34 @@ fn draw_behaviour(events: &[Event], rng: &mut TestRng) -> Behaviour {
     for _ in 0..rng.random_range(1..=5) {
         add_fault(&mut behaviour, events, rng);
     }
+    if rng.random_ratio(1, 8) {
+        behaviour.deaf_for = Duration::from_millis(rng.random_range(2..200));
+    }
+    behaviour.live_needs_condition = rng.random_ratio(1, 8);
     behaviour
+}
+
+/// Any mode and direction.
+fn draw_settings(events: &[Event], rng: &mut TestRng) -> Settings {
+    Settings {
+        filter: draw_filter(events, rng),
+        dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
+        mode: *[Mode::Auto, Mode::Auto, Mode::Req, Mode::Negentropy].choose(rng).expect("four"),
+        auth_key_file: rng.random_ratio(1, 2).then(|| "key".into()),
+        ..Settings::default()
+    }
+}
+
+/// For the report of a failed test.
+fn describe(simulator: &Simulator<'_>) -> String {
+    let Settings { dir, mode, live_only, auth_key_file, filter, .. } = simulator.machine.settings();
+    let values = filter.value_count();
+    let faults = simulator.upstream.behaviour.faults();
+    let into = simulator.into.as_ref().map(|into| into.behaviour.faults());
+    format!(
+        "{dir:?} {mode:?}, live only: {live_only}, {auth_key_file:?}, {values} values\n{faults}\ninto: {into:?}\n{:?}",
+        simulator.machine.progress()
+    )
 }
 
 /// Adds one of the faults.
@@ -240,13 +270,7 @@ fn no_run_claims_success_while_events_are_missing() {
         }
         let end = simulator.end();
 
-        let trace = || {
-            let Settings { dir, mode, auth_key_file, filter, .. } = &settings;
-            let asked =
-                format!("{dir:?} {mode:?} {auth_key_file:?} {} values", filter.value_count());
-            let faults = simulator.upstream.behaviour.faults();
-            format!("{end}\n{asked}\n{faults}\n{:?}", simulator.machine.progress())
-        };
+        let trace = || format!("{end}\n{}", describe(&simulator));
         let upstream = &simulator.upstream;
         assert!(upstream.refusals_per_second() <= REFUSALS_PER_SECOND_MAX, "{}", trace());
         assert!(upstream.received < 5000, "{} messages: {}", upstream.received, trace());
@@ -277,70 +301,65 @@ fn no_run_claims_success_while_events_are_missing() {
 #[test]
 fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
     let [visits, successes] = [(); 2].map(|()| Cell::new(0));
-    // A collector's checks are samples, which random losses can pass by chance, as with seed 3122050406.
-    run_fixed_seeds(
-        "no_visit_of_a_collector_claims_success_while_events_are_missing",
-        150,
-        |rng| {
-            let events = draw_events(rng);
-            let behaviour = draw_behaviour(&events, rng);
-            let settings = Settings {
-                filter: draw_filter(&events, rng),
-                auth_key_file: rng.random_ratio(1, 3).then(|| "key".into()),
-                ..once()
-            };
-            let (later, first): (Vec<_>, Vec<_>) =
-                events.into_iter().partition(|_| rng.random_ratio(1, 10));
-            let (elsewhere, theirs): (Vec<_>, Vec<_>) =
-                first.into_iter().partition(|_| rng.random_ratio(1, 3));
-            let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
-            elsewhere.iter().for_each(|event| _ = simulator.local.store.publish(event));
-            simulator.make_machine = Machine::visiting;
-            for new in [Vec::new(), later] {
-                new.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
-                simulator.restart(settings.clone(), Duration::from_secs(1));
-                visits.set(visits.get() + 1);
-                if !simulator.end().is_success() {
-                    continue;
-                }
-                successes.set(successes.get() + 1);
-                let (down, _) = missing(&simulator, &settings);
-                // Pages only sample the past that an earlier visit has read, and the note says so.
-                let is_sampled = !new.is_empty() && simulator.finding(Cause::PastNotRead).is_some();
-                if down == 0 || is_sampled {
-                    continue;
-                }
-                let wanted = simulator.upstream.store.query(&settings.filter);
-                let behaviour = &simulator.upstream.behaviour;
-                // What a set hides is found by the samples of a whole comparison, which the next visit is not.
-                let is_set_faulty = behaviour.set_events_max < wanted.len()
-                    || !behaviour.unlisted.is_empty()
-                    || behaviour.authors_read < usize::MAX
-                    || unlisted_private(&simulator, &settings, &new) == down;
-                // Few events are asked for, and a relay may well lose the same one each time. The note says so.
-                let is_named =
-                    behaviour.loses_events > 0 && simulator.finding(Cause::Withheld).is_some();
-                assert!(
-                    (!new.is_empty() && is_set_faulty)
-                        || is_named
-                        || is_undetectable(
-                            &simulator,
-                            &settings.filter,
-                            &wanted,
-                            down,
-                            COLLECTOR_SET_SAMPLE
-                        ),
-                    "{down} of {} missing after {} more: {}\n{:?}",
-                    wanted.len(),
-                    new.len(),
-                    behaviour.faults(),
-                    simulator.machine.progress(),
-                );
-                // The next visit would lack the same events.
-                return;
+    run_seeds("no_visit_of_a_collector_claims_success_while_events_are_missing", 150, |rng| {
+        let events = draw_events(rng);
+        let behaviour = draw_behaviour(&events, rng);
+        let settings = Settings {
+            filter: draw_filter(&events, rng),
+            auth_key_file: rng.random_ratio(1, 3).then(|| "key".into()),
+            ..once()
+        };
+        let (later, first): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|_| rng.random_ratio(1, 10));
+        let (elsewhere, theirs): (Vec<_>, Vec<_>) =
+            first.into_iter().partition(|_| rng.random_ratio(1, 3));
+        let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        elsewhere.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        simulator.make_machine = Machine::visiting;
+        for new in [Vec::new(), later] {
+            new.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+            simulator.restart(settings.clone(), Duration::from_secs(1));
+            visits.set(visits.get() + 1);
+            if !simulator.end().is_success() {
+                continue;
             }
-        },
-    );
+            successes.set(successes.get() + 1);
+            let (down, _) = missing(&simulator, &settings);
+            // Pages only sample the past that an earlier visit has read, and the note says so.
+            let is_sampled = !new.is_empty() && simulator.finding(Cause::PastNotRead).is_some();
+            if down == 0 || is_sampled {
+                continue;
+            }
+            let wanted = simulator.upstream.store.query(&settings.filter);
+            let behaviour = &simulator.upstream.behaviour;
+            // What a set hides is found by the samples of a whole comparison, which the next visit is not.
+            let is_set_faulty = behaviour.set_events_max < wanted.len()
+                || !behaviour.unlisted.is_empty()
+                || behaviour.authors_read < usize::MAX
+                || unlisted_private(&simulator, &settings, &new) == down;
+            // Few events are asked for, and a relay may well lose the same one each time. The note says so.
+            let is_named =
+                behaviour.loses_events > 0 && simulator.finding(Cause::Withheld).is_some();
+            assert!(
+                (!new.is_empty() && is_set_faulty)
+                    || is_named
+                    || is_undetectable(
+                        &simulator,
+                        &settings.filter,
+                        &wanted,
+                        down,
+                        COLLECTOR_SET_SAMPLE
+                    ),
+                "{down} of {} missing after {} more: {}\n{:?}",
+                wanted.len(),
+                new.len(),
+                behaviour.faults(),
+                simulator.machine.progress(),
+            );
+            // The next visit would lack the same events.
+            return;
+        }
+    });
     let [visits, successes] = [visits, successes].map(Cell::into_inner);
     assert!(visits < 100 || successes > visits / 2, "{successes} of {visits}");
 }

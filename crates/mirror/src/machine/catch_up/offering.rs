@@ -4,6 +4,7 @@
 
 use zeolite_proto::EventId;
 
+use super::presence_check::{Presence, PresenceCheck};
 use super::work::{LocalHealth, Round, Work};
 use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
 use crate::machine::peer::DownloadEvent;
@@ -23,11 +24,15 @@ pub(super) struct Offering {
     has_read_back: bool,
     /// The upstream does not say which events it has, so all are sent.
     is_blind: bool,
+    /// `None` once it has its result.
+    presence: Option<PresenceCheck>,
     health: LocalHealth,
 }
 
 impl Offering {
     pub(super) fn new(windows: Vec<Window>, work: &Work<'_>) -> Self {
+        // A restore has no record, and asks for each event.
+        let is_restore = work.transfers.with_delivery(|_| ()).is_some();
         Self {
             waiting: windows.clone(),
             windows,
@@ -36,6 +41,7 @@ impl Offering {
             absent: Vec::new(),
             has_read_back: false,
             is_blind: false,
+            presence: (!is_restore).then(PresenceCheck::default),
             health: LocalHealth::new(work),
         }
     }
@@ -63,9 +69,16 @@ impl Offering {
             return false;
         }
         if self.waiting.is_empty() && work.is_idle() && !self.go_on_restoring(work) {
-            if self.health.end_round(work) != Round::Failed {
-                return true;
+            match self.presence.as_mut().map_or(Presence::Kept, |check| check.next(work)) {
+                Presence::Ask(ids) => {
+                    self.unknown = ids;
+                    return self.pump(work);
+                }
+                Presence::Lost => work.transfers.ledger().forget_present(),
+                Presence::Kept if self.health.end_round(work) == Round::Failed => {}
+                Presence::Kept => return true,
             }
+            self.presence = None;
             self.waiting = self.windows.clone();
         }
         if let Some(window) = self.waiting.pop_if(|window| work.peer.turn_to(window)) {
@@ -102,6 +115,7 @@ impl Offering {
         let Some((_, window)) = self.listing.take_if(|(listing, _)| *listing == id) else { return };
         match (result, window.span.split(work.peer.wall())) {
             (Ok(Differences { mut have, .. }), _) => {
+                self.presence.iter_mut().for_each(|check| check.draw(&have, &window, work));
                 have.retain(|id| work.transfers.is_unknown_there(id));
                 self.unknown = have;
             }
@@ -113,6 +127,11 @@ impl Offering {
     }
 
     pub(super) fn take(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
+        match (&event, &mut self.presence) {
+            (DownloadEvent::Came(event), Some(check)) => check.note_answer(event.id(), true, work),
+            (DownloadEvent::Withheld(id), Some(check)) => check.note_answer(*id, false, work),
+            _ => {}
+        }
         match event {
             DownloadEvent::Came(event) => {
                 work.transfers.with_delivery(|delivery| delivery.note_served(&event.id()));

@@ -44,7 +44,7 @@ pub(super) struct Reading {
     known: HashSet<PieceKey>,
     /// The skims under way: the whole span, the part that is read, and the budget.
     skims: HashMap<PieceKey, (Span, Span, usize)>,
-    /// What skims of the newest events have left.
+    /// What skims have left.
     rests: Vec<(Window, usize)>,
     /// In a dry run: the pages that the local side compares with its events.
     lists: HashSet<ComparisonId>,
@@ -93,7 +93,7 @@ impl Reading {
             if self.refusals >= REFUSALS_MAX {
                 return true;
             }
-            if self.pass == Pass::Skim(Lane::Newest) && self.follow_news(work) {
+            if matches!(self.pass, Pass::Skim(_)) && self.follow_news(work) {
                 continue;
             }
             let pass = match self.pass {
@@ -227,7 +227,7 @@ impl Reading {
         let below = part.since.checked_sub(1).filter(|until| *until >= whole.since);
         let until = rest.map(|rest| rest.until).or(below);
         work.coverage.note_skimmed(key, lane, until);
-        if let (Some(until), Lane::Newest) = (until, lane) {
+        if let Some(until) = until {
             self.rests.push((window.over(Span { until, ..whole }), budget));
         }
     }

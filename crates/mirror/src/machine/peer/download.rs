@@ -343,6 +343,29 @@ impl Download {
             _ => return false,
         }
         batch.delivered += 1;
+        self.deliver(event, client);
+        true
+    }
+
+    /// Takes an event that has come after the `EOSE` of its request. False if it is not wanted.
+    pub(super) fn take_late(&mut self, event: Event, client: &mut Client) -> bool {
+        let id = event.id();
+        if !self.wanted.contains(&id) {
+            return false;
+        }
+        if let Some(batch) =
+            self.batches.iter().find(|it| it.missing().any(|missed| missed.id == id))
+        {
+            return self.take(batch.request, event, client);
+        }
+        let Some(at) = self.missed.iter().rposition(|missed| missed.id == id) else { return false };
+        self.missed.remove(at);
+        self.deliver(event, client);
+        true
+    }
+
+    fn deliver(&mut self, event: Event, client: &mut Client) {
+        let id = event.id();
         if let Some(claimant) = self.claimant.as_ref().filter(|claimant| !claimant.is_alone()) {
             claimant.note_came(&id, client.now());
         }
@@ -351,7 +374,6 @@ impl Download {
         client.note_progress();
         client.note_gain();
         self.events.push_back(DownloadEvent::Came(event));
-        true
     }
 
     pub(super) fn end(&mut self, request: RequestId, ending: Ending, client: &mut Client) {

@@ -1,7 +1,7 @@
 //! One small request whose answer is evidence about a relay. Its events are not mirrored.
 
 use zeolite_client::{Asker, Client, Ending, Refused, RequestId};
-use zeolite_proto::{Event, Filter};
+use zeolite_proto::{Event, Filter, Timestamp};
 
 /// Events beyond the limit after which a relay is not listened to any more.
 const BEYOND_LIMIT_MAX: usize = 1000;
@@ -33,7 +33,7 @@ impl Probe {
         self.cancel(client);
         self.timeless = Filter { since: None, until: None, ..filter.clone() };
         self.timeless.imply_empty_d();
-        self.filter = Some(filter);
+        self.filter = Some(with_condition(filter));
     }
 
     pub(super) fn cancel(&mut self, client: &mut Client) {
@@ -97,6 +97,14 @@ impl Probe {
         self.cancel(client);
         self.result = Some(Ok(events));
     }
+}
+
+/// Gives a filter without any condition a `since`. At nostr-relay it would match nothing, also with a time of 0.
+pub(super) fn with_condition(mut filter: Filter) -> Filter {
+    if filter.value_count() == 0 && filter.until.is_none() {
+        filter.since = filter.since.max(Some(Timestamp(1)));
+    }
+    filter
 }
 
 /// Whether so many events show that a relay ignores limits. A few new ones may join any answer.

@@ -14,7 +14,10 @@ impl Peer {
     pub(in crate::machine) fn receive(&mut self, message: FromRelay) {
         self.heard_at = self.now();
         // Some relays greet with a challenge or a notice, and then fall silent.
-        self.has_answered |= !matches!(message, FromRelay::Auth { .. } | FromRelay::Notice { .. });
+        if !matches!(message, FromRelay::Auth { .. } | FromRelay::Notice { .. }) {
+            self.has_answered = true;
+            self.early_until = self.early_until.map(|until| until.min(self.heard_at));
+        }
         let client = &mut self.client;
         let reply = match message {
             FromRelay::Event { sub, event } => return self.take_event(&sub, event),
@@ -78,7 +81,8 @@ impl Peer {
                 true
             }
             Some((Asker::LoginPrompt, _)) => true,
-            Some((Asker::Session | Asker::Upload, _)) | None => false,
+            Some((Asker::Session | Asker::Upload, _)) => false,
+            None => self.download.take_late(event, client),
         };
         if !is_asked {
             self.note_unasked();

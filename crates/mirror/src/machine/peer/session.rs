@@ -19,12 +19,16 @@ pub(in crate::machine) enum SessionEvent {
     Refused(Refused),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Open {
     sub: Box<str>,
     filter: Filter,
     /// The next question, until the client lets it go.
     held: Option<Vec<u8>>,
+    /// The latest question that was sent.
+    question: Vec<u8>,
+    /// The id of an earlier `NEG-OPEN`. It is closed once the relay has shown that it knows `NEG-CLOSE`.
+    former_sub: Option<Box<str>>,
     /// Whether the relay has the session, as far as is known.
     is_sent: bool,
     is_answered: bool,
@@ -53,8 +57,7 @@ impl Session {
         let beside = 100 + filter.to_string().len();
         let by_relay = client.known().request_bytes_max().saturating_sub(beside) / 2;
         let (_, sub) = client.new_sub('n');
-        self.open =
-            Some(Open { sub, filter, held: None, is_sent: false, is_answered: false, asked: None });
+        self.open = Some(Open { sub, filter, ..Open::default() });
         by_relay.clamp(4096, FRAME_BYTES_MAX)
     }
 
@@ -85,6 +88,11 @@ impl Session {
         } else {
             SessionEvent::Interrupted
         });
+    }
+
+    /// Notes that the connection ends for another reason than the session.
+    pub(super) fn forget_drops(&mut self) {
+        self.drops = 0;
     }
 
     pub(super) fn owns(&self, sub: &str) -> bool {
@@ -127,13 +135,28 @@ impl Session {
         };
         open.is_sent = true;
         open.asked = Some((client.now(), text.len()));
+        open.question = question;
         client.send(text);
+    }
+
+    /// Repeats an unanswered `NEG-OPEN` from before this time. Under the same id, a slow relay would answer twice.
+    pub(super) fn repeat_opening(&mut self, sent_before: Duration, client: &mut Client) {
+        let is_early = self.is_opening() && self.asked_at() < Some(sent_before);
+        if let Some(open) =
+            self.open.as_mut().filter(|_| is_early && client.complaint_deadline().is_none())
+        {
+            open.former_sub = Some(std::mem::replace(&mut open.sub, client.new_sub('n').1));
+            client.send(wire::neg_open(&open.sub, &open.filter, &open.question));
+        }
     }
 
     pub(super) fn take_answer(&mut self, hex: &str, client: &mut Client) {
         let Some(open) = &mut self.open else { return };
         let Some((sent_at, bytes)) = open.asked.take() else { return };
         open.is_answered = true;
+        if let Some(sub) = open.former_sub.take() {
+            client.close_sub(wire::neg_close(&sub));
+        }
         self.drops = 0;
         self.refusal = None;
         client.note_progress();

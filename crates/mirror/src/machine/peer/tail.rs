@@ -1,5 +1,7 @@
 //! The live subscriptions at a relay. They are opened before the sets are compared, so that nothing is
-//! missed meanwhile. They have no `since`, which would hide back-dated events.
+//! missed meanwhile. They ask for events of any date, since some are back-dated.
+//!
+//! A subscription counts as live only when the relay has answered it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -8,9 +10,9 @@ use zeolite_client::{
     Asker, BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, Refusal, Refused, RequestId,
     is_rare,
 };
-use zeolite_proto::{Filter, Timestamp};
+use zeolite_proto::{Event, Filter, Timestamp};
 
-use super::probe::is_far_beyond;
+use super::probe::{is_far_beyond, with_condition};
 use crate::machine::limits::FILTERS_MAX;
 use crate::machine::scope::{is_gift_wraps, private_part};
 
@@ -23,6 +25,9 @@ const ZERO_EOSE_MAX: Duration = Duration::from_secs(2);
 /// Stored events after which a relay that ignores the limit is not listened to any more.
 const STORED_MAX: usize = 2000;
 
+/// By how much an event's time may differ from that of its arrival at a relay.
+const CLOCK_SLACK: Duration = Duration::from_secs(60);
+
 #[derive(Debug)]
 enum State {
     /// The subscription is to be opened at this time.
@@ -32,8 +37,13 @@ enum State {
     /// The `EOSE` is due.
     Opening {
         id: RequestId,
-        since: Duration,
+        due_at: Duration,
         stored: usize,
+    },
+    /// The relay may have dropped it, or send no `EOSE`. So it stays open until it is sent again.
+    Unanswered {
+        id: RequestId,
+        retry_at: Duration,
     },
     Live {
         id: RequestId,
@@ -52,19 +62,41 @@ struct Subscription {
     refusal: Option<Refused>,
     /// The subscription was live until that refusal, and was not tried again since.
     was_live: bool,
+    /// An attempt has had no answer in time, and nothing waits for it any more.
+    is_overdue: bool,
+    /// When it went live, if it has brought no event since.
+    quiet_since: Option<Duration>,
 }
 
 impl Subscription {
     fn new(filters: Vec<Filter>, now: Duration) -> Self {
         let state = State::Closed { retry_at: now };
-        Self { filters, state, backoff: Backoff::default(), refusal: None, was_live: false }
+        Self {
+            filters,
+            state,
+            backoff: Backoff::default(),
+            refusal: None,
+            was_live: false,
+            is_overdue: false,
+            quiet_since: None,
+        }
     }
 
     fn id(&self) -> Option<RequestId> {
         match self.state {
-            State::Opening { id, .. } | State::Live { id, .. } => Some(id),
+            State::Opening { id, .. } | State::Unanswered { id, .. } | State::Live { id, .. } => {
+                Some(id)
+            }
             State::Closed { .. } | State::Off => None,
         }
+    }
+
+    /// True if a catch-up may have begun without it.
+    fn go_live(&mut self, id: RequestId, now: Duration) -> bool {
+        self.state = State::Live { id, since: now };
+        self.quiet_since = Some(now);
+        let was_overdue = std::mem::take(&mut self.is_overdue);
+        self.refusal.take().is_some() || was_overdue
     }
 }
 
@@ -112,8 +144,36 @@ impl Tail {
             && self.subscriptions.iter().all(|subscription| subscription.refusal.is_some())
     }
 
+    /// Whether the relay has neither answered nor refused a subscription.
+    pub(super) fn is_overdue(&self) -> bool {
+        // Relays hold requests for gift wraps until a login.
+        let mut overdue =
+            self.subscriptions.iter().filter(|it| it.is_overdue && it.refusal.is_none());
+        overdue.any(|it| self.subscriptions.len() == 1 || !is_gift_wraps(&it.filters[0]))
+    }
+
+    /// Whether a subscription that has brought nothing so far should have brought this event.
+    pub(super) fn has_missed(&self, event: &Event, wall: Timestamp, now: Duration) -> bool {
+        let age = Duration::from_secs(wall.0.saturating_sub(event.created_at().0));
+        let was_open = |since| age > CLOCK_SLACK && age + CLOCK_SLACK < now - since;
+        let quiet = self.subscriptions.iter().filter(|it| it.quiet_since.is_some_and(was_open));
+        quiet.flat_map(|it| &it.filters).any(|filter| filter.matches(event.view()))
+    }
+
+    /// Has the subscriptions that have brought nothing sent again.
+    pub(super) fn reopen_quiet(&mut self, now: Duration) {
+        for subscription in &mut self.subscriptions {
+            if let (State::Live { id, .. }, Some(_)) =
+                (&subscription.state, subscription.quiet_since.take())
+            {
+                subscription.state = State::Unanswered { id: *id, retry_at: now };
+            }
+        }
+    }
+
     /// Has all subscriptions opened anew.
     pub(super) fn restart(&mut self, client: &mut Client) {
+        self.has_gap |= self.subscriptions.iter().any(|subscription| subscription.is_overdue);
         for id in self.subscriptions.drain(..).filter_map(|subscription| subscription.id()) {
             client.close(id);
         }
@@ -135,6 +195,7 @@ impl Tail {
         let is_first = |subscription: &Subscription| {
             matches!(subscription.state, State::Closed { .. } | State::Opening { .. })
                 && subscription.refusal.is_none()
+                && !subscription.is_overdue
         };
         (self.made_for.is_none() && !self.filters.is_empty())
             || self.is_outdated
@@ -154,34 +215,17 @@ impl Tail {
         })
     }
 
-    pub(super) fn deadlines(&self, client: &Client) -> impl Iterator<Item = Duration> {
-        let eose_max = self.eose_wait(client);
-        self.subscriptions.iter().filter_map(move |subscription| match subscription.state {
-            State::Closed { retry_at } => Some(retry_at),
-            State::Opening { since, .. } => Some(since + eose_max),
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Duration> {
+        self.subscriptions.iter().filter_map(|subscription| match subscription.state {
+            State::Closed { retry_at } | State::Unanswered { retry_at, .. } => Some(retry_at),
+            State::Opening { due_at, .. } => Some(due_at),
             State::Live { .. } | State::Off => None,
         })
-    }
-
-    fn eose_wait(&self, client: &Client) -> Duration {
-        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
-        if is_zero { ZERO_EOSE_MAX } else { self.eose_max }.min(client.timeout())
-    }
-
-    /// Whether a subscription with a limit of 0 has no `EOSE`, and there is time for another form.
-    fn lacks_eose_for_zero(&self, client: &Client) -> bool {
-        let wait = self.eose_wait(client);
-        let is_late = |subscription: &Subscription| matches!(subscription.state, State::Opening { since, .. } if client.now() >= since + wait);
-        wait < self.eose_max.min(client.timeout()) && self.subscriptions.iter().any(is_late)
     }
 
     pub(super) fn pump(&mut self, wall: Timestamp, client: &mut Client) {
         if (self.filters.is_empty() && !self.is_outdated) || !client.is_up() {
             return;
-        }
-        if self.lacks_eose_for_zero(client) {
-            ask_for_less(client);
-            self.restart(client);
         }
         if self.made_for != Some(client.known().lists()) {
             self.make(client);
@@ -189,7 +233,8 @@ impl Tail {
             self.remake(client);
         }
         let slots = client.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
-        let eose_max = self.eose_max.min(client.timeout());
+        let form = client.known().habits().live_form;
+        let eose_max = if form == LiveForm::LimitZero { ZERO_EOSE_MAX } else { self.eose_max };
         let now = client.now();
         for (at, subscription) in self.subscriptions.iter_mut().enumerate() {
             match subscription.state {
@@ -200,20 +245,33 @@ impl Tail {
                     subscription.refusal = Some(Refused::new(Refusal::Crowded, text));
                     subscription.state = State::Off;
                 }
-                State::Closed { retry_at } if now >= retry_at && client.may_ask() => {
-                    let form = client.known().habits().live_form;
+                State::Closed { retry_at } | State::Unanswered { retry_at, .. }
+                    if now >= retry_at && client.may_ask() =>
+                {
                     let filters =
                         subscription.filters.iter().map(|filter| live(filter, form, wall));
                     let id = client.ask(Asker::Tail, &filters.collect::<Vec<_>>());
-                    subscription.state = State::Opening { id, since: now, stored: 0 };
+                    subscription.id().into_iter().for_each(|former| client.close(former));
+                    let wait = if subscription.is_overdue {
+                        client.timeout()
+                    } else {
+                        eose_max.min(client.timeout())
+                    };
+                    subscription.state = State::Opening { id, due_at: now + wait, stored: 0 };
                 }
-                State::Opening { id, since, .. } if now >= since + eose_max => {
-                    let text = "the upstream does not end the stored part of the live subscription";
-                    client.trouble(text.to_owned());
-                    // The subscription may be live nevertheless.
+                State::Opening { id, due_at, stored: 0 } if now >= due_at => {
                     client.take_for_live(id);
-                    subscription.state = State::Live { id, since: now };
-                    self.has_gap |= subscription.refusal.take().is_some();
+                    if form == LiveForm::LimitZero {
+                        client.known_mut().habits_mut().live_form = LiveForm::LimitOne;
+                    }
+                    subscription.is_overdue = true;
+                    let retry_at = now + subscription.backoff.next(self.jitter);
+                    subscription.state = State::Unanswered { id, retry_at };
+                }
+                // Events are an answer too.
+                State::Opening { id, due_at, .. } if now >= due_at => {
+                    client.take_for_live(id);
+                    self.has_gap |= subscription.go_live(id, now);
                 }
                 _ => {}
             }
@@ -296,7 +354,12 @@ impl Tail {
 
     pub(super) fn note_event(&mut self, id: RequestId, client: &mut Client) {
         let Some(at) = self.find(id) else { return };
-        let State::Opening { stored, .. } = &mut self.subscriptions[at].state else { return };
+        let subscription = &mut self.subscriptions[at];
+        if matches!(subscription.state, State::Unanswered { .. }) {
+            self.has_gap |= subscription.go_live(id, client.now());
+        }
+        subscription.quiet_since = None;
+        let State::Opening { stored, .. } = &mut subscription.state else { return };
         *stored += 1;
         if *stored >= STORED_MAX && ask_for_less(client) {
             self.restart(client);
@@ -317,8 +380,7 @@ impl Tail {
                 {
                     ask_for_less(client);
                 }
-                subscription.state = State::Live { id, since: now };
-                self.has_gap |= subscription.refusal.take().is_some();
+                self.has_gap |= subscription.go_live(id, now);
             }
             Ending::Again(_) => subscription.state = State::Closed { retry_at: now },
             Ending::Refused(refused) => self.refuse(at, refused, client),
@@ -399,6 +461,7 @@ impl Tail {
         let halves = filters.chunks(filters.len().div_ceil(2));
         let halves: Vec<_> =
             halves.map(|half| Subscription::new(half.to_vec(), client.now())).collect();
+        self.has_gap |= self.subscriptions[at].is_overdue;
         self.subscriptions.splice(at..=at, halves);
         true
     }
@@ -416,5 +479,5 @@ fn live(filter: &Filter, form: LiveForm, wall: Timestamp) -> Filter {
     let limit = Some(u64::from(form != LiveForm::LimitZero));
     let since =
         if form == LiveForm::SinceNow { filter.since.max(Some(wall)) } else { filter.since };
-    Filter { limit, since, ..filter.clone() }
+    with_condition(Filter { limit, since, ..filter.clone() })
 }

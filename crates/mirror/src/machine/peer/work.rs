@@ -43,6 +43,18 @@ impl Peer {
         self.tail.is_refused()
     }
 
+    pub(in crate::machine) fn is_live_overdue(&self) -> bool {
+        self.tail.is_overdue()
+    }
+
+    pub(in crate::machine) fn has_missed_live(&self, event: &Event) -> bool {
+        self.tail.has_missed(event, self.wall(), self.now())
+    }
+
+    pub(in crate::machine) fn reopen_live(&mut self) {
+        self.tail.reopen_quiet(self.now());
+    }
+
     /// Gives back the memory of a catch-up.
     pub(in crate::machine) fn shrink(&mut self) {
         self.download.shrink();

@@ -23,6 +23,9 @@ const EPHEMERAL_KNOWN: Duration = Duration::from_secs(60);
 /// a relay that hides events must not get them for ever.
 const ACCEPTED_MAX: u8 = 2;
 
+/// Withheld ids that each catch-up asks for. While they stay withheld, the answer is a bare `EOSE`.
+const WITHHELD_SAMPLE: usize = 50;
+
 /// Why an event is on one side only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mark {
@@ -47,12 +50,18 @@ pub(super) enum Mark {
 const MARKS: usize = Mark::Ephemeral as usize + 1;
 
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(in crate::machine) struct Ledger {
     marks: [RecentIds; MARKS],
     /// Ids that came down recently (0), or that the upstream accepted so many times.
     recent: RecentIds,
     /// The beginnings of ids that an upstream without NIP-77 has shown or accepted.
     present: HashSet<u64>,
+    /// Those whose presence this catch-up checks.
+    doubted: HashSet<u64>,
+    /// It outlasts the marks, since a collector's outlines do too.
+    withheld_sample: Vec<EventId>,
+    /// Decides which ids get into samples.
+    salt: u64,
     /// Grows whenever [`Ledger::lists`] changes.
     changes: u64,
     /// Restored ids are as old as the machine.
@@ -78,6 +87,9 @@ impl Ledger {
             marks: std::array::from_fn(|mark| RecentIds::new(size(mark))),
             recent: RecentIds::new(recent_ids_max),
             present: HashSet::new(),
+            doubted: HashSet::new(),
+            withheld_sample: Vec::new(),
+            salt: 0,
             changes: 0,
             started_at: None,
         }
@@ -112,7 +124,7 @@ impl Ledger {
     }
 
     /// Whether there is a reason why the upstream lacks this event.
-    pub(super) fn is_explained_there(&self, id: &EventId) -> bool {
+    pub(in crate::machine) fn is_explained_there(&self, id: &EventId) -> bool {
         self.has(id, Mark::Refused)
             || self.has(id, Mark::Failed)
             || self.recent.get(id).is_some_and(|accepted| accepted >= ACCEPTED_MAX)
@@ -145,17 +157,61 @@ impl Ledger {
         }
     }
 
-    pub(super) fn present(&self) -> u64 {
+    pub(in crate::machine) fn present(&self) -> u64 {
         self.present.len() as u64
     }
 
-    pub(super) fn is_present(&self, id: &EventId) -> bool {
+    pub(in crate::machine) fn is_present(&self, id: &EventId) -> bool {
         self.present.contains(&beginning(id))
     }
 
     /// Forgets the presence of ids that begin with these bytes, so that it is checked again.
-    pub(super) fn doubt_present(&mut self, is_doubted: impl Fn(u64) -> bool) {
-        self.present.retain(|beginning| !is_doubted(*beginning));
+    pub(in crate::machine) fn doubt_present(&mut self, is_doubted: impl Fn(u64) -> bool) {
+        self.doubted.extend(self.present.extract_if(|beginning| is_doubted(*beginning)));
+    }
+
+    pub(in crate::machine) fn doubt(&mut self, id: &EventId) {
+        self.doubted.extend(self.present.take(&beginning(id)));
+    }
+
+    pub(in crate::machine) fn is_doubted(&self, id: &EventId) -> bool {
+        self.doubted.contains(&beginning(id))
+    }
+
+    /// Forgets all that the upstream has shown or accepted.
+    pub(in crate::machine) fn forget_present(&mut self) {
+        self.present.clear();
+        self.recent.clear();
+        self.changes += 1;
+    }
+
+    pub(in crate::machine) fn vary_samples(&mut self, salt: u64) {
+        self.salt = salt;
+        self.doubted.clear();
+    }
+
+    /// Samples have the ids of the lowest ranks.
+    pub(in crate::machine) fn rank(&self, id: &EventId) -> u64 {
+        beginning(id) ^ self.salt
+    }
+
+    pub(in crate::machine) fn sample_withheld(&mut self, id: &EventId) {
+        let place = usize::from(id.0[31]) % WITHHELD_SAMPLE;
+        if self.withheld_sample.len() < WITHHELD_SAMPLE {
+            if !self.withheld_sample.contains(id) {
+                self.withheld_sample.push(*id);
+            }
+        } else if self.rank(id) < self.rank(&self.withheld_sample[place]) {
+            self.withheld_sample[place] = *id;
+        }
+    }
+
+    pub(in crate::machine) fn withheld_sample(&self) -> &[EventId] {
+        &self.withheld_sample
+    }
+
+    pub(in crate::machine) fn clear_withheld_sample(&mut self) {
+        self.withheld_sample.clear();
     }
 
     pub(super) fn changes(&self) -> u64 {
@@ -167,6 +223,7 @@ impl Ledger {
         IdLists {
             outdated: self.marks[Mark::Outdated as usize].to_bytes(),
             withheld: self.marks[Mark::Withheld as usize].to_bytes(),
+            withheld_sample: self.withheld_sample.iter().flat_map(|id| id.0).collect(),
             present: self.present.iter().flat_map(|beginning| beginning.to_be_bytes()).collect(),
         }
     }
@@ -174,6 +231,8 @@ impl Ledger {
     pub(super) fn restore(&mut self, lists: &IdLists) {
         self.marks[Mark::Outdated as usize].extend_from_bytes(&lists.outdated);
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
+        let sample = lists.withheld_sample.as_chunks().0.iter().take(WITHHELD_SAMPLE);
+        self.withheld_sample = sample.copied().map(EventId).collect();
         let beginnings = lists.present.as_chunks().0.iter().take(PRESENT_IDS_MAX);
         self.present.extend(beginnings.map(|bytes| u64::from_be_bytes(*bytes)));
     }

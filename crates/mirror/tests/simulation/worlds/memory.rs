@@ -1,0 +1,130 @@
+//! No verdict rests on memory alone: between two runs the upstream changes what the record says of it.
+
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings};
+use zeolite_testkit::{TestRng, run_seeds};
+
+use super::{describe, draw_events, draw_negentropy, draw_settings, missing};
+use crate::store::Store;
+use crate::support::{HOUR, history, ids, mirror, once};
+use crate::upstream::Profile;
+use crate::upstream_behaviour::Behaviour;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    ShowsPrivateKinds,
+    ShowsHiddenEvents,
+    LosesEverything,
+}
+
+/// The upstream has no fault that could excuse a missing event.
+#[test]
+fn run_after_a_change_of_the_upstream_is_complete() {
+    run_seeds("run_after_a_change_of_the_upstream_is_complete", 100, |rng| {
+        let mut events = draw_events(rng);
+        events.truncate(100);
+        let settings = Settings {
+            once: rng.random_ratio(3, 4),
+            auth_key_file: None,
+            ..draw_settings(&events, rng)
+        };
+        let changes =
+            [Change::ShowsPrivateKinds, Change::ShowsHiddenEvents, Change::LosesEverything];
+        let change = *changes.choose(rng).expect("three");
+        let mut behaviour =
+            Behaviour { deaf_for: SECOND / 50 * rng.random_range(0..2), ..Behaviour::default() };
+        if settings.mode != Mode::Negentropy {
+            behaviour.negentropy = draw_negentropy(rng);
+        }
+        if change == Change::ShowsHiddenEvents {
+            behaviour.hidden = ids(events.iter().filter(|_| rng.random_ratio(1, 4)));
+        } else {
+            // No client sees the loss of hidden events. A running mirror sends them again only within a day.
+            behaviour.guards_private_kinds = change == Change::ShowsPrivateKinds || settings.once;
+        }
+        let (ours, theirs): (Vec<_>, Vec<_>) =
+            events.into_iter().partition(|_| rng.random_ratio(1, 3));
+        let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        ours.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        if simulator.rng.random_ratio(1, 3) {
+            simulator.make_machine = Machine::visiting;
+        }
+        for _ in 0..simulator.rng.random_range(1..=2) {
+            simulator.restart(settings.clone(), SECOND);
+            simulator.run(simulator.now() + HOUR / 4);
+        }
+        match change {
+            Change::ShowsPrivateKinds => simulator.upstream.behaviour.guards_private_kinds = false,
+            Change::ShowsHiddenEvents => simulator.upstream.behaviour.hidden.clear(),
+            Change::LosesEverything => simulator.upstream.store = Store::new(),
+        }
+        if settings.once {
+            let pause = *[SECOND, HOUR * 30].choose(simulator.rng).expect("two");
+            simulator.restart(settings.clone(), pause);
+            assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
+        } else {
+            simulator.run(simulator.now() + HOUR * 3 / 2);
+        }
+        let (down, up) = missing(&simulator, &settings);
+        // Pages have never named such events. They are like back-dated ones, and the note says so.
+        let is_noted =
+            change == Change::ShowsHiddenEvents && simulator.finding(Cause::PastNotRead).is_some();
+        assert!(
+            (down == 0 || is_noted) && up == 0,
+            "{change:?}: {down} missing here, {up} there: {}",
+            describe(&simulator)
+        );
+    });
+}
+
+#[test]
+fn private_kinds_come_once_strfry_serves_them_also_with_the_record_of_an_older_program() {
+    let events = history(600, 10, &[1, 1, 1, 1, 1, 1, 4, 1059]);
+    for (mode, runs_between) in [(Mode::Auto, 0), (Mode::Auto, 1), (Mode::Req, 1)] {
+        let settings = Settings { mode, ..once() };
+        let rng = &mut TestRng::seed_from_u64(1);
+        let mut simulator = mirror(settings.clone(), Profile::Strfry.behaviour(), &events, rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 450));
+        let record = serde_json::to_string(&simulator.machine.record()).expect("JSON");
+        let older =
+            record.replace("withheld_sample", "unknown").replace("unshown_kinds", "unknown");
+        simulator.machine = Machine::new(settings.clone(), 0);
+        simulator.machine.resume(serde_json::from_str(&older).expect("a record"));
+        for _ in 0..runs_between {
+            simulator.restart(settings.clone(), SECOND);
+            assert_eq!(simulator.end(), End::Converged);
+        }
+        simulator.upstream.behaviour = Profile::Strfry111.behaviour();
+        simulator.restart(settings, SECOND);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 600), "{mode:?}");
+        assert_eq!(simulator.finding(Cause::Withheld), None);
+    }
+}
+
+#[test]
+fn uploaded_events_that_the_relay_hides_are_not_taken_for_lost() {
+    let behaviour = Behaviour { guards_private_kinds: true, ..Behaviour::without_negentropy() };
+    let settings = Settings { dir: Direction::Up, ..once() };
+    let rng = &mut TestRng::seed_from_u64(2);
+    let mut simulator = mirror(settings.clone(), behaviour, &[], rng);
+    history(200, 10, &[1, 4]).iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, 200));
+    for _ in 0..10 {
+        simulator.restart(settings.clone(), SECOND);
+        assert_eq!((simulator.end(), simulator.upstream.served), (End::Converged, 1));
+        assert!(simulator.counts().sent < 16);
+    }
+}
+
+#[test]
+fn events_that_come_after_their_eose_are_not_taken_for_withheld() {
+    let behaviour = Behaviour { early_eose: 1, ..Behaviour::default() };
+    let rng = &mut TestRng::seed_from_u64(3);
+    let mut simulator = mirror(once(), behaviour, &history(100, 10, &[1]), rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 100));
+}
