@@ -161,6 +161,7 @@ fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
             details.extend(restore_lines(url, report, reason.as_deref()));
         }
     }
+    details.extend(mirror.notes.iter().map(|what| format!("note: {what}")));
     if let Some(collector) = &mirror.collector {
         details.extend(collector_totals(mirror, collector));
     }

@@ -98,8 +98,11 @@ impl MirrorStatus {
     /// Its direction, upstream and phase.
     pub(crate) fn state(&self) -> String {
         let progress = self.progress.borrow();
-        let is_incomplete = progress.phase == Phase::Live && !is_live(&progress);
-        let phase = if is_incomplete { "live, incomplete" } else { progress.phase.name() };
+        let phase = match progress.phase {
+            Phase::Live if misses_new_events(&progress) && !progress.is_incomplete() => "not live",
+            Phase::Live if !is_live(&progress) => "live, incomplete",
+            phase => phase.name(),
+        };
         let upstream = match self.relays(&progress) {
             Some(relays) => relays,
             None => self.settings.url.to_string(),
@@ -203,7 +206,17 @@ fn is_connected(progress: &Progress) -> bool {
 /// Whether there is nothing for the operator to do. Some relay in a stranger's list is always in
 /// trouble, so a collector has failures only for the upstreams and the people that its settings name.
 pub(crate) fn is_live(progress: &Progress) -> bool {
-    progress.phase == Phase::Live && is_connected(progress) && !progress.is_incomplete()
+    progress.phase == Phase::Live
+        && is_connected(progress)
+        && !progress.is_incomplete()
+        && !misses_new_events(progress)
+}
+
+/// Whether new events come only with comparisons. A collector follows its people at other relays if it has any.
+pub(super) fn misses_new_events(progress: &Progress) -> bool {
+    let has_others =
+        progress.collection.as_ref().is_some_and(|it| it.count(UpstreamState::Live) > 0);
+    !has_others && progress.findings.iter().any(|finding| finding.cause == Cause::NotLive)
 }
 
 #[cfg(test)]

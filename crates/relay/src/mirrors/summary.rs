@@ -9,7 +9,11 @@ use zeolite_mirror::{
 };
 
 use super::MirrorStatus;
+use super::status::misses_new_events;
 use crate::limits::UPSTREAM_REASON_CHARS_MAX;
+
+const NO_MESSAGES: &str = "private messages are not copied from relays that want a login; \
+    next: set auth_key_file and auth_at = \"people\"";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -34,6 +38,9 @@ pub struct MirrorSummary {
     /// What its restore holds back, or would, with the next step.
     #[serde(default)]
     pub held_back: Vec<String>,
+    /// What does not arrive although the mirror is complete, with the next step.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// `None` unless the mirror is a collector.
     #[serde(default)]
     pub collector: Option<CollectorSummary>,
@@ -93,6 +100,14 @@ impl MirrorSummary {
             matches!(finding.cause, Cause::HeldBack | Cause::UncheckedVersions | Cause::ShrunkList)
         });
         let with_advice = |finding: &Finding| format!("{}; next: {}", finding.what, finding.advice);
+        let lacks_key =
+            !mirror.settings.people.is_empty() && mirror.settings.auth_key_file.is_none();
+        let notes = progress.findings.iter().filter_map(|finding| match finding.cause {
+            _ if finding.is_failure => None,
+            Cause::NotLive if misses_new_events(&progress) => Some(with_advice(finding)),
+            Cause::PrivateKinds if lacks_key => Some(NO_MESSAGES.to_owned()),
+            _ => None,
+        });
         let mut summary = Self {
             name: mirror.settings.name.clone(),
             state: mirror.state(),
@@ -104,6 +119,7 @@ impl MirrorSummary {
             last_trouble: progress.trouble.clone(),
             missing: failures.map(with_advice).collect(),
             held_back: holds.map(with_advice).collect(),
+            notes: notes.collect(),
             collector: None,
             upstreams: Vec::new(),
         };

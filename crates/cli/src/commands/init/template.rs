@@ -159,8 +159,11 @@ people = [{owner}]
 follows = true
 # Also the notes that these people answer, repost or quote.
 context = true
-# Your mentions and messages, and not those of your follows.
+# What mentions you, and not what mentions your follows.
 inboxes = "people"
+# Most relays show your private messages only after a login. To copy them, name a file with your secret key.
+# auth_key_file = "owner.key"
+# auth_at = "people"
 # Stores what it collects, although only you may write.
 all_authors = true
 "#
