@@ -3,7 +3,8 @@
 
 use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 use memmap2::{MmapOptions, MmapRaw};
@@ -14,7 +15,7 @@ use zeolite_loadgen::report::{Report, Status};
 /// The parameter of a row that says whether its store was locked.
 pub(crate) const LOCKED: &str = "store_locked";
 
-/// A row may read so much from disk: shared libraries and the file system's own blocks are not locked.
+/// A row may read so much from disk: the file system's own blocks are not locked.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
 /// Of the available memory. The rest is for the relay and the load generator.
@@ -49,6 +50,14 @@ impl MemoryLock {
             report.error = Some(format!("the relay read {kilobytes} kB from disk; {reason}"));
         }
     }
+}
+
+/// The shared libraries that `ldd` names. A script or a static program has none.
+pub(crate) fn libraries_of(program: &Path) -> Vec<PathBuf> {
+    let Ok(output) = Command::new("ldd").arg(program).output() else { return Vec::new() };
+    let text = String::from_utf8_lossy(&output.stdout);
+    let paths = text.split_whitespace().map(PathBuf::from);
+    paths.filter(|path| path.is_absolute() && path.is_file()).collect()
 }
 
 fn lock(files: &[PathBuf]) -> anyhow::Result<Vec<MmapRaw>> {
@@ -89,6 +98,13 @@ mod tests {
             report.error.unwrap(),
             "the relay read 5000 kB from disk; the store is not locked in memory: no right"
         );
+    }
+
+    #[test]
+    #[cfg(target_env = "gnu")]
+    fn libraries_of_a_program_include_the_c_library() {
+        let libraries = libraries_of(&std::env::current_exe().unwrap());
+        assert!(libraries.iter().any(|path| path.ends_with("libc.so.6")), "{libraries:?}");
     }
 
     /// One page is within the default limit of every user.
