@@ -98,19 +98,20 @@ impl Delivery {
         Fate::Refused(self.reasons.iter().position(|known| *known == reason).unwrap_or(REASONS_MAX))
     }
 
-    fn with_fate(&self, wanted: &[Fate]) -> Vec<EventId> {
-        let found = self.fates.iter().filter(|(_, fate)| wanted.contains(fate));
-        let mut ids: Vec<EventId> = found.map(|(id, _)| *id).collect();
-        ids.sort_by_key(|id| self.events.get(id));
-        ids
+    /// Whether the relay has accepted the event, and has not served it since.
+    pub(super) fn has_accepted(&self, id: &EventId) -> bool {
+        matches!(self.fates.get(id), Some(Fate::Accepted | Fate::NotKept))
     }
 
-    pub(super) fn accepted(&self) -> Vec<EventId> {
-        self.with_fate(&[Fate::Accepted, Fate::NotKept])
+    pub(super) fn has_accepted_any(&self) -> bool {
+        self.fates.keys().any(|id| self.has_accepted(id))
     }
 
     pub(crate) fn unsent(&self) -> Vec<EventId> {
-        self.with_fate(&[Fate::Unsent])
+        let unsent = self.fates.iter().filter(|(_, fate)| **fate == Fate::Unsent);
+        let mut ids: Vec<EventId> = unsent.map(|(id, _)| *id).collect();
+        ids.sort_by_key(|id| self.events.get(id));
+        ids
     }
 
     /// Each event, and whether it is known to have arrived.

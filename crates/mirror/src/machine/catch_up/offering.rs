@@ -95,15 +95,14 @@ impl Offering {
         if work.transfers.send_deferred(true, work.peer) {
             return true;
         }
-        if self.is_blind || std::mem::replace(&mut self.has_read_back, true) {
-            return false;
-        }
-        self.unknown = work.transfers.with_delivery(|it| it.accepted()).unwrap_or_default();
-        if !self.unknown.is_empty() {
-            // A relay may store after its `OK`, or cache answers. The end of the pause has the ids looked up.
+        let reads_back = work.transfers.with_delivery(|it| it.has_accepted_any()) == Some(true)
+            && !std::mem::replace(&mut self.has_read_back, true);
+        if reads_back {
+            // A relay may store after its `OK`, or cache answers.
             work.peer.pause();
+            self.waiting = self.windows.clone();
         }
-        !self.unknown.is_empty()
+        reads_back
     }
 
     pub(super) fn reconciled(
@@ -116,7 +115,10 @@ impl Offering {
         match (result, window.span.split(work.peer.wall())) {
             (Ok(Differences { mut have, .. }), _) => {
                 self.presence.iter_mut().for_each(|check| check.draw(&have, &window, work));
-                have.retain(|id| work.transfers.is_unknown_there(id));
+                have.retain(|id| {
+                    work.transfers.is_unknown_there(id)
+                        || work.transfers.with_delivery(|it| it.has_accepted(id)) == Some(true)
+                });
                 self.unknown = have;
             }
             (Err(ReconcileError::TooLarge(_)), Some((older, newer))) => {
