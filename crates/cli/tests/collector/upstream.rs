@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     NeedsKinds,
     /// A filter for mentions is refused, and one for authors is served.
     RefusesTags,
+    /// A filter that names kind 5 first is refused.
+    RefusesDeletions,
     /// A filter with kind 4 needs a login, in the words of `@nostr-relay/core`.
     RefusesMessages,
     /// A `REQ` for other kinds is refused, in the words of strfry.
@@ -263,6 +265,9 @@ impl Proxy {
         {
             // The relay closes this request, and `inspect_answer` changes its words.
             self.seen().refusals.insert(message[1].to_string(), text);
+            message[2]["kinds"] = "no list".into();
+        }
+        if self.fault == Fault::RefusesDeletions && message[2]["kinds"][0] == 5 {
             message[2]["kinds"] = "no list".into();
         }
         let asks_for_ids = message[0] == "REQ" && message[2]["ids"].is_array();

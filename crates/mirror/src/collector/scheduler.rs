@@ -314,7 +314,8 @@ impl Scheduler {
             VisitGoal::Restore(self.selector.restored(&job.wants))
         } else if id.1 == Task::Deletions {
             let people = job.wants.iter().map(|(_, person)| person);
-            let exact = vec![Filter::new().authors(people).kinds(DELETIONS)];
+            let all = Filter::new().authors(people);
+            let exact = vec![if upstream.refuses_deletions { all } else { all.kinds(DELETIONS) }];
             VisitGoal::People(Selection { exact, ..Selection::default() })
         } else if id.1 == Task::Context {
             let targets = self.context.routes.get(&id.0).map_or(&[][..], |(_, targets)| targets);

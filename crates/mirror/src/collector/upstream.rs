@@ -35,6 +35,8 @@ pub(super) struct Upstream {
     pub is_planned: bool,
     pub jobs: BTreeMap<Task, Job>,
     pub notes: RelayNotes,
+    /// A request for deletions has failed, so all events of the people are read in its place.
+    pub refuses_deletions: bool,
     pub has_answered: bool,
     /// A call has failed in a run that makes only one.
     pub is_given_up: bool,
@@ -66,6 +68,7 @@ impl Upstream {
             is_planned: true,
             jobs: BTreeMap::new(),
             notes,
+            refuses_deletions: false,
             has_answered: false,
             is_given_up: false,
             unfinished: None,

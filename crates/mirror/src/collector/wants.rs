@@ -158,7 +158,7 @@ impl Selector {
         filters
     }
 
-    fn is_unfiltered(&self) -> bool {
+    pub(super) fn is_unfiltered(&self) -> bool {
         self.templates.contains(&Filter::default())
     }
 

@@ -178,20 +178,23 @@ fn mirror_that_stays_restores_when_the_unread_relay_is_back() {
 
 #[test]
 fn deletion_that_reached_a_relay_without_negentropy_late_is_obeyed() {
-    let mut people = People::new();
-    let (mut home, other) = (Upstream::start(), Upstream::without_negentropy());
-    let deleted = people.note(ALICE);
-    let deletion = people.event(ALICE, 5, json!([["e", id_of(&deleted)]]));
-    let mut kept = people.notes(ALICE, 40);
-    kept.push(people.relay_list(ALICE, &[&home, &other]));
-    home.hold(kept.iter().chain([&deleted]));
-    other.hold(&kept);
-    let collector = Collector::new();
-    let flags = people.alice_from(&home.url);
-    collector.collect(&flags);
-    other.hold([&deletion]);
-    home.wipe();
+    for fault in [Fault::None, Fault::RefusesDeletions] {
+        let mut people = People::new();
+        let mut home = Upstream::start();
+        let other = Upstream::with(fault, "[negentropy]\nenabled = false");
+        let deleted = people.note(ALICE);
+        let deletion = people.event(ALICE, 5, json!([["e", id_of(&deleted)]]));
+        let mut kept = people.notes(ALICE, 40);
+        kept.push(people.relay_list(ALICE, &[&home, &other]));
+        home.hold(kept.iter().chain([&deleted]));
+        other.hold(&kept);
+        let collector = Collector::new();
+        let flags = people.alice_from(&home.url);
+        collector.collect(&flags);
+        other.hold([&deletion]);
+        home.wipe();
 
-    collector.collect(&format!("{flags} --restore"));
-    assert_eq!(home.seen().published, ids_of(kept.iter().chain([&deletion])));
+        collector.collect(&format!("{flags} --restore"));
+        assert_eq!(home.seen().published, ids_of(kept.iter().chain([&deletion])));
+    }
 }

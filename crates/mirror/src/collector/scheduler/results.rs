@@ -114,6 +114,7 @@ impl Scheduler {
         }
         let rotation = self.rotation(&id.0);
         let has_people = self.has_people();
+        let is_unfiltered = self.selector.is_unfiltered();
         let is_optional = self.upstreams.get(&id.0).is_some_and(|upstream| match id.1 {
             Task::Confirm => !self.must_confirm(upstream),
             Task::Context => upstream.has_answered,
@@ -148,6 +149,13 @@ impl Scheduler {
             {
                 // The next round repeats the job.
                 job.due_at = Duration::MAX;
+            }
+            let is_refused = id.1 == Task::Deletions
+                && is_unfiltered
+                && has_answered
+                && job.why_unread().is_some();
+            if is_refused && !std::mem::replace(&mut upstream.refuses_deletions, true) {
+                job.repeat(&job.wants.clone(), now);
             }
         }
         if fault.is_some() && rotation.is_some() {
