@@ -342,6 +342,7 @@ impl Upload {
     pub fn pump(&mut self, client: &mut Client) {
         self.end_ignored_trial(client);
         self.repeat_skipped(client);
+        self.throttle.paused_until.take_if(|until| client.now() >= *until);
         if let Some(outcome) = self.verdict.clone() {
             for id in std::mem::take(&mut self.waiting) {
                 self.finish(id, UploadReason::CatchUp, outcome.clone());
@@ -351,7 +352,7 @@ impl Upload {
             }
             return;
         }
-        if client.now() >= self.throttle.resume_at {
+        if self.throttle.paused_until.is_none() {
             self.send(client);
             self.read(client);
         }

@@ -36,10 +36,10 @@ impl Upload {
         }
     }
 
-    /// When an event counts as dropped after such a notice, or as skipped, or else when a pause ends.
+    /// When an event counts as dropped after such a notice, or as skipped, or when a pause ends.
     pub fn deadline(&self) -> Option<Duration> {
-        let resume_at = self.time_left().map(|_| self.throttle.resume_at);
-        self.trial_notice.as_ref().map(|(due, _)| *due).or(self.repeat_at).or(resume_at)
+        let dropped_at = self.trial_notice.as_ref().map(|(due, _)| *due).or(self.repeat_at);
+        dropped_at.into_iter().chain(self.throttle.paused_until).min()
     }
 
     /// Why the upload needs a new connection, if it does.

@@ -16,7 +16,9 @@ const ANSWERS_PER_EVENT_IN_FLIGHT: u32 = 16;
 pub(super) struct Throttle {
     /// The index of the latest pause; `None` until the relay has shown a limit.
     step: Option<usize>,
-    pub resume_at: Duration,
+    resume_at: Duration,
+    /// As `resume_at`, until the upload has gone on.
+    pub paused_until: Option<Duration>,
     /// The time of the first refusal, and of the first one since the latest answer.
     limited_at: Duration,
     pub stalled_at: Duration,
@@ -67,6 +69,7 @@ impl Throttle {
         let pause = Duration::from_millis(PAUSES_MS[step]);
         self.step = Some(step);
         self.resume_at = now + pause;
+        self.paused_until = Some(self.resume_at);
         Some(pause)
     }
 }
