@@ -32,7 +32,10 @@ impl Scheduler {
             progress.counts.add(&visit.progress.counts);
             progress.need_waiting += visit.progress.need_waiting;
             progress.have_waiting += visit.progress.have_waiting;
-            progress.time_left = progress.time_left.max(visit.progress.time_left);
+            if visit.progress.time_left > progress.time_left {
+                progress.time_left = visit.progress.time_left;
+                progress.trouble.clone_from(&visit.progress.trouble);
+            }
         }
         let is_up = |it: &Upstream| it.has_answered && it.notes.failure.is_none();
         // A node of a cluster may have no host to call.
@@ -44,7 +47,7 @@ impl Scheduler {
         } else {
             Phase::CatchUp
         };
-        progress.trouble = self.named_failure();
+        progress.trouble = self.named_failure().or(progress.trouble);
         progress.findings = self.findings();
         progress
     }
