@@ -93,12 +93,12 @@ const POLICY_WORDS: &str = "not allowed, forbidden, cannot request";
 const LIST_WORDS: &str = "kinds, authors, pubkeys, ids, tags, tag values, filter items, keys";
 
 const EXCESS_WORDS: &str =
-    "too many, too long, too large, too big, exceed, more than, max, at most";
+    "too many, too long, too large, too big, exceed, more than, less than, max, at most";
 
 const SIZE_WORDS: &str = "\
     too many results, too many records, too many events, too many items, too many elements, \
     too many matching, too many filters, too large, too big, too long, too broad, result set, \
-    query results, max size, size limit, size exceed, maximum size";
+    query results, max size, size limit, size exceed, maximum size, number of filters";
 
 const CROWD_WORDS: &str = "\
     too many concurrent, too many open, too many subscriptions, too many sessions, too many active, \
@@ -239,6 +239,8 @@ mod tests {
             ("blocked: this filter is too broad", None, TooLarge),
             ("too many kinds", None, LongList),
             ("invalid: at most 10 authors", None, LongList),
+            ("invalid: must be less than or equal to 20 kinds at [2].kinds", None, LongList),
+            ("ERROR: bad req: invalid number of filters: 4", None, TooLarge),
             ("blocked: sync is off", None, Final),
             ("blocked: not a member, try again after paying", None, Final),
             ("ERROR: blocked: slow down", None, Final),

@@ -23,6 +23,9 @@ impl Knowledge {
             Refusal::LongList | Refusal::TooLarge => self.shorten(filters, piece, refused),
             _ if !refused.may_be_about_kinds() || self.lists.kind_rules.is_apart(piece) => false,
             _ if piece.kinds.is_none() => self.try_all_kinds(refused),
+            Refusal::Auth if self.is_private_rest(filters, piece) => {
+                self.lists.kind_rules.set_apart(&PRIVATE_KINDS)
+            }
             // Public kinds need the login too.
             Refusal::Auth => self.give_up_kinds(|first| first.kind == Refusal::Auth),
             _ => match piece.kinds.as_deref() {
@@ -53,6 +56,8 @@ impl Knowledge {
     pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
         let named = refused.named_kinds(filter);
         let suspects: Vec<Kind> = match filter.kinds.as_deref().unwrap_or_default() {
+            // Most relays want a login for a private kind alone, and serve lists that have it.
+            [_] if refused.kind == Refusal::Auth => return false,
             _ if !named.is_empty() => named,
             kinds @ [_, _, ..] if refused.is_objection() || refused.kind == Refusal::Auth => {
                 PRIVATE_KINDS.into_iter().filter(|kind| kinds.contains(kind)).collect()
@@ -60,6 +65,15 @@ impl Knowledge {
             _ => return false,
         };
         !self.lists.kind_rules.is_apart(filter) && self.lists.kind_rules.set_apart(&suspects)
+    }
+
+    /// Whether a piece has only private kinds because a longer list was cut.
+    fn is_private_rest(&self, filters: &[Filter], piece: &Filter) -> bool {
+        let longer = filters.iter().filter(|filter| filter.kinds != piece.kinds);
+        piece.kinds.iter().flatten().all(|kind| PRIVATE_KINDS.contains(kind))
+            && longer
+                .flat_map(|filter| self.lists.split(filter))
+                .any(|cut| cut.kinds == piece.kinds)
     }
 
     fn try_all_kinds(&mut self, refused: &Refused) -> bool {

@@ -64,7 +64,11 @@ fn draw_behaviour(refusal: &KindRefusal, mode: Mode, rng: &mut TestRng) -> Behav
     let has_short_lists = !refusal.refuses_kindless && rng.random_ratio(1, 4);
     Behaviour {
         kind_refusal: Some(refusal.clone()),
-        kinds_max: if has_short_lists { 10 } else { usize::MAX },
+        kinds_max: if has_short_lists {
+            *[1, 3, 10].choose(rng).expect("three")
+        } else {
+            usize::MAX
+        },
         accepts_limit_zero: rng.random_ratio(3, 4),
         gives_eose_hints: rng.random(),
         spells_differently: rng.random_ratio(1, 4),

@@ -255,7 +255,7 @@ impl Reading {
             }
         }
         work.evidence.add(match kind {
-            Refusal::Final | Refusal::Auth if role == Role::Private => {
+            Refusal::Final | Refusal::Unclear | Refusal::Auth if role == Role::Private => {
                 Observation::PrivateRefused(text)
             }
             Refusal::Auth if !window.is_deletions() => Observation::LoginWanted(text),
