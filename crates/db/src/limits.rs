@@ -35,3 +35,7 @@ pub(crate) const SYNC_SHUTDOWN_MAX: Duration = Duration::from_secs(5);
 /// Refused pieces of a filter after which a relay that has served none is not asked for the others.
 #[cfg(feature = "sync")]
 pub(crate) const SYNC_REFUSALS_MAX: usize = 20;
+
+/// The silence after which a sync's first request is sent again. nostream drops one that follows the handshake.
+#[cfg(feature = "sync")]
+pub(crate) const SYNC_REPEAT_AFTER: Duration = Duration::from_secs(3);

@@ -107,7 +107,7 @@ impl Local {
             Err(refusal) => {
                 return mirror.progress.send_modify(|progress| {
                     progress.phase = Phase::Finished;
-                    progress.trouble = Some(format!("the relay refuses the filter: {refusal}"));
+                    progress.trouble = Some(refusal);
                 });
             }
         };

@@ -10,13 +10,20 @@ use zeolite_client::{Action, Asker, Client, Ending, Refusal, Refused, Reply};
 use zeolite_mirror::{Connection, Input};
 use zeolite_proto::{Event, Filter, FromRelay};
 
-use crate::limits::SYNC_REFUSALS_MAX;
+use crate::limits::{SYNC_REFUSALS_MAX, SYNC_REPEAT_AFTER};
 
 pub(super) enum Failure {
     /// Another attempt may succeed.
     Temporary(String),
-    /// The relay refuses every part of the filter, with these words.
+    /// The relay refuses every part of the filter for good.
     Refused(String),
+}
+
+impl From<Refused> for Failure {
+    fn from(refused: Refused) -> Self {
+        let text = format!("the relay refuses the filter: {}", refused.text);
+        if refused.kind.may_pass() { Self::Temporary(text) } else { Self::Refused(text) }
+    }
 }
 
 /// The newest first, without the parts of the filter that the relay refuses. Each answer may take `timeout`.
@@ -72,14 +79,14 @@ impl Query<'_> {
             match self.ask(&piece).await? {
                 None => is_served = true,
                 Some(refused) if refused.kind.may_pass() && refused.kind != Refusal::Unclear => {
-                    return Err(Failure::Temporary(format!("REQ refused: {}", refused.text)));
+                    return Err(refused.into());
                 }
                 Some(refused) if self.narrow(&piece, &refused, is_served) => pieces = self.pieces(),
-                Some(refused) => refusals.push(refused.text),
+                Some(refused) => refusals.push(refused),
             }
         }
-        match refusals.into_iter().next() {
-            Some(text) if !is_served => Err(Failure::Refused(text)),
+        match refusals.into_iter().max_by_key(|refused| refused.kind.may_pass()) {
+            Some(refused) if !is_served => Err(refused.into()),
             _ => Ok(()),
         }
     }
@@ -114,10 +121,18 @@ impl Query<'_> {
         self.client.flush_closes();
         let request = self.client.ask(Asker::Paging, slice::from_ref(piece));
         let late_at = self.client.now() + self.client.timeout();
+        let mut repeat_at =
+            (self.client.now() < SYNC_REPEAT_AFTER).then(|| self.client.now() + SYNC_REPEAT_AFTER);
         let earlier_events = self.events.len();
         while self.events.len() - earlier_events < self.limit {
-            let deadline = self.client.complaint_deadline().map_or(late_at, |at| at.min(late_at));
+            let deadlines = [repeat_at, self.client.complaint_deadline()];
+            let deadline = deadlines.into_iter().flatten().fold(late_at, Duration::min);
             if let Some(reply) = self.exchange(deadline).await? {
+                return Ok(Some(reply.ending));
+            }
+            if let Some(at) = repeat_at.take_if(|at| self.client.now() >= *at)
+                && let Some(reply) = self.client.take_unanswered(at).pop()
+            {
                 return Ok(Some(reply.ending));
             }
             if self.client.now() >= late_at {
