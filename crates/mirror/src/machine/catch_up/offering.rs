@@ -98,6 +98,7 @@ impl Offering {
         let reads_back = work.transfers.with_delivery(|it| it.has_accepted_any()) == Some(true)
             && !std::mem::replace(&mut self.has_read_back, true);
         if reads_back {
+            self.presence = None;
             // A relay may store after its `OK`, or cache answers.
             work.peer.pause();
             self.waiting = self.windows.clone();
