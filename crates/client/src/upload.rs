@@ -469,7 +469,12 @@ impl Upload {
             self.suspects.note_answered(sending.bytes);
         }
         if let UploadOutcome::Refused(text) = outcome {
-            return self.refuse(sending, Refused::new(Refusal::of_event(&text), text), client);
+            // nostr-sdk has no other words for an outdated version, so another try would not help.
+            let class = sending.event.kind().class();
+            let is_final = text == "error: unknown"
+                && matches!(class, KindClass::Replaceable | KindClass::Addressable);
+            let kind = if is_final { Refusal::Final } else { Refusal::of_event(&text) };
+            return self.refuse(sending, Refused::new(kind, text), client);
         }
         client.note_answer(Asker::Upload, sending.sent_at, sending.bytes);
         self.accepted += 1;
