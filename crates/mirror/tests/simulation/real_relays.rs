@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use zeolite_mirror::{Cause, Direction, End, Input, Machine, Mode, Phase, Settings, Side};
 use zeolite_proto::{Event, Filter, FromRelay, PubKey};
-use zeolite_testkit::{Factory, TestRng};
+use zeolite_testkit::{Factory, TestRng, run_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::parse;
@@ -18,6 +18,12 @@ const COPY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Common kinds, a rare one, and private ones.
 const KINDS: [u16; 8] = [1, 7, 1, 6, 1, 4242, 1059, 9735];
+
+/// Only the timeout shows that nostr-relay has no NIP-77.
+fn time_max(profile: Profile) -> Duration {
+    let silence_s = if profile == Profile::NostrRelayPy { 30 } else { 0 };
+    COPY_TIME_MAX + Duration::from_secs(silence_s)
+}
 
 /// nosflare serves nobody without a login.
 fn with_key_if_needed(profile: Profile, settings: Settings) -> Settings {
@@ -72,7 +78,7 @@ fn first_copy_is_complete_and_waits_for_nothing() {
             let mut simulator = mirror(settings, profile.behaviour(), events, rng);
             assert_eq!(simulator.end(), End::Converged, "{case}");
             assert_copied(&simulator, filter, events, &case);
-            if simulator.now() > COPY_TIME_MAX {
+            if simulator.now() > time_max(profile) {
                 slow.push((case, simulator.now(), simulator.upstream.received));
             }
         }
@@ -103,11 +109,11 @@ fn live_mirror_catches_up_at_once_and_follows() {
         let rng = &mut TestRng::seed_from_u64(2);
         let settings = with_key_if_needed(profile, Settings::default());
         let mut simulator = mirror(settings, profile.behaviour(), &events, rng);
-        simulator.run(COPY_TIME_MAX);
+        simulator.run(time_max(profile));
         assert_copied(&simulator, &Filter::default(), &events, &format!("{profile:?}"));
-        let new = note(WALL + 30, 10);
-        simulator.publish_there_at(Duration::from_secs(30), new.clone());
-        simulator.run(Duration::from_secs(31));
+        let new = note(WALL + 60, 10);
+        simulator.publish_there_at(Duration::from_secs(60), new.clone());
+        simulator.run(Duration::from_secs(61));
         let progress = simulator.machine.progress();
         assert!(simulator.local.store.get(&new.id()).is_some(), "{profile:?}: {progress:#?}");
         assert!(
@@ -132,16 +138,48 @@ fn upload_is_complete_whatever_the_words_for_outdated_events() {
         Profile::Nostream,
         Profile::Chorus,
         Profile::Rnostr,
+        Profile::Nosfry,
+        Profile::NostrSdk,
+        Profile::NostrSdkAuthDm,
+        Profile::NostrRelayCore,
+        Profile::NostrRelayPy,
     ] {
         let rng = &mut TestRng::seed_from_u64(3);
         let settings = Settings { dir: Direction::Up, ..once() };
-        let mut simulator =
-            mirror(settings, profile.behaviour(), std::slice::from_ref(&newer), rng);
+        let behaviour = Behaviour { event_rate: None, ..profile.behaviour() };
+        let mut simulator = mirror(settings, behaviour, std::slice::from_ref(&newer), rng);
         events.iter().chain([&older]).for_each(|event| _ = simulator.local.store.publish(event));
         assert_eq!(simulator.end(), End::Converged, "{profile:?}");
         assert_eq!(simulator.unexplained(&Filter::default()).1, 0, "{profile:?}");
-        assert_eq!(simulator.finding(Cause::RefusedThere), None, "{profile:?}");
-        assert!(simulator.now() < COPY_TIME_MAX, "{profile:?}: {:?}", simulator.now());
+        let gives_no_reason = matches!(profile, Profile::NostrSdk | Profile::NostrSdkAuthDm);
+        assert_eq!(
+            simulator.finding(Cause::RefusedThere).is_some(),
+            gives_no_reason,
+            "{profile:?}"
+        );
+        assert!(simulator.now() < time_max(profile), "{profile:?}: {:?}", simulator.now());
+    }
+}
+
+#[test]
+fn upload_brings_all_that_the_limits_for_rate_and_age_allow() {
+    let mut events = history(120, 600, &[1]);
+    events.extend((0..7).map(|at| note(WALL - 4 * 365 * 24 * 3600 - at, 10)));
+    for (profile, too_old) in [
+        (Profile::Strfry, 7),
+        (Profile::Nosfry, 7),
+        (Profile::Nostream, 0),
+        (Profile::NostrSdk, 0),
+        (Profile::NostrRelayCore, 0),
+        (Profile::NostrRelayPy, 7),
+    ] {
+        let rng = &mut TestRng::seed_from_u64(14);
+        let settings = Settings { dir: Direction::Up, ..once() };
+        let mut simulator = mirror(settings, profile.behaviour(), &[], rng);
+        events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        assert_eq!(simulator.end(), End::Converged, "{profile:?}");
+        assert_eq!(simulator.unexplained(&Filter::default()).1, too_old, "{profile:?}");
+        assert_eq!(simulator.counts().refused, too_old as u64, "{profile:?}");
     }
 }
 
@@ -201,6 +239,29 @@ fn refused_kind_costs_only_that_kind_and_is_reported() {
             }
         }
     }
+}
+
+/// The notice names no request, and has the word "kinds" and the number 2.
+#[test]
+fn notice_about_a_long_list_is_not_taken_for_a_refusal_of_other_requests() {
+    let (events, _) = mentions(2);
+    let stranger = note(WALL, 1).pubkey();
+    let many_kinds = Filter::new().kinds(1..37);
+    let filters = vec![
+        Filter::new().authors([stranger]),
+        many_kinds.clone().tag('p', [stranger.to_string()]),
+        Filter::new().tag('P', [stranger.to_string()]),
+        many_kinds.authors([events[0].pubkey()]),
+    ];
+    run_seeds("notice_about_a_long_list", 20, |rng| {
+        let settings = Settings { filters: filters.clone(), ..once() };
+        let mut simulator = mirror(settings, Profile::NostrRelayCore.behaviour(), &events, rng);
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!(simulator.stored(), events.len());
+        assert_eq!(simulator.finding(Cause::RefusedKinds), None);
+        // It has not given all kinds to the filters that have none.
+        assert!(simulator.upstream.asked.iter().all(|filter| filter.value_count() < 50));
+    });
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! nostream at fd7f56a. It refuses requests by notices alone, and as shipped every login. Its limits for each
-//! author's events are not modelled.
+//! nostream at fd7f56a. It refuses requests by notices alone, and as shipped every login. Its limit for the notes of
+//! one author applies to all events here.
 
 use std::cmp::Reverse;
 

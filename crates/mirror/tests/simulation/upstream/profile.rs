@@ -1,13 +1,16 @@
 //! Relays as their sources have them: the texts, the order of messages and the limits. Each has its default
-//! settings, unless its name says otherwise. The header of each module names the commit that was read.
+//! settings, unless its name says otherwise. The header of each module names the version that was read or run.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use zeolite_proto::{ClientMsg, Event, Filter, Outcome, SubId};
 
-use super::{Reaction, Upstream, send_event};
+use super::kind_refusal::KindRefusal;
+use super::{EventRate, Reaction, Upstream, send_event};
 use crate::upstream_behaviour::{Behaviour, Oversize};
+
+const YEAR_S: u64 = 365 * 24 * 3600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Profile {
@@ -28,10 +31,17 @@ pub(crate) enum Profile {
     ChorusNegentropy,
     Rnostr,
     Nosflare,
+    Nosfry,
+    NostrSdk,
+    NostrSdkAuthDm,
+    NostrRelayCore,
+    /// With `hostname`, which turns logins on.
+    NostrRelayCoreLogins,
+    NostrRelayPy,
 }
 
 impl Profile {
-    pub(crate) const DEFAULTS: [Self; 13] = [
+    pub(crate) const DEFAULTS: [Self; 19] = [
         Self::Strfry,
         Self::Strfry111,
         Self::Khatru,
@@ -45,12 +55,20 @@ impl Profile {
         Self::ChorusNegentropy,
         Self::Rnostr,
         Self::Nosflare,
+        Self::Nosfry,
+        Self::NostrSdk,
+        Self::NostrSdkAuthDm,
+        Self::NostrRelayCore,
+        Self::NostrRelayCoreLogins,
+        Self::NostrRelayPy,
     ];
 
     /// With the limits that the relay states (NIP-11), and the size of its messages.
     pub(crate) fn behaviour(self) -> Behaviour {
         let (stated_results_max, stated_subscriptions_max) = match self {
-            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => (Some(500), Some(200)),
+            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) | Self::Nosfry => {
+                (Some(500), Some(200))
+            }
             Self::Pyramid => (Some(500), Some(2_000)),
             Self::Nostream => (Some(5_000), Some(10)),
             Self::Chorus | Self::ChorusNegentropy => (None, Some(128)),
@@ -58,13 +76,15 @@ impl Profile {
             _ => (None, None),
         };
         let (message_bytes_max, stated_message_bytes_max) = match self {
-            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => (131_072, Some(131_072)),
+            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) | Self::Nosfry => {
+                (131_072, Some(131_072))
+            }
             Self::Khatru | Self::KhatruSql | Self::Haven | Self::PurplePages => (512_000, None),
             Self::Pyramid => (512_000, Some(10_000)),
             Self::NostrRsRelay => (262_144, None),
             Self::Nostream | Self::Rnostr => (524_288, Some(524_288)),
             Self::Chorus | Self::ChorusNegentropy => (1_048_576, Some(1_048_576)),
-            Self::Nosflare => (usize::MAX, None),
+            _ => (usize::MAX, None),
         };
         Behaviour {
             profile: Some(self),
@@ -73,7 +93,51 @@ impl Profile {
             message_bytes_max,
             stated_message_bytes_max,
             oversize: if self == Self::Rnostr { Oversize::Notice } else { Oversize::HangsUp },
-            ..Behaviour::default()
+            ..self.switches()
+        }
+    }
+
+    /// What `just check-relays` shows of a program, as far as any simulated relay can be set to do it.
+    fn switches(self) -> Behaviour {
+        let per_second = |burst, refill| {
+            Some(EventRate::Bucket { burst, refill, period: Duration::from_secs(1) })
+        };
+        let plain = Behaviour::default();
+        match self {
+            Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) => {
+                Behaviour { age_max_s: 3 * YEAR_S, ..plain }
+            }
+            Self::Nosfry => {
+                Behaviour { age_max_s: 3 * YEAR_S, event_rate: per_second(100, 20), ..plain }
+            }
+            Self::Nostream => Behaviour {
+                deaf_for: Duration::from_millis(5),
+                event_rate: Some(EventRate::NOSTREAM),
+                ..plain
+            },
+            Self::NostrSdk => Behaviour { event_rate: per_second(60, 1), ..plain },
+            Self::NostrSdkAuthDm => Behaviour {
+                kind_refusal: Some(KindRefusal::auth_dm()),
+                ..Self::NostrSdk.switches()
+            },
+            Self::NostrRelayCoreLogins => {
+                let refusal = KindRefusal {
+                    kinds: vec![4],
+                    text: "restricted: we can't serve DMs to unauthenticated users, does your client implement NIP-42?",
+                    text_after_login: None,
+                    refuses_kindless: false,
+                    refuses_sets: false,
+                    refuses_logins: false,
+                };
+                Behaviour { kind_refusal: Some(refusal), ..plain }
+            }
+            Self::NostrRelayPy => Behaviour {
+                age_max_s: YEAR_S,
+                refuses_without_id: true,
+                live_needs_condition: true,
+                ..plain
+            },
+            _ => plain,
         }
     }
 }
@@ -121,12 +185,16 @@ pub(super) struct StoreTexts {
 impl Upstream {
     pub(super) fn greet_as(&mut self, profile: Profile) -> Vec<Reaction> {
         let mut out = Replies::default();
-        if profile == Profile::Nosflare {
+        if matches!(profile, Profile::Nosflare | Profile::Nosfry) {
             self.rate = RateCounter::default();
         }
         if matches!(
             profile,
-            Profile::Nostream | Profile::Chorus | Profile::ChorusNegentropy | Profile::Nosflare
+            Profile::Nostream
+                | Profile::Chorus
+                | Profile::ChorusNegentropy
+                | Profile::Nosflare
+                | Profile::NostrRelayCoreLogins
         ) {
             self.challenge_once(&mut out);
         }
@@ -153,6 +221,12 @@ impl Upstream {
             Profile::Chorus | Profile::ChorusNegentropy => self.chorus(message, &mut out),
             Profile::Rnostr => self.rnostr(message, &mut out),
             Profile::Nosflare => self.nosflare(message, &mut out),
+            Profile::Nosfry => self.nosfry(message, &mut out),
+            Profile::NostrSdk | Profile::NostrSdkAuthDm => self.nostr_sdk(message, &mut out),
+            Profile::NostrRelayCore | Profile::NostrRelayCoreLogins => {
+                self.nostr_relay_core(message, &mut out)
+            }
+            Profile::NostrRelayPy => self.nostr_relay_py(message, &mut out),
         }
         // One lane keeps the order.
         for reaction in &mut out.0 {
@@ -219,6 +293,10 @@ impl Upstream {
 
 pub(super) fn kinds(filter: &Filter) -> Vec<u16> {
     filter.kinds.iter().flatten().map(|kind| kind.0).collect()
+}
+
+pub(super) fn is_only_private(filter: &Filter) -> bool {
+    filter.kinds.is_some() && kinds(filter).into_iter().all(is_private)
 }
 
 pub(super) fn is_private(kind: u16) -> bool {

@@ -4,7 +4,7 @@ use serde_json::json;
 use zeolite_proto::{ClientMsg, Event, Filter, SubId};
 
 use super::Upstream;
-use super::profile::{Profile, Replies, StoreTexts, is_private, kinds};
+use super::profile::{Profile, Replies, StoreTexts, is_only_private, is_private, kinds};
 
 const LIMIT_MAX: u64 = 500;
 const NO_SERVICE_URL: &str = "relay needs serviceUrl to be configured before AUTH can work";
@@ -68,10 +68,6 @@ impl Upstream {
             out.send(&json!(["NEG-ERR", sub.as_str(), "closed: unknown subscription handle"]));
         }
     }
-}
-
-fn is_only_private(filter: &Filter) -> bool {
-    filter.kinds.is_some() && kinds(filter).into_iter().all(is_private)
 }
 
 /// Only the lowest kind that is not allowed is named. `NEG-OPEN` is not validated.
