@@ -20,7 +20,7 @@ from sandbox import Sandbox, interrupted
 from scenarios import SCENARIOS, Row, Scenario, restore_many
 
 # Scenarios mostly wait, but relays that start at the same time compete for the CPU.
-SIDE_BY_SIDE = 8
+SIDE_BY_SIDE = 12
 
 
 @dataclass
@@ -105,7 +105,8 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     signal.signal(signal.SIGHUP, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="relays-"))
-    longest_first = sorted(jobs, key=lambda job: job.scenario is not restore_many)
+    # At nostr-relay, each first run waits 30 s for an answer to NEG-OPEN.
+    longest_first = sorted(jobs, key=lambda job: (job.scenario is not restore_many, job.make is not NostrRelay))
     print(f"{'':6}{'relay':27}{'step':31}{'arrived':13}{'time':>6}  zeolite says", flush=True)
     with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
         try:

@@ -218,14 +218,6 @@ def restore(relay: Relay) -> Iterator[Row]:
     row.faults += unmet({"no wallet there": relay.count_held([wallet]) == 0})
     yield row
 
-    key_file = relay.sandbox.directory / "key"
-    key_file.touch(0o600)
-    key_file.write_text(f"{ME.secret:064x}")
-    events.append(note(ME))
-    indexer.publish(events[-1:])
-    run = store.mirror(indexer, *RESTORE, "--auth-key-file", "key", "--auth-at", "people")
-    yield judge_restore("restore with key", run, relay, events)
-
     old = my_notes(3, age_days=4 * 365)
     indexer.publish(old)
     events += old
@@ -233,6 +225,17 @@ def restore(relay: Relay) -> Iterator[Row]:
     run = store.mirror(indexer, *RESTORE)
     why = relay.too_old or ""
     yield judge_restore("restore old notes", run, relay, events, code=1 if refused else 0, refused=refused, why=why)
+
+
+def restore_with_key(relay: Relay) -> Iterator[Row]:
+    """As the summary advises. Several of the relays refuse every login."""
+    key_file = relay.sandbox.directory / "key"
+    key_file.touch(0o600)
+    key_file.write_text(f"{ME.secret:064x}")
+    events = profile_and_list(relay) + my_notes(5)
+    indexer = start_indexer(relay, events)
+    run = Store(relay.sandbox).mirror(indexer, *RESTORE, "--auth-key-file", "key", "--auth-at", "people")
+    yield judge_restore("restore with key", run, relay, events)
 
 
 def restore_refused(relay: Relay) -> Iterator[Row]:
@@ -313,6 +316,7 @@ SCENARIOS: dict[Scenario, list[type[Relay]]] = {
     live: AS_SHIPPED + GUARDING_MESSAGES,
     collect: AS_SHIPPED + GUARDING_MESSAGES,
     restore: AS_SHIPPED + GUARDING_MESSAGES,
+    restore_with_key: AS_SHIPPED + GUARDING_MESSAGES,
     restore_many: AS_SHIPPED,
     # @nostr-relay/core stores no deletions, so no client can see one there.
     late_deletion: [make for make in AS_SHIPPED if make is not Core],
