@@ -72,6 +72,7 @@ impl Offering {
             match self.presence.as_mut().map_or(Presence::Kept, |check| check.next(work)) {
                 Presence::Ask(ids) => {
                     self.unknown = ids;
+                    self.is_blind &= !work.peer.refuses_bare_ids();
                     return self.pump(work);
                 }
                 Presence::Lost => work.transfers.ledger().forget_present(),

@@ -30,6 +30,11 @@ pub(super) enum Presence {
 impl PresenceCheck {
     /// Draws candidates from events of the local side.
     pub(super) fn draw(&mut self, ids: &[EventId], window: &Window, work: &mut Work<'_>) {
+        // A refused request would show nothing, and have the event sent again.
+        let is_apart = work.peer.known().lists().kind_rules.is_apart(&window.piece.filter);
+        if is_apart && work.peer.refuses_bare_ids() {
+            return;
+        }
         let ledger = work.transfers.ledger();
         let is_candidate = |id: &&EventId| ledger.is_present(id) && !ledger.is_explained_there(id);
         let mut ids: Vec<_> = ids.iter().filter(is_candidate).collect();
