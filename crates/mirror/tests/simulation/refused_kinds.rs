@@ -10,7 +10,7 @@ use zeolite_testkit::{Factory, TestRng, run_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::{Store, parse};
-use crate::support::mirror;
+use crate::support::{ids, mirror};
 use crate::upstream::kind_refusal::KindRefusal;
 use crate::upstream_behaviour::Behaviour;
 use crate::worlds::{KINDS, REFUSALS_PER_SECOND_MAX, draw_events, draw_filter};
@@ -171,6 +171,9 @@ fn refusal_of_some_kinds_costs_no_other_event() {
         let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
         let shared = &theirs[..theirs.len() / 3];
         ours.iter().chain(shared).for_each(|event| _ = simulator.local.store.publish(event));
+        // No event that the upstream serves may be sent to it. Its refusals count those that are.
+        let served = shared.iter().filter(|event| !world.refusal.kinds.contains(&event.kind().0));
+        simulator.upstream.behaviour.refused = ids(served);
         if world.is_visit {
             simulator.make_machine = Machine::visiting;
             simulator.restart(settings.clone(), Duration::ZERO);
@@ -179,13 +182,10 @@ fn refusal_of_some_kinds_costs_no_other_event() {
         world.check_verdict(&simulator);
         if !settings.live_only {
             world.check_events(&simulator, &theirs, &ours);
-            // Only events of refused kinds may go up although the upstream has them.
-            let unknown =
-                shared.iter().filter(|event| world.refusal.kinds.contains(&event.kind().0));
-            let sent_max = (ours.len() + unknown.count()) as u64;
-            assert!(
-                simulator.counts().sent <= sent_max,
-                "sent too much: {}",
+            assert_eq!(
+                simulator.counts().refused,
+                0,
+                "sent needlessly: {}",
                 world.trace(&simulator)
             );
         }
