@@ -35,11 +35,12 @@ impl Throttle {
         if self.step.is_some() { allowed as usize } else { usize::MAX }
     }
 
-    /// The mean so far. Until a pause has helped, the guess is that this one allows another burst.
+    /// The mean so far, and no less than if the latest pause allowed another burst like the first.
     pub(super) fn time_per_event(&self) -> Option<Duration> {
         let measured = (self.stalled_at - self.limited_at).checked_div(self.earlier_answers);
-        let guessed = (self.resume_at - self.limited_at) / self.burst.max(1);
-        self.step.map(|_| measured.unwrap_or(guessed))
+        let answers = self.earlier_answers.saturating_add(self.burst).max(1);
+        let least = (self.resume_at - self.limited_at) / answers;
+        self.step.map(|_| least.max(measured.unwrap_or_default()))
     }
 
     pub(super) fn note_answer(&mut self) {

@@ -60,6 +60,18 @@ fn rate_limit_is_used_up_and_the_time_left_is_told() {
 }
 
 #[test]
+fn time_left_includes_a_long_pause_after_quick_ones() {
+    run_seeds("time_left_includes_a_long_pause_after_quick_ones", 2, |rng| {
+        let rate = |refill| EventRate::Bucket { burst: 5, refill, period: MINUTE / 60 };
+        let mut simulator = upload(limited(rate(5)), &history(100, 10, &[1]), rng);
+        simulator.run(MINUTE / 12);
+        simulator.upstream.behaviour.event_rate = Some(rate(0));
+        simulator.run(MINUTE);
+        assert!(simulator.machine.progress().time_left > Some(MINUTE));
+    });
+}
+
+#[test]
 fn rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay() {
     run_seeds("rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay", 4, |rng| {
         let rate = EventRate::Bucket { burst: 5, refill: 0, period: HOUR };
