@@ -31,7 +31,7 @@ pub use oracle::{
 };
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use reference::check_tables;
-pub use seeds::{Scheduler, new_seed, run_fixed_seeds, run_seeds};
+pub use seeds::{Scheduler, new_seed, run_seeds};
 pub use skip::{skip, skip_for_processor};
 pub use universe::Universe;
 

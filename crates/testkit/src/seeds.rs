@@ -10,16 +10,8 @@ use crate::TestRng;
 /// `ZEOLITE_SEED=n` in the environment it runs that seed alone; with `ZEOLITE_SEEDS=n` it runs n new ones.
 ///
 /// `name` is the name of the calling test: a failing seed prints the command that replays it.
-pub fn run_seeds(name: &str, runs: u64, check: impl FnMut(&mut TestRng)) {
-    run(name, runs, runs.div_ceil(4), check);
-}
-
-/// As [`run_seeds`] with new seeds only on request, for what the product achieves only with high probability.
-pub fn run_fixed_seeds(name: &str, runs: u64, check: impl FnMut(&mut TestRng)) {
-    run(name, runs, 0, check);
-}
-
-fn run(name: &str, runs: u64, new_runs: u64, mut check: impl FnMut(&mut TestRng)) {
+pub fn run_seeds(name: &str, runs: u64, mut check: impl FnMut(&mut TestRng)) {
+    let new_runs = runs.div_ceil(4);
     let (known, new) = match (number_from_env("ZEOLITE_SEED"), number_from_env("ZEOLITE_SEEDS")) {
         (Some(seed), _) => (seed..seed + 1, 0),
         (None, Some(new)) => (0..0, new),
