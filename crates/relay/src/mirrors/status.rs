@@ -223,7 +223,8 @@ pub(super) fn misses_new_events(progress: &Progress) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use zeolite_mirror::{Collection, UpstreamReport};
+    use zeolite_mirror::{Collection, Input, Machine, RelayLimits, Side, UpstreamReport};
+    use zeolite_proto::Timestamp;
 
     use super::*;
 
@@ -239,6 +240,26 @@ mod tests {
             phase: Phase::Live,
             collection: Some(Arc::new(collection)),
             ..Progress::default()
+        }
+    }
+
+    #[test]
+    fn unanswered_subscription_is_not_live_unless_other_upstreams_are() {
+        let mut machine = Machine::new(Settings { live_only: true, ..Settings::default() }, 0);
+        let connected = Input::Connected { wall: Timestamp(1), limits: RelayLimits::default() };
+        for (second, input) in [(0, connected), (3, Input::DeadlineReached)] {
+            machine.handle(Duration::from_secs(second), Side::From, input);
+            while machine.poll().is_some() {}
+        }
+        let mut alone = machine.progress().clone();
+        assert_eq!((alone.phase, alone.findings[0].cause), (Phase::Live, Cause::NotLive));
+        // Without `live_only` it is a note.
+        alone.findings[0].is_failure = false;
+        assert!(!is_live(&alone));
+        for (other, expected) in [(UpstreamState::Complete, false), (UpstreamState::Live, true)] {
+            let progress =
+                Progress { findings: alone.findings.clone(), ..collector(&[other], &[]) };
+            assert_eq!(is_live(&progress), expected, "{other:?}");
         }
     }
 
