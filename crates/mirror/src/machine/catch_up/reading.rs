@@ -154,7 +154,9 @@ impl Reading {
                     work.evidence.add(Observation::Skimmed);
                 }
                 work.coverage.take_news(key);
-                self.begin_skim(&window.over(span), budget, work);
+                // One event of the budget goes to the check that the upstream has kept what it had.
+                let reserved = lane == Lane::Newest && work.transfers.ledger().present() > 0;
+                self.begin_skim(&window.over(span), budget - usize::from(reserved), work);
             }
         }
     }

@@ -107,6 +107,19 @@ fn private_kinds_come_once_strfry_serves_them_also_with_the_record_of_an_older_p
 }
 
 #[test]
+fn run_with_nothing_new_reads_six_events_by_pages_in_one_direction_or_both() {
+    for dir in [Direction::Down, Direction::Both] {
+        let settings = Settings { dir, mode: Mode::Req, ..once() };
+        let rng = &mut TestRng::seed_from_u64(4);
+        let mut simulator =
+            mirror(settings.clone(), Profile::Strfry.behaviour(), &history(100, 10, &[1]), rng);
+        simulator.end();
+        simulator.restart(settings, SECOND);
+        assert_eq!((simulator.end(), simulator.upstream.served), (End::Converged, 6), "{dir:?}");
+    }
+}
+
+#[test]
 fn uploaded_events_that_the_relay_hides_are_not_taken_for_lost() {
     let behaviour = Behaviour { guards_private_kinds: true, ..Behaviour::without_negentropy() };
     let settings = Settings { dir: Direction::Up, ..once() };
