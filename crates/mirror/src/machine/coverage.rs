@@ -240,6 +240,10 @@ impl Coverage {
         self.news.insert(piece);
     }
 
+    pub(super) fn has_news(&self, piece: PieceKey) -> bool {
+        self.news.contains(&piece)
+    }
+
     pub(super) fn take_news(&mut self, piece: PieceKey) -> bool {
         self.news.remove(&piece)
     }

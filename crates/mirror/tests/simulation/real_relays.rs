@@ -103,6 +103,21 @@ fn crowded_second_is_read_from_a_relay_that_refuses_large_pages_of_long_spans() 
 }
 
 #[test]
+fn second_run_gets_all_of_a_burst_from_a_second_that_the_first_has_read() {
+    for profile in [Profile::Nostream, Profile::NostrRelayCore, Profile::NostrRelayPy] {
+        for (second, burst) in [(WALL, 5), (WALL, 40), (WALL - 20, 40)] {
+            let rng = &mut TestRng::seed_from_u64(15);
+            let mut simulator = mirror(once(), profile.behaviour(), &history(50, 600, &[1]), rng);
+            simulator.end();
+            (0..burst).for_each(|bytes| _ = simulator.upstream.store.publish(&note(second, bytes)));
+            simulator.restart(once(), Duration::ZERO);
+            let result = (simulator.end(), simulator.stored());
+            assert_eq!(result, (End::Converged, 50 + burst), "{profile:?}, {second}");
+        }
+    }
+}
+
+#[test]
 fn live_mirror_catches_up_at_once_and_follows() {
     let events = history(300, 600, &KINDS);
     for profile in Profile::DEFAULTS {

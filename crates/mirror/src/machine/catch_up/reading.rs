@@ -46,6 +46,8 @@ pub(super) struct Reading {
     skims: HashMap<PieceKey, (Span, Span, usize)>,
     /// What skims have left.
     rests: Vec<(Window, usize)>,
+    /// Seconds that the newest lane has passed over. They are read if it has found new events.
+    crowded: Vec<Window>,
     /// In a dry run: the pages that the local side compares with its events.
     lists: HashSet<ComparisonId>,
     refusals: u32,
@@ -72,6 +74,7 @@ impl Reading {
             began_at: work.peer.wall(),
             skims: HashMap::new(),
             rests: Vec::new(),
+            crowded: Vec::new(),
             lists: HashSet::new(),
             refusals: 0,
             health: LocalHealth::new(work),
@@ -176,12 +179,17 @@ impl Reading {
 
     /// Goes on skimming where the latest events were new. False if there were none.
     fn follow_news(&mut self, work: &mut Work<'_>) -> bool {
+        for second in self.crowded.drain(..) {
+            if work.coverage.has_news(second.piece.key) {
+                work.peer.read(second, PageOptions::default());
+            }
+        }
         for (rest, budget) in std::mem::take(&mut self.rests) {
             if work.coverage.take_news(rest.piece.key) {
                 self.begin_skim(&rest, 2 * budget, work);
             }
         }
-        !self.skims.is_empty()
+        !self.skims.is_empty() || !work.is_idle()
     }
 
     pub(super) fn take(&mut self, event: PageEvent, work: &mut Work<'_>) {
@@ -201,7 +209,9 @@ impl Reading {
                 }
             }
             // The pages of that lane are so small that any busy second fills one.
-            PageEvent::Crowded(_) if self.pass == Pass::Skim(Lane::Newest) => {}
+            PageEvent::Crowded(window) if self.pass == Pass::Skim(Lane::Newest) => {
+                self.crowded.push(window);
+            }
             PageEvent::Crowded(window) => work.peer.read(window, PageOptions::default()),
             PageEvent::Skimmed(window, rest) => self.take_skimmed(&window, rest, work),
             PageEvent::Refused(window, refused) => {
