@@ -139,7 +139,11 @@ impl Machine {
         self.peer.take_trouble();
         self.progress.trouble = Some(end.to_string());
         self.schedule.note_failure(now, self.transfers.counts().duplicate - self.duplicates_before);
+        // Another connection would bring no more, and interrupt the kinds that are served.
+        let is_served_in_part = self.peer.is_logged_in()
+            && self.progress.findings.iter().any(|finding| finding.cause == Cause::RefusedKinds);
         if let End::LoginRefused(text) = end
+            && !is_served_in_part
             && self.refused_login.is_none()
             && prefix(&text) == "auth-required"
         {

@@ -154,6 +154,7 @@ impl World {
             None => !settings.once && progress.state().0 == UpstreamState::Live,
         };
         assert!(is_well || progress.is_incomplete(), "{trace}");
+        assert_eq!(progress.counts.connections, 1, "{trace}");
         let refusals = simulator.upstream.refusals_per_second();
         assert!(refusals <= REFUSALS_PER_SECOND_MAX, "{refusals} refusals a second: {trace}");
     }
