@@ -21,11 +21,13 @@ impl Knowledge {
         match refused.kind {
             _ if is_rare(piece) => false,
             Refusal::LongList | Refusal::TooLarge => self.shorten(filters, piece, refused),
+            Refusal::Auth | Refusal::Final | Refusal::Unclear
+                if self.is_private_rest(filters, piece) =>
+            {
+                self.lists.kind_rules.set_apart(piece.kinds.as_deref().unwrap_or_default())
+            }
             _ if !refused.may_be_about_kinds() || self.lists.kind_rules.is_apart(piece) => false,
             _ if piece.kinds.is_none() => self.try_all_kinds(refused),
-            Refusal::Auth if self.is_private_rest(filters, piece) => {
-                self.lists.kind_rules.set_apart(&PRIVATE_KINDS)
-            }
             // Public kinds need the login too.
             Refusal::Auth => self.give_up_kinds(|first| first.kind == Refusal::Auth),
             _ => match piece.kinds.as_deref() {
@@ -70,7 +72,8 @@ impl Knowledge {
     /// Whether a piece has only private kinds because a longer list was cut.
     fn is_private_rest(&self, filters: &[Filter], piece: &Filter) -> bool {
         let longer = filters.iter().filter(|filter| filter.kinds != piece.kinds);
-        piece.kinds.iter().flatten().all(|kind| PRIVATE_KINDS.contains(kind))
+        !self.lists.kind_rules.is_apart(piece)
+            && piece.kinds.iter().flatten().all(|kind| PRIVATE_KINDS.contains(kind))
             && longer
                 .flat_map(|filter| self.lists.split(filter))
                 .any(|cut| cut.kinds == piece.kinds)
