@@ -85,7 +85,10 @@ impl Pace {
     pub(crate) fn note_answer(&mut self, sent_at: Duration) {
         if self.is_after_hold(sent_at) {
             self.backoff.reset();
-            self.restraint = self.restraint.saturating_sub(1);
+            // Requests that are under way together could overdraw the rest of the burst.
+            if self.paid_at <= sent_at + REFUSALS_FREE / 2 {
+                self.restraint = self.restraint.saturating_sub(1);
+            }
             self.interval = self.interval * 7 / 8;
             if self.interval < INTERVAL_MIN / 16 {
                 self.interval = Duration::ZERO;
