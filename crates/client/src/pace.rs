@@ -85,8 +85,7 @@ impl Pace {
     pub(crate) fn note_answer(&mut self, sent_at: Duration) {
         if self.is_after_hold(sent_at) {
             self.backoff.reset();
-            // Requests that are under way together could overdraw the rest of the burst.
-            if self.paid_at <= sent_at + REFUSALS_FREE / 2 {
+            if !self.is_refused_often(sent_at) {
                 self.restraint = self.restraint.saturating_sub(1);
             }
             self.interval = self.interval * 7 / 8;
@@ -99,6 +98,14 @@ impl Pace {
     /// Notes any refusal of a request.
     pub(crate) fn note_refusal(&mut self, now: Duration) {
         self.paid_at = self.paid_at.max(now) + REFUSAL_COST;
+        if self.is_refused_often(now) {
+            self.restrain();
+        }
+    }
+
+    /// Whether requests that go together could overdraw the rest of the burst.
+    fn is_refused_often(&self, now: Duration) -> bool {
+        self.paid_at > now + REFUSALS_FREE / 3
     }
 
     /// Waits, since what was sent at `sent_at` may be answered later.
