@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::engine::{Installed, fill, fill_words};
 use crate::idle;
-use crate::locked::{MemoryLock, libraries_of};
+use crate::locked::MemoryLock;
 use crate::process::{Launcher, Process, Samples};
 
 /// Between two attempts to reach a relay that starts.
@@ -110,11 +110,10 @@ impl<'a> Instance<'a> {
         disk_bytes(dir.path()).map(Some)
     }
 
-    /// Keeps the store, the relay's program and its libraries in memory.
+    /// Keeps the store and the relay's program in memory.
     pub(crate) fn lock_store(&self) -> anyhow::Result<MemoryLock> {
         let mut files = files_in(&self.store())?;
         files.push(self.installed.program.clone());
-        files.extend(libraries_of(&self.installed.program));
         MemoryLock::new(&files)
     }
 

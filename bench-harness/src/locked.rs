@@ -3,8 +3,7 @@
 
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use memmap2::{MmapOptions, MmapRaw};
@@ -15,7 +14,8 @@ use zeolite_loadgen::report::{Report, Status};
 /// The parameter of a row that says whether its store was locked.
 pub(crate) const LOCKED: &str = "store_locked";
 
-/// A row may read so much from disk: the file system's own blocks are not locked.
+/// A row may read so much from disk, and a longer one in each minute: shared libraries, the relay's log and
+/// the file system's own blocks are not locked.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
 /// Of the available memory. The rest is for the relay and the load generator.
@@ -43,21 +43,14 @@ impl MemoryLock {
     /// Makes a row an error if the relay has read from disk during it.
     pub(crate) fn check(&self, report: &mut Report, read_bytes: u64) {
         report.params.insert(LOCKED.to_owned(), self.0.is_ok().into());
-        if read_bytes > READ_BYTES_MAX && report.status == Status::Passed {
+        let minutes = report.figures.get("seconds").map_or(0, |seconds| *seconds as u64 / 60);
+        if read_bytes > READ_BYTES_MAX * minutes.max(1) && report.status == Status::Passed {
             let reason = self.warning().unwrap_or_else(|| "its store was locked".to_owned());
             let kilobytes = read_bytes / 1000;
             report.status = Status::Error;
             report.error = Some(format!("the relay read {kilobytes} kB from disk; {reason}"));
         }
     }
-}
-
-/// The shared libraries that `ldd` names. A script or a static program has none.
-pub(crate) fn libraries_of(program: &Path) -> Vec<PathBuf> {
-    let Ok(output) = Command::new("ldd").arg(program).output() else { return Vec::new() };
-    let text = String::from_utf8_lossy(&output.stdout);
-    let paths = text.split_whitespace().map(PathBuf::from);
-    paths.filter(|path| path.is_absolute() && path.is_file()).collect()
 }
 
 fn lock(files: &[PathBuf]) -> anyhow::Result<Vec<MmapRaw>> {
@@ -101,10 +94,13 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_env = "gnu")]
-    fn libraries_of_a_program_include_the_c_library() {
-        let libraries = libraries_of(&std::env::current_exe().unwrap());
-        assert!(libraries.iter().any(|path| path.ends_with("libc.so.6")), "{libraries:?}");
+    fn long_row_may_read_a_little_in_each_minute() {
+        for (seconds, expected) in [(119.0, Status::Error), (120.0, Status::Passed)] {
+            let mut report = Report::default();
+            report.figures.insert("seconds".to_owned(), seconds);
+            MemoryLock(Ok(Vec::new())).check(&mut report, 2 * READ_BYTES_MAX);
+            assert_eq!(report.status, expected);
+        }
     }
 
     /// One page is within the default limit of every user.
