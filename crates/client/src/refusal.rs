@@ -56,7 +56,13 @@ impl Refused {
 
     /// Whether the same request may be served with other kinds. A login is often wanted for only some.
     pub fn may_be_about_kinds(&self) -> bool {
-        self.kind == Refusal::Auth || self.is_about_kinds()
+        (self.kind == Refusal::Auth && !self.is_for_members()) || self.is_about_kinds()
+    }
+
+    /// Whether the relay says that it serves only its members, so that no other filter can help.
+    pub(crate) fn is_for_members(&self) -> bool {
+        let text = &self.text.to_ascii_lowercase();
+        has(text, "member") && !has(text, KIND_WORDS) && !has(text, LIST_WORDS)
     }
 
     /// Whether it may only say that some events need a login. A quota ends all further answers too.

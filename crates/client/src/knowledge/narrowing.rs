@@ -45,7 +45,8 @@ impl Knowledge {
         piece: &Filter,
         refused: &Refused,
     ) -> bool {
-        if !refused.is_objection() || refused.is_about_kinds() || is_rare(piece) {
+        let is_explained = refused.is_about_kinds() || refused.is_for_members();
+        if !refused.is_objection() || is_explained || is_rare(piece) {
             return false;
         }
         self.shorten(filters, piece, refused)
@@ -58,6 +59,7 @@ impl Knowledge {
     pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
         let named = refused.named_kinds(filter);
         let suspects: Vec<Kind> = match filter.kinds.as_deref().unwrap_or_default() {
+            _ if refused.is_for_members() => return false,
             // Most relays want a login for a private kind alone, and serve lists that have it.
             [_] if refused.kind == Refusal::Auth => return false,
             _ if !named.is_empty() => named,
