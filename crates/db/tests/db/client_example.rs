@@ -4,7 +4,7 @@
 #[expect(dead_code, reason = "the test takes the place of `main`")]
 mod example;
 
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::id_of;
 
 use crate::notes;
 use crate::relay::empty_relay;
@@ -13,9 +13,10 @@ use crate::relay::empty_relay;
 fn example_of_the_client_reports_each_event_and_fails_after_a_refusal() {
     let (runtime, _relay, url) = empty_relay();
     let note = notes(100..101).remove(0);
-    let expired = Factory::new(1).draft(0).kind(1).tag(&["expiration", "1"]).build();
+    let mut forged = notes(101..102).remove(0);
+    forged["sig"] = note["sig"].clone();
     for (event, outcome, is_success) in
-        [(&note, "Accepted", true), (&note, "Duplicate", true), (&expired, "Refused", false)]
+        [(&note, "Accepted", true), (&note, "Duplicate", true), (&forged, "Refused", false)]
     {
         let mut output = Vec::new();
         let result = runtime.block_on(example::publish(&url, &event.to_string(), &mut output));
