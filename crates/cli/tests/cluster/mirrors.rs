@@ -21,8 +21,11 @@ fn all_kinds_cross_once_and_only_to_holders_of_the_key() {
     let mut cluster = Cluster::new(None, "").started();
     let stored = cluster.assert_all_kinds_cross_once();
 
+    // A search has limited time for the large events that are not indexed yet.
     #[cfg(feature = "search")]
-    assert!(cluster[1].client().query("found", &json!({"search": "zeolite"})).contains(&stored[0]));
+    eventually("a search finds the note", || {
+        cluster[1].client().query("found", &json!({"search": "zeolite"})).contains(&stored[0])
+    });
 
     let (mut stranger, mut factory) = (cluster[0].client(), Factory::new(9));
     let login = factory.login(0, &cluster[0].url, &stranger.challenge());
