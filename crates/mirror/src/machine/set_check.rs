@@ -120,7 +120,7 @@ pub(super) struct SetCheck {
     refuses_bare_ids: bool,
     /// The mirror sends events meanwhile, which may be older than all of the set.
     is_growing: bool,
-    /// It does not give all of the oldest events that it lists.
+    /// The relay does not give all of the oldest events that it lists.
     hides_oldest: bool,
     witnesses: Witnesses,
     /// How many refusals the relay had given when the check began.

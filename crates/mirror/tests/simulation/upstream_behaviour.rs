@@ -113,7 +113,7 @@ pub(crate) struct Behaviour {
     pub authors_read: usize,
     pub refuses_empty_filter: bool,
     pub refuses_ids: bool,
-    /// It applies in front of a profile too.
+    /// This refusal applies in front of a profile too.
     pub kind_refusal: Option<KindRefusal>,
     pub style: Style,
     /// In this time every `REQ` is refused with an error.

@@ -58,7 +58,7 @@ pub(in crate::machine) struct Ledger {
     present: HashSet<u64>,
     /// Those whose presence this catch-up checks.
     doubted: HashSet<u64>,
-    /// It outlasts the marks, since a collector's outlines do too.
+    /// The sample outlasts the marks, since a collector's outlines do too.
     withheld_sample: Vec<EventId>,
     /// Decides which ids get into samples.
     salt: u64,
