@@ -77,7 +77,7 @@ use schedule::Schedule;
 use scope::Scope;
 use strategy::Strategy;
 pub(crate) use strategy::Subject;
-use transfers::{Origin, Transfers};
+use transfers::{Mark, Origin, Transfers};
 use verdict::{Evidence, Observation};
 
 use crate::settings::Settings;
@@ -196,14 +196,14 @@ impl Machine {
 
     /// False while new local events must wait, since no audit would find those that are dropped.
     pub(crate) fn wants_local_events(&self) -> bool {
-        !self.settings.live_only || self.peer.may_queue(1)
+        !self.settings.live_only || self.peer.upload.has_room(1)
     }
 
     /// When to pass [`Input::DeadlineReached`], on the clock of `now`, unless something happens before.
     pub fn deadline(&self) -> Option<Duration> {
         let upstream = [self.peer.deadline(), self.catch_up.deadline(), self.schedule.deadline()];
         let upstream = upstream.into_iter().filter(|_| self.connection == ConnectionState::Up);
-        let into = self.into.as_ref().map(|into| into.deadline());
+        let into = self.into.as_ref().map(|into| into.peer.deadline());
         // Tasks that are due were just handled, and now wait for something other than time.
         upstream.chain(into).flatten().filter(|at| *at > self.peer.now()).min()
     }
@@ -224,7 +224,7 @@ impl Machine {
                 return None;
             }
             if !std::mem::take(&mut self.is_stale) {
-                return Some((Side::Into, self.into.as_mut()?.next_effect()?));
+                return Some((Side::Into, self.into.as_mut()?.peer.next_effect()?));
             }
             self.advance();
         }
@@ -232,7 +232,7 @@ impl Machine {
 
     /// Takes what happened at `now`.
     pub fn handle(&mut self, now: Duration, side: Side, input: Input) {
-        self.peer.set_now(now);
+        self.peer.client.set_now(now);
         self.is_stale = true;
         match &mut self.into {
             Some(into) if side == Side::Into => into.handle(now, input),
@@ -256,12 +256,14 @@ impl Machine {
             return;
         }
         self.peer.known_mut().restore(record.habits);
-        self.coverage.restore(record.pieces, record.outlines, record.unshown_kinds);
+        self.coverage.pieces = record.pieces;
+        self.coverage.outlines = record.outlines;
+        self.coverage.unshown_kinds = record.unshown_kinds;
         self.memory.restore(record.state);
-        self.transfers.restore(&record.ids);
+        self.transfers.ledger.restore(&record.ids);
         // Older programs keep no sample, and their list cannot be checked without one.
         if record.ids.withheld_sample.is_empty() && !record.ids.withheld.is_empty() {
-            self.transfers.forget_withheld();
+            self.transfers.ledger.clear(Mark::Withheld);
             self.coverage.forget_outlines();
         }
     }
@@ -270,24 +272,24 @@ impl Machine {
     pub fn record(&self) -> Record {
         Record {
             habits: self.peer.known().habits().clone(),
-            pieces: self.coverage.pieces(),
-            outlines: self.coverage.outlines(),
-            unshown_kinds: self.coverage.unshown_kinds().map(<[u16]>::to_vec),
+            pieces: self.coverage.pieces.clone(),
+            outlines: self.coverage.outlines.clone(),
+            unshown_kinds: self.coverage.unshown_kinds.clone(),
             state: self.memory.state(&self.transfers),
-            ids: self.transfers.lists(),
+            ids: self.transfers.ledger.lists(),
         }
     }
 
     /// Grows when the record has changed enough to be worth saving.
     pub(crate) fn record_changes(&self) -> u64 {
-        self.coverage.changes() + self.transfers.changes()
+        self.coverage.changes() + self.transfers.ledger.changes()
     }
 
     /// Notes that events of this span were removed from the local side. For all of time, it may also
     /// accept events that it has refused.
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
-        self.transfers.forget_outdated();
+        self.transfers.ledger.clear(Mark::Outdated);
         self.transfers.forget_settled();
         if span == Span::ALL {
             self.change_rules(true);
@@ -334,7 +336,7 @@ impl Machine {
                 self.peer.receive(message)
             }
             Input::Unreadable(error) => {
-                self.transfers.counts_mut().invalid += 1;
+                self.transfers.counts.invalid += 1;
                 self.progress.trouble = Some(format!("unreadable message: {error}"));
             }
             Input::Reconciled { id, result } => {
@@ -342,7 +344,7 @@ impl Machine {
                 catch_up.reconciled(id, result, &mut work);
             }
             Input::Ingested(outcomes) => self.ingested(&outcomes),
-            Input::LocalEvents { ids, found } => self.peer.take_stored(&ids, found),
+            Input::LocalEvents { ids, found } => self.peer.upload.take_read(&ids, found),
             Input::LocalLive(event) => self.local_live(event),
             Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
             Input::LocalLost { reason } => self.local_lost(reason),
@@ -370,7 +372,7 @@ impl Machine {
         self.connection = ConnectionState::Up;
         self.peer.connect(wall, limits);
         self.refused_login = None;
-        self.transfers.counts_mut().connections += 1;
+        self.transfers.counts.connections += 1;
         let is_bounded = self.settings.is_bounded();
         if !is_bounded || !self.catch_up.is_running() {
             self.schedule.note_gap();
@@ -386,13 +388,13 @@ impl Machine {
         let fruitless = self.peer.disconnect(&reason);
         self.memory.set_followed(None, &self.transfers);
         // A relay that has hung up at each `NEG-OPEN` was not fruitless, and is still to be asked for pages.
-        let is_silent = self.transfers.counts().connections >= self.strategy.silent_connections_max
+        let is_silent = self.transfers.counts.connections >= self.strategy.silent_connections_max
             && fruitless > 0
-            && !self.peer.has_answered();
+            && !self.peer.has_answered;
         if self.strategy.gives_up && (is_silent || fruitless >= FRUITLESS_CONNECTIONS_MAX) {
             return self.finish(End::Unreachable(reason));
         }
-        self.peer.take_trouble();
+        self.peer.client.take_trouble();
         self.progress.trouble = Some(reason);
         self.connection = ConnectionState::Down;
         self.peer.reconnect();
@@ -430,18 +432,15 @@ impl Machine {
                 && matches!(outcome, Outcome::Stored)
             {
                 self.evidence.add(Observation::LiveSilent);
-                self.peer.reopen_live();
+                self.peer.tail.reopen_quiet(self.peer.now());
             }
             let has_failed = matches!(outcome, Outcome::Full | Outcome::Failed);
             self.failed = if has_failed { self.failed + 1 } else { 0 };
             match (outcome, entry.origin) {
-                (Outcome::Stored, Origin::Paged(piece)) => self.coverage.note_news(piece),
+                (Outcome::Stored, Origin::Paged(piece)) => _ = self.coverage.news.insert(piece),
                 (Outcome::Stored | Outcome::Duplicate | Outcome::Ephemeral, _) => {}
                 _ if self.into.is_some() => {}
-                _ => {
-                    *self.transfers.counts_mut().refused_here.entry(outcome.name()).or_default() +=
-                        1
-                }
+                _ => *self.transfers.counts.refused_here.entry(outcome.name()).or_default() += 1,
             }
             if let (Outcome::Blocked(reason), None) = (outcome, &self.into) {
                 self.evidence.add(if *reason == Reason::protected() {

@@ -399,7 +399,7 @@ impl CatchUp {
             Stage::Record(check) => check.take(probed, work),
             Stage::Privileges(check) => check.take(&probed, work),
             Stage::Lists(check) => {
-                work.peer.note_gain();
+                work.peer.client.note_gain();
                 if probed.as_ref().is_err_and(|refused| refused.kind.may_pass()) {
                     self.stopped_checks += 1;
                     self.is_check_owed = self.stopped_checks < LIST_CHECKS_MAX;

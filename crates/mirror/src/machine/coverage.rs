@@ -78,38 +78,23 @@ struct Staged {
 
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
-    pieces: BTreeMap<PieceKey, Covered>,
+    pub pieces: BTreeMap<PieceKey, Covered>,
     /// Spans whose events are on their way into the local side.
     staged: VecDeque<Staged>,
     /// Spans that must not be added in this round: of one piece, and of all.
     barred: HashMap<PieceKey, Spans>,
     barred_for_all: Spans,
     /// Pieces of which a page has brought a new event.
-    news: HashSet<PieceKey>,
+    pub news: HashSet<PieceKey>,
     /// The private kinds that no page has had, and that the upstream may hide. Older programs do not record them.
-    unshown_kinds: Option<Vec<u16>>,
-    outlines: BTreeMap<PieceKey, Outline>,
+    pub unshown_kinds: Option<Vec<u16>>,
+    pub outlines: BTreeMap<PieceKey, Outline>,
     /// Grows whenever the outlines are dropped.
     outline_epoch: u64,
     changes: u64,
 }
 
 impl Coverage {
-    pub(super) fn restore(
-        &mut self,
-        pieces: BTreeMap<PieceKey, Covered>,
-        outlines: BTreeMap<PieceKey, Outline>,
-        unshown_kinds: Option<Vec<u16>>,
-    ) {
-        self.pieces = pieces;
-        self.unshown_kinds = unshown_kinds;
-        self.outlines = outlines;
-    }
-
-    pub(super) fn pieces(&self) -> BTreeMap<PieceKey, Covered> {
-        self.pieces.clone()
-    }
-
     /// Grows whenever [`Coverage::pieces`] changes.
     pub(super) fn changes(&self) -> u64 {
         self.changes
@@ -139,10 +124,6 @@ impl Coverage {
         if self.pieces.values().all(|covered| covered.spans.is_empty()) {
             self.begin_unshown_kinds();
         }
-    }
-
-    pub(super) fn unshown_kinds(&self) -> Option<&[u16]> {
-        self.unshown_kinds.as_deref()
     }
 
     /// Begins to record them, unless it does.
@@ -234,18 +215,6 @@ impl Coverage {
             outline_epoch: self.outline_epoch + 1,
             ..Self::default()
         };
-    }
-
-    pub(super) fn note_news(&mut self, piece: PieceKey) {
-        self.news.insert(piece);
-    }
-
-    pub(super) fn has_news(&self, piece: PieceKey) -> bool {
-        self.news.contains(&piece)
-    }
-
-    pub(super) fn take_news(&mut self, piece: PieceKey) -> bool {
-        self.news.remove(&piece)
     }
 
     /// What a lane reads of a window next, and about how many events. `elapsed_s` is the time since the
@@ -344,10 +313,6 @@ impl Coverage {
         let late_s = if window.piece.role == Role::Private { RECENT_S } else { LATE_S };
         let since = extent.map_or(0, |it| it.until + 1).min(span.until.saturating_sub(late_s));
         Span { since: since.max(span.since), ..span }
-    }
-
-    pub(super) fn outlines(&self) -> BTreeMap<PieceKey, Outline> {
-        self.outlines.clone()
     }
 
     /// The outline of exactly this window, unless it has expired or the clock has gone back.

@@ -73,7 +73,7 @@ struct List {
 }
 
 pub(super) struct IntoRelay {
-    peer: Peer,
+    pub peer: Peer,
     is_source: bool,
     room: Room,
     /// The machine takes it for gone.
@@ -118,31 +118,6 @@ impl IntoRelay {
         self.events.pop_front()
     }
 
-    pub(super) fn next_effect(&mut self) -> Option<Effect> {
-        self.peer.next_effect()
-    }
-
-    pub(super) fn deadline(&self) -> Option<Duration> {
-        self.peer.deadline()
-    }
-
-    /// False while a login may still change what the relay shows.
-    pub(super) fn is_settled(&self) -> bool {
-        self.peer.is_settled()
-    }
-
-    pub(super) fn time_left(&self) -> Option<Duration> {
-        self.peer.time_left()
-    }
-
-    pub(super) fn peer(&self) -> &Peer {
-        &self.peer
-    }
-
-    pub(super) fn take_trouble(&mut self) -> Option<String> {
-        self.peer.take_trouble()
-    }
-
     /// Gives everything another chance that the relay has failed on.
     pub(super) fn renew(&mut self) {
         self.failed.clear();
@@ -151,7 +126,7 @@ impl IntoRelay {
 
     /// Takes what happened on the connection.
     pub(super) fn handle(&mut self, now: Duration, input: Input) {
-        self.peer.set_now(now);
+        self.peer.client.set_now(now);
         match input {
             Input::Connected { wall, limits } if !self.peer.is_up() => {
                 self.peer.connect(wall, limits);
@@ -211,12 +186,12 @@ impl IntoRelay {
                     if self.failed.contains(&event.id()) {
                         self.outcomes.push((event.id(), Outcome::Failed));
                     } else {
-                        self.peer.send(event);
+                        self.peer.upload.push_event(event);
                     }
                 }
             }
             Effect::FetchLocal { ids, .. } => {
-                let unread = ids.into_iter().filter(|id| !self.peer.fetch(*id));
+                let unread = ids.into_iter().filter(|id| !self.peer.download.push(*id));
                 self.read.extend(unread.map(|id| (id, None)));
             }
             Effect::Reconcile { id, step } => self.reconcile(id, step),
@@ -229,7 +204,7 @@ impl IntoRelay {
     }
 
     pub(super) fn advance(&mut self, now: Duration) {
-        self.peer.set_now(now);
+        self.peer.client.set_now(now);
         loop {
             self.check_set();
             self.compare_lists();
@@ -401,7 +376,7 @@ impl IntoRelay {
                 let found = Differences::from(progress);
                 comparison.found = Differences { next: None, ..found };
                 match found.next {
-                    Some(question) => self.peer.ask(question),
+                    Some(question) => self.peer.session.ask(question),
                     None => self.pass_back(None),
                 }
             }
@@ -415,7 +390,7 @@ impl IntoRelay {
         if next.is_none() {
             self.comparison = None;
             self.peer.close_session();
-            self.peer.note_gain();
+            self.peer.client.note_gain();
         }
         self.answer(id, Ok(Differences { next, ..found }));
     }
@@ -446,7 +421,8 @@ impl IntoRelay {
                 }
             }
             (SessionEvent::Interrupted, None) => {
-                let text = self.peer.session_refusal().unwrap_or("the connection is lost".into());
+                let text =
+                    self.peer.session.refusal.clone().unwrap_or("the connection is lost".into());
                 self.end_comparison(ReconcileError::Busy(text));
             }
             (SessionEvent::Refused(refused), None) => self.end_comparison(error_of(refused)),
@@ -457,14 +433,14 @@ impl IntoRelay {
 /// Comparisons of lists.
 impl IntoRelay {
     fn compare_lists(&mut self) {
-        while !self.peer.is_paging()
+        while self.peer.paging.is_idle()
             && let Some(list) = self.lists.front_mut()
         {
             if !std::mem::replace(&mut list.is_asked, true) {
                 let pieces = self.peer.known().lists().split(&list.filter);
                 for window in pieces.iter().filter_map(|piece| Window::new(piece, Role::Main)) {
                     let is_thorough = list.upstream.is_empty() && !is_rare(&window.piece.filter);
-                    self.peer.read(window, PageOptions { past: Past::Unread, is_thorough });
+                    self.peer.paging.read(window, PageOptions { past: Past::Unread, is_thorough });
                 }
             } else if let Some(List { id, upstream, own, .. }) = self.lists.pop_front() {
                 self.answer(id, SetStep::List(&upstream).over(&SortedSet::new(own)));

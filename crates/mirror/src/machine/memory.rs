@@ -8,7 +8,7 @@ use super::coverage::{Coverage, ROTATION_S, ROTATION_STEP_MAX_S};
 use super::members::short_hash;
 use super::record::State;
 use super::span::Span;
-use super::transfers::Transfers;
+use super::transfers::{Mark, Transfers};
 use super::window::PieceKey;
 
 /// Seconds of the live subscription that are added to the coverage at once.
@@ -45,12 +45,12 @@ impl Memory {
         known: &mut Knowledge,
         transfers: &mut Transfers,
     ) -> Occasion {
-        transfers.ledger().vary_samples(short_hash(wall.0.to_string()));
+        transfers.ledger.vary_samples(short_hash(wall.0.to_string()));
         if self.state.ids_since.is_none_or(|since| wall.0 >= since + ROTATION_S) {
             self.state.ids_since = Some(wall.0);
             known.habits_mut().checked_lists = None;
-            transfers.forget_outdated();
-            transfers.forget_withheld();
+            transfers.ledger.clear(Mark::Outdated);
+            transfers.ledger.clear(Mark::Withheld);
         }
         let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
             self.state.audited_at = None;
@@ -74,10 +74,10 @@ impl Memory {
     fn doubt_present(&mut self, elapsed_s: u64, transfers: &mut Transfers) {
         let by_time = u64::MAX / ROTATION_S * elapsed_s.min(ROTATION_STEP_MAX_S);
         let by_count =
-            (u64::MAX / transfers.ledger().present().max(1)).saturating_mul(DOUBTED_IDS_MIN);
+            (u64::MAX / transfers.ledger.present().max(1)).saturating_mul(DOUBTED_IDS_MIN);
         let share = by_time.max(by_count);
         let start = self.state.present_cursor;
-        transfers.ledger().doubt_present(|beginning| beginning.wrapping_sub(start) < share);
+        transfers.ledger.doubt_present(|beginning| beginning.wrapping_sub(start) < share);
         self.state.present_cursor = start.wrapping_add(share);
     }
 
@@ -100,7 +100,7 @@ impl Memory {
         }
         if std::mem::take(&mut self.state.has_anonymous_ids) {
             coverage.forget_outlines();
-            transfers.forget_withheld();
+            transfers.ledger.clear(Mark::Withheld);
         }
     }
 
@@ -116,14 +116,14 @@ impl Memory {
             self.state.has_blocked = false;
             self.former_refusals = refusals(transfers);
             coverage.clear();
-            transfers.forget_blocked();
+            transfers.ledger.clear(Mark::Blocked);
         }
         has_blocked
     }
 
     /// Notes that the live subscription is open from now on, or is not.
     pub(super) fn set_followed(&mut self, since: Option<Timestamp>, transfers: &Transfers) {
-        self.followed = since.map(|since| (since.0, transfers.counts().stored));
+        self.followed = since.map(|since| (since.0, transfers.counts.stored));
     }
 
     pub(super) fn is_followed_for_long(&self, until: Timestamp) -> bool {
@@ -140,13 +140,13 @@ impl Memory {
     ) -> Option<Span> {
         let (since, stored) = self.followed?;
         let span = Span::new(since, until.0)?;
-        let events = transfers.counts().stored - stored;
-        coverage.stage_live(pieces, span, events, transfers.take_ticket());
+        let events = transfers.counts.stored - stored;
+        coverage.stage_live(pieces, span, events, transfers.inbox.take_ticket());
         self.set_followed(Some(until), transfers);
         Some(span)
     }
 }
 
 fn refusals(transfers: &Transfers) -> u64 {
-    transfers.counts().blocked + transfers.counts().invalid
+    transfers.counts.blocked + transfers.counts.invalid
 }

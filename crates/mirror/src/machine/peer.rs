@@ -59,7 +59,7 @@ pub(super) enum PeerEvent {
     Live(Event),
     Unasked,
     Download(DownloadEvent),
-    /// The result of [`Peer::look_up`].
+    /// Whether the relay has an event of the local side.
     Lookup(DownloadEvent),
     Page(PageEvent),
     Upload(UploadEvent),
@@ -91,23 +91,24 @@ pub(super) struct Room {
 }
 
 pub(super) struct Peer {
-    client: Client,
+    pub client: Client,
     /// Effects of the machine, and the actions of the client that came before them.
     effects: VecDeque<Effect>,
     login_prompt: LoginPrompt,
     /// The author of the latest login.
     login_key: Option<PubKey>,
-    tail: Tail,
+    pub tail: Tail,
     probe: Probe,
-    session: Session,
-    download: Download,
-    lookup: Download,
+    pub session: Session,
+    pub download: Download,
+    /// Asks whether the relay has events.
+    pub lookup: Download,
     /// The relay wants kinds in requests for ids too.
-    refuses_bare_ids: bool,
-    paging: Paging,
-    upload: Upload,
-    scope: Scope,
-    has_key: bool,
+    pub refuses_bare_ids: bool,
+    pub paging: Paging,
+    pub upload: Upload,
+    pub scope: Scope,
+    pub has_key: bool,
     waiting_ids_max: usize,
     jitter: f64,
     /// Waits between connections.
@@ -120,7 +121,7 @@ pub(super) struct Peer {
     heard_at: Duration,
     /// Messages from before this time are early. `None` once they were repeated.
     early_until: Option<Duration>,
-    has_answered: bool,
+    pub has_answered: bool,
     first_answer_max: Option<Duration>,
     /// Whether an answer was due when the parts were pumped last.
     was_asking: bool,
@@ -199,20 +200,12 @@ impl Peer {
         self.effects.push_back(next);
     }
 
-    pub(super) fn take_trouble(&mut self) -> Option<String> {
-        self.client.take_trouble()
-    }
-
     pub(super) fn known(&self) -> &Knowledge {
         self.client.known()
     }
 
     pub(super) fn known_mut(&mut self) -> &mut Knowledge {
         self.client.known_mut()
-    }
-
-    pub(super) fn set_now(&mut self, now: Duration) {
-        self.client.set_now(now);
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -291,11 +284,6 @@ impl Peer {
         self.push_effect(Effect::Reconnect { after });
     }
 
-    /// Notes that this connection was worth making.
-    pub(super) fn note_gain(&mut self) {
-        self.client.note_gain();
-    }
-
     /// Gives everything another chance that the relay has refused for long.
     pub(super) fn renew(&mut self) {
         self.client.renew();
@@ -315,11 +303,6 @@ impl Peer {
 
     pub(super) fn is_logged_in(&self) -> bool {
         self.client.login().is_accepted()
-    }
-
-    /// How many requests the relay has refused, also those that it has answered later.
-    pub(super) fn refusals(&self) -> u64 {
-        self.client.refusals()
     }
 
     /// `None` unless the mirror is logged in.
@@ -364,7 +347,8 @@ impl Peer {
         self.was_asking = is_asking;
         if self.idle_deadline().is_some_and(|at| self.now() >= at) {
             let text = format!("no progress for {} s", self.timeout().as_secs());
-            self.session.forget_drops();
+            // The session is not why this connection ends.
+            self.session.drops = 0;
             self.was_asking = false;
             self.events.push_back(PeerEvent::Fault(text));
         }
@@ -426,10 +410,6 @@ impl Peer {
     /// Events that were asked for and have not come.
     pub(super) fn asked(&self) -> usize {
         self.download.asked() + self.lookup.asked() + self.paging.asked()
-    }
-
-    pub(super) fn has_answered(&self) -> bool {
-        self.has_answered
     }
 
     fn is_asking(&self) -> bool {

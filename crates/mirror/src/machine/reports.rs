@@ -33,7 +33,7 @@ impl Machine {
                 self.coverage.note_shown(event.kind());
                 self.receive(event, Origin::Paged(piece))
             }
-            PeerEvent::Unasked => self.transfers.counts_mut().unasked += 1,
+            PeerEvent::Unasked => self.transfers.counts.unasked += 1,
             PeerEvent::Download(DownloadEvent::Withheld(id)) => {
                 self.transfers.note_withheld(&id);
                 self.evidence.add(Observation::Withheld(1));
@@ -100,15 +100,16 @@ impl Machine {
         if self.is_local_lost {
             return;
         }
-        if origin != Origin::Live && self.peer.has_missed_live(&event) {
+        let peer = &self.peer;
+        if origin != Origin::Live && peer.tail.has_missed(&event, peer.wall(), peer.now()) {
             self.missed_live.get_or_insert(event.id());
         }
         // The subscription for people who were dropped stays open until its successor is.
-        let is_expected = origin == Origin::Live && self.peer.is_changing_tail();
+        let is_expected = origin == Origin::Live && self.peer.tail.is_changing();
         if !self.transfers.receive(event, origin) && !is_expected {
             self.peer.note_unasked();
         } else if origin == Origin::Live {
-            self.peer.note_gain();
+            self.peer.client.note_gain();
         }
     }
 
@@ -122,7 +123,7 @@ impl Machine {
             self.progress.method = Some("req");
         }
         match &event {
-            PageEvent::Asked => self.transfers.counts_mut().pages += 1,
+            PageEvent::Asked => self.transfers.counts.pages += 1,
             PageEvent::Read(window, _) if !self.peer.is_logged_in() => {
                 self.memory.note_anonymous_span(window.span);
             }
@@ -147,7 +148,7 @@ impl Machine {
         match event {
             IntoEvent::Input(input) => self.take(input),
             IntoEvent::Refusal(word) => {
-                *self.transfers.counts_mut().refused_here.entry(word).or_default() += 1;
+                *self.transfers.counts.refused_here.entry(word).or_default() += 1;
             }
             IntoEvent::Observed(observation) => self.evidence.add(observation),
             IntoEvent::Withheld(id) => {

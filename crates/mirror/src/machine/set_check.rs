@@ -142,10 +142,10 @@ impl SetCheck {
             bottom: None,
             serves_ids: false,
             is_growing: false,
-            refuses_bare_ids: peer.refuses_bare_ids(),
+            refuses_bare_ids: peer.refuses_bare_ids,
             hides_oldest: false,
             witnesses: Witnesses::default(),
-            earlier_refusals: peer.refusals(),
+            earlier_refusals: peer.client.refusals(),
             doubt: None,
             verdict: None,
         }
@@ -244,7 +244,7 @@ impl SetCheck {
         if !std::mem::replace(&mut self.session.is_open, true) {
             peer.begin_session(self.window.filter());
         }
-        peer.ask(question.finish());
+        peer.session.ask(question.finish());
         self.awaited = Awaited::Answer;
     }
 
@@ -310,7 +310,7 @@ impl SetCheck {
             self.verdict = Some(Checked::Unproven(refused));
         } else if peer.known().habits().ignores_limit && self.witnesses.is_empty() {
             self.probe(self.window.filter().limit(1), peer);
-        } else if peer.refusals() > self.earlier_refusals && self.witnesses.is_empty() {
+        } else if peer.client.refusals() > self.earlier_refusals && self.witnesses.is_empty() {
             // Some relays take a failed query for an empty set, so a new one is asked for.
             self.stage = Stage::Narrow { until, page: None };
         } else {

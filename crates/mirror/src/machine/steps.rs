@@ -10,16 +10,19 @@ use super::interface::Effect;
 use super::peer::Peer;
 use super::progress::{End, Phase, Summary};
 use super::schedule::Due;
+use super::scope::is_gift_wraps;
+use super::strategy::Subject;
+use super::transfers::Mark;
 use super::verdict::{Observation, conclude};
 use super::{ConnectionState, Machine};
 
 impl Machine {
     pub(super) fn advance(&mut self) {
         let now = self.peer.now();
-        self.transfers.set_now(now);
+        self.transfers.ledger.set_now(now);
         if let Some(into) = &mut self.into {
             into.advance(now);
-            if let Some(trouble) = into.take_trouble() {
+            if let Some(trouble) = into.peer.client.take_trouble() {
                 self.progress.trouble = Some(trouble);
                 self.evidence.note_change();
             }
@@ -33,13 +36,13 @@ impl Machine {
         if self.connection == ConnectionState::Over {
             return;
         }
-        let events = self.transfers.take_pending();
+        let events = self.transfers.inbox.take_pending();
         if !events.is_empty() {
             self.peer.push_effect(Effect::Ingest(events));
         }
         self.transfers.note_work(self.peer.asked() > 0, now);
         self.cover_followed(false);
-        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
         self.note_progress();
     }
 
@@ -47,7 +50,7 @@ impl Machine {
         // Before, for what the catch-up waits for; after, for what it found.
         self.peer.pump(self.transfers.room());
         self.is_stale |= self.take_peer_events();
-        if self.connection != ConnectionState::Up || !self.is_settled() {
+        if self.connection != ConnectionState::Up || !self.peers().all(Peer::is_settled) {
             return;
         }
         if self.settings.live_only {
@@ -55,9 +58,9 @@ impl Machine {
             if self.schedule.take_due(self.peer.now()).is_some() {
                 self.conclude();
             }
-            return self.peer.note_gain();
+            return self.peer.client.note_gain();
         }
-        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
         if !self.catch_up.is_running()
             && let Some(due) = self.schedule.take_due(self.peer.now())
         {
@@ -74,8 +77,9 @@ impl Machine {
         }
     }
 
-    fn is_settled(&self) -> bool {
-        self.peer.is_settled() && self.into.as_ref().is_none_or(|into| into.is_settled())
+    /// The upstream, and the relay in the place of the store.
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        [&self.peer].into_iter().chain(self.into.as_ref().map(|into| &into.peer))
     }
 
     fn begin_catch_up(&mut self, due: Due) {
@@ -83,7 +87,7 @@ impl Machine {
             self.peer.renew();
             self.into.iter_mut().for_each(|into| into.renew());
             self.catch_up.renew(self.peer.known_mut());
-            self.transfers.forget_failures();
+            self.transfers.ledger.clear(Mark::Failed);
             self.evidence.forget(Cause::NotAccepted);
         }
         let wall = self.peer.wall();
@@ -99,7 +103,7 @@ impl Machine {
         };
         self.memory.set_followed(Some(wall), &self.transfers);
         self.missed_live = None;
-        self.duplicates_before = self.transfers.counts().duplicate;
+        self.duplicates_before = self.transfers.counts.duplicate;
         self.evidence.forget(Cause::PrivateKinds);
         if !self.peer.is_logged_in() {
             self.evidence.add(Observation::Anonymous);
@@ -119,7 +123,7 @@ impl Machine {
         self.memory.end(self.peer.wall());
         self.coverage.note_change();
         self.peer.shrink();
-        self.transfers.shrink();
+        self.transfers.inbox.shrink();
         if self.settings.is_bounded() && self.schedule.has_gap() {
             return;
         }
@@ -134,11 +138,11 @@ impl Machine {
         let now = self.peer.now();
         if end.is_success() {
             self.schedule.note_success(now);
-            return self.peer.note_gain();
+            return self.peer.client.note_gain();
         }
-        self.peer.take_trouble();
+        self.peer.client.take_trouble();
         self.progress.trouble = Some(end.to_string());
-        self.schedule.note_failure(now, self.transfers.counts().duplicate - self.duplicates_before);
+        self.schedule.note_failure(now, self.transfers.counts.duplicate - self.duplicates_before);
         // Another connection would bring no more, and interrupt the kinds that are served.
         let is_served_in_part = self.peer.is_logged_in()
             && self.progress.findings.iter().any(|finding| finding.cause == Cause::RefusedKinds);
@@ -155,15 +159,18 @@ impl Machine {
     /// Publishes the findings, and returns the result.
     fn conclude(&mut self) -> End {
         let mut evidence = self.evidence.clone();
-        for peer in [&self.peer].into_iter().chain(self.into.as_ref().map(|into| into.peer())) {
-            for (piece, refused) in peer.live_refusals(self.strategy.subject) {
-                evidence.add(observe_live_refusal(peer, piece, refused));
+        for peer in self.peers() {
+            for (piece, refused) in peer.tail.refusals() {
+                // A collector's refused gift wraps have a note of their own.
+                if self.strategy.subject == Subject::Filters || !is_gift_wraps(piece) {
+                    evidence.add(observe_live_refusal(peer, piece, refused));
+                }
             }
-            if peer.is_live_overdue() {
+            if peer.tail.is_overdue() {
                 evidence.add(Observation::LiveSilent);
             }
         }
-        if let Some(text) = self.peer.redaction() {
+        if let Some(text) = self.peer.client.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
         }
         let (end, findings) =
@@ -176,7 +183,7 @@ impl Machine {
         let phase = match self.connection {
             ConnectionState::Over => Phase::Finished,
             ConnectionState::Down | ConnectionState::Parked => Phase::Connecting,
-            ConnectionState::Up if !self.is_settled() => Phase::Tail,
+            ConnectionState::Up if !self.peers().all(Peer::is_settled) => Phase::Tail,
             ConnectionState::Up if self.catch_up.is_at_deletions() => Phase::Deletions,
             ConnectionState::Up if self.catch_up.is_running() => Phase::CatchUp,
             ConnectionState::Up if self.schedule.is_due() && !self.settings.live_only => {
@@ -184,7 +191,7 @@ impl Machine {
             }
             ConnectionState::Up => Phase::Live,
         };
-        let trouble = self.peer.take_trouble();
+        let trouble = self.peer.client.take_trouble();
         let has_news =
             self.evidence.take_change() || trouble.is_some() || phase != self.progress.phase;
         if phase == Phase::Live && has_news {
@@ -193,12 +200,11 @@ impl Machine {
         let progress = &mut self.progress;
         progress.phase = phase;
         progress.trouble = trouble.or(progress.trouble.take());
-        progress.counts.clone_from(self.transfers.counts());
+        progress.counts.clone_from(&self.transfers.counts);
         let (down, up) = self.peer.waiting();
         progress.need_waiting = down as u64;
         progress.have_waiting = up as u64;
-        progress.time_left =
-            self.peer.time_left().max(self.into.as_ref().and_then(|into| into.time_left()));
+        self.progress.time_left = self.peers().filter_map(|peer| peer.upload.time_left()).max();
     }
 
     pub(super) fn finish(&mut self, end: End) {
@@ -206,7 +212,7 @@ impl Machine {
             return;
         }
         self.cover_followed(true);
-        self.coverage.commit(self.transfers.oldest_ticket(), self.peer.wall());
+        self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
         self.conclude();
         self.connection = ConnectionState::Over;
         self.note_progress();
@@ -219,7 +225,7 @@ impl Machine {
 fn observe_live_refusal(peer: &Peer, piece: &Filter, refused: &Refused) -> Observation {
     let text = refused.text.clone();
     let is_lasting = refused.is_objection() || refused.kind == Refusal::Auth;
-    if is_lasting && peer.known().lists().kind_rules.is_apart(piece) && !peer.is_live_refused() {
+    if is_lasting && peer.known().lists().kind_rules.is_apart(piece) && !peer.tail.is_refused() {
         Observation::KindsRefused { kinds: piece.kinds.iter().flatten().copied().collect(), text }
     } else {
         Observation::LiveRefused(text)

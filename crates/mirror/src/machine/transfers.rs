@@ -11,12 +11,11 @@ use zeolite_proto::{Event, EventId, Outcome, Prefix};
 
 use self::inbox::{Entry, Inbox};
 pub(super) use self::inbox::{Origin, Ticket};
-use self::ledger::{Ledger, Mark};
+pub(super) use self::ledger::{Ledger, Mark};
 use super::claims::Claimant;
 use super::delivery::{Delivery, SharedDelivery};
 use super::peer::{Peer, Room};
 use super::progress::Counts;
-use super::record::IdLists;
 use super::scope::Scope;
 use super::verdict::Observation;
 use crate::settings::{Direction, Settings};
@@ -33,25 +32,25 @@ pub(super) struct Found {
 }
 
 pub(super) struct Transfers {
-    scope: Scope,
+    pub scope: Scope,
     direction: Direction,
     is_dry_run: bool,
     is_live_only: bool,
     inbox_events_max: usize,
-    inbox: Inbox,
-    ledger: Ledger,
-    counts: Counts,
+    pub inbox: Inbox,
+    pub ledger: Ledger,
+    pub counts: Counts,
     /// Whether it is remembered which events the upstream has.
     tracks_presence: bool,
     /// The upstream wants a login before it takes any event, in this catch-up.
     is_barred: bool,
     /// Events that the local side has failed to store or to give.
-    local_failures: u64,
-    claimant: Option<Arc<Claimant>>,
+    pub local_failures: u64,
+    pub claimant: Option<Arc<Claimant>>,
     /// Events that this machine needed and another one has brought.
     settled: u64,
     /// `None` unless this is a restore.
-    delivery: Option<SharedDelivery>,
+    pub delivery: Option<SharedDelivery>,
 }
 
 impl Transfers {
@@ -75,37 +74,8 @@ impl Transfers {
         }
     }
 
-    pub(super) fn counts(&self) -> &Counts {
-        &self.counts
-    }
-
-    pub(super) fn counts_mut(&mut self) -> &mut Counts {
-        &mut self.counts
-    }
-
-    pub(super) fn set_now(&mut self, now: Duration) {
-        self.ledger.set_now(now);
-    }
-
     pub(super) fn room(&self) -> Room {
         self.inbox.room(self.claimant.as_deref().map_or(usize::MAX, Claimant::share_bytes))
-    }
-
-    /// Whether the catch-up waits for the outcome of an event.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.inbox.is_awaited()
-    }
-
-    pub(super) fn take_pending(&mut self) -> Vec<Event> {
-        self.inbox.take_pending()
-    }
-
-    pub(super) fn take_ticket(&mut self) -> Ticket {
-        self.inbox.take_ticket()
-    }
-
-    pub(super) fn oldest_ticket(&self) -> Ticket {
-        self.inbox.oldest_ticket()
     }
 
     /// Forgets the events that the local side has not answered.
@@ -120,37 +90,12 @@ impl Transfers {
         let down = counts.stored + counts.outdated + self.settled;
         down + counts.accepted + counts.accepted_duplicate + counts.refused
     }
-
-    pub(super) fn local_failures(&self) -> u64 {
-        self.local_failures
-    }
 }
 
 /// Beside other machines.
 impl Transfers {
-    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
-        self.claimant = Some(claimant);
-    }
-
-    pub(super) fn set_scope(&mut self, scope: Scope) {
-        self.scope = scope;
-    }
-
-    pub(super) fn set_delivery(&mut self, delivery: Option<SharedDelivery>) {
-        self.delivery = delivery;
-    }
-
     pub(super) fn with_delivery<T>(&self, action: impl FnOnce(&mut Delivery) -> T) -> Option<T> {
         self.delivery.as_ref().map(|delivery| action(&mut delivery.lock()))
-    }
-
-    pub(super) fn remember_less(&mut self) {
-        self.ledger = Ledger::small();
-    }
-
-    /// Gives back the memory of a catch-up.
-    pub(super) fn shrink(&mut self) {
-        self.inbox.shrink();
     }
 
     /// Tells the others whether this machine needs its share of the memory.
@@ -206,23 +151,6 @@ impl Transfers {
         self.ledger.clear(Mark::SeenLive);
     }
 
-    /// Has the events sent again that the upstream has failed on.
-    pub(super) fn forget_failures(&mut self) {
-        self.ledger.clear(Mark::Failed);
-    }
-
-    pub(super) fn forget_withheld(&mut self) {
-        self.ledger.clear(Mark::Withheld);
-    }
-
-    pub(super) fn forget_outdated(&mut self) {
-        self.ledger.clear(Mark::Outdated);
-    }
-
-    pub(super) fn forget_blocked(&mut self) {
-        self.ledger.clear(Mark::Blocked);
-    }
-
     pub(super) fn is_withheld(&self, id: &EventId) -> bool {
         self.ledger.has(id, Mark::Withheld)
     }
@@ -235,23 +163,6 @@ impl Transfers {
         if self.tracks_presence {
             self.ledger.note_present(id);
         }
-    }
-
-    /// For the checks of what is remembered.
-    pub(super) fn ledger(&mut self) -> &mut Ledger {
-        &mut self.ledger
-    }
-
-    pub(super) fn changes(&self) -> u64 {
-        self.ledger.changes()
-    }
-
-    pub(super) fn lists(&self) -> IdLists {
-        self.ledger.lists()
-    }
-
-    pub(super) fn restore(&mut self, lists: &IdLists) {
-        self.ledger.restore(lists);
     }
 }
 
@@ -277,7 +188,7 @@ impl Transfers {
                 self.ledger.mark(id, Mark::Skipped);
                 self.counts.need += 1;
             } else if !self.inbox.claim(id, Origin::Fetched) {
-                found.is_cut |= !peer.fetch(*id);
+                found.is_cut |= !peer.download.push(*id);
             }
         }
         self.counts.need += (peer.waiting().0 - waiting) as u64;
@@ -411,7 +322,7 @@ impl Transfers {
             } else if let Some(delivery) = &self.delivery {
                 delivery.lock().defer(*id);
             } else {
-                found.is_cut |= !peer.send_stored(*id);
+                found.is_cut |= !peer.upload.push(*id);
             }
         }
         self.counts.have += (peer.waiting().1 - waiting) as u64;
@@ -425,7 +336,7 @@ impl Transfers {
         let mut delivery = delivery.lock();
         delivery.is_compared = is_compared;
         let due = delivery.due.len();
-        delivery.due.retain(|_, id| !peer.send_stored(*id));
+        delivery.due.retain(|_, id| !peer.upload.push(*id));
         self.counts.have += (due - delivery.due.len()) as u64;
         due > 0
     }
@@ -448,9 +359,10 @@ impl Transfers {
         {
             return true;
         }
-        let has_room = peer.may_queue(if self.is_live_only { LIVE_ONLY_QUEUE_TIMES } else { 1 });
+        let has_room =
+            peer.upload.has_room(if self.is_live_only { LIVE_ONLY_QUEUE_TIMES } else { 1 });
         if has_room {
-            peer.send(event);
+            peer.upload.push_event(event);
         }
         has_room
     }

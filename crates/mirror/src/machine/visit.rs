@@ -7,6 +7,7 @@ use super::delivery::SharedDelivery;
 use super::progress::End;
 use super::scope::{Scope, Selection};
 use super::strategy::{Strategy, Subject};
+use super::transfers::{Ledger, Mark};
 use super::{ConnectionState, Machine};
 use crate::settings::Settings;
 
@@ -30,12 +31,12 @@ impl Machine {
     /// Asks for no event that another machine of this table is fetching.
     pub(crate) fn share(&mut self, claims: Arc<Claims>) {
         let claimant = Arc::new(Claimant::new(claims));
-        self.peer.share(Arc::clone(&claimant));
-        self.transfers.share(claimant);
+        self.peer.download.claimant = Some(Arc::clone(&claimant));
+        self.transfers.claimant = Some(claimant);
     }
 
     pub(crate) fn set_delivery(&mut self, delivery: Option<SharedDelivery>) {
-        self.transfers.set_delivery(delivery);
+        self.transfers.delivery = delivery;
     }
 
     /// Makes this a collector's visit.
@@ -43,7 +44,7 @@ impl Machine {
         self.strategy = Strategy::of_visit(&self.settings, subject, self.into.is_none(), is_listed);
         self.peer.set_strategy(&self.strategy);
         if is_listed {
-            self.transfers.remember_less();
+            self.transfers.ledger = Ledger::small();
         }
     }
 }
@@ -61,14 +62,14 @@ impl Machine {
         }
         // The store may take the events of new people that it has refused as those of strangers.
         if !self.scope.includes(&scope) {
-            self.transfers.forget_blocked();
+            self.transfers.ledger.clear(Mark::Blocked);
         }
-        self.peer.set_scope(scope.clone());
+        self.peer.scope = scope.clone();
         if !self.settings.is_bounded() {
             self.peer.follow();
             self.schedule.note_addition();
         }
-        self.transfers.set_scope(scope.clone());
+        self.transfers.scope = scope.clone();
         self.catch_up.set_scope(scope.clone());
         self.scope = scope;
         self.is_stale = true;
@@ -84,11 +85,11 @@ impl Machine {
 
     /// Whether the upstream has answered any message.
     pub(crate) fn has_answered(&self) -> bool {
-        self.peer.has_answered()
+        self.peer.has_answered
     }
 
     /// Whether the upstream refuses all live subscriptions.
     pub(crate) fn is_live_refused(&self) -> bool {
-        self.peer.is_live_refused()
+        self.peer.tail.is_refused()
     }
 }

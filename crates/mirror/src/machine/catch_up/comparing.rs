@@ -146,6 +146,7 @@ impl Comparing {
         if task.preparation == Preparation::Pages {
             // What the pages miss, the comparison finds. So their flaws are no evidence.
             work.peer
+                .paging
                 .read(task.window.clone(), PageOptions { past: Past::Unread, is_thorough: false });
             self.queue.barrier = Barrier::Pages;
             return self.queue.waiting.push_front(Task::new(task.window));
@@ -153,7 +154,7 @@ impl Comparing {
         let filter = task.window.filter();
         let frame_bytes_max = work.peer.begin_session(filter.clone());
         let id = work.compare(ReconcileStep::Start { filter, frame_bytes_max });
-        work.transfers.counts_mut().reconciliations += 1;
+        work.transfers.counts.reconciliations += 1;
         work.transfers.begin_comparison();
         let SampleSizes { usual, unlimited } = self.sample_sizes;
         let sample_events =
@@ -184,7 +185,7 @@ impl Comparing {
     fn pump_comparison(&mut self, work: &mut Work<'_>) {
         let Some(comparison) = &mut self.comparison else { return };
         if let Some(message) = comparison.held.take_if(|_| work.peer.has_room()) {
-            work.peer.ask(message);
+            work.peer.session.ask(message);
         }
         let checked = match &mut comparison.check {
             Some(check) if comparison.is_compared => {
@@ -198,7 +199,7 @@ impl Comparing {
         let Some(Comparison { task, differs, is_cut, .. }) = self.end_comparison(work) else {
             return;
         };
-        work.peer.note_gain();
+        work.peer.client.note_gain();
         if !matches!(checked, Checked::Whole | Checked::Outdated { is_explained: true }) {
             self.staged.doubt(&task.window);
         }
@@ -301,7 +302,7 @@ impl Comparing {
             Rest::Doubted(span) => self.queue.waiting.push_front(Task::new(window.over(span))),
             Rest::Nothing => {}
         }
-        work.peer.note_gain();
+        work.peer.client.note_gain();
         self.end_comparison(work);
     }
 
@@ -319,7 +320,7 @@ impl Comparing {
             (_, None) if comparison.is_compared => {}
             (SessionEvent::Answer(message), check) => {
                 check.iter_mut().for_each(|check| check.observe(&message));
-                work.transfers.counts_mut().rounds += 1;
+                work.transfers.counts.rounds += 1;
                 let step = ReconcileStep::Answer(message);
                 work.peer.push_effect(Effect::Reconcile { id: comparison.id, step });
             }
@@ -341,7 +342,7 @@ impl Comparing {
             return self.queue.dirty.push(task);
         }
         if !self.retries.note_interruption(work.peer.is_up()) {
-            let text = work.peer.session_refusal().unwrap_or(text);
+            let text = work.peer.session.refusal.clone().unwrap_or(text);
             self.leave(task.window, Refused::new(Refusal::Final, text), work);
         } else {
             self.queue.waiting.push_front(task);
@@ -385,10 +386,10 @@ impl Comparing {
         let mut gets_pages = false;
         if comparison.task.preparation == Preparation::MaybePages {
             // The first step is the local side's alone, and the second has the upstream's answer.
-            let is_answered = work.peer.is_session_answered();
+            let is_answered = work.peer.session.is_answered();
             gets_pages = is_answered
                 && is_main
-                && work.peer.is_alone()
+                && work.peer.download.is_alone()
                 && needed().nth(PAGED_EVENTS_MIN).is_some();
             if gets_pages {
                 comparison.task.preparation = Preparation::Pages;
@@ -420,7 +421,7 @@ impl Comparing {
         }
         comparison.differs |= down.differs || up.differs;
         comparison.is_cut |= down.is_cut || up.is_cut;
-        comparison.is_answered = work.peer.is_session_answered();
+        comparison.is_answered = work.peer.session.is_answered();
         comparison.is_compared = next.is_none();
         comparison.held = match mode {
             CompareMode::Outlines => next.map(outline::without_ids),
@@ -453,14 +454,14 @@ impl Comparing {
 
     /// Replaces a window that is too large by its halves, the newer first, a bounded number of times.
     fn split(&mut self, window: Window, text: String, work: &mut Work<'_>) {
-        work.peer.note_gain();
+        work.peer.client.note_gain();
         let is_hopeless =
             !self.splits.take_one() || self.queue.waiting.len() >= WINDOWS_WAITING_MAX;
         if is_hopeless {
             let text = format!("too many windows refused: {text}");
             self.leave(window, Refused::new(Refusal::Final, text), work);
         } else if let Some((older, newer)) = window.span.split(work.peer.wall()) {
-            work.transfers.counts_mut().splits += 1;
+            work.transfers.counts.splits += 1;
             self.queue.waiting.push_front(Task::new(window.over(older)));
             self.queue.waiting.push_front(Task::new(window.over(newer)));
         } else {
@@ -487,7 +488,7 @@ impl Comparing {
         self.queue.leave(window);
         self.retries.forget_interruptions();
         self.splits.large_seconds = 0;
-        if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key() {
+        if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key {
             // Pages would be refused too, at some relays only after a wait for the login.
             let left = self.queue.left.extract_if(.., |window| window.piece.role == role);
             left.for_each(|window| self.staged.doubt(&window));

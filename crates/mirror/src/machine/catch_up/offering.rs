@@ -52,7 +52,7 @@ impl Offering {
             self.absent.append(&mut self.unknown);
         }
         while let Some(id) = self.unknown.last()
-            && work.peer.look_up(*id)
+            && work.peer.lookup.push(*id)
         {
             self.unknown.pop();
         }
@@ -72,10 +72,10 @@ impl Offering {
             match self.presence.as_mut().map_or(Presence::Kept, |check| check.next(work)) {
                 Presence::Ask(ids) => {
                     self.unknown = ids;
-                    self.is_blind &= !work.peer.refuses_bare_ids();
+                    self.is_blind &= !work.peer.refuses_bare_ids;
                     return self.pump(work);
                 }
-                Presence::Lost => work.transfers.ledger().forget_present(),
+                Presence::Lost => work.transfers.ledger.forget_present(),
                 Presence::Kept if self.health.end_round(work) == Round::Failed => {}
                 Presence::Kept => return true,
             }
@@ -83,7 +83,7 @@ impl Offering {
             self.waiting = self.windows.clone();
         }
         if let Some(window) = self.waiting.pop_if(|window| work.peer.turn_to(window)) {
-            self.is_blind &= !work.peer.refuses_bare_ids();
+            self.is_blind &= !work.peer.refuses_bare_ids;
             let id =
                 work.compare(ReconcileStep::List { filter: window.filter(), items: Vec::new() });
             self.listing = Some((id, window));
@@ -101,7 +101,7 @@ impl Offering {
         if reads_back {
             self.presence = None;
             // A relay may store after its `OK`, or cache answers.
-            work.peer.pause();
+            work.peer.client.pause();
             self.waiting = self.windows.clone();
         }
         reads_back

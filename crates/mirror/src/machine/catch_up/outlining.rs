@@ -76,7 +76,7 @@ impl Outlining {
             return Some(Rest::Whole);
         };
         if earlier.message != *taken {
-            peer.ask(earlier.message.clone());
+            peer.session.ask(earlier.message.clone());
             self.stage = Stage::Locating { taken_at: earlier.taken_at };
             return None;
         }
@@ -126,8 +126,8 @@ impl StagedOutlines {
             lasts_s: (LASTS_S as f64 * (1.0 + jitter) / 2.0) as u64,
             began_at: work.peer.wall().0,
             epoch: work.coverage.outline_epoch(),
-            invalid: work.transfers.counts().invalid,
-            blocked: work.transfers.counts().blocked,
+            invalid: work.transfers.counts.invalid,
+            blocked: work.transfers.counts.blocked,
         }
     }
 
@@ -147,7 +147,7 @@ impl StagedOutlines {
 
     /// An event that was invalid may come valid next time, so no outline is kept after one.
     pub(super) fn keep(&mut self, work: &mut Work<'_>) {
-        let counts = work.transfers.counts();
+        let counts = &work.transfers.counts;
         if self.outlines.is_empty() || counts.invalid > self.invalid {
             return;
         }

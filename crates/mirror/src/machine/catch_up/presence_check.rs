@@ -32,10 +32,10 @@ impl PresenceCheck {
     pub(super) fn draw(&mut self, ids: &[EventId], window: &Window, work: &mut Work<'_>) {
         // A refused request would show nothing, and have the event sent again.
         let is_apart = work.peer.known().lists().kind_rules.is_apart(&window.piece.filter);
-        if is_apart && work.peer.refuses_bare_ids() {
+        if is_apart && work.peer.refuses_bare_ids {
             return;
         }
-        let ledger = work.transfers.ledger();
+        let ledger = &mut work.transfers.ledger;
         let is_candidate = |id: &&EventId| ledger.is_present(id) && !ledger.is_explained_there(id);
         let mut ids: Vec<_> = ids.iter().filter(is_candidate).collect();
         ids.sort_unstable_by_key(|id| ledger.rank(id));
@@ -47,7 +47,7 @@ impl PresenceCheck {
     pub(super) fn note_answer(&mut self, id: EventId, has_come: bool, work: &mut Work<'_>) {
         if self.resent.contains(&id) {
             self.has_loss |= has_come;
-        } else if work.transfers.ledger().is_doubted(&id) {
+        } else if work.transfers.ledger.is_doubted(&id) {
             self.has_come |= has_come;
             if !has_come {
                 self.absent.push(id);
@@ -57,7 +57,7 @@ impl PresenceCheck {
 
     /// Call it when nothing is under way.
     pub(super) fn next(&mut self, work: &mut Work<'_>) -> Presence {
-        let ledger = work.transfers.ledger();
+        let ledger = &mut work.transfers.ledger;
         if self.has_loss || self.absent.iter().any(|id| !ledger.is_present(id)) {
             return Presence::Lost;
         }
@@ -70,7 +70,7 @@ impl PresenceCheck {
             return Presence::Kept;
         }
         // A relay may store after its `OK`, or cache answers.
-        work.peer.pause();
+        work.peer.client.pause();
         self.resent = std::mem::take(&mut self.absent);
         Presence::Ask(self.resent.clone())
     }

@@ -138,7 +138,7 @@ impl Reading {
                     (false, true) => Past::JustRead,
                     (false, false) => Past::Read,
                 };
-                work.peer.read(window.over(span), PageOptions { past, is_thorough });
+                work.peer.paging.read(window.over(span), PageOptions { past, is_thorough });
             }
         }
     }
@@ -156,9 +156,9 @@ impl Reading {
                 if self.effort == Effort::Brief || !window.is_deletions() {
                     work.evidence.add(Observation::Skimmed);
                 }
-                work.coverage.take_news(key);
+                work.coverage.news.remove(&key);
                 // One event of the budget goes to the check that the upstream has kept what it had.
-                let reserved = lane == Lane::Newest && work.transfers.ledger().present() > 0;
+                let reserved = lane == Lane::Newest && work.transfers.ledger.present() > 0;
                 self.begin_skim(&window.over(span), budget - usize::from(reserved), work);
             }
         }
@@ -174,18 +174,18 @@ impl Reading {
             part = work.coverage.narrow(key, part, budget);
         }
         self.skims.insert(key, (window.span, part, budget));
-        work.peer.skim(window.over(part), budget);
+        work.peer.paging.skim(window.over(part), budget);
     }
 
     /// Goes on skimming where the latest events were new. False if there were none.
     fn follow_news(&mut self, work: &mut Work<'_>) -> bool {
         for second in self.crowded.drain(..) {
-            if work.coverage.has_news(second.piece.key) {
-                work.peer.read(second, PageOptions::default());
+            if work.coverage.news.contains(&second.piece.key) {
+                work.peer.paging.read(second, PageOptions::default());
             }
         }
         for (rest, budget) in std::mem::take(&mut self.rests) {
-            if work.coverage.take_news(rest.piece.key) {
+            if work.coverage.news.remove(&rest.piece.key) {
                 self.begin_skim(&rest, 2 * budget, work);
             }
         }
@@ -197,7 +197,7 @@ impl Reading {
             PageEvent::Asked | PageEvent::Came(..) => {}
             PageEvent::Read(window, items) => self.take_read(&window, items, work),
             PageEvent::Unread(window, flaw) => {
-                work.transfers.counts_mut().dense_seconds += u64::from(flaw == Flaw::Dense);
+                work.transfers.counts.dense_seconds += u64::from(flaw == Flaw::Dense);
                 work.coverage.bar(&window);
                 work.evidence.add(Observation::Unread { span: window.span, flaw });
             }
@@ -212,7 +212,7 @@ impl Reading {
             PageEvent::Crowded(window) if self.pass == Pass::Skim(Lane::Newest) => {
                 self.crowded.push(window);
             }
-            PageEvent::Crowded(window) => work.peer.read(window, PageOptions::default()),
+            PageEvent::Crowded(window) => work.peer.paging.read(window, PageOptions::default()),
             PageEvent::Skimmed(window, rest) => self.take_skimmed(&window, rest, work),
             PageEvent::Refused(window, refused) => {
                 self.setback = Some(Setback::Refused(window, refused))
@@ -224,7 +224,7 @@ impl Reading {
         self.refusals = 0;
         work.evidence.add(Observation::ShowedEvents);
         if !self.is_dry_run {
-            work.coverage.stage(window, &items, self.began_at, work.transfers.take_ticket());
+            work.coverage.stage(window, &items, self.began_at, work.transfers.inbox.take_ticket());
         } else if !items.is_empty() {
             self.lists.insert(work.compare(ReconcileStep::List { filter: window.filter(), items }));
         }

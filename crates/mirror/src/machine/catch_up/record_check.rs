@@ -10,6 +10,7 @@ use crate::machine::peer::Probed;
 use crate::machine::scope::private_part;
 use crate::machine::span::Span;
 use crate::machine::strategy::Effort;
+use crate::machine::transfers::Mark;
 use crate::machine::window::Window;
 
 /// Pieces that are asked for private kinds with the full effort, and the limit of each request.
@@ -31,7 +32,7 @@ impl RecordCheck {
         let first = work.peer.wall().0 as usize % unshown.len().max(1);
         unshown.rotate_left(first);
         unshown.truncate(if effort == Effort::Full { PIECES_MAX } else { 1 });
-        let ids = work.transfers.ledger().withheld_sample();
+        let ids = &work.transfers.ledger.withheld_sample;
         let withheld = (!ids.is_empty()).then(|| Filter::new().ids(ids).limit(ids.len() as u64));
         Self { withheld, unshown, is_asking: false }
     }
@@ -47,17 +48,17 @@ impl RecordCheck {
 
     pub(super) fn take(&mut self, probed: Probed, work: &mut Work<'_>) {
         self.is_asking = false;
-        work.peer.note_gain();
+        work.peer.client.note_gain();
         let is_empty = probed.as_ref().is_ok_and(Vec::is_empty);
         if self.withheld.take().is_some() {
             if !is_empty {
-                work.transfers.forget_withheld();
-                work.transfers.ledger().clear_withheld_sample();
+                work.transfers.ledger.clear(Mark::Withheld);
+                work.transfers.ledger.withheld_sample.clear();
                 work.coverage.forget_outlines();
             }
             return;
         }
-        let was_recorded = work.coverage.unshown_kinds().is_some();
+        let was_recorded = work.coverage.unshown_kinds.is_some();
         work.coverage.begin_unshown_kinds();
         match probed {
             Ok(_) if is_empty => {
@@ -71,7 +72,7 @@ impl RecordCheck {
             // Nothing says that an older program was shown less.
             Ok(_) => PRIVATE_KINDS.into_iter().for_each(|kind| work.coverage.note_shown(kind)),
             // A refusal is what the record expects, and no trouble.
-            Err(_) => _ = work.peer.take_trouble(),
+            Err(_) => _ = work.peer.client.take_trouble(),
         }
         self.unshown.clear();
     }
@@ -81,8 +82,8 @@ fn unshown_part(window: &Window, work: &Work<'_>) -> Option<Filter> {
     let (read, _) = work.coverage.next_skim(window, Lane::Newest, work.peer.wall(), 0)?;
     let private = private_part(&window.over(read).filter())?;
     let kinds = private.kinds.iter().flatten().map(|kind| kind.0);
-    let unshown =
-        kinds.filter(|kind| work.coverage.unshown_kinds().is_none_or(|it| it.contains(kind)));
+    let recorded = work.coverage.unshown_kinds.as_ref();
+    let unshown = kinds.filter(|kind| recorded.is_none_or(|it| it.contains(kind)));
     let filter = private.clone().kinds(unshown).limit(PRIVATE_EVENTS);
     (!filter.matches_nothing()).then_some(filter)
 }

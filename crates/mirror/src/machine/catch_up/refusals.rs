@@ -15,7 +15,7 @@ impl CatchUp {
         if self.narrow(&window, &refused, work) {
             // NIP-77 may have been refused for the same kinds.
             self.no_negentropy.take_if(|earlier| earlier.text.ends_with(&refused.text));
-            work.peer.note_gain();
+            work.peer.client.note_gain();
             return self.plan(work);
         }
         let is_of_kinds = self.is_of_some_kinds(&window, &refused);

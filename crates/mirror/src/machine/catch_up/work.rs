@@ -26,7 +26,7 @@ pub(in crate::machine) struct Work<'a> {
 impl Work<'_> {
     /// Whether everything that was asked for is done and answered.
     pub(super) fn is_idle(&self) -> bool {
-        self.peer.is_idle() && !self.transfers.is_awaited()
+        self.peer.is_idle() && !self.transfers.inbox.is_awaited()
     }
 
     /// Has the local side begin a comparison.
@@ -64,11 +64,11 @@ pub(super) enum Round {
 
 impl LocalHealth {
     pub(super) fn new(work: &Work<'_>) -> Self {
-        Self { failures: work.transfers.local_failures(), failing_rounds: 0 }
+        Self { failures: work.transfers.local_failures, failing_rounds: 0 }
     }
 
     pub(super) fn end_round(&mut self, work: &mut Work<'_>) -> Round {
-        let total = work.transfers.local_failures();
+        let total = work.transfers.local_failures;
         let failures = total - std::mem::replace(&mut self.failures, total);
         if failures == 0 {
             self.failing_rounds = 0;

@@ -79,7 +79,7 @@ impl Batch {
 }
 
 #[derive(Debug)]
-pub(super) struct Download {
+pub(in crate::machine) struct Download {
     asker: Asker,
     limits: Limits,
     /// The conditions that go with the ids, at a relay that refuses ids alone.
@@ -89,7 +89,7 @@ pub(super) struct Download {
     /// Ids that another machine has claimed, and whether each was missed before.
     deferred: Vec<(Missed, bool)>,
     recheck_at: Duration,
-    claimant: Option<Arc<Claimant>>,
+    pub claimant: Option<Arc<Claimant>>,
     /// All ids that wait or are in flight.
     wanted: HashSet<EventId>,
     batches: Vec<Batch>,
@@ -133,11 +133,7 @@ impl Download {
         self.events.pop_front()
     }
 
-    pub(super) fn share(&mut self, claimant: Arc<Claimant>) {
-        self.claimant = Some(claimant);
-    }
-
-    pub(super) fn is_alone(&self) -> bool {
+    pub(in crate::machine) fn is_alone(&self) -> bool {
         self.claimant.as_ref().is_none_or(|claimant| claimant.is_alone())
     }
 
@@ -168,7 +164,7 @@ impl Download {
     }
 
     /// Adds an id whose event is to be fetched. False if there is no room for it.
-    pub(super) fn push(&mut self, id: EventId) -> bool {
+    pub(in crate::machine) fn push(&mut self, id: EventId) -> bool {
         if self.wanted.contains(&id) {
             return true;
         }

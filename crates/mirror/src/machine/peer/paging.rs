@@ -78,7 +78,7 @@ struct Reader {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Paging {
+pub(in crate::machine) struct Paging {
     limits: Limits,
     /// Only the first few have requests.
     readers: VecDeque<Reader>,
@@ -99,18 +99,18 @@ impl Paging {
         self.events.pop_front()
     }
 
-    pub(super) fn read(&mut self, window: Window, options: PageOptions) {
+    pub(in crate::machine) fn read(&mut self, window: Window, options: PageOptions) {
         let method = Method::Whole(Box::new(Pager::new(window.clone(), options)));
         self.readers.push_back(Reader { window, method, asked: None });
     }
 
     /// Reads about `budget` of the newest events of a window.
-    pub(super) fn skim(&mut self, window: Window, budget: usize) {
+    pub(in crate::machine) fn skim(&mut self, window: Window, budget: usize) {
         let method = Method::Skim(Skimmer::new(window.span, budget));
         self.readers.push_back(Reader { window, method, asked: None });
     }
 
-    pub(super) fn is_idle(&self) -> bool {
+    pub(in crate::machine) fn is_idle(&self) -> bool {
         self.readers.is_empty() && self.events.is_empty()
     }
 

@@ -37,12 +37,12 @@ struct Open {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Session {
+pub(in crate::machine) struct Session {
     open: Option<Open>,
     event: Option<SessionEvent>,
-    drops: u32,
+    pub drops: u32,
     /// The relay's words when it ended the latest session.
-    refusal: Option<String>,
+    pub refusal: Option<String>,
 }
 
 impl Session {
@@ -61,7 +61,7 @@ impl Session {
         by_relay.clamp(4096, FRAME_BYTES_MAX)
     }
 
-    pub(super) fn ask(&mut self, question: Vec<u8>) {
+    pub(in crate::machine) fn ask(&mut self, question: Vec<u8>) {
         if let Some(open) = &mut self.open {
             open.held = Some(question);
         }
@@ -90,11 +90,6 @@ impl Session {
         });
     }
 
-    /// Notes that the connection ends for another reason than the session.
-    pub(super) fn forget_drops(&mut self) {
-        self.drops = 0;
-    }
-
     pub(super) fn owns(&self, sub: &str) -> bool {
         self.open.as_ref().is_some_and(|open| *open.sub == *sub)
     }
@@ -103,11 +98,7 @@ impl Session {
         self.open.as_ref()?.asked.map(|(at, _)| at)
     }
 
-    pub(super) fn refusal(&self) -> Option<String> {
-        self.refusal.clone()
-    }
-
-    pub(super) fn is_answered(&self) -> bool {
+    pub(in crate::machine) fn is_answered(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.is_answered)
     }
 

@@ -101,11 +101,11 @@ impl Subscription {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Tail {
+pub(in crate::machine) struct Tail {
     /// Empty if nothing is followed.
     filters: Vec<Filter>,
     jitter: f64,
-    eose_max: Duration,
+    pub eose_max: Duration,
     subscriptions: Vec<Subscription>,
     /// Subscriptions for former filters. They stay open until their successors are, so that no event
     /// falls between them.
@@ -125,27 +125,23 @@ impl Tail {
         Self { jitter, ..Self::default() }
     }
 
-    pub(super) fn set_eose_max(&mut self, eose_max: Duration) {
-        self.eose_max = eose_max;
-    }
-
     pub(super) fn follow(&mut self, filters: Vec<Filter>) {
         self.is_outdated |= self.made_for.is_some() && self.filters != filters;
         self.filters = filters;
     }
 
-    pub(super) fn is_changing(&self) -> bool {
+    pub(in crate::machine) fn is_changing(&self) -> bool {
         self.is_outdated || !self.retiring.is_empty()
     }
 
     /// Whether there are subscriptions, and the relay refuses each.
-    pub(super) fn is_refused(&self) -> bool {
+    pub(in crate::machine) fn is_refused(&self) -> bool {
         !self.subscriptions.is_empty()
             && self.subscriptions.iter().all(|subscription| subscription.refusal.is_some())
     }
 
     /// Whether the relay has neither answered nor refused a subscription.
-    pub(super) fn is_overdue(&self) -> bool {
+    pub(in crate::machine) fn is_overdue(&self) -> bool {
         // Relays hold requests for gift wraps until a login.
         let mut overdue =
             self.subscriptions.iter().filter(|it| it.is_overdue && it.refusal.is_none());
@@ -153,7 +149,12 @@ impl Tail {
     }
 
     /// Whether a subscription that has brought nothing so far should have brought this event.
-    pub(super) fn has_missed(&self, event: &Event, wall: Timestamp, now: Duration) -> bool {
+    pub(in crate::machine) fn has_missed(
+        &self,
+        event: &Event,
+        wall: Timestamp,
+        now: Duration,
+    ) -> bool {
         let age = Duration::from_secs(wall.0.saturating_sub(event.created_at().0));
         let was_open = |since| age > CLOCK_SLACK && age + CLOCK_SLACK < now - since;
         let quiet = self.subscriptions.iter().filter(|it| it.quiet_since.is_some_and(was_open));
@@ -161,7 +162,7 @@ impl Tail {
     }
 
     /// Has the subscriptions that have brought nothing sent again.
-    pub(super) fn reopen_quiet(&mut self, now: Duration) {
+    pub(in crate::machine) fn reopen_quiet(&mut self, now: Duration) {
         for subscription in &mut self.subscriptions {
             if let (State::Live { id, .. }, Some(_)) =
                 (&subscription.state, subscription.quiet_since.take())
@@ -209,7 +210,7 @@ impl Tail {
     }
 
     /// The pieces whose new events do not arrive, and why.
-    pub(super) fn refusals(&self) -> impl Iterator<Item = (&Filter, &Refused)> {
+    pub(in crate::machine) fn refusals(&self) -> impl Iterator<Item = (&Filter, &Refused)> {
         self.subscriptions.iter().flat_map(|Subscription { filters, refusal, .. }| {
             filters.iter().filter_map(|piece| Some((piece, refusal.as_ref()?)))
         })

@@ -34,7 +34,7 @@ pub(in crate::machine) struct Entry {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Inbox {
+pub(in crate::machine) struct Inbox {
     events_max: usize,
     pending: Vec<Event>,
     unanswered: HashMap<EventId, Entry>,
@@ -99,7 +99,7 @@ impl Inbox {
         }
     }
 
-    pub(super) fn take_ticket(&mut self) -> Ticket {
+    pub(in crate::machine) fn take_ticket(&mut self) -> Ticket {
         self.by_ticket.push_back(0);
         let ticket = Ticket(self.oldest.0 + self.by_ticket.len() as u64 - 2);
         self.drop_answered_tickets();
@@ -107,21 +107,22 @@ impl Inbox {
     }
 
     /// The events of all earlier tickets are answered.
-    pub(super) fn oldest_ticket(&self) -> Ticket {
+    pub(in crate::machine) fn oldest_ticket(&self) -> Ticket {
         self.oldest
     }
 
     /// Hands over the events that were added since the last call.
-    pub(super) fn take_pending(&mut self) -> Vec<Event> {
+    pub(in crate::machine) fn take_pending(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.pending)
     }
 
-    pub(super) fn is_awaited(&self) -> bool {
+    /// Whether the catch-up waits for the outcome of an event.
+    pub(in crate::machine) fn is_awaited(&self) -> bool {
         self.catch_up_events > 0
     }
 
     /// Gives back the memory of a catch-up.
-    pub(super) fn shrink(&mut self) {
+    pub(in crate::machine) fn shrink(&mut self) {
         self.unanswered.shrink_to_fit();
     }
 

@@ -28,7 +28,7 @@ const WITHHELD_SAMPLE: usize = 50;
 
 /// Why an event is on one side only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
+pub(in crate::machine) enum Mark {
     /// The local side has a newer version or a deletion, or the event has expired.
     Outdated,
     /// The local side refuses it by its rules.
@@ -59,7 +59,7 @@ pub(in crate::machine) struct Ledger {
     /// Those whose presence this catch-up checks.
     doubted: HashSet<u64>,
     /// The sample outlasts the marks, since a collector's outlines do too.
-    withheld_sample: Vec<EventId>,
+    pub withheld_sample: Vec<EventId>,
     /// Decides which ids get into samples.
     salt: u64,
     /// Grows whenever [`Ledger::lists`] changes.
@@ -76,7 +76,7 @@ impl Default for Ledger {
 
 impl Ledger {
     /// The ledger of an upstream that a list names.
-    pub(super) fn small() -> Self {
+    pub(in crate::machine) fn small() -> Self {
         Self::new(LISTED_REFUSED_IDS_MAX, LISTED_REFUSED_IDS_MAX)
     }
 
@@ -104,13 +104,13 @@ impl Ledger {
         self.marks[mark as usize].contains(id)
     }
 
-    pub(super) fn clear(&mut self, mark: Mark) {
+    pub(in crate::machine) fn clear(&mut self, mark: Mark) {
         self.marks[mark as usize].clear();
         self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));
     }
 
     /// Forgets what is too old.
-    pub(super) fn set_now(&mut self, now: Duration) {
+    pub(in crate::machine) fn set_now(&mut self, now: Duration) {
         let now = now - *self.started_at.get_or_insert(now);
         self.marks[Mark::Ephemeral as usize].forget_after(EPHEMERAL_KNOWN, now);
         for mark in [Mark::Outdated, Mark::Blocked, Mark::Withheld, Mark::Refused] {
@@ -206,20 +206,12 @@ impl Ledger {
         }
     }
 
-    pub(in crate::machine) fn withheld_sample(&self) -> &[EventId] {
-        &self.withheld_sample
-    }
-
-    pub(in crate::machine) fn clear_withheld_sample(&mut self) {
-        self.withheld_sample.clear();
-    }
-
-    pub(super) fn changes(&self) -> u64 {
+    pub(in crate::machine) fn changes(&self) -> u64 {
         self.changes
     }
 
     /// What is kept across restarts.
-    pub(super) fn lists(&self) -> IdLists {
+    pub(in crate::machine) fn lists(&self) -> IdLists {
         IdLists {
             outdated: self.marks[Mark::Outdated as usize].to_bytes(),
             withheld: self.marks[Mark::Withheld as usize].to_bytes(),
@@ -228,7 +220,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn restore(&mut self, lists: &IdLists) {
+    pub(in crate::machine) fn restore(&mut self, lists: &IdLists) {
         self.marks[Mark::Outdated as usize].extend_from_bytes(&lists.outdated);
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
         let sample = lists.withheld_sample.as_chunks().0.iter().take(WITHHELD_SAMPLE);
