@@ -8,7 +8,6 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::either::Either;
 
 use super::failure::{DialError, DialFailure};
-use super::traffic::CountedStream;
 use super::{Connector, Reach, Stream, dial, tls};
 use crate::guard::{self, Forbidden, Network};
 use crate::hosts::{LookupError, Resolved};
@@ -52,7 +51,7 @@ impl Connector {
         };
         let connected = stream.peer_addr().ok().filter(|_| proxy.is_none());
         self.note_network(Network::of(&self.address, connected.map(|peer| peer.ip())));
-        let stream = CountedStream::new(stream, &self.traffic);
+        let stream = self.traffic.count(stream);
         let Some(tls) = tls else {
             return Ok(Dialed { stream: Either::Left(stream), start, deadline });
         };
