@@ -150,14 +150,8 @@ impl Collector {
             }
             None => return Err(LocalFailure::NoStore),
         };
-        let mut lists = None;
-        let mut context = None;
-        if let (Some(records), Some(own)) = (&records, &own) {
-            let store = records.store();
-            lists = Some(ListReader::new(store.clone(), &settings, Arc::clone(&own.history)));
-            context =
-                settings.context.then(|| ContextReader::new(store.clone(), settings.all_filters()));
-        }
+        let lists = own.clone().map(|own| ListReader::new(own, &settings));
+        let context = own.clone().filter(|_| settings.context).map(ContextReader::new);
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         let name = settings.name.clone();
         let notes = load_notes(records.clone(), name.clone(), wall).await;

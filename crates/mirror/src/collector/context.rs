@@ -5,12 +5,14 @@
 mod references;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use zeolite_proto::{Address, Event, EventId, EventRef, Filter, PubKey, Seq, Timestamp};
-use zeolite_store::{ReadError, Scan, ScanState, SliceBudget, Store};
+use zeolite_store::{ReadError, Scan, ScanState, SliceBudget};
 
 use self::references::{REFERRING_KINDS, references};
 use super::lists::{PROFILE, PersonLists, RELAYS};
+use super::own_events::OwnEvents;
 use crate::net::READ_SLICE;
 
 /// Targets that are looked for at one time: 200 bytes each with their clues, 40 MB.
@@ -52,9 +54,7 @@ pub(super) struct Missing {
 }
 
 pub(super) struct ContextReader {
-    store: Store,
-    /// The filters of the settings.
-    templates: Vec<Filter>,
+    own: Arc<OwnEvents>,
     wanted: BTreeMap<Target, Clues>,
     /// The log was read up to here, for these people.
     checked: Seq,
@@ -62,14 +62,8 @@ pub(super) struct ContextReader {
 }
 
 impl ContextReader {
-    pub(super) fn new(store: Store, templates: &[Filter]) -> Self {
-        Self {
-            store,
-            templates: templates.to_vec(),
-            wanted: BTreeMap::new(),
-            checked: Seq::ZERO,
-            people: BTreeSet::new(),
-        }
+    pub(super) fn new(own: Arc<OwnEvents>) -> Self {
+        Self { own, wanted: BTreeMap::new(), checked: Seq::ZERO, people: BTreeSet::new() }
     }
 
     /// Gives up the targets that are still missing.
@@ -84,13 +78,13 @@ impl ContextReader {
         now: Timestamp,
     ) -> Result<Vec<Missing>, ReadError> {
         self.read_new_events(everybody, now)?;
-        self.drop_stored(now)?;
-        self.missing(now)
+        self.drop_stored()?;
+        self.missing()
     }
 
     /// Reads all events of new people, and those of the others that have come since the last call.
     fn read_new_events(&mut self, everybody: &[PubKey], now: Timestamp) -> Result<(), ReadError> {
-        let store = self.store.clone();
+        let store = self.own.store.clone();
         let ceiling = store.snapshot()?.ceiling();
         let (known, new): (Vec<PubKey>, Vec<PubKey>) =
             everybody.iter().partition(|person| self.people.contains(person));
@@ -117,7 +111,7 @@ impl ContextReader {
     }
 
     fn take(&mut self, event: EventRef<'_>) {
-        if !self.templates.iter().any(|template| template.matches(event)) {
+        if !self.own.templates.iter().any(|template| template.matches(event)) {
             return;
         }
         let event = Event::from_stored(event);
@@ -145,11 +139,11 @@ impl ContextReader {
     }
 
     /// A note that is stored leaves the wish for its author's profile.
-    fn drop_stored(&mut self, now: Timestamp) -> Result<(), ReadError> {
+    fn drop_stored(&mut self) -> Result<(), ReadError> {
         for (target, clues) in std::mem::take(&mut self.wanted) {
             if matches!(target, Target::Profile(_)) {
                 self.want(target, clues);
-            } else if let Some(author) = self.stored_author(&target, now)? {
+            } else if let Some(author) = self.stored_author(&target)? {
                 self.want_profile(author, &clues);
             } else {
                 clues.authors.iter().for_each(|author| self.want_profile(*author, &clues));
@@ -158,40 +152,23 @@ impl ContextReader {
         }
         let stored =
             Filter::new().authors(self.wanted.keys().filter_map(Target::profile)).kinds([PROFILE]);
-        Scan::of_everything(&self.store, &[stored]).slice(
-            now,
-            SliceBudget::UNLIMITED,
-            &mut |_, profile| {
-                self.wanted.remove(&Target::Profile(profile.pubkey()));
-                true
-            },
-        )?;
-        Ok(())
+        self.own.scan(&[stored], |profile| {
+            self.wanted.remove(&Target::Profile(profile.pubkey()));
+        })
     }
 
-    fn stored_author(&self, target: &Target, now: Timestamp) -> Result<Option<PubKey>, ReadError> {
-        let mut author = None;
-        let mut scan = Scan::of_everything(&self.store, &filters(std::slice::from_ref(target)));
-        scan.slice(now, SliceBudget::UNLIMITED, &mut |_, event| {
-            author = Some(event.pubkey());
-            false
-        })?;
-        Ok(author)
+    fn stored_author(&self, target: &Target) -> Result<Option<PubKey>, ReadError> {
+        self.own.find_map(&filters(std::slice::from_ref(target)), |event| Some(event.pubkey()))
     }
 
-    fn missing(&self, now: Timestamp) -> Result<Vec<Missing>, ReadError> {
+    fn missing(&self) -> Result<Vec<Missing>, ReadError> {
         let people =
             self.wanted.values().flat_map(|clues| clues.authors.iter().chain(&clues.referrer));
         let filter = Filter::new().authors(people).kinds([RELAYS]);
         let mut lists: HashMap<PubKey, PersonLists> = HashMap::new();
-        Scan::of_everything(&self.store, &[filter]).slice(
-            now,
-            SliceBudget::UNLIMITED,
-            &mut |_, list| {
-                lists.entry(list.pubkey()).or_default().add(&Event::from_stored(list));
-                true
-            },
-        )?;
+        self.own.scan(&[filter], |list| {
+            lists.entry(list.pubkey()).or_default().add(&Event::from_stored(list));
+        })?;
         let missing = self.wanted.iter().map(|(target, clues)| {
             let people = clues.authors.iter().chain(&clues.referrer);
             let listed = people

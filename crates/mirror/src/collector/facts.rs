@@ -43,10 +43,11 @@ impl Facts {
         })?;
         for person in &subjects.without_list {
             // An indexer has everybody's profile and lists. With a filter, there may be nothing else to find.
-            let is_found = own.has_match(Filter::new().authors([person]), |event| {
-                own.is_filtered() || !matches!(event.kind().0, PROFILE | CONTACTS | 10_000..20_000)
+            let note = own.find_map(&[Filter::new().authors([person])], |event| {
+                let is_indexed = matches!(event.kind().0, PROFILE | CONTACTS | 10_000..20_000);
+                (own.is_filtered() || !is_indexed).then(|| event.id())
             })?;
-            facts.is_found.insert(*person, is_found);
+            facts.is_found.insert(*person, note.is_some());
         }
         Ok(facts)
     }

@@ -1,6 +1,5 @@
 //! Why a collector cannot go on, whatever its relays do.
 
-use tokio::task::spawn_blocking;
 use zeolite_store::ReadError;
 
 use crate::machine::End;
@@ -22,11 +21,4 @@ impl From<LocalFailure> for End {
     fn from(failure: LocalFailure) -> Self {
         Self::LocalFailed(failure.to_string())
     }
-}
-
-/// Reads the store on a thread that may block.
-pub(super) async fn read_store<T: Send + 'static>(
-    reading: impl FnOnce() -> Result<T, ReadError> + Send + 'static,
-) -> Result<T, LocalFailure> {
-    Ok(spawn_blocking(reading).await??)
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use zeolite_proto::{Event, EventRef, Filter, PubKey, Seq, Timestamp};
-use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+use zeolite_store::{ReadError, Scan, SliceBudget};
 
-use super::history::History;
+use super::own_events::OwnEvents;
 use crate::settings::Settings;
 
 /// NIP-01, NIP-02, NIP-65, NIP-51 and NIP-17.
@@ -105,12 +105,10 @@ pub(super) struct Lists {
 
 /// Finds out when the lists in a store have changed.
 pub(super) struct ListReader {
-    store: Store,
-    people: BTreeSet<PubKey>,
+    own: Arc<OwnEvents>,
     has_follows: bool,
     /// The relays in the people's `nprofile`s.
     hints: Vec<(PubKey, String)>,
-    history: Arc<History>,
     /// `None` before the first reading.
     latest: Option<ReadLists>,
     /// The log has no other list that counts up to here.
@@ -125,13 +123,11 @@ struct ReadLists {
 }
 
 impl ListReader {
-    pub(super) fn new(store: Store, settings: &Settings, history: Arc<History>) -> Self {
+    pub(super) fn new(own: Arc<OwnEvents>, settings: &Settings) -> Self {
         Self {
-            store,
-            people: settings.people.iter().copied().collect(),
+            own,
             has_follows: settings.follows,
             hints: settings.relay_hints.clone(),
-            history,
             latest: None,
             checked: Seq::ZERO,
         }
@@ -149,17 +145,17 @@ impl ListReader {
         };
         let counts = |event: EventRef<'_>| match event.kind().0 {
             CONTACTS if without_list.contains(&event.pubkey()) => true,
-            CONTACTS => self.has_follows && self.people.contains(&event.pubkey()),
+            CONTACTS => self.has_follows && self.own.people.contains(&event.pubkey()),
             kind => RELAY_LIST_KINDS.contains(&kind) && everybody.contains(&event.pubkey()),
         };
         let mut has_new = false;
         let end = Seq(u64::MAX);
         let checked =
-            self.store.read_log(self.checked, end, SliceBudget::UNLIMITED, &mut |_, it| {
+            self.own.store.read_log(self.checked, end, SliceBudget::UNLIMITED, &mut |_, it| {
                 has_new = counts(it);
                 !has_new
             })?;
-        if has_new || self.history.refresh()? || (is_thorough && self.lacks_any(seqs)?) {
+        if has_new || self.own.history.refresh()? || (is_thorough && self.lacks_any(seqs)?) {
             return self.read(now).map(Some);
         }
         self.checked = checked;
@@ -167,7 +163,7 @@ impl ListReader {
     }
 
     fn lacks_any(&self, seqs: &[Seq]) -> Result<bool, ReadError> {
-        let snapshot = self.store.snapshot()?;
+        let snapshot = self.own.store.snapshot()?;
         for seq in seqs {
             if snapshot.get(*seq)?.is_none() {
                 return Ok(true);
@@ -177,10 +173,10 @@ impl ListReader {
     }
 
     fn read(&mut self, now: Timestamp) -> Result<Lists, ReadError> {
-        let checked = self.store.snapshot()?.ceiling();
+        let checked = self.own.store.snapshot()?.ceiling();
         let mut seqs = Vec::new();
         let mut scan = |filter: Filter, found: &mut dyn FnMut(Event)| {
-            let mut scan = Scan::of_everything(&self.store, &[filter]);
+            let mut scan = Scan::of_everything(&self.own.store, &[filter]);
             let state = scan.slice(now, SliceBudget::UNLIMITED, &mut |seq, list| {
                 seqs.push(seq);
                 found(Event::from_stored(list));
@@ -188,10 +184,10 @@ impl ListReader {
             });
             state.map(drop)
         };
-        let mut keys = self.people.clone();
+        let mut keys = self.own.people.clone();
         let mut hints = self.hints.clone();
         if self.has_follows {
-            scan(Filter::new().authors(&self.people).kinds([CONTACTS]), &mut |list| {
+            scan(Filter::new().authors(&self.own.people).kinds([CONTACTS]), &mut |list| {
                 for tag in list.tags() {
                     let [name, key, rest @ ..] = &tag[..] else { continue };
                     if let ("p", Ok(key)) = (name.as_str(), PubKey::from_hex(key)) {
@@ -215,13 +211,13 @@ impl ListReader {
             everybody.entry(list.pubkey()).or_default().add_relays_of_contact_list(&list);
         })?;
         // After the lists, so that a version which one of them has replaced is among these.
-        self.history.refresh()?;
-        for person in &self.people {
-            everybody.entry(*person).or_default().former = self.history.former_relays(person);
+        self.own.history.refresh()?;
+        for person in &self.own.people {
+            everybody.entry(*person).or_default().former = self.own.history.former_relays(person);
         }
         self.latest = Some(ReadLists { everybody: keys, without_list, seqs });
         self.checked = checked;
-        Ok(Lists { people: self.people.clone(), everybody })
+        Ok(Lists { people: self.own.people.clone(), everybody })
     }
 }
 

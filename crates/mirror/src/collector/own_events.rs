@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
+use tokio::task::spawn_blocking;
 use zeolite_proto::{EventId, EventRef, Filter, PubKey, Timestamp};
 use zeolite_reconcile::{SetItem, SortedSet};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
-use super::failure::{LocalFailure, read_store};
+use super::failure::LocalFailure;
 use super::history::History;
 use super::public_ids::PublicIds;
 use crate::machine::ReconcileError;
@@ -53,12 +54,12 @@ pub(super) struct HeldEvents {
 }
 
 pub(super) struct OwnEvents {
-    store: Store,
-    people: BTreeSet<PubKey>,
+    pub store: Store,
+    pub people: BTreeSet<PubKey>,
     /// The filters of the settings.
-    templates: Vec<Filter>,
+    pub templates: Vec<Filter>,
     pub public_ids: PublicIds,
-    pub history: Arc<History>,
+    pub history: History,
 }
 
 impl OwnEvents {
@@ -68,7 +69,7 @@ impl OwnEvents {
             people: settings.people.iter().copied().collect(),
             templates: settings.all_filters().to_vec(),
             public_ids: PublicIds::open(store.dir()),
-            history: Arc::new(History::new(store.clone(), &settings.people)),
+            history: History::new(store.clone(), &settings.people),
             store,
         }
     }
@@ -148,33 +149,26 @@ impl OwnEvents {
         filters: &[Filter],
         mut found: impl FnMut(EventRef<'_>),
     ) -> Result<(), ReadError> {
-        Scan::of_everything(&self.store, filters).slice(
-            now(),
-            SliceBudget::UNLIMITED,
-            &mut |_, event| {
-                found(event);
-                true
-            },
-        )?;
-        Ok(())
+        let every = |event: EventRef<'_>| {
+            found(event);
+            None::<()>
+        };
+        self.find_map(filters, every).map(drop)
     }
 
-    /// Whether `is_wanted` accepts a stored event of the filter. Blocks.
-    pub(super) fn has_match(
+    /// The first result that `find` has for a stored event of the filters. Blocks.
+    pub(super) fn find_map<T>(
         &self,
-        filter: Filter,
-        is_wanted: impl Fn(EventRef<'_>) -> bool,
-    ) -> Result<bool, ReadError> {
-        let mut is_found = false;
-        Scan::of_everything(&self.store, &[filter]).slice(
-            now(),
-            SliceBudget::UNLIMITED,
-            &mut |_, event| {
-                is_found = is_wanted(event);
-                !is_found
-            },
-        )?;
-        Ok(is_found)
+        filters: &[Filter],
+        mut find: impl FnMut(EventRef<'_>) -> Option<T>,
+    ) -> Result<Option<T>, ReadError> {
+        let mut found = None;
+        let mut scan = Scan::of_everything(&self.store, filters);
+        scan.slice(now(), SliceBudget::UNLIMITED, &mut |_, event| {
+            found = find(event);
+            found.is_none()
+        })?;
+        Ok(found)
     }
 
     /// Reads the store on a thread that may block.
@@ -183,7 +177,7 @@ impl OwnEvents {
         reading: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, LocalFailure> {
         let own = Arc::clone(self);
-        read_store(move || reading(&own)).await
+        Ok(spawn_blocking(move || reading(&own)).await??)
     }
 }
 

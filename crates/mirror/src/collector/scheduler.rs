@@ -28,7 +28,7 @@ use super::notes::Notes;
 use super::planner::{Sources, Url};
 use super::upstream::Upstream;
 use super::wants::{Batches, DELETIONS, Selector, Wants};
-use crate::machine::{Counts, Selection, SharedDelivery};
+use crate::machine::{Collection, Counts, Selection, SharedDelivery};
 use crate::settings::{AuthAt, Settings};
 
 /// URLs of one host that dial or catch up at the same time, if lists name them, and else.
@@ -100,7 +100,8 @@ pub(super) struct Scheduler {
     /// Something has happened that may change the plan, or the choice of live relays.
     needs_plan: bool,
     planned_at: Duration,
-    totals: report::Totals,
+    /// The part of the report that comes from the latest plan.
+    totals: Collection,
     restores: restores::Restores,
     context: context::ContextSearch,
     /// The counts of the visits that have ended.
@@ -138,7 +139,7 @@ impl Scheduler {
             looking_up: HashMap::new(),
             needs_plan: true,
             planned_at: Duration::ZERO,
-            totals: report::Totals::default(),
+            totals: Collection::default(),
             restores: restores::Restores::default(),
             context: context::ContextSearch::default(),
             counts: Counts::default(),
@@ -164,8 +165,8 @@ impl Scheduler {
 
     fn logs_in(&self, upstream: &Upstream) -> bool {
         let is_wanted = match self.settings.auth_at {
-            AuthAt::Named => upstream.is_named,
-            AuthAt::People => upstream.is_named || upstream.is_own,
+            AuthAt::Named => upstream.route.is_named,
+            AuthAt::People => upstream.route.is_named || upstream.route.is_own,
             AuthAt::All => true,
         };
         is_wanted && self.settings.auth_key_file.is_some()
@@ -227,8 +228,11 @@ impl Scheduler {
             {
                 continue;
             }
-            let host_max =
-                if upstream.is_named { HOST_VISITS_NAMED_MAX } else { HOST_VISITS_LISTED_MAX };
+            let host_max = if upstream.route.is_named {
+                HOST_VISITS_NAMED_MAX
+            } else {
+                HOST_VISITS_LISTED_MAX
+            };
             let host_visits = hosts.entry(upstream.host.clone()).or_default();
             if (adds_load && *host_visits >= host_max) || !take_socket(&job, self.logs_in(upstream))
             {
@@ -257,7 +261,7 @@ impl Scheduler {
                 let has_wants = !has_people || !wants.is_empty();
                 let is_spare = is_live && (live.is_none() || !has_wants) && visit.has_caught_up;
                 let is_barred =
-                    upstream.forbidden.is_some() || (*task == Task::Restore && !has_wants);
+                    upstream.route.forbidden.is_some() || (*task == Task::Restore && !has_wants);
                 if visit.is_stopping {
                     continue;
                 } else if is_spare || is_barred || !upstream.is_ours {
@@ -308,47 +312,41 @@ impl Scheduler {
         let logs_in = id.1 != Task::Confirm && self.logs_in(&self.upstreams[&id.0]);
         let upstream = self.upstreams.get_mut(&id.0).expect("a due job has an upstream");
         let job = upstream.jobs.get_mut(&id.1).expect("a due job exists");
-        let goal = if !has_people {
-            VisitGoal::Filters
-        } else if id.1 == Task::Restore {
-            VisitGoal::Restore(self.selector.restored(&job.wants))
-        } else if id.1 == Task::Deletions {
-            let people = job.wants.iter().map(|(_, person)| person);
-            let all = Filter::new().authors(people);
-            let exact = vec![if upstream.refuses_deletions { all } else { all.kinds(DELETIONS) }];
-            VisitGoal::People(Selection { exact, ..Selection::default() })
-        } else if id.1 == Task::Context {
-            let targets = self.context.routes.get(&id.0).map_or(&[][..], |(_, targets)| targets);
-            VisitGoal::People(Selection { exact: context_filters(targets), ..Selection::default() })
-        } else if matches!(id.1, Task::Authors | Task::Confirm) {
-            // The batches in the notes are those of all who are collected there.
-            let mut batches = Batches::default();
-            VisitGoal::People(self.selector.select(
-                &mut batches,
-                &job.wants,
-                &job.wants,
-                &Wants::new(),
-            ))
-        } else {
-            let nothing = Wants::new();
-            let due = if turn == Turn::Added { &job.added } else { &job.wants };
-            let live = job.live.as_ref().filter(|_| turn == Turn::Live).unwrap_or(&nothing);
-            self.has_new_notes = true;
-            self.context.ended_at = None;
-            VisitGoal::People(self.selector.select(
-                &mut upstream.notes.batches,
-                &job.wants,
-                due,
-                live,
-            ))
+        let wants = &job.wants;
+        let nothing = Wants::new();
+        let exactly = |exact| VisitGoal::People(Selection { exact, ..Selection::default() });
+        let goal = match id.1 {
+            _ if !has_people => VisitGoal::Filters,
+            Task::Restore => VisitGoal::Restore(self.selector.restored(wants)),
+            Task::Deletions => {
+                let all = Filter::new().authors(wants.iter().map(|(_, person)| person));
+                exactly(vec![if upstream.refuses_deletions { all } else { all.kinds(DELETIONS) }])
+            }
+            Task::Context => {
+                let route = self.context.routes.get(&id.0);
+                exactly(context_filters(route.map_or(&[], |(_, targets)| targets)))
+            }
+            Task::Authors | Task::Confirm => {
+                // The batches in the notes are those of all who are collected there.
+                let batches = &mut Batches::default();
+                VisitGoal::People(self.selector.select(batches, wants, wants, &nothing))
+            }
+            Task::Lookup | Task::Collect => {
+                let due = if turn == Turn::Added { &job.added } else { wants };
+                let live = job.live.as_ref().filter(|_| turn == Turn::Live).unwrap_or(&nothing);
+                self.has_new_notes = true;
+                self.context.ended_at = None;
+                let batches = &mut upstream.notes.batches;
+                VisitGoal::People(self.selector.select(batches, wants, due, live))
+            }
         };
         job.begin(turn);
         Start {
             number: upstream.number,
-            address: upstream.address.clone(),
-            is_named: upstream.is_named,
+            address: upstream.route.address.clone(),
+            is_named: upstream.route.is_named,
             logs_in,
-            confirms: upstream.is_open && !logs_in,
+            confirms: upstream.route.is_open && !logs_in,
             is_live: turn == Turn::Live,
             is_first: job.result.is_none(),
             skips_negentropy: match id.1 {

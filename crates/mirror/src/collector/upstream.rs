@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use zeolite_client::RelayAddress;
 use zeolite_client::guard::host_key;
 use zeolite_proto::Timestamp;
 
@@ -17,18 +16,9 @@ use crate::machine::{SharedDelivery, UpstreamReport, UpstreamState};
 pub(super) struct Upstream {
     /// Stands for it in the census.
     pub number: u32,
-    pub address: RelayAddress,
+    /// Its part of the latest plan that has had it. The jobs have taken the wants out.
+    pub route: Route,
     pub host: String,
-    pub is_named: bool,
-    pub is_own: bool,
-    pub is_home: bool,
-    pub is_open: bool,
-    pub forbidden: Option<String>,
-    /// As in [`Route`].
-    pub unlisted: Wants,
-    pub required: Wants,
-    /// The people whose events go back there once they are cleared.
-    pub restores: Wants,
     /// Whether this process calls it, and not another node.
     pub is_ours: bool,
     /// Whether the plan has it. Otherwise it is kept for its visits to end, and for the report.
@@ -54,16 +44,8 @@ impl Upstream {
     pub(super) fn new(number: u32, route: &Route, notes: RelayNotes) -> Self {
         let mut upstream = Self {
             number,
-            address: route.address.clone(),
+            route: Route::new(route.address.clone(), route.is_named),
             host: host_key(&route.address),
-            is_named: route.is_named,
-            is_own: false,
-            is_home: false,
-            is_open: false,
-            forbidden: None,
-            unlisted: Wants::new(),
-            required: Wants::new(),
-            restores: Wants::new(),
             is_ours: true,
             is_planned: true,
             jobs: BTreeMap::new(),
@@ -96,18 +78,13 @@ impl Upstream {
     /// Takes its part of a new plan. Without people there is one job, which needs no wants.
     pub(super) fn follow(&mut self, route: Route, has_people: bool) {
         self.is_planned = true;
-        if route.is_home && !self.is_home {
+        if route.is_home && !self.route.is_home {
             self.end_wait();
         }
-        self.is_home = route.is_home;
-        self.is_own = route.is_own;
-        self.unlisted = route.unlisted;
-        self.required = route.required;
-        self.is_open = route.is_open;
-        self.forbidden = route.forbidden;
         self.people = count_people(&route.wants) as u64;
         let (lists, events): (Wants, Wants) =
             route.wants.into_iter().partition(|(topic, _)| topic.is_lookup());
+        self.route = Route { wants: Wants::new(), confirms: Wants::new(), ..route };
         if !has_people {
             self.jobs.entry(Task::Collect).or_default();
             return;
@@ -116,16 +93,15 @@ impl Upstream {
         self.set_job(Task::Collect, events);
         self.set_job(Task::Confirm, route.confirms);
         // The scheduler adds people to the restore when it has cleared them.
-        let restored = self.jobs.get(&Task::Restore).map(|job| &job.wants & &route.restores);
+        let restored = self.jobs.get(&Task::Restore).map(|job| &job.wants & &self.route.restores);
         self.set_job(Task::Restore, restored.unwrap_or_default());
-        self.restores = route.restores;
     }
 
     pub(super) fn leave_plan(&mut self) {
         self.is_planned = false;
         self.people = 0;
-        self.restores.clear();
-        self.unlisted.clear();
+        self.route.restores.clear();
+        self.route.unlisted.clear();
         for task in self.jobs.keys().copied().collect::<Vec<_>>() {
             self.set_job(task, Wants::new());
         }
@@ -138,7 +114,11 @@ impl Upstream {
             && self.has_answered
         {
             let events = job.wants.iter().filter(|(topic, _)| *topic == Topic::Events);
-            authors = if self.is_named { self.required.clone() } else { events.copied().collect() };
+            authors = if self.route.is_named {
+                self.route.required.clone()
+            } else {
+                events.copied().collect()
+            };
             if authors == job.wants {
                 authors.clear();
             }
@@ -181,7 +161,7 @@ impl Upstream {
             self.notes.failure.as_ref().is_some_and(|failure| failure.retry_at == 0);
         match self.outage() {
             _ if !self.is_ours => Reading::Waiting,
-            Some(why) if self.forbidden.is_some() => Reading::Failed(why),
+            Some(why) if self.route.forbidden.is_some() => Reading::Failed(why),
             Some(_) if is_to_be_tried || (is_once && reading == Reading::Done) => reading,
             Some(why) => Reading::Failed(why),
             None => reading,
@@ -190,12 +170,12 @@ impl Upstream {
 
     /// Why a named upstream has not served what the settings name, if that is so.
     pub(super) fn why_unread(&self, is_once: bool) -> Option<&str> {
-        if !self.is_named {
+        if !self.route.is_named {
             return None;
         }
         // Only a collector without people has no job that looks up lists.
         let main = self.jobs.get(&Task::Lookup).or_else(|| self.jobs.get(&Task::Collect))?;
-        let of_people = self.required.iter().map(|want| self.reading(want, is_once));
+        let of_people = self.route.required.iter().map(|want| self.reading(want, is_once));
         let mut readings = [self.with_outage(main.reading(), is_once)].into_iter().chain(of_people);
         readings.find_map(|reading| match reading {
             Reading::Failed(why) => Some(why),
@@ -206,12 +186,12 @@ impl Upstream {
     /// Why it may not be called, or why the latest call has failed.
     pub(super) fn outage(&self) -> Option<&str> {
         let failure = self.notes.failure.as_ref().map(|failure| failure.reason.as_str());
-        self.forbidden.as_deref().or(failure)
+        self.route.forbidden.as_deref().or(failure)
     }
 
     pub(super) fn may_call(&self, now: Duration) -> bool {
         let is_waiting = self.notes.failure.as_ref().is_some_and(|it| now.as_secs() < it.retry_at);
-        self.is_ours && self.forbidden.is_none() && !self.is_given_up && !is_waiting
+        self.is_ours && self.route.forbidden.is_none() && !self.is_given_up && !is_waiting
     }
 
     /// Whether its people need another relay.
@@ -242,12 +222,16 @@ impl Upstream {
 
     /// The URL for reports. Anybody can read one that stands in a list.
     pub(super) fn shown(&self) -> String {
-        if self.is_named { self.address.shown() } else { self.address.url().to_owned() }
+        if self.route.is_named {
+            self.route.address.shown()
+        } else {
+            self.route.address.url().to_owned()
+        }
     }
 
     /// The worst state of its jobs, and why if that is not good.
     pub(super) fn state(&self) -> (UpstreamState, Option<&str>) {
-        if let Some(why) = &self.forbidden {
+        if let Some(why) = &self.route.forbidden {
             return (UpstreamState::Refused, Some(why));
         }
         match &self.notes.failure {
@@ -275,7 +259,7 @@ impl Upstream {
         };
         UpstreamReport {
             url: self.shown(),
-            is_named: self.is_named,
+            is_named: self.route.is_named,
             state,
             reason: reason.map(str::to_owned),
             is_unread: self.why_unread(is_once).is_some(),

@@ -47,7 +47,7 @@ impl Scheduler {
     ) -> bool {
         let mut asked = std::mem::take(&mut self.context.asked);
         for upstream in self.upstreams.values_mut() {
-            asked.add_planned(&upstream.address);
+            asked.add_planned(&upstream.route.address);
             upstream.set_job(Task::Context, Wants::new());
         }
         let known = Known { scheduler: self, now };

@@ -9,16 +9,6 @@ use crate::collector::job::{Job, Reading, Task};
 use crate::collector::upstream::Upstream;
 use crate::machine::{Cause, Collection, End, Finding, Phase, Progress};
 
-/// The numbers of the latest plan.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Totals {
-    pub people: u64,
-    pub people_without_list: u64,
-    pub people_not_live: u64,
-    pub urls_left_out: u64,
-    pub urls_malformed: u64,
-}
-
 impl Scheduler {
     fn ours(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams.values().filter(|upstream| upstream.is_ours)
@@ -69,7 +59,7 @@ impl Scheduler {
         let is_once = self.settings.is_bounded();
         match upstream.jobs.get(&Task::Restore).map(Job::reading) {
             Some(Reading::Failed(why))
-                if upstream.has_answered && (is_once || upstream.is_named) =>
+                if upstream.has_answered && (is_once || upstream.route.is_named) =>
             {
                 Some(why)
             }
@@ -97,7 +87,7 @@ impl Scheduler {
 
     /// Why a named upstream cannot be called. The reason names it.
     fn named_failure(&self) -> Option<String> {
-        let named = self.ours().filter(|upstream| upstream.is_named);
+        let named = self.ours().filter(|upstream| upstream.route.is_named);
         let failures = named.filter_map(|upstream| upstream.notes.failure.as_ref());
         failures.filter(|failure| failure.retry_at > 0).map(|it| it.reason.clone()).next()
     }
@@ -161,8 +151,6 @@ impl Scheduler {
         };
         let mut upstreams: Vec<_> = self.ours().map(report).collect();
         upstreams.sort_by_key(|report| (!report.is_named, Reverse(report.people)));
-        let Totals { people, people_without_list, people_not_live, urls_left_out, urls_malformed } =
-            self.totals;
         let Verdicts { named, follows_read, unread_follows } = self.judge_people();
         let held = &self.restores.held;
         let held_back = [&held.unconfirmed[..], &held.unchecked_versions, &held.shrunk_lists];
@@ -170,11 +158,6 @@ impl Scheduler {
             held_back: held_back.iter().map(|ids| ids.len() as u64).sum(),
             held_back_ids: if self.settings.dry_run { held_back.concat() } else { Vec::new() },
             kept_private: held.private,
-            people,
-            people_without_list,
-            people_not_live,
-            urls_left_out,
-            urls_malformed,
             named_people: named,
             follows_read,
             unread_follows,
@@ -184,7 +167,7 @@ impl Scheduler {
             upstreams,
             sockets: self.upstreams.values().filter(|it| it.is_visited()).count() as u64,
             single_copies: single_copies.map(|copies| copies.values().sum()),
-            ..Collection::default()
+            ..self.totals.clone()
         }
     }
 

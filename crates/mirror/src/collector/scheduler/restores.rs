@@ -57,7 +57,7 @@ enum Obstacle {
 impl Scheduler {
     pub(super) fn review_restores(&mut self, now: Duration) {
         for upstream in self.upstreams.values_mut().filter(|_| self.settings.restore) {
-            upstream.set_job(Task::Deletions, &upstream.restores | &upstream.required);
+            upstream.set_job(Task::Deletions, &upstream.route.restores | &upstream.route.required);
         }
         if now >= self.restores.next_round_at {
             self.begin_round(now);
@@ -78,7 +78,7 @@ impl Scheduler {
         restores.is_count_due |= !restores.is_judged || !newly_cleared.is_empty();
         restores.is_judged = true;
         for upstream in self.upstreams.values_mut() {
-            let mut wants = upstream.restores.clone();
+            let mut wants = upstream.route.restores.clone();
             wants.retain(|(_, person)| restores.cleared.contains(person));
             upstream.set_job(Task::Restore, wants);
             if let Some(job) = upstream.jobs.get_mut(&Task::Restore) {
@@ -95,7 +95,9 @@ impl Scheduler {
 
     fn find_events_on_no_relay(&self) -> Option<Finding> {
         let mut arrived: HashMap<EventId, bool> = HashMap::new();
-        for upstream in self.upstreams.values().filter(|upstream| !upstream.restores.is_empty()) {
+        for upstream in
+            self.upstreams.values().filter(|upstream| !upstream.route.restores.is_empty())
+        {
             for (id, has_arrived) in upstream.delivery.lock().arrivals() {
                 *arrived.entry(id).or_default() |= has_arrived;
             }
@@ -113,9 +115,11 @@ impl Scheduler {
     pub(super) fn restore_report(&self, upstream: &Upstream) -> Option<RestoreReport> {
         let mut write_relays = self.restores.write_relays.values();
         let time_left = upstream.running_restore().and_then(|visit| visit.progress.time_left);
-        write_relays.any(|urls| urls.contains(upstream.address.url())).then(|| RestoreReport {
-            seconds_left: time_left.map(|time| time.as_secs()),
-            ..upstream.delivery.lock().report()
+        write_relays.any(|urls| urls.contains(upstream.route.address.url())).then(|| {
+            RestoreReport {
+                seconds_left: time_left.map(|time| time.as_secs()),
+                ..upstream.delivery.lock().report()
+            }
         })
     }
 

@@ -200,17 +200,17 @@ impl Scheduler {
             || self.upstreams.values().any(is_live);
         let jitter = self.jitter(url);
         let is_once = self.settings.is_bounded();
-        let server = self.upstreams[url].address.clone();
+        let server = self.upstreams[url].route.address.clone();
         for (other, upstream) in &mut self.upstreams {
             let is_beside = is_whole_server
-                && upstream.address.authority() == server.authority()
-                && upstream.address.is_tls() == server.is_tls()
+                && upstream.route.address.authority() == server.authority()
+                && upstream.route.address.is_tls() == server.is_tls()
                 && !upstream.is_visited();
             // The other jobs of a relay fail together with the first.
             if (**other == *url || is_beside) && upstream.may_call(now) {
                 let call = FailedCall {
                     now,
-                    is_named: upstream.is_named || upstream.is_home,
+                    is_named: upstream.route.is_named || upstream.route.is_home,
                     is_online,
                     jitter,
                 };

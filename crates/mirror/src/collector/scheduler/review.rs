@@ -50,7 +50,7 @@ impl Experience for Known<'_> {
     fn may_ask(&self, url: &str) -> bool {
         match self.scheduler.upstreams.get(url) {
             Some(upstream) => {
-                upstream.outage().is_none() && (upstream.is_named || !upstream.is_down())
+                upstream.outage().is_none() && (upstream.route.is_named || !upstream.is_down())
             }
             None => self.failure(url).is_none_or(|failure| self.now.as_secs() >= failure.retry_at),
         }
@@ -91,7 +91,7 @@ impl Scheduler {
         }
         for upstream in self.upstreams.values_mut() {
             // A restore must know that these were read, and another node does not say so.
-            let is_source = upstream.is_named || !upstream.restores.is_empty();
+            let is_source = upstream.route.is_named || !upstream.route.restores.is_empty();
             let is_ours = is_ours(&upstream.host) || (self.settings.restore && is_source);
             self.needs_plan |= std::mem::replace(&mut upstream.is_ours, is_ours) != is_ours;
             upstream.review_authors();
@@ -118,7 +118,7 @@ impl Scheduler {
         if self.looking_up.is_empty() {
             return;
         }
-        let named = || self.upstreams.values().filter(|it| it.is_named);
+        let named = || self.upstreams.values().filter(|it| it.route.is_named);
         let is_shared = named().any(|upstream| !upstream.is_ours);
         let callable = named().filter(|upstream| upstream.may_call(now));
         let lookups: Vec<&Job> = callable.filter_map(|it| it.jobs.get(&Task::Lookup)).collect();
@@ -149,15 +149,12 @@ impl Scheduler {
     /// Notes the former relays that were read to the end, so that no later plan has them.
     fn end_former_relays(&mut self) {
         let mut read = Vec::new();
-        for (url, upstream) in self.upstreams.iter().filter(|(_, upstream)| !upstream.is_named) {
+        for (url, upstream) in
+            self.upstreams.iter().filter(|(_, upstream)| !upstream.route.is_named)
+        {
             let is_read = |want: &&_| upstream.reading(want, true) == Reading::Done;
-            read.extend(
-                upstream
-                    .unlisted
-                    .iter()
-                    .filter(is_read)
-                    .map(|(_, person)| self.former_key(url, person)),
-            );
+            let people = upstream.route.unlisted.iter().filter(is_read);
+            read.extend(people.map(|(_, person)| self.former_key(url, person)));
         }
         if !read.is_empty() {
             self.notes.former.extend(read);
@@ -213,7 +210,7 @@ impl Scheduler {
     }
 
     fn choose_live(&mut self, now: Duration) {
-        let callable = |it: &&Upstream| it.is_ours && it.forbidden.is_none();
+        let callable = |it: &&Upstream| it.is_ours && it.route.forbidden.is_none();
         let sockets = self.room.sockets;
         let fits = self.upstreams.values().filter(callable).count() <= sockets;
         let rotating =
@@ -254,10 +251,10 @@ impl Scheduler {
                 && let Some(served) = upstream.served_wants()
             {
                 // New events are expected only where a list says so.
-                let wants = if upstream.unlisted.is_empty() {
+                let wants = if upstream.route.unlisted.is_empty() {
                     Cow::Borrowed(served)
                 } else {
-                    Cow::Owned(served - &upstream.unlisted)
+                    Cow::Owned(served - &upstream.route.unlisted)
                 };
                 urls.push(Url::clone(url));
                 offers.push((wants, job.live.as_ref().unwrap_or(&nothing)));
@@ -280,7 +277,7 @@ impl Scheduler {
             if let Some(wants) = &mut wants
                 && upstream.jobs.get(&Task::Lookup).is_some_and(|job| job.live.is_some())
             {
-                wants.extend(&upstream.unlisted);
+                wants.extend(&upstream.route.unlisted);
             }
             if let Some(job) = upstream.jobs.get_mut(&Task::Collect) {
                 job.set_live(wants.filter(|wants| !wants.is_empty()));
