@@ -30,8 +30,8 @@ use self::record_check::RecordCheck;
 use self::work::Setback;
 pub(super) use self::work::Work;
 use super::cause::Cause;
-use super::interface::{ComparisonId, Differences, ReconcileError};
-use super::peer::{DownloadEvent, PageEvent, Probed, SessionEvent};
+use super::interface::{ComparisonId, StepResult};
+use super::peer::{DownloadEvent, PeerEvent};
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use super::strategy::{Effort, Strategy, Subject};
@@ -247,7 +247,7 @@ impl CatchUp {
                 }
                 Stage::Reading(reading) => reading.pump(work).then(|| self.offer(work)),
                 Stage::Offering(offering) => offering.pump(work).then_some(Stage::Idle),
-                Stage::Privileges(check) => check.is_done().then_some(Stage::Idle),
+                Stage::Privileges(_) => work.peer.probe.is_idle().then_some(Stage::Idle),
             };
             match next {
                 Some(stage) => self.stage = stage,
@@ -371,8 +371,8 @@ impl CatchUp {
     /// Reacts to the setback of the stage. False if there is none.
     fn take_setback(&mut self, work: &mut Work<'_>) -> bool {
         let setback = match &mut self.stage {
-            Stage::Comparing(comparing) => comparing.take_setback(),
-            Stage::Reading(reading) => reading.take_setback(),
+            Stage::Comparing(comparing) => comparing.setback.take(),
+            Stage::Reading(reading) => reading.setback.take(),
             _ => None,
         };
         match setback {
@@ -387,18 +387,29 @@ impl CatchUp {
         true
     }
 
-    pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
-        if let Stage::Comparing(comparing) = &mut self.stage {
-            comparing.take_session(event, work);
-        }
-    }
-
-    pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
-        match &mut self.stage {
-            Stage::Comparing(comparing) => comparing.take_probed(probed, work),
-            Stage::Record(check) => check.take(probed, work),
-            Stage::Privileges(check) => check.take(&probed, work),
-            Stage::Lists(check) => {
+    /// Passes an event of the upstream on to the stage that waits for it.
+    pub(super) fn handle(&mut self, event: PeerEvent, work: &mut Work<'_>) {
+        use DownloadEvent::Unserved;
+        match (&mut self.stage, event) {
+            (Stage::Comparing(_), PeerEvent::Download(Unserved(_, refused)))
+            | (Stage::Offering(_), PeerEvent::Lookup(Unserved(_, refused)))
+                if work.peer.narrow_ids(&refused) =>
+            {
+                self.plan(work);
+            }
+            (Stage::Comparing(_), PeerEvent::Download(Unserved(_, refused))) => {
+                self.fall_back_to_pages(refused, work);
+            }
+            (Stage::Comparing(stage), PeerEvent::Session(event)) => stage.take_session(event, work),
+            (Stage::Comparing(stage), PeerEvent::Probed(probed)) => stage.take_probed(probed, work),
+            (Stage::Reading(stage), PeerEvent::Page(event)) => {
+                stage.take(event, work);
+                self.take_setback(work);
+            }
+            (Stage::Offering(stage), PeerEvent::Lookup(event)) => stage.take(event, work),
+            (Stage::Record(check), PeerEvent::Probed(probed)) => check.take(probed, work),
+            (Stage::Privileges(check), PeerEvent::Probed(probed)) => check.take(&probed, work),
+            (Stage::Lists(check), PeerEvent::Probed(probed)) => {
                 work.peer.client.note_gain();
                 if probed.as_ref().is_err_and(|refused| refused.kind.may_pass()) {
                     self.stopped_checks += 1;
@@ -415,46 +426,18 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn take_page(&mut self, event: PageEvent, work: &mut Work<'_>) {
-        if let Stage::Reading(reading) = &mut self.stage {
-            reading.take(event, work);
-            self.take_setback(work);
-        }
-    }
-
-    pub(super) fn take_lookup(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
-        if let DownloadEvent::Unserved(_, refused) = &event
-            && matches!(self.stage, Stage::Offering(_))
-            && work.peer.narrow_ids(refused)
-        {
-            self.plan(work);
-        } else if let Stage::Offering(offering) = &mut self.stage {
-            offering.take(event, work);
-        }
-    }
-
     /// The upstream lists events and refuses requests for their ids. Pages may still bring them.
-    pub(super) fn take_unserved(&mut self, refused: Refused, work: &mut Work<'_>) {
-        if matches!(self.stage, Stage::Comparing(_)) {
-            if work.peer.narrow_ids(&refused) {
-                return self.plan(work);
-            }
-            let text = format!("it does not give events by id: {}", refused.text);
-            self.no_negentropy = Some(Refused::new(refused.kind, text));
-            self.plan(work);
-            if refused.kind == Refusal::Auth {
-                work.evidence.add(Observation::LoginWanted(refused.text));
-            }
+    fn fall_back_to_pages(&mut self, refused: Refused, work: &mut Work<'_>) {
+        let text = format!("it does not give events by id: {}", refused.text);
+        self.no_negentropy = Some(Refused::new(refused.kind, text));
+        self.plan(work);
+        if refused.kind == Refusal::Auth {
+            work.evidence.add(Observation::LoginWanted(refused.text));
         }
     }
 
     /// Takes the local side's part of a comparison.
-    pub(super) fn reconciled(
-        &mut self,
-        id: ComparisonId,
-        result: Result<Differences, ReconcileError>,
-        work: &mut Work<'_>,
-    ) {
+    pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         match &mut self.stage {
             Stage::Comparing(comparing) => comparing.reconciled(id, result, work),
             Stage::Reading(reading) => reading.reconciled(id, result, work),

@@ -132,6 +132,8 @@ impl Effect {
     }
 }
 
+pub(super) type StepResult = Result<Differences, ReconcileError>;
+
 /// The result of one step of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {

@@ -12,7 +12,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 use zeolite_reconcile::{FrameLimit, Intermediary, SetItem, SortedSet};
 
 use super::interface::{
-    ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep,
+    ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, StepResult,
 };
 use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
 use super::peer::{
@@ -289,23 +289,22 @@ impl IntoRelay {
     fn take_fate(&mut self, id: EventId, fate: UploadOutcome) {
         self.events.extend(refusal_word(&fate).map(IntoEvent::Refusal));
         let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
-        let (outcome, observation) = match fate {
-            UploadOutcome::Accepted => (Outcome::Stored, None),
-            UploadOutcome::Duplicate => (Outcome::Duplicate, None),
-            UploadOutcome::Superseded => (Outcome::Superseded, None),
-            UploadOutcome::Protected => (blocked(), Some(Observation::Protected)),
-            UploadOutcome::Refused(text) => (blocked(), Some(Observation::RefusedThere(text))),
-            UploadOutcome::TooLarge { bytes, .. } => {
-                (blocked(), Some(Observation::TooLarge { id, bytes }))
+        let outcome = match fate {
+            UploadOutcome::Accepted => Outcome::Stored,
+            UploadOutcome::Duplicate => Outcome::Duplicate,
+            UploadOutcome::Superseded => Outcome::Superseded,
+            UploadOutcome::Protected => {
+                self.events.push_back(IntoEvent::Observed(Observation::Protected));
+                blocked()
             }
-            UploadOutcome::Barred(text) => (Outcome::Failed, Some(Observation::LoginWanted(text))),
-            UploadOutcome::Failed(text) => {
+            UploadOutcome::Refused(_) | UploadOutcome::TooLarge { .. } => blocked(),
+            UploadOutcome::Failed(_) => {
                 self.failed.insert(&id, 0);
-                (Outcome::Failed, Some(Observation::NotAccepted { id, text }))
+                Outcome::Failed
             }
-            UploadOutcome::Unread => (Outcome::Failed, None),
+            UploadOutcome::Barred(_) | UploadOutcome::Unread => Outcome::Failed,
         };
-        self.events.extend(observation.map(IntoEvent::Observed));
+        self.events.extend(Observation::of_upload(id, fate).map(IntoEvent::Observed));
         self.outcomes.push((id, outcome));
     }
 }
@@ -363,7 +362,7 @@ impl IntoRelay {
         self.pass_back(Some(question));
     }
 
-    fn answer(&mut self, id: ComparisonId, result: Result<Differences, ReconcileError>) {
+    fn answer(&mut self, id: ComparisonId, result: StepResult) {
         self.events.push_back(IntoEvent::Input(Input::Reconciled { id, result }));
     }
 

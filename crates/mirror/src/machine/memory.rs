@@ -1,11 +1,11 @@
 //! Keeps the record of a machine true: what it was read under, and when it ages.
 
-use zeolite_client::Knowledge;
 use zeolite_proto::Timestamp;
 
 use super::catch_up::Occasion;
 use super::coverage::{Coverage, ROTATION_S, ROTATION_STEP_MAX_S};
 use super::members::short_hash;
+use super::peer::Peer;
 use super::record::State;
 use super::span::Span;
 use super::transfers::{Mark, Transfers};
@@ -40,15 +40,15 @@ impl Memory {
     /// Begins a catch-up, and says what it is.
     pub(super) fn begin(
         &mut self,
-        wall: Timestamp,
         audit_s: u64,
-        known: &mut Knowledge,
+        peer: &mut Peer,
         transfers: &mut Transfers,
     ) -> Occasion {
+        let wall = peer.wall();
         transfers.ledger.vary_samples(short_hash(wall.0.to_string()));
         if self.state.ids_since.is_none_or(|since| wall.0 >= since + ROTATION_S) {
             self.state.ids_since = Some(wall.0);
-            known.habits_mut().checked_lists = None;
+            peer.known_mut().habits_mut().checked_lists = None;
             transfers.ledger.clear(Mark::Outdated);
             transfers.ledger.clear(Mark::Withheld);
         }

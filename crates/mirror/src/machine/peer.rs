@@ -98,7 +98,7 @@ pub(super) struct Peer {
     /// The author of the latest login.
     login_key: Option<PubKey>,
     pub tail: Tail,
-    probe: Probe,
+    pub probe: Probe,
     pub session: Session,
     pub download: Download,
     /// Asks whether the relay has events.

@@ -44,30 +44,15 @@ impl Machine {
             PeerEvent::Download(DownloadEvent::Settled { id, is_outdated }) => {
                 self.transfers.note_settled(&id, is_outdated);
             }
-            PeerEvent::Download(DownloadEvent::Unserved(_, refused)) => {
-                let (catch_up, mut work) = self.work();
-                catch_up.take_unserved(refused, &mut work);
-            }
-            PeerEvent::Lookup(event) => {
-                let (catch_up, mut work) = self.work();
-                catch_up.take_lookup(event, &mut work);
-            }
-            PeerEvent::Page(event) => self.take_page(event),
+            PeerEvent::Download(DownloadEvent::Unserved(..))
+            | PeerEvent::Lookup(_)
+            | PeerEvent::Page(_)
+            | PeerEvent::Session(_)
+            | PeerEvent::Probed(_) => self.pass_to_catch_up(event),
             PeerEvent::Upload(event) => {
                 if let Some(observation) = self.transfers.note_upload(event) {
                     self.evidence.add(observation);
                 }
-            }
-            PeerEvent::Session(event) => {
-                if matches!(event, SessionEvent::Answer(_)) {
-                    self.progress.method = Some("negentropy");
-                }
-                let (catch_up, mut work) = self.work();
-                catch_up.take_session(event, &mut work);
-            }
-            PeerEvent::Probed(probed) => {
-                let (catch_up, mut work) = self.work();
-                catch_up.take_probed(probed, &mut work);
             }
             PeerEvent::LoggedIn => self.logged_in(),
             // A collector's key is for all relays, and it reads each as far as that relay lets it.
@@ -113,7 +98,19 @@ impl Machine {
         }
     }
 
-    fn take_page(&mut self, event: PageEvent) {
+    fn pass_to_catch_up(&mut self, event: PeerEvent) {
+        match &event {
+            PeerEvent::Session(SessionEvent::Answer(_)) => {
+                self.progress.method = Some("negentropy")
+            }
+            PeerEvent::Page(event) => self.note_page(event),
+            _ => {}
+        }
+        let (catch_up, mut work) = self.work();
+        catch_up.handle(event, &mut work);
+    }
+
+    fn note_page(&mut self, event: &PageEvent) {
         // Refused kinds are tried by pages too, whatever the method for all else.
         let has_refused_kinds = self.peer.known().lists().kind_rules != KindRules::default();
         let is_compared = (self.strategy.subject == Subject::People || has_refused_kinds)
@@ -122,15 +119,13 @@ impl Machine {
         if !is_compared || self.progress.method.is_none() {
             self.progress.method = Some("req");
         }
-        match &event {
+        match event {
             PageEvent::Asked => self.transfers.counts.pages += 1,
             PageEvent::Read(window, _) if !self.peer.is_logged_in() => {
                 self.memory.note_anonymous_span(window.span);
             }
             _ => {}
         }
-        let (catch_up, mut work) = self.work();
-        catch_up.take_page(event, &mut work);
     }
 
     /// What was read on this connection before the login may lack events.

@@ -94,12 +94,7 @@ impl Machine {
         let occasion = if due == Due::Addition && self.catch_up.is_complete() {
             Occasion::Addition
         } else {
-            self.memory.begin(
-                wall,
-                self.settings.audit_s,
-                self.peer.known_mut(),
-                &mut self.transfers,
-            )
+            self.memory.begin(self.settings.audit_s, &mut self.peer, &mut self.transfers)
         };
         self.memory.set_followed(Some(wall), &self.transfers);
         self.missed_live = None;

@@ -376,7 +376,8 @@ impl Transfers {
             UploadEvent::Done { id, why_sent, outcome: fate } => {
                 self.count_fate(&fate);
                 self.with_delivery(|delivery| delivery.note_outcome(id, &fate));
-                return self.note_fate(id, why_sent, fate);
+                self.note_fate(&id, why_sent, &fate);
+                return Observation::of_upload(id, fate);
             }
         }
         None
@@ -387,13 +388,7 @@ impl Transfers {
         match fate {
             UploadOutcome::Accepted => counts.accepted += 1,
             UploadOutcome::Duplicate | UploadOutcome::Superseded => counts.accepted_duplicate += 1,
-            UploadOutcome::Protected | UploadOutcome::Unread => {}
-            UploadOutcome::Refused(_)
-            | UploadOutcome::TooLarge { .. }
-            | UploadOutcome::Failed(_)
-            | UploadOutcome::Barred(_) => {
-                counts.refused += 1;
-            }
+            _ => counts.refused += u64::from(refusal_word(fate).is_some()),
         }
         if let Some(word) = refusal_word(fate) {
             *counts.refused_there.entry(word).or_default() += 1;
@@ -402,45 +397,26 @@ impl Transfers {
         }
     }
 
-    fn note_fate(
-        &mut self,
-        id: EventId,
-        why_sent: UploadReason,
-        fate: UploadOutcome,
-    ) -> Option<Observation> {
-        let (mark, observation) = match fate {
+    fn note_fate(&mut self, id: &EventId, why_sent: UploadReason, fate: &UploadOutcome) {
+        match fate {
             UploadOutcome::Accepted | UploadOutcome::Duplicate => {
-                self.ledger.note_accepted(&id);
-                self.note_present(&id);
-                ((why_sent == UploadReason::Live).then_some(Mark::SeenLive), None)
+                self.ledger.note_accepted(id);
+                self.note_present(id);
+                if why_sent == UploadReason::Live {
+                    self.ledger.mark(id, Mark::SeenLive);
+                }
             }
             UploadOutcome::Superseded => {
-                self.note_present(&id);
-                (Some(Mark::Refused), None)
+                self.note_present(id);
+                self.ledger.mark(id, Mark::Refused);
             }
-            UploadOutcome::Protected => (Some(Mark::Refused), None),
-            UploadOutcome::Refused(text) => {
-                (Some(Mark::Refused), Some(Observation::RefusedThere(text)))
-            }
-            UploadOutcome::TooLarge { bytes, .. } => {
-                (Some(Mark::Refused), Some(Observation::TooLarge { id, bytes }))
-            }
-            UploadOutcome::Failed(text) => {
-                (Some(Mark::Failed), Some(Observation::NotAccepted { id, text }))
-            }
-            UploadOutcome::Barred(text) => {
-                self.is_barred = true;
-                (None, Some(Observation::LoginWanted(text)))
-            }
-            UploadOutcome::Unread => {
-                self.local_failures += 1;
-                (None, None)
-            }
-        };
-        if let Some(mark) = mark {
-            self.ledger.mark(&id, mark);
+            UploadOutcome::Protected
+            | UploadOutcome::Refused(_)
+            | UploadOutcome::TooLarge { .. } => self.ledger.mark(id, Mark::Refused),
+            UploadOutcome::Failed(_) => self.ledger.mark(id, Mark::Failed),
+            UploadOutcome::Barred(_) => self.is_barred = true,
+            UploadOutcome::Unread => self.local_failures += 1,
         }
-        observation
     }
 }
 

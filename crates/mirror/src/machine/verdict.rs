@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use zeolite_client::{Refusal, Refused};
+use zeolite_client::{Refusal, Refused, UploadOutcome};
 use zeolite_proto::{EventId, Kind};
 
 use super::cause::Cause;
@@ -92,6 +92,17 @@ pub(super) enum Observation {
 }
 
 impl Observation {
+    /// What a relay's answer to an event says about the result.
+    pub(super) fn of_upload(id: EventId, outcome: UploadOutcome) -> Option<Self> {
+        match outcome {
+            UploadOutcome::Refused(text) => Some(Self::RefusedThere(text)),
+            UploadOutcome::TooLarge { bytes, .. } => Some(Self::TooLarge { id, bytes }),
+            UploadOutcome::Failed(text) => Some(Self::NotAccepted { id, text }),
+            UploadOutcome::Barred(text) => Some(Self::LoginWanted(text)),
+            _ => None,
+        }
+    }
+
     fn cause(&self) -> Option<Cause> {
         Some(match self {
             Self::Refused { .. } => Cause::Refused,

@@ -14,7 +14,9 @@ use self::setbacks::{Retries, Splits};
 use super::outlining::{Outlining, Rest, StagedOutlines};
 use super::own_ranges;
 use super::work::{LocalHealth, Round, Setback, Work};
-use crate::machine::interface::{ComparisonId, Differences, Effect, ReconcileError, ReconcileStep};
+use crate::machine::interface::{
+    ComparisonId, Differences, Effect, ReconcileError, ReconcileStep, StepResult,
+};
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
 use crate::machine::outline;
 use crate::machine::peer::{PageOptions, Past, Probed, SessionEvent};
@@ -66,7 +68,7 @@ pub(super) struct Comparing {
     splits: Splits,
     retries: Retries,
     health: LocalHealth,
-    setback: Option<Setback>,
+    pub setback: Option<Setback>,
 }
 
 impl Comparing {
@@ -105,11 +107,7 @@ impl Comparing {
     }
 
     pub(super) fn deadline(&self) -> Duration {
-        self.retries.resume_at()
-    }
-
-    pub(super) fn take_setback(&mut self) -> Option<Setback> {
-        self.setback.take()
+        self.retries.resume_at
     }
 
     /// Does what can be done now. At the end it returns the windows that it could not compare.
@@ -122,7 +120,7 @@ impl Comparing {
                 }
                 self.queue.barrier = Barrier::None;
             }
-            if work.peer.now() < self.retries.resume_at() {
+            if work.peer.now() < self.retries.resume_at {
                 break;
             }
             if let Some(task) =
@@ -350,12 +348,7 @@ impl Comparing {
     }
 
     /// Takes the local side's part of a comparison.
-    pub(super) fn reconciled(
-        &mut self,
-        id: ComparisonId,
-        result: Result<Differences, ReconcileError>,
-        work: &mut Work<'_>,
-    ) {
+    pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         if self.comparison.as_ref().is_none_or(|comparison| comparison.id != id) {
             return;
         }
@@ -486,7 +479,7 @@ impl Comparing {
     pub(super) fn leave(&mut self, window: Window, refused: Refused, work: &mut Work<'_>) {
         let role = window.piece.role;
         self.queue.leave(window);
-        self.retries.forget_interruptions();
+        self.retries.interruptions = 0;
         self.splits.large_seconds = 0;
         if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key {
             // Pages would be refused too, at some relays only after a wait for the login.

@@ -42,7 +42,6 @@ pub(super) struct ListCheck {
     trials: Vec<Trial>,
     /// The lists of which it is open whether they are read to their end.
     open: Vec<List>,
-    is_asking: bool,
     /// The longest list of people among the windows.
     people_max: usize,
 }
@@ -71,7 +70,7 @@ impl ListCheck {
         // The first event that is found decides, and one of a later value proves more.
         trials.sort_by_key(|trial| trial.start);
         let open = trials.iter().map(|trial| trial.list).collect();
-        Self { open, trials, is_asking: false, people_max }
+        Self { open, trials, people_max }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -84,7 +83,7 @@ impl ListCheck {
             peer.known_mut().note_checked_people(self.people_max);
             return true;
         };
-        if !std::mem::replace(&mut self.is_asking, true) {
+        if peer.probe.is_idle() {
             let filter = window.filter();
             peer.probe(match found {
                 Some(span) => window.over(*span).filter().limit(EVENTS_MAX),
@@ -96,7 +95,6 @@ impl ListCheck {
 
     /// Returns a list that the relay has not read to its end.
     pub(super) fn take(&mut self, probed: Probed) -> Option<(List, Filter)> {
-        self.is_asking = false;
         let Ok(events) = probed else {
             // The catch-up meets the same refusal, and deals with it.
             self.trials.clear();

@@ -6,7 +6,9 @@ use zeolite_proto::EventId;
 
 use super::presence_check::{Presence, PresenceCheck};
 use super::work::{LocalHealth, Round, Work};
-use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
+use crate::machine::interface::{
+    ComparisonId, Differences, ReconcileError, ReconcileStep, StepResult,
+};
 use crate::machine::peer::DownloadEvent;
 use crate::machine::verdict::Observation;
 use crate::machine::window::Window;
@@ -32,7 +34,7 @@ pub(super) struct Offering {
 impl Offering {
     pub(super) fn new(windows: Vec<Window>, work: &Work<'_>) -> Self {
         // A restore has no record, and asks for each event.
-        let is_restore = work.transfers.with_delivery(|_| ()).is_some();
+        let is_restore = work.transfers.delivery.is_some();
         Self {
             waiting: windows.clone(),
             windows,
@@ -99,7 +101,6 @@ impl Offering {
         let reads_back = work.transfers.with_delivery(|it| it.has_accepted_any()) == Some(true)
             && !std::mem::replace(&mut self.has_read_back, true);
         if reads_back {
-            self.presence = None;
             // A relay may store after its `OK`, or cache answers.
             work.peer.client.pause();
             self.waiting = self.windows.clone();
@@ -107,12 +108,7 @@ impl Offering {
         reads_back
     }
 
-    pub(super) fn reconciled(
-        &mut self,
-        id: ComparisonId,
-        result: Result<Differences, ReconcileError>,
-        work: &mut Work<'_>,
-    ) {
+    pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         let Some((_, window)) = self.listing.take_if(|(listing, _)| *listing == id) else { return };
         match (result, window.span.split(work.peer.wall())) {
             (Ok(Differences { mut have, .. }), _) => {
@@ -131,17 +127,18 @@ impl Offering {
     }
 
     pub(super) fn take(&mut self, event: DownloadEvent, work: &mut Work<'_>) {
-        match (&event, &mut self.presence) {
-            (DownloadEvent::Came(event), Some(check)) => check.note_answer(event.id(), true, work),
-            (DownloadEvent::Withheld(id), Some(check)) => check.note_answer(*id, false, work),
-            _ => {}
-        }
         match event {
             DownloadEvent::Came(event) => {
+                if let Some(check) = &mut self.presence {
+                    check.note_answer(event.id(), true, work);
+                }
                 work.transfers.with_delivery(|delivery| delivery.note_served(&event.id()));
                 work.transfers.note_present(&event.id());
             }
             DownloadEvent::Withheld(id) => {
+                if let Some(check) = &mut self.presence {
+                    check.note_answer(id, false, work);
+                }
                 work.transfers.with_delivery(|delivery| delivery.note_absent(id));
                 self.absent.push(id);
             }

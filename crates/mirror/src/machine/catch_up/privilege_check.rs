@@ -15,7 +15,6 @@ const SAMPLE_EVENTS: u64 = 20;
 #[derive(Debug)]
 pub(super) struct PrivilegeCheck {
     login: PubKey,
-    is_done: bool,
 }
 
 impl PrivilegeCheck {
@@ -28,10 +27,10 @@ impl PrivilegeCheck {
         let filters = windows.iter().map(Window::filter).filter(is_broad);
         let private = filters.filter_map(|filter| private_part(&filter)).next()?;
         work.peer.probe(private.limit(SAMPLE_EVENTS));
-        Some(Self { login, is_done: false })
+        Some(Self { login })
     }
 
-    pub(super) fn take(&mut self, probed: &Probed, work: &mut Work<'_>) {
+    pub(super) fn take(&self, probed: &Probed, work: &mut Work<'_>) {
         let key = self.login.to_string();
         let is_of_others = |event: &Event| {
             event.pubkey() != self.login && event.tag_values("p").all(|named| named != key)
@@ -39,10 +38,5 @@ impl PrivilegeCheck {
         if !probed.iter().flatten().any(is_of_others) {
             work.evidence.add(Observation::Unprivileged);
         }
-        self.is_done = true;
-    }
-
-    pub(super) fn is_done(&self) -> bool {
-        self.is_done
     }
 }

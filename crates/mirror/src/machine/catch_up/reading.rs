@@ -7,7 +7,7 @@ use zeolite_proto::Timestamp;
 
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::coverage::Lane;
-use crate::machine::interface::{ComparisonId, Differences, ReconcileError, ReconcileStep};
+use crate::machine::interface::{ComparisonId, Differences, ReconcileStep, StepResult};
 use crate::machine::peer::{Flaw, PageEvent, PageOptions, Past};
 use crate::machine::span::Span;
 use crate::machine::strategy::Effort;
@@ -52,7 +52,7 @@ pub(super) struct Reading {
     lists: HashSet<ComparisonId>,
     refusals: u32,
     health: LocalHealth,
-    setback: Option<Setback>,
+    pub setback: Option<Setback>,
 }
 
 impl Reading {
@@ -84,10 +84,6 @@ impl Reading {
 
     pub(super) fn is_at_deletions(&self) -> bool {
         self.pass == Pass::Whole(Role::OtherDeletions)
-    }
-
-    pub(super) fn take_setback(&mut self) -> Option<Setback> {
-        self.setback.take()
     }
 
     /// Does what can be done now. True at the end.
@@ -279,12 +275,7 @@ impl Reading {
     }
 
     /// Takes the local side's comparison of a page in a dry run.
-    pub(super) fn reconciled(
-        &mut self,
-        id: ComparisonId,
-        result: Result<Differences, ReconcileError>,
-        work: &mut Work<'_>,
-    ) {
+    pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         match result {
             _ if !self.lists.remove(&id) => {}
             Ok(Differences { need, .. }) => _ = work.transfers.fetch(&need, work.peer),

@@ -23,7 +23,6 @@ pub(super) struct RecordCheck {
     withheld: Option<Filter>,
     /// Private kinds that its pages have never had, in spans that were read.
     unshown: Vec<Filter>,
-    is_asking: bool,
 }
 
 impl RecordCheck {
@@ -34,20 +33,19 @@ impl RecordCheck {
         unshown.truncate(if effort == Effort::Full { PIECES_MAX } else { 1 });
         let ids = &work.transfers.ledger.withheld_sample;
         let withheld = (!ids.is_empty()).then(|| Filter::new().ids(ids).limit(ids.len() as u64));
-        Self { withheld, unshown, is_asking: false }
+        Self { withheld, unshown }
     }
 
     /// True at the end.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
         let Some(filter) = self.withheld.as_ref().or(self.unshown.last()) else { return true };
-        if !std::mem::replace(&mut self.is_asking, true) {
+        if work.peer.probe.is_idle() {
             work.peer.probe(filter.clone());
         }
         false
     }
 
     pub(super) fn take(&mut self, probed: Probed, work: &mut Work<'_>) {
-        self.is_asking = false;
         work.peer.client.note_gain();
         let is_empty = probed.as_ref().is_ok_and(Vec::is_empty);
         if self.withheld.take().is_some() {

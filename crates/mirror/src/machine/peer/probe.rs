@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 8 << 20;
 pub(in crate::machine) type Probed = Result<Vec<Event>, Refused>;
 
 #[derive(Debug, Default)]
-pub(super) struct Probe {
+pub(in crate::machine) struct Probe {
     filter: Option<Filter>,
     /// The filter without `since` and `until`.
     timeless: Filter,
@@ -26,6 +26,10 @@ pub(super) struct Probe {
 impl Probe {
     pub(super) fn poll(&mut self) -> Option<Probed> {
         self.result.take()
+    }
+
+    pub(in crate::machine) fn is_idle(&self) -> bool {
+        self.filter.is_none() && self.result.is_none()
     }
 
     /// Begins a probe in place of the latest.

@@ -28,7 +28,7 @@ const STORED_MAX: usize = 2000;
 /// By how much an event's time may differ from that of its arrival at a relay.
 const CLOCK_SLACK: Duration = Duration::from_secs(60);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum State {
     /// The subscription is to be opened at this time.
     Closed {
@@ -50,10 +50,11 @@ enum State {
         since: Duration,
     },
     /// There is no room for it, or it needs a login that is missing.
+    #[default]
     Off,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Subscription {
     filters: Vec<Filter>,
     state: State,
@@ -70,16 +71,7 @@ struct Subscription {
 
 impl Subscription {
     fn new(filters: Vec<Filter>, now: Duration) -> Self {
-        let state = State::Closed { retry_at: now };
-        Self {
-            filters,
-            state,
-            backoff: Backoff::default(),
-            refusal: None,
-            was_live: false,
-            is_overdue: false,
-            quiet_since: None,
-        }
+        Self { filters, state: State::Closed { retry_at: now }, ..Self::default() }
     }
 
     fn id(&self) -> Option<RequestId> {

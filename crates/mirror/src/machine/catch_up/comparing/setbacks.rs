@@ -16,20 +16,16 @@ const LARGE_SECONDS_MAX: u32 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Retries {
     jitter: f64,
-    interruptions: u32,
+    pub interruptions: u32,
     local_failures: u32,
     backoff: Backoff,
-    resume_at: Duration,
+    /// No comparison begins before this time.
+    pub resume_at: Duration,
 }
 
 impl Retries {
     pub(super) fn new(jitter: f64) -> Self {
         Self { jitter, ..Self::default() }
-    }
-
-    /// No comparison begins before this time.
-    pub(super) fn resume_at(&self) -> Duration {
-        self.resume_at
     }
 
     pub(super) fn pause(&mut self, now: Duration) {
@@ -40,10 +36,6 @@ impl Retries {
     pub(super) fn note_interruption(&mut self, is_connected: bool) -> bool {
         self.interruptions += u32::from(is_connected);
         self.interruptions <= INTERRUPTIONS_MAX
-    }
-
-    pub(super) fn forget_interruptions(&mut self) {
-        self.interruptions = 0;
     }
 
     /// False if there were too many.
