@@ -406,8 +406,7 @@ impl Upload {
     fn put_in_flight(&mut self, mut sending: Sending, message: String, client: &mut Client) {
         self.sent += 1;
         sending.number = self.sent;
-        if self.health != Health::Answering && client.now() < client.connected_at() + SKIPPED_AFTER
-        {
+        if self.health != Health::Answering && client.now() < client.connected_at + SKIPPED_AFTER {
             // The relay may not listen yet, and then no later `OK` shows that events were skipped.
             self.repeat_at = Some(client.now() + 2 * SKIPPED_AFTER);
             self.answered_sent_at = client.now();
@@ -492,7 +491,7 @@ impl Upload {
 
     fn slow_down(&mut self, sending: Sending, text: String, client: &mut Client) {
         let pause = self.throttle.pause(sending.sent_at, client.now());
-        let patience = client.patience().rate_limit.saturating_mul(RATE_PATIENCE_FACTOR);
+        let patience = client.patience.rate_limit.saturating_mul(RATE_PATIENCE_FACTOR);
         if client.now() - self.throttle.stalled_at >= patience {
             self.verdict = Some(UploadOutcome::Failed(text));
         }
