@@ -24,7 +24,7 @@ use zeolite_proto::{EventId, FromRelay, Timestamp};
 
 use self::login::Login;
 use self::outbound::{Outbound, Verb, split_sub, with_prefix};
-use self::seat::{SUBSCRIPTIONS_EACH, Seat, Status};
+use self::seat::{SUBSCRIPTIONS_EACH, Seat};
 use crate::incoming::Incoming;
 use crate::knowledge::SUBSCRIPTIONS_UNSTATED;
 use crate::limits::RelayLimits;
@@ -173,7 +173,7 @@ impl Router {
         if dismissal != Dismissal::NoRoom {
             seat.push(Incoming::Disconnected { reason: reason.to_owned() });
         }
-        seat.status = Status::Dismissed(dismissal);
+        seat.dismissal = Some(dismissal);
     }
 
     /// Dismisses the latest members until the others fit.

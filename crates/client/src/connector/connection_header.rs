@@ -1,19 +1,19 @@
 //! RFC 6455 lets the `Connection` header of an acceptance be a list, such as `keep-alive, Upgrade`.
 //! The handshake of fastwebsockets takes only `Upgrade`, so the other tokens are blanked before it reads.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 
 use super::upgrade::{HEAD_BYTES_MAX, HEADERS_MAX};
 
 const NAME: &[u8] = b"connection:";
 const TOKEN: &[u8] = b"upgrade";
 
-/// A stream whose first answer has `Upgrade` alone as its `Connection`, if that is among its tokens.
+/// A reader whose first answer has `Upgrade` alone as its `Connection`, if that is among its tokens.
 pub(super) struct PlainConnectionHeader<S> {
     stream: S,
     /// What has been received and not yet read.
@@ -72,35 +72,5 @@ impl<S: AsyncRead + Unpin> AsyncRead for PlainConnectionHeader<S> {
         into.put_slice(&held[..count]);
         held.advance(count);
         Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for PlainConnectionHeader<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }

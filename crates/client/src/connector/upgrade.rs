@@ -49,7 +49,8 @@ pub(super) async fn upgrade(
     // The handshake drops the headers of a refusal, so the first bytes are copied as they pass.
     let received = Arc::new(Mutex::new(Vec::new()));
     let copy = Arc::downgrade(&received);
-    let stream = InspectReader::new(PlainConnectionHeader::new(stream), move |bytes: &[u8]| {
+    let (reader, writer) = tokio::io::split(stream);
+    let reader = InspectReader::new(PlainConnectionHeader::new(reader), move |bytes: &[u8]| {
         if let Some(copy) = copy.upgrade() {
             let mut copy = copy.lock();
             let room = HEAD_BYTES_MAX - copy.len();
@@ -59,7 +60,7 @@ pub(super) async fn upgrade(
     let driver = Driver::default();
     let result = tokio::select! {
         biased;
-        result = handshake::client(&driver, request, stream) => result,
+        result = handshake::client(&driver, request, tokio::io::join(reader, writer)) => result,
         never = driver.run() => match never {},
     };
 

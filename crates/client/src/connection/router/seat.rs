@@ -24,12 +24,6 @@ const INPUT_BYTES: usize = 256;
 const SENT_IDS_MAX: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Status {
-    Active,
-    Dismissed(Dismissal),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Request,
     Live,
@@ -65,7 +59,8 @@ impl Subscription {
 pub(super) struct Seat {
     pub id: MemberId,
     pub claim: Reservation,
-    pub status: Status,
+    /// `None` while it is active.
+    pub dismissal: Option<Dismissal>,
     /// The number of its latest subscription among those of all members.
     pub served_at: u64,
     subscriptions: Vec<Subscription>,
@@ -84,7 +79,7 @@ impl Seat {
         Self {
             id,
             claim,
-            status: Status::Active,
+            dismissal: None,
             served_at: 0,
             subscriptions: Vec::new(),
             sent: HashSet::new(),
@@ -96,7 +91,7 @@ impl Seat {
     }
 
     pub(super) fn is_active(&self) -> bool {
-        self.status == Status::Active
+        self.dismissal.is_none()
     }
 
     /// The subscriptions that it has open at the relay.
@@ -245,10 +240,6 @@ impl Seat {
 
     pub(super) fn take_mail(&mut self) -> Mail {
         self.input_bytes = 0;
-        let dismissal = match self.status {
-            Status::Active => None,
-            Status::Dismissed(dismissal) => Some(dismissal),
-        };
-        Mail { inputs: mem::take(&mut self.inputs), dismissal }
+        Mail { inputs: mem::take(&mut self.inputs), dismissal: self.dismissal }
     }
 }
