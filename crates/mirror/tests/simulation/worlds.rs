@@ -169,7 +169,8 @@ fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Even
         && page.all(|event| behaviour.hidden.contains(&event.id()))
 }
 
-/// The cases that `docs/internals/completeness.md` lists as beyond any client. `wanted` are the upstream's matches.
+/// The cases that `docs/internals/completeness.md` lists as beyond any client, or outside the samples.
+/// `wanted` are the upstream's matches.
 fn is_undetectable(
     simulator: &Simulator<'_>,
     filter: &Filter,
