@@ -23,7 +23,7 @@ pub(crate) struct Postings {
     /// Of all shards, with those of removed subscribers.
     entries: usize,
     removed: SlotSet,
-    /// The same slots, the oldest first.
+    /// The slots of `removed`, the oldest first.
     removals: VecDeque<Removal>,
     /// Shards swept since the start.
     sweeps: u64,
