@@ -15,7 +15,7 @@ use self::coefficients::Coefficients;
 use self::equation::Equation;
 use crate::SignedMessage;
 use crate::backend::Backend;
-use crate::hash::Hasher;
+use crate::hash::{Hasher, ListHasher};
 use crate::key_cache::KeyCache;
 use crate::limits::{BATCH_LEN_MIN, SEARCH_COST_MAX, SEARCH_LEN_MIN, SEARCH_SUM_COST};
 use crate::point::{Affine, Jacobian};
@@ -23,6 +23,7 @@ use crate::point::{Affine, Jacobian};
 /// All buffers of a batch. They grow to the largest batch seen and stay.
 pub(crate) struct Batch {
     tagged: Hasher,
+    seed_hasher: ListHasher,
     challenges: Vec<[u8; 32]>,
     nonce_xs: Vec<[u8; 32]>,
     nonces: Vec<Option<Affine>>,
@@ -33,6 +34,7 @@ impl Batch {
     pub(crate) fn new(backend: Backend) -> Self {
         Self {
             tagged: Hasher::for_challenges(),
+            seed_hasher: ListHasher::new(),
             challenges: Vec::new(),
             nonce_xs: Vec::new(),
             nonces: Vec::new(),
@@ -77,8 +79,9 @@ impl Batch {
         };
         self.challenges.resize(signed.len(), [0; 32]);
         self.tagged.digest_each(challenged, &mut self.challenges);
-        let ss = signed.iter().map(|(_, _, signature)| halves(signature).1);
-        Coefficients::new(self.challenges.iter().zip(ss))
+        // The challenge stands for r, the key and the message.
+        let pair = |at: usize| [&self.challenges[at], halves(&signed[at].2).1];
+        Coefficients::new(self.seed_hasher.digest(signed.len(), pair))
     }
 }
 
@@ -218,6 +221,34 @@ mod tests {
             expected[index] = false;
         }
         assert!(count_singles(&signed, &expected).iter().all(|count| *count == 0));
+    }
+
+    /// A process chooses its hash code once.
+    #[test]
+    fn lanes_hash_the_whole_batch_too() {
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .arg("coefficients_depend_on")
+            .env(zeolite_cpu::CpuFeature::OFF_VARIABLE, "sha")
+            .output()
+            .unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 2 passed"), "{output:?}");
+    }
+
+    #[test]
+    fn coefficients_depend_on_each_signature_of_a_long_batch() {
+        let mut batch = Batch::new(Backend::Portable);
+        let mut seen = std::collections::HashSet::new();
+        for len in [75, 64, 9, 8] {
+            for index in 0..len {
+                let mut signed = vec![([1; 32], [2; 32], [3; 64]); len];
+                signed[index].2[63] ^= 1;
+                let mut coefficients = batch.coefficients(&signed);
+                assert!(
+                    seen.insert([coefficients.next(), coefficients.next()]),
+                    "{index} of {len}"
+                );
+            }
+        }
     }
 
     #[test]

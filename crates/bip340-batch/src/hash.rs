@@ -1,7 +1,12 @@
 //! The two uses of SHA-256: the challenges of signatures, and the seed of a batch.
 
+use std::ops::Range;
+
 use sha2::{Digest, Sha256};
 use zeolite_cpu::Sha256Lanes;
+
+/// The pairs that a lane hashes as one message. Each is a block, and their padding takes another.
+const RUN_PAIRS: usize = 8;
 
 /// Hashes messages that begin alike, by the fastest code for this processor.
 #[allow(clippy::large_enum_variant, reason = "all hashers of a process have the same variant")]
@@ -52,5 +57,36 @@ impl Hasher {
         for (at, digest) in digests.iter_mut().enumerate() {
             *digest = self.digest([message(at).as_flattened()]);
         }
+    }
+}
+
+/// Hashes a list of pairs. Lanes hash runs of the list, and then the hashes of the runs. So the result depends on
+/// the processor, but two lists with the same result are always a collision of SHA-256.
+pub(crate) struct ListHasher {
+    hasher: Hasher,
+    runs: Vec<[u8; 32]>,
+}
+
+impl ListHasher {
+    pub(crate) fn new() -> Self {
+        Self { hasher: Hasher::plain(), runs: Vec::new() }
+    }
+
+    pub(crate) fn digest<'a>(
+        &mut self,
+        len: usize,
+        pair: impl Fn(usize) -> [&'a [u8; 32]; 2],
+    ) -> [u8; 32] {
+        let parts = |range: Range<usize>| range.flat_map(&pair).map(|half| half.as_slice());
+        let Hasher::Lanes(lanes) = &mut self.hasher else {
+            return self.hasher.digest(parts(0..len));
+        };
+        self.runs.resize(len.div_ceil(RUN_PAIRS), [0; 32]);
+        let write = |run: usize, out: &mut Vec<u8>| {
+            let start = run * RUN_PAIRS;
+            parts(start..len.min(start + RUN_PAIRS)).for_each(|part| out.extend_from_slice(part));
+        };
+        lanes.digest_each(0..self.runs.len(), write, &mut self.runs);
+        lanes.digest([self.runs.as_flattened()])
     }
 }

@@ -9,8 +9,6 @@ use k256::{FieldBytes, Scalar};
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use crate::hash::Hasher;
-
 /// The generator is seeded with a hash of the whole batch, as BIP-340 says: the author of a batch
 /// cannot choose it after having seen its coefficients.
 pub(super) struct Coefficients {
@@ -19,12 +17,8 @@ pub(super) struct Coefficients {
 }
 
 impl Coefficients {
-    /// Takes the challenge's hash and s of each signature. The hash stands for r, the key and the
-    /// message: two batches with the same seed would be a collision of SHA-256.
-    pub(super) fn new<'a>(signed: impl Iterator<Item = (&'a [u8; 32], &'a [u8; 32])>) -> Self {
-        // 64 bytes for each, so that no two batches have the same input.
-        let parts = signed.flat_map(|(challenge, s)| [challenge.as_slice(), s]);
-        Self { generator: ChaCha20Rng::from_seed(Hasher::plain().digest(parts)), is_first: true }
+    pub(super) fn new(seed: [u8; 32]) -> Self {
+        Self { generator: ChaCha20Rng::from_seed(seed), is_first: true }
     }
 
     pub(super) fn next(&mut self) -> i128 {
