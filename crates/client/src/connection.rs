@@ -25,7 +25,7 @@ pub use self::shared::SharedConnections;
 use crate::connector::{Connector, Socket};
 use crate::incoming::Incoming;
 
-/// Batches between reader and worker, each of one read: 4 x 256 kB of JSON. When it is full the socket
+/// Batches between reader and worker, 4 x 1.25 MB of JSON at most. When it is full the socket
 /// is not read, so that TCP slows the relay down.
 const BATCHES_MAX: usize = 4;
 

@@ -108,6 +108,17 @@ fn mirror_stores_and_reports_the_same_with_any_features() {
 }
 
 #[test]
+fn events_that_wait_for_the_lanes_are_stored_if_their_answer_has_no_end() {
+    let long = Factory::new(1).note(0, BASE, &"x".repeat(40_000));
+    let upstream = FakeRelay::start(Behaviour { omits_eose: true, ..Behaviour::default() });
+    upstream.hold(std::slice::from_ref(&long));
+    let mirror = Mirror::new();
+    let line = format!("--db db --once --mode req --timeout 1 --from {}", upstream.url);
+    let ran = CommandOutput::of(mirror.0.command(&line).env(CpuFeature::OFF_VARIABLE, "sha"));
+    assert_eq!(mirror.ids(), ids_of([&long]), "{}", ran.stderr);
+}
+
+#[test]
 fn import_refuses_exactly_the_wrong_ids_with_any_features() {
     let Sample { events, valid, altered } = sample();
     for off in FEATURES_OFF {

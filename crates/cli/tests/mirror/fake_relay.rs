@@ -34,6 +34,7 @@ pub(crate) struct Behaviour {
     /// A filter with more kinds gets a notice and an `EOSE`.
     pub(crate) kinds_max: Option<usize>,
     pub(crate) ignores_until: bool,
+    pub(crate) omits_eose: bool,
 }
 
 impl Behaviour {
@@ -157,8 +158,9 @@ fn answer(
             if behaviour.ignores_until {
                 filter.as_object_mut().expect("a filter").remove("until");
             }
-            let replies = stored(id, &filter, &state.events);
+            let mut replies = stored(id, &filter, &state.events);
             state.served += replies.len() - 1;
+            replies.pop_if(|_| behaviour.omits_eose);
             replies
         }
         Some("NEG-OPEN") => {

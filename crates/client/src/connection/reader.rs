@@ -4,12 +4,14 @@ mod parsed;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::mem;
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use zeolite_proto::EventParser;
 use zeolite_websocket::{Decoder, Inflater, Message, Role};
 
@@ -24,6 +26,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// A connection of a pool gives its buffers back after so long without a byte.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+
+/// A batch of this size waits so long for the rest of an answer, if lanes hash its ids. They are all busy only
+/// if it has several long lists, which have up to 200 kB.
+const HELD_BYTES: Range<usize> = 16 << 10..1 << 20;
+const HELD_MAX: Duration = Duration::from_millis(20);
 
 pub(super) struct Reader {
     pub stream: Box<dyn AsyncRead + Send + Unpin>,
@@ -46,28 +53,35 @@ enum Packed {
 
 impl Reader {
     pub(super) async fn run(mut self) -> Ending {
+        let Err(ending) = self.read_all().await;
+        ending
+    }
+
+    async fn read_all(&mut self) -> Result<Infallible, Ending> {
         let decoder = Decoder::new(Role::Client, self.allowance.message_bytes_max());
         let mut decoder = decoder.with_compression(self.inflater.is_some());
         let mut buffer = vec![0; self.allowance.first_read_bytes()];
         let mut parser = EventParser::new();
         let mut turn = None;
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let mut due_at = Instant::now();
         loop {
-            if let Err(ending) = self.wait_for_room(decoder.buffered_bytes(), &mut turn).await {
-                return ending;
-            }
+            self.wait_for_room(decoder.buffered_bytes(), &mut turn).await?;
             let start = Instant::now();
             let read = match &mut turn {
                 Some(turn) => turn.watch(self.read(&mut buffer)).await,
-                None => self.read_or_rest(&mut buffer, &mut parser).await,
-            };
-            let read = match read {
-                Ok(read) => read,
-                Err(ending) => return ending,
-            };
+                None if batch.is_empty() => self.read_or_rest(&mut buffer, &mut parser).await,
+                None => self.read_or_send(&mut buffer, &mut batch, due_at).await,
+            }?;
             let waited =
                 if decoder.buffered_bytes() > 0 { start.elapsed() } else { Duration::ZERO };
 
-            let mut batch = Vec::new();
+            if batch.is_empty() {
+                batch_bytes = 0;
+                due_at = Instant::now() + HELD_MAX;
+            }
+            batch_bytes += read;
             let mut packed = Vec::new();
             let mut closed = None;
             let decoded = decoder.decode(&mut buffer[..read], |message| match message {
@@ -87,14 +101,18 @@ impl Reader {
             if !Turn::is_needed(decoder.buffered_bytes()) {
                 turn = None;
             }
-            if let Err(ending) = self.deliver(batch, packed, &mut parser).await {
-                return ending;
+            let is_slow = self.meter.as_mut().is_some_and(|meter| meter.note_read(read, waited));
+            let broken = decoded.err().map(Ending::Protocol);
+            let ending = closed.or(broken).or(is_slow.then_some(Ending::LowBandwidth));
+            let is_held = matches!(self.allowance, Allowance::Lone)
+                && HELD_BYTES.contains(&batch_bytes)
+                && packed.is_empty()
+                && batch.last().is_some_and(Parsed::may_wait);
+            if !is_held || ending.is_some() {
+                self.deliver(mem::take(&mut batch), packed, &mut parser).await?;
             }
-            if let Some(ending) = closed.or(decoded.err().map(Ending::Protocol)) {
-                return ending;
-            }
-            if self.meter.as_mut().is_some_and(|meter| meter.note_read(read, waited)) {
-                return Ending::LowBandwidth;
+            if let Some(ending) = ending {
+                return Err(ending);
             }
             if read == buffer.len() {
                 buffer.resize(self.allowance.read_bytes(), 0);
@@ -102,15 +120,15 @@ impl Reader {
         }
     }
 
-    /// In a pool, waits until the next batch has a place, and then for the turn that a long message needs.
+    /// Waits until the next batch has a place, and in a pool then for the turn that a long message needs.
     /// In this order, so that a connection that has a turn waits for nothing but its relay.
     async fn wait_for_room(
         &mut self,
         buffered_bytes: usize,
         turn: &mut Option<Turn>,
     ) -> Result<(), Ending> {
-        let Allowance::Pooled { turns, .. } = &self.allowance else { return Ok(()) };
         drop(self.events.reserve().await.map_err(|_| Ending::Closed)?);
+        let Allowance::Pooled { turns, .. } = &self.allowance else { return Ok(()) };
         if turn.is_none() && Turn::is_needed(buffered_bytes) {
             *turn = Some(turns.take().await);
         }
@@ -132,6 +150,20 @@ impl Reader {
             *parser = EventParser::new();
         }
         self.read(buffer).await
+    }
+
+    /// Like [`Self::read`]. It passes the batch on unless more comes in time.
+    async fn read_or_send(
+        &mut self,
+        buffer: &mut [u8],
+        batch: &mut Vec<Parsed>,
+        due_at: Instant,
+    ) -> Result<usize, Ending> {
+        let in_time = timeout_at(due_at, self.read(buffer)).await;
+        if !matches!(in_time, Ok(Ok(_))) {
+            self.send(mem::take(batch)).await?;
+        }
+        if let Ok(read) = in_time { read } else { self.read(buffer).await }
     }
 
     /// Reads at least one byte.

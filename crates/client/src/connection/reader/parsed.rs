@@ -1,14 +1,22 @@
-//! Parses the messages of one read. Where that is faster, the ids of their events are checked together,
+//! Parses the messages of one batch. Where that is faster, the ids of their events are checked together,
 //! before any of them is passed on.
 
 use zeolite_proto::{EventParser, FromRelay, UnhashedEvent};
 
+use crate::client::LIVE_LETTER;
 use crate::connection::plain;
 use crate::incoming::Incoming;
 
 pub(super) enum Parsed {
     Checked(Incoming),
     Unhashed { sub: Box<str>, event: UnhashedEvent },
+}
+
+impl Parsed {
+    /// Whether it is an unhashed event of an answer, whose `EOSE` is still to come.
+    pub(super) fn may_wait(&self) -> bool {
+        matches!(self, Self::Unhashed { sub, .. } if !sub.starts_with(LIVE_LETTER))
+    }
 }
 
 pub(super) fn parse(text: &[u8], parser: &mut EventParser) -> Parsed {
