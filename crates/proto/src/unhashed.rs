@@ -21,7 +21,7 @@ impl UnhashedEvent {
         Self::from_json(event, parser)
     }
 
-    /// The same for a relay's `EVENT` message, with its subscription id. Any other text is for
+    /// Reads a relay's `EVENT` message, with its subscription id. Any other text is for
     /// [`FromRelay::parse`](crate::FromRelay::parse).
     pub fn from_relay_message<'a>(
         json: &'a str,
@@ -31,7 +31,7 @@ impl UnhashedEvent {
         Some((sub, Self::from_json(event, parser)?))
     }
 
-    /// The same for an event by itself. Any other text is for [`EventParser::parse`].
+    /// Reads an event by itself, in the usual form. Any other text is for [`EventParser::parse`].
     pub fn from_json(json: &str, parser: &mut EventParser) -> Option<Self> {
         parser.parse_unhashed(json).map(Self)
     }

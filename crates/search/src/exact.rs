@@ -10,7 +10,7 @@ use crate::text::Text;
 /// A search that finds only what is typed: whole words with their punctuation, in any case and
 /// spelling. It needs no index. Neither the query nor the event is cut, and a key or id is text.
 ///
-/// It reads the fields that clients can search. With `include:all` it reads the whole content and all tags.
+/// The search reads the fields that clients can search. With `include:all` it reads the whole content and all tags.
 #[derive(Debug)]
 pub struct ExactSearch {
     phrases: Vec<Text>,

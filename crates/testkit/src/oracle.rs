@@ -96,7 +96,7 @@ impl OracleStore {
         Self { limits: Some(limits), ..self }
     }
 
-    /// The same with the matches of [`oracle_matches_for_client`].
+    /// Has the store match filters by [`oracle_matches_for_client`].
     #[must_use]
     pub fn for_clients(self) -> Self {
         Self { is_for_clients: true, ..self }
@@ -436,7 +436,7 @@ pub fn oracle_matches(event: &Value, filter: &Value) -> bool {
     })
 }
 
-/// The same for a filter that came over a socket, where `"#d":[""]` also finds an empty `d` in an address.
+/// Whether an event matches a filter from a socket, where `"#d":[""]` also finds an empty `d` in an address.
 pub fn oracle_matches_for_client(event: &Value, filter: &Value) -> bool {
     let wants_empty = filter.get("#d").is_some_and(|wanted| one_of(wanted, &Value::from("")));
     if wants_empty && address(event).is_some_and(|(_, _, d)| d.is_empty()) {
