@@ -49,6 +49,7 @@ mod verdict;
 mod visit;
 mod window;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use zeolite_client::RelayLimits;
@@ -129,6 +130,11 @@ pub struct Machine {
     /// Something was handled since the latest effects were worked out.
     is_stale: bool,
 }
+
+// A machine shares two things behind locks. Claims that a panic leaves half changed cost downloads at
+// most, since they end by their deadline. Only the collector's own machines have a delivery.
+impl UnwindSafe for Machine {}
+impl RefUnwindSafe for Machine {}
 
 impl Default for Machine {
     fn default() -> Self {

@@ -10,7 +10,6 @@
 //! the event by a few seconds at most. All machines of a table must use the same clock.
 
 use std::collections::HashMap;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -96,10 +95,6 @@ pub(crate) struct Claims {
     /// The claimants that have events under way.
     busy: AtomicUsize,
 }
-
-// `Machine` is unwind safe for its users. A table that a panic leaves half changed costs downloads at
-// most, since claims end by their deadline.
-impl RefUnwindSafe for Claims {}
 
 impl Claims {
     pub(crate) fn new(bytes_max: usize) -> Self {

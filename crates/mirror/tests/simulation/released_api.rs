@@ -1,10 +1,11 @@
-//! What `zeolite_mirror` offers of `zeolite_client`. `just check-api` does not follow names into other crates.
+//! Parts of the released API. `just check-api` is not part of CI, and does not follow names into `zeolite_client`.
 
 use std::path::Path;
 use std::time::Duration;
 
 use zeolite_mirror::{
-    AddressError, ConnectionError, Connector, Proxy, RelayAddress, RelayLimits, split_filter,
+    AddressError, ConnectionError, Connector, Machine, Proxy, RelayAddress, RelayLimits,
+    split_filter,
 };
 use zeolite_proto::Filter;
 
@@ -19,4 +20,11 @@ fn names_of_the_client_work_as_the_mirror_released_them() -> Result<(), Connecti
     assert_eq!(limits, RelayLimits::default());
     assert_eq!(split_filter(&Filter::new().kinds(0..150)).len(), 2);
     Ok(())
+}
+
+#[test]
+fn machine_can_be_used_in_catch_unwind() {
+    let machine = Machine::default();
+    assert!(std::panic::catch_unwind(|| size_of_val(&machine)).is_ok());
+    assert!(std::panic::catch_unwind(move || drop(machine)).is_ok());
 }
