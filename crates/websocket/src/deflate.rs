@@ -56,7 +56,7 @@ pub(crate) enum Codes {
 pub(crate) const TRAILER: [u8; 4] = [0, 0, 0xff, 0xff];
 
 thread_local! {
-    /// It takes 0.3 MB, and making one would take longer than most messages do.
+    /// The thread's spare deflater, of 0.3 MB. Making one takes longer than compressing most messages.
     static IDLE: Cell<Option<Deflater>> = const { Cell::new(None) };
 }
 

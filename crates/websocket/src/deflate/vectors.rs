@@ -48,7 +48,7 @@ pub(super) trait Vectors: Copy {
     /// The number of bytes that are equal before the first difference.
     fn common_prefix(self, a: &Chunk, b: &Chunk) -> usize;
 
-    /// The same after the last difference.
+    /// The number of bytes that are equal after the last difference.
     fn common_suffix(self, a: &Chunk, b: &Chunk) -> usize;
 
     /// The number of bytes in each range.
