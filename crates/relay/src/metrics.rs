@@ -5,6 +5,7 @@
 //! set, so no client can create one.
 
 pub(crate) mod activity;
+pub(crate) mod problems;
 mod process;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder
 use zeolite_proto::{Kind, KindClass, Outcome, Prefix, PrivateKinds};
 
 use self::activity::{Activity, Receipt};
+use self::problems::{Condition, Problems};
 use crate::system::{clock, log};
 
 macro_rules! series {
@@ -24,13 +26,20 @@ macro_rules! series {
             recorder: Arc<PrometheusRecorder>,
             pub(crate) started: Instant,
             pub(crate) activity: Activity,
+            pub(crate) problems: Problems,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
         }
 
         impl Metrics {
             fn register(recorder: PrometheusRecorder) -> Self {
                 let (started, activity) = (Instant::now(), Activity::default());
-                Self { $($field: Series::new(&recorder, $name),)+ recorder: Arc::new(recorder), started, activity }
+                Self {
+                    $($field: Series::new(&recorder, $name),)+
+                    recorder: Arc::new(recorder),
+                    started,
+                    activity,
+                    problems: Problems::default(),
+                }
             }
         }
 
@@ -42,6 +51,9 @@ macro_rules! series {
 series! {
     /// 1 while `/health` answers 200, 0 while it answers 503
     healthy: Gauge = "zeolite_healthy",
+    /// 1 while the relay has this problem. By `condition`, and by `severity`: `error`
+    /// (users are affected) or `warning`
+    problem: Configured = "zeolite_problem",
     /// always 1. By `version`
     build_info: Configured = "zeolite_build_info",
     /// when the relay started, in seconds since 1970
@@ -422,6 +434,11 @@ impl Metrics {
     pub(crate) fn render(&self) -> String {
         self.log_lines_lost.absolute(log::lost_lines());
         process::measure(self);
+        for &condition in Condition::ALL {
+            let labels =
+                [("condition", condition.name()), ("severity", condition.severity().name())];
+            self.gauge(&self.problem, &labels).set(f64::from(self.problems.is_raised(condition)));
+        }
         // The recorder's counters are integers, so processor time is kept in a gauge.
         self.recorder.handle().render().replace("_total gauge\n", "_total counter\n")
     }

@@ -11,7 +11,7 @@ mod threads;
 pub(crate) mod timers;
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use crossbeam_channel::Sender;
@@ -173,6 +173,7 @@ impl Core {
         if role.is_relay() && inherited.policy.is_none() {
             access::check(config, &opened.0)?;
         }
+        inherited.metrics.problems.start_over(Instant::now());
         for warning in machine::warnings(config, &opened.0) {
             tracing::warn!("{warning}");
         }

@@ -42,6 +42,7 @@ pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send
             }
             app.pacer.tick();
             app.metrics.run_upkeep();
+            app.metrics.problems.expire(Instant::now());
             if seconds.is_multiple_of(ACTIVITY_SAMPLE_S) {
                 app.metrics.activity.take_sample(app.registry.len());
             }

@@ -1,0 +1,151 @@
+//! Every condition that the relay can report. A test compares the table with
+//! `docs/reference/problems.md`. Names are part of the released interface.
+
+use super::Severity;
+
+macro_rules! conditions {
+    ($($(#[doc = $meaning:literal])+ $variant:ident: $severity:ident = $name:literal, $remedy:literal;)+) => {
+        /// Something that affects users, or will unless the operator acts.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Condition {
+            $($(#[doc = $meaning])+ $variant,)+
+        }
+
+        impl Condition {
+            pub(crate) const ALL: &[Self] = &[$(Self::$variant),+];
+
+            pub(crate) fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)+ }
+            }
+
+            pub(crate) fn severity(self) -> Severity {
+                match self { $(Self::$variant => Severity::$severity,)+ }
+            }
+
+            pub(crate) fn remedy(self) -> &'static str {
+                match self { $(Self::$variant => $remedy,)+ }
+            }
+
+            #[cfg(test)]
+            fn meaning(self) -> &'static str {
+                match self { $(Self::$variant => concat!($($meaning),+),)+ }
+            }
+        }
+    };
+}
+
+conditions! {
+    /// The store has filled its disk or `store.map_bytes`, and rejects new events.
+    StoreFull: Error = "store_full",
+        "Free disk space, raise `store.map_bytes` if it is set, or `delete` events. Set \
+         `store.events_bytes_max` to have old events evicted automatically.";
+    /// Writes to the store fail, so new events are rejected.
+    StoreFailing: Error = "store_failing",
+        "Check the disk and the kernel log. If a page is corrupt, stop the relay and run `repair`.";
+    /// Corrupt records are being left out of query results.
+    CorruptRecords: Error = "corrupt_records",
+        "Run `check`, then stop the relay and run `repair`, or restore a backup.";
+    /// Events are evicted because the disk is full before the size limit is reached.
+    DiskPressure: Error = "disk_pressure",
+        "Free disk space or enlarge the disk, or lower `store.events_bytes_max` to fit it.";
+    /// The size limit now keeps far less history than it did before.
+    HistoryShrinking: Error = "history_shrinking",
+        "Raise `store.events_bytes_max`, or find the source of the traffic with \
+         `admin listtopclients` and `admin listtopauthors`.";
+    /// A flood of recent events is being evicted ahead of older history.
+    FloodEvicted: Warning = "flood_evicted",
+        "Find the source with `admin listtopclients` and `admin listtopauthors`, and block it. If \
+         the traffic is welcome, raise `store.events_bytes_max`.";
+    /// Profiles, lists and other events that the size limit never evicts are growing large.
+    ExemptEventsGrow: Warning = "exempt_events_grow",
+        "Add a `[[retention]]` rule that names their kinds, so that the size limit can evict them.";
+    /// The size limit is higher than the disk can hold.
+    SizeLimitTooHigh: Warning = "size_limit_too_high",
+        "Free disk space, or lower `store.events_bytes_max` and reload.";
+    /// The store has no size limit, and less than a tenth of its capacity is left.
+    StoreNearlyFull: Warning = "store_nearly_full",
+        "Free disk space, or set `store.events_bytes_max` and reload.";
+    /// The search index cannot be written or is far behind, so searches miss events.
+    SearchStalled: Error = "search_stalled",
+        "If the index cannot be written, free disk space and check the permissions of `search/` in \
+         the store's directory. It then catches up by itself.";
+    /// The write policy plugin has exited or does not respond.
+    PluginFailing: Error = "plugin_failing",
+        "Look for the plugin's errors in the log, and fix it. The relay restarts it automatically.";
+    /// The write policy plugin cannot keep up, so events wait for it.
+    PluginBacklog: Error = "plugin_backlog",
+        "Make the plugin faster, or find the busiest client with `admin listtopclients` and block it.";
+    /// The daily quota is rejecting events from a significant share of users.
+    QuotaRejectsUsers: Error = "quota_rejects_users",
+        "Raise `clients.stored_bytes_per_day`. Behind a proxy, add the proxy to \
+         `clients.trusted_proxies` and make it forward client IPs.";
+    /// A proxy forwards no client IPs, so per-IP limits and bans cannot tell its clients apart.
+    ProxyHidesClients: Warning = "proxy_hides_clients",
+        "Make the proxy set `X-Forwarded-For` (or the header in `clients.address_header`), and list \
+         it in `clients.trusted_proxies`.";
+    /// The relay has recently rejected connections because it had too many.
+    ConnectionsExhausted: Error = "connections_exhausted",
+        "Raise `server.connections_max` and the open file limit, or set `clients.connections_max` \
+         to cap each IP.";
+    /// The relay has recently disconnected clients to stay within its memory limit.
+    ClientMemoryExhausted: Error = "client_memory_exhausted",
+        "Raise `server.client_memory_bytes_max`, or find the heaviest client with \
+         `admin listtopclients` and block it.";
+    /// The configured memory limits add up to more than the machine has.
+    MemoryLimitsTooHigh: Warning = "memory_limits_too_high",
+        "Lower the limits or remove them from the configuration file, and reload.";
+    /// The TLS certificate has expired, so clients cannot connect.
+    CertificateExpired: Error = "certificate_expired",
+        "Renew the certificate. The relay picks up the new files automatically.";
+    /// The TLS certificate is about to expire.
+    CertificateExpiring: Warning = "certificate_expiring",
+        "Check that automatic renewal works, and that it updates `tls.certificate_file`.";
+    /// A mirror has been unable to reach its upstream for ten minutes, or has stopped.
+    MirrorDown: Error = "mirror_down",
+        "Check the upstream's URL and this machine's network, or remove the `[[mirror]]` table.";
+    /// The configuration is more open than the store has been, which may be a mistake.
+    AccessWidened: Warning = "access_widened",
+        "Restore the restriction and reload. If the change is intended, reload once with \
+         `auth.make_public = true`.";
+    /// A mirror sends events from a members-only relay to other relays.
+    PrivateEventsUploaded: Warning = "private_events_uploaded",
+        "Check that the mirror is meant to publish these events.";
+    /// This cluster node is catching up or is cut off, and `/health` answers 503.
+    NodeNotReady: Error = "node_not_ready",
+        "Wait for the node to catch up. If it does not, check its connection to NATS and to the \
+         other nodes.";
+    /// Other cluster nodes do not respond.
+    NodesUnreachable: Error = "nodes_unreachable",
+        "Start those nodes or repair the network. Remove retired nodes from `cluster.nodes`.";
+    /// A NATS server is down, so the stream has fewer replicas than it should.
+    NatsServerLost: Warning = "nats_server_lost",
+        "Restart or replace that server before another one fails; see `docs/cluster-nats.md`.";
+    /// Cluster nodes hold different events.
+    NodesDiffer: Warning = "nodes_differ",
+        "Give all nodes the same policy, retention rules and size limit, and reload them.";
+}
+
+const _: () = assert!(Condition::ALL.len() <= u64::BITS as usize);
+
+impl Condition {
+    pub(super) fn bit(self) -> u64 {
+        1 << self as u32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_lists_every_condition() {
+        let mut table =
+            "| condition | severity | meaning | remedy |\n|---|---|---|---|\n".to_owned();
+        for condition in Condition::ALL {
+            let (name, severity) = (condition.name(), condition.severity().name());
+            let (meaning, remedy) = (condition.meaning(), condition.remedy());
+            table += &format!("| `{name}` | {severity} |{meaning} | {remedy} |\n");
+        }
+        zeolite_testkit::check_tables("docs/reference/problems.md", &[table]);
+    }
+}
