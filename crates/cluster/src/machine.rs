@@ -39,6 +39,13 @@ pub struct StreamPosition {
     pub(crate) sequence: u64,
 }
 
+impl StreamPosition {
+    /// Whether a node at this position has read the message at `other`.
+    pub fn includes(&self, other: &Self) -> bool {
+        self.stream == other.stream && self.sequence >= other.sequence
+    }
+}
+
 /// What to do about another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PullPlan {
@@ -103,6 +110,11 @@ impl NodeState {
 
     pub fn status(&self) -> NodeStatus {
         self.status
+    }
+
+    /// How far this node has read the stream.
+    pub fn position(&self) -> &StreamPosition {
+        &self.position
     }
 
     /// Where to continue after a restart. `None` while the node has to catch up.

@@ -47,6 +47,11 @@ pub struct EventBatch {
 }
 
 impl EventBatch {
+    /// Whether an encoded batch is long enough to hold an event. Heartbeats are not.
+    pub(crate) fn has_events(message: &[u8]) -> bool {
+        message.len() > size_of::<Tag>() + size_of_val(&FORMAT) + size_of::<u64>()
+    }
+
     pub(crate) fn encode(&self, key: &ClusterKey, subject: &str) -> Vec<u8> {
         let mut body = vec![FORMAT];
         body.extend(self.admitted_at.0.to_be_bytes());

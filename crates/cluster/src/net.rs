@@ -20,10 +20,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_nats::Client;
 use async_nats::connection::State;
 use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::response::Response;
+use async_nats::{Client, HeaderMap};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -33,7 +33,7 @@ use zeolite_proto::{Event, Timestamp};
 use self::follower::Follower;
 pub use self::servers::Servers;
 use crate::limits::{BEHIND_AFTER, CHECK_EVERY, MESSAGE_OVERHEAD_BYTES, RETRY_AFTER, TICK};
-use crate::machine::{NodeState, Replicator, StreamState};
+use crate::machine::{NodeState, Replicator, StreamPosition, StreamState};
 use crate::message::EventBatch;
 
 /// The stream, and its subject.
@@ -41,6 +41,10 @@ const EVENTS: &str = "events";
 
 /// The subject of ephemeral events.
 const LIVE: &str = "live";
+
+/// The header that says who may read the events of a message. Older releases ignore it. It is not
+/// signed, since a NATS server can read the events anyway.
+const READERS: &str = "Zeolite-Readers";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NatsError {
@@ -68,6 +72,13 @@ pub trait LocalNode: Send + Sync {
     fn merge_decisions(&self, values: &[Vec<u8>]) -> impl Future<Output = io::Result<()>> + Send;
 
     fn now(&self) -> Timestamp;
+
+    /// Whether this node may serve the events of a message. `readers` is what the publisher passed
+    /// to [`StreamWorker::with_readers`]. A message with a `position` is offered again until the
+    /// answer is yes; one without is an early copy or ephemeral, and is dropped.
+    fn may_serve(&self, _readers: Option<&str>, _position: Option<&StreamPosition>) -> bool {
+        true
+    }
 }
 
 /// Accompanies an event. It is dropped unconfirmed if the stream does not acknowledge the event in
@@ -114,6 +125,8 @@ pub struct StreamWorker<T> {
     servers: Servers,
     /// The node's name in NATS.
     name: String,
+    /// The value of the header [`READERS`].
+    readers: Option<String>,
     queue: Arc<PublishQueue<T>>,
     state: watch::Sender<NodeState>,
     client: OnceCell<Client>,
@@ -132,7 +145,13 @@ impl<T: Ticket> StreamWorker<T> {
     ) -> Self {
         let name = node.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
         let (client, is_checked, drained_at) = Default::default();
-        Self { servers, name, queue, state, client, is_checked, drained_at }
+        Self { servers, name, readers: None, queue, state, client, is_checked, drained_at }
+    }
+
+    /// Labels each published message with one line that says who may read its events.
+    #[must_use]
+    pub fn with_readers(self, readers: String) -> Self {
+        Self { readers: Some(readers), ..self }
     }
 
     /// Publishes the queue. It continues after `stopping`, so that the last events get their `OK`.
@@ -180,20 +199,32 @@ impl<T: Ticket> StreamWorker<T> {
         let PublishQueue { replicator, start, wake } = &*self.queue;
         let (key, inbox) = (&self.servers.key, client.new_inbox());
         let mut answers = client.subscribe(format!("{inbox}.*")).await.map_err(unavailable)?;
+        let mut headers = HeaderMap::new();
+        let mut overhead_bytes = MESSAGE_OVERHEAD_BYTES;
+        if let Some(readers) = &self.readers {
+            headers.insert(READERS, readers.as_str());
+            overhead_bytes += readers.len();
+        }
         loop {
             // The client would keep messages for any length of time while it is disconnected.
             while client.connection_state() == State::Connected {
-                let bytes_max = client.max_payload().saturating_sub(MESSAGE_OVERHEAD_BYTES);
+                let bytes_max = client.max_payload().saturating_sub(overhead_bytes);
                 let ephemeral = replicator.lock().poll_ephemeral(bytes_max);
                 if let Some(batch) = &ephemeral {
                     let message = batch.encode(key, LIVE).into();
-                    client.publish(LIVE, message).await.map_err(unavailable)?;
+                    let sent = client.publish_with_headers(LIVE, headers.clone(), message);
+                    sent.await.map_err(unavailable)?;
                 }
                 let poll = || replicator.lock().poll(start.elapsed(), bytes_max);
                 let stored = self.is_checked.load(Ordering::Relaxed).then(poll).flatten();
                 if let Some((number, batch)) = stored {
                     let (reply, message) = (format!("{inbox}.{number}"), batch.encode(key, EVENTS));
-                    let sent = client.publish_with_reply(EVENTS, reply, message.into());
+                    let sent = client.publish_with_reply_and_headers(
+                        EVENTS,
+                        reply,
+                        headers.clone(),
+                        message.into(),
+                    );
                     sent.await.map_err(unavailable)?;
                 } else if ephemeral.is_none() {
                     break;

@@ -2,12 +2,14 @@
 //! store, the decisions of administrators and the other nodes.
 
 mod peer;
+mod readers;
 mod replica;
 mod requests;
 mod setup;
 mod share;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -17,7 +19,7 @@ use tokio::sync::watch;
 use tokio::task::{block_in_place, yield_now};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamWorker};
+use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamPosition, StreamWorker};
 use zeolite_mirror::HostShare;
 use zeolite_policy::{Decision, Moderation};
 use zeolite_proto::{Outcome, PubKey, Timestamp};
@@ -25,6 +27,7 @@ use zeolite_store::{Store, Tombstone};
 
 pub(crate) use self::peer::NODE_QUERY;
 use self::peer::PeerNode;
+use self::readers::{Exposure, Readers};
 pub(crate) use self::requests::PATH;
 use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
@@ -53,9 +56,11 @@ pub(crate) struct Node {
     key: ClusterKey,
     relay_key: Arc<RelayKey>,
     peers: Vec<PeerNode>,
-    is_members_only: bool,
-    /// Whether it may copy from nodes that are for members only.
-    accepts_private_nodes: bool,
+    readers: Readers,
+    /// `auth.make_public`: it may copy events that other nodes keep private.
+    makes_public: bool,
+    /// The next message of the stream has events that this node would expose.
+    is_stream_withheld: AtomicBool,
     state: watch::Sender<NodeState>,
     share: Share,
     stream: Option<Arc<StreamWorker<AnswerTicket>>>,
@@ -100,16 +105,20 @@ impl Node {
         let state =
             watch::Sender::new(NodeState::new(peers.len(), servers.is_some(), epoch, saved));
         let stream = servers.zip(app.publish_queue.clone());
+        let readers = Readers::of(config);
+        let label = serde_json::to_string(&readers)?;
         let node = Arc::new(Self {
             url: url.to_owned(),
             pubkey: secret.pubkey(),
             key: secret.cluster_key(),
             relay_key,
             peers,
-            is_members_only: config.auth.members_only,
-            accepts_private_nodes: config.auth.members_only || config.auth.make_public,
+            readers,
+            makes_public: config.auth.make_public,
+            is_stream_withheld: AtomicBool::new(false),
             stream: stream.map(|(servers, queue)| {
-                Arc::new(StreamWorker::new(servers, address.authority(), queue, state.clone()))
+                let worker = StreamWorker::new(servers, address.authority(), queue, state.clone());
+                Arc::new(worker.with_readers(label))
             }),
             state,
             share: Share::new(&config.mirror, Arc::clone(&core.inherited().roster)),
@@ -169,17 +178,27 @@ impl Node {
     }
 
     fn fault_in(&self, state: &NodeState) -> Option<&'static str> {
-        if self.peers.iter().any(PeerNode::is_withheld) {
-            return Some("another node is for members only");
+        if let Some(exposure) = self.peers.iter().find_map(PeerNode::exposure) {
+            return Some(exposure.fault());
+        }
+        if self.is_stream_withheld.load(Ordering::Relaxed) {
+            return Some("the stream has private events");
         }
         state.fault()
     }
 
-    /// The stream has the events of all nodes, so an open node first asks each whether it is private.
-    fn may_read_stream(&self, state: &NodeState) -> bool {
-        let was_asked = |at| state.is_unreachable(at) || state.comparison(at).is_some();
-        self.accepts_private_nodes
-            || self.peers.iter().all(|peer| was_asked(peer.at) && !peer.is_withheld())
+    fn exposure(&self, source: &Readers) -> Option<Exposure> {
+        self.readers.exposure(source).filter(|_| !self.makes_public)
+    }
+
+    /// Older releases do not label their messages. An open node reads those only on the word of a
+    /// node that has the cluster's events and is open too.
+    fn may_serve_unlabelled(&self) -> bool {
+        if self.makes_public || self.readers.members_only || self.peers.is_empty() {
+            return true;
+        }
+        self.peers.iter().all(|peer| peer.exposure().is_none())
+            && self.peers.iter().any(PeerNode::serves_all)
     }
 
     /// Whether other nodes may have decisions and members that this one has not pulled since its start.
@@ -261,7 +280,6 @@ impl Node {
 
 impl LocalNode for Node {
     async fn submit(&self, batch: EventBatch) -> impl Future<Output = bool> + Send + 'static {
-        self.until(|state| self.may_read_stream(state)).await;
         let outcomes = self.follower.submit_at(batch.events, Some(batch.admitted_at)).await;
         async { !outcomes.await.iter().any(|it| matches!(it, Outcome::Full | Outcome::Failed)) }
     }
@@ -274,6 +292,24 @@ impl LocalNode for Node {
 
     fn now(&self) -> Timestamp {
         clock::steady()
+    }
+
+    fn may_serve(&self, readers: Option<&str>, position: Option<&StreamPosition>) -> bool {
+        let source = readers.and_then(|json| serde_json::from_str(json).ok());
+        let exposure = source.as_ref().and_then(|source| self.exposure(source));
+        let is_cleared = match source {
+            Some(_) => exposure.is_none(),
+            None => self.may_serve_unlabelled(),
+        };
+        let Some(position) = position else { return is_cleared };
+        // The stream keeps its labels for a day after a cluster has been made public.
+        let is_cleared = is_cleared || self.peers.iter().any(|peer| peer.serves(position));
+        let exposure = exposure.filter(|_| !is_cleared);
+        let was_withheld = self.is_stream_withheld.swap(exposure.is_some(), Ordering::Relaxed);
+        if let Some(exposure) = exposure.filter(|_| !was_withheld) {
+            tracing::warn!("this node has stopped reading the stream: {exposure}");
+        }
+        is_cleared
     }
 }
 

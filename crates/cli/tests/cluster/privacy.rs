@@ -1,38 +1,112 @@
 //! A node that lacks the private settings of the others publishes nothing of theirs.
 
-use zeolite_testkit::{Factory, now};
+use serde_json::Value;
+use zeolite_testkit::{Factory, eventually, now};
 
 use super::Cluster;
 use super::nats::Nats;
 
-fn check_open_node_copies_only_with_make_public(nats: Option<&Nats>) {
+const MEMBERS_ONLY: &str = "--set auth.members_only=true --set policy.authors_only=true";
+const PRIVATE_NOTES: &str = "--set auth.private_kinds=1,4,1059,21059";
+
+impl Cluster {
+    fn start_empty(&mut self, node: usize, flags: &str) {
+        self.kill(node);
+        std::fs::remove_dir_all(self.dir.path(&node.to_string())).expect("its store");
+        self.restart(node, flags);
+    }
+
+    fn restart(&mut self, node: usize, flags: &str) {
+        self.kill(node);
+        flags.clone_into(&mut self.flags[node]);
+        self.start(node);
+    }
+
+    /// Returns when nodes 0 and 1 have the note.
+    fn import_note(&self) -> [Value; 1] {
+        let notes = [Factory::new(1).note(0, now(), "among us")];
+        self.dir.write_lines("notes", &notes);
+        self.run(0, "import notes");
+        self.await_events(1, &notes);
+        notes
+    }
+}
+
+fn started_with(nats: Option<&Nats>, flags: &str) -> Cluster {
     let mut cluster = Cluster::new(nats, "");
-    cluster.flags.fill("--set auth.members_only=true --set policy.authors_only=true".to_owned());
-    let mut cluster = cluster.started();
-    cluster.kill(2);
-    std::fs::remove_dir_all(cluster.dir.path("2")).expect("its store");
-    cluster.flags[2].clear();
-    cluster.start(2);
-    let notes = [Factory::new(1).note(0, now(), "among us")];
-    cluster.dir.write_lines("notes", &notes);
-    cluster.run(0, "import notes");
-    cluster.await_events(1, &notes);
-    cluster.await_health(2, "another node is for members only");
+    cluster.flags.fill(flags.to_owned());
+    cluster.started()
+}
+
+fn check_open_node_copies_only_with_make_public(nats: Option<&Nats>, flags: &str, fault: &str) {
+    let mut cluster = started_with(nats, flags);
+    cluster.start_empty(2, "");
+    let notes = cluster.import_note();
+    cluster.await_health(2, fault);
     assert!(cluster.ids(2).is_empty());
 
-    cluster.kill(2);
-    cluster.flags[2] = "--set auth.make_public=true".to_owned();
-    cluster.start(2);
+    cluster.restart(2, "--set auth.make_public=true");
     cluster.await_events(2, &notes);
 }
 
 #[test]
 fn open_node_copies_from_private_nodes_only_with_make_public() {
-    check_open_node_copies_only_with_make_public(None);
+    for (flags, fault) in [
+        (MEMBERS_ONLY, "another node is for members only"),
+        (PRIVATE_NOTES, "another node has more private kinds"),
+    ] {
+        check_open_node_copies_only_with_make_public(None, flags, fault);
+    }
 }
 
 #[test]
 fn open_node_reads_the_stream_of_private_nodes_only_with_make_public() {
     let Some(nats) = Nats::started() else { return };
-    check_open_node_copies_only_with_make_public(Some(&nats));
+    let fault = "another node is for members only";
+    check_open_node_copies_only_with_make_public(Some(&nats), MEMBERS_ONLY, fault);
+}
+
+#[test]
+fn private_stream_is_not_served_while_its_publishers_are_down_or_replaced() {
+    for (flags, advice) in [(MEMBERS_ONLY, "auth.members_only"), (PRIVATE_NOTES, "private_kinds")] {
+        let Some(nats) = Nats::started() else { return };
+        let mut cluster = started_with(Some(&nats), flags);
+        let notes = cluster.import_note();
+        (0..3).for_each(|node| cluster.kill(node));
+        for node in 0..3 {
+            cluster.start_empty(node, "");
+            cluster.await_health(node, "the stream has private events");
+            eventually("the log names the setting", || cluster[node].log().contains(advice));
+            assert!((0..=node).all(|node| cluster.ids(node).is_empty()));
+        }
+
+        cluster.restart(0, flags);
+        cluster.await_events(0, &notes);
+    }
+}
+
+#[test]
+fn node_that_missed_the_change_to_private_does_not_serve_the_stream() {
+    let Some(nats) = Nats::started() else { return };
+    let mut cluster = started_with(Some(&nats), "");
+    cluster.kill(2);
+    (0..2).for_each(|node| cluster.restart(node, MEMBERS_ONLY));
+    (0..2).for_each(|node| cluster.await_health(node, "ok"));
+    cluster.import_note();
+    (0..2).for_each(|node| cluster.kill(node));
+    cluster.start(2);
+    cluster.await_health(2, "the stream has private events");
+    assert!(cluster.ids(2).is_empty());
+}
+
+#[test]
+fn cluster_that_was_made_public_takes_a_new_node_without_make_public() {
+    let Some(nats) = Nats::started() else { return };
+    let mut cluster = started_with(Some(&nats), MEMBERS_ONLY);
+    let notes = cluster.import_note();
+    cluster.kill(2);
+    (0..2).for_each(|node| cluster.restart(node, "--set auth.make_public=true"));
+    cluster.start_empty(2, "");
+    cluster.await_health(2, "ok");
+    cluster.await_events(2, &notes);
 }

@@ -8,17 +8,18 @@ use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull};
-use async_nats::{Client, StatusCode, jetstream};
+use async_nats::{Client, Message, StatusCode, jetstream};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::servers::context;
-use super::{EVENTS, LIVE, LocalNode, NatsError, StreamWorker, next, retry, unavailable};
+use super::{EVENTS, LIVE, LocalNode, NatsError, READERS, StreamWorker, next, retry, unavailable};
 use crate::limits::{
     ANSWER_MAX, CLOCK_SKEW_S_MAX, FETCH_MESSAGES_MAX, SEEN_MESSAGES_MAX, STREAM_AGE_MAX, TICK,
 };
+use crate::machine::StreamPosition;
 use crate::message::{EventBatch, Tag};
 
 /// True when the events of a message are on disk.
@@ -53,8 +54,17 @@ impl<'a, T, N: LocalNode> Follower<'a, T, N> {
     async fn subscribe(&self, subject: &'static str) -> Result<Infallible, NatsError> {
         let mut messages = self.client.subscribe(subject).await.map_err(unavailable)?;
         loop {
-            self.submit(subject, &next(&mut messages).await?.payload).await;
+            let message = next(&mut messages).await?;
+            if self.may_serve(&message, None) {
+                self.submit(subject, &message.payload).await;
+            }
         }
+    }
+
+    fn may_serve(&self, message: &Message, position: Option<&StreamPosition>) -> bool {
+        let readers = message.headers.as_ref().and_then(|headers| headers.get(READERS));
+        !EventBatch::has_events(&message.payload)
+            || self.node.may_serve(readers.map(|readers| readers.as_str()), position)
     }
 
     /// `None` if the message has nothing to store.
@@ -117,7 +127,7 @@ impl<'a, T, N: LocalNode> Follower<'a, T, N> {
         let (consumer, state) = (self.open_consumer().await?, &self.worker.state);
         let (context, inbox) = (context(self.client), self.client.new_inbox());
         let mut messages = self.client.subscribe(inbox.clone()).await.map_err(unavailable)?;
-        let mut sequence = state.borrow().sequence();
+        let mut position = state.borrow().position().clone();
         loop {
             let batch = FETCH_MESSAGES_MAX;
             let request = pull::BatchConfig { batch, no_wait: true, ..Default::default() };
@@ -137,18 +147,21 @@ impl<'a, T, N: LocalNode> Follower<'a, T, N> {
                 }
                 let message = jetstream::Message { message, context: context.clone() };
                 let info = message.info().map_err(unavailable)?;
-                if info.stream_sequence > sequence + 1 {
+                if info.stream_sequence > position.sequence + 1 {
                     // A later delivery may follow one that was lost. The first one cannot.
                     if info.consumer_sequence > 1 || !submitted.is_empty() {
-                        self.advance(submitted, sequence).await?;
+                        self.advance(submitted, position.sequence).await?;
                         return Err(unavailable("the consumer skipped messages"));
                     }
                     state.send_modify(|state| state.skip_to(info.stream_sequence - 1));
                 }
-                sequence = sequence.max(info.stream_sequence);
+                position.sequence = position.sequence.max(info.stream_sequence);
+                while !self.may_serve(&message, Some(&position)) {
+                    sleep(TICK).await;
+                }
                 submitted.extend(self.submit(EVENTS, &message.payload).await);
             }
-            self.advance(submitted, sequence).await?;
+            self.advance(submitted, position.sequence).await?;
             if is_drained {
                 *self.worker.drained_at.lock() = Some(Instant::now());
                 sleep(TICK).await;

@@ -5,16 +5,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT, RECHECK_AFTER};
-use zeolite_cluster::{NodeStatus, PullPlan};
+use zeolite_cluster::{NodeStatus, PullPlan, StreamPosition};
 use zeolite_mirror::{
     Connector, End, LoginSigner, Mirror, Mode, Phase, Progress, Proxy, RelayAddress, Settings,
     Target,
 };
 use zeolite_policy::Decision;
 
+use super::readers::{Exposure, Readers};
 use super::replica::{Refusals, Replica};
 use super::requests::{NodeRequest, PATH, StatusAnswer};
 use super::{Node, blocking};
@@ -43,7 +45,18 @@ pub(super) struct PeerNode {
     /// The stores may differ although a mirror has caught up.
     is_in_doubt: Notify,
     can_sign: AtomicBool,
-    is_withheld: AtomicBool,
+    access: Mutex<Access>,
+}
+
+/// Whether this node may serve the events of another one, by that node's latest status.
+enum Access {
+    Unknown,
+    Withheld(Exposure),
+    /// It has no read restriction that this node lacks.
+    Shared {
+        is_complete: bool,
+        position: Option<StreamPosition>,
+    },
 }
 
 /// What was last pulled from a node.
@@ -106,7 +119,7 @@ impl PeerNode {
             store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
             is_in_doubt: Notify::new(),
             can_sign: AtomicBool::new(false),
-            is_withheld: AtomicBool::new(false),
+            access: Mutex::new(Access::Unknown),
         }
     }
 
@@ -115,22 +128,37 @@ impl PeerNode {
         self.can_sign.load(Ordering::Relaxed)
     }
 
-    /// Whether its latest status says that it is for members only, while this node would publish its events.
-    pub(super) fn is_withheld(&self) -> bool {
-        self.is_withheld.load(Ordering::Relaxed)
+    /// Why this node must not copy its events.
+    pub(super) fn exposure(&self) -> Option<Exposure> {
+        match &*self.access.lock() {
+            Access::Withheld(exposure) => Some(exposure.clone()),
+            Access::Unknown | Access::Shared { .. } => None,
+        }
+    }
+
+    /// Whether it serves this message of the stream to everyone who can read it here.
+    pub(super) fn serves(&self, message: &StreamPosition) -> bool {
+        matches!(&*self.access.lock(), Access::Shared { position: Some(at), .. } if at.includes(message))
+    }
+
+    /// Whether it has caught up with the cluster, and serves everyone who can read here.
+    pub(super) fn serves_all(&self) -> bool {
+        matches!(*self.access.lock(), Access::Shared { is_complete: true, .. })
     }
 
     /// Fails if this node must not copy from it, and ends a mirror that does.
     fn check_access(&self, node: &Node, answer: &StatusAnswer) -> anyhow::Result<()> {
-        let is_withheld = answer.is_members_only && !node.accepts_private_nodes;
-        self.is_withheld.store(is_withheld, Ordering::Relaxed);
-        if is_withheld {
+        let source = Readers {
+            members_only: answer.is_members_only,
+            private_kinds: answer.private_kinds.clone(),
+        };
+        if let Some(exposure) = node.exposure(&source) {
+            *self.access.lock() = Access::Withheld(exposure.clone());
             node.state.send_modify(|state| state.set_followed(self.at, false));
-            bail!(
-                "it is for members only, and everybody can read this node; set auth.members_only = true \
-                 here too, or auth.make_public = true to publish what its members wrote"
-            );
+            bail!("{exposure}");
         }
+        let is_complete = answer.status.is_complete;
+        *self.access.lock() = Access::Shared { is_complete, position: answer.position.clone() };
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! A request names its recipient and its time, and changes nothing when it is repeated. An answer is
 //! signed together with its request, so it cannot be used for another.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -15,8 +16,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use zeolite_cluster::NodeStatus;
 use zeolite_cluster::limits::CLOCK_SKEW_S_MAX;
+use zeolite_cluster::{NodeStatus, StreamPosition};
 use zeolite_policy::Decision;
 use zeolite_proto::Timestamp;
 
@@ -78,6 +79,11 @@ pub(super) struct StatusAnswer {
     pub(super) can_sign: bool,
     #[serde(default)]
     pub(super) is_members_only: bool,
+    #[serde(default)]
+    pub(super) private_kinds: BTreeSet<u16>,
+    /// How far it has read the stream.
+    #[serde(default)]
+    pub(super) position: Option<StreamPosition>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -150,6 +156,7 @@ impl Node {
                 let digest = self.digest();
                 // A node that is complete has pulled the tombstones before, so the status is read first.
                 let status = self.state.borrow().status();
+                let position = Some(self.state.borrow().position().clone());
                 json!(StatusAnswer {
                     status,
                     digest,
@@ -158,7 +165,9 @@ impl Node {
                     invitations: Some(self.app.policy.invitations().log().end()),
                     relay_key: self.relay_key.sealed(),
                     can_sign: self.fault().is_none() && self.relay_key.get().is_some(),
-                    is_members_only: self.is_members_only,
+                    is_members_only: self.readers.members_only,
+                    private_kinds: self.readers.private_kinds.clone(),
+                    position,
                 })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
