@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Puts nats-server 2.10 or newer into target/tools/bin, unless it is on PATH. It needs no root.
+# Puts nats-server 2.10.23 or newer into target/tools/bin, unless it is on PATH. It needs no root.
 #
 # Debian 12's build cannot sync before it acknowledges. Debian 13's can, and also runs on Debian 12,
 # so apt fetches that one from the system's mirror, with lists of its own.
@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 . .ci/common.sh
 
 version=$(PATH=$tools/bin:$PATH nats-server --version 2>/dev/null || true)
-if [[ $version =~ v2\.[1-9][0-9]+\.|v[3-9]\. ]]; then
+if printf '%s\n' 2.10.23 "${version##*v}" | sort --version-sort --check=quiet; then
   echo "$version"
   exit 0
 fi
@@ -16,7 +16,7 @@ fi
 # shellcheck disable=SC2016 # apt replaces $(REPO_URI).
 mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' 'Release: bookworm' 2>/dev/null | head -n 1 || true)
 if [ -z "$mirror" ]; then
-  echo "Install nats-server 2.10 or newer: 'apt install nats-server' or 'brew install nats-server'." >&2
+  echo "Install nats-server 2.10.23 or newer: 'apt install nats-server' or 'brew install nats-server'." >&2
   exit 1
 fi
 

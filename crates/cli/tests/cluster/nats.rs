@@ -32,7 +32,9 @@ impl Nats {
         let (dir, ports) = (TestDir::new(PROGRAM), [(); 3].map(|()| free_port()));
         dir.write("probe.conf", "jetstream { sync_interval: always }");
         if !dir.command("-t -c probe.conf").output().is_ok_and(|output| output.status.success()) {
-            zeolite_testkit::skip("no nats-server 2.10 on PATH: .ci/install-nats.sh && just test");
+            zeolite_testkit::skip(
+                "no nats-server 2.10.23 on PATH: .ci/install-nats.sh && just test",
+            );
             return None;
         }
         dir.write("nats.conf", CONFIG);

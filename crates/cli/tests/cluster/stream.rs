@@ -1,6 +1,8 @@
 //! Nodes with NATS: what an `OK` promises, and how a node gets what it has missed.
 
-use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::{fs, thread};
 
 use serde_json::json;
 use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of, notes, now};
@@ -165,4 +167,51 @@ fn unfit_servers_are_refused_at_start_and_no_secret_is_shown() {
         nats.kill(0);
     }
     assert!(!shown.contains(KEY) && !shown.contains(&seed));
+}
+
+/// Plays a NATS server of this version for one connection, up to the report of its settings.
+fn report_version(listener: &TcpListener, version: &str) {
+    let (socket, _) = listener.accept().expect("the node connects");
+    let send = |text: &str| _ = (&socket).write_all(format!("{text}\r\n").as_bytes());
+    send(r#"INFO {"max_payload":1048576}"#);
+    let jetstream = json!({"config": {"sync_always": true}});
+    let data = json!({"version": version, "max_payload": 1 << 20, "jetstream": jetstream});
+    let report = json!({"server": {"name": "mock"}, "data": data}).to_string();
+    let mut subscription = String::new();
+    for line in BufReader::new(&socket).lines().map_while(Result::ok) {
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["PING"] => send("PONG"),
+            ["SUB", inbox, id] => subscription = format!("{inbox} {id}"),
+            ["PUB", "servers", ..] => {
+                send(&format!("MSG {subscription} {}\r\n{report}", report.len()));
+            }
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn servers_before_2_10_23_are_refused_with_the_reason() {
+    let cluster = Cluster::new(None, "");
+    for (version, is_refused) in [
+        ("2.9.25", true),
+        ("2.10.9", true),
+        ("2.10.22", true),
+        ("2.10.23-RC.1", true),
+        ("2.10.23", false),
+        ("2.11.0-RC.2", false),
+        ("3.0.0", false),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // A node that accepts the server stops at its store instead.
+        let line = format!(
+            "--config all.toml --listen 127.0.0.1:{} --set cluster.nats=nats://{} --db key",
+            cluster.ports[0],
+            listener.local_addr().unwrap()
+        );
+        thread::spawn(move || report_version(&listener, version));
+        let error = cluster.dir.run(&line).stderr;
+        let has_reason = error.contains("2.10.23 or newer") && error.contains("Raft log");
+        assert_eq!(has_reason, is_refused, "{version}: {error}");
+    }
 }

@@ -24,6 +24,9 @@ use crate::settings::Settings;
 /// Each server answers this with its settings. The operator imports it from the system account.
 const SERVERS: &str = "servers";
 
+/// Earlier servers report `sync_always`, but do not fsync the Raft log of a replicated stream.
+const VERSION_MIN: [u32; 3] = [2, 10, 23];
+
 /// The context in which the stream's identity is signed.
 const STREAM_ID: &[u8] = b"stream";
 
@@ -167,6 +170,15 @@ impl Servers {
 
     fn check_server(&self, settings: &Value) -> Result<(), String> {
         let jetstream = &settings["jetstream"]["config"];
+        let version = settings["version"].as_str().unwrap_or_default();
+        if jetstream.is_object() && !is_recent_enough(version) {
+            let [major, minor, patch] = VERSION_MIN;
+            return Err(format!(
+                "has version {version:?}: upgrade it to {major}.{minor}.{patch} or newer. Earlier \
+                 versions do not fsync their Raft log, even with `sync_interval: always`, so a \
+                 power failure can lose acknowledged events"
+            ));
+        }
         if jetstream.is_object() && jetstream["sync_always"] != true {
             let fix = "set `sync_interval: always` in its jetstream block";
             return Err(format!("acknowledges before it syncs: {fix}"));
@@ -176,6 +188,17 @@ impl Servers {
             return Err(format!("needs `max_payload: {needed}` for limits.message_bytes_max"));
         }
         Ok(())
+    }
+}
+
+/// Compares as in Semantic Versioning: a pre-release comes before its release.
+fn is_recent_enough(version: &str) -> bool {
+    let numbers = version.split(['.', '-', '+']).map_while(|number| number.parse().ok());
+    let numbers: Vec<u32> = numbers.take(VERSION_MIN.len()).collect();
+    if version.contains('-') {
+        numbers[..] > VERSION_MIN[..]
+    } else {
+        numbers[..] >= VERSION_MIN[..]
     }
 }
 
