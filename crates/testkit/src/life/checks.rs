@@ -8,7 +8,7 @@ use super::authors::{COLLECTED, FORBIDDEN, STRANGER};
 use super::events::{Event, Number};
 use super::model::Judge;
 use super::relay::Role;
-use super::setup::{AUDIT_S, Limits, Purpose};
+use super::setup::{AUDIT_S, Limits};
 use super::{DAY, HOUR, Life};
 
 /// The seconds that a pass of retention may take beyond `store.retention_s`.
@@ -91,7 +91,8 @@ impl Life {
         let has_archive = self.setup.has_archive && role != Role::Upstream;
         let archived = if has_archive { self.export(role, "--archived") } else { Vec::new() };
         let judge = self.judge(own);
-        if let Some(fault) = judge.find_loss().or_else(|| judge.find_intruder()) {
+        let loss = judge.find_loss().or_else(|| judge.find_needless_eviction());
+        if let Some(fault) = loss.or_else(|| judge.find_intruder()) {
             panic!("{role:?}: {fault}");
         }
         self.check_rules_were_applied(own);
@@ -102,7 +103,6 @@ impl Life {
         });
         judge
             .find_excess(since)
-            .or_else(|| self.find_excess_of_strangers(own))
             .or_else(|| judge.find_gap(owed))
             .or_else(|| judge.find_archive_excess(&archived, since))
             .or_else(|| self.find_wrong_status(own))
@@ -123,15 +123,6 @@ impl Life {
                 is_forbidden || (is_strangers_note && self.setup.restricts_all_sources());
             assert!(!is_wrong, "{:?} has let in {event}", own.role);
         }
-    }
-
-    /// A private relay's clients log in as a member, which makes their gift wraps a member's.
-    fn find_excess_of_strangers(&self, own: &Contents) -> Option<String> {
-        let has_quota = self.setup.has_members && self.setup.purpose == Purpose::Public;
-        let quota = self.limits.bytes_max.filter(|_| has_quota)? / 4;
-        let strangers = self.judged_events(own).filter(|event| event.author == Some(STRANGER));
-        let bytes: u64 = strangers.map(|event| event.bytes).sum();
-        (bytes > quota + quota / 100).then(|| format!("a non-member has stored {bytes} bytes"))
     }
 
     fn judge(&self, own: &Contents) -> Judge<'_> {
@@ -189,8 +180,8 @@ impl Life {
 
     fn end_round(&mut self, all: Vec<Contents>, looked_at: u64) {
         for own in &all {
-            let kept_out = self.judge(own).kept_out();
-            self.relays[own.role as usize].model.end_round(kept_out, &self.authors.events);
+            let has_evicted = self.judge(own).has_evicted();
+            self.relays[own.role as usize].model.end_round(has_evicted, &self.authors.events);
             self.begin_round(own.role, own.events.clone(), looked_at);
         }
         for Contents { role, events } in all {

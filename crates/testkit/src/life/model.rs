@@ -3,6 +3,8 @@
 //! Removals and mirrors run in the background, so no model can foretell the exact set of events. This
 //! one notes all that happens in a round. It then looks at the store, and demands a documented reason
 //! for each event that is missing. The next round begins with what it has seen.
+//!
+//! It bounds how much a size limit evicts, and knows nothing of the order.
 
 mod retention;
 mod verdict;
@@ -28,30 +30,11 @@ pub(super) enum Receipt {
     Stored,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Arrival {
-    receipt: Receipt,
-    /// The places in the order of arrival at which the event was sent first and last.
-    first: usize,
-    last: usize,
-}
-
 /// The bans that are in force, or that were at some time in a round.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bans {
     pub(super) keys: BTreeSet<usize>,
     pub(super) events: BTreeSet<Number>,
-}
-
-/// What the size limit has removed, and so refuses for as long as the store is nearly full.
-#[derive(Clone, Default)]
-pub(super) struct KeptOut {
-    /// The latest `created_at` among events that are older than an hour.
-    floor: Option<u64>,
-    /// Newer events, which only mirrors may not bring back.
-    events: HashSet<Number>,
-    /// Whether the same holds for events of non-members, also while half of their quota is used.
-    has_strangers: bool,
 }
 
 #[derive(Clone, Default)]
@@ -60,8 +43,7 @@ pub(super) struct Model {
     pub(super) held: Vec<Number>,
     round_start: u64,
     /// Those events, and all that clients and imports have brought in this round.
-    arrivals: BTreeMap<Number, Arrival>,
-    places: usize,
+    arrivals: BTreeMap<Number, Receipt>,
     /// The events that mirrors and nodes may have brought in this round.
     inflow: BTreeSet<Number>,
     /// The inflow of the whole life.
@@ -74,7 +56,12 @@ pub(super) struct Model {
     pub(super) limits: Vec<Limits>,
     pub(super) bans: Bans,
     pub(super) bans_of_round: Bans,
-    kept_out: KeptOut,
+    /// Events that the operator has deleted on a node. The cluster may keep them out.
+    pub(super) deleted_in_cluster: HashSet<Number>,
+    /// Whether the disk has been full in this round.
+    pub(super) has_disk_pressure: bool,
+    /// Whether the relay may reject evictable events because it has evicted some in an earlier round.
+    has_evicted: bool,
     /// The most bytes that the events of a round have had together.
     peak_bytes: u64,
 }
@@ -93,11 +80,8 @@ impl Model {
     }
 
     pub(super) fn note_arrival(&mut self, number: Number, receipt: Receipt) {
-        self.places += 1;
-        let new = Arrival { receipt, first: self.places, last: self.places };
-        let arrival = self.arrivals.entry(number).or_insert(new);
-        arrival.last = self.places;
-        arrival.receipt = arrival.receipt.max(receipt);
+        let known = self.arrivals.entry(number).or_insert(receipt);
+        *known = receipt.max(*known);
         self.ever_offered.insert(number);
         if receipt == Receipt::Stored {
             self.ever_stored.insert(number);
@@ -111,8 +95,8 @@ impl Model {
     }
 
     pub(super) fn note_removal(&mut self, number: Number) {
-        if let Some(arrival) = self.arrivals.get_mut(&number) {
-            arrival.receipt = Receipt::Removed;
+        if let Some(receipt) = self.arrivals.get_mut(&number) {
+            *receipt = Receipt::Removed;
         }
     }
 
@@ -121,7 +105,7 @@ impl Model {
         let inflow = std::mem::take(&mut self.inflow);
         let limits = self.limits.pop().expect("some limits are in force");
         self.ever_stored = backup.ever_stored;
-        self.kept_out = backup.kept_out;
+        self.has_evicted = backup.has_evicted;
         self.begin_round(backup.held, limits, self.round_start);
         self.inflow = inflow;
     }
@@ -136,8 +120,9 @@ impl Model {
         self.peak_bytes.max(self.candidates().map(|number| events[number].bytes).sum())
     }
 
-    pub(super) fn end_round(&mut self, kept_out: KeptOut, events: &Events) {
+    pub(super) fn end_round(&mut self, has_evicted: bool, events: &Events) {
         self.peak_bytes = self.peak_bytes(events);
-        self.kept_out = kept_out;
+        self.has_evicted = has_evicted;
+        self.has_disk_pressure = false;
     }
 }

@@ -180,6 +180,9 @@ impl Life {
     fn config_of_node(&mut self, role: Role) -> Value {
         let text = fs::read_to_string(self.machine.dir.path("init.toml")).expect("init wrote it");
         let mut config: Value = toml::from_str(&text).expect("init writes TOML");
+        // The checks read the metrics at the relay's own address, and the model knows one rule of `init`.
+        config["metrics"] = json!({});
+        config["retention"] = json!([{"authors": [self.authors.factory.pubkey(OWNER)]}]);
         self.add_limits(&mut config);
         self.add_mirrors(&mut config, role);
         if self.setup.has_members {

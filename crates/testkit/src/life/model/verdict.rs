@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use super::retention::{Fate, Reach};
-use super::{Bans, KeptOut, Model, Receipt};
-use crate::life::HOUR;
+use super::retention::Fate;
+use super::{Bans, Model, Receipt};
 use crate::life::authors::MEMBERS;
 use crate::life::events::{Event, Events, Number};
 use crate::life::setup::Limits;
@@ -21,10 +20,11 @@ pub(in crate::life) struct Judge<'m> {
     found: BTreeSet<Number>,
     /// A time after the look at the store.
     now: u64,
-    reaches: Vec<Reach<'m>>,
+    /// The limits of this round under which the store may have been full.
+    reached: Vec<&'m Limits>,
     newest_of_round: HashMap<&'m str, &'m Event>,
     newest_ever: HashMap<&'m str, &'m Event>,
-    /// Whether the events of non-members may have exceeded their quota, or have had to make room.
+    /// A relay for members that has a size limit promises non-members nothing.
     may_drop_strangers: bool,
 }
 
@@ -36,18 +36,19 @@ impl<'m> Judge<'m> {
         has_members: bool,
         now: u64,
     ) -> Self {
-        let reaches: Vec<_> =
-            model.limits.iter().filter_map(|limits| Reach::of(model, limits, events)).collect();
-        let stranger_bytes = stranger_bytes(events, model.candidates());
-        let mut quotas = model.limits.iter().filter_map(|limits| Some(limits.bytes_max? / 4));
-        let is_above_quota = quotas.any(|quota| stranger_bytes > quota / 100 * 99);
+        // The model's sizes are not exact, and it learns late of the relay's own events.
+        let is_reached = |limits: &&Limits| {
+            let bytes = limits.counted_bytes(events, model.candidates());
+            limits.bytes_max.is_some_and(|max| model.has_disk_pressure || bytes > max / 100 * 99)
+        };
+        let has_limit = model.limits.iter().any(|limits| limits.bytes_max.is_some());
         Self {
             model,
             events,
             found: found.iter().copied().collect(),
             now,
-            may_drop_strangers: has_members && (is_above_quota || !reaches.is_empty()),
-            reaches,
+            may_drop_strangers: has_members && has_limit,
+            reached: model.limits.iter().filter(is_reached).collect(),
             newest_of_round: events.newest_versions(model.candidates()),
             newest_ever: events.newest_versions(model.ever_offered.iter().copied()),
         }
@@ -59,20 +60,33 @@ impl<'m> Judge<'m> {
 
     /// An event is missing or was refused without a reason. Waiting does not mend that.
     pub(in crate::life) fn find_loss(&self) -> Option<String> {
-        self.model.arrivals.iter().find_map(|(&number, arrival)| {
-            let is_explained = match arrival.receipt {
-                Receipt::Removed | Receipt::Unknown => true,
-                Receipt::Refused => {
-                    self.may_lack(number) || self.is_below(self.model.kept_out.floor, number)
-                }
-                Receipt::Imported | Receipt::Stored => {
-                    self.found.contains(&number) || self.may_lack(number)
-                }
-            };
-            let event = &self.events[number];
-            (!is_explained)
-                .then(|| format!("no rule removes {event}, which was {:?}", arrival.receipt))
+        let unexplained = self.model.arrivals.iter().find(|&(&number, receipt)| match receipt {
+            Receipt::Removed | Receipt::Unknown => false,
+            Receipt::Refused => !self.may_be_kept_out(number),
+            Receipt::Imported | Receipt::Stored => {
+                !self.found.contains(&number)
+                    && !self.may_lack(number)
+                    && !self.may_be_evicted(number)
+            }
+        });
+        unexplained.map(|(&number, receipt)| {
+            format!("no rule removes {}, which was {receipt:?}", self.events[number])
         })
+    }
+
+    /// The size limit has evicted so much that less than half of it was in use.
+    pub(in crate::life) fn find_needless_eviction(&self) -> Option<String> {
+        let Self { model, events, .. } = *self;
+        let bytes_max = self.reached.iter().filter_map(|limits| limits.bytes_max).min()?;
+        let is_evicted = |number: &Number| {
+            model.arrivals.get(number) == Some(&Receipt::Stored)
+                && !self.found.contains(number)
+                && !self.may_lack(*number)
+        };
+        let (evicted, others): (Vec<_>, Vec<_>) = model.candidates().partition(is_evicted);
+        let bytes: u64 = others.iter().map(|&number| events[number].bytes).sum();
+        let is_needless = !evicted.is_empty() && !model.has_disk_pressure && bytes < bytes_max / 2;
+        is_needless.then(|| format!("{} events are evicted, and {bytes} bytes left", evicted.len()))
     }
 
     /// An event is there that must not be at any time.
@@ -85,8 +99,7 @@ impl<'m> Judge<'m> {
         };
         self.found.iter().find_map(|&number| {
             let event = &events[number];
-            let has_come =
-                model.arrivals.get(&number).is_some_and(|it| it.receipt >= Receipt::Unknown);
+            let has_come = model.arrivals.get(&number).is_some_and(|&it| it >= Receipt::Unknown);
             let why = if !has_come && !model.ever_inflow.contains(&number) && event.author.is_some()
             {
                 "was refused or removed"
@@ -121,14 +134,10 @@ impl<'m> Judge<'m> {
         &self,
         mut owed: impl Iterator<Item = Number>,
     ) -> Option<String> {
-        let kept_out = self.kept_out();
         let missing = owed.find(|&number| {
             // A mirror remembers which versions were outdated.
             !(self.found.contains(&number)
-                || self.may_lack(number)
-                || self.is_below(kept_out.floor, number)
-                || kept_out.events.contains(&number)
-                || (kept_out.has_strangers && is_by_stranger(&self.events[number]))
+                || self.may_be_kept_out(number)
                 || is_replaced(&self.events[number], &self.newest_ever))
         });
         missing.map(|number| format!("{} has not come", self.events[number]))
@@ -155,34 +164,26 @@ impl<'m> Judge<'m> {
         wrong.map(|&number| format!("{} is in the archive", events[number]))
     }
 
-    /// What the size limit may refuse from here on. A store with room refuses nothing.
-    pub(in crate::life) fn kept_out(&self) -> KeptOut {
+    /// Whether the relay may go on rejecting evictable events. A store that is half empty rejects none.
+    pub(in crate::life) fn has_evicted(&self) -> bool {
         let bytes = self.limits().counted_bytes(self.events, self.found.iter().copied());
-        let Some(bytes_max) = self.limits().bytes_max else { return KeptOut::default() };
-        let KeptOut { floor, mut events, has_strangers } = self.model.kept_out.clone();
-        let has_strangers = has_strangers || self.may_drop_strangers;
-        if bytes < bytes_max / 100 * 74 {
-            let is_half_used =
-                stranger_bytes(self.events, self.found.iter().copied()) > bytes_max / 9;
-            return KeptOut { has_strangers: has_strangers && is_half_used, ..KeptOut::default() };
-        }
-        events.extend(self.model.candidates().filter(|&number| self.may_go_for_size(number)));
-        let floor = self.reaches.iter().map(|reach| reach.date).fold(floor, Option::max);
-        KeptOut { floor: floor.min(Some(self.now - HOUR)), events, has_strangers }
+        let is_half_full = self.limits().bytes_max.is_some_and(|max| bytes >= max / 2);
+        is_half_full && (self.model.has_evicted || !self.reached.is_empty())
     }
 
-    fn may_go_for_size(&self, number: Number) -> bool {
-        let event = &self.events[number];
-        self.reaches.iter().any(|reach| reach.covers(self.model, number, event, self.now))
+    fn may_be_evicted(&self, number: Number) -> bool {
+        self.reached.iter().any(|limits| limits.fate(&self.events[number], 0) != Fate::Kept)
     }
 
-    fn is_below(&self, floor: Option<u64>, number: Number) -> bool {
-        let event = &self.events[number];
-        Some(event.created_at) <= floor
-            && event.is_older(HOUR, self.now)
-            && self.model.limits.iter().any(|limits| limits.fate(event, 0) != Fate::Kept)
+    /// Whether a client's event may be rejected, or a mirror's left out.
+    fn may_be_kept_out(&self, number: Number) -> bool {
+        let is_evictable = |limits: &Limits| limits.fate(&self.events[number], 0) != Fate::Kept;
+        self.may_lack(number)
+            || self.may_be_evicted(number)
+            || (self.model.has_evicted && self.model.limits.iter().any(is_evictable))
     }
 
+    /// Whether an event may be missing for another reason than eviction.
     fn may_lack(&self, number: Number) -> bool {
         let Self { model, now, .. } = *self;
         let event = &self.events[number];
@@ -191,7 +192,7 @@ impl<'m> Judge<'m> {
             || is_replaced(event, &self.newest_of_round)
             || model.bans_of_round.cover(number, event)
             || model.limits.iter().any(|limits| limits.fate(event, now) == Fate::TooOld)
-            || self.may_go_for_size(number)
+            || model.deleted_in_cluster.contains(&number)
             || (self.may_drop_strangers && is_by_stranger(event) && !event.is_request())
             || self.may_be_withdrawn(number)
     }
@@ -203,11 +204,6 @@ impl<'m> Judge<'m> {
 
 fn is_by_stranger(event: &Event) -> bool {
     event.author.is_some_and(|key| !MEMBERS.contains(&key))
-}
-
-fn stranger_bytes(events: &Events, numbers: impl Iterator<Item = Number>) -> u64 {
-    let events = numbers.map(|number| &events[number]);
-    events.filter(|event| is_by_stranger(event)).map(|event| event.bytes).sum()
 }
 
 fn is_replaced(event: &Event, newest: &HashMap<&str, &Event>) -> bool {

@@ -47,14 +47,13 @@ impl Life {
         let mut bytes = 0;
         let fitting = numbers.iter().take(EVENTS_IN_FLIGHT).take_while(|&&number| {
             bytes += self.authors.events[number].bytes;
-            bytes <= HONEST_BYTES_MAX || self.address_quota().is_none()
+            bytes <= HONEST_BYTES_MAX || !self.has_address_quota()
         });
         fitting.count().max(1)
     }
 
-    /// What one address may store in a day.
-    fn address_quota(&self) -> Option<u64> {
-        self.limits.bytes_max.filter(|_| !self.setup.has_members).map(|bytes| bytes / 100)
+    fn has_address_quota(&self) -> bool {
+        self.limits.bytes_max.is_some() && !self.setup.has_members
     }
 
     pub(super) fn publisher_login(&self) -> Option<usize> {
@@ -119,7 +118,7 @@ impl Life {
 
     /// The flooder reconnects for each note. The operator may then remove what it has stored.
     pub(super) fn one_address_floods(&mut self) {
-        let Some(quota) = self.address_quota() else {
+        let Some(bytes_max) = self.limits.bytes_max.filter(|_| self.has_address_quota()) else {
             return;
         };
         self.note("one address floods");
@@ -139,8 +138,8 @@ impl Life {
             }
         }
         let bytes = self.limits.counted_bytes(&self.authors.events, accepted);
-        assert!(bytes <= quota, "one address stores {bytes} bytes");
-        // A node would also ban them, which `operator_deletes` covers.
+        assert!(bytes <= bytes_max / 10, "one address stores {bytes} bytes");
+        // `operator_deletes` covers removals in a cluster.
         if !self.setup.has_second_node && address.to_bits().is_multiple_of(2) {
             self.operator_removes_flood(address, new);
         }

@@ -29,7 +29,10 @@ impl Life {
         let fault = self.pick(&faults);
         self.note(format_args!("fault: {fault:?}"));
         match fault {
-            Fault::DiskFills { free_blocks } => self.machine.bound_disk(Some(free_blocks)),
+            Fault::DiskFills { free_blocks } => {
+                self.machine.bound_disk(Some(free_blocks));
+                self.model(Role::Main).has_disk_pressure = true;
+            }
             Fault::ProgramCrashes => self.machine.dir.write("policy-crashes", ""),
             Fault::Down(role) => self.stop(role, Signal::KILL),
         }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::life::authors::{COLLECTED, GUEST, MEMBERS, OWNER, STRANGER, TOPICS, Traffic};
+use crate::life::authors::{COLLECTED, GUEST, MEMBERS, STRANGER, TOPICS, Traffic};
 use crate::life::events::Number;
 use crate::life::model::{Bans, Receipt};
 use crate::life::relay::Role;
@@ -63,25 +63,19 @@ impl Life {
         self.insist(Role::Main, &format!("delete {filter}"));
         let matches = |number: &Number| oracle_matches(&self.authors.events[*number].json, &filter);
         let deleted: Vec<_> = self.relay(Role::Main).model.candidates().filter(matches).collect();
-        for number in deleted {
+        for &number in &deleted {
             self.model(Role::Main).note_removal(number);
         }
-        // A node bans what it deletes.
         if self.setup.has_second_node {
-            let bans = self.insist(Role::Main, "admin listbannedevents").stdout;
-            for ban in bans.trim().lines() {
-                let number = self.recognize(ban);
-                let event = &self.authors.events[number];
-                let was_banned = self.relay(Role::Main).model.bans.events.contains(&number);
-                assert!(was_banned || oracle_matches(&event.json, &filter), "delete bans {event}");
-                self.change_bans(|bans| bans.events.insert(number));
+            for role in self.nodes() {
+                self.model(role).deleted_in_cluster.extend(&deleted);
             }
         }
     }
 
     pub(super) fn operator_removes_flood(&mut self, address: Ipv4Addr, mut flood: Vec<Number>) {
         self.administer(&format!("deleteeventsfrom {address}"));
-        flood.retain(|&number| self.authors.events[number].author != Some(OWNER));
+        flood.retain(|&number| self.limits.counted_bytes(&self.authors.events, [number]) > 0);
         // A mirror may bring them back at once.
         if !self.setup.roles().contains(&Role::Upstream) {
             let stored = self.export(Role::Main, "");
