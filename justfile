@@ -245,7 +245,7 @@ bench-generator: build-programs
 
 # The Rust API of the library crates against a release; installs cargo-semver-checks if it is missing
 [group('make a release')]
-check-api RELEASE="76b645e":
+check-api RELEASE="8f24512":
     cargo semver-checks --version || cargo install --locked cargo-semver-checks
     CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8)" { "--exclude zeolite-client" } else { "" } }} {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8|76b645e)" { "--exclude zeolite-cpu" } else { "" } }} --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
 

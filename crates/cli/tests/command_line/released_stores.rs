@@ -24,7 +24,7 @@ pub(crate) fn released(format: u32) -> TestDir {
 }
 
 /// `name` is a format, or a format and the commit of a later release that has it too.
-fn unpack(name: &str) -> TestDir {
+pub(crate) fn unpack(name: &str) -> TestDir {
     let dir = test_dir();
     let path =
         format!("{}/../store/tests/released/format-{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
@@ -204,7 +204,7 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
 
 #[test]
 fn guests_codes_roles_and_bans_of_a_released_private_relay_stay_in_force() {
-    ["8-4d834a8", "9-76b645e"].into_iter().for_each(check_private_relay);
+    ["8-4d834a8", "9-76b645e", "9-8f24512"].into_iter().for_each(check_private_relay);
 }
 
 fn check_private_relay(name: &str) {
