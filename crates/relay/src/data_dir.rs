@@ -60,7 +60,13 @@ pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Co
             dir.display()
         );
     }
-    zeolite_store::open(dir, options).map_err(advise)
+    // A store that cannot be read fails below, with a better error.
+    let former_kinds = zeolite_store::private_kinds_of(dir).ok().flatten();
+    let opened = zeolite_store::open(dir, options).map_err(advise)?;
+    if let Some(kinds) = former_kinds {
+        access::remember_former_kinds(&opened.0, &kinds)?;
+    }
+    Ok(opened)
 }
 
 /// If the directory has no events, a file that shows that it had some.

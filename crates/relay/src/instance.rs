@@ -28,8 +28,8 @@ use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
 /// A relay with one configuration. A reload replaces it.
 pub(crate) struct Relay {
     pub(crate) http: Arc<HttpState>,
-    /// Why its configuration may be a lost one.
-    access_warning: Option<String>,
+    /// Where its configuration may be more open than intended.
+    access_warnings: Vec<String>,
     /// Until it serves.
     listener: Option<TcpListener>,
     /// The task that accepts sockets, and the token that ends it.
@@ -81,8 +81,8 @@ impl Relay {
             Ok((http, listener)) => {
                 // Last, so that a relay which does not start changes no restriction.
                 let moderation = Arc::clone(&core.app().policy.current().moderation);
-                let access_warning = access::settle(core.config(), core.store(), &moderation);
-                Ok(Self { http, access_warning, listener: Some(listener), accepting: None, core })
+                let access_warnings = access::settle(core.config(), core.store(), &moderation);
+                Ok(Self { http, access_warnings, listener: Some(listener), accepting: None, core })
             }
             Err(error) => {
                 *store = core.suspend().1;
@@ -131,7 +131,7 @@ impl Relay {
 
     /// Where its configuration does not fit its store or its machine.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.access_warning.clone());
+        let mut warnings = self.access_warnings.clone();
         warnings.extend(machine::warnings(self.core.config(), self.core.store()));
         warnings
     }

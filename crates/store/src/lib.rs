@@ -63,6 +63,7 @@ pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper};
 pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
+pub use self::maintenance::access::private_kinds_of;
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};

@@ -4,8 +4,10 @@ use std::fs;
 use std::process::Stdio;
 
 use serde_json::json;
+use zeolite_proto::Kind;
 use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, eventually};
 
+use crate::released_stores::unpack;
 use crate::support::{PUBLIC, TIME, test_dir};
 
 const PRIVATE: &str = "auth.members_only = true\npolicy.authors_only = true\n";
@@ -137,7 +139,117 @@ fn failed_start_with_make_public_leaves_the_store_private() {
 fn added_private_kinds_are_published_only_by_a_setting() {
     let dir = with_served_store("auth.private_kinds = [1, 4]");
     assert!(assert_refused(&dir, "store").contains("the kinds [1]"));
-    assert!(stranger_reads(&dir.serve("store --set auth.private_kinds=4")));
+    assert!(assert_refused(&dir, "store --set auth.private_kinds=4").contains("the kinds [1]"));
+    assert!(stranger_reads(&dir.serve("store --set auth.make_public=true")));
+}
+
+/// It was meant to add two kinds to the list.
+const SLIP: &str = "--set auth.private_kinds=78,30078";
+
+const PUBLIC_MESSAGES: &str = "auth.private_kinds lacks [4, 1059]";
+
+/// Has `a.toml` with this text, and a `store` whose relay took a direct message with that file.
+fn with_message(configuration: &str) -> (TestDir, RelayProcess) {
+    let dir = with_store(configuration);
+    let relay = dir.serve("store --config a.toml");
+    relay.client().publish(&Factory::new(1).draft(0).kind(4).tag(&["p", PUBLIC]).build());
+    (dir, relay)
+}
+
+fn stranger_reads_messages(relay: &RelayProcess) -> bool {
+    let mut stranger = relay.client();
+    stranger.send(&json!(["REQ", "messages", {"kinds": [4]}]));
+    stranger.answer()[0] == "EVENT"
+}
+
+#[test]
+fn reload_and_upgrade_publish_stored_messages_only_with_make_public() {
+    let (dir, relay) = with_message("");
+    dir.write("a.toml", "auth.private_kinds = [78, 30078]");
+    for command in ["reload", "upgrade"] {
+        let ran = dir.run(&format!("{command} --db store"));
+        assert!(ran.code == 1 && ran.stderr.contains("= [4, 78, 30078]"), "{ran:?}");
+        assert!(!stranger_reads_messages(&relay));
+    }
+    dir.write("a.toml", "auth.private_kinds = [78, 30078]\nauth.make_public = true");
+    assert!(dir.ok("reload --db store").stdout.contains(PUBLIC_MESSAGES));
+    drop(relay);
+    assert!(stranger_reads_messages(&dir.serve(&format!("store {SLIP}"))));
+}
+
+/// Commands and mirrors that get the same slip must not make the store forget.
+fn assert_slip_is_refused_everywhere(dir: &TestDir) {
+    let upstream = dir.serve("upstream");
+    for command in ["backup", "repair", "compact"] {
+        dir.ok(&format!("{command} {command} --db store {SLIP}"));
+    }
+    dir.ok(&format!("import --db store {SLIP}"));
+    let line = format!("--from {} --once --db store {SLIP}", upstream.url);
+    let mirror =
+        CommandOutput::of(&mut dir.command_of(env!("CARGO_BIN_EXE_zeolite-mirror"), &line));
+    assert_eq!(mirror.code, 0, "{mirror:?}");
+    for db in ["store", "backup", "repair", "compact"] {
+        assert_refused(dir, &format!("{db} {SLIP}"));
+        fs::remove_file(dir.path(&format!("{db}/access.json"))).unwrap();
+        assert_refused(dir, &format!("{db} {SLIP}"));
+    }
+}
+
+#[test]
+fn shorter_list_of_private_kinds_is_refused_on_the_store_and_its_copies() {
+    let (dir, relay) = with_message("");
+    drop(relay);
+    assert_slip_is_refused_everywhere(&dir);
+    let relay = dir.serve("store --set auth.private_kinds=4,78,30078");
+    assert!(!stranger_reads_messages(&relay));
+}
+
+#[test]
+fn shorter_list_of_private_kinds_is_refused_on_stores_of_releases() {
+    assert_slip_is_refused_everywhere(&unpack("9-8f24512"));
+    for name in ["8", "9-76b645e"] {
+        let dir = unpack(name);
+        assert!(assert_refused(&dir, &format!("store {SLIP}")).contains("the kinds [4, 1059]"));
+    }
+}
+
+#[test]
+fn first_relay_on_imported_messages_chooses_its_private_kinds() {
+    let dir = test_dir();
+    dir.write_lines("messages", &[Factory::new(1).draft(0).kind(4).build()]);
+    dir.ok("import messages --db store");
+    assert!(dir.serve(&format!("store {SLIP}")).log().contains(PUBLIC_MESSAGES));
+    drop(dir.serve("store --set auth.private_kinds=4,78,30078"));
+    fs::remove_file(dir.path("store/access.json")).unwrap();
+    assert_refused(&dir, &format!("store {SLIP}"));
+}
+
+#[test]
+fn empty_list_of_private_kinds_works_with_a_warning() {
+    let (dir, relay) = with_message("");
+    dir.write("a.toml", "auth.private_kinds = []");
+    dir.ok("reload --db store");
+    assert!(stranger_reads_messages(&relay) && warnings(&dir).contains(PUBLIC_MESSAGES));
+}
+
+#[test]
+fn relay_that_already_serves_messages_openly_keeps_working_with_a_warning() {
+    for is_of_a_release in [false, true] {
+        let (dir, relay) = with_message("auth.private_kinds = [78, 30078]");
+        drop(relay);
+        if is_of_a_release {
+            let private_kinds = vec![Kind(78), Kind(30_078)];
+            let options = zeolite_store::Options { private_kinds, ..Default::default() };
+            let (store, ..) = zeolite_store::open(&dir.path("store"), options).unwrap();
+            let note = r#"{"members_only":false,"authors_only":false,"private_kinds":[78,30078]}"#;
+            store.set_access_note(note.as_bytes()).unwrap();
+            dir.write("store/access.json", note);
+        }
+        // A command without the file has the default list.
+        dir.ok("import notes --db store");
+        let relay = dir.serve("store --config a.toml");
+        assert!(stranger_reads_messages(&relay) && relay.log().contains(PUBLIC_MESSAGES));
+    }
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn no_position_in_the_old_log_is_trusted_beyond_the_new_one() {
     assert_eq!(fs::read(dir.path("new/consumers/ahead.cursor")).unwrap(), cursor(100));
     let names = fs::read_dir(dir.path("new")).unwrap();
     let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    assert_eq!(sorted(names.collect()), ["consumers", "data.mdb", "own.txt"]);
+    assert_eq!(sorted(names.collect()), ["access.json", "consumers", "data.mdb", "own.txt"]);
 }
 
 #[test]

@@ -5,6 +5,9 @@
 //! not hold the store.
 //!
 //! Commands and mirrors only add restrictions. A relay that has started replaces them with its own.
+//!
+//! `data.mdb` already has the private kinds with which it was last opened. They stand in for the kinds that
+//! were served, also in stores of earlier releases, until a program opens the store with other ones.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -15,12 +18,13 @@ use std::{fmt, fs};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use zeolite_policy::Moderation;
-use zeolite_proto::Seq;
+use zeolite_proto::{Filter, Kind, Seq, Viewer};
 use zeolite_session::LoginTerms;
-use zeolite_store::Store;
+use zeolite_store::{Store, count};
 
 use super::{read_json, relay_key, write_json};
 use crate::config::Config;
+use crate::system::clock;
 
 pub(super) const FILE: &str = "access.json";
 
@@ -35,23 +39,35 @@ struct Restrictions {
     members_only: bool,
     authors_only: bool,
     private_kinds: BTreeSet<u16>,
+    /// All private kinds of the last relay, default ones included; empty before the first relay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    served_kinds: Option<BTreeSet<u16>>,
+    /// Only `served_kinds` is known: the store came from a release that noted nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_only_kinds: bool,
 }
 
 impl Restrictions {
-    const MEMBERS_ONLY: Self =
-        Self { members_only: true, authors_only: true, private_kinds: BTreeSet::new() };
+    const MEMBERS_ONLY: Self = Self {
+        members_only: true,
+        authors_only: true,
+        private_kinds: BTreeSet::new(),
+        served_kinds: None,
+        has_only_kinds: false,
+    };
 
     fn of(config: &Config) -> Self {
         let added_kinds = &config.auth.private_kinds - &LoginTerms::default().private_kinds;
         Self {
             members_only: config.auth.members_only,
             authors_only: config.policy.authors_only,
-            private_kinds: added_kinds.into_iter().map(|kind| kind.0).collect(),
+            private_kinds: numbers(&added_kinds),
+            ..Self::default()
         }
     }
 
     fn is_empty(&self) -> bool {
-        *self == Self::default()
+        !self.members_only && !self.authors_only && self.private_kinds.is_empty()
     }
 
     /// A new store notes even that it is open, so that later members cause no doubt. An old one may have
@@ -65,6 +81,12 @@ impl Restrictions {
             members_only: self.members_only || other.members_only,
             authors_only: self.authors_only || other.authors_only,
             private_kinds: &self.private_kinds | &other.private_kinds,
+            served_kinds: self
+                .served_kinds
+                .into_iter()
+                .chain(other.served_kinds)
+                .reduce(|a, b| &a | &b),
+            has_only_kinds: self.has_only_kinds && other.has_only_kinds,
         }
     }
 
@@ -91,7 +113,10 @@ impl Restrictions {
     }
 
     fn write_note(&self, store: &Store) -> anyhow::Result<()> {
-        let note = serde_json::to_vec(self)?;
+        // A store may have corruption that is not found yet, so it gets no write for what it says anyway.
+        let implied = numbers(&store.options().private_kinds);
+        let served_kinds = self.served_kinds.clone().filter(|served| !served.is_subset(&implied));
+        let note = serde_json::to_vec(&Self { served_kinds, ..self.clone() })?;
         if store.access_note()?.as_ref() != Some(&note) {
             store.set_access_note(&note)?;
         }
@@ -100,7 +125,7 @@ impl Restrictions {
 
     fn write_file(&self, dir: &Path) -> anyhow::Result<()> {
         let path = dir.join(FILE);
-        if self.is_empty() {
+        if self.is_empty() && self.served_kinds.is_none() {
             return match fs::remove_file(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                 removed => removed.with_context(|| format!("cannot remove {}", path.display())),
@@ -122,6 +147,10 @@ impl Restrictions {
             Err(_) => Ok(()),
         }
     }
+}
+
+fn numbers<'a>(kinds: impl IntoIterator<Item = &'a Kind>) -> BTreeSet<u16> {
+    kinds.into_iter().map(|kind| kind.0).collect()
 }
 
 /// The configuration would show events to readers from whom the store was keeping them.
@@ -156,50 +185,99 @@ pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
              {MAKE_PUBLIC}"
         )));
     }
-    // Any list but the default is the operator's choice.
-    if !saved.private_kinds.is_empty()
-        && config.auth.private_kinds == LoginTerms::default().private_kinds
-    {
-        let added = Vec::from_iter(saved.private_kinds);
-        let defaults = config.auth.private_kinds.iter().map(|kind| kind.0);
-        let all: Vec<_> = defaults.chain(added.iter().copied()).collect();
+    let exposed = exposed_kinds(config, &saved, store)?;
+    if !exposed.is_empty() {
+        let all = Vec::from_iter(&numbers(&config.auth.private_kinds) | &exposed);
+        let exposed = Vec::from_iter(exposed);
         anyhow::bail!(Exposure(format!(
-            "the store {db} keeps the kinds {added:?} private, and this configuration would show them \
-             to every reader. Restore the relay's configuration, or set auth.private_kinds = {all:?}. \
-             To publish them, {MAKE_PUBLIC}"
+            "the store {db} keeps the kinds {exposed:?} private, and this configuration would show \
+             them to every reader. Restore the relay's configuration, or set auth.private_kinds = \
+             {all:?}: the setting replaces the default list. To publish them, {MAKE_PUBLIC}"
         )));
     }
     Ok(())
 }
 
-/// Saves the restrictions of a relay that has started. If its configuration may be a lost one, it lifts
-/// none, and logs and returns a warning.
-pub(crate) fn settle(config: &Config, store: &Store, moderation: &Moderation) -> Option<String> {
-    let in_force = Restrictions::of(config);
-    let warning = match Restrictions::read(store) {
-        Ok(None) if !in_force.is_worth_saving(store) && !has_members(&config.db, moderation) => {
-            return None;
-        }
-        Ok(saved) => doubt(config, saved.as_ref(), moderation),
-        Err(error) => Some(format!("{error:#}")),
-    };
-    match &warning {
-        Some(warning) => {
-            tracing::warn!("{warning}");
-            if !in_force.is_empty() {
-                let _is_in_the_warning = remember_access(config, store);
-            }
-        }
-        None => in_force.write(store),
+/// The private kinds that only `make_public` may take off the list.
+fn exposed_kinds(
+    config: &Config,
+    saved: &Restrictions,
+    store: &Store,
+) -> anyhow::Result<BTreeSet<u16>> {
+    let configured = &config.auth.private_kinds;
+    // An empty list is no slip: it has always been the way to publish everything.
+    if configured.is_empty() {
+        return Ok(BTreeSet::new());
     }
-    warning
+    // In a reload, these are the kinds of the running relay.
+    let mut private = numbers(&store.options().private_kinds);
+    private.extend(saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten()));
+    let dropped = &private - &numbers(configured);
+    // The file may be lost, and then future events need protection too.
+    if *configured == LoginTerms::default().private_kinds {
+        return Ok(dropped);
+    }
+    let mut exposed = BTreeSet::new();
+    let viewer = Viewer::of_everything().into();
+    for kind in dropped {
+        let filters = [Filter::new().kinds([kind])];
+        let stored = count(store, &filters, &viewer, clock::now(), &mut |so_far| so_far == 0);
+        if stored.context("look for private events")? != Some(0) {
+            exposed.insert(kind);
+        }
+    }
+    Ok(exposed)
+}
+
+/// Saves the restrictions of a relay that has started, and logs and returns warnings about them.
+pub(crate) fn settle(config: &Config, store: &Store, moderation: &Moderation) -> Vec<String> {
+    let doubt = save(config, store, moderation).unwrap_or_else(|error| Some(format!("{error:#}")));
+    let warnings = Vec::from_iter(doubt.into_iter().chain(public_messages_warning(config)));
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
+    warnings
+}
+
+/// If the configuration may be a lost one, this keeps the restrictions to members, and returns why.
+fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Result<Option<String>> {
+    let served_kinds = Some(numbers(&config.auth.private_kinds));
+    let mut in_force = Restrictions { served_kinds, ..Restrictions::of(config) };
+    let saved = Restrictions::read(store)?;
+    if saved.is_none() && !in_force.is_worth_saving(store) && !has_members(&config.db, moderation) {
+        return Ok(None);
+    }
+    let doubt = doubt(config, saved.as_ref(), moderation);
+    if doubt.is_some() {
+        in_force.has_only_kinds =
+            in_force.is_empty() && saved.as_ref().is_none_or(|saved| saved.has_only_kinds);
+        let saved = saved.unwrap_or_default();
+        in_force.members_only |= saved.members_only;
+        in_force.authors_only |= saved.authors_only;
+    }
+    in_force.write(store);
+    Ok(doubt)
+}
+
+fn public_messages_warning(config: &Config) -> Option<String> {
+    let (configured, default) = (&config.auth.private_kinds, LoginTerms::default().private_kinds);
+    let public = numbers(default.difference(configured).filter(|kind| !kind.is_ephemeral()));
+    (!public.is_empty()).then(|| {
+        format!(
+            "auth.private_kinds lacks {:?}, so every reader can download other people's encrypted \
+             messages and see who receives them. The setting replaces the default list; to keep \
+             messages private, set it to {:?}",
+            Vec::from_iter(public),
+            Vec::from_iter(numbers(default.union(configured))),
+        )
+    })
 }
 
 fn doubt(config: &Config, saved: Option<&Restrictions>, moderation: &Moderation) -> Option<String> {
     if config.auth.make_public || config.auth.members_only {
         return None;
     }
-    match saved {
+    match saved.filter(|saved| !saved.has_only_kinds) {
         Some(saved) if saved.authors_only && !config.policy.authors_only => Some(format!(
             "only members could write to this store, and this configuration lets everybody write. \
              Restore the relay's configuration, or set policy.authors_only = true. If it is meant to be \
@@ -224,10 +302,23 @@ fn has_members(dir: &Path, moderation: &Moderation) -> bool {
 /// Adds the restrictions of this configuration to those of a store that is open for writing. Call it
 /// before storing events without a relay.
 pub fn remember_access(config: &Config, store: &Store) -> anyhow::Result<()> {
-    let added = Restrictions::of(config);
+    let served_kinds = (store.last_seq() == Seq::ZERO).then(BTreeSet::new);
+    let added = Restrictions { served_kinds, ..Restrictions::of(config) };
     if added.is_worth_saving(store) {
         added.union(Restrictions::read(store)?.unwrap_or_default()).write(store);
     }
+    Ok(())
+}
+
+/// Saves the kinds that were served, if opening the store has just replaced the list that stood in for them.
+pub(super) fn remember_former_kinds(store: &Store, former: &[Kind]) -> anyhow::Result<()> {
+    if former == store.options().private_kinds || store.last_seq() == Seq::ZERO {
+        return Ok(());
+    }
+    let unknown = Restrictions { has_only_kinds: true, ..Restrictions::default() };
+    let mut saved = Restrictions::read(store)?.unwrap_or(unknown);
+    saved.served_kinds.get_or_insert_with(|| numbers(former));
+    saved.write(store);
     Ok(())
 }
 

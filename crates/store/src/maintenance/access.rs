@@ -1,10 +1,24 @@
 //! The note on who may use a store. It lies in the file of the events, so every copy of them has it.
 
+use std::path::Path;
+
+use zeolite_proto::Kind;
+
 use crate::Store;
-use crate::error::{CommitError, ReadError};
+use crate::error::{CommitError, OpenError, ReadError};
+use crate::tables::env::open_readable;
+use crate::tables::meta;
 
 /// The name of its entry in the table `meta`.
 pub(crate) const ACCESS: &str = "access";
+
+/// The [private kinds](crate::Options::private_kinds) with which the store in `dir` was last opened for
+/// writing; `None` if it does not say. This changes nothing, and fails if the store is open in this process.
+pub fn private_kinds_of(dir: &Path) -> Result<Option<Vec<Kind>>, OpenError> {
+    let (env, tables) = open_readable(dir)?;
+    let txn = env.read_txn()?;
+    Ok(tables.meta.get(&txn, meta::PRIVATE_KINDS.as_bytes())?.and_then(meta::decode_kinds))
+}
 
 impl Store {
     /// What [`Self::set_access_note`] last wrote to this store, or to the one that it is a copy of.

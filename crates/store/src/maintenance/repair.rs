@@ -25,6 +25,7 @@ use crate::options::{Durability, Options};
 use crate::tables::data_file::{DATA_FILE, DataFile};
 use crate::tables::env::WriterLock;
 use crate::tables::keys::FIVE_BYTES_MAX;
+use crate::tables::meta::{PRIVATE_KINDS, decode_kinds};
 use crate::write::admitter::Admitter;
 use crate::write::backlog::Removal;
 use crate::write::committer::Committer;
@@ -99,7 +100,10 @@ impl RepairSource {
         if dir.join(DATA_FILE).exists() {
             return Err(RepairError::Exists(dir.into()));
         }
+        // The copy must tell which kinds its original kept private.
+        let former_kinds = self.source.meta_bytes(PRIVATE_KINDS).as_deref().and_then(decode_kinds);
         let options = Options {
+            private_kinds: former_kinds.unwrap_or(options.private_kinds),
             durability: Durability::Fast,
             map_bytes: options.map_bytes.max(MAP_BYTES_DEFAULT),
             archive: false,

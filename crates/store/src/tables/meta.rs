@@ -133,10 +133,13 @@ pub(crate) fn has_sums(tables: &Tables, txn: &RoTxn<'_>) -> Result<bool, heed::E
 /// The kinds that the `sums` table counts as private.
 pub(crate) fn private_kinds(tables: &Tables, txn: &RoTxn<'_>) -> Result<Vec<Kind>, ReadError> {
     let bytes = tables.meta.get(txn, PRIVATE_KINDS.as_bytes())?.unwrap_or_default();
-    match bytes.as_chunks() {
-        (kinds, []) => Ok(kinds.iter().map(|kind| Kind(u16::from_be_bytes(*kind))).collect()),
-        _ => Err(tables.meta.damaged()),
-    }
+    decode_kinds(bytes).ok_or_else(|| tables.meta.damaged())
+}
+
+/// Reads the value of [`PRIVATE_KINDS`]; `None` if it is corrupt.
+pub(crate) fn decode_kinds(bytes: &[u8]) -> Option<Vec<Kind>> {
+    let (kinds, []) = bytes.as_chunks() else { return None };
+    Some(kinds.iter().map(|kind| Kind(u16::from_be_bytes(*kind))).collect())
 }
 
 pub(crate) fn put_seq(

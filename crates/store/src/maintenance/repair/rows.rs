@@ -161,7 +161,7 @@ impl Source {
         self.meta_bytes(name)?.try_into().ok()
     }
 
-    fn meta_bytes(&self, name: &str) -> Option<Vec<u8>> {
+    pub(super) fn meta_bytes(&self, name: &str) -> Option<Vec<u8>> {
         let mut found = None;
         let Ok(_is_whole) = self.for_each_row(self.table("meta"), |node, value| {
             if node.key == name.as_bytes() {
