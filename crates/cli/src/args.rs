@@ -204,7 +204,8 @@ const RELOAD_HELP: &str = "\
 The relay reads the file that it was started with. All changes apply, or none if one is wrong. Only
 listen and db need a restart. Connections stay open. Changed mirrors and the policy program start again.
 
-Run this as the relay's user or as root. --config or --db only say where the relay's store is.
+Run this as the relay's user or as root. --config or --db say where the relay's store is. The
+command fails if --config names a file that the relay was not started with.
 
 Example:
   zeolite-relay reload --config /etc/zeolite/relay.toml";
@@ -215,7 +216,8 @@ passes its connections to the new process, with their logins and subscriptions. 
 does not start, the old one continues and the exit code is 1. So it does if the new program would have
 to convert the store: then make a backup, and restart the relay.
 
-Run this as the relay's user or as root. --config or --db only say where the relay's store is.
+Run this as the relay's user or as root. --config or --db say where the relay's store is. The
+command fails if --config names a file that the relay was not started with.
 
 Example:
   zeolite-relay upgrade --config /etc/zeolite/relay.toml";

@@ -13,6 +13,7 @@ mod invite;
 mod manuals;
 mod members;
 mod mistakes;
+mod reload;
 mod repair;
 pub(crate) mod restore_lines;
 mod retention;
@@ -125,15 +126,14 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
     // To be ended by a damaged page is a finding for who looks for damage, as a relay that starts does.
     let looks_for_damage = matches!(command, None | Some(Command::Serve(_) | Command::Check));
     crash::explain(if looks_for_damage { FINDINGS } else { FAILED });
+    if matches!(command, Some(Command::Status { .. } | Command::Invite(_) | Command::Members)) {
+        reload::warn_of_other_file(&resolved);
+    }
     let config = &resolved.config;
     match command {
         None | Some(Command::Serve(_)) => serve(resolved, load),
-        Some(Command::Reload) => {
-            terminal::print(running_relay(config)?.reload()?).map(|()| Exit::Done)
-        }
-        Some(Command::Upgrade) => {
-            terminal::print(running_relay(config)?.upgrade()?).map(|()| Exit::Done)
-        }
+        Some(Command::Reload) => reload::run(&resolved, RunningRelay::reload),
+        Some(Command::Upgrade) => reload::run(&resolved, RunningRelay::upgrade),
         Some(Command::Import(args)) => import::run(args, config),
         Some(Command::Export(args)) => export::run(args, config),
         Some(Command::Scan(args)) => export::scan(args, config),

@@ -106,6 +106,11 @@ impl Resolved {
         fixed.into_iter().chain(self.changed_since(in_force)).map(str::to_owned).collect()
     }
 
+    /// The file that `--config` or `ZEOLITE_CONFIG` named.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
     /// Whether it came from a file that may have changed or vanished since. A pipe cannot be read twice.
     pub(crate) fn is_from_file(&self) -> bool {
         self.file.as_ref().is_some_and(|file| file.is_file() || !file.exists())

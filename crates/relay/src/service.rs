@@ -11,6 +11,7 @@
 
 mod channel;
 mod commands;
+mod config_file;
 pub mod control;
 mod handover;
 mod setup;
@@ -32,6 +33,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use self::commands::{Caller, Commands};
+use self::config_file::{FileInUse, unused_file_warning};
 use self::control::{RelayStatus, Request};
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
@@ -137,6 +139,9 @@ impl<'a> Service<'a> {
         let log = Log::start(&resolved.config)?;
         let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
         tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
+        if let Some(warning) = unused_file_warning(&resolved).filter(|_| temporary.is_none()) {
+            tracing::warn!("{warning}");
+        }
         let runtime = supervisor::runtime("service", None).context("start the runtime")?;
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let crash_marker = CrashMarker::watch(&resolved.config.db);
@@ -324,6 +329,7 @@ impl<'a> Service<'a> {
             Request::Reload => json!(self.change("reload", Self::reload)?),
             Request::Upgrade => json!(self.change("upgrade", Self::upgrade)?),
             Request::Status => json!(self.status(relay)),
+            Request::ConfigFile => json!(FileInUse::of(&self.setup.resolved)),
             Request::Admin(body) => relay.http.admin.answer_local(&body)?,
             Request::Import { events, is_trusted } => {
                 json!(control::import(&relay.core, &events, is_trusted)?)
@@ -335,6 +341,7 @@ impl<'a> Service<'a> {
     fn status(&self, relay: &Relay) -> RelayStatus {
         let mut status = relay.http.status(relay.core.app(), self.addr);
         status.warnings.extend(relay.warnings());
+        status.warnings.extend(self.missing_file_warning());
         status.policy_refusals = relay.core.inherited().policy_refusals.list();
         if self.lifetime == Lifetime::Permanent && self.setup.resolved.is_from_file() {
             let checked = (self.load)().and_then(|file| {
@@ -344,6 +351,13 @@ impl<'a> Service<'a> {
             status.config_error = checked.err().map(|error| format!("{error:#}"));
         }
         status
+    }
+
+    /// A relay that has its own file is warned only at its start: the other file may be a neighbour's.
+    fn missing_file_warning(&self) -> Option<String> {
+        let resolved = &self.setup.resolved;
+        let lacks_file = self.lifetime == Lifetime::Permanent && resolved.file().is_none();
+        lacks_file.then(|| unused_file_warning(resolved)).flatten()
     }
 
     /// Runs a reload or an upgrade, and logs its result.
@@ -402,6 +416,7 @@ impl<'a> Service<'a> {
             }
         };
         report.extend(relay.warnings());
+        report.extend(self.missing_file_warning());
         let changed = setup.resolved.changed_since(&self.setup.resolved).join(", ");
         let changed = if changed.is_empty() { "no setting" } else { &changed };
         report

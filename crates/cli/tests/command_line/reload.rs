@@ -143,3 +143,53 @@ fn search_subscription_continues_until_search_is_switched_off() {
     dir.ok("reload --db db");
     client.expect(json!(["CLOSED", "tea", "unsupported: search is not offered"]));
 }
+
+#[test]
+fn reload_and_upgrade_fail_with_a_file_that_the_relay_does_not_read() {
+    for (flags, in_use) in [("", "without a configuration file"), ("--config a.toml", "/a.toml")] {
+        let dir = test_dir();
+        dir.write("a.toml", "");
+        let relay = dir.serve(&format!("db {flags}"));
+        dir.write("b.toml", "db = 'db'\nrelay.name = 'new'");
+        for command in ["reload", "upgrade"] {
+            let by_flag = dir.run(&format!("{command} --config b.toml"));
+            let by_variable = dir.command(command).env("ZEOLITE_CONFIG", "b.toml").output();
+            for ran in [by_flag, by_variable.unwrap().into()] {
+                assert!(ran.code == 1 && ran.stderr.contains(in_use), "{ran:?}");
+            }
+        }
+        assert!(dir.ok("status --config b.toml").stderr.contains(in_use));
+        assert!(!relay.log().contains("reloaded") && !relay.log().contains("upgraded"));
+    }
+}
+
+#[test]
+fn reload_takes_the_relays_file_by_any_path() {
+    let dir = test_dir();
+    dir.write("a.toml", "");
+    let relay = dir.serve("db --config a.toml");
+    // Editors replace a file.
+    dir.write("new.toml", "db = 'db'\nrelay.name = 'new'");
+    std::fs::rename(dir.path("new.toml"), dir.path("a.toml")).unwrap();
+    std::os::unix::fs::symlink("a.toml", dir.path("link.toml")).unwrap();
+    for path in [dir.path("a.toml"), "db/../a.toml".into(), "link.toml".into()] {
+        assert_eq!(dir.ok(&format!("reload --config {}", path.display())).stderr, "");
+    }
+    assert_eq!(relay.document()["name"], "new");
+}
+
+#[test]
+fn relay_warns_of_an_unused_file_in_its_directory_or_beside_its_store() {
+    for file in ["relay.toml", "data/relay.toml"] {
+        let dir = test_dir();
+        std::fs::create_dir(dir.path("data")).unwrap();
+        dir.write(file, "");
+        let relay = dir.serve("data/db");
+        let reports = ["status", "reload"].map(|it| dir.ok(&format!("{it} --db data/db")).stdout);
+        for text in reports.into_iter().chain([relay.log()]) {
+            assert!(text.contains("does not read") && text.contains(file), "{text}");
+        }
+        drop(relay);
+        assert!(!dir.serve(&format!("data/db --config {file}")).log().contains("does not read"));
+    }
+}

@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
+use super::config_file::FileInUse;
 pub use crate::admin::{AccessSummary, Audience};
 use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
@@ -39,6 +40,7 @@ pub(super) enum Request {
     Reload,
     Upgrade,
     Status,
+    ConfigFile,
     /// A request of NIP-86.
     Admin(String),
     Import {
@@ -88,9 +90,13 @@ impl RunningRelay {
 
     /// Fails if the relay does not answer in time, or is of a release without this request.
     pub fn status(&self) -> anyhow::Result<RelayStatus> {
-        let channel = self.connect()?;
-        channel.set_timeout(STATUS_ANSWER_MAX)?;
-        exchange(channel, &Request::Status)
+        self.ask_in_time(&Request::Status)
+    }
+
+    /// Says why this configuration file has no effect on the relay, and names the file in use. `None` if
+    /// the relay reads this one. Fails as [`Self::status`] does.
+    pub fn config_file_mismatch(&self, file: &Path) -> anyhow::Result<Option<String>> {
+        Ok(self.ask_in_time::<FileInUse>(&Request::ConfigFile)?.mismatch(file))
     }
 
     /// Returns the result of a request of NIP-86.
@@ -116,6 +122,12 @@ impl RunningRelay {
 
     fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
         exchange(self.connect()?, request)
+    }
+
+    fn ask_in_time<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
+        let channel = self.connect()?;
+        channel.set_timeout(STATUS_ANSWER_MAX)?;
+        exchange(channel, request)
     }
 
     fn connect(&self) -> anyhow::Result<Channel> {

@@ -1,0 +1,49 @@
+//! `reload` and `upgrade`. A relay reads only the file that it was started with, so these fail if the
+//! command names another.
+
+use anyhow::bail;
+use zeolite_relay::config::Resolved;
+use zeolite_relay::service::control::RunningRelay;
+
+use super::status::check_restrictions;
+use super::{Exit, running_relay, terminal};
+
+/// `change` returns the relay's report.
+pub(super) fn run(
+    resolved: &Resolved,
+    change: fn(&RunningRelay) -> anyhow::Result<String>,
+) -> anyhow::Result<Exit> {
+    let relay = running_relay(&resolved.config)?;
+    let answer = resolved.file().map_or(Ok(None), |file| relay.config_file_mismatch(file));
+    if let Ok(Some(mismatch)) = &answer {
+        bail!("{mismatch}. Nothing was changed");
+    }
+    terminal::print(change(&relay)?)?;
+    // An earlier release cannot name its file, but its successor can.
+    if let (Some(file), Err(_)) = (resolved.file(), answer) {
+        match relay.config_file_mismatch(file) {
+            Ok(None) => {}
+            Ok(Some(mismatch)) => bail!(mismatch),
+            Err(_) => {
+                if let Ok(status) = relay.status() {
+                    check_restrictions(&status, &resolved.config)?;
+                }
+                terminal::warn(format_args!(
+                    "this relay is too old to tell whether {} is the file that it reads",
+                    file.display()
+                ));
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// For commands that use the file only to find the relay, and that can do their work with any file.
+pub(super) fn warn_of_other_file(resolved: &Resolved) {
+    if let Some(file) = resolved.file()
+        && let Ok(Some(relay)) = RunningRelay::find(&resolved.config.db)
+        && let Ok(Some(mismatch)) = relay.config_file_mismatch(file)
+    {
+        terminal::warn(mismatch);
+    }
+}
