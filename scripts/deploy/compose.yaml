@@ -20,6 +20,8 @@ services:
       ZEOLITE_STORE_EVENTS_BYTES_MAX: ${SIZE_LIMIT:?write half of the free disk into .env, such as SIZE_LIMIT=20GiB, or SIZE_LIMIT=any to keep all events}
       # The subnet below. The relay listens only on IPv4.
       ZEOLITE_CLIENTS_TRUSTED_PROXIES: 172.30.74.0/24
+      # This port is not published, so only the host and other containers can read /metrics.
+      ZEOLITE_METRICS_LISTEN: 0.0.0.0:7448
       # For each address of a client.
       ZEOLITE_CLIENTS_CONNECTIONS_MAX: "100"
       ZEOLITE_CLIENTS_EVENTS_PER_S: "20"

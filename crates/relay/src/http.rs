@@ -10,7 +10,7 @@
 //! This file has the state that they share.
 
 pub(crate) mod accept;
-mod exposure;
+pub(crate) mod exposure;
 mod monitor;
 mod nip11;
 mod overflow;
@@ -74,7 +74,7 @@ impl HttpState {
         announcer: Arc<Announcer>,
         node: Option<Arc<Node>>,
     ) -> Self {
-        if let Some(warning) = exposure::warning(&config, addr) {
+        for warning in exposure::warnings(&config, addr) {
             tracing::warn!("{warning}");
         }
         warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);

@@ -132,6 +132,7 @@ impl Relay {
     /// Where its configuration does not fit its store or its machine.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.access_warnings.clone();
+        warnings.extend(http::exposure::metrics_warning(self.core.config()).map(str::to_owned));
         warnings.extend(machine::warnings(self.core.config(), self.core.store()));
         warnings
     }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-use zeolite_testkit::{CommandOutput, TestDir};
+use zeolite_testkit::{CommandOutput, RelayProcess, TestDir, free_port};
 
 use crate::support::{PUBLIC, SECRET, test_dir};
 
@@ -94,8 +94,39 @@ fn relay_without_a_proxy_hides_its_metrics_and_never_trusts_tor() {
         dir.ok(&format!("init private --owner {NPUB} --domain {domain} --force"));
         let settings = settings(&dir, "relay.toml");
         assert_eq!(settings["listen"].as_str(), Some(listen));
-        assert_eq!(settings["metrics"]["listen"].as_str(), Some("127.0.0.1:7448"));
+        assert!(settings["metrics"]["listen"].as_str().unwrap().starts_with("127.0.0.1:"));
         assert_eq!(settings["clients"].get("trusted_proxies").is_none(), domain == "a.onion");
+    }
+}
+
+/// A request without a header is what a proxy sends that forwards no client IP.
+#[test]
+fn relays_of_all_purposes_share_a_machine_and_hide_their_metrics_from_any_proxy() {
+    let dirs = ["public", "private", "personal --from ws://127.0.0.1:1"].map(|purpose| {
+        let (dir, listen) = (test_dir(), format!("--set listen=127.0.0.1:{}", free_port()));
+        dir.ok(&format!("init {purpose} --domain club.example --owner {NPUB} {listen}"));
+        dir
+    });
+    let relays =
+        dirs.each_ref().map(|dir| RelayProcess::start(&mut dir.command("--config relay.toml")));
+    for (dir, relay) in dirs.iter().zip(&relays) {
+        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 403"));
+        assert!(!relay.log().contains("/metrics is public"));
+        let address = settings(dir, "relay.toml")["metrics"]["listen"].as_str().unwrap().parse();
+        let monitor = zeolite_testkit::RelayEndpoint::new(address.unwrap());
+        assert_eq!(monitor.metric("zeolite_healthy"), 1);
+    }
+}
+
+#[test]
+fn earlier_file_for_a_proxy_keeps_its_metrics_route_and_gets_a_warning() {
+    for setting in ["clients.trusted_proxies=127.0.0.1", "relay.urls=wss://club.example"] {
+        let dir = test_dir();
+        let relay = dir.serve(&format!("store --set {setting}"));
+        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 200"));
+        for said in [relay.log(), dir.ok("status --db store").stdout] {
+            assert!(said.contains("set metrics.listen"), "{said}");
+        }
     }
 }
 
@@ -132,7 +163,7 @@ fn owner_in_hex_needs_a_confirmation_or_gets_a_warning() {
 #[test]
 fn start_warns_of_a_limit_that_the_disk_cannot_hold_and_not_of_that_of_init() {
     let dir = test_dir();
-    dir.ok(&format!("init public --domain club.example --owner {NPUB}"));
+    dir.ok(&format!("init public --domain club.example --owner {NPUB} --set listen=127.0.0.1:0"));
     let too_large = "--set store.map_bytes=32TiB --set store.events_bytes_max=32TiB";
     for (flags, is_warned) in [("", false), (too_large, true)] {
         let relay = dir.serve(&format!("store --config relay.toml {flags}"));

@@ -9,15 +9,30 @@ use crate::config::Config;
 const PUBLIC_METRICS: &str = "clients of Tor or I2P seem to be on this machine, so they can read \
     /metrics and share the limits of one address; set metrics.listen, and see docs/tls.md#tor";
 
-pub(super) fn warning(config: &Config, addr: SocketAddr) -> Option<String> {
+const PROXIED_METRICS: &str = "/metrics is public if the reverse proxy forwards no client IP, and \
+    shows when private messages arrive; set metrics.listen, for example to \"127.0.0.1:7448\"";
+
+/// Clients whose requests come from this machine, without a header that says so, can read `/metrics`.
+pub(crate) fn metrics_warning(config: &Config) -> Option<&'static str> {
     let urls = &config.relay.urls;
-    let anonymous = urls.iter().filter(|url| is_anonymous(url)).count();
-    match anonymous {
-        1.. if config.metrics.listen.is_none() => Some(PUBLIC_METRICS.to_owned()),
-        // Limits for each address would hold for all clients together.
-        1.. if anonymous == urls.len() => None,
-        _ => missing_limits(config, addr),
+    let is_tls = |url: &String| RelayAddress::parse(url).is_ok_and(|address| address.is_tls());
+    let has_proxy = !config.clients.trusted_proxies.is_empty()
+        || (config.tls.key_file.is_none() && urls.iter().any(is_tls));
+    if config.metrics.listen.is_some() {
+        None
+    } else if urls.iter().any(|url| is_anonymous(url)) {
+        Some(PUBLIC_METRICS)
+    } else {
+        has_proxy.then_some(PROXIED_METRICS)
     }
+}
+
+pub(super) fn warnings(config: &Config, addr: SocketAddr) -> Vec<String> {
+    let urls = &config.relay.urls;
+    // Limits for each address would hold for all clients together.
+    let is_only_anonymous = !urls.is_empty() && urls.iter().all(|url| is_anonymous(url));
+    let limits = missing_limits(config, addr).filter(|_| !is_only_anonymous);
+    metrics_warning(config).map(str::to_owned).into_iter().chain(limits).collect()
 }
 
 fn is_anonymous(url: &str) -> bool {
@@ -74,22 +89,22 @@ mod tests {
             ("127.0.0.1:1", false),
             ("[::1]:1", false),
         ] {
-            assert_eq!(warning(&Config::default(), addr.parse().unwrap()).is_some(), is_public);
+            assert_eq!(!warnings(&Config::default(), addr.parse().unwrap()).is_empty(), is_public);
         }
     }
 
     #[test]
     fn onion_address_needs_a_separate_one_for_metrics() {
-        let warning_of = |toml: &str| warning(&config(toml), "0.0.0.0:1".parse().unwrap());
-        assert_eq!(warning_of("relay.urls = ['a.example', 'a.onion']").unwrap(), PUBLIC_METRICS);
-        assert_eq!(warning_of("relay.urls = ['a.onion']\nmetrics.listen = '127.0.0.1:2'"), None);
+        let warning_of = |toml: &str| warnings(&config(toml), "0.0.0.0:1".parse().unwrap());
+        assert_eq!(warning_of("relay.urls = ['a.example', 'a.onion']")[0], PUBLIC_METRICS);
+        assert!(warning_of("relay.urls = ['a.onion']\nmetrics.listen = '127.0.0.1:2'").is_empty());
     }
 
     #[test]
     fn packaged_configuration_limits_sent_bytes() {
         let config = config(&repository_file("scripts/deploy/relay.toml"));
         assert!(config.clients.sent_bytes_per_s.is_some_and(|rate| rate <= 10_000_000));
-        let text = warning(&config, "0.0.0.0:1".parse().unwrap()).unwrap();
+        let text = warnings(&config, "0.0.0.0:1".parse().unwrap()).concat();
         assert!(text.contains("clients.events_per_s") && !text.contains("sent_bytes"), "{text}");
     }
 }

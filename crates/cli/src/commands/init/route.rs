@@ -1,18 +1,22 @@
 //! How clients reach the relay, and what follows from that: its URL, its addresses and whom it trusts.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use anyhow::ensure;
 use zeolite_mirror::RelayAddress;
 use zeolite_policy::Network;
+use zeolite_relay::config::Config;
 
 use super::site::{Installation, Site};
 
 /// The address from which a proxy on Docker's host reaches a container.
 const DOCKER_GATEWAY: &str = "172.17.0.1";
 
-/// For the metrics. The second is for a relay that has the first.
-const METRICS_PORTS: [u16; 2] = [7448, 7449];
+/// The port that the packaged `prometheus.yml` scrapes.
+const METRICS_PORT: u16 = 7448;
+
+/// How far the metrics port of any further relay lies from its own. Relays often have adjacent ports.
+const METRICS_PORT_OFFSET: u16 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transport {
@@ -50,7 +54,7 @@ pub(super) struct Route {
     pub address: RelayAddress,
     pub listen: SocketAddr,
     pub trusted_proxies: Vec<String>,
-    pub metrics_listen: Option<SocketAddr>,
+    pub metrics_listen: SocketAddr,
 }
 
 impl Route {
@@ -78,7 +82,7 @@ impl Route {
             address,
             listen,
             trusted_proxies: choose_proxies(transport, site),
-            metrics_listen: site.old.metrics.listen.or_else(|| choose_metrics(transport, listen)),
+            metrics_listen: site.old.metrics.listen.unwrap_or_else(|| choose_metrics(listen, site)),
         })
     }
 
@@ -127,10 +131,44 @@ fn choose_proxies(transport: Transport, site: &Site) -> Vec<String> {
     }
 }
 
-/// The relay's own address serves the metrics to this machine and to private networks, and that is where
-/// these clients come from.
-fn choose_metrics(transport: Transport, listen: SocketAddr) -> Option<SocketAddr> {
-    let port = METRICS_PORTS.into_iter().find(|port| *port != listen.port())?;
-    let is_needed = matches!(transport, Transport::Anonymous | Transport::Direct);
-    is_needed.then_some(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+/// The relay's own address would serve the metrics to this machine and to private networks, and so to all
+/// clients of Tor, of a LAN, or of a proxy that forwards no client IP.
+fn choose_metrics(listen: SocketAddr, site: &Site) -> SocketAddr {
+    let is_first_relay = listen.port() == Config::default().listen.port()
+        || (site.installation == Installation::Service && !site.chosen.is_given("listen"));
+    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    (Ipv4Addr::LOCALHOST, metrics_port(listen.port(), is_first_relay, is_free)).into()
+}
+
+fn metrics_port(listen: u16, is_first_relay: bool, is_free: impl Fn(u16) -> bool) -> u16 {
+    // A relay that lets the system choose its port wants no fixed one.
+    if listen == 0 {
+        return 0;
+    }
+    let usual = is_first_relay.then_some(METRICS_PORT);
+    let nearby = listen.checked_add(METRICS_PORT_OFFSET);
+    let nearby = nearby.unwrap_or_else(|| listen - METRICS_PORT_OFFSET);
+    let mut ports = usual.into_iter().chain(nearby..=u16::MAX);
+    ports.find(|port| *port != listen && is_free(*port)).unwrap_or(nearby)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_get_the_port_of_the_packaged_prometheus_unless_another_relay_may_need_it() {
+        for (listen, is_first_relay, taken, expected) in [
+            (7447, true, 0, 7448),
+            (0, false, 0, 0),
+            (80, true, 0, 7448),
+            (7447, true, 7448, 8447),
+            (7448, true, 0, 8448),
+            (8000, false, 0, 9000),
+            (8000, false, 9000, 9001),
+            (65_000, false, 0, 64_000),
+        ] {
+            assert_eq!(metrics_port(listen, is_first_relay, |port| port != taken), expected);
+        }
+    }
 }

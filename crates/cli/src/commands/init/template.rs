@@ -85,10 +85,11 @@ trusted_proxies = {proxies}
 }
 
 fn metrics(route: &Route) -> String {
-    let Some(listen) = route.metrics_listen else { return String::new() };
+    let listen = route.metrics_listen;
     format!(
         r#"[metrics]
 # Keeps /metrics from the relay's clients, to whom it would show when private events arrive.
+# Prometheus scrapes this address. Each relay on a machine needs its own port.
 listen = "{listen}"
 
 "#
