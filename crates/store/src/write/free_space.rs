@@ -2,7 +2,6 @@
 
 use heed::RoTxn;
 
-use crate::Inner;
 use crate::head::Head;
 use crate::limits::{
     ENTRIES_PER_BLOCK, FREE_PAGES_PER_BLOCK, FREE_PAGES_PER_REMOVAL_COST, INDEX_ENTRY_BYTES,
@@ -11,6 +10,7 @@ use crate::limits::{
 use crate::snapshot::Snapshot;
 use crate::system::free_on_disk;
 use crate::tables::env;
+use crate::{Inner, Store};
 
 /// The least reserve where pages are large. With half of it, three commits in a row can each copy 20 pages.
 const RESERVE_PAGES_MIN: usize = 128;
@@ -19,6 +19,7 @@ const RESERVE_PAGES_MIN: usize = 128;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct FreeSpace {
     bytes: usize,
+    used_bytes: usize,
     /// Kept for deletions, which need new pages before they free old ones, and for the keys in the
     /// head.
     pub(crate) reserve_bytes: usize,
@@ -40,6 +41,7 @@ impl FreeSpace {
         let needed = used_bytes(inner, txn)? + keys * INDEX_ENTRY_BYTES + records;
         Ok(Self {
             bytes: capacity.saturating_sub(needed),
+            used_bytes: needed,
             reserve_bytes: (capacity / RESERVE_FRACTION)
                 .clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
                 .max(RESERVE_PAGES_MIN * inner.map.page_bytes),
@@ -82,6 +84,17 @@ impl Inner {
     /// True if only events are taken that make room.
     pub(crate) fn is_full(&self) -> bool {
         self.free_space().is_full
+    }
+}
+
+impl Store {
+    /// The free disk space that other files must leave, so that the store keeps half of
+    /// [its reserve](Self::reserve_bytes). Free pages in the store's file count toward that, down to a
+    /// sixteenth of the reserve: they may be fragmented, and the files next to the store need space too.
+    pub fn disk_bytes_needed(&self) -> usize {
+        let FreeSpace { used_bytes, reserve_bytes, .. } = self.0.free_space();
+        let growth = (used_bytes + reserve_bytes / 2).saturating_sub(self.file_bytes());
+        growth.max(reserve_bytes / 16)
     }
 }
 
