@@ -93,8 +93,8 @@ pub(crate) const REMOVAL_COST_MAX: usize = 4_096;
 /// The cost of removing an event without tags.
 pub(crate) const REMOVAL_COST_OF_EVENT: usize = 12;
 
-/// The cost of a deletion's target, stored or not: a lookup and a tombstone.
-pub(crate) const DELETION_TARGET_COST: usize = 2;
+/// The cost of a deletion's target, stored or not: a lookup, a tombstone and its pin.
+pub(crate) const DELETION_TARGET_COST: usize = 3;
 
 /// Free pages that there must be for a removal of cost 1: an event may take a page of the log, one
 /// of the graveyard and one of the sums, which come back two commits later, and there are three

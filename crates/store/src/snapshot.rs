@@ -30,6 +30,7 @@ use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
+use crate::tables::pins::RequestPrefix;
 use crate::tables::runs::{DiskRun, DiskRuns, Pieces, Seek, Walk};
 use crate::tables::tree::TreeTxn;
 use crate::work::Step;
@@ -124,6 +125,14 @@ impl<'s> Snapshot<'s> {
     /// The stored event with this id. Its checksum is not verified.
     pub fn by_id(&self, id: &EventId) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
         self.find_seq(id, |seq| self.if_it_has_id(seq, id))
+    }
+
+    /// Whether an event is stored whose id starts with these bytes.
+    pub(crate) fn has_id_prefix(&self, prefix: &RequestPrefix) -> Result<bool, ReadError> {
+        let mut id = EventId([0; 32]);
+        id.0[..prefix.len()].copy_from_slice(prefix);
+        let read = |seq| Ok(self.get(seq)?.filter(|event| event.id().0.starts_with(prefix)));
+        Ok(self.find_seq(&id, read)?.is_some())
     }
 
     /// The first result of `read` for the seqs that the index has for this id.

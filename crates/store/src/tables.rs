@@ -12,6 +12,7 @@ pub(crate) mod log;
 pub(crate) mod map;
 pub(crate) mod meta;
 pub(crate) mod page;
+pub(crate) mod pins;
 pub(crate) mod removed;
 mod residency;
 pub(crate) mod rows;
@@ -103,7 +104,7 @@ tables! {
     id_filters: |key, value| (key, value) == (12, id_filter::ROW_BYTES),
     /// Seq / 8,192 -> a bit for each removed event, or nothing if all of them are removed.
     removed: |key, value| key == 8 && (value == 0 || value == removed::ROW_BYTES),
-    /// Target id, deleter -> nothing.
+    /// Target id, deleter -> nothing. Also holds the [`pins`].
     deleted: |key, value| (key, value) == (64, 0),
     /// [`AddressKey`](keys::AddressKey) -> [`AddressTombstone`](crate::deletion::AddressTombstone).
     deleted_address: |key, value| (key, value) == (ADDRESS_KEY_BYTES, 41),

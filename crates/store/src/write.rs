@@ -14,4 +14,5 @@ mod purge;
 pub(crate) mod reindex;
 mod sweep;
 mod tombstone_filter;
+mod tombstone_gc;
 mod vanish_job;

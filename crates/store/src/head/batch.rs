@@ -10,6 +10,7 @@ use crate::deletion::AddressTombstone;
 use crate::sums::SumItem;
 use crate::sums::change::Change;
 use crate::tables::keys::AddressKey;
+use crate::tables::pins::{Pin, TombstoneRef};
 use crate::tables::stored_bytes::StoredBytes;
 
 /// A key of the `deleted` table: target, 32 bytes | deleter, 32 bytes.
@@ -68,6 +69,13 @@ pub(crate) struct Batch {
     pub(crate) sum_changes: Vec<Change>,
     pub(crate) tombstones: BTreeSet<TombstoneKey>,
     pub(crate) address_tombstones: HashMap<AddressKey, AddressTombstone>,
+    /// Each of those tombstones has a pin here, or is listed as permanent.
+    pub(crate) pins: Vec<Pin>,
+    pub(crate) permanent: Vec<TombstoneRef>,
+    /// Pins whose requests are no longer stored.
+    pub(crate) removed_pins: Vec<Pin>,
+    /// The new estimate of dead pins, if it has changed.
+    pub(crate) dead_pins: Option<u64>,
     /// The time of the newest request to vanish by each key.
     pub(crate) vanished: BTreeMap<PubKey, Timestamp>,
     /// Removals for such requests: still going on, or (`None`) done.
@@ -93,6 +101,8 @@ impl Batch {
             && self.archive_wipes.is_empty()
             && self.tombstones.is_empty()
             && self.address_tombstones.is_empty()
+            && self.removed_pins.is_empty()
+            && self.dead_pins.is_none()
             && self.vanished.is_empty()
             && self.vanishing.is_empty()
     }

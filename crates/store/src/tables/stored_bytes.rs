@@ -10,6 +10,7 @@ use zeolite_proto::{EventRef, Seq};
 
 use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
+use super::pins::target_count;
 use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
@@ -19,11 +20,19 @@ use crate::limits::{
 use crate::options::Exempt;
 use crate::system::ReadAhead;
 
-/// About how many bytes an event takes in a store: its record, its index keys and its timeline
-/// entry. It assumes pages of 4 KiB in every file, so a size limit keeps the same events on every machine.
+/// A tombstone and its pin: two rows of 74 bytes, in pages that are about 70 % full.
+const DELETION_TARGET_BYTES: u64 = 210;
+
+/// Changes with the formula of [`event_bytes`], so that sums by another formula count as stale.
+const FORMULA_VERSION: u8 = 2;
+
+/// About how many bytes an event takes in a store: its record, its index keys, its timeline entry and,
+/// for a deletion request, its tombstones. It assumes pages of 4 KiB in every file, so a size limit
+/// keeps the same events on every machine.
 pub fn event_bytes(event: EventRef<'_>) -> u64 {
     let keys = KEYS_PER_PLAIN_EVENT + event.letter_tags().count();
-    record_bytes(event.record()) + (keys * INDEX_ENTRY_BYTES + TIMELINE_ENTRY_BYTES_STORED) as u64
+    let index = (keys * INDEX_ENTRY_BYTES + TIMELINE_ENTRY_BYTES_STORED) as u64;
+    record_bytes(event.record()) + index + target_count(event) * DELETION_TARGET_BYTES
 }
 
 /// LMDB gives a record that fills half a page pages of its own.
@@ -117,7 +126,7 @@ pub(crate) fn kept_sum(tables: &Tables, txn: &RoTxn<'_>) -> Result<Option<u64>, 
     kept(tables, txn, STORED_BYTES, &[])
 }
 
-/// sum, 8 bytes | rules | state of the log, 16 bytes.
+/// sum, 8 bytes | rules | state of the log, 17 bytes.
 fn kept(
     tables: &Tables,
     txn: &RoTxn<'_>,
@@ -134,12 +143,13 @@ fn kept(
     Ok(is_current.then_some(u64::from_be_bytes(*sum)))
 }
 
-/// Differs between two states of the log: its length, 8 bytes | its last seq, 8 bytes.
-fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 16], ReadError> {
-    let mut state = [0; 16];
+/// Differs between two states of the log: its length, 8 bytes | its last seq, 8 bytes |
+/// [`FORMULA_VERSION`].
+fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 17], ReadError> {
+    let mut state = [FORMULA_VERSION; 17];
     state[..8].copy_from_slice(&tables.log.len(txn)?.to_be_bytes());
     let last_seq = tables.meta.get(txn, LAST_SEQ.as_bytes())?.filter(|seq| seq.len() == 8);
-    state[8..].copy_from_slice(last_seq.ok_or_else(|| tables.meta.damaged())?);
+    state[8..16].copy_from_slice(last_seq.ok_or_else(|| tables.meta.damaged())?);
     Ok(state)
 }
 

@@ -7,6 +7,7 @@ use zeolite_proto::{Event, EventId, Outcome, RemovalCause, Seq, Timestamp, Verif
 
 use super::draft::{Arrival, Draft};
 use super::tombstone_filter::TombstoneFilter;
+use super::tombstone_gc::TombstoneGc;
 use super::vanish_job::VanishJobs;
 use crate::archive::ArchivePart;
 use crate::deletion::Tombstone;
@@ -50,6 +51,7 @@ pub struct Admitter {
     next_number: u64,
     jobs: VanishJobs,
     tombstones: TombstoneFilter,
+    gc: TombstoneGc,
     /// Deletions that are not done.
     deferred: Vec<Arrival>,
     /// See [`take_deleted_versions`](Self::take_deleted_versions).
@@ -71,6 +73,7 @@ impl Admitter {
         Self {
             jobs: VanishJobs::new(&inner.keys, &head.vanishing),
             tombstones: TombstoneFilter::default(),
+            gc: TombstoneGc::default(),
             inner,
             last_seq: head.last_seq,
             next_number: 1,
@@ -88,6 +91,7 @@ impl Admitter {
     pub(super) fn start_from(&mut self, head: &Head) {
         self.jobs = VanishJobs::new(&self.inner.keys, &head.vanishing);
         self.tombstones = TombstoneFilter::default();
+        self.gc = TombstoneGc::default();
         let deferred = std::mem::take(&mut self.deferred).into_iter();
         self.deferred = deferred.map(|arrival| Arrival::new(arrival.event, arrival.at)).collect();
     }
@@ -109,7 +113,7 @@ impl Admitter {
         times: impl Iterator<Item = Timestamp>,
     ) -> Result<Admitted, WriteError> {
         self.begin()?;
-        self.run(|draft, jobs| {
+        self.run(|draft, jobs, _| {
             draft.reserve(events.len());
             Step::Lookup.count(events.len());
             let stored = draft.snapshot.contains_each(events.iter().map(|event| event.view()))?;
@@ -126,7 +130,7 @@ impl Admitter {
     /// lie above those of this store.
     pub(crate) fn restore(&mut self, events: Vec<(Seq, Event)>) -> Result<Admitted, WriteError> {
         self.begin()?;
-        self.run(|draft, _| {
+        self.run(|draft, _, _| {
             events.into_iter().try_for_each(|(seq, event)| draft.restore(seq, event))?;
             Ok(Vec::new())
         })
@@ -134,9 +138,12 @@ impl Admitter {
 
     /// Removes events for an operator. The archive does not keep them. They may come back: there is
     /// no tombstone. Takes as many off the list as one batch may remove.
+    ///
+    /// The targets of a removed deletion request stay deleted if the store held them. The tombstones of
+    /// its other targets become garbage, which [`Self::expire`] collects once there is enough.
     pub fn remove(&mut self, seqs: &mut Vec<Seq>) -> Result<Admitted, WriteError> {
         self.begin()?;
-        self.run(|draft, _| {
+        self.run(|draft, _, _| {
             while !draft.is_spent()
                 && let Some(seq) = seqs.pop()
             {
@@ -157,7 +164,7 @@ impl Admitter {
         now: Timestamp,
     ) -> Result<Admitted, WriteError> {
         self.begin()?;
-        self.run(|draft, jobs| {
+        self.run(|draft, jobs, _| {
             while !draft.is_spent()
                 && let Some(tombstone) = tombstones.pop()
             {
@@ -177,7 +184,7 @@ impl Admitter {
     /// Takes events out of the archive for an operator.
     pub fn wipe_archive(&mut self, parts: &[ArchivePart]) -> Result<Admitted, WriteError> {
         self.begin()?;
-        self.run(|draft, _| {
+        self.run(|draft, _, _| {
             parts.iter().for_each(|part| draft.wipe_archive(*part));
             Ok(Vec::new())
         })
@@ -191,10 +198,12 @@ impl Admitter {
     /// replaced, and two stores that mirror each other must come to hold the same.
     pub fn expire(&mut self, now: Timestamp, max: usize) -> Result<Admitted, WriteError> {
         self.begin()?;
+        let unfinished: Vec<_> = self.deferred_ids().collect();
         let deferred = std::mem::take(&mut self.deferred);
         let mut has_expired = false;
         let mut ended = Vec::new();
-        let admitted = self.run(|draft, jobs| {
+        let admitted = self.run(|draft, jobs, gc| {
+            gc.work(draft, &unfinished)?;
             for arrival in deferred {
                 let id = arrival.event.view().id();
                 ended.extend(draft.admit(arrival, false)?.map(|outcome| (id, outcome)));
@@ -217,12 +226,15 @@ impl Admitter {
     /// True while there is something to remove that [`Self::expire`] did not come to. With a `max` of
     /// 0 it never comes to an expired event.
     pub fn has_unfinished_removals(&self) -> bool {
-        !self.jobs.is_empty() || !self.deferred.is_empty() || self.has_expired
+        !self.jobs.is_empty()
+            || !self.deferred.is_empty()
+            || self.has_expired
+            || self.gc.is_running()
     }
 
     fn run(
         &mut self,
-        fill: impl FnOnce(&mut Draft<'_>, &mut VanishJobs) -> Outcomes,
+        fill: impl FnOnce(&mut Draft<'_>, &mut VanishJobs, &mut TombstoneGc) -> Outcomes,
     ) -> Result<Admitted, WriteError> {
         let admitted = self.try_run(fill);
         if admitted.is_err() {
@@ -234,19 +246,21 @@ impl Admitter {
 
     fn try_run(
         &mut self,
-        fill: impl FnOnce(&mut Draft<'_>, &mut VanishJobs) -> Outcomes,
+        fill: impl FnOnce(&mut Draft<'_>, &mut VanishJobs, &mut TombstoneGc) -> Outcomes,
     ) -> Result<Admitted, WriteError> {
         let inner = Arc::clone(&self.inner);
         let snapshot = Snapshot::take(&inner)?;
         self.check_unchanged(&snapshot.head)?;
         let mut draft = Draft::new(&snapshot, &self.tombstones, self.last_seq);
-        let outcomes = fill(&mut draft, &mut self.jobs)?;
+        let outcomes = fill(&mut draft, &mut self.jobs, &mut self.gc)?;
+        let dead_pins = self.gc.update(&snapshot, draft.dead_pins())?;
         let deferred = std::mem::take(&mut draft.deferred);
         let deleted_versions = std::mem::take(&mut draft.deleted_versions);
         let mut expiry_cursor = draft.expiry_cursor;
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
         self.tombstones.add(&batch);
+        batch.dead_pins = dead_pins;
         batch.rollbacks = self.rollback.count;
         let run = (!batch.events.is_empty()).then(|| {
             let events = batch.events.iter().map(|(seq, event)| (*seq, event.view()));

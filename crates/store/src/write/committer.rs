@@ -10,6 +10,7 @@ use super::free_space::{FreeSpace, entries_max};
 use super::merge::{HeadSize, Merge, is_due};
 use super::purge::Purger;
 use super::sweep::Sweeper;
+use super::tombstone_gc::DEAD_PINS;
 use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
@@ -452,6 +453,19 @@ fn remove_from_log(
 fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Result<(), ReadError> {
     Step::Row.count(batch.tombstones.len() + batch.address_tombstones.len());
     Step::Row.count(batch.vanished.len() + batch.vanishing.len());
+    Step::Row.count(batch.pins.len() + 2 * batch.removed_pins.len());
+    for pin in &batch.removed_pins {
+        pin.remove(tables, txn)?;
+    }
+    for pin in &batch.pins {
+        pin.insert(tables, txn)?;
+    }
+    for tombstone in &batch.permanent {
+        tombstone.make_permanent(tables, txn)?;
+    }
+    if let Some(estimate) = batch.dead_pins {
+        tables.meta.put(txn, DEAD_PINS.as_bytes(), &estimate.to_be_bytes())?;
+    }
     for key in &batch.tombstones {
         tables.deleted.put(txn, key, &[])?;
     }

@@ -24,6 +24,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::sums::{ItemKey, SumItem};
 use crate::tables::keys::{Classes, FIVE_BYTES_MAX, IndexKey};
+use crate::tables::pins::{Pin, TombstoneRef, request_prefix, target_count};
 use crate::work::Step;
 
 /// Where a live event was found.
@@ -67,6 +68,8 @@ pub(crate) struct Draft<'a> {
     pub(super) deleted_versions: Vec<Tombstone>,
     /// The head's, after the removals of this draft.
     pub(super) expiry_cursor: Option<IndexKey>,
+    /// The targets of the deletion requests that it has removed, or carried out without storing them.
+    released_targets: u64,
     /// The remaining budget for removals that can wait.
     allowance: usize,
 }
@@ -90,6 +93,7 @@ impl<'a> Draft<'a> {
             deferred: Vec::new(),
             deleted_versions: Vec::new(),
             expiry_cursor: snapshot.head.expiry_cursor,
+            released_targets: 0,
             allowance: removal_cost_max(snapshot),
         }
     }
@@ -157,9 +161,10 @@ impl<'a> Draft<'a> {
             (Outcome::Deleted, Some(address))
                 if self.is_tombstoned(&view.id(), &[address.author])? =>
             {
-                self.delete_versions(&address, Version::of(view))?;
+                self.delete_versions(&address, Version::of(view), None)?;
                 self.deleted_versions.push(Tombstone::of_versions(address, Version::of(view)));
             }
+            (Outcome::Vanished, _) => self.released_targets += target_count(view),
             _ => {}
         }
         Ok(Some(outcome))
@@ -177,7 +182,7 @@ impl<'a> Draft<'a> {
                     }
                     Target::Address(address) => {
                         let through = Version::newest_at(view.created_at());
-                        self.put_address_tombstone(&address, through)?;
+                        self.put_address_tombstone(&address, through, None)?;
                     }
                 }
             }
@@ -198,9 +203,9 @@ impl<'a> Draft<'a> {
             return Ok(());
         }
         match *tombstone {
-            Tombstone::Event { id, deleter } => self.delete_event(&id, &deleter, now),
+            Tombstone::Event { id, deleter } => self.delete_event(&id, &deleter, now, None),
             Tombstone::Versions { ref address, created_at, id } => {
-                self.delete_versions(address, Version { time: created_at, id })
+                self.delete_versions(address, Version { time: created_at, id }, None)
             }
             Tombstone::Vanish { author, until } => {
                 if self.vanished_until(&[author])? < Some(until) {
@@ -295,24 +300,39 @@ impl<'a> Draft<'a> {
             }
             self.spend(DELETION_TARGET_COST);
             match target {
-                Target::Event(id) => self.delete_event(id, &deleter, now)?,
+                Target::Event(id) => self.delete_event(id, &deleter, now, Some(request.id()))?,
                 Target::Address(address) => {
                     let through = Version::newest_at(request.created_at());
-                    self.delete_versions(address, through)?;
+                    self.delete_versions(address, through, Some(request.id()))?;
                 }
             }
         }
         Ok(None)
     }
 
+    /// If this removes nothing, the tombstone is pinned to `request`. Otherwise it is permanent.
     fn delete_event(
         &mut self,
         id: &EventId,
         deleter: &PubKey,
         now: Timestamp,
+        request: Option<EventId>,
     ) -> Result<(), ReadError> {
-        self.changes.tombstones.insert(tombstone_key(id, deleter));
-        let Some((location, event)) = self.find_id(id)? else { return Ok(()) };
+        let key = tombstone_key(id, deleter);
+        self.changes.tombstones.insert(key);
+        let has_removed = self.remove_target(id, deleter, now)?;
+        self.pin(TombstoneRef::of_event(&key), request.filter(|_| !has_removed));
+        Ok(())
+    }
+
+    /// False if the event is not stored, or `deleter` may not delete it.
+    fn remove_target(
+        &mut self,
+        id: &EventId,
+        deleter: &PubKey,
+        now: Timestamp,
+    ) -> Result<bool, ReadError> {
+        let Some((location, event)) = self.find_id(id)? else { return Ok(false) };
         let cost = removal_cost(event);
         // An expired version has no effect, whether it was removed already or not.
         let address = event.address().filter(|_| !event.is_expired(now));
@@ -321,18 +341,24 @@ impl<'a> Draft<'a> {
         // Also if it may not be deleted: finding that out took a look at all of its tags.
         self.spend(cost);
         if !may_delete {
-            return Ok(());
+            return Ok(false);
         }
         self.remove(location, RemovalCause::Deleted);
         if let Some((address, version)) = address {
-            self.put_address_tombstone(&address, version)?;
+            self.put_address_tombstone(&address, version, None)?;
             self.deleted_versions.push(Tombstone::of_versions(address, version));
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Deletes the versions of an address up to `through`, and keeps them out.
-    fn delete_versions(&mut self, address: &Address, through: Version) -> Result<(), ReadError> {
+    /// Deletes the versions of an address up to `through`, and keeps them out. See
+    /// [`Self::delete_event`] for `request`.
+    fn delete_versions(
+        &mut self,
+        address: &Address,
+        through: Version,
+        request: Option<EventId>,
+    ) -> Result<(), ReadError> {
         // The look-up comes before the tombstone, below which nothing is looked for.
         let found = self.find_address(address)?;
         let found =
@@ -342,8 +368,9 @@ impl<'a> Draft<'a> {
         {
             self.spend(cost);
             self.remove(location, RemovalCause::Deleted);
+            return self.put_address_tombstone(address, through, None);
         }
-        self.put_address_tombstone(address, through)
+        self.put_address_tombstone(address, through, request)
     }
 
     /// Keeps versions up to `through` out. None of them may be stored any more.
@@ -351,14 +378,41 @@ impl<'a> Draft<'a> {
         &mut self,
         address: &Address,
         through: Version,
+        request: Option<EventId>,
     ) -> Result<(), ReadError> {
-        let known = self.address_tombstone(address)?;
-        if known.is_none_or(|known| through.is_newer_than(&known.through)) {
+        let covering = self.address_tombstone(address)?.filter(|known| known.covers(&through));
+        // A request rewrites a covering tombstone too, since an uncommitted batch may drop that one.
+        if covering.is_none() || request.is_some() {
             let key = self.snapshot.inner.keys.address_key(address);
-            let tombstone = AddressTombstone { through, is_obsolete: false };
+            let tombstone = covering.unwrap_or(AddressTombstone { through, is_obsolete: false });
             self.changes.address_tombstones.insert(key, tombstone);
+            self.pin(TombstoneRef::of_address(&key), request);
         }
         Ok(())
+    }
+
+    /// Without a request, the tombstone becomes permanent.
+    fn pin(&mut self, tombstone: TombstoneRef, request: Option<EventId>) {
+        match request {
+            Some(id) => self.changes.pins.push(Pin { tombstone, request: request_prefix(&id) }),
+            None => self.changes.permanent.push(tombstone),
+        }
+    }
+
+    pub(super) fn remove_pin(&mut self, pin: Pin) {
+        self.spend(DELETION_TARGET_COST);
+        self.changes.removed_pins.push(pin);
+    }
+
+    /// An upper bound on the pins whose requests this draft takes away.
+    pub(super) fn dead_pins(&self) -> u64 {
+        if self.new_vanishes.is_empty() {
+            return self.released_targets;
+        }
+        let events = self.events.iter().filter_map(|(_, event)| event.as_ref().map(Event::view));
+        let vanished =
+            events.filter(|event| event.kind() == Kind::DELETION && self.is_vanished(*event));
+        self.released_targets + vanished.map(target_count).sum::<u64>()
     }
 
     /// From here on nothing shows the events that the request covers.
@@ -431,6 +485,7 @@ impl<'a> Draft<'a> {
     /// Removes an event of an earlier batch permanently.
     pub(crate) fn remove_stored(&mut self, seq: Seq, event: EventRef<'_>, cause: RemovalCause) {
         self.spend(removal_cost(event));
+        self.released_targets += target_count(event);
         self.remove(self.stored(seq, event), cause);
     }
 

@@ -1,6 +1,6 @@
-//! Tombstones that one store takes over from another.
+//! Tombstones that one store takes over from another, and tombstones whose request is removed.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeolite_proto::{Outcome, Timestamp};
 use zeolite_store::{Options, Tombstone};
 use zeolite_testkit::{Factory, id_of};
@@ -98,4 +98,118 @@ fn many_tombstones_are_carried_out_in_slices() {
     let tombstones = events.map(|note| Tombstone::Event { id: note.id(), deleter: note.pubkey() });
     assert!(add(&mut test, tombstones.collect()) > 1);
     assert!(test.admit(&notes, NOW).iter().all(|outcome| *outcome == Outcome::Deleted));
+}
+
+/// A request for 600 ids and 600 addresses that were never stored. Each `number` names other targets.
+fn flood_request(factory: &mut Factory, author: usize, number: u64) -> Value {
+    let key = factory.pubkey(author);
+    let mut tags = Vec::new();
+    for target in number * 600..(number + 1) * 600 {
+        tags.push(json!(["e", format!("{target:064x}")]));
+        tags.push(json!(["a", format!("30023:{key}:{target}")]));
+    }
+    factory.draft(author).kind(5).at(5).tags(tags.into()).build()
+}
+
+fn finish_removals(test: &mut TestStore) {
+    loop {
+        test.commit_all();
+        test.expire(NOW, 512);
+        if !test.admitter().has_unfinished_removals() {
+            return test.commit_all();
+        }
+    }
+}
+
+fn remove_requests(test: &mut TestStore, requests: &[Value]) {
+    let seqs: Vec<_> = requests.iter().map(|request| test.seq_of(request)).collect();
+    test.remove(&seqs);
+    test.commit_all();
+}
+
+/// The rows and bytes of the tables of tombstones.
+fn tombstone_tables(test: &TestStore) -> (u64, u64) {
+    let stats = test.store().stats().unwrap();
+    let tables = stats.tables.iter().filter(|table| table.name.starts_with("deleted"));
+    tables.fold((0, 0), |(rows, bytes), table| (rows + table.entries, bytes + table.bytes))
+}
+
+#[test]
+fn flood_of_requests_leaves_no_tombstones_however_the_requests_go() {
+    for case in ["removed", "restart", "vanish later", "vanish first", "vanish at once"] {
+        let mut factory = Factory::unsigned(1);
+        let mut flood: Vec<_> =
+            (0..5).map(|number| flood_request(&mut factory, 0, number)).collect();
+        let vanish = factory.draft(0).kind(62).at(9).tag(&["relay", "ALL_RELAYS"]).build();
+        match case {
+            "vanish first" => flood.insert(0, vanish.clone()),
+            "vanish at once" => flood.push(vanish.clone()),
+            _ => {}
+        }
+        let mut test = store_with(&flood);
+        match case {
+            "removed" | "restart" => remove_requests(&mut test, &flood),
+            "vanish later" => drop(test.admit(&[vanish], NOW)),
+            _ => {}
+        }
+        if case == "restart" {
+            test.reopen();
+        }
+        finish_removals(&mut test);
+        assert_eq!(tombstone_tables(&test).0, 0, "{case}");
+        test.assert_clean();
+    }
+}
+
+#[test]
+fn collection_spares_real_deletions_and_the_targets_of_stored_requests() {
+    let mut factory = Factory::unsigned(1);
+    let notes = ["held", "named twice", "never held"].map(|text| factory.note(0, 1, text));
+    let articles =
+        ["0", "1", "2"].map(|d| factory.draft(0).kind(30_023).at(3).tag(&["d", d]).build());
+    let mut request = |at: u64, targets: &[usize]| {
+        let key = factory.pubkey(0);
+        let ids = targets.iter().map(|&n| json!(["e", id_of(&notes[n])]));
+        let addresses = targets.iter().map(|n| json!(["a", format!("30023:{key}:{n}")]));
+        factory.draft(0).kind(5).at(at).tags(ids.chain(addresses).collect()).build()
+    };
+    let (first, second, kept) = (request(6, &[0, 1, 2]), request(7, &[0, 1, 2]), request(5, &[1]));
+    // This request precedes the article, so its tombstone is provisional until `first` removes that.
+    let address = format!("30023:{}:0", factory.pubkey(0));
+    let early = factory.draft(0).kind(5).at(2).tag(&["a", &address]).build();
+    let mut test = store_with(&[early.clone(), notes[0].clone(), articles[0].clone()]);
+    let requests = [first, second, flood_request(&mut factory, 1, 0), early];
+    test.admit(&requests[..3], NOW);
+    test.admit(&[kept], NOW);
+    test.commit_all();
+    remove_requests(&mut test, &requests);
+    finish_removals(&mut test);
+    test.reopen();
+    for events in [notes, articles] {
+        assert_eq!(test.admit(&events, NOW), [Outcome::Deleted, Outcome::Deleted, Outcome::Stored]);
+    }
+    test.commit_all();
+    test.assert_clean();
+}
+
+#[test]
+fn collection_spares_the_tombstones_of_a_request_in_progress() {
+    let mut factory = Factory::unsigned(1);
+    let flood = [flood_request(&mut factory, 1, 0)];
+    let mut test = store_with(&flood);
+    remove_requests(&mut test, &flood);
+    let notes: Vec<_> = (0..7_000).map(|at| factory.note(0, at, "late")).collect();
+    let tags = notes.iter().map(|note| json!(["e", id_of(note)])).collect();
+    test.admit(&[factory.draft(0).kind(5).tags(tags).build()], NOW);
+    finish_removals(&mut test);
+    assert!(test.admit(&notes, NOW).iter().all(|outcome| *outcome == Outcome::Deleted));
+    assert_eq!(tombstone_tables(&test).0, 2 * 7_000);
+}
+
+#[test]
+fn size_of_requests_includes_their_tombstones() {
+    let mut factory = Factory::unsigned(1);
+    let flood: Vec<_> = (0..5).map(|number| flood_request(&mut factory, 0, number)).collect();
+    let test = store_with(&flood);
+    assert!(test.store().stored_bytes().unwrap() > tombstone_tables(&test).1 * 3 / 4);
 }

@@ -1,0 +1,129 @@
+//! Pins: the rows of `deleted` that tie a tombstone to the deletion requests that asked for it.
+//!
+//! A tombstone that removed no stored event is provisional. It has one pin for each request that names
+//! it, and is dropped with the last one. A tombstone without pins is permanent.
+//!
+//! ```text
+//! | start of the tombstone's key 44 | marker 6 | start of the request's id 14 |
+//! ```
+//!
+//! To a release that knows no pins, a pin is a tombstone by a public key that nobody holds.
+
+use std::ops::Bound;
+
+use heed::RwTxn;
+use zeolite_proto::{EventId, EventRef, Kind};
+
+use super::keys::AddressKey;
+use super::{Table, Tables};
+
+/// A target id and 12 bytes of the deleter, or a kind, an author and 10 bytes of a keyed hash.
+const STEM_BYTES: usize = 44;
+
+const STEM_AND_MARKER_BYTES: usize = 50;
+const EVENT_MARKER: &[u8; 6] = b"\0pin:e";
+const ADDRESS_MARKER: &[u8; 6] = b"\0pin:a";
+
+/// The start of a request's id: the part that the id index holds.
+pub(crate) type RequestPrefix = [u8; 14];
+
+pub(crate) fn request_prefix(id: &EventId) -> RequestPrefix {
+    *id.0.first_chunk().expect("an id has 32 bytes")
+}
+
+/// An upper bound on the pins of an event: 0 unless it is a deletion request.
+pub(crate) fn target_count(event: EventRef<'_>) -> u64 {
+    if event.kind() != Kind::DELETION {
+        return 0;
+    }
+    event.letter_tags().filter(|(letter, _)| matches!(letter, b'e' | b'a')).count() as u64
+}
+
+/// Identifies a tombstone. All of its pins start with these bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct TombstoneRef([u8; STEM_AND_MARKER_BYTES]);
+
+impl TombstoneRef {
+    pub(crate) fn of_event(key: &[u8; 64]) -> Self {
+        Self::new(key, EVENT_MARKER)
+    }
+
+    pub(crate) fn of_address(key: &AddressKey) -> Self {
+        Self::new(key, ADDRESS_MARKER)
+    }
+
+    fn new(key: &[u8], marker: &[u8]) -> Self {
+        let mut bytes = [0; STEM_AND_MARKER_BYTES];
+        bytes[..STEM_BYTES].copy_from_slice(&key[..STEM_BYTES]);
+        bytes[STEM_BYTES..].copy_from_slice(marker);
+        Self(bytes)
+    }
+
+    fn stem(&self) -> &[u8] {
+        &self.0[..STEM_BYTES]
+    }
+
+    fn table(&self, tables: &Tables) -> Table {
+        if self.0.ends_with(ADDRESS_MARKER) { tables.deleted_address } else { tables.deleted }
+    }
+
+    fn is_pinned(&self, tables: &Tables, txn: &RwTxn<'_>) -> heed::Result<bool> {
+        has_prefix(tables.deleted, txn, &self.0)
+    }
+
+    pub(crate) fn make_permanent(&self, tables: &Tables, txn: &mut RwTxn<'_>) -> heed::Result<()> {
+        delete_prefix(tables.deleted, txn, &self.0)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Pin {
+    pub(crate) tombstone: TombstoneRef,
+    pub(crate) request: RequestPrefix,
+}
+
+impl Pin {
+    /// `None` if this key of `deleted` is a tombstone.
+    pub(crate) fn from_key(key: &[u8]) -> Option<Self> {
+        let (tombstone, request) = key.split_first_chunk::<STEM_AND_MARKER_BYTES>()?;
+        if !tombstone.ends_with(EVENT_MARKER) && !tombstone.ends_with(ADDRESS_MARKER) {
+            return None;
+        }
+        Some(Self { tombstone: TombstoneRef(*tombstone), request: request.try_into().ok()? })
+    }
+
+    fn key(&self) -> Vec<u8> {
+        [&self.tombstone.0[..], &self.request].concat()
+    }
+
+    /// Must precede the write of the tombstone. A permanent tombstone gets no pin.
+    pub(crate) fn insert(&self, tables: &Tables, txn: &mut RwTxn<'_>) -> heed::Result<()> {
+        let tombstone = &self.tombstone;
+        let exists = has_prefix(tombstone.table(tables), txn, tombstone.stem())?;
+        if exists && !tombstone.is_pinned(tables, txn)? {
+            return Ok(());
+        }
+        tables.deleted.put(txn, &self.key(), &[])
+    }
+
+    /// Also removes the tombstone if this was its last pin.
+    pub(crate) fn remove(&self, tables: &Tables, txn: &mut RwTxn<'_>) -> heed::Result<()> {
+        let tombstone = &self.tombstone;
+        // If the pin is gone, its tombstone may have become permanent meanwhile.
+        if tables.deleted.delete(txn, &self.key())? && !tombstone.is_pinned(tables, txn)? {
+            delete_prefix(tombstone.table(tables), txn, tombstone.stem())?;
+        }
+        Ok(())
+    }
+}
+
+fn has_prefix(table: Table, txn: &RwTxn<'_>, prefix: &[u8]) -> heed::Result<bool> {
+    let next = table.get_greater_than_or_equal_to(txn, prefix)?;
+    Ok(next.is_some_and(|(key, _)| key.starts_with(prefix)))
+}
+
+fn delete_prefix(table: Table, txn: &mut RwTxn<'_>, prefix: &[u8]) -> heed::Result<()> {
+    let mut last = [u8::MAX; 64];
+    last[..prefix.len()].copy_from_slice(prefix);
+    table.delete_range(txn, &(Bound::Included(prefix), Bound::Included(&last[..]))).map(drop)
+}

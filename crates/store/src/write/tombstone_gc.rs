@@ -1,0 +1,119 @@
+//! Garbage collection of provisional tombstones whose deletion requests are no longer stored.
+//!
+//! A request's tombstones are scattered over the table, so removing them along with the request would
+//! copy a page for each, which a nearly full store cannot afford. Instead, removed requests add to an
+//! estimate of the garbage. Once that is large enough, one pass in key order drops all dead
+//! [pins](crate::tables::pins), in slices. The estimate is stored, so a restart repeats an unfinished pass.
+
+use std::collections::HashMap;
+use std::ops::Bound;
+
+use zeolite_proto::EventId;
+
+use super::draft::Draft;
+use crate::error::ReadError;
+use crate::snapshot::Snapshot;
+use crate::tables::pins::{Pin, RequestPrefix, request_prefix};
+use crate::work::Step;
+
+/// The entry of `meta` with the estimated number of dead pins, 8 bytes.
+pub(super) const DEAD_PINS: &str = "dead_pins";
+
+/// Less garbage than this, about 50 kB, is not collected.
+const DEAD_PINS_MIN: u64 = 256;
+
+/// A pass reads at most this many rows for each dead pin. That leaves up to a sixteenth of the table
+/// as garbage, since a pin and its tombstone are two rows.
+const ROWS_PER_DEAD_PIN_MAX: u64 = 32;
+
+/// Rows that one slice reads, and requests that it looks up: about 2 ms.
+const SLICE_ROWS_MAX: usize = 4_096;
+const SLICE_LOOKUPS_MAX: usize = 512;
+
+#[derive(Default)]
+pub(super) struct TombstoneGc {
+    /// The dead pins that no finished pass has covered. `None` until it is read from the store.
+    estimate: Option<u64>,
+    pass: Option<Pass>,
+}
+
+struct Pass {
+    /// The estimate when it began.
+    covers: u64,
+    next_key: Vec<u8>,
+    is_done: bool,
+}
+
+impl TombstoneGc {
+    pub(super) fn is_running(&self) -> bool {
+        self.pass.is_some()
+    }
+
+    /// Must be called for every draft, with its [dead pins](Draft::dead_pins). Returns the estimate
+    /// if it has changed, for the batch to store.
+    pub(super) fn update(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        dead_pins: u64,
+    ) -> Result<Option<u64>, ReadError> {
+        let before = self.estimate.map_or_else(|| stored_estimate(snapshot), Ok)?;
+        let covered = self.pass.take_if(|pass| pass.is_done).map_or(0, |pass| pass.covers);
+        let estimate = before.saturating_add(dead_pins) - covered;
+        self.estimate = Some(estimate);
+        if self.pass.is_none()
+            && estimate >= DEAD_PINS_MIN
+            && estimate >= snapshot.inner.tables.deleted.len(&snapshot.txn)? / ROWS_PER_DEAD_PIN_MAX
+        {
+            self.pass = Some(Pass { covers: estimate, next_key: vec![0], is_done: false });
+        }
+        Ok((estimate != before).then_some(estimate))
+    }
+
+    /// Runs one slice of the pass, if there is one. `unfinished` are the requests that have pins but
+    /// are not stored yet.
+    pub(super) fn work(
+        &mut self,
+        draft: &mut Draft<'_>,
+        unfinished: &[EventId],
+    ) -> Result<(), ReadError> {
+        let Some(pass) = &mut self.pass else { return Ok(()) };
+        let snapshot = draft.snapshot;
+        let mut is_stored: HashMap<RequestPrefix, bool> =
+            unfinished.iter().map(|id| (request_prefix(id), true)).collect();
+        let requests_max = is_stored.len() + SLICE_LOOKUPS_MAX;
+        let start = pass.next_key.clone();
+        let range = (Bound::Included(&start[..]), Bound::Unbounded);
+        for (at, row) in snapshot.inner.tables.deleted.range(&snapshot.txn, &range)?.enumerate() {
+            let (key, _) = row?;
+            if at == SLICE_ROWS_MAX || is_stored.len() == requests_max || draft.is_spent() {
+                pass.next_key = key.to_vec();
+                return Ok(());
+            }
+            let Some(pin) = Pin::from_key(key) else { continue };
+            let is_live = match is_stored.get(&pin.request) {
+                Some(is_live) => *is_live,
+                None => has_request(snapshot, &pin.request)?,
+            };
+            is_stored.insert(pin.request, is_live);
+            if !is_live {
+                draft.remove_pin(pin);
+            }
+        }
+        pass.is_done = true;
+        Ok(())
+    }
+}
+
+/// A corrupt record counts as stored: `repair` may yet restore it.
+fn has_request(snapshot: &Snapshot<'_>, request: &RequestPrefix) -> Result<bool, ReadError> {
+    Step::Lookup.count(1);
+    match snapshot.has_id_prefix(request) {
+        Err(ReadError::Damaged { .. }) => Ok(true),
+        found => found,
+    }
+}
+
+fn stored_estimate(snapshot: &Snapshot<'_>) -> Result<u64, ReadError> {
+    let entry = snapshot.inner.tables.meta.get(&snapshot.txn, DEAD_PINS.as_bytes())?;
+    Ok(entry.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes))
+}
