@@ -17,11 +17,11 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
-use zeolite_proto::{EventId, EventRef, Seq};
+use zeolite_proto::{Address, EventId, EventRef, Seq, Timestamp};
 
 pub(crate) use self::removed::RemovedEvents;
 use crate::Inner;
-use crate::deletion::is_vanished;
+use crate::deletion::{Version, is_vanished};
 use crate::error::{Damage, OpenError, ReadError};
 use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
@@ -133,6 +133,13 @@ impl<'s> Snapshot<'s> {
         id.0[..prefix.len()].copy_from_slice(prefix);
         let read = |seq| Ok(self.get(seq)?.filter(|event| event.id().0.starts_with(prefix)));
         Ok(self.find_seq(&id, read)?.is_some())
+    }
+
+    /// The stored version that a newer event with this address would replace. To bound its cost, it may
+    /// miss one that lies behind many removed versions with later dates. Its checksum is not verified.
+    pub fn current_version(&self, address: &Address) -> Result<Option<EventRef<'_>>, ReadError> {
+        let only_a_few_keys = || Ok(Some(Version::newest_at(Timestamp(u64::MAX))));
+        Ok(self.newest_of(address, |_, _| true, only_a_few_keys)?.map(|(_, event)| event))
     }
 
     /// The first result of `read` for the seqs that the index has for this id.

@@ -48,6 +48,11 @@ impl Drop for VersionKeeper {
 }
 
 impl Store {
+    /// Whether this author's replaced versions move to the archive.
+    pub fn archives_versions_of(&self, author: &PubKey) -> bool {
+        self.0.options.archive || self.0.kept_authors.contains(author)
+    }
+
     /// Passes on an author's replaced versions from the archive, the oldest first. It reads only the
     /// events whose ids `is_wanted` accepts, and skips damaged ones.
     pub fn replaced_versions(
