@@ -34,7 +34,7 @@ use crate::config::{Config, RulesDigest, machine};
 use crate::conn::recent::RecentClients;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::{self, access};
-use crate::ingest::plugin::{PolicyRefusals, try_program};
+use crate::ingest::plugin::{PolicyRefusals, RecallCause, try_program};
 use crate::ingest::{AdmitterIn, Pacer};
 use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::kept::KeptEphemerals;
@@ -329,6 +329,7 @@ impl Drop for Core {
 /// Answers what is under way, then closes every connection and waits for the last frames.
 async fn close_connections(app: &AppState) {
     app.registry.stop_reading();
+    app.ingest.recall.begin(RecallCause::Stop);
     if timeout(STOP_ANSWERS_MAX, app.ingest.idle()).await.is_err() {
         tracing::warn!("some events were not answered in time");
     }

@@ -81,6 +81,33 @@ fn client_overtakes_the_backlogs_of_a_mirror_and_of_a_client_that_fills_the_queu
 }
 
 #[test]
+fn mirror_loses_no_event_that_waits_for_the_plugin_at_a_reload_or_a_stop() {
+    let wanted = notes(1, BASE, 300);
+    let unwanted: Vec<_> = (10..30).map(spam).collect();
+    for command in ["reload", "upgrade", "stop"] {
+        let upstream = holding(&[&wanted[..], &unwanted[..]].concat());
+        let plugin = "[policy]\nplugin = 'sh gated.sh of-relay'\nplugin_fail = 'open'\n\
+                      plugin_answer_ms_max = 60000\n";
+        let site = site(&format!("{plugin}{}", table("m", &upstream, "")));
+        site.0.write("gated.sh", format!("until [ -e open ]; do sleep 0.05; done\n{PROGRAM}"));
+        let mut relay = serve(&site);
+        eventually("events wait", || relay.metric("zeolite_events_received_total") > 0);
+        if command == "stop" {
+            relay.signal("TERM");
+            assert!(relay.wait().success());
+            assert!(!relay.log().contains("in time"), "{}", relay.log());
+            relay = serve(&site);
+        } else {
+            site.relay(&format!("{command} --db db"));
+        }
+        assert!(ids_at(&relay.url).is_empty(), "stored unchecked by {command}");
+        site.0.write("open", "");
+        relay.await_metric("zeolite_mirror_live{mirror=\"m\"}", 1);
+        eventually("all have arrived", || ids_at(&relay.url) == ids_of(&wanted));
+    }
+}
+
+#[test]
 fn mirror_is_judged_by_the_program_of_the_relay_by_its_own_or_by_none() {
     let events = [1, 2, 3].map(|seed| [notes(seed, BASE, 100), vec![spam(seed)]].concat());
     let [shared, own, free] = events.each_ref().map(|events| holding(events));

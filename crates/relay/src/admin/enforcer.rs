@@ -62,6 +62,8 @@ impl Enforcer {
         change: impl FnOnce(&mut Moderation) -> Vec<FollowUp>,
     ) -> io::Result<Vec<FollowUp>> {
         let follow_ups = self.app.policy.change(change)?;
+        // A removal must also find the events that were being admitted at this moment.
+        self.app.ingest.await_admission();
         self.enforce(&follow_ups);
         Ok(follow_ups)
     }

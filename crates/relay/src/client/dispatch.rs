@@ -16,7 +16,7 @@ use zeolite_session::{Effect, Input, NegKey, SubKey};
 
 use super::membership::asks_for_invitation;
 use super::{ConnReader, End};
-use crate::ingest::Received;
+use crate::ingest::{PolicyStamp, Received};
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
 use crate::query::{Inline, Job, JobOwner};
@@ -30,10 +30,10 @@ impl ConnReader<'_> {
         if self.is_refused_unread(input) {
             return Ok(());
         }
-        if let Some(event) = self.read_unhashed(now, input) {
+        if let Some((event, stamp)) = self.read_unhashed(now, input) {
             self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
             self.app.pacer.note_client();
-            self.ingest(Received::Unhashed(event)).await;
+            self.ingest(Received::Unhashed(event), stamp).await;
             return Ok(());
         }
         if let Some(held) = &mut self.held
@@ -97,7 +97,11 @@ impl ConnReader<'_> {
 
     /// An event that is left to the verifiers to hash. One that is refused takes the usual way, since a
     /// wrong id is the first reason for a refusal.
-    fn read_unhashed(&mut self, now: Timestamp, input: Input<'_>) -> Option<UnhashedEvent> {
+    fn read_unhashed(
+        &mut self,
+        now: Timestamp,
+        input: Input<'_>,
+    ) -> Option<(UnhashedEvent, PolicyStamp)> {
         // Only a client that has published many events is likely to fill the lanes.
         let is_for_lanes = UnhashedEvent::prefers_batches() && self.conn.signatures.are_proven();
         if !is_for_lanes && !self.conn.duplicates.expects_duplicates() {
@@ -109,11 +113,12 @@ impl ConnReader<'_> {
         if Protocol::of(event.view().kind()).is_some() {
             return None;
         }
-        (is_paid && self.judge(event.view()).is_ok()).then_some(event)
+        let stamp = PolicyStamp::of(&self.app.policy.current());
+        (is_paid && self.judge(event.view()).is_ok()).then_some((event, stamp))
     }
 
-    async fn ingest(&self, event: Received) {
-        if self.batch.push(self.app.ingest.accept(self.conn, event).await) {
+    async fn ingest(&self, event: Received, stamp: PolicyStamp) {
+        if self.batch.push(self.app.ingest.accept(self.conn, event, stamp).await) {
             self.app.ingest.submit(self.batch);
         }
     }
@@ -167,11 +172,12 @@ impl ConnReader<'_> {
                     Box::pin(self.answer_membership_request(event, input)).await;
                     return Ok(());
                 }
+                let stamp = PolicyStamp::of(&self.app.policy.current());
                 let judged = if is_paid { self.judge(event.view()) } else { Err(too_fast()) };
                 if let Err(reason) = judged {
                     self.refuse(&event.view().id().to_string(), reason, input);
                 } else {
-                    self.ingest(Received::Hashed(event)).await;
+                    self.ingest(Received::Hashed(event), stamp).await;
                 }
             }
             Effect::Query { key, sub, filters } => self.query(key, sub, filters).await,

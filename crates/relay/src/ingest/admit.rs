@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never, select};
+use parking_lot::MutexGuard;
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Moderation, Policy};
@@ -21,6 +22,7 @@ use super::commit::CommitterIn;
 use super::daily_quota::{DailyQuota, Debit};
 use super::file_growth::FileGrowth;
 use super::origin::{Answer, Origin};
+use super::recheck::recheck;
 use super::replicate::Replication;
 use super::screen::Screen;
 use super::verify::{Checked, CheckedSlice, Verifiers};
@@ -127,12 +129,15 @@ impl AdmitterThread {
     /// Runs until every sender is gone.
     pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) -> Admitter {
         let mut slices = Slices::default();
+        let queue = Arc::clone(&self.verifiers.queue);
         loop {
+            let admission = queue.admission.lock();
             let batch = self.gather(&mut slices, inbox);
             let is_idle = batch.origins.is_empty();
             if !is_idle {
                 self.admit(batch);
             }
+            MutexGuard::unlock_fair(admission);
             if self.is_removal_due() {
                 self.go_on_removing();
             } else if is_idle {
@@ -193,10 +198,10 @@ impl AdmitterThread {
         let policy = Arc::clone(&self.policy.current());
         while batch.origins.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
-                let kept = self.kept_ephemerals.as_deref();
-                let quota = self.daily_quota.as_deref();
-                let screen = self.screen.as_mut();
-                batch.add(slice, &policy, screen, quota, &mut self.known_ephemerals, kept);
+                for (origin, checked) in slice.events {
+                    let outcome = self.add(&mut batch, &origin, checked, &policy);
+                    batch.origins.push((origin, outcome));
+                }
             } else if let Ok(message) = inbox.try_recv() {
                 self.take(message, slices);
             } else {
@@ -204,6 +209,61 @@ impl AdmitterThread {
             }
         }
         batch
+    }
+
+    /// Returns the event's outcome; `None` if the store decides.
+    fn add(
+        &mut self,
+        batch: &mut Batch,
+        origin: &Origin,
+        checked: Checked,
+        policy: &Policy,
+    ) -> Option<Outcome> {
+        let event = match checked {
+            Checked::Refused(outcome) => return Some(outcome),
+            Checked::Known { deletions } => {
+                batch.known.push((batch.origins.len(), origin.id, deletions));
+                return Some(Outcome::Duplicate);
+            }
+            Checked::Valid(event) => event,
+        };
+        if is_banned(&event, &policy.moderation) {
+            return Some(Outcome::Blocked(Reason::blocked("banned here")));
+        }
+        if let Err(reason) = recheck(origin, event.view(), policy, &self.verifiers.store) {
+            return Some(Outcome::refused(reason));
+        }
+        if !event.view().kind().is_ephemeral() {
+            return self.offer(batch, origin, event, policy).err().map(Outcome::Blocked);
+        }
+        // Ephemeral events are not stored, so mirrors could send them in a circle.
+        let is_kept = |kept: &KeptEphemerals| kept.contains(event.view());
+        if self.known_ephemerals.contains(&origin.id)
+            || self.kept_ephemerals.as_deref().is_some_and(is_kept)
+        {
+            return Some(Outcome::Duplicate);
+        }
+        self.known_ephemerals.insert(&origin.id, 0);
+        batch.ephemeral.push((event.into_inner(), batch.origins.len()));
+        Some(Outcome::Ephemeral)
+    }
+
+    /// Adds an event for the store, if the quotas have room for it.
+    fn offer(
+        &mut self,
+        batch: &mut Batch,
+        origin: &Origin,
+        event: Verified<Event>,
+        policy: &Policy,
+    ) -> Result<(), Reason> {
+        if let Some(screen) = &mut self.screen {
+            screen.reserve(origin, event.view(), policy)?;
+        }
+        if let Some(quota) = &self.daily_quota {
+            batch.debits.extend(quota.charge(origin, event.view(), batch.events.len(), policy)?);
+        }
+        batch.events.push(event);
+        Ok(())
     }
 
     fn admit(&mut self, mut batch: Batch) {
@@ -393,64 +453,6 @@ impl Batch {
         let outcomes = offered.zip(&admitted.outcomes);
         let stored = outcomes.filter(|(_, outcome)| matches!(outcome, Some(Outcome::Stored)));
         stored.map(|((origin, _), _)| origin.receipt).collect()
-    }
-
-    fn add(
-        &mut self,
-        slice: CheckedSlice,
-        policy: &Policy,
-        mut screen: Option<&mut Screen>,
-        quota: Option<&DailyQuota>,
-        known: &mut RecentIds,
-        kept: Option<&KeptEphemerals>,
-    ) {
-        for (origin, checked) in slice.events {
-            let outcome = match checked {
-                Checked::Refused(outcome) => Some(outcome),
-                Checked::Known { deletions } => {
-                    self.known.push((self.origins.len(), origin.id, deletions));
-                    Some(Outcome::Duplicate)
-                }
-                // It was banned on its way here.
-                Checked::Valid(event) if is_banned(&event, &policy.moderation) => {
-                    Some(Outcome::Blocked(Reason::blocked("banned here")))
-                }
-                // They are not stored, so mirrors could send them in a circle.
-                Checked::Valid(event) if event.view().kind().is_ephemeral() => {
-                    let is_known = known.contains(&origin.id)
-                        || kept.is_some_and(|kept| kept.contains(event.view()));
-                    if !is_known {
-                        known.insert(&origin.id, 0);
-                        self.ephemeral.push((event.into_inner(), self.origins.len()));
-                    }
-                    Some(if is_known { Outcome::Duplicate } else { Outcome::Ephemeral })
-                }
-                Checked::Valid(event) => {
-                    let offered = self.offer(&origin, event, policy, screen.as_deref_mut(), quota);
-                    offered.err().map(Outcome::Blocked)
-                }
-            };
-            self.origins.push((origin, outcome));
-        }
-    }
-
-    /// Adds an event for the store, if the quotas have room for it.
-    fn offer(
-        &mut self,
-        origin: &Origin,
-        event: Verified<Event>,
-        policy: &Policy,
-        screen: Option<&mut Screen>,
-        quota: Option<&DailyQuota>,
-    ) -> Result<(), Reason> {
-        if let Some(screen) = screen {
-            screen.reserve(origin, event.view(), policy)?;
-        }
-        if let Some(quota) = quota {
-            self.debits.extend(quota.charge(origin, event.view(), self.events.len(), policy)?);
-        }
-        self.events.push(event);
-        Ok(())
     }
 }
 

@@ -9,6 +9,7 @@ use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Reason, RelayMsg, Timest
 use zeolite_websocket::push_text;
 
 use super::queue::InFlight;
+use super::recheck::PolicyStamp;
 use super::replicate::HeldAnswer;
 use crate::conn::{Conn, ConnId, SignatureRecord};
 use crate::data_dir::strangers::SenderGroup;
@@ -20,6 +21,9 @@ pub(super) struct Origin {
     pub(super) author: PubKey,
     pub(super) receipt: Receipt,
     pub(super) source: Source,
+    /// Set for the events of clients, and for mirrored events that wait for the plugin. Of others the
+    /// admitter checks only the bans.
+    pub(super) stamp: Option<PolicyStamp>,
     /// Once the event has left the queue.
     pub(super) in_flight: Option<Arc<InFlight>>,
     /// If its answer waits for the stream of a cluster.
@@ -210,6 +214,10 @@ impl MirrorBatch {
             Arc::new(Self { outcomes, done, verification, upstream, admitted_at, _permit: permit }),
             waiting,
         )
+    }
+
+    pub(super) fn admits_all_authors(&self) -> bool {
+        self.upstream.admits_all_authors
     }
 }
 
@@ -402,6 +410,7 @@ mod tests {
             author: PubKey([0; 32]),
             receipt: Receipt { kind: Kind::DELETION, at: None },
             source: Source::Mirror(batch, 0),
+            stamp: None,
             in_flight: None,
             held: None,
         }

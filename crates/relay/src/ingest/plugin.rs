@@ -8,36 +8,49 @@
 //!
 //! The program is often the slowest stage, so senders take turns here as they do in the queue. An event
 //! waits for the earlier ones of its own sender, and for the few questions that the program has already.
+//! `recall` empties the lanes when the relay stops or reloads.
 
 mod child;
 mod lanes;
 mod of_mirror;
 mod program;
+mod recall;
 mod refusals;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
-use crossbeam_channel::{Receiver, Sender, never};
+use crossbeam_channel::{Receiver, Sender};
 use rustc_hash::FxBuildHasher;
 use zeolite_mirror::program::try_command;
 use zeolite_policy::{FailMode, Rules, push_question};
-use zeolite_proto::Kind;
+use zeolite_proto::{Kind, Outcome};
+use zeolite_store::Store;
 
 use self::lanes::{Lanes, Ticket};
 pub(crate) use self::of_mirror::MirrorProgram;
 use self::program::Program;
+pub(crate) use self::recall::{RECALLED, Recall, RecallCause};
 pub use self::refusals::PolicyRefusal;
 pub(crate) use self::refusals::PolicyRefusals;
 use super::admit::{AdmitterIn, Slices};
-use super::origin::{Origin, SenderId};
+use super::origin::{Origin, SenderId, Source};
+use super::recheck::recheck;
 use super::verify::{Checked, CheckedSlice};
+use crate::data_dir::policy::PolicyState;
 use crate::limits::VERIFY_SLICE_EVENTS_MAX;
 use crate::metrics::Metrics;
+use crate::metrics::problems::Condition;
 use crate::system::clock;
+
+/// A client's wait for the plugin from which `status` reports a backlog. Apps give up at about this time.
+const BACKLOG_WAIT: Duration = Duration::from_secs(5);
+
+/// How long one such wait is reported while the queue is not empty.
+const BACKLOG_REPORTED: Duration = Duration::from_secs(30);
 
 /// Fails if the program of `policy.plugin` cannot run. It runs the program for a second.
 pub(crate) fn try_program(rules: &Rules) -> anyhow::Result<()> {
@@ -45,20 +58,36 @@ pub(crate) fn try_program(rules: &Rules) -> anyhow::Result<()> {
     tried.map_err(|why| anyhow!("policy.plugin cannot be started: {why}"))
 }
 
+/// The parts of the relay that the thread shares with others.
+pub(crate) struct PluginContext {
+    pub(crate) admitter: Sender<AdmitterIn>,
+    pub(crate) policy: Arc<PolicyState>,
+    pub(crate) store: Store,
+    pub(crate) recall: Arc<Recall>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Whether events are refused because the program fails.
+    pub(crate) refuses_all: Arc<AtomicBool>,
+    pub(crate) refusals: Arc<PolicyRefusals>,
+}
+
 pub(crate) struct PluginThread {
     program: Program,
     fail_mode: FailMode,
-    /// Whether events are refused because the program fails.
-    refuses_all: Arc<AtomicBool>,
-    refusals: Arc<PolicyRefusals>,
+    context: PluginContext,
     verified: Slices,
-    lanes: Lanes<SenderId, (Origin, Checked)>,
+    lanes: Lanes<SenderId, Queued>,
     /// By token.
     questions: HashMap<u64, Question, FxBuildHasher>,
     next_token: u64,
     next_slice: u64,
-    admitter: Sender<AdmitterIn>,
-    metrics: Arc<Metrics>,
+    /// When a client's event last turned out to have waited too long, and for how long.
+    long_wait: Option<(Instant, Duration)>,
+}
+
+struct Queued {
+    origin: Origin,
+    checked: Checked,
+    recalled: Option<RecallCause>,
 }
 
 struct Question {
@@ -67,46 +96,34 @@ struct Question {
 }
 
 impl PluginThread {
-    pub(crate) fn new(
-        command: &str,
-        rules: Rules,
-        admitter: Sender<AdmitterIn>,
-        metrics: Arc<Metrics>,
-        refuses_all: Arc<AtomicBool>,
-        refusals: Arc<PolicyRefusals>,
-    ) -> Self {
+    pub(crate) fn new(command: &str, rules: Rules, context: PluginContext) -> Self {
         Self {
             fail_mode: rules.plugin_fail,
-            refuses_all,
-            refusals,
             verified: Slices::default(),
             lanes: Lanes::new(rules.plugin_pending_max),
-            program: Program::new(command, rules, Some(Arc::clone(&metrics))),
+            program: Program::new(command, rules, Some(Arc::clone(&context.metrics))),
             questions: HashMap::default(),
             next_token: 0,
             next_slice: 0,
-            admitter,
-            metrics,
+            long_wait: None,
+            context,
         }
     }
 
-    /// Runs until every verifier is gone. Events without an answer by then are decided without the
-    /// program.
+    /// Runs until every verifier is gone. Events without a decision by then are rejected.
     pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) {
         loop {
             match self.program.wait(inbox) {
                 Some(Ok(AdmitterIn::Checked(slice))) => self.add(slice),
-                Some(Ok(message)) => _ = self.admitter.send(message),
+                Some(Ok(message)) => _ = self.context.admitter.send(message),
                 Some(Err(_)) => break,
                 None => {}
             }
             self.advance();
         }
+        self.recall(RecallCause::Stop);
+        self.pass_on();
         self.program.stop();
-        while !self.lanes.is_empty() {
-            self.program.wait(&never::<()>());
-            self.advance();
-        }
     }
 
     /// The program judges valid events, except requests to vanish (NIP-62) and those of some senders.
@@ -118,10 +135,16 @@ impl PluginThread {
                 if is_judged {
                     // Or a backlog here would keep the events of others in the queue.
                     origin.in_flight = None;
+                    // A mirror's events have no stamp yet, and may now wait for long.
+                    origin.stamp.get_or_insert_default();
                 }
                 let is_asked = is_judged
                     && matches!(&checked, Checked::Valid(event) if event.view().kind() != Kind::VANISH);
-                self.lanes.push(origin.sender(), (origin, checked), is_asked);
+                self.lanes.push(
+                    origin.sender(),
+                    Queued { origin, checked, recalled: None },
+                    is_asked,
+                );
             }
         }
     }
@@ -129,25 +152,66 @@ impl PluginThread {
     fn advance(&mut self) {
         // Before the rulings, so that `/health` agrees with the answers that clients have.
         let refuses_all = self.fail_mode == FailMode::Closed && self.program.is_failing();
-        self.refuses_all.store(refuses_all, Ordering::Relaxed);
+        self.context.refuses_all.store(refuses_all, Ordering::Relaxed);
+        if let Some(cause) = self.context.recall.due(self.program.is_failing()) {
+            self.recall(cause);
+        }
         self.apply_rulings();
         self.ask();
-        while let Some(events) = self.lanes.take_decided(VERIFY_SLICE_EVENTS_MAX) {
+        self.pass_on();
+        self.report_backlog();
+    }
+
+    /// Later rulings about the recalled events are ignored.
+    fn recall(&mut self, cause: RecallCause) {
+        let mark = |queued: &mut Queued| queued.recalled = Some(cause);
+        let open = self.questions.extract_if(|_, open| cause.applies_to(open.ticket.sender()));
+        for (_, question) in open {
+            self.lanes.decide(question.ticket, None, mark);
+        }
+        self.lanes.withdraw(|sender| cause.applies_to(sender), mark);
+    }
+
+    /// Sends the decided events to the admitter, except those that their connections carry over.
+    fn pass_on(&mut self) {
+        while let Some(decided) = self.lanes.take_decided(VERIFY_SLICE_EVENTS_MAX) {
+            let mut events = Vec::with_capacity(decided.len());
+            for Queued { origin, checked, recalled } in decided {
+                if recalled == Some(RecallCause::Suspend)
+                    && let Source::Client { conn, cost_bytes, .. } = &origin.source
+                    && let Checked::Valid(event) = &checked
+                {
+                    self.context.recall.carry_over(conn.id, event.view());
+                    conn.outbox.ingest_ended(*cost_bytes, &[]);
+                } else if recalled.is_some() {
+                    events.push((origin, Checked::Refused(RECALLED)));
+                } else {
+                    events.push((origin, checked));
+                }
+            }
             let slice = CheckedSlice { number: self.next_slice, events };
             self.next_slice += 1;
-            let _stopping = self.admitter.send(AdmitterIn::Checked(slice));
+            let _stopping = self.context.admitter.send(AdmitterIn::Checked(slice));
         }
+    }
+
+    fn report_backlog(&mut self) {
+        self.long_wait.take_if(|(at, _)| at.elapsed() > BACKLOG_REPORTED || self.lanes.is_empty());
+        let cause = self.long_wait.map(|(_, wait)| {
+            format!("events wait {} s for the write policy plugin", wait.as_secs())
+        });
+        self.context.metrics.problems.set(Condition::PluginBacklog, cause);
     }
 
     fn apply_rulings(&mut self) {
         for (token, ruling) in self.program.take_rulings() {
             let Some(Question { ticket, since }) = self.questions.remove(&token) else { continue };
             let time = since.elapsed();
-            self.metrics.policy_seconds.record(time.as_secs_f64());
+            self.context.metrics.policy_seconds.record(time.as_secs_f64());
             let answer_time = (!self.program.is_failing()).then_some(time);
-            self.lanes.decide(ticket, answer_time, |(origin, checked)| {
-                if let Some(refusal) = self.refusals.count(origin.mirror_name(), origin.id, ruling)
-                {
+            self.lanes.decide(ticket, answer_time, |Queued { origin, checked, .. }| {
+                let refusals = &self.context.refusals;
+                if let Some(refusal) = refusals.count(origin.mirror_name(), origin.id, ruling) {
                     *checked = Checked::Refused(refusal);
                 }
             });
@@ -155,15 +219,27 @@ impl PluginThread {
     }
 
     fn ask(&mut self) {
-        while let Some((ticket, (origin, checked))) = self.lanes.next_question() {
+        let policy = self.context.policy.current();
+        while let Some((ticket, Queued { origin, checked, .. })) = self.lanes.next_question() {
             let (Checked::Valid(event), Some(source)) = (checked, origin.plugin_source()) else {
                 unreachable!("no other events wait for a question");
             };
+            // The admitter would reject it too, but the plugin's time is scarce.
+            if let Err(reason) = recheck(origin, event.view(), &policy, &self.context.store) {
+                let refused = Checked::Refused(Outcome::refused(reason));
+                self.lanes.decide(ticket, None, |queued| queued.checked = refused);
+                continue;
+            }
+            let now = Instant::now();
+            let wait = origin.receipt.at.map_or(Duration::ZERO, |at| now.duration_since(at));
+            if wait >= BACKLOG_WAIT {
+                self.long_wait = Some((now, wait));
+            }
             let mut line = Vec::new();
             let login = origin.login(&origin.author);
             push_question(&mut line, event, clock::now(), source, login.as_ref());
             self.program.ask(self.next_token, origin.id, line);
-            self.questions.insert(self.next_token, Question { ticket, since: Instant::now() });
+            self.questions.insert(self.next_token, Question { ticket, since: now });
             self.next_token += 1;
         }
     }

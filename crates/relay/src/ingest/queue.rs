@@ -10,6 +10,8 @@ use zeolite_proto::{Event, EventError, EventRef, Outcome, Timestamp, UnhashedEve
 use super::brake::{Brake, Reservation};
 use super::fair_queue::FairQueue;
 use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verification};
+use super::plugin::Recall;
+use super::recheck::PolicyStamp;
 use crate::conn::Conn;
 use crate::limits::{
     BULK_COST_FACTOR, BULK_SLICE_EVENTS, EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX,
@@ -30,6 +32,7 @@ pub(crate) struct Ingest {
     /// The least an event counts for, so that the bound on bytes bounds events too.
     cost_bytes_min: usize,
     has_policy_program: bool,
+    pub(crate) recall: Arc<Recall>,
     metrics: Arc<Metrics>,
 }
 
@@ -42,6 +45,7 @@ impl Ingest {
             first_permits: Arc::new(Semaphore::new(FIRST_PERMITS as usize)),
             cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
             has_policy_program: false,
+            recall: Arc::default(),
             metrics,
         }
     }
@@ -53,7 +57,12 @@ impl Ingest {
     /// Waits while too many events are under way. The connection is not read meanwhile, so TCP
     /// slows the client down. The only event of a connection does not wait: it takes the same
     /// memory here and in the queue, and in the queue it gets its turn.
-    pub(crate) async fn accept(&self, conn: &Arc<Conn>, event: Received) -> Submission {
+    pub(crate) async fn accept(
+        &self,
+        conn: &Arc<Conn>,
+        event: Received,
+        stamp: PolicyStamp,
+    ) -> Submission {
         let received = Instant::now();
         self.metrics.events_received.increment(1);
         let cost_bytes = event.view().record().len().clamp(self.cost_bytes_min, INGEST_BYTES_MAX);
@@ -68,7 +77,7 @@ impl Ingest {
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
         let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
-        Submission::new(source, event, Some(received))
+        Submission::new(source, event, Some(received), Some(stamp))
     }
 
     /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
@@ -105,7 +114,8 @@ impl Ingest {
         let (batch, outcomes) =
             MirrorBatch::new(events.len(), verification, upstream, admitted_at, permit);
         let submissions = events.into_iter().enumerate().map(|(at, event)| {
-            Submission::new(Source::Mirror(Arc::clone(&batch), at), Received::Hashed(event), None)
+            let source = Source::Mirror(Arc::clone(&batch), at);
+            Submission::new(source, Received::Hashed(event), None, None)
         });
         self.queue.push(submissions.collect());
         outcomes
@@ -123,6 +133,12 @@ impl Ingest {
             Reservation::new(&self.permits, INGEST_BYTES_MAX as u32),
             Reservation::new(&self.first_permits, FIRST_PERMITS),
         )
+    }
+
+    /// Blocks until the batch that is being admitted is visible in the store. All later events are
+    /// checked against the decisions that were made before this call.
+    pub(crate) fn await_admission(&self) {
+        drop(self.queue.admission.lock());
     }
 
     /// Waits until no event is under way. New events wait until the permits are dropped.
@@ -185,7 +201,12 @@ pub(crate) struct Submission {
 }
 
 impl Submission {
-    fn new(source: Source, event: Received, received: Option<Instant>) -> Self {
+    fn new(
+        source: Source,
+        event: Received,
+        received: Option<Instant>,
+        stamp: Option<PolicyStamp>,
+    ) -> Self {
         let view = event.view();
         let store_cost = store_cost(view);
         let receipt = Receipt { kind: view.kind(), at: received };
@@ -194,6 +215,7 @@ impl Submission {
             author: view.pubkey(),
             receipt,
             source,
+            stamp,
             in_flight: None,
             held: None,
         };
@@ -240,6 +262,8 @@ pub(crate) struct Queue {
     state: Mutex<State>,
     /// There may be a slice to take.
     ready: Condvar,
+    /// Held by the admitter from reading the policy until the batch is visible.
+    pub(super) admission: Mutex<()>,
     verifiers: usize,
 }
 
@@ -328,7 +352,12 @@ impl Queue {
             closed: false,
             is_bulk: false,
         };
-        Self { state: Mutex::new(state), ready: Condvar::new(), verifiers }
+        Self {
+            state: Mutex::new(state),
+            ready: Condvar::new(),
+            admission: Mutex::new(()),
+            verifiers,
+        }
     }
 
     /// A queue for a process without clients. While earlier events are not committed, later ones wait
@@ -422,7 +451,7 @@ pub(super) mod tests {
         let submission = |at: usize| {
             let event = factory.draft(0).at(at as u64).tags(tags.clone()).build().to_string();
             let event = EventParser::new().parse(&event).expect("an event");
-            Submission::new(Source::for_tests(conn), Received::Hashed(event), None)
+            Submission::new(Source::for_tests(conn), Received::Hashed(event), None, None)
         };
         (0..events).map(submission).collect()
     }

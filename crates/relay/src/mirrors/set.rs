@@ -26,6 +26,7 @@ use zeolite_mirror::{HostShare, Pool, Target};
 use super::link::{CoreLink, Leases};
 use super::setup::{MirrorIdentity, MirrorSetup};
 use super::{MirrorStatus, MirroredStore};
+use crate::ingest::plugin::RecallCause;
 use crate::limits::{MIRROR_THREADS_END_MAX, MIRRORS_END_MAX};
 use crate::metrics::Metrics;
 use crate::server::{Core, supervisor};
@@ -188,10 +189,13 @@ impl MirrorSet {
         self.may_begin.cancel();
     }
 
-    /// Stops all mirrors in order, and lets go of the core and the store.
+    /// Stops all mirrors in order, and lets go of the core and the store. The core must end next.
     pub(crate) fn stop(&mut self) {
         let mut links = Vec::new();
         for RunningMirror { link, run, watcher, .. } in mem::take(&mut self.running) {
+            if let Some(lease) = &link.borrow().lease {
+                lease.app.ingest.recall.begin(RecallCause::MirrorsEnd);
+            }
             links.push(link);
             self.ending_runs.push(run);
             self.ending_watchers.push(watcher);

@@ -1,7 +1,8 @@
 //! Stops a relay and keeps its connections, so that another relay can continue them.
 //!
 //! 1. Readers stop between two messages.
-//! 2. Events that were read are committed and answered. Queries get a moment to finish.
+//! 2. Events that were read are committed and answered, or recalled from the plugin's queue. Queries get a
+//!    moment to finish.
 //! 3. Writers stop, even within a frame, and the threads end.
 //! 4. Nothing changes any more. Each connection becomes its socket and a [`ConnState`].
 
@@ -22,6 +23,7 @@ use crate::conn::Conn;
 use crate::conn::clients::ClientInfo;
 use crate::conn::log::AppHeaders;
 use crate::conn::login::{AuthService, LoginState};
+use crate::ingest::plugin::{Recall, RecallCause};
 use crate::limits::{CLOSE_LINGER_MAX, SUSPEND_ANSWERS_MAX, SUSPEND_QUERIES_MAX};
 use crate::live::subscription::Subscription;
 use crate::live::withheld::Answered;
@@ -108,13 +110,15 @@ impl Core {
         self.stopping.cancel();
         let stopped = self.runtime().block_on(stop_connections(self.app()));
         let scheduler = Arc::clone(&self.app().scheduler);
+        let recall = Arc::clone(&self.app().ingest.recall);
         let store = self.end_tasks().and_then(Threads::stop);
-        (stopped.into_iter().filter_map(|conn| conn.save(&scheduler)).collect(), store)
+        (stopped.into_iter().filter_map(|conn| conn.save(&scheduler, &recall)).collect(), store)
     }
 }
 
 async fn stop_connections(app: &AppState) -> Vec<StoppedConn> {
     app.registry.suspend_readers();
+    app.ingest.recall.begin(RecallCause::Suspend);
     let answered = async {
         until(|| app.registry.are_readers_stopped()).await;
         app.ingest.idle().await;
@@ -139,8 +143,8 @@ async fn until(condition: impl Fn() -> bool) {
 
 impl StoppedConn {
     /// `None` if the relay has closed it meanwhile.
-    fn save(self, scheduler: &QueryScheduler) -> Option<SuspendedConn> {
-        let Self { conn, socket, mut reader, frames } = self;
+    fn save(self, scheduler: &QueryScheduler, recall: &Recall) -> Option<SuspendedConn> {
+        let Self { conn, socket, reader, frames } = self;
         let mut requests = Vec::new();
         for open in reader.subscriptions.iter().filter(|one| one.is_active()) {
             let text = request_text("REQ", &open.sub, &open.filters);
@@ -165,7 +169,7 @@ impl StoppedConn {
             input: PendingInput {
                 requests,
                 ingest_permits: None,
-                unread: std::mem::take(&mut reader.unread),
+                unread: [&recall.take_carried(conn.id)[..], &reader.unread[..]].concat(),
             },
         };
         (!conn.outbox.is_closing()).then_some(SuspendedConn { socket, state })

@@ -42,7 +42,7 @@ use super::supervisor::Supervisor;
 use super::{AppState, Inherited, OpenStore, Role};
 use crate::config::Config;
 use crate::data_dir::retention_floor;
-use crate::ingest::plugin::{PluginThread, PolicyRefusals};
+use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
     self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Quota, Removals,
     Replication, Screen, Verifiers,
@@ -375,10 +375,16 @@ impl Stages<'_> {
     ) -> io::Result<Sender<AdmitterIn>> {
         let rules = &self.config.policy;
         let Some(command) = &rules.plugin else { return Ok(admitter) };
-        let metrics = Arc::clone(&self.app.metrics);
-        let refuses_all = Arc::clone(&self.app.plugin_refuses_all);
-        let plugin =
-            PluginThread::new(command, rules.clone(), admitter, metrics, refuses_all, refusals);
+        let context = PluginContext {
+            admitter,
+            policy: Arc::clone(&self.app.policy),
+            store: self.app.store.clone(),
+            recall: Arc::clone(&self.app.ingest.recall),
+            metrics: Arc::clone(&self.app.metrics),
+            refuses_all: Arc::clone(&self.app.plugin_refuses_all),
+            refusals,
+        };
+        let plugin = PluginThread::new(command, rules.clone(), context);
         let (to_plugin, inbox) = bounded(PLUGIN_INBOX_SLICES);
         self.supervisor.start("plugin", move || plugin.run(&inbox))?;
         Ok(to_plugin)

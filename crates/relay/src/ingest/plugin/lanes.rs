@@ -52,6 +52,12 @@ pub(super) struct Ticket<K> {
     is_in_window: bool,
 }
 
+impl<K> Ticket<K> {
+    pub(super) fn sender(&self) -> &K {
+        &self.sender
+    }
+}
+
 impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
     pub(super) fn new(window_max: usize) -> Self {
         Self {
@@ -68,6 +74,18 @@ impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.lanes.values().all(|lane| lane.slots.is_empty())
+    }
+
+    /// Decides the events of these senders that wait for their question.
+    pub(super) fn withdraw(&mut self, is_meant: impl Fn(&K) -> bool, apply: impl Fn(&mut T)) {
+        for (_, lane) in self.lanes.iter_mut().filter(|(sender, _)| is_meant(sender)) {
+            for number in lane.unasked.drain(..) {
+                let slot = &mut lane.slots[number - lane.first];
+                apply(&mut slot.event);
+                slot.is_decided = true;
+            }
+            lane.release(&mut self.decided);
+        }
     }
 
     /// An event that is not asked about only waits for the earlier ones of its sender.
@@ -114,10 +132,7 @@ impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
         let slot = &mut lane.slots[number - lane.first];
         apply(&mut slot.event);
         slot.is_decided = true;
-        while let Some(slot) = lane.slots.pop_front_if(|slot| slot.is_decided) {
-            lane.first += 1;
-            self.decided.push_back(slot.event);
-        }
+        lane.release(&mut self.decided);
         if lane.slots.is_empty() && !lane.has_turn {
             self.lanes.remove(&sender);
         } else {
@@ -172,6 +187,14 @@ impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
 impl<T> Lane<T> {
     fn new() -> Self {
         Self { slots: VecDeque::new(), first: 0, unasked: VecDeque::new(), has_turn: false }
+    }
+
+    /// Moves out the decided events that wait for no earlier one.
+    fn release(&mut self, decided: &mut VecDeque<T>) {
+        while let Some(slot) = self.slots.pop_front_if(|slot| slot.is_decided) {
+            self.first += 1;
+            decided.push_back(slot.event);
+        }
     }
 }
 

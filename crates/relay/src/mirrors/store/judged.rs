@@ -1,5 +1,6 @@
 //! The way of events that a policy program judges. The program may be slow, so they go in small parts:
-//! neither a reload nor a stop waits for the rest of a batch.
+//! neither a reload nor a stop waits for the rest of a batch. Events that a reload recalls from the
+//! program's queue are submitted again.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use tokio::sync::Semaphore;
 use zeolite_proto::{Event, Outcome};
 
 use super::{MirroredStore, interleave, join_parts};
+use crate::ingest::plugin::RECALLED;
 use crate::limits::PLUGIN_PART_EVENTS;
 use crate::mirrors::link::CoreLink;
 
@@ -40,13 +42,34 @@ impl MirroredStore {
                 Some(permits) => permits.acquire_owned().await.ok(),
                 None => None,
             };
-            let answered = self.submit_whole(accepted).await;
+            let answered = self.submit_whole(accepted.clone()).await;
+            let store = self.clone();
             parts.push(tokio::spawn(async move {
-                let answers = answered.await;
+                let mut answers = answered.await;
+                store.resubmit_recalled(&accepted, &mut answers).await;
                 drop(permit);
                 interleave(refusals, answers)
             }));
         }
         join_parts(parts, events.len())
+    }
+
+    /// Replaces each [`RECALLED`] with the outcome from a later core. It stays if no core follows.
+    async fn resubmit_recalled(&self, events: &[Event], outcomes: &mut [Outcome]) {
+        while outcomes.contains(&RECALLED) && self.has_next_core().await {
+            let places: Vec<_> =
+                (0..outcomes.len()).filter(|at| outcomes[*at] == RECALLED).collect();
+            let recalled = places.iter().map(|at| events[*at].clone()).collect();
+            let answers = self.submit_whole(recalled).await.await;
+            for (at, outcome) in places.into_iter().zip(answers) {
+                outcomes[at] = outcome;
+            }
+        }
+    }
+
+    /// Waits for the end of a reload.
+    async fn has_next_core(&self) -> bool {
+        let serving = CoreLink::serving(&self.link).await;
+        serving.is_some_and(|(_, lease)| !lease.app.ingest.recall.has_begun())
     }
 }

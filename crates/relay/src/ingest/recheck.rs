@@ -1,0 +1,77 @@
+//! Applies the decisions that the operator has made since an event was first checked.
+//!
+//! An event can wait for minutes between that check and its admission, mostly for the write policy plugin.
+
+use std::sync::{Arc, Weak};
+
+use zeolite_policy::{Policy, Protocol, has_own_key};
+use zeolite_proto::{EventRef, Reason, Viewer};
+use zeolite_store::Store;
+
+use super::gate::check_policy;
+use super::origin::{Origin, Source};
+use crate::conn::Conn;
+use crate::system::clock;
+
+/// Identifies the policy that an event has passed, so that only a change of policy costs a second check.
+/// The default matches no policy.
+#[derive(Default)]
+pub(crate) struct PolicyStamp(Weak<Policy>);
+
+impl PolicyStamp {
+    /// Take the stamp before the check.
+    pub(crate) fn of(policy: &Arc<Policy>) -> Self {
+        Self(Arc::downgrade(policy))
+    }
+
+    fn is_of(&self, policy: &Policy) -> bool {
+        std::ptr::eq(self.0.as_ptr(), policy)
+    }
+}
+
+/// Fails if `policy` rejects an event that an earlier policy has accepted.
+pub(super) fn recheck(
+    origin: &Origin,
+    event: EventRef<'_>,
+    policy: &Policy,
+    store: &Store,
+) -> Result<(), Reason> {
+    let Some(stamp) = &origin.stamp else { return Ok(()) };
+    let is_current = stamp.is_of(policy);
+    match &origin.source {
+        // A connection is still read for a moment after its address is blocked.
+        Source::Client { conn, .. } if is_current && !conn.outbox.is_closing() => Ok(()),
+        Source::Client { conn, .. } => recheck_client(conn, event, policy, store),
+        Source::Mirror(batch, _) => {
+            let is_open = batch.admits_all_authors() && policy.rules.authors_only;
+            let open = is_open.then(|| policy.without_authors_only());
+            let viewer = || Arc::new(Viewer::of_everything());
+            check_policy(open.as_ref().unwrap_or(policy), store, event, clock::steady(), viewer)
+        }
+    }
+}
+
+/// The parts of `client/rules.rs` and of the session's checks that an administrator can change.
+fn recheck_client(
+    conn: &Conn,
+    event: EventRef<'_>,
+    policy: &Policy,
+    store: &Store,
+) -> Result<(), Reason> {
+    if policy.moderation.is_address_blocked(conn.client.address) {
+        return Err(Reason::blocked("your IP address is blocked"));
+    }
+    let viewer = conn.login.viewer();
+    let kind = event.kind();
+    policy.judge_logins(event, viewer.logins())?;
+    if Protocol::of(kind).is_some() && kind.is_ephemeral() {
+        return policy.judge_signer_message(event).map(drop);
+    }
+    if has_own_key(kind) {
+        return policy.judge_with_logins(event, clock::steady(), viewer.logins());
+    }
+    if conn.login.is_members_only() && !viewer.is_logged_in_as(&event.pubkey()) {
+        conn.login.check_reader()?;
+    }
+    check_policy(policy, store, event, clock::steady(), || viewer)
+}
