@@ -6,11 +6,13 @@
 pub(crate) mod address_limiter;
 pub(crate) mod clients;
 mod duplicates;
+pub(crate) mod hidden;
 pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
 pub(crate) mod recent;
 pub(crate) mod registry;
+pub(crate) mod rejections;
 pub(crate) mod send_limit;
 pub(crate) mod sockets;
 pub(crate) mod usage;

@@ -17,6 +17,7 @@ pub(crate) mod plugin;
 mod queue;
 mod quota;
 mod recheck;
+mod replacement;
 mod replicate;
 mod screen;
 mod verify;

@@ -166,11 +166,11 @@ pub(crate) const RECENT_ADDRESSES_MAX: usize = 7_000;
 /// Seconds after which the use by an open connection is added to that of its address.
 pub(crate) const RECENT_REPORT_S: u64 = 30;
 
-/// Stored events whose address is kept, of 56 bytes each: 5.6 MB. At 20 a second they last 83 minutes.
+/// Stored events whose address is kept, of 72 bytes each: 7.2 MB. At 20 a second they last 83 minutes.
 pub(crate) const RECENT_EVENTS_MAX: usize = 100_000;
 
-/// The periods for which it is kept at most: a day.
-pub(crate) const RECENT_EVENT_PERIODS: u32 = (86_400 / RECENT_PERIOD_S) as u32;
+/// The seconds for which it is kept at most: a day.
+pub(crate) const RECENT_EVENT_S: u64 = 86_400;
 
 // Events on their way into the store. A cost of 1 is one index key, about a microsecond in memory
 // and on the way to disk.
@@ -242,8 +242,8 @@ pub(crate) const PLUGIN_QUEUE_TIME: Duration = Duration::from_millis(2);
 /// A sender with so few waiting events need not wait for its turn: an app sends some lists at once.
 pub(crate) const PLUGIN_SHORT_LANE_EVENTS: usize = 6;
 
-/// A mirror's events go to a policy program in parts of this size. A reload waits for the parts that are
-/// in the ingest queue: 2.6 s if the program takes 10 ms.
+/// A mirror's events go to a policy program in parts of this size. Only a few parts are in the ingest
+/// queue at once, so that a slow program does not fill it.
 pub(crate) const PLUGIN_PART_EVENTS: usize = 64;
 pub(crate) const PLUGIN_PARTS_QUEUED_MAX: usize = 4;
 
@@ -490,7 +490,7 @@ pub(crate) const REPORT_REASONS_MAX: usize = 10;
 /// around the world. New sockets wait meanwhile; open WebSockets are served.
 pub(crate) const SUSPEND_HANDSHAKES_MAX: Duration = Duration::from_secs(1);
 
-/// How long the events that were read may take then. Only a slow policy program or disk needs more
+/// How long the events that were read may take then. Only a slow disk needs more
 /// than a moment.
 pub(crate) const SUSPEND_ANSWERS_MAX: Duration = Duration::from_secs(30);
 

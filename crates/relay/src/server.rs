@@ -4,6 +4,7 @@
 //! [`Core`] is the handle. `threads` starts each stage, `supervisor` watches the threads and ends them,
 //! and `state` is what the tasks share. `suspend` stops a core and keeps its connections.
 
+mod limit_watch;
 mod state;
 pub(crate) mod supervisor;
 pub(crate) mod suspend;
@@ -184,6 +185,7 @@ impl Core {
         let threads = threads::start(config, role, opened, &inherited, &stopping)?;
         let failed = threads.failed();
         let timer = timers::every_second(&threads);
+        let limit_watch = limit_watch::run(Arc::clone(&threads.app), threads.daily_quota.clone());
         let core = Self {
             running: Some((runtime, threads)),
             role,
@@ -198,6 +200,7 @@ impl Core {
             failed,
         };
         core.spawn(timer);
+        core.spawn(limit_watch);
         Ok(core)
     }
 

@@ -93,7 +93,7 @@ impl ConnReader<'_> {
         if !is_short || !(is_by_or_to_member || may_be_unknown) {
             return Err(only_for_members(protocol));
         }
-        if !self.app.unknown_signer_messages.pay(self.conn.client.address) {
+        if !self.app.unknown_signer_messages.pay(self.conn.limited_address()) {
             let text = "too many messages between signers that are no members; slow down";
             return Err(Reason::new(Prefix::RateLimited, text));
         }

@@ -1,15 +1,20 @@
 //! Rate limits of clients: what one address may hold and spend over all its connections, and what
-//! each connection may spend of that.
+//! each connection may spend of that. A connection of a [hidden](super::hidden) client has the budget of an
+//! address to itself.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use zeolite_policy::{TokenBucket, client_group};
 
 use crate::config::ClientsConfig;
+use crate::conn::Conn;
+use crate::conn::hidden::HiddenClients;
+use crate::conn::rejections::{RejectedShare, Rejections};
 use crate::conn::send_limit::SendLimit;
 use crate::limits::CLIENTS_MAX;
 
@@ -31,6 +36,15 @@ type Buckets = [Mutex<TokenBucket>; 3];
 struct AddressBudget {
     buckets: Buckets,
     send_limit: Option<Arc<SendLimit>>,
+    /// Set if it belongs to one connection of a hidden client, which this counts.
+    hidden: Option<Arc<()>>,
+}
+
+impl AddressBudget {
+    fn new(limits: &ClientsConfig) -> Self {
+        let new_limit = |per_s| Arc::new(SendLimit::new(per_s, limits.sent_bytes_burst));
+        Self { send_limit: limits.sent_bytes_per_s.map(new_limit), ..Self::default() }
+    }
 }
 
 /// All clients that are connected, or have spent more than has been refilled since.
@@ -39,6 +53,10 @@ pub(crate) struct Clients {
     /// For the addresses of `clients.exempt`.
     unlimited: Arc<Shared>,
     by_group: Mutex<HashMap<IpAddr, Arc<AddressBudget>>>,
+    pub(crate) hidden: HiddenClients,
+    /// By the number of the attempt to connect.
+    rejections: Mutex<Rejections>,
+    attempts: AtomicU64,
 }
 
 struct Shared {
@@ -53,6 +71,24 @@ pub(crate) struct ClientInfo {
     pub(crate) quota: Option<ClientQuota>,
 }
 
+impl ClientInfo {
+    /// Whether `address` is that of a proxy or a Tor gateway.
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.quota.as_ref().is_some_and(|quota| quota.of_address.hidden.is_some())
+    }
+}
+
+impl Conn {
+    /// The key for a per-IP rate. A hidden client gets a /64 of the local range `fd00::/8` for each
+    /// connection.
+    pub(crate) fn limited_address(&self) -> IpAddr {
+        if !self.client.is_hidden() {
+            return self.client.address;
+        }
+        Ipv6Addr::from_bits(u128::from((0xfd << 56) | self.id.0) << 64).into()
+    }
+}
+
 /// The budget of one connection. Dropping it unregisters the connection.
 pub(crate) struct ClientQuota {
     own: Buckets,
@@ -64,13 +100,39 @@ impl Clients {
     pub(crate) fn new(limits: ClientsConfig) -> Self {
         let shared = Arc::new(Shared { limits, start: Instant::now() });
         let unlimited = Arc::new(Shared { limits: ClientsConfig::default(), start: shared.start });
-        Self { shared, unlimited, by_group: Mutex::default() }
+        Self {
+            shared,
+            unlimited,
+            by_group: Mutex::default(),
+            hidden: HiddenClients::default(),
+            rejections: Mutex::default(),
+            attempts: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn with_hidden(self, hidden: HiddenClients) -> Self {
+        Self { hidden, ..self }
     }
 
     /// Registers one more connection, unless its address has too many. Addresses beyond
     /// [`CLIENTS_MAX`] share one entry.
     pub(crate) fn register(&self, address: IpAddr) -> Option<ClientQuota> {
-        self.register_up_to(address, self.shared.limits.connections_max)
+        let connections_max = self.shared.limits.connections_max;
+        let quota = self.register_up_to(address, connections_max);
+        if connections_max.is_some() {
+            let attempt = self.attempts.fetch_add(1, Ordering::Relaxed);
+            self.rejections.lock().record(attempt, address, quota.is_none());
+        }
+        quota
+    }
+
+    /// Says whom the connection limit rejects, if that is a significant share. To be called every second.
+    pub(crate) fn rejections(&self, now: Instant) -> Option<String> {
+        let RejectedShare { rejected, users, busiest } = self.rejections.lock().tick(now)?;
+        Some(format!(
+            "clients.connections_max has rejected {rejected} of {users} recent connections, most of \
+             them from {busiest}; raise that limit if many people share the address"
+        ))
     }
 
     pub(crate) fn register_up_to(
@@ -87,6 +149,13 @@ impl Clients {
                 shared,
             });
         }
+        if self.hidden.addresses.contains(address) {
+            let hidden = Some(self.hidden.register(address));
+            let of_address =
+                Arc::new(AddressBudget { hidden, ..AddressBudget::new(&self.shared.limits) });
+            let shared = Arc::clone(&self.shared);
+            return Some(ClientQuota { own: Buckets::default(), of_address, shared });
+        }
         let mut by_group = self.by_group.lock();
         let budget = self.budget(&mut by_group, address);
         // Each connection holds one reference, and the table another.
@@ -100,7 +169,7 @@ impl Clients {
     /// The limit of an address, without registering a connection.
     pub(crate) fn send_limit(&self, address: IpAddr) -> Option<Arc<SendLimit>> {
         self.shared.limits.sent_bytes_per_s?;
-        if self.shared.limits.exempts(address) {
+        if self.shared.limits.exempts(address) || self.hidden.addresses.contains(address) {
             return None;
         }
         self.budget(&mut self.by_group.lock(), address).send_limit.clone()
@@ -114,12 +183,7 @@ impl Clients {
         let group = client_group(address);
         let is_full = by_group.len() >= CLIENTS_MAX && !by_group.contains_key(&group);
         let group = if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group };
-        by_group.entry(group).or_insert_with(|| {
-            let limits = &self.shared.limits;
-            let new_limit = |per_s| Arc::new(SendLimit::new(per_s, limits.sent_bytes_burst));
-            let send_limit = limits.sent_bytes_per_s.map(new_limit);
-            Arc::new(AddressBudget { buckets: Buckets::default(), send_limit })
-        })
+        by_group.entry(group).or_insert_with(|| Arc::new(AddressBudget::new(&self.shared.limits)))
     }
 
     /// Forgets clients that have left and whose buckets are full. To be called from time to time.

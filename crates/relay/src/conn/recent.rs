@@ -3,15 +3,17 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use zeolite_policy::client_group;
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Timestamp};
 
 use crate::limits::{
-    RECENT_ADDRESSES_MAX, RECENT_EVENT_PERIODS, RECENT_EVENTS_MAX, RECENT_PERIOD_S, RECENT_PERIODS,
+    RECENT_ADDRESSES_MAX, RECENT_EVENT_S, RECENT_EVENTS_MAX, RECENT_PERIOD_S, RECENT_PERIODS,
 };
+use crate::system::clock;
 
 /// The rates of `init` allow 20 events, 200 queries and 5 MB a second. These weights make them equal.
 const EVENT_WEIGHT_BYTES: u64 = 250_000;
@@ -64,26 +66,38 @@ type Periods = [UsageCounts; RECENT_PERIODS];
 pub(crate) struct RecentEvent {
     pub(crate) id: EventId,
     pub(crate) address: IpAddr,
-    period: u32,
+    pub(crate) arrived: Timestamp,
+    /// The version that was stored before it.
+    pub(crate) replaced: Option<IdPrefix>,
+    /// A member has sent it, signed by a one-time key.
+    pub(crate) is_from_member: bool,
+}
+
+/// Enough of an id to tell recent events apart.
+pub(crate) type IdPrefix = [u8; 8];
+
+pub(crate) fn id_prefix(id: &EventId) -> IdPrefix {
+    std::array::from_fn(|at| id.0[at])
 }
 
 pub(crate) struct RecentClients {
     start: Instant,
+    /// The current one, since the start.
+    period: AtomicU64,
     /// By IPv4 address or /64.
     usage: Mutex<HashMap<IpAddr, Periods>>,
-    events: Mutex<Events>,
-}
-
-#[derive(Default)]
-struct Events {
-    /// The current one, since the start.
-    period: u32,
-    oldest_first: VecDeque<RecentEvent>,
+    /// The oldest first.
+    events: Mutex<VecDeque<RecentEvent>>,
 }
 
 impl Default for RecentClients {
     fn default() -> Self {
-        Self { start: Instant::now(), usage: Mutex::default(), events: Mutex::default() }
+        Self {
+            start: Instant::now(),
+            period: AtomicU64::new(0),
+            usage: Mutex::default(),
+            events: Mutex::default(),
+        }
     }
 }
 
@@ -105,31 +119,35 @@ impl RecentClients {
         self.usage.lock().iter().map(|(group, periods)| (*group, total(periods))).collect()
     }
 
-    pub(super) fn add_event(&self, address: IpAddr, id: EventId) {
-        let Events { period, oldest_first } = &mut *self.events.lock();
-        match oldest_first.len() {
-            // Doubling would overshoot. Pages take memory only once they are written.
-            0 => oldest_first.reserve_exact(RECENT_EVENTS_MAX),
-            RECENT_EVENTS_MAX => _ = oldest_first.pop_front(),
-            _ => {}
+    pub(crate) fn add_events(&self, stored: impl IntoIterator<Item = RecentEvent>) {
+        let mut events = self.events.lock();
+        for event in stored {
+            match events.len() {
+                // Doubling would overshoot. Pages take memory only once they are written.
+                0 => events.reserve_exact(RECENT_EVENTS_MAX),
+                RECENT_EVENTS_MAX => _ = events.pop_front(),
+                _ => {}
+            }
+            events.push_back(event);
         }
-        oldest_first.push_back(RecentEvent { id, address, period: *period });
     }
 
     /// The newest first.
     pub(crate) fn events(&self, is_meant: impl Fn(&RecentEvent) -> bool) -> Vec<RecentEvent> {
-        self.events.lock().oldest_first.iter().rev().copied().filter(is_meant).collect()
+        self.events.lock().iter().rev().copied().filter(is_meant).collect()
     }
 
     /// Forgets what is too old. To be called every second.
     pub(crate) fn tick(&self, now: Instant) {
-        let period = (now.duration_since(self.start).as_secs() / RECENT_PERIOD_S) as u32;
+        self.forget_old(now, clock::steady());
+    }
+
+    fn forget_old(&self, now: Instant, steady: Timestamp) {
         let mut events = self.events.lock();
-        let passed = period.saturating_sub(std::mem::replace(&mut events.period, period));
-        let old =
-            events.oldest_first.partition_point(|it| it.period + RECENT_EVENT_PERIODS <= period);
-        events.oldest_first.drain(..old);
+        while events.pop_front_if(|event| event.arrived.0 + RECENT_EVENT_S <= steady.0).is_some() {}
         drop(events);
+        let period = now.duration_since(self.start).as_secs() / RECENT_PERIOD_S;
+        let passed = period.saturating_sub(self.period.swap(period, Ordering::Relaxed));
         for _ in 0..RECENT_PERIODS.min(passed as usize) {
             self.usage.lock().retain(|_, periods| {
                 periods.rotate_right(1);
@@ -157,15 +175,25 @@ mod tests {
         UsageCounts { events, ..UsageCounts::default() }
     }
 
+    fn sent(number: u8) -> RecentEvent {
+        RecentEvent {
+            id: EventId([number; 32]),
+            address: ADDRESS,
+            arrived: Timestamp(0),
+            replaced: None,
+            is_from_member: false,
+        }
+    }
+
     #[test]
     fn use_is_forgotten_within_15_minutes_and_an_event_within_a_day() {
         let recent = RecentClients::default();
         recent.add_usage(ADDRESS, events(1));
-        recent.add_event(ADDRESS, EventId([1; 32]));
+        recent.add_events([sent(1)]);
         for (seconds, addresses, events) in
             [(899, 1, 1), (900, 0, 1), (86_399, 0, 1), (86_400, 0, 0)]
         {
-            recent.tick(recent.start + Duration::from_secs(seconds));
+            recent.forget_old(recent.start + Duration::from_secs(seconds), Timestamp(seconds));
             assert_eq!((recent.usage().len(), recent.events(|_| true).len()), (addresses, events));
         }
     }
@@ -185,8 +213,8 @@ mod tests {
     #[test]
     fn oldest_event_makes_room() {
         let recent = RecentClients::default();
-        recent.add_event(ADDRESS, EventId([1; 32]));
-        (0..RECENT_EVENTS_MAX).for_each(|_| recent.add_event(ADDRESS, EventId([2; 32])));
+        recent.add_events([sent(1)]);
+        recent.add_events(std::iter::repeat_n(sent(2), RECENT_EVENTS_MAX));
         assert_eq!(recent.events(|_| true).len(), RECENT_EVENTS_MAX);
         assert!(recent.events(|event| event.id == EventId([1; 32])).is_empty());
     }

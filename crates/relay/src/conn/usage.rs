@@ -83,9 +83,6 @@ impl Conn {
 
     /// For an event of this client that was stored, or passed on as an ephemeral one.
     pub(crate) fn on_accepted(&self, id: EventId, author: PubKey, kind: Kind) {
-        if !kind.is_ephemeral() {
-            self.tracking.recent.add_event(self.client.address, id);
-        }
         if self.tracking.logs_events {
             self.log_accepted(id, author, kind);
         }

@@ -6,6 +6,7 @@ use std::sync::Once;
 use hyper::header::HeaderMap;
 
 use crate::config::{ClientsConfig, Config};
+use crate::conn::hidden::Forwarding;
 
 /// Headers that proxies add to a request.
 const PROXY_HEADERS: [&str; 5] =
@@ -26,8 +27,8 @@ impl ProxyWarnings {
     pub(super) fn check(&self, config: &Config, peer: IpAddr, headers: &HeaderMap) {
         let Config { clients, relay, .. } = config;
         let warn = |once: &Once, text: &str| once.call_once(|| tracing::warn!(%peer, "{text}"));
-        let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
-            || headers.contains_key(&clients.address_header);
+        let forwarding = clients.forwarding(headers);
+        let is_proxied = forwarding != Forwarding::Unmarked;
         if is_proxied && relay.urls.is_empty() {
             let text = "clients arrive through a proxy and relay.urls is not set: logins will \
                         fail; set it to the public URL";
@@ -38,7 +39,7 @@ impl ProxyWarnings {
                         they share its address in limits, bans and logs; add it if it is yours";
             warn(&self.not_trusted, text);
         }
-        if clients.trusts(peer) && clients.entries(headers).next().and_then(address).is_none() {
+        if clients.trusts(peer) && forwarding != Forwarding::WithAddress {
             let text = "a trusted proxy sent no client address; make it set the header that \
                         clients.address_header names";
             warn(&self.no_address, text);
@@ -59,6 +60,18 @@ impl ClientsConfig {
             }
         }
         client
+    }
+
+    pub(super) fn forwarding(&self, headers: &HeaderMap) -> Forwarding {
+        if self.entries(headers).next().and_then(address).is_some() {
+            Forwarding::WithAddress
+        } else if PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+            || headers.contains_key(&self.address_header)
+        {
+            Forwarding::WithoutAddress
+        } else {
+            Forwarding::Unmarked
+        }
     }
 
     /// The entries of the address header, last first. Each is decoded by itself: otherwise a client could

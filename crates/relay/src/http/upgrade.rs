@@ -130,6 +130,7 @@ fn client_of_proxy(
     if !http.config.clients.trusts(peer) {
         return Ok(None);
     }
+    app.clients.hidden.note_request(peer, http.config.clients.forwarding(headers));
     let address = http.config.clients.client_behind(peer, headers);
     if app.policy.current().moderation.is_address_blocked(address) {
         return Err(text(StatusCode::FORBIDDEN, "this address is blocked\n").into());

@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never, select};
 use parking_lot::MutexGuard;
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
-use zeolite_policy::{Moderation, Policy};
+use zeolite_policy::{Moderation, Policy, has_own_key};
 use zeolite_proto::{Event, EventId, Kind, Outcome, Reason, Seq, Timestamp, Verified};
 use zeolite_store::{
     Admitted, Admitter, ArchivePart, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep,
@@ -19,13 +19,15 @@ use zeolite_store::{
 };
 
 use super::commit::CommitterIn;
-use super::daily_quota::{DailyQuota, Debit};
+use super::daily_quota::{DailyQuota, Debits};
 use super::file_growth::FileGrowth;
-use super::origin::{Answer, Origin};
+use super::origin::{Answer, Origin, Source};
 use super::recheck::recheck;
+use super::replacement::Replacement;
 use super::replicate::Replication;
 use super::screen::Screen;
 use super::verify::{Checked, CheckedSlice, Verifiers};
+use crate::conn::recent::{RecentClients, RecentEvent, id_prefix};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::limits::{ADMIT_EVENTS_MAX, EPHEMERALS_KNOWN};
@@ -79,6 +81,7 @@ pub(crate) struct AdmitterThread {
     /// On a relay for members.
     pub(crate) screen: Option<Screen>,
     pub(crate) daily_quota: Option<Arc<DailyQuota>>,
+    pub(crate) recent: Arc<RecentClients>,
     pub(crate) verifiers: Arc<Verifiers>,
     pub(crate) fanout: FanoutSender,
     pub(crate) ephemerals: EphemeralCount,
@@ -114,10 +117,13 @@ pub(crate) struct Removals {
 /// The events of one call to the store's admitter.
 #[derive(Default)]
 struct Batch {
+    began: Timestamp,
     /// With their outcomes; `None` for the next of `events`.
     origins: Vec<(Origin, Option<Outcome>)>,
     events: Vec<Verified<Event>>,
-    debits: Vec<Debit>,
+    debits: Debits,
+    /// The events from clients, with their places in `events`.
+    sent: Vec<(usize, RecentEvent)>,
     /// The duplicates among `origins`, by place and id, with the count of deletions when they were
     /// found.
     known: Vec<(usize, EventId, u64)>,
@@ -194,7 +200,7 @@ impl AdmitterThread {
 
     /// Collects slices that are complete and in order, up to the size of a batch.
     fn gather(&mut self, slices: &mut Slices, inbox: &Receiver<AdmitterIn>) -> Batch {
-        let mut batch = Batch::default();
+        let mut batch = Batch { began: clock::steady(), ..Batch::default() };
         let policy = Arc::clone(&self.policy.current());
         while batch.origins.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
@@ -259,15 +265,29 @@ impl AdmitterThread {
         if let Some(screen) = &mut self.screen {
             screen.reserve(origin, event.view(), policy)?;
         }
-        if let Some(quota) = &self.daily_quota {
-            batch.debits.extend(quota.charge(origin, event.view(), batch.events.len(), policy)?);
+        if let Source::Client { conn, .. } = &origin.source {
+            let (view, at) = (event.view(), batch.events.len());
+            // The admission repeats this read, and reports its failure.
+            let replacement = Replacement::find(&self.verifiers.store, view).unwrap_or_default();
+            let sent = RecentEvent {
+                id: origin.id,
+                address: conn.client.address,
+                arrived: batch.began,
+                replaced: replacement.as_ref().and_then(|it| it.previous.as_ref()).map(id_prefix),
+                is_from_member: has_own_key(view.kind())
+                    && origin.member_behind(view, policy).is_some(),
+            };
+            if let Some(quota) = &self.daily_quota {
+                quota.charge(origin, view, replacement, at, policy, &mut batch.debits)?;
+            }
+            batch.sent.push((at, sent));
         }
         batch.events.push(event);
         Ok(())
     }
 
     fn admit(&mut self, mut batch: Batch) {
-        let now = clock::steady();
+        let now = batch.began;
         for (event, at) in mem::take(&mut batch.ephemeral) {
             let (origin, _) = &batch.origins[at];
             let (is_from_node, receipts) = (origin.is_from_node(), vec![origin.receipt]);
@@ -296,6 +316,8 @@ impl AdmitterThread {
         if let Some(quota) = &self.daily_quota {
             quota.settle(&batch.debits, &outcomes);
         }
+        let stored = batch.sent.iter().filter(|(at, _)| outcomes[*at] == Some(Outcome::Stored));
+        self.recent.add_events(stored.map(|(_, sent)| *sent));
         self.recheck_known(&mut batch);
         if let Some(replication) = &self.replication {
             replication.publish(now, &mut batch.origins, offered, &outcomes);

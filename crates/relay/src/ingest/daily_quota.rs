@@ -1,21 +1,29 @@
 //! Bounds what one address stores in a day, and with it how much history it can displace.
 //!
 //! The admitter charges an event after its signature is verified, and refunds it unless it is stored.
+//! A new version of a profile, list or article costs only what it adds to the version that it replaces.
+//! A smaller version earns no credit, since the larger one has displaced history already.
 //! A store with room charges too: what fills that room pushes out older events later.
 
 mod usage;
 
+use std::collections::{HashMap, HashSet};
+use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Instant;
 
 use parking_lot::Mutex;
+use rustc_hash::FxBuildHasher;
 use zeolite_policy::Policy;
-use zeolite_proto::{EventRef, Kind, Outcome, Prefix, PubKey, Reason};
+use zeolite_proto::{Address, EventRef, Kind, Outcome, Prefix, PubKey, Reason};
 use zeolite_store::event_bytes;
 
 use self::usage::Usage;
 use super::origin::{Origin, Source};
+use super::replacement::Replacement;
 use crate::config::{ClientsConfig, Config};
+use crate::conn::rejections::{RejectedShare, Rejections};
 use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
@@ -46,14 +54,27 @@ struct State {
     has_changed: bool,
     is_save_due: bool,
     has_warned: bool,
+    /// By author.
+    rejections: Rejections,
 }
 
-/// What an event has cost its sender.
-pub(super) struct Debit {
+/// What the events of one batch have cost their senders so far.
+#[derive(Default)]
+pub(super) struct Debits {
+    list: Vec<Debit>,
+    /// The greatest growth among a sender's versions of one event, of which the store keeps only one.
+    reserved: HashMap<(IpAddr, Address), u64>,
+}
+
+struct Debit {
     /// The event's place among those that its batch offers to the store.
     at: usize,
-    address: IpAddr,
-    bytes: u64,
+    sender: IpAddr,
+    /// What the store grows by if it keeps the event.
+    growth_bytes: u64,
+    reserved_bytes: u64,
+    /// Set if a later version in the batch would free the event's space.
+    version_of: Option<Address>,
 }
 
 impl DailyQuota {
@@ -75,27 +96,52 @@ impl DailyQuota {
         })
     }
 
-    /// `None` for an event that is free. A debit must go to [`Self::settle`].
+    /// Adds to `debits` unless the event is free. They must go to [`Self::settle`].
     pub(super) fn charge(
         &self,
         origin: &Origin,
         event: EventRef<'_>,
+        replacement: Option<Replacement>,
         at: usize,
         policy: &Policy,
-    ) -> Result<Option<Debit>, Reason> {
-        let Source::Client { conn, .. } = &origin.source else { return Ok(None) };
+        debits: &mut Debits,
+    ) -> Result<(), Reason> {
+        let Source::Client { conn, .. } = &origin.source else { return Ok(()) };
+        let sender = conn.client.address;
         let is_request = matches!(event.kind(), Kind::DELETION | Kind::VANISH);
         if (policy.rules.retention.keeps_for_good(event) && !is_request)
             || self.admins.contains(&event.pubkey())
             || policy.is_member(&event.pubkey())
-            || self.clients.exempts(conn.client.address)
+            || self.clients.exempts(sender)
+            || conn.client.is_hidden()
         {
-            return Ok(None);
+            return Ok(());
         }
-        let address = conn.client.address;
-        let bytes = event_bytes(event);
+        let replacement = replacement.filter(|replacement| !replacement.is_archived);
+        let freed_bytes = replacement.as_ref().map_or(0, |replacement| replacement.previous_bytes);
+        let growth_bytes = event_bytes(event).saturating_sub(freed_bytes);
+        let version_of = replacement.map(|replacement| replacement.address);
+        let mut unshared = 0;
+        let reserved = match &version_of {
+            Some(address) => debits.reserved.entry((sender, address.clone())).or_default(),
+            None => &mut unshared,
+        };
+        let reserved_bytes = growth_bytes.saturating_sub(*reserved);
         let allowed = if is_request { REQUEST_QUOTAS * self.bytes_max } else { self.bytes_max };
         let mut state = self.state.lock();
+        let has_room = reserved_bytes == 0 || self.add(&mut state, sender, reserved_bytes, allowed);
+        state.rejections.record(FxBuildHasher.hash_one(event.pubkey()), sender, !has_room);
+        if !has_room {
+            let text = "this address has stored too much within a day; try again tomorrow";
+            return Err(Reason::new(Prefix::RateLimited, text));
+        }
+        *reserved += reserved_bytes;
+        debits.list.push(Debit { at, sender, growth_bytes, reserved_bytes, version_of });
+        Ok(())
+    }
+
+    /// False, and counts nothing, if the address would exceed `allowed`.
+    fn add(&self, state: &mut State, address: IpAddr, bytes: u64, allowed: u64) -> bool {
         let Some(used) = state.usage.add(address, bytes, allowed) else {
             if !std::mem::replace(&mut state.has_warned, true) {
                 tracing::warn!(
@@ -105,22 +151,42 @@ impl DailyQuota {
                      clients.trusted_proxies"
                 );
             }
-            let text = "this address has stored too much within a day; try again tomorrow";
-            return Err(Reason::new(Prefix::RateLimited, text));
+            return false;
         };
         let step = self.bytes_max.div_ceil(SAVED_FRACTION);
         state.has_changed = true;
         state.is_save_due |= used % step < bytes;
-        Ok(Some(Debit { at, address, bytes }))
+        true
     }
 
-    /// Refunds the events of a batch that were not stored.
-    pub(super) fn settle(&self, debits: &[Debit], outcomes: &[Option<Outcome>]) {
-        for debit in debits {
-            if !matches!(outcomes[debit.at], None | Some(Outcome::Stored)) {
-                self.state.lock().usage.subtract(debit.address, debit.bytes);
+    /// Corrects the charges of a batch to the growth by the events that the store has kept.
+    pub(super) fn settle(&self, debits: &Debits, outcomes: &[Option<Outcome>]) {
+        let mut replaced = HashSet::new();
+        // Of several stored versions the last is the newest.
+        for debit in debits.list.iter().rev() {
+            let is_kept = matches!(outcomes[debit.at], None | Some(Outcome::Stored))
+                && debit.version_of.as_ref().is_none_or(|address| replaced.insert(address));
+            let due_bytes = if is_kept { debit.growth_bytes } else { 0 };
+            if due_bytes > debit.reserved_bytes {
+                // An earlier version has reserved the rest, and is refunded below.
+                self.state.lock().usage.add(
+                    debit.sender,
+                    due_bytes - debit.reserved_bytes,
+                    u64::MAX,
+                );
+            } else if due_bytes < debit.reserved_bytes {
+                self.state.lock().usage.subtract(debit.sender, debit.reserved_bytes - due_bytes);
             }
         }
+    }
+
+    /// Says whom the quota rejects, if that is a significant share of users. To be called every second.
+    pub(crate) fn rejections(&self, now: Instant) -> Option<String> {
+        let RejectedShare { rejected, users, busiest } = self.state.lock().rejections.tick(now)?;
+        Some(format!(
+            "clients.stored_bytes_per_day rejects {rejected} of {users} recent authors, most of them \
+             at {busiest}"
+        ))
     }
 
     /// To be called every second. True if [`Self::save`] is due.

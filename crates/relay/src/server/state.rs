@@ -18,6 +18,7 @@ use super::{Inherited, Role};
 use crate::config::Config;
 use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::clients::Clients;
+use crate::conn::hidden::HiddenClients;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::conn::usage::Tracking;
@@ -126,7 +127,7 @@ impl AppState {
             private_readers: PrivateReaders::default(),
             registry: Registry::new(role.connections_max(), outbox, tracking),
             stopped: Mutex::default(),
-            clients: Clients::new(config.clients.clone()),
+            clients: Clients::new(config.clients.clone()).with_hidden(HiddenClients::new(config)),
             wrong_codes: AddressLimiter::new(config.invites.wrong_codes_per_min, &config.clients),
             unknown_signer_messages: AddressLimiter::new(unknown_messages_per_min, &config.clients),
             conversations: Arc::clone(&inherited.conversations),

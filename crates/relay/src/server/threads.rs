@@ -342,6 +342,7 @@ impl Stages<'_> {
             policy: Arc::clone(&app.policy),
             screen,
             daily_quota,
+            recent: Arc::clone(&app.registry.tracking.recent),
             verifiers: Arc::clone(verifiers),
             fanout: app.fanout.clone(),
             ephemerals: app.ephemerals.clone(),

@@ -242,8 +242,7 @@ fn clients_behind_a_proxy_are_capped_one_by_one() {
     drop(first);
     eventually("room again", || connect_as("198.51.100.1").is_ok());
     // Clients may write the other header themselves.
-    let _proxy = connect("x-forwarded-for", "198.51.100.9").unwrap();
-    check_refused(connect("x-forwarded-for", "198.51.100.10"));
+    let _hidden = [(); 2].map(|()| connect("x-forwarded-for", "198.51.100.2").unwrap());
 }
 
 /// The names of all series, with their labels.

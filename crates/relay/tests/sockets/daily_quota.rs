@@ -78,20 +78,20 @@ fn events_that_are_not_stored_cost_nothing() {
 #[test]
 fn administrators_and_deletions_pass_a_used_quota_and_lists_do_not() {
     let relay = relay(public);
-    let mut client = relay.client();
+    let mut client = client_at(&relay, "192.0.2.1");
     use_up(&mut client);
     check_refused(&mut client, &large(0, 10_000, 0), USED_UP);
     client.publish(&large(ADMIN, 1, 0));
-    let targets = (0..1_500).map(|number| json!(["e", format!("{number:064x}")])).collect();
+    let targets = (0..400).map(|number| json!(["e", format!("{number:064x}")])).collect();
     client.publish(&Factory::new(1).draft(0).kind(5).tags(targets).build());
 }
 
 #[test]
 fn deletions_end_at_twice_the_quota() {
     let relay = relay(public);
-    let targets: Value = (0..5_000).map(|number| json!(["e", format!("{number:064x}")])).collect();
+    let targets: Value = (0..1_100).map(|number| json!(["e", format!("{number:064x}")])).collect();
     let deletion = |author| Factory::new(1).draft(author).kind(5).tags(targets.clone()).build();
-    let mut client = relay.client();
+    let mut client = client_at(&relay, "192.0.2.1");
     client.publish(&deletion(0));
     client.publish(&deletion(1));
     check_refused(&mut client, &deletion(2), USED_UP);
