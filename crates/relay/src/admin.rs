@@ -366,8 +366,8 @@ fn refuse_surplus(method: &str, params: &[Value]) -> Result<(), String> {
     let params_max = match method {
         "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
-        "listrecentevents" | "deleteeventsfrom" => 1,
-        "createclaim" => 3,
+        "listrecentevents" => 1,
+        "createclaim" | "deleteeventsfrom" => 3,
         _ => return check_params(method, params),
     };
     check_param_count(method, params, params_max)

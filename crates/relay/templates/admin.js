@@ -31,7 +31,8 @@ const WARNINGS = {
 
 const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can join again with an open invitation; a ban prevents that.']
 
-const DELETION_WARNING = ['Delete the recent events from this address?', 'What it has stored within a day is deleted, whoever wrote it. Many people can share one address.']
+/** Labels, and the parameter SINCE of deleteeventsfrom. */
+const DELETION_SPANS = [['day', ''], ['6 hours', '6h'], ['hour', '1h'], ['10 minutes', '10min']]
 
 const SIGNER_KIND = 24133
 const SIGNER_WARNING = ['Disallow the messages of signer apps?', 'If your signer app talks through this relay, you cannot sign here any more, not even to take this back.']
@@ -104,6 +105,16 @@ async function decide(method, target, warning = WARNINGS[method]) {
   const reason = warning ? await askConfirmation(warning, isHex32(key) ? person(key) : element('code', String(target)), method in WARNINGS) : ''
   if (reason === null) return undefined
   return asSentence((await sendAdminRequest(method, [target, reason])).message ?? 'done')
+}
+
+/** Shows what deleteeventsfrom would remove, and calls it once the administrator confirms. */
+async function deleteEventsFrom(ip, since) {
+  const { events, author_count, kinds, spared } = (await sendAdminRequest('dryrun', ['deleteeventsfrom', ip, since])).result
+  const byKind = kinds.map(({ kind, events }) => `${KIND_NAMES[kind] ?? `Kind ${kind}`}: ${events}.`)
+  const kept = spared.map(({ reason, events }) => `Spared: ${events} (${reason}).`)
+  const text = [`This deletes ${plural(events, 'event')} by ${plural(author_count, 'author')}.`, ...byKind, ...kept, 'Many people can share one address.']
+  if ((await askConfirmation(['Delete the recent events from this address?', text.join(' ')], element('code', ip))) === null) return undefined
+  return asSentence((await sendAdminRequest('deleteeventsfrom', [ip, since])).message ?? 'done')
 }
 
 // Parts of views
@@ -223,11 +234,12 @@ async function usageView() {
   const clients = await manage('listtopclients')
   const authorRow = ({ pubkey, events, bytes }) =>
     entryRow(person(pubkey), `${pubkey === relayKey ? 'This relay · ' : ''}${plural(events, 'event')} · ${formatBytes(bytes)}`, authorButtons(pubkey))
+  const span = element('select', DELETION_SPANS.map(([label, since]) => new Option(label, since)))
   const clientRow = ({ ip, connections, connects, events, queries, query_ms, bytes }) => {
     const detail = [plural(connections, 'connection'), plural(events, 'event'), plural(queries, 'query', 'queries'), formatBytes(bytes)]
     const effort = element('div', `Connected ${plural(connects, 'time')} · ${query_ms} ms for queries`)
     // The row stays, so that the address can be blocked as well.
-    const deleteEvents = button('Delete events', () => attempt(() => decide('deleteeventsfrom', ip, DELETION_WARNING)), 'danger')
+    const deleteEvents = button('Delete events', () => attempt(() => deleteEventsFrom(ip, span.value)), 'danger')
     return entryRow(element('code', ip), [detail.join(' · '), effort], [deleteEvents, decisionButton('Block address', 'blockip', ip)])
   }
   return [
@@ -236,6 +248,7 @@ async function usageView() {
     rows(authors, 'No events are stored.', authorRow),
     element('h3', 'Addresses'),
     element('p.muted', 'By their use in the last 10 to 15 minutes, also on connections that have ended.'),
+    element('label.field', 'Deleting events covers the last', span),
     rows(clients, 'Nobody was connected.', clientRow),
   ]
 }

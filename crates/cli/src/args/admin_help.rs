@@ -6,7 +6,11 @@ use zeolite_policy::methods;
 const RELAY_METHODS: [(&str, &str, &str); 9] = [
     ("listreportedpubkeys", "", "lists reported people who are not banned"),
     ("listrecentevents", "[ID|RANGE]", "lists the newest events with their senders' addresses"),
-    ("deleteeventsfrom", "RANGE", "removes the events that an address has lately stored"),
+    (
+        "deleteeventsfrom",
+        "RANGE [SINCE] [UNTIL]",
+        "removes the events that an address has recently stored",
+    ),
     ("listupstreams", "", "lists the relays that mirrors connect to, with their states"),
     (
         "createclaim",
@@ -42,6 +46,9 @@ invites.enabled, and `zeolite-relay invite` is the short way to make one.
 
 A method that bans, blocks or allows, or takes that back, accepts several entries before the reason.
 Each becomes a request, up to the first that fails. Put a text of several words in quotes.
+
+SINCE and UNTIL are ages such as 2h or 30min, or dates, and refer to when an event arrived.
+deleteeventsfrom spares members' events and established profiles and lists; see its --dry-run.
 
 A method says on standard error what it has changed, or why nothing did. It fails if something else
 overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to

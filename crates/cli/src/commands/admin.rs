@@ -63,6 +63,7 @@ fn send(relay: &Relay, args: &AdminArgs, params: &[Value]) -> anyhow::Result<()>
             return terminal::print(format_args!("{members} members would be removed"));
         }
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
+        print_breakdown(&effects)?;
         if matches!(follow_up, Some(FollowUp::Disconnect(_))) {
             terminal::print(format_args!(
                 "{} connections would be closed",
@@ -84,6 +85,33 @@ fn send(relay: &Relay, args: &AdminArgs, params: &[Value]) -> anyhow::Result<()>
     }
     if let Some(events) = effects.and_then(|effects| effects.result["events"].as_u64()) {
         terminal::say(format_args!("{events} events are being removed"));
+    }
+    Ok(())
+}
+
+/// Prints the authors, kinds and spared events in the result of a dry run, if it has them.
+fn print_breakdown(effects: &Value) -> anyhow::Result<()> {
+    let entries = |name: &str| effects[name].as_array().map_or(&[][..], Vec::as_slice);
+    let print_row = |entry: &Value, label: &str| {
+        terminal::print(format_args!(
+            "{:>8}  {label}",
+            entry["events"].as_u64().unwrap_or_default()
+        ))
+    };
+    for entry in entries("kinds") {
+        print_row(entry, &format!("of kind {}", entry["kind"]))?;
+    }
+    for entry in entries("authors") {
+        print_row(entry, &format!("by {}", entry["pubkey"].as_str().unwrap_or_default()))?;
+    }
+    let all_authors = effects["author_count"].as_u64().unwrap_or_default();
+    let unlisted = all_authors.saturating_sub(entries("authors").len() as u64);
+    if unlisted > 0 {
+        terminal::print(format_args!("{:>8}  and by {unlisted} more authors", ""))?;
+    }
+    for entry in entries("spared") {
+        let reason = entry["reason"].as_str().unwrap_or_default();
+        terminal::print(format_args!("{} events would be spared: {reason}", entry["events"]))?;
     }
     Ok(())
 }

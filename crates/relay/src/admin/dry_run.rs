@@ -30,8 +30,7 @@ impl Admin {
                 Ok(json!({ "events": 0, "connections": 0, "members": members }))
             }
             Some("deleteeventsfrom") => {
-                let events = self.events_from(params).map_err(explain)?;
-                Ok(json!({ "events": events.len(), "connections": 0 }))
+                Ok(self.select_events_from(params).map_err(explain)?.describe())
             }
             Some(method) if claims::METHODS.contains(&method) => {
                 Ok(json!({ "events": 0, "connections": 0 }))

@@ -1,10 +1,11 @@
 //! From an event to the address that sent it, and from an address to its events: `listrecentevents` and
 //! `deleteeventsfrom`. They reach as far back as `conn/recent.rs` remembers.
 
-use anyhow::{Context, anyhow, ensure};
+mod selection;
+
+use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use zeolite_policy::Network;
-use zeolite_proto::{Seq, Timestamp};
 use zeolite_settings::read;
 use zeolite_store::note_removal;
 
@@ -57,7 +58,8 @@ impl Admin {
 
     /// Returns when the events are gone from the disk.
     pub(super) fn delete_events_from(&self, params: &[Value]) -> anyhow::Result<Reply> {
-        let events = self.events_from(params)?;
+        let selection = self.select_events_from(params)?;
+        let events = &selection.events;
         for slice in events.chunks(PURGE_SLICE_EVENTS) {
             let (seqs, times): (Vec<_>, Vec<_>) =
                 slice.iter().map(|(seq, at)| (seq.0, *at)).unzip();
@@ -68,36 +70,11 @@ impl Admin {
             // A mirror may have read these seconds again meanwhile.
             tell_mirrors()?;
         }
-        Ok(Reply::done(format!("{} events removed; {}", events.len(), reach())))
-    }
-
-    /// The stored events that `deleteeventsfrom` removes, with their `created_at`.
-    pub(super) fn events_from(&self, params: &[Value]) -> anyhow::Result<Vec<(Seq, Timestamp)>> {
-        let range = Network::read(first_text(params)).map_err(|cause| {
-            anyhow!("deleteeventsfrom: parameter 1 must be an IP address or a range: {cause}")
-        })?;
-        ensure!(
-            self.protected.proxy_in(range).is_none(),
-            "this range has a proxy of clients.trusted_proxies, whose events may be those of all its \
-             clients; name a client's own address, which listtopclients shows"
-        );
-        let sent = self.app.registry.tracking.recent.events(|event| range.contains(event.address));
-        let mut stored = Vec::new();
-        for slice in sent.chunks(PURGE_SLICE_EVENTS) {
-            let snapshot = self.store.snapshot()?;
-            for sent in slice {
-                // Anybody can pass on an event of an administrator.
-                if let Some((seq, event)) = snapshot.by_id(&sent.id)?
-                    && !self.protected.admins.contains(&event.pubkey())
-                {
-                    stored.push((seq, event.created_at()));
-                }
-            }
-        }
-        // An event that was removed can have been stored again.
-        stored.sort_unstable();
-        stored.dedup();
-        Ok(stored)
+        let spared = match selection.spared_events() {
+            0 => String::new(),
+            count => format!(" and {count} spared (a dry run says why)"),
+        };
+        Ok(Reply::done(format!("{} events removed{spared}; {}", events.len(), reach())))
     }
 }
 
