@@ -37,6 +37,7 @@ mod retention;
 mod round_trip;
 mod search;
 mod service;
+mod shared_addresses;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod small_machine;
 mod status;

@@ -3,8 +3,10 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually};
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, WsClient, eventually, id_of};
 
+use crate::shared_addresses::{client_at, has_problem};
 use crate::support::{TIME, test_dir};
 
 /// The end of a shell script that accepts every event.
@@ -141,4 +143,94 @@ fn program_gets_sigterm_and_later_sigkill() {
     assert!(read(&dir, "terminated").lines().any(|line| line == pid));
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     assert!(stat.is_empty() || stat.contains(") Z "), "{stat}");
+}
+
+/// Starts a relay whose plugin accepts every event, but only once the file `open` exists.
+fn serve_gated(dir: &TestDir, settings: &str) -> RelayProcess {
+    let script = format!("#!/bin/sh\nuntil [ -e open ]; do sleep 0.05; done\n{ACCEPT_ALL}");
+    write_with_mode(dir, "policy.sh", &script, 0o700);
+    let plugin = "plugin = './policy.sh'\nplugin_answer_ms_max = 60000";
+    dir.write(
+        "a.toml",
+        format!("clients.trusted_proxies = ['127.0.0.1']\n[policy]\n{plugin}\n{settings}"),
+    );
+    dir.serve("db --config a.toml")
+}
+
+/// Sends notes by author 0, and returns when the relay has read them.
+fn queue_notes(relay: &RelayProcess, count: u64) -> (WsClient, Vec<Value>) {
+    let mut factory = Factory::new(1);
+    let notes: Vec<_> = (0..count).map(|at| factory.note(0, TIME + at, "x")).collect();
+    let mut client = client_at(relay, "192.0.2.1");
+    client.send_all(&notes.iter().map(|note| json!(["EVENT", note])).collect::<Vec<_>>());
+    relay.await_metric("zeolite_events_received_total", count);
+    (client, notes)
+}
+
+#[test]
+fn decision_holds_for_events_that_wait_for_the_plugin() {
+    let key = Factory::new(1).pubkey(0);
+    for (decision, publisher_stays) in [
+        ("blockip 192.0.2.1".to_owned(), true),
+        ("blockip 192.0.2.0/24".to_owned(), false),
+        ("disallowkind 1".to_owned(), true),
+        (format!("unallowpubkey {key}"), true),
+        (format!("banpubkey {key}"), false),
+    ] {
+        let dir = test_dir();
+        let relay = serve_gated(&dir, "authors_only = true");
+        dir.ok(&format!("admin --db db allowpubkey {key}"));
+        let (client, _) = queue_notes(&relay, 100);
+        let _client = publisher_stays.then_some(client);
+        dir.ok(&format!("admin --db db {decision}"));
+        dir.write("open", "");
+        let count =
+            |verdict| relay.metric(&format!("zeolite_events_total{{verdict=\"{verdict}\"}}"));
+        eventually("all are answered", || count("stored") + count("rejected") == 100);
+        assert_eq!(count("stored"), 0, "{decision}");
+    }
+}
+
+#[test]
+fn stop_rejects_waiting_events_although_the_plugin_fails_open() {
+    let dir = test_dir();
+    let mut relay = serve_gated(&dir, "plugin_fail = 'open'");
+    let (mut client, notes) = queue_notes(&relay, 100);
+    relay.signal("TERM");
+    for note in &notes {
+        let text = "error: the relay is stopping and has not stored this event; send it again";
+        client.expect(json!(["OK", id_of(note), false, text]));
+    }
+    drop(client);
+    assert!(relay.wait().success());
+    assert_eq!(dir.export("db").len(), 0);
+}
+
+#[test]
+fn reload_and_upgrade_carry_waiting_events_over() {
+    let dir = test_dir();
+    let relay = serve_gated(&dir, "plugin_fail = 'open'");
+    let (mut client, notes) = queue_notes(&relay, 300);
+    let mut reader = relay.client();
+    for command in ["reload", "upgrade", "reload"] {
+        dir.ok(&format!("{command} --db db"));
+        assert_eq!(reader.query(command, &json!({})).len(), 0, "stored unchecked by {command}");
+    }
+    dir.write("open", "");
+    for note in &notes {
+        client.expect(json!(["OK", id_of(note), true, ""]));
+    }
+    assert_eq!(relay.client().query("all", &json!({})).len(), notes.len());
+}
+
+#[test]
+fn backlog_is_a_problem_until_it_is_gone() {
+    let dir = test_dir();
+    let delayed = ACCEPT_ALL.replace("; do\n", "; do\n[ -e fast ] || sleep 0.2\n");
+    let relay = serve_with(&dir, &delayed);
+    let _queued = queue_notes(&relay, 900);
+    let has_backlog = || has_problem(&relay, "plugin_backlog");
+    eventually("the backlog is reported", has_backlog);
+    dir.write("fast", "");
+    eventually("the backlog is gone", || !has_backlog());
 }
