@@ -2,7 +2,7 @@
 //!
 //! | | modules |
 //! |---|---|
-//! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files |
+//! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files; `space`: a full disk |
 //! | writing | `indexer`: follows the log; `pace`; `removals`; `expunge`; `followers` |
 //! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `time_blocks`; `timer` |
 
@@ -19,6 +19,7 @@ mod scan;
 mod schema;
 mod search;
 mod segment;
+mod space;
 mod time_blocks;
 mod timer;
 
@@ -37,6 +38,7 @@ use self::followers::Followers;
 pub use self::indexer::Indexer;
 pub use self::scan::SearchScan;
 use self::schema::{KeyHasher, Segment};
+use self::space::DiskSpace;
 use crate::document::SearchKinds;
 
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +65,9 @@ pub struct SearchIndex {
     /// The work after which the search for one filter returns what it has.
     time_max: Duration,
     view: Mutex<View>,
+    space: Arc<DiskSpace>,
+    /// Why the indexer's last step failed.
+    failure: Mutex<Option<String>>,
     /// Set by a search that failed. The indexer then verifies the files.
     needs_check: AtomicBool,
     is_closed: Arc<AtomicBool>,
@@ -77,6 +82,8 @@ struct View {
     segments: Arc<[Segment]>,
     /// It has all events up to this one.
     through: Seq,
+    /// Older events are missing, because segments were dropped for space.
+    has_gap: bool,
     followers: Arc<Followers>,
 }
 
@@ -94,6 +101,8 @@ impl SearchIndex {
             keys: KeyHasher::new(store),
             time_max,
             view: Mutex::default(),
+            space: Arc::new(DiskSpace::new(store)),
+            failure: Mutex::default(),
             needs_check: AtomicBool::new(false),
             is_closed: Arc::default(),
             closing: Condvar::new(),
@@ -116,6 +125,15 @@ impl SearchIndex {
     /// The number of events in the index.
     pub fn events(&self) -> u64 {
         self.view().segments.iter().map(|segment| u64::from(segment.reader.num_docs())).sum()
+    }
+
+    /// Why the index does not keep up with the store, or lacks older events. `None` if it works.
+    pub fn problem(&self) -> Option<String> {
+        if let Some(failure) = &*self.failure.lock() {
+            return Some(format!("the search index cannot be written: {failure}"));
+        }
+        let gap = "the search index ran out of disk space, so it lacks older events";
+        self.view.lock().has_gap.then(|| gap.to_owned())
     }
 
     fn dir(&self) -> PathBuf {

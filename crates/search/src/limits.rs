@@ -110,6 +110,12 @@ pub(crate) const BULK_EVENTS_PER_S: f64 = 10_000.0;
 /// Events that are read in one transaction of the store.
 pub(crate) const SLICE_EVENTS: usize = 256;
 
+/// Disk space without which no commit begins: enough for the longest text, and a block for each file.
+pub(crate) const COMMIT_DISK_BYTES_MIN: usize = 192 << 10;
+
+/// Entries that are looked up to tell whether most events of a segment are gone.
+pub(crate) const SAMPLED_ENTRIES: usize = 64;
+
 /// The pause after the index could not be written.
 pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(30);
 

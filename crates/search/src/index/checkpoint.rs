@@ -24,6 +24,16 @@ pub(super) struct Checkpoint {
     /// `Seq` and beginning of the id of the last events. A restored backup gives these numbers to
     /// other events.
     anchors: VecDeque<(u64, u64)>,
+    /// Events up to `through` that may be missing.
+    #[serde(default)]
+    pub(super) gap: Option<Gap>,
+}
+
+/// The `Seq`s above `after`, up to and including `through`.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Gap {
+    pub(super) after: u64,
+    pub(super) through: u64,
 }
 
 impl Checkpoint {
@@ -35,6 +45,7 @@ impl Checkpoint {
             through: 0,
             removed: 0,
             anchors: VecDeque::new(),
+            gap: None,
         }
     }
 
@@ -58,12 +69,16 @@ impl Checkpoint {
         Ok(found)
     }
 
-    pub(super) fn advance(&mut self, seq: Seq, event: EventRef<'_>) {
+    pub(super) fn add_anchor(&mut self, seq: Seq, event: EventRef<'_>) {
         if self.anchors.len() >= ANCHORS {
             self.anchors.pop_front();
         }
         self.anchors.push_back((seq.0, short_key(&event.id().0)));
-        self.through = seq.0;
+    }
+
+    pub(super) fn widen_gap(&mut self, first: u64, last: u64) {
+        let Gap { after, through } = self.gap.unwrap_or(Gap { after: u64::MAX, through: 0 });
+        self.gap = Some(Gap { after: after.min(first - 1), through: through.max(last) });
     }
 
     pub(super) fn to_payload(&self) -> String {

@@ -2,7 +2,7 @@
 //!
 //! - Writes fail once the index is closed. There is no other way to end a merge, and a reload of the
 //!   relay cannot wait for one.
-//! - Writes fail when the disk is nearly full, so that the store keeps its reserve for deletions.
+//! - Writes fail before they take the disk space that the store needs for deletions.
 //! - The list of files is read from the folder. tantivy would write and sync it for each new file,
 //!   on the disk for which commits of events wait.
 //! - The writer takes no lock, since the store has one. A program that is being started would inherit
@@ -18,9 +18,9 @@ use tantivy::directory::{
     AntiCallToken, Directory, DirectoryLock, FileHandle, INDEX_WRITER_LOCK, Lock, MmapDirectory,
     TerminatingWrite, WatchCallback, WatchHandle, WritePtr,
 };
-use zeolite_store::free_on_disk;
 
 use super::SearchIndex;
+use super::space::DiskSpace;
 
 /// tantivy deletes the files in this list that it no longer needs.
 const FILE_LIST: &str = ".managed.json";
@@ -33,7 +33,7 @@ pub(super) struct IndexDirectory {
     files: MmapDirectory,
     path: PathBuf,
     is_closed: Arc<AtomicBool>,
-    free_bytes_min: usize,
+    space: Arc<DiskSpace>,
 }
 
 impl IndexDirectory {
@@ -42,7 +42,7 @@ impl IndexDirectory {
             files: MmapDirectory::open(index.dir())?,
             path: index.dir(),
             is_closed: Arc::clone(&index.is_closed),
-            free_bytes_min: 2 * index.store.reserve_bytes(),
+            space: Arc::clone(&index.space),
         })
     }
 
@@ -50,8 +50,8 @@ impl IndexDirectory {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(io::Error::other("the relay stops or reloads"));
         }
-        if free_on_disk(&self.path).is_some_and(|free| free < self.free_bytes_min) {
-            return Err(io::Error::other("the disk is nearly full"));
+        if self.space.spare_bytes() == 0 {
+            return Err(disk_full());
         }
         Ok(())
     }
@@ -64,6 +64,10 @@ impl IndexDirectory {
         names.retain(|name| !name.ends_with(".lock"));
         Ok(serde_json::to_vec(&names)?)
     }
+}
+
+pub(super) fn disk_full() -> io::Error {
+    io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full")
 }
 
 impl Directory for IndexDirectory {

@@ -8,7 +8,8 @@ use tantivy::IndexWriter;
 use tantivy::index::SegmentId;
 use zeolite_proto::Timestamp;
 
-use super::Result;
+use super::space::SegmentSizes;
+use super::{Result, SearchIndex};
 use crate::limits::{EXPUNGE_WAIT_S_MIN, EXPUNGED_DOCUMENTS_PER_S, MERGED_DOCUMENTS_MAX};
 
 /// Since when each segment waits.
@@ -17,7 +18,12 @@ pub(super) struct Expunger(HashMap<SegmentId, Timestamp>);
 
 impl Expunger {
     /// Starts the merges that are due. They run on tantivy's thread.
-    pub(super) fn step(&mut self, writer: &mut IndexWriter, now: Timestamp) -> Result<()> {
+    pub(super) fn step(
+        &mut self,
+        index: &SearchIndex,
+        writer: &mut IndexWriter,
+        now: Timestamp,
+    ) -> Result<()> {
         let mut segments = writer.index().searchable_segment_metas()?;
         self.0.retain(|id, _| segments.iter().any(|segment| segment.id() == *id));
         segments.sort_unstable_by_key(|segment| segment.num_docs());
@@ -33,9 +39,12 @@ impl Expunger {
                 && segment.num_deleted_docs() > segment.num_docs();
             let wait_s = if is_left_by_policy { 0 } else { documents / EXPUNGED_DOCUMENTS_PER_S };
             if now.0.abs_diff(since.0) >= wait_s.max(EXPUNGE_WAIT_S_MIN) {
-                // A merge that fails is due again after the same wait.
+                // A merge that fails or does not fit is due again after the same wait.
                 *since = now;
-                drop(writer.merge(&[segment.id()]));
+                let bytes = SegmentSizes::read(&index.dir()).live_bytes(&segment);
+                if bytes <= index.space.merge_bytes_max() {
+                    drop(writer.merge(&[segment.id()]));
+                }
             }
         }
         Ok(())

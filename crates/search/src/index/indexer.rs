@@ -1,23 +1,25 @@
 //! Follows the log of the store and writes the index. No other thread waits for it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 use std::{fs, io};
 
 use tantivy::indexer::{AddOperation, IndexWriterOptions, LogMergePolicy, SegmentWriter};
-use tantivy::{Index, IndexSettings, IndexWriter, ReloadPolicy, SegmentMeta, TantivyError};
-use zeolite_proto::{Seq, Timestamp};
-use zeolite_store::create_private_dir;
+use tantivy::{Index, IndexSettings, IndexWriter, ReloadPolicy, TantivyError};
+use zeolite_proto::{EventRef, Seq, Timestamp};
+use zeolite_store::{RemovedBlock, create_private_dir};
 
-use super::checkpoint::Checkpoint;
-use super::directory::IndexDirectory;
+use super::checkpoint::{Checkpoint, Gap};
+use super::directory::{IndexDirectory, disk_full};
 use super::expunge::Expunger;
 use super::followers::FollowerCounter;
 use super::pace::Pace;
 use super::removals::{self, Removals};
 use super::schema::{Segment, register_tokenizer, schema};
+use super::space::{FittingMerges, drop_segment, segment_to_drop};
 use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
 use crate::document::Document;
 use crate::limits::{
@@ -38,9 +40,8 @@ impl Indexer {
     }
 
     /// Runs until the index is [closed](SearchIndex::close). After a failure it tries again, and
-    /// searches use the last commit meanwhile.
+    /// searches use the last commit meanwhile. [`SearchIndex::problem`] tells the cause.
     pub fn run(mut self, now: impl Fn() -> Timestamp) {
-        let mut was_failing = false;
         let mut growth = Growth::default();
         let mut pace = Pace::default();
         let mut is_unfinished = false;
@@ -54,22 +55,14 @@ impl Indexer {
                 continue;
             }
             let stepped = self.step(now());
-            match &stepped {
-                Err(error) if !was_failing && !self.index.is_closed() => tracing::warn!(
-                    %error,
-                    dir = %self.index.dir().display(),
-                    "cannot write the search index, so searches may miss events; check free space \
-                     and permissions"
-                ),
-                Ok(_) if was_failing => tracing::info!("the search index is written again"),
-                _ => {}
-            }
-            was_failing = stepped.is_err();
             is_unfinished = !matches!(stepped, Ok(false));
             pace.note_commit(new_events, start);
             let period = match stepped {
                 Ok(true) => continue,
                 Ok(false) => COMMIT_PERIOD,
+                Err(IndexError::Io(error)) if error.kind() == io::ErrorKind::StorageFull => {
+                    COMMIT_PERIOD
+                }
                 Err(_) => RETRY_PERIOD,
             };
             self.index.sleep_unless_closed(period.saturating_sub(start.elapsed()));
@@ -82,6 +75,19 @@ impl Indexer {
 
     /// Makes one commit, if the store has changed. True if more work is waiting.
     pub fn step(&mut self, now: Timestamp) -> Result<bool> {
+        self.index.space.refresh(&self.index.store);
+        let stepped = self.commit(now).and_then(|progress| match progress {
+            Progress::CaughtUp => Ok(false),
+            Progress::MoreToDo => Ok(true),
+            Progress::NoSpace => catch_panic(|| self.make_space()),
+        });
+        if !self.index.is_closed() {
+            *self.index.failure.lock() = stepped.as_ref().err().map(IndexError::to_string);
+        }
+        stepped
+    }
+
+    fn commit(&mut self, now: Timestamp) -> Result<Progress> {
         let needs_check = self.index.needs_check.swap(false, Ordering::Relaxed);
         if needs_check || !self.index.dir().exists() {
             self.close_writer();
@@ -89,10 +95,27 @@ impl Indexer {
         let Self { index, writer } = self;
         let stepped = catch_panic(|| match writer {
             Some(writer) => writer.step(index, now),
-            None if index.store.snapshot()?.committed_seq()? == Seq::ZERO => Ok(false),
+            None if index.store.snapshot()?.committed_seq()? == Seq::ZERO => Ok(Progress::CaughtUp),
             None => writer.insert(Writer::open(index)?).step(index, now),
         });
         stepped.inspect_err(|_| self.close_writer())
+    }
+
+    /// True if it has dropped segments. Otherwise it fails if events are waiting.
+    fn make_space(&mut self) -> Result<bool> {
+        let index = Arc::clone(&self.index);
+        if segment_to_drop(&index)?.is_none() {
+            let is_behind = index.indexed_through() < index.store.snapshot()?.committed_seq()?;
+            return if is_behind { Err(disk_full().into()) } else { Ok(false) };
+        }
+        self.close_writer();
+        let (files, mut checkpoint) = load(&index)?;
+        while !index.space.has_recovered()
+            && let Some(segment) = segment_to_drop(&index)?
+        {
+            drop_segment(&index, &files, &mut checkpoint, segment)?;
+        }
+        Ok(true)
     }
 
     /// Waits for tantivy's threads, so that none of them writes beside the next writer.
@@ -128,6 +151,13 @@ impl Growth {
     }
 }
 
+enum Progress {
+    CaughtUp,
+    MoreToDo,
+    /// The disk is too full for a commit.
+    NoSpace,
+}
+
 struct Writer {
     tantivy: IndexWriter,
     checkpoint: Checkpoint,
@@ -160,22 +190,31 @@ impl Writer {
         policy.set_min_layer_size(500);
         policy.set_level_log_size(2.0);
         policy.set_del_docs_ratio_before_merge(0.2);
-        tantivy.set_merge_policy(Box::new(policy));
+        let space = Arc::clone(&index.space);
+        tantivy.set_merge_policy(Box::new(FittingMerges { policy, dir: index.dir(), space }));
         // A file of an unfinished commit may have the name that the next one needs.
         tantivy.garbage_collect_files().wait()?;
         let (removals, followers) = Default::default();
         Ok(Self { tantivy, checkpoint, removals, expunger: Expunger::default(), followers })
     }
 
-    fn step(&mut self, index: &SearchIndex, now: Timestamp) -> Result<bool> {
+    fn step(&mut self, index: &SearchIndex, now: Timestamp) -> Result<Progress> {
+        if !index.space.allows_commit() {
+            self.release_files(index, false)?;
+            if !index.space.allows_commit() {
+                return Ok(Progress::NoSpace);
+            }
+        }
         let newest = index.store.snapshot()?.committed_seq()?;
+        let gap = self.checkpoint.gap.filter(|_| index.space.allows_backfill());
         let deletion = self.removals.find(index)?;
-        let has_changes = deletion.is_some() || self.checkpoint.through < newest.0;
+        let has_changes = deletion.is_some() || gap.is_some() || self.checkpoint.through < newest.0;
         if let Some(deletion) = deletion {
             self.tantivy.delete_query(Box::new(deletion))?;
         }
-        if let Some(segment) = self.write_segment(index, newest)? {
-            self.tantivy.add_segment(segment)?;
+        self.add_new_events(index, newest)?;
+        if let Some(gap) = gap {
+            self.backfill(index, gap)?;
         }
         self.checkpoint.removed = removals::total(&index.store.snapshot()?)?;
         if has_changes {
@@ -183,52 +222,103 @@ impl Writer {
             commit.set_payload(&self.checkpoint.to_payload());
             commit.commit()?;
         }
+        self.release_files(index, has_changes)?;
+        self.expunger.step(index, &mut self.tantivy, now)?;
+        let Checkpoint { through, removed, .. } = self.checkpoint;
+        let has_more = through < newest.0
+            || gap.is_some()
+            || self.followers.step(index, (through, removed), now)?;
+        Ok(if has_more { Progress::MoreToDo } else { Progress::CaughtUp })
+    }
+
+    /// Indexes the events after the checkpoint, and advances it.
+    fn add_new_events(&mut self, index: &SearchIndex, newest: Seq) -> Result<()> {
+        let checkpoint = &mut self.checkpoint;
+        let after = checkpoint.through;
+        let through = add_segment(&self.tantivy, index, after, newest.0, |seq, event| {
+            checkpoint.add_anchor(seq, event);
+            Ok(true)
+        })?;
+        checkpoint.through = through;
+        Ok(())
+    }
+
+    /// Indexes a part of the gap. Segments overlap, so the index may still have some of its events.
+    fn backfill(&mut self, index: &SearchIndex, gap: Gap) -> Result<()> {
+        let (mut block, mut indexed) = (None, BTreeSet::new());
+        let after = add_segment(&self.tantivy, index, gap.after, gap.through, |seq, _| {
+            let number = RemovedBlock::number_of(seq);
+            if block.replace(number) != Some(number) {
+                indexed = removals::indexed_in_block(index, number)?;
+            }
+            Ok(seq.0 <= gap.through && !indexed.contains(&seq))
+        })?;
+        self.checkpoint.gap = (after < gap.through).then_some(Gap { after, ..gap });
+        Ok(())
+    }
+
+    /// Makes searches use merged segments, and deletes the files that they replace.
+    fn release_files(&self, index: &SearchIndex, has_committed: bool) -> Result<()> {
         let files = self.tantivy.index();
-        if has_changes || has_merged(index, files)? {
+        if has_committed || has_merged(index, files)? {
             publish(index, files, &self.checkpoint)?;
         }
         self.tantivy.garbage_collect_files().wait()?;
-        self.expunger.step(&mut self.tantivy, now)?;
-        let Checkpoint { through, removed, .. } = self.checkpoint;
-        Ok(through < newest.0 || self.followers.step(index, (through, removed), now)?)
+        Ok(())
     }
+}
 
-    /// Indexes the events after the checkpoint, and advances it. This thread does the work:
-    /// `IndexWriter::add_document` would queue 10,000 events of any size.
-    fn write_segment(&mut self, index: &SearchIndex, newest: Seq) -> Result<Option<SegmentMeta>> {
-        let (start, segment) = (Instant::now(), self.tantivy.new_segment());
-        let end = newest.0.min(self.checkpoint.through + COMMIT_EVENTS_MAX);
-        let mut writer = None;
-        let mut is_full = false;
-        while self.checkpoint.through < end && !is_full && start.elapsed() < COMMIT_PERIOD {
-            let snapshot = index.store.snapshot()?;
-            let mut events = snapshot.committed_log(Seq(self.checkpoint.through))?;
-            for _ in 0..SLICE_EVENTS {
-                check_open(index)?;
-                let Some((seq, event)) = events.next().transpose()? else {
-                    self.checkpoint.through = snapshot.committed_seq()?.0;
-                    break;
-                };
-                self.checkpoint.advance(seq, event);
-                let entry = index.keys.entry(seq, &Document::new(event, &index.kinds));
-                let Some(document) = entry else { continue };
-                let writer = match &mut writer {
-                    Some(writer) => writer,
-                    // The number only sets the first size of a hash table.
-                    None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
-                };
-                writer.add_document(AddOperation { opstamp: 0, document })?;
-                is_full = writer.mem_usage() >= COMMIT_BYTES_MAX;
-                if is_full {
-                    break;
-                }
+/// Adds one segment with the wanted events above `after`, and returns the last `Seq` that it has read.
+/// It may stop before `end`, or a little past it.
+///
+/// This thread does the work: `IndexWriter::add_document` would queue 10,000 events of any size.
+fn add_segment(
+    tantivy: &IndexWriter,
+    index: &SearchIndex,
+    after: u64,
+    end: u64,
+    mut is_wanted: impl FnMut(Seq, EventRef<'_>) -> Result<bool>,
+) -> Result<u64> {
+    let (start, segment) = (Instant::now(), tantivy.new_segment());
+    let (mut through, end) = (after, end.min(after + COMMIT_EVENTS_MAX));
+    // A text of unique short words takes a multiple of its size.
+    let (mut record_bytes, record_bytes_max) = (0, index.space.spare_bytes() / 4);
+    let mut writer = None;
+    let mut is_full = false;
+    while through < end && !is_full && start.elapsed() < COMMIT_PERIOD {
+        let snapshot = index.store.snapshot()?;
+        let mut events = snapshot.committed_log(Seq(through))?;
+        for _ in 0..SLICE_EVENTS {
+            check_open(index)?;
+            let Some((seq, event)) = events.next().transpose()? else {
+                through = snapshot.committed_seq()?.0;
+                break;
+            };
+            through = seq.0;
+            if !is_wanted(seq, event)? {
+                continue;
+            }
+            let entry = index.keys.entry(seq, &Document::new(event, &index.kinds));
+            let Some(document) = entry else { continue };
+            let writer = match &mut writer {
+                Some(writer) => writer,
+                // The number only sets the first size of a hash table.
+                None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
+            };
+            writer.add_document(AddOperation { opstamp: 0, document })?;
+            record_bytes += event.record().len();
+            is_full = writer.mem_usage() >= COMMIT_BYTES_MAX || record_bytes >= record_bytes_max;
+            if is_full {
+                break;
             }
         }
-        let Some(writer) = writer else { return Ok(None) };
-        let meta = self.tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
-        writer.finalize()?;
-        Ok(Some(meta))
     }
+    if let Some(writer) = writer {
+        let meta = tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
+        writer.finalize()?;
+        tantivy.add_segment(meta)?;
+    }
+    Ok(through)
 }
 
 /// Opens the index on disk for searches, if it fits the store.
@@ -285,7 +375,8 @@ fn publish(index: &SearchIndex, files: &Index, checkpoint: &Checkpoint) -> Resul
         }
     }
     let (segments, through) = (segments.into(), Seq(checkpoint.through));
-    *index.view.lock() = View { segments, through, followers: Arc::clone(&old.followers) };
+    let (has_gap, followers) = (checkpoint.gap.is_some(), Arc::clone(&old.followers));
+    *index.view.lock() = View { segments, through, has_gap, followers };
     Ok(())
 }
 

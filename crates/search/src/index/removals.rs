@@ -50,6 +50,15 @@ impl Removals {
     }
 }
 
+/// The events of a [block](RemovedBlock) that the index has.
+pub(super) fn indexed_in_block(index: &SearchIndex, block: u64) -> Result<BTreeSet<Seq>> {
+    let mut seqs = BTreeSet::new();
+    for segment in index.view().segments.iter() {
+        seqs.extend(events_of_block(segment, &index.keys, block)?.into_iter().map(|(_, seq)| seq));
+    }
+    Ok(seqs)
+}
+
 fn events_of_block(
     segment: &Segment,
     keys: &KeyHasher,

@@ -86,6 +86,7 @@ pub(super) fn code_prefix(term: &str) -> Option<&str> {
 }
 
 /// A part of the index, with its columns opened.
+#[derive(Clone)]
 pub(super) struct Segment {
     pub(super) reader: SegmentReader,
     pub(super) seqs: Column<u64>,

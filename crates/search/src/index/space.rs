@@ -1,0 +1,198 @@
+//! How the index shares a nearly full disk with the store, whose file never shrinks.
+//!
+//! 1. Merges become smaller, so that their output fits.
+//! 2. Commits wait. Searches read the newest events from the log meanwhile.
+//! 3. Before the log's tail gets too long for that, the oldest segments are dropped, which takes no
+//!    space. The checkpoint records the gap, and the indexer fills it when there is space again.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tantivy::index::SegmentId;
+use tantivy::indexer::{LogMergePolicy, MergeCandidate, MergePolicy};
+use tantivy::{Directory, DocId, Index, SegmentMeta, TantivyError};
+use zeolite_proto::Seq;
+use zeolite_store::{Snapshot, Store, free_on_disk};
+
+use super::checkpoint::Checkpoint;
+use super::schema::Segment;
+use super::{Result, SearchIndex};
+use crate::limits::{COMMIT_DISK_BYTES_MIN, SAMPLED_ENTRIES, TAIL_EVENTS_MAX};
+
+/// The disk space that the index may use. tantivy's threads may outlive the store, so this copies its
+/// numbers.
+#[derive(Debug)]
+pub(super) struct DiskSpace {
+    store_dir: PathBuf,
+    store_needs: AtomicUsize,
+    store_reserve: AtomicUsize,
+}
+
+impl DiskSpace {
+    pub(super) fn new(store: &Store) -> Self {
+        Self {
+            store_dir: store.dir().to_owned(),
+            store_needs: store.disk_bytes_needed().into(),
+            store_reserve: store.reserve_bytes().into(),
+        }
+    }
+
+    pub(super) fn refresh(&self, store: &Store) {
+        self.store_needs.store(store.disk_bytes_needed(), Ordering::Relaxed);
+        self.store_reserve.store(store.reserve_bytes(), Ordering::Relaxed);
+    }
+
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.spare_bytes_after_freeing(0)
+    }
+
+    fn spare_bytes_after_freeing(&self, bytes: usize) -> usize {
+        let free = free_on_disk(&self.store_dir).unwrap_or(usize::MAX).saturating_add(bytes);
+        free.saturating_sub(self.store_needs.load(Ordering::Relaxed))
+    }
+
+    /// With less than this, merges would be too small to keep the number of segments down.
+    fn working_bytes(&self) -> usize {
+        COMMIT_DISK_BYTES_MIN.max(self.store_reserve.load(Ordering::Relaxed) / 16)
+    }
+
+    pub(super) fn allows_commit(&self) -> bool {
+        self.spare_bytes() >= self.working_bytes()
+    }
+
+    /// Dropping segments stops here, well below the level at which the gap is filled.
+    pub(super) fn has_recovered(&self) -> bool {
+        self.spare_bytes() >= 2 * self.working_bytes()
+    }
+
+    pub(super) fn allows_backfill(&self) -> bool {
+        self.spare_bytes() >= 3 * self.working_bytes()
+    }
+
+    /// The largest output of a merge. It takes little of the store's reserve, since the store rejects
+    /// events while that is in use.
+    pub(super) fn merge_bytes_max(&self) -> usize {
+        let (spare, reserve) = (self.spare_bytes(), self.store_reserve.load(Ordering::Relaxed));
+        (spare.saturating_sub(reserve / 2) / 2).max(reserve / 8).min(spare / 2)
+    }
+}
+
+/// The sizes of the index's files, summed by the segment id that their names start with.
+pub(super) struct SegmentSizes(HashMap<String, u64>);
+
+impl SegmentSizes {
+    /// Files that cannot be read count as empty: the write that follows reports the error.
+    pub(super) fn read(dir: &Path) -> Self {
+        let mut sizes = HashMap::new();
+        for entry in dir.read_dir().into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let id = name.split('.').next().unwrap_or_default().to_owned();
+            *sizes.entry(id).or_default() += entry.metadata().map_or(0, |file| file.len());
+        }
+        Self(sizes)
+    }
+
+    /// About what the segment takes without its deleted entries.
+    pub(super) fn live_bytes(&self, segment: &SegmentMeta) -> usize {
+        let bytes = self.0.get(&segment.id().uuid_string()).copied().unwrap_or(0);
+        (bytes * u64::from(segment.num_docs()) / u64::from(segment.max_doc().max(1))) as usize
+    }
+
+    fn total_bytes(&self) -> usize {
+        self.0.values().sum::<u64>() as usize
+    }
+}
+
+/// Proposes the merges of `policy` that fit on the disk.
+#[derive(Debug)]
+pub(super) struct FittingMerges {
+    pub(super) policy: LogMergePolicy,
+    pub(super) dir: PathBuf,
+    pub(super) space: Arc<DiskSpace>,
+}
+
+impl MergePolicy for FittingMerges {
+    fn compute_merge_candidates(&self, segments: &[SegmentMeta]) -> Vec<MergeCandidate> {
+        let (sizes, mut bytes_left) = (SegmentSizes::read(&self.dir), self.space.merge_bytes_max());
+        let mut small = segments.to_vec();
+        small.retain(|segment| sizes.live_bytes(segment) <= bytes_left / 2);
+        let mut merges = Vec::new();
+        for MergeCandidate(ids) in self.policy.compute_merge_candidates(&small) {
+            let mut fitting = Vec::new();
+            for segment in small.iter().filter(|segment| ids.contains(&segment.id())) {
+                if let Some(rest) = bytes_left.checked_sub(sizes.live_bytes(segment)) {
+                    bytes_left = rest;
+                    fitting.push(segment.id());
+                }
+            }
+            // Rewriting one segment is progress only if the policy asked for that.
+            if fitting.len() >= ids.len().min(2) {
+                merges.push(MergeCandidate(fitting));
+            }
+        }
+        merges
+    }
+}
+
+/// The segment to drop next, if that is worth it: one whose events are mostly gone, or else the oldest.
+pub(super) fn segment_to_drop(index: &SearchIndex) -> Result<Option<SegmentId>> {
+    let (view, snapshot) = (index.view(), index.store.snapshot()?);
+    for segment in view.segments.iter().rev() {
+        let entries = segment.reader.max_doc() as usize;
+        let sample = (0..entries as DocId).step_by(entries.div_ceil(SAMPLED_ENTRIES).max(1));
+        if 2 * sample.clone().filter(|doc| is_stored(&snapshot, segment, *doc)).count()
+            < sample.len()
+        {
+            return Ok(Some(segment.reader.segment_id()));
+        }
+    }
+    let is_urgent = snapshot.ceiling().0.saturating_sub(view.through.0) > TAIL_EVENTS_MAX / 2;
+    let index_bytes = SegmentSizes::read(&index.dir()).total_bytes();
+    let helps = index.space.spare_bytes_after_freeing(index_bytes) >= index.space.working_bytes();
+    let oldest = view.segments.last().filter(|_| is_urgent && helps);
+    Ok(oldest.map(|segment| segment.reader.segment_id()))
+}
+
+/// Deletes a segment of the view. No writer may be open.
+///
+/// The files go first, since the disk may have no space even for `meta.json`. A crash in between leads
+/// to a rebuild.
+pub(super) fn drop_segment(
+    index: &SearchIndex,
+    files: &Index,
+    checkpoint: &mut Checkpoint,
+    id: SegmentId,
+) -> Result<()> {
+    let mut view = index.view();
+    let (dropped, kept): (Vec<_>, Vec<_>) =
+        view.segments.iter().cloned().partition(|segment| segment.reader.segment_id() == id);
+    for segment in dropped {
+        let snapshot = index.store.snapshot()?;
+        if (0..segment.reader.max_doc()).any(|doc| is_stored(&snapshot, &segment, doc)) {
+            checkpoint.widen_gap(segment.seqs.min_value(), segment.seqs.max_value());
+        }
+    }
+    view.segments = kept.into();
+    view.has_gap = checkpoint.gap.is_some();
+    *index.view.lock() = view;
+
+    let mut meta = files.load_metas()?;
+    meta.segments.retain(|segment| segment.id() != id);
+    meta.payload = Some(checkpoint.to_payload());
+    for entry in index.dir().read_dir()? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(&id.uuid_string()) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    let json = serde_json::to_vec(&meta).map_err(TantivyError::from)?;
+    Ok(files.directory().atomic_write(Path::new("meta.json"), &json)?)
+}
+
+/// An event that cannot be read counts as stored.
+fn is_stored(snapshot: &Snapshot<'_>, segment: &Segment, doc: DocId) -> bool {
+    segment.seqs.first(doc).is_some_and(|seq| !matches!(snapshot.get(Seq(seq)), Ok(None)))
+}
