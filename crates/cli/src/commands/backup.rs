@@ -2,6 +2,7 @@
 //! wrote the store can open it.
 
 use anyhow::Context;
+use zeolite_proto::Timestamp;
 use zeolite_store::{CopyError, CopySource, DATA_FILE, FORMAT_VERSION, format_of};
 
 use super::store::open_to_write;
@@ -32,8 +33,9 @@ pub(crate) fn compact(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         return copy(args, config, FAILED, || source.compact(&args.out));
     }
     let (store, mut writer) = open_to_write(config, STOP_IT_FIRST)?;
-    // The copy is whole without this, and is the way off a full disk.
-    if let Err(error) = writer.flush()
+    // Nothing has expired at time 0, so this only finishes removals and collects tombstones. The copy
+    // is whole without these writes, and is the way off a full disk.
+    if let Err(error) = writer.expire(Timestamp(0)).and_then(|()| writer.flush())
         && !disk::is_full(&config.db)
     {
         return Err(error.into());

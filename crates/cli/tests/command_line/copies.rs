@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use zeolite_testkit::{CommandOutput, Factory};
+use zeolite_testkit::{CommandOutput, Factory, eventually, id_of};
 
 use crate::support::{PUBLIC, TIME, admin, test_dir};
 
@@ -100,4 +100,27 @@ fn lost_events_are_no_new_store() {
     }
     fs::remove_file(dir.path("store/moderation.json")).expect("the file is ours");
     dir.ok("import --db store");
+}
+
+#[test]
+fn store_shrinks_after_a_flood_of_deletions_is_banned_and_real_deletions_hold() {
+    let (dir, mut factory) = (test_dir(), Factory::new(1));
+    let relay = dir.serve("store");
+    let mut client = relay.client();
+    let note = factory.note(0, TIME, "deleted here");
+    client.publish(&note);
+    client.publish(&factory.draft(0).kind(5).tag(&["e", &id_of(&note)]).build());
+    for number in 0..20 {
+        let tags = (0..1_000).map(|at| serde_json::json!(["e", format!("{at:032x}{number:032x}")]));
+        client.publish(&factory.draft(0).kind(5).tags(tags.collect()).build());
+    }
+    dir.ok(&format!("admin --db store banpubkey {}", factory.pubkey(0)));
+    eventually("the requests are removed", || dir.export("store").is_empty());
+    drop(relay);
+    dir.ok("compact copy --db store");
+    assert!(dir.path("copy/data.mdb").metadata().unwrap().len() < 800_000);
+    let copy = dir.serve("copy");
+    dir.ok(&format!("admin --db copy unbanpubkey {}", factory.pubkey(0)));
+    let (is_stored, reason) = copy.client().try_publish(&note).unwrap();
+    assert!(!is_stored && reason.contains("deleted"), "{reason}");
 }
