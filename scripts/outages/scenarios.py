@@ -157,6 +157,14 @@ def store_full(relay: Relay) -> Steps:
     fill(relay)
 
 
+@fires("UsersAffected")
+def search_stalls(relay: Relay) -> Steps:
+    relay.start()
+    yield
+    (relay.directory / "db/search").write_text("not a directory")
+    yield from keep_publishing(relay)
+
+
 @fires("Unhealthy", "StoreNotWritable", health="writing fails")
 def disk_fails(relay: Relay) -> Steps:
     relay.start()

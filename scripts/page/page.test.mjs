@@ -116,6 +116,17 @@ test('with the keyboard alone, the address is copied and a reported author is ba
   })
 })
 
+test('only an administrator sees the problems of the relay', async t => {
+  const relay = await startRelay(t, `${ADMIN}store.map_bytes = '6 MiB'\nstore.head_bytes_max = '1 MiB'\nstore.events_bytes_max = '5 MiB'`)
+  await visit(relay, { signer: admin }, async ({ page, click, see }) => {
+    assert.equal(await page.locator('#problems li').count(), 0)
+    await click('Log in')
+    await see('will keep less history', '#problems li')
+    await see('store.events_bytes_max', '#problems code')
+    await checkAccessible(page)
+  })
+})
+
 test('an administrator deletes the events from an address', async t => {
   const relay = await startRelay(t, ADMIN)
   await relay.publish(note, spam)

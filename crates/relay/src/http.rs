@@ -10,7 +10,7 @@
 //! This file has the state that they share.
 
 pub(crate) mod accept;
-pub(crate) mod exposure;
+mod exposure;
 mod monitor;
 mod nip11;
 mod overflow;
@@ -28,6 +28,7 @@ use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use zeolite_policy::Moderation;
 use zeolite_proto::normalise_relay_url;
 use zeolite_session::{LoginTerms, MemberCheck};
@@ -54,6 +55,7 @@ pub(crate) struct HttpState {
     proxy_warnings: ProxyWarnings,
     overflow: Overflow,
     event_count: page::EventCountCache,
+    check_history: Mutex<status::checks::History>,
 }
 
 /// Who reads a private relay. Administrators do, since they could make themselves members.
@@ -74,9 +76,7 @@ impl HttpState {
         announcer: Arc<Announcer>,
         node: Option<Arc<Node>>,
     ) -> Self {
-        for warning in exposure::warnings(&config, addr) {
-            tracing::warn!("{warning}");
-        }
+        exposure::report(&core.app().metrics.problems, &config, addr);
         warn_of_overridden_texts(&config.relay, &core.app().policy.current().moderation);
         let own_urls = own_urls(&config, addr);
         let admin = Arc::new(Admin::new(
@@ -104,8 +104,9 @@ impl HttpState {
             auth: AuthService::new(terms, config.private_kinds()),
             paths: RelayPaths::new(&config.relay.urls),
             proxy_warnings: ProxyWarnings::new(),
-            overflow: Overflow::default(),
+            overflow: Overflow::new(Arc::clone(&core.app().metrics)),
             event_count: page::EventCountCache::default(),
+            check_history: Mutex::default(),
             config,
         }
     }

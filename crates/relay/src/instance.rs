@@ -19,6 +19,7 @@ use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{self, HttpState};
 use crate::ingest::plugin::try_program;
 use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
+use crate::metrics::problems::Condition;
 use crate::mirrors::{self, MirrorStatus};
 use crate::server::suspend::SuspendedConn;
 use crate::server::timers::{watch_clients, watch_members};
@@ -28,8 +29,6 @@ use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
 /// A relay with one configuration. A reload replaces it.
 pub(crate) struct Relay {
     pub(crate) http: Arc<HttpState>,
-    /// Where its configuration may be more open than intended.
-    access_warnings: Vec<String>,
     /// Until it serves.
     listener: Option<TcpListener>,
     /// The task that accepts sockets, and the token that ends it.
@@ -80,9 +79,15 @@ impl Relay {
         match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
             Ok((http, listener)) => {
                 // Last, so that a relay which does not start changes no restriction.
-                let moderation = Arc::clone(&core.app().policy.current().moderation);
-                let access_warnings = access::settle(core.config(), core.store(), &moderation);
-                Ok(Self { http, access_warnings, listener: Some(listener), accepting: None, core })
+                settle_access(&core);
+                let (config, problems) = (core.config(), &core.app().metrics.problems);
+                let capacity_bytes = core.store().capacity_bytes();
+                problems.set(
+                    Condition::SizeLimitTooHigh,
+                    machine::disk_warning(config, capacity_bytes),
+                );
+                problems.set(Condition::MemoryLimitsTooHigh, machine::check_memory(config));
+                Ok(Self { http, listener: Some(listener), accepting: None, core })
             }
             Err(error) => {
                 *store = core.suspend().1;
@@ -129,14 +134,6 @@ impl Relay {
         Ok((Arc::new(http), listener))
     }
 
-    /// Where its configuration does not fit its store or its machine.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.access_warnings.clone();
-        warnings.extend(http::exposure::metrics_warning(self.core.config()).map(str::to_owned));
-        warnings.extend(machine::warnings(self.core.config(), self.core.store()));
-        warnings
-    }
-
     /// Resumes these connections, and accepts new ones.
     pub(crate) fn serve(&mut self, connections: Vec<SuspendedConn>, tls: Option<Tls>) {
         let core = &self.core;
@@ -148,8 +145,9 @@ impl Relay {
             http::upgrade::resume(core.app(), &self.http, suspended);
         }
         if let Some(Tls { certificate, .. }) = &tls {
-            core.spawn(Arc::clone(certificate).watch());
+            core.spawn(Arc::clone(certificate).watch(Arc::clone(&core.app().metrics)));
         }
+        core.spawn(Arc::clone(&self.http).watch_problems(Arc::clone(core.app())));
         let app = Arc::clone(core.app());
         let http = Arc::clone(&self.http);
         let stop = core.stopping().child_token();
@@ -165,6 +163,16 @@ impl Relay {
         }
         self.core
     }
+}
+
+/// Saves who may use the store, and reports where the configuration may be more open than intended.
+fn settle_access(core: &Core) {
+    let (config, problems) = (core.config(), &core.app().metrics.problems);
+    let moderation = Arc::clone(&core.app().policy.current().moderation);
+    problems.set(Condition::AccessWidened, access::settle(config, core.store(), &moderation));
+    problems.set(Condition::MessagesPublic, access::public_messages_warning(config));
+    let uploads = config.mirror.iter().filter_map(|mirror| mirrors::upload_warning(config, mirror));
+    problems.set(Condition::PrivateEventsUploaded, uploads);
 }
 
 /// Returns how many clients there is room for, and lowers the budget of collectors to their room.

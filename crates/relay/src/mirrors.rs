@@ -18,7 +18,7 @@ use zeolite_mirror::{Mirror, Pool, Settings, Target};
 pub(crate) use set::MirrorSet;
 pub(crate) use setup::MirrorSetup;
 pub use status::MirrorStatus;
-pub(crate) use status::is_live;
+pub(crate) use status::{is_connected, is_live};
 pub use store::MirroredStore;
 
 use self::setup::{Dialer, try_programs};

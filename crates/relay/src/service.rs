@@ -47,6 +47,7 @@ use crate::http::accept::{Tls, listen, listen_for_metrics};
 use crate::http::tls::TlsTasks;
 use crate::instance::Relay;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
+use crate::metrics::problems::Condition;
 use crate::mirrors::MirrorSet;
 use crate::server::suspend::SuspendedConn;
 use crate::server::timers::return_memory;
@@ -139,7 +140,8 @@ impl<'a> Service<'a> {
         let log = Log::start(&resolved.config)?;
         let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
         tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
-        if let Some(warning) = unused_file_warning(&resolved).filter(|_| temporary.is_none()) {
+        let has_file = temporary.is_none() && resolved.file().is_some();
+        if let Some(warning) = unused_file_warning(&resolved).filter(|_| has_file) {
             tracing::warn!("{warning}");
         }
         let runtime = supervisor::runtime("service", None).context("start the runtime")?;
@@ -246,6 +248,7 @@ impl<'a> Service<'a> {
     fn resume(&mut self, mut relay: Relay, connections: Vec<SuspendedConn>) {
         let certificate = self.setup.certificate.clone();
         let tls = certificate.map(|certificate| Tls { certificate, tasks: self.tls.clone() });
+        self.report_unused_file(&relay);
         relay.serve(connections, tls);
         self.mirrors.resume(&relay.core);
         self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
@@ -339,9 +342,8 @@ impl<'a> Service<'a> {
     }
 
     fn status(&self, relay: &Relay) -> RelayStatus {
+        self.report_unused_file(relay);
         let mut status = relay.http.status(relay.core.app(), self.addr);
-        status.warnings.extend(relay.warnings());
-        status.warnings.extend(self.missing_file_warning());
         status.policy_refusals = relay.core.inherited().policy_refusals.list();
         if self.lifetime == Lifetime::Permanent && self.setup.resolved.is_from_file() {
             let checked = (self.load)().and_then(|file| {
@@ -354,10 +356,11 @@ impl<'a> Service<'a> {
     }
 
     /// A relay that has its own file is warned only at its start: the other file may be a neighbour's.
-    fn missing_file_warning(&self) -> Option<String> {
+    fn report_unused_file(&self, relay: &Relay) {
         let resolved = &self.setup.resolved;
         let lacks_file = self.lifetime == Lifetime::Permanent && resolved.file().is_none();
-        lacks_file.then(|| unused_file_warning(resolved)).flatten()
+        let warning = lacks_file.then(|| unused_file_warning(resolved)).flatten();
+        relay.core.app().metrics.problems.set(Condition::ConfigFileUnused, warning);
     }
 
     /// Runs a reload or an upgrade, and logs its result.
@@ -415,8 +418,8 @@ impl<'a> Service<'a> {
                 return Err(self.roll_back(connections, store, error));
             }
         };
-        report.extend(relay.warnings());
-        report.extend(self.missing_file_warning());
+        self.report_unused_file(&relay);
+        report.extend(relay.core.app().metrics.problems.warnings());
         let changed = setup.resolved.changed_since(&self.setup.resolved).join(", ");
         let changed = if changed.is_empty() { "no setting" } else { &changed };
         report

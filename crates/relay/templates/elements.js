@@ -29,6 +29,18 @@ const shorten = (text, max) => (text.length > max ? `${text.slice(0, max)}…` :
 const shortTime = seconds => new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'short' })
 const plural = (count, one, many = `${one}s`) => `${count.toLocaleString('en')} ${count === 1 ? one : many}`
 
+/** The relay attaches its current problems to each answer that it gives an administrator. */
+function showProblems(problems) {
+  // A cause may quote another server. It stays text, without controls that would reorder it.
+  const row = ({ severity, cause, remedy }) => element('li',
+    element(severity === 'error' ? 'strong.error' : 'strong', severity === 'error' ? 'Problem: ' : 'Warning: '),
+    element('bdi', cause.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_C}]/gu, ' ')),
+    element('p.muted', remedy.split('`').map((part, at) => (at % 2 ? element('code', part) : part))),
+  )
+  $('problems').replaceChildren(...problems.map(row))
+  $('problems').hidden = !problems.length
+}
+
 /** Writes a status line. `message` is a text or an Error. */
 function showStatus(line, message, ...controls) {
   line.classList.toggle('error', message instanceof Error)

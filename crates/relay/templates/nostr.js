@@ -154,7 +154,8 @@ async function sendAdminRequest(method, params) {
     throw new Error('The relay cannot be reached. Check your connection, and try again.')
   })
   if (response.ok) administratorKey = event.pubkey
-  const { result, message, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
+  const { result, message, problems, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
   if (error) throw new Error(`The relay refused: ${error}`)
+  showProblems(problems ?? [])
   return { result, message }
 }

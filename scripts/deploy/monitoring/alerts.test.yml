@@ -9,6 +9,8 @@ tests:
       - { series: 'zeolite_store_file_bytes', values: 95x400 }
       - { series: 'zeolite_store_room_bytes', values: 50x400 }
       - { series: 'zeolite_healthy', values: 1x387 0x13 }
+      - { series: 'zeolite_problem{condition="search_stalled",severity="error"}', values: 0x387 1x13 }
+      - { series: 'zeolite_problem{condition="access_widened",severity="warning"}', values: 1x400 }
       - { series: 'zeolite_publish_seconds_count', values: 0+600x400 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
       - { series: 'zeolite_evicted_bytes_total', values: 0x300 100x100 }
@@ -45,6 +47,8 @@ tests:
       - { series: 'zeolite_store_file_bytes', values: 67x400 }
       - { series: 'zeolite_store_room_bytes', values: 0x400 }
       - { series: 'zeolite_healthy{instance="alone"}', values: 0x400 }
+      - { series: 'zeolite_problem{condition="search_stalled",severity="error"}', values: 1x400 }
+      - { series: 'zeolite_problem{condition="store_full",severity="error"}', values: 1x400 }
       - { series: 'zeolite_publish_seconds_count', values: 0+6x370 2220+600x30 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
       - { series: 'zeolite_evicted_bytes_total', values: 0x200 100x100 200x100 }
@@ -72,7 +76,7 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 19 }]
+        exp_samples: [{ value: 20 }]
   - name: of two upstreams, only the unread one is named
     interval: 1m
     input_series:

@@ -19,6 +19,17 @@ groups:
           summary: "{{ $labels.instance }} refuses all new events"
           description: /health has the reason. See docs/monitoring.md#check-the-health
 
+      - alert: ZeoliteUsersAffected
+        # The excluded conditions have more specific alerts in this file.
+        expr: >-
+          zeolite_problem{severity="error", condition!~"(store|plugin|node|nodes|mirror|history|connections|client_memory)_.*"} == 1
+          unless ignoring (condition, severity) zeolite_healthy == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.condition }}"
+          description: The status command shows the cause and the remedy. See docs/reference/problems.md
+
       - alert: ZeoliteStoreNotWritable
         # A mirror between two relays has no store.
         expr: avg_over_time(zeolite_store_writable[2m]) < 0.5 and zeolite_store_file_bytes > 0

@@ -6,8 +6,8 @@ use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::{
-    AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, RelayStatus,
-    RunningRelay, UpstreamSummary,
+    AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, Problem, RelayStatus,
+    RunningRelay, Severity, UpstreamSummary,
 };
 
 use super::restore_lines::{restore_lines, time_left};
@@ -32,12 +32,14 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         }
     };
     let unapplied = status.and_then(|status| unapplied(status, config));
+    let problems = status.map_or(&[][..], |status| &status.problems);
     let db = config.db.display().to_string();
     if is_json {
         terminal::print(json!({
             "running": relay.is_some(),
             "healthy": fault.is_none(),
             "fault": fault,
+            "problems": problems,
             "config_differs": unapplied,
             "db": db,
             "events": stats.events,
@@ -52,7 +54,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
             None => lines.push(("relay", "not running".to_owned())),
         }
         if relay.is_some() {
-            lines.push(("health", fault.clone().unwrap_or_else(|| "ok".to_owned())));
+            lines.push(("health", fault.clone().unwrap_or_else(|| health(problems))));
         }
         lines.extend(
             status.and_then(|status| status.access.as_ref()).into_iter().flat_map(access_lines),
@@ -62,7 +64,10 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
         lines.extend(status.iter().flat_map(|status| &status.policy_refusals).map(refusal_line));
-        let warnings = status.iter().flat_map(|status| &status.warnings);
+        lines.extend(problems.iter().flat_map(problem_lines));
+        // A relay of an earlier release has warnings and no problems.
+        let warnings =
+            status.iter().flat_map(|status| &status.warnings).filter(|_| problems.is_empty());
         lines.extend(warnings.map(|warning| ("warning", warning.clone())));
         for (name, text) in lines {
             terminal::print(format_args!("{name:<8} {text}"))?;
@@ -118,6 +123,24 @@ fn relay_lines(status: &RelayStatus) -> [Line; 3] {
         ("address", url.clone()),
         ("clients", format!("{clients} of at most {clients_max}")),
     ]
+}
+
+/// For a relay whose `/health` answers 200.
+fn health(problems: &[Problem]) -> String {
+    let errors = problems.iter().filter(|problem| problem.severity == Severity::Error);
+    let mut conditions: Vec<_> = errors.map(|problem| problem.condition.as_str()).collect();
+    conditions.dedup();
+    if conditions.is_empty() {
+        "ok".to_owned()
+    } else {
+        format!("degraded: {}", conditions.join(", "))
+    }
+}
+
+fn problem_lines(problem: &Problem) -> [Line; 2] {
+    let Problem { condition, severity, cause, remedy, .. } = problem;
+    let label = if *severity == Severity::Error { "problem" } else { "warning" };
+    [(label, format!("{cause} [{condition}]")), ("", remedy.clone())]
 }
 
 fn access_lines(access: &AccessSummary) -> Vec<Line> {

@@ -8,6 +8,9 @@ use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir};
 
 use crate::released_stores::released;
 
+#[cfg(feature = "search")]
+mod search_index;
+
 const SERVE: &str = "--listen 127.0.0.1:0 --db store";
 
 /// Large allocations fail once the store is open.

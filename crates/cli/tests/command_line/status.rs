@@ -2,7 +2,11 @@
 
 use std::net::TcpListener;
 
-use zeolite_testkit::{Factory, RelayProcess, eventually, id_of};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, id_of, now};
 
 use crate::support::{PUBLIC, TIME, admin, test_dir};
 
@@ -105,4 +109,109 @@ fn ban_says_how_many_events_it_removes_and_its_dry_run_changes_nothing() {
     let ban = admin(&dir, &relay.url, &["banpubkey", &factory.pubkey(1)]);
     assert_eq!((ban.stdout.as_str(), ban.count("events are being removed")), ("done\n", 2));
     eventually("the events are removed", || dir.export("store").is_empty());
+}
+
+const SMALL_STORE: &str = "store --set store.map_bytes=6MiB --set store.head_bytes_max=1MiB";
+
+/// With the store's overhead, this does not fit [`SMALL_STORE`].
+const HIGH_LIMIT: &str = "--set store.events_bytes_max=5MiB";
+
+fn conditions(dir: &TestDir) -> Vec<String> {
+    let json = dir.run("status --db store --json").json();
+    let problems = json["problems"].as_array().expect("a list of problems");
+    problems
+        .iter()
+        .map(|problem| problem["condition"].as_str().expect("a name").to_owned())
+        .collect()
+}
+
+#[cfg(feature = "search")]
+#[test]
+fn problem_reaches_log_metrics_and_status_and_ends_with_its_cause() {
+    const GAUGE: &str = r#"zeolite_problem{condition="search_stalled",severity="error"}"#;
+    let dir = test_dir();
+    dir.write("a.toml", "");
+    let relay = dir.serve("store --config a.toml");
+    assert_eq!((relay.metric(GAUGE), conditions(&dir).len()), (0, 0));
+    dir.write("store/search", "not a directory");
+    relay.client().publish(&Factory::new(1).note(0, TIME, "one"));
+    eventually("the log has the problem", || relay.log().contains("search_stalled"));
+    assert_eq!(relay.metric(GAUGE), 1);
+
+    let shown = dir.ok("status --db store").stdout;
+    for words in ["health   degraded: search_stalled", "index cannot be written", "free disk space"]
+    {
+        assert!(shown.contains(words), "no {words:?} in {shown}");
+    }
+    let json = dir.ok("status --db store --json").json();
+    assert!(json["healthy"] == true && json["problems"][0]["severity"] == "error", "{json}");
+    assert!(relay.get("/health", "").contains(" 200 "));
+    assert!(!relay.get("/", "Accept: text/html\r\n").contains("cannot be written"));
+    assert_eq!(relay.log().matches("search_stalled").count(), 1);
+
+    dir.write("a.toml", "search.enabled = false");
+    dir.ok("reload --db store");
+    assert!(dir.ok("status --db store").stdout.contains("health   ok"));
+    eventually("the log has its end", || relay.log().contains("the problem is resolved"));
+    assert_eq!(relay.metric(GAUGE), 0);
+}
+
+#[test]
+fn store_is_a_warning_when_nearly_full_and_a_fault_when_full() {
+    let dir = test_dir();
+    let relay = dir.serve(SMALL_STORE);
+    let (mut client, mut factory) = (relay.client(), Factory::new(1));
+    let mut seen = Vec::new();
+    for at in TIME.. {
+        let note = factory.draft(0).at(at).padded_to(150_000).build();
+        let is_stored = client.try_publish(&note).unwrap().0;
+        seen.extend(conditions(&dir));
+        if !is_stored {
+            break;
+        }
+    }
+    seen.dedup();
+    assert_eq!(seen, ["store_nearly_full", "store_full"]);
+    let status = dir.run("status --db store");
+    assert!(status.code == 3 && status.stdout.contains("Free disk space"), "{status:?}");
+}
+
+#[test]
+fn warning_about_the_configuration_leaves_the_health_ok() {
+    let dir = test_dir();
+    let _relay = dir.serve(&format!("{SMALL_STORE} {HIGH_LIMIT}"));
+    assert_eq!(conditions(&dir), ["size_limit_too_high"]);
+    let json = dir.ok("status --db store --json").json();
+    assert_eq!(json["relay"]["warnings"][0], json["problems"][0]["cause"]);
+    let shown = dir.ok("status --db store").stdout;
+    assert!(shown.contains("health   ok") && shown.matches("warning  ").count() == 1, "{shown}");
+}
+
+#[test]
+fn rejected_connections_are_a_problem() {
+    let dir = test_dir();
+    let relay = dir.serve("store --set server.connections_max=2");
+    let _sockets: Vec<_> = (0..5).map(|_| relay.raw()).collect();
+    eventually("status names the limit", || conditions(&dir) == ["connections_exhausted"]);
+}
+
+#[test]
+fn only_administrators_get_the_problems_over_http() {
+    let (dir, mut factory) = (test_dir(), Factory::new(1));
+    let relay =
+        dir.serve(&format!("{SMALL_STORE} {HIGH_LIMIT} --set admin.pubkeys={}", factory.pubkey(0)));
+    let body = r#"{"method":"listbannedpubkeys","params":[]}"#;
+    let payload = faster_hex::hex_string(&Sha256::digest(body));
+    let url = format!("http://{}/", relay.addr);
+    for (author, is_shown) in [(0, true), (1, false)] {
+        let tags = json!([["u", url], ["method", "POST"], ["payload", payload]]);
+        let token = factory.draft(author).at(now()).kind(27_235).tags(tags).json();
+        let response = relay.http(&format!(
+            "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: Nostr {}\r\n\
+             Content-Type: application/nostr+json+rpc\r\nContent-Length: {}\r\n\r\n{body}",
+            STANDARD.encode(token),
+            body.len()
+        ));
+        assert_eq!(response.contains("size_limit_too_high"), is_shown, "{response}");
+    }
 }

@@ -116,3 +116,18 @@ fn full_relay_answers_health() {
             && status == *b"HTTP/1.1 200"
     });
 }
+
+#[test]
+fn expired_certificate_is_a_problem_until_it_is_renewed() {
+    let dir = test_dir();
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["localhost".into()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    dir.write("chain.pem", params.self_signed(&key).unwrap().pem());
+    dir.write("key.pem", key.serialize_pem());
+    let _relay = dir.serve(TLS);
+    let status = || dir.ok("status --db db").stdout;
+    eventually("it has expired", || status().contains("degraded: certificate_expired"));
+    dir.write("key.pem", issue(&dir).0);
+    eventually("it is renewed", || !status().contains("certificate"));
+}

@@ -63,19 +63,23 @@ impl Resolved {
 
 /// Names the limits that would be reached only after the disk or the memory is used up.
 pub(crate) fn warnings(config: &Config, store: &Store) -> Vec<String> {
-    let disk = disk_warning(config, store.capacity_bytes());
-    let memory = usable_memory::bytes().and_then(|bytes| memory_warning(config, bytes));
-    disk.into_iter().chain(memory).collect()
+    disk_warning(config, store.capacity_bytes()).into_iter().chain(check_memory(config)).collect()
 }
 
-fn disk_warning(config: &Config, capacity_bytes: usize) -> Option<String> {
+/// Warns if the memory would be used up before the memory limits are reached.
+pub(crate) fn check_memory(config: &Config) -> Option<String> {
+    usable_memory::bytes().and_then(|bytes| memory_warning(config, bytes))
+}
+
+/// Warns if the disk would be full before the size limit is reached.
+pub(crate) fn disk_warning(config: &Config, capacity_bytes: usize) -> Option<String> {
     let limit = config.store.events_bytes_max?;
     let bound =
         if capacity_bytes < config.store.map_bytes { "the disk" } else { "store.map_bytes" };
     (limit.saturating_add(limit / STORE_OVERHEAD_DIVISOR) > capacity_bytes).then(|| {
         format!(
             "store.events_bytes_max is {} MiB, and {bound} has room for a store of {} MiB: the relay \
-             may refuse new events before it removes old ones. Make room, or lower the limit to about \
+             will keep less history than the limit allows. Make room, or lower the limit to about \
              \"{} MiB\"",
             limit / MIB,
             capacity_bytes / MIB,

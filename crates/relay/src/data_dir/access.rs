@@ -229,14 +229,9 @@ fn exposed_kinds(
     Ok(exposed)
 }
 
-/// Saves the restrictions of a relay that has started, and logs and returns warnings about them.
-pub(crate) fn settle(config: &Config, store: &Store, moderation: &Moderation) -> Vec<String> {
-    let doubt = save(config, store, moderation).unwrap_or_else(|error| Some(format!("{error:#}")));
-    let warnings = Vec::from_iter(doubt.into_iter().chain(public_messages_warning(config)));
-    for warning in &warnings {
-        tracing::warn!("{warning}");
-    }
-    warnings
+/// Saves the restrictions of a relay that has started. Returns a warning if they may be a mistake.
+pub(crate) fn settle(config: &Config, store: &Store, moderation: &Moderation) -> Option<String> {
+    save(config, store, moderation).unwrap_or_else(|error| Some(format!("{error:#}")))
 }
 
 /// If the configuration may be a lost one, this keeps the restrictions to members, and returns why.
@@ -259,7 +254,7 @@ fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Resu
     Ok(doubt)
 }
 
-fn public_messages_warning(config: &Config) -> Option<String> {
+pub(crate) fn public_messages_warning(config: &Config) -> Option<String> {
     let (configured, default) = (&config.auth.private_kinds, LoginTerms::default().private_kinds);
     let public = numbers(default.difference(configured).filter(|kind| !kind.is_ephemeral()));
     (!public.is_empty()).then(|| {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use zeolite_mirror::RelayAddress;
 
 use crate::config::Config;
+use crate::metrics::problems::{Condition, Problems};
 
 const PUBLIC_METRICS: &str = "clients of Tor or I2P seem to be on this machine, so they can read \
     /metrics and share the limits of one address; set metrics.listen, and see docs/tls.md#tor";
@@ -13,7 +14,7 @@ const PROXIED_METRICS: &str = "/metrics is public if the reverse proxy forwards 
     shows when private messages arrive; set metrics.listen, for example to \"127.0.0.1:7448\"";
 
 /// Clients whose requests come from this machine, without a header that says so, can read `/metrics`.
-pub(crate) fn metrics_warning(config: &Config) -> Option<&'static str> {
+fn metrics_warning(config: &Config) -> Option<&'static str> {
     let urls = &config.relay.urls;
     let is_tls = |url: &String| RelayAddress::parse(url).is_ok_and(|address| address.is_tls());
     let has_proxy = !config.clients.trusted_proxies.is_empty()
@@ -27,12 +28,13 @@ pub(crate) fn metrics_warning(config: &Config) -> Option<&'static str> {
     }
 }
 
-pub(super) fn warnings(config: &Config, addr: SocketAddr) -> Vec<String> {
+pub(super) fn report(problems: &Problems, config: &Config, addr: SocketAddr) {
     let urls = &config.relay.urls;
     // Limits for each address would hold for all clients together.
     let is_only_anonymous = !urls.is_empty() && urls.iter().all(|url| is_anonymous(url));
     let limits = missing_limits(config, addr).filter(|_| !is_only_anonymous);
-    metrics_warning(config).map(str::to_owned).into_iter().chain(limits).collect()
+    problems.set(Condition::MetricsPublic, metrics_warning(config).map(str::to_owned));
+    problems.set(Condition::RateLimitsMissing, limits);
 }
 
 fn is_anonymous(url: &str) -> bool {
@@ -69,6 +71,12 @@ fn missing_limits(config: &Config, addr: SocketAddr) -> Option<String> {
 mod tests {
     use super::*;
     use crate::config::load;
+
+    fn warnings(config: &Config, addr: SocketAddr) -> Vec<String> {
+        let problems = Problems::default();
+        report(&problems, config, addr);
+        problems.warnings()
+    }
 
     fn repository_file(path: &str) -> String {
         std::fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()

@@ -25,6 +25,7 @@ use crate::limits::{
     ACCEPT_PAUSE, HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_MAX,
 };
 use crate::metrics::Metrics;
+use crate::metrics::problems::{Condition, Problem};
 use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};
 
@@ -109,9 +110,31 @@ impl Monitor {
 
     /// Why `/health` does not answer 200.
     pub(super) fn fault(&self) -> Option<String> {
-        let fault = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
-        let fault = fault.or_else(|| self.plugin_fault());
-        fault.or_else(|| Some(self.node.as_ref()?.fault()?.to_owned()))
+        self.faults().into_iter().find_map(|(_, cause)| cause)
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        self.metrics.problems.list()
+    }
+
+    pub(super) fn report_faults(&self) {
+        for (condition, cause) in self.faults() {
+            self.metrics.problems.set(condition, cause);
+        }
+    }
+
+    /// The conditions that make `/health` fail, each with its cause if it holds.
+    fn faults(&self) -> [(Condition, Option<String>); 4] {
+        let store = self.core.as_ref().and_then(|(_, store)| store.refuses_because());
+        let is_full = store.as_deref() == Some("the store is full");
+        let (full, failing) = if is_full { (store, None) } else { (None, store) };
+        let node = self.node.as_deref().and_then(Node::fault);
+        [
+            (Condition::StoreFull, full),
+            (Condition::StoreFailing, failing),
+            (Condition::PluginFailing, self.plugin_fault()),
+            (Condition::NodeNotReady, node.map(str::to_owned)),
+        ]
     }
 
     fn health(&self) -> Answer {
@@ -134,6 +157,7 @@ impl Monitor {
     /// Sets the gauges that are measured only on request.
     fn render(&self) -> String {
         let metrics = &self.metrics;
+        self.report_faults();
         metrics.healthy.set(f64::from(self.fault().is_none()));
         if let Some((app, store)) = &self.core {
             metrics.connections.set(app.registry.len() as f64);

@@ -19,13 +19,15 @@ use crate::conn::sockets::Full;
 use crate::limits::{
     FEW_SOCKETS, FULL_LOG_PERIOD, HTTP_BUFFER_BYTES_MAX, OVERFLOW_REQUEST_MAX, OVERFLOW_SOCKETS_MAX,
 };
+use crate::metrics::Metrics;
+use crate::metrics::problems::Condition;
 use crate::server::AppState;
 
 pub(super) const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
-#[derive(Default)]
 pub(super) struct Overflow {
+    metrics: Arc<Metrics>,
     /// The client of each socket that may still ask for `/health`.
     waiting: Arc<Mutex<Vec<IpAddr>>>,
     /// By [`Full`].
@@ -45,6 +47,10 @@ pub(super) struct OverflowPermit {
 }
 
 impl Overflow {
+    pub(super) fn new(metrics: Arc<Metrics>) -> Self {
+        Self { metrics, waiting: Arc::default(), lines: Default::default() }
+    }
+
     /// Logs the first refusal, and then one in each [`FULL_LOG_PERIOD`].
     pub(super) fn log(&self, full: Full, client: IpAddr, sockets_max: usize) {
         let mut line = self.lines[full as usize].lock();
@@ -60,6 +66,8 @@ impl Overflow {
                 "the relay is nearly full and refuses addresses that hold many sockets"
             }
         };
+        let cause = format!("connections were rejected at or near the limit of {sockets_max}");
+        self.metrics.problems.report_incident(Condition::ConnectionsExhausted, cause);
         tracing::warn!(
             client = %client.to_canonical(),
             refused,

@@ -163,9 +163,22 @@ async fn answer_admin(http: &Arc<HttpState>, peer: IpAddr, request: Request<Inco
     let Ok((status, body)) = done.await else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
     };
+    // Only an administrator's request gets this status.
+    let body = if status == StatusCode::OK { with_problems(http, body) } else { body };
     let mut answer = content("application/json", body.into());
     *answer.status_mut() = status;
     with_close(with_cors(answer))
+}
+
+/// Adds the current problems to a NIP-86 response, so that the admin UI needs no extra signature for them.
+fn with_problems(http: &HttpState, response: String) -> String {
+    let problems = http.monitor.problems();
+    if problems.is_empty() {
+        return response;
+    }
+    let mut response: serde_json::Value = serde_json::from_str(&response).unwrap_or_default();
+    response["problems"] = serde_json::json!(problems);
+    response.to_string()
 }
 
 /// The invite code whose state the page asks for. A header keeps it out of the logs of proxies.

@@ -1,12 +1,14 @@
 //! What the `status` command shows of a running relay.
 
+pub(super) mod checks;
+
 use serde::{Deserialize, Serialize};
 
 use super::HttpState;
 use crate::admin::AccessSummary;
 use crate::ingest::plugin::PolicyRefusal;
+use crate::metrics::problems::Problem;
 use crate::mirrors::summary::MirrorSummary;
-use crate::mirrors::{MirrorStatus, upload_warning};
 use crate::server::AppState;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,8 +24,8 @@ pub struct RelayStatus {
     pub clients: usize,
     pub clients_max: usize,
     pub mirrors: Vec<MirrorSummary>,
-    /// What leaves a members-only relay through its mirrors, and settings that do not fit the store or
-    /// the machine.
+    /// The causes of those `problems` that are warnings, such as settings that do not fit the store or the
+    /// machine, and what leaves a members-only relay through its mirrors.
     #[serde(default)]
     pub warnings: Vec<String>,
     /// `None` from a relay of a release without it.
@@ -38,11 +40,14 @@ pub struct RelayStatus {
     /// What policy programs have kept out of the store since the process began, the most frequent first.
     #[serde(default)]
     pub policy_refusals: Vec<PolicyRefusal>,
+    /// What affects users now, and then the early warnings.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 }
 
 impl HttpState {
     pub(crate) fn status(&self, app: &AppState, addr: std::net::SocketAddr) -> RelayStatus {
-        let warning = |mirror: &MirrorStatus| upload_warning(&self.config, &mirror.settings);
+        self.check_problems(app);
         RelayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process: std::process::id(),
@@ -53,7 +58,8 @@ impl HttpState {
             clients_max: app.registry.connections_max(),
             mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
             access: Some(self.admin.access()),
-            warnings: self.mirrors.iter().filter_map(warning).collect(),
+            warnings: app.metrics.problems.warnings(),
+            problems: app.metrics.problems.list(),
             unapplied_settings: Vec::new(),
             config_error: None,
             policy_refusals: Vec::new(),

@@ -4,6 +4,8 @@
 //! the other end of the pair like a plain socket. So the fan-out can write to it directly, plain
 //! connections pay nothing, and an upgrade can pass it on, which it could not do with a TLS session.
 
+mod expiry;
+
 use std::future::poll_fn;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -24,8 +26,11 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
+use self::expiry::Validity;
 use crate::config::TlsConfig;
 use crate::limits::{CERTIFICATE_CHECK_PERIOD, CLOSE_LINGER_MAX, TLS_RECORD_BYTES};
+use crate::metrics::Metrics;
+use crate::system::clock;
 
 /// The relay's certificate chain and key.
 pub(crate) struct Certificate {
@@ -48,10 +53,13 @@ impl Certificate {
         })))
     }
 
-    /// Uses the files again whenever they have changed and fit together.
-    pub(crate) async fn watch(self: Arc<Self>) {
+    /// Uses the files again whenever they have changed and fit together, and reports their expiry.
+    pub(crate) async fn watch(self: Arc<Self>, metrics: Arc<Metrics>) {
         let mut has_failed = false;
         loop {
+            if let Some(validity) = Validity::read(&self.current.load().1[0]) {
+                validity.report(&metrics.problems, clock::now());
+            }
             sleep(CERTIFICATE_CHECK_PERIOD).await;
             let renewed = tokio::task::block_in_place(|| self.renew());
             // A renewal writes one file after the other, so one failure is normal.

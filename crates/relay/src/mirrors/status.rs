@@ -196,7 +196,7 @@ impl MirrorStatus {
 }
 
 /// A collector is connected unless all of its upstreams fail. In a cluster it may have none.
-fn is_connected(progress: &Progress) -> bool {
+pub(crate) fn is_connected(progress: &Progress) -> bool {
     let is_running = !matches!(progress.phase, Phase::Connecting | Phase::Finished);
     let Some(collection) = &progress.collection else { return is_running };
     let failing = collection.count(UpstreamState::Dead) + collection.count(UpstreamState::Refused);

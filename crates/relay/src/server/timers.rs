@@ -14,6 +14,7 @@ use crate::limits::{
     ACTIVITY_SAMPLE_S, FORMER_MEMBERS_PERIOD, LOG_PERIOD_S, LOOKS_PER_S, RETURN_MEMORY_S,
 };
 use crate::live::fanout::FanoutIn;
+use crate::metrics::problems::Condition;
 use crate::query::JobOwner;
 
 /// Tells the threads the time, and does the chores that have no thread.
@@ -85,6 +86,11 @@ pub(crate) fn watch_clients(
                 app.scheduler.clear_closing();
                 let what = "clients took too much memory; closed those that took most";
                 tracing::warn!(bytes, closed, "{what}");
+                let cause = format!(
+                    "clients were disconnected for using over {} MiB together",
+                    bytes_max >> 20
+                );
+                app.metrics.problems.report_incident(Condition::ClientMemoryExhausted, cause);
             }
         }
     }

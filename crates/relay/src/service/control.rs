@@ -27,6 +27,7 @@ use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
 use crate::ingest::{Upstream, Verification};
+pub use crate::metrics::problems::{Problem, Severity};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
 

@@ -107,6 +107,17 @@ conditions! {
     AccessWidened: Warning = "access_widened",
         "Restore the restriction and reload. If the change is intended, reload once with \
          `auth.make_public = true`.";
+    /// `auth.private_kinds` leaves direct messages readable by everyone.
+    MessagesPublic: Warning = "messages_public",
+        "Add the default kinds to `auth.private_kinds` or remove the setting, and reload.";
+    /// `/metrics` may be readable through a proxy or an onion service.
+    MetricsPublic: Warning = "metrics_public", "Set `metrics.listen`, and reload.";
+    /// The relay has a public address and lacks per-IP rate limits.
+    RateLimitsMissing: Warning = "rate_limits_missing",
+        "Set the limits in the `[clients]` table, and reload.";
+    /// The relay runs without a configuration file, next to a `relay.toml`.
+    ConfigFileUnused: Warning = "config_file_unused",
+        "Restart the relay with `--config` and that file, or remove the file.";
     /// A mirror sends events from a members-only relay to other relays.
     PrivateEventsUploaded: Warning = "private_events_uploaded",
         "Check that the mirror is meant to publish these events.";
