@@ -101,7 +101,6 @@ impl MirrorSet {
         self.may_begin = CancellationToken::new();
         let mut former = mem::take(&mut self.running);
         for setup in setups {
-            super::warn_of_upload(core.config(), &setup.settings);
             // A reload gives a mirror that has failed for good another try.
             let unchanged = former.iter().position(|mirror| {
                 mirror.identity == setup.identity && !mirror.run.handle.is_finished()
