@@ -80,6 +80,15 @@ struct PeerState {
     is_audit_due: bool,
     /// A live mirror has caught up.
     is_followed: bool,
+    /// It rejected the last request for lack of connections.
+    is_busy: bool,
+}
+
+impl PeerState {
+    /// A busy node still serves the live mirror that is connected to it.
+    fn is_lost(&self) -> bool {
+        self.is_reachable == Some(false) && !(self.is_busy && self.is_followed)
+    }
 }
 
 /// Other nodes are named by their place in a list.
@@ -90,6 +99,7 @@ pub struct NodeState {
     gaps: u64,
     /// Until it has the decisions of each reachable node and, without a stream, their events.
     is_starting: bool,
+    is_cut_off: bool,
     peers: Vec<PeerState>,
 }
 
@@ -102,6 +112,7 @@ impl NodeState {
             position: saved.unwrap_or_default(),
             gaps: 0,
             is_starting: true,
+            is_cut_off: false,
             peers: vec![PeerState::default(); peers],
         };
         state.settle();
@@ -135,6 +146,13 @@ impl NodeState {
     /// Whether it has still to pull from the other nodes.
     pub fn is_catching_up(&self) -> bool {
         !self.status.is_complete || self.is_starting
+    }
+
+    /// Whether a node without a stream has lost most of the cluster, or has yet to catch up after
+    /// that. It cannot tell a partition from dead nodes. Half of the nodes are enough, so that either
+    /// of two nodes can fail.
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off
     }
 
     pub fn is_unreachable(&self, peer: usize) -> bool {
@@ -191,10 +209,20 @@ impl NodeState {
     /// Takes the answer of another node, or its absence.
     pub fn set_peer(&mut self, peer: usize, status: Option<NodeStatus>) {
         let peer = &mut self.peers[peer];
-        peer.contact += u64::from(status.is_some() && peer.is_reachable != Some(true));
+        if status.is_some() && peer.is_reachable != Some(true) {
+            peer.contact += 1;
+            // The mirror may not have noticed the outage.
+            peer.is_followed = false;
+        }
         peer.is_reachable = Some(status.is_some());
         peer.status = status.or(peer.status);
         self.settle();
+    }
+
+    /// Says whether the answer for the next [`Self::set_peer`] is missing only because that node has
+    /// too many connections.
+    pub fn set_busy(&mut self, peer: usize, is_busy: bool) {
+        self.peers[peer].is_busy = is_busy;
     }
 
     pub fn request_audit(&mut self) {
@@ -253,5 +281,11 @@ impl NodeState {
             Some(true) => self.status.stream == StreamState::Off && peer.compared.is_none(),
             Some(false) => false,
         });
+        let lost = self.peers.iter().filter(|peer| peer.is_lost()).count();
+        let is_in_minority = 2 * lost > self.peers.len() + 1;
+        let is_behind = |at| !self.is_unreachable(at) && !self.is_up_to_date(at);
+        let is_rejoining = self.is_cut_off && (0..self.peers.len()).any(is_behind);
+        self.is_cut_off =
+            self.status.stream == StreamState::Off && (is_in_minority || is_rejoining);
     }
 }

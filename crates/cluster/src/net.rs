@@ -132,6 +132,7 @@ pub struct StreamWorker<T> {
     client: OnceCell<Client>,
     /// Whether an acknowledgement is known to mean "on the disks of two servers".
     is_checked: AtomicBool,
+    lost_replicas: Mutex<Vec<String>>,
     /// When the consumer last had no more messages.
     drained_at: Mutex<Option<Instant>>,
 }
@@ -144,8 +145,18 @@ impl<T: Ticket> StreamWorker<T> {
         state: watch::Sender<NodeState>,
     ) -> Self {
         let name = node.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
-        let (client, is_checked, drained_at) = Default::default();
-        Self { servers, name, readers: None, queue, state, client, is_checked, drained_at }
+        let (client, is_checked, lost_replicas, drained_at) = Default::default();
+        Self {
+            servers,
+            name,
+            readers: None,
+            queue,
+            state,
+            client,
+            is_checked,
+            lost_replicas,
+            drained_at,
+        }
     }
 
     /// Labels each published message with one line that says who may read its events.
@@ -177,6 +188,11 @@ impl<T: Ticket> StreamWorker<T> {
         retry("use the bucket", || self.follow_bucket(client, node)).await;
     }
 
+    /// A sentence for each replica that the stream had lost when it last worked.
+    pub fn lost_replicas(&self) -> Vec<String> {
+        self.lost_replicas.lock().clone()
+    }
+
     /// Waits for the first connection. The client renews it by itself.
     async fn client(&self) -> &Client {
         let connect = || retry("connect to NATS", || self.servers.connect(&self.name));
@@ -190,7 +206,7 @@ impl<T: Ticket> StreamWorker<T> {
                 self.is_checked.store(checked.is_ok(), Ordering::Relaxed);
                 self.queue.wake.notify_one();
             }
-            checked?;
+            *self.lost_replicas.lock() = checked?;
             sleep(CHECK_EVERY).await;
         }
     }

@@ -2,6 +2,7 @@
 //! store, the decisions of administrators and the other nodes.
 
 mod peer;
+mod problems;
 mod readers;
 mod replica;
 mod requests;
@@ -150,6 +151,7 @@ impl Node {
             self.spawn(|node| async move { node.peers[at].recheck(&node).await });
         }
         self.spawn(|node| async move { node.report_health().await });
+        self.spawn(|node| async move { node.report_problems().await });
         self.spawn(|node| async move { node.save_checkpoints().await });
         self.spawn(|node| async move {
             loop {
@@ -178,6 +180,16 @@ impl Node {
     }
 
     fn fault_in(&self, state: &NodeState) -> Option<&'static str> {
+        let cut_off = state.is_cut_off().then_some("cut off from the other nodes");
+        self.own_fault(state).or(cut_off)
+    }
+
+    /// The last node that runs must still sign the lists of members and roles.
+    fn may_sign(&self) -> bool {
+        self.own_fault(&self.state.borrow()).is_none()
+    }
+
+    fn own_fault(&self, state: &NodeState) -> Option<&'static str> {
         if let Some(exposure) = self.peers.iter().find_map(PeerNode::exposure) {
             return Some(exposure.fault());
         }
@@ -218,7 +230,7 @@ impl Node {
     /// If all did, nodes with different settings would replace each other's lists for ever.
     pub(crate) fn signs_for_all(&self) -> bool {
         let is_before = |peer: &PeerNode| peer.url < self.url && peer.can_sign();
-        self.fault().is_none() && !self.peers.iter().any(is_before)
+        self.may_sign() && !self.peers.iter().any(is_before)
     }
 
     pub(crate) fn unreachable_nodes(&self) -> usize {

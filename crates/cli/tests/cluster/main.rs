@@ -11,6 +11,7 @@ mod load;
 mod mirrors;
 mod nats;
 mod nats_login;
+mod outages;
 mod privacy;
 mod size_limit;
 mod stream;

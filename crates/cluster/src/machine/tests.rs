@@ -140,3 +140,48 @@ fn stores_are_compared_whenever_the_stream_may_lack_events() {
         assert_eq!(state.plan(1), PullPlan::Compare);
     }
 }
+
+fn following_all(nodes: usize) -> NodeState {
+    let mut state = NodeState::new(nodes - 1, false, 0, None);
+    for peer in 0..nodes - 1 {
+        state.set_peer(peer, Some(HEALTHY));
+        state.set_followed(peer, true);
+    }
+    state
+}
+
+#[test]
+fn node_without_a_stream_is_cut_off_when_most_nodes_are_lost() {
+    for (nodes, lost, is_cut_off) in
+        [(2, 1, false), (3, 1, false), (3, 2, true), (4, 2, false), (5, 2, false), (5, 3, true)]
+    {
+        let mut state = following_all(nodes);
+        (0..lost).for_each(|peer| state.set_peer(peer, None));
+        assert_eq!(state.is_cut_off(), is_cut_off, "{lost} of {nodes}");
+    }
+    let mut state = healthy_node();
+    (0..2).for_each(|peer| state.set_peer(peer, None));
+    assert!(!state.is_cut_off(), "the stream brings all events");
+}
+
+#[test]
+fn node_stays_cut_off_until_it_has_caught_up() {
+    let mut state = following_all(3);
+    (0..2).for_each(|peer| state.set_peer(peer, None));
+    state.set_peer(0, Some(HEALTHY));
+    assert!(state.is_cut_off());
+    state.set_followed(0, true);
+    assert!(!state.is_cut_off());
+}
+
+#[test]
+fn busy_nodes_are_not_lost_while_their_mirrors_run() {
+    let mut state = following_all(3);
+    for peer in 0..2 {
+        state.set_busy(peer, true);
+        state.set_peer(peer, None);
+    }
+    assert!(!state.is_cut_off());
+    (0..2).for_each(|peer| state.set_followed(peer, false));
+    assert!(state.is_cut_off());
+}

@@ -129,23 +129,35 @@ impl Servers {
         Ok((stream, id))
     }
 
-    pub(super) async fn check_stream(&self, client: &Client) -> Result<(), NatsError> {
+    /// Returns a sentence for each replica that the stream has lost.
+    pub(super) async fn check_stream(&self, client: &Client) -> Result<Vec<String>, NatsError> {
         let (stream, _) = self.open_stream(client).await?;
         let group = stream.cached_info().cluster.clone().unwrap_or_default();
-        let holders = group.replicas.into_iter().map(|peer| peer.name).chain(group.leader);
-        self.check_servers(client, &holders.collect()).await
+        let followers = group.replicas.iter().map(|peer| peer.name.clone());
+        let holders: BTreeSet<_> = followers.chain(group.leader).collect();
+        let answered = self.check_servers(client, &holders).await?;
+        // Either sign alone also occurs under load.
+        let lost =
+            group.replicas.iter().filter(|peer| !peer.current && !answered.contains(&peer.name));
+        let mut lost: Vec<_> =
+            lost.map(|peer| format!("the NATS server {:?} does not respond", peer.name)).collect();
+        if (1..REPLICAS).contains(&holders.len()) {
+            lost.push(format!("only {} NATS servers hold the stream", holders.len()));
+        }
+        Ok(lost)
     }
 
     /// Checks every server that answers. Most `holders` of the stream, if known, must be among them.
+    /// Returns their names.
     async fn check_servers(
         &self,
         client: &Client,
         holders: &BTreeSet<String>,
-    ) -> Result<(), NatsError> {
+    ) -> Result<BTreeSet<String>, NatsError> {
         let inbox = client.new_inbox();
         let mut reports = client.subscribe(inbox.clone()).await.map_err(unavailable)?;
         client.publish_with_reply(SERVERS, inbox, "".into()).await.map_err(unavailable)?;
-        let (mut checked, mut wait) = (0, ANSWER_MAX);
+        let (mut checked, mut wait) = (BTreeSet::new(), ANSWER_MAX);
         while let Ok(report) = timeout(wait, next(&mut reports)).await {
             let report = report?;
             if report.status == Some(StatusCode::NO_RESPONDERS) {
@@ -158,14 +170,18 @@ impl Servers {
             let name = report["server"]["name"].as_str().unwrap_or_default();
             self.check_server(&report["data"])
                 .map_err(|why| Misconfigured(format!("the NATS server {name:?} {why}")))?;
-            checked += usize::from(holders.is_empty() || holders.contains(name));
-            if checked >= holders.len().max(REPLICAS) {
+            if holders.is_empty() || holders.contains(name) {
+                checked.insert(name.to_owned());
+            }
+            if checked.len() >= holders.len().max(REPLICAS) {
                 break;
             }
             wait = SERVER_REPORT_MAX;
         }
-        let is_enough = checked > holders.len().max(REPLICAS) / 2;
-        is_enough.then_some(()).ok_or_else(|| unavailable("too few servers of the stream answer"))
+        let is_enough = checked.len() > holders.len().max(REPLICAS) / 2;
+        is_enough
+            .then_some(checked)
+            .ok_or_else(|| unavailable("too few servers of the stream answer"))
     }
 
     fn check_server(&self, settings: &Value) -> Result<(), String> {

@@ -18,7 +18,7 @@ use zeolite_policy::Decision;
 
 use super::readers::{Exposure, Readers};
 use super::replica::{Refusals, Replica};
-use super::requests::{NodeRequest, PATH, StatusAnswer};
+use super::requests::{Busy, NodeRequest, PATH, StatusAnswer};
 use super::{Node, blocking};
 use crate::data_dir::line_log::{LogPage, LogPosition};
 use crate::data_dir::secret_key::SecretKey;
@@ -46,6 +46,10 @@ pub(super) struct PeerNode {
     is_in_doubt: Notify,
     can_sign: AtomicBool,
     access: Mutex<Access>,
+    /// Why its latest status is missing.
+    outage: Mutex<Option<String>>,
+    /// Which of its events this node keeps rejecting.
+    difference: Mutex<Option<String>>,
 }
 
 /// Whether this node may serve the events of another one, by that node's latest status.
@@ -120,12 +124,23 @@ impl PeerNode {
             is_in_doubt: Notify::new(),
             can_sign: AtomicBool::new(false),
             access: Mutex::new(Access::Unknown),
+            outage: Mutex::default(),
+            difference: Mutex::default(),
         }
     }
 
     /// Whether its latest status says that it can sign the lists of members and roles.
     pub(super) fn can_sign(&self) -> bool {
         self.can_sign.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn outage(&self) -> Option<String> {
+        let reason = self.outage.lock().clone()?;
+        Some(format!("the node {} is unreachable: {reason}", self.url))
+    }
+
+    pub(super) fn difference(&self) -> Option<String> {
+        self.difference.lock().clone()
     }
 
     /// Why this node must not copy its events.
@@ -163,17 +178,20 @@ impl PeerNode {
     }
 
     pub(super) async fn poll(&self, node: &Node) {
-        let (mut pulled, mut last_error) = (Pulled::default(), None);
+        let mut pulled = Pulled::default();
         for nth in 0_u64.. {
             let status = self.ask_status(node, nth == 0, &mut pulled).await;
             let error = status.as_ref().err().map(|error| format!("{error:#}"));
+            let last_error = std::mem::replace(&mut *self.outage.lock(), error.clone());
             match &error {
                 _ if error == last_error => {}
                 Some(reason) => tracing::warn!(node = self.url, reason, "a node is unreachable"),
                 None => tracing::info!(node = self.url, "a node is reachable again"),
             }
-            last_error = error;
-            node.state.send_modify(|state| state.set_peer(self.at, status.ok()));
+            node.state.send_modify(|state| {
+                state.set_busy(self.at, status.as_ref().is_err_and(|error| error.is::<Busy>()));
+                state.set_peer(self.at, status.ok());
+            });
             let _elapsed = timeout(HEARTBEAT, self.is_back.notified()).await;
         }
     }
@@ -292,7 +310,7 @@ impl PeerNode {
         sleep(HEARTBEAT).await;
     }
 
-    /// Compares again after a doubt, until nothing is refused, and logs a difference that lasts. A
+    /// Compares again after a doubt, until nothing is refused, and notes a difference that lasts. A
     /// live mirror remembers a refusal for hours, while its reason can end: a newer version expires
     /// or is removed, a ban is lifted, the store has room again.
     pub(super) async fn recheck(&self, node: &Node) {
@@ -305,7 +323,6 @@ impl PeerNode {
             }
             let mut earlier = self.store.take_refusals();
             let mut pause = RECHECK_AFTER;
-            let mut was_logged = false;
             loop {
                 sleep(pause).await;
                 node.until(|state| !state.is_unreachable(self.at)).await;
@@ -317,29 +334,28 @@ impl PeerNode {
                 if refused.is_empty() {
                     break;
                 }
-                was_logged |= self.log_difference(&earlier, &refused);
+                if let Some(difference) = self.describe_difference(&earlier, &refused) {
+                    *self.difference.lock() = Some(difference);
+                }
                 earlier = refused;
                 pause = pause_max.min(pause * 2);
             }
-            if was_logged {
+            if self.difference.lock().take().is_some() {
                 tracing::info!(node = self.url, "this node has all events of that node again");
             }
         }
     }
 
-    /// False if no event was refused both times.
-    fn log_difference(&self, earlier: &Refusals, refused: &Refusals) -> bool {
+    /// `None` if no event was refused both times.
+    fn describe_difference(&self, earlier: &Refusals, refused: &Refusals) -> Option<String> {
         let mut lasting = refused.iter().filter(|(id, _)| earlier.contains_key(id));
-        let Some((example, outcome)) = lasting.next() else { return false };
-        tracing::warn!(
-            node = self.url,
-            events_at_least = 1 + lasting.count(),
-            %example,
-            ?outcome,
-            "the nodes differ: that node keeps events that this one refuses; give both the same \
-             release, retention and relay.urls, or remove the events with `admin banevent`"
-        );
-        true
+        let (example, outcome) = lasting.next()?;
+        Some(format!(
+            "the nodes differ: this one rejects at least {} events that {} keeps, such as \
+             {example} ({outcome:?})",
+            1 + lasting.count(),
+            self.url
+        ))
     }
 
     async fn compare(&self, node: &Node) {

@@ -4,6 +4,7 @@
 //! signed together with its request, so it cannot be used for another.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -86,6 +87,16 @@ pub(super) struct StatusAnswer {
     pub(super) position: Option<StreamPosition>,
 }
 
+/// The answer of a node that has no connection to spare.
+#[derive(Debug)]
+pub(super) struct Busy;
+
+impl fmt::Display for Busy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "it answers {}", StatusCode::SERVICE_UNAVAILABLE)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct Envelope {
     from: String,
@@ -109,6 +120,7 @@ impl Node {
         let (status, answer) = peer.requests.order(token, request.clone().into()).await?;
         ensure!(status != StatusCode::FORBIDDEN, "it has another cluster.key_file");
         ensure!(status != StatusCode::NOT_FOUND, "it has no [cluster]");
+        ensure!(status != StatusCode::SERVICE_UNAVAILABLE, Busy);
         ensure!(status == StatusCode::OK, "it answers {status}");
         let answer = self.key.verify(&request, &answer).context("its answer is not signed")?;
         serde_json::from_slice::<Result<T, String>>(answer)?.map_err(anyhow::Error::msg)
@@ -164,7 +176,7 @@ impl Node {
                     collectors: self.share.collectors.clone(),
                     invitations: Some(self.app.policy.invitations().log().end()),
                     relay_key: self.relay_key.sealed(),
-                    can_sign: self.fault().is_none() && self.relay_key.get().is_some(),
+                    can_sign: self.may_sign() && self.relay_key.get().is_some(),
                     is_members_only: self.readers.members_only,
                     private_kinds: self.readers.private_kinds.clone(),
                     position,
