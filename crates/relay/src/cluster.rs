@@ -8,6 +8,7 @@ mod replica;
 mod requests;
 mod setup;
 mod share;
+mod wanted;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

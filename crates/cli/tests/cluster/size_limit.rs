@@ -1,6 +1,6 @@
 //! A node that has less room than the others.
 
-use zeolite_testkit::{BASE, Factory, eventually};
+use zeolite_testkit::{BASE, Factory, eventually, id_of, notes, now};
 
 use super::Cluster;
 
@@ -22,4 +22,55 @@ fn node_with_room_again_fetches_what_it_has_removed() {
     eventually("the oldest is removed", || cluster.run(0, "scan {\"kinds\":[1]}").is_empty());
     cluster.run(1, "delete {\"kinds\":[7]}");
     cluster.await_events(0, [&oldest]);
+}
+
+#[test]
+fn full_node_downloads_missed_profiles_and_deletions_but_nothing_that_it_has_evicted() {
+    let mut cluster = Cluster::new(None, "");
+    cluster.flags[0] = "--set store.events_bytes_max=1MiB --set store.retention_s=1".to_owned();
+    let mut factory = Factory::new(1);
+    let note =
+        |nth: u64| factory.draft(nth as usize % 20).at(BASE + nth * 600).padded_to(4_000).build();
+    cluster.dir.write_lines("notes", &Vec::from_iter((1..=1_000).map(note)));
+    (0..3).for_each(|node| _ = cluster.run(node, "import notes"));
+    cluster = cluster.started();
+    eventually("it has evicted", || cluster.ids(0).len() < 300);
+    cluster[0].signal("TERM");
+    cluster.nodes[0].take().unwrap().wait();
+
+    let target = id_of(&notes(2, BASE, 1)[0]);
+    let missed =
+        [0, 5].map(|kind| factory.draft(0).kind(kind).at(BASE).tag(&["e", &target]).build());
+    cluster[1].client().publish_all(&missed);
+    let sent_bytes = |cluster: &Cluster| -> u64 {
+        (1..3).map(|node| cluster[node].metric("zeolite_sent_bytes_total")).sum()
+    };
+    let before = sent_bytes(&cluster);
+    cluster.start(0);
+    cluster.await_health(0, "ok");
+    let ids = cluster.ids(0);
+    assert!(missed.iter().all(|event| ids.contains(&id_of(event))));
+    // Each of the two holds 3 MB that node 0 has evicted. A comparison also samples some events.
+    let downloaded = sent_bytes(&cluster) - before;
+    assert!(downloaded < 2_000_000, "{downloaded} bytes");
+}
+
+#[test]
+fn events_that_retention_rejects_are_not_reported_as_a_difference() {
+    let mut cluster = Cluster::new(None, "");
+    let mut forged = notes(1, now(), 1);
+    forged[0]["sig"] = notes(2, BASE, 1)[0]["sig"].clone();
+    cluster.dir.write_lines("events", &[&forged[..], &notes(3, BASE, 20)].concat());
+    cluster.run(1, "import --no-verify events");
+    (1..3).for_each(|node| cluster.start(node));
+    let config = std::fs::read_to_string(cluster.dir.path("all.toml")).unwrap();
+    cluster.dir.write("all.toml", config + "[[retention]]\nage_s_max = 3600");
+    cluster.start(0);
+    cluster.await_health(0, "ok");
+    cluster[1].client().publish_all(&notes(4, BASE, 20));
+
+    eventually("the forged event is reported", || !cluster.problems(0, "nodes_differ").is_empty());
+    let causes = cluster.problems(0, "nodes_differ");
+    let [cause] = &causes[..] else { panic!("{causes:?}") };
+    assert!(cause.contains("at least 1 ") && cause.contains(&id_of(&forged[0])), "{cause}");
 }

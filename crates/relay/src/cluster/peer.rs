@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{sleep, timeout};
 use zeolite_cluster::limits::{ANSWER_MAX, HEARTBEAT, RECHECK_AFTER};
 use zeolite_cluster::{NodeStatus, PullPlan, StreamPosition};
@@ -15,6 +15,7 @@ use zeolite_mirror::{
     Target,
 };
 use zeolite_policy::Decision;
+use zeolite_proto::Timestamp;
 
 use super::readers::{Exposure, Readers};
 use super::replica::{Refusals, Replica};
@@ -120,7 +121,7 @@ impl PeerNode {
             },
             upstream,
             signer: Arc::new(move |_, challenge| secret.sign_login(&name, challenge)),
-            store: Replica::new(mirrored, core.store().clone(), Arc::clone(tombstones)),
+            store: Replica::new(mirrored, core, Arc::clone(tombstones)),
             is_in_doubt: Notify::new(),
             can_sign: AtomicBool::new(false),
             access: Mutex::new(Access::Unknown),
@@ -278,7 +279,7 @@ impl PeerNode {
             tokio::select! {
                 () = node.until(|state| state.plan(self.at) != plan) => {}
                 () = self.follow(node), if is_following => {}
-                () = self.compare(node), if plan == PullPlan::Compare => {
+                () = self.compare(node, self.audit_since(node)), if plan == PullPlan::Compare => {
                     if self.store.has_refusals() {
                         self.is_in_doubt.notify_one();
                     }
@@ -327,7 +328,7 @@ impl PeerNode {
                 sleep(pause).await;
                 node.until(|state| !state.is_unreachable(self.at)).await;
                 tokio::select! {
-                    () = self.compare(node) => {}
+                    () = self.compare(node, None) => {}
                     () = node.until(|state| state.is_unreachable(self.at)) => continue,
                 }
                 let refused = self.store.take_refusals();
@@ -358,16 +359,19 @@ impl PeerNode {
         ))
     }
 
-    async fn compare(&self, node: &Node) {
+    /// A routine audit leaves out the time below this node's floor, since a node with a higher size
+    /// limit may have millions of events there.
+    fn audit_since(&self, node: &Node) -> Option<Timestamp> {
+        let is_routine = node.state.borrow().is_up_to_date(self.at);
+        node.app.policy.current().floor.filter(|_| is_routine)
+    }
+
+    async fn compare(&self, node: &Node, since: Option<Timestamp>) {
         let mut pause = HEARTBEAT;
         loop {
             let comparison = node.state.borrow().comparison(self.at);
             let mut settings = Settings { once: true, ..self.settings.clone() };
-            if node.state.borrow().is_up_to_date(self.at) {
-                // Nodes reach their size bound at different times. Each audit would fetch and refuse
-                // all that only this node has removed.
-                settings.filter.since = node.app.policy.current().floor;
-            }
+            settings.filter.since = since;
             match self.run_mirror(node, settings, |_| {}).await {
                 End::Converged => {
                     return node.state.send_modify(|state| state.compared(self.at, comparison));
@@ -387,25 +391,32 @@ impl PeerNode {
         mut report: impl FnMut(&Progress),
     ) -> End {
         let (sender, mut reports) = watch::channel(Progress::default());
+        let (selector, missing) = mpsc::channel(1);
         let mirror = Mirror {
             upstream: self.upstream.clone(),
-            target: Target::Store(self.store.clone()),
+            target: Target::Store(self.store.with_selector(selector)),
             settings,
             signer: Some(Arc::clone(&self.signer)),
             progress: sender,
         };
         let stop = node.stopping.child_token();
         let (task, _stops) = (tokio::spawn(mirror.run(stop.clone())), stop.drop_guard());
-        let mut counted = 0;
-        while reports.changed().await.is_ok() {
-            let progress = reports.borrow_and_update().clone();
-            node.app.metrics.cluster_mirrored.increment(progress.counts.stored - counted);
-            counted = progress.counts.stored;
-            report(&progress);
-            if let (Phase::Connecting, Some(reason)) = (progress.phase, progress.trouble) {
-                return End::Unreachable(reason);
+        let run = async {
+            let mut counted = 0;
+            while reports.changed().await.is_ok() {
+                let progress = reports.borrow_and_update().clone();
+                node.app.metrics.cluster_mirrored.increment(progress.counts.stored - counted);
+                counted = progress.counts.stored;
+                report(&progress);
+                if let (Phase::Connecting, Some(reason)) = (progress.phase, progress.trouble) {
+                    return End::Unreachable(reason);
+                }
             }
+            task.await.map_or(End::Stopped, |summary| summary.end)
+        };
+        tokio::select! {
+            end = run => end,
+            never = node.select_wanted(self, missing) => match never {},
         }
-        task.await.map_or(End::Stopped, |summary| summary.end)
     }
 }

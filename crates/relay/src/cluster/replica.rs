@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use zeolite_mirror::{LocalSet, LocalStore, ReconcileError};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_store::{ReadError, Store, Tombstone};
 
+use super::wanted::Missing;
+use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::{TombstoneLog, fits};
 use crate::ingest::NO_ROOM;
 use crate::mirrors::MirroredStore;
+use crate::server::Core;
+use crate::system::clock;
 
 /// Refusals that are remembered. Those with the lowest ids stay, so two comparisons keep the same.
 const REFUSALS_MAX: usize = 1_000;
@@ -26,15 +30,24 @@ pub(super) struct Replica {
     store: Store,
     tombstones: Arc<TombstoneLog>,
     refusals: Arc<Mutex<Refusals>>,
+    policy: Arc<PolicyState>,
+    /// Selects which missing events to fetch. Without it, all are.
+    selector: Option<mpsc::Sender<Missing>>,
 }
 
 impl Replica {
-    pub(super) fn new(
-        mirrored: MirroredStore,
-        store: Store,
-        tombstones: Arc<TombstoneLog>,
-    ) -> Self {
-        Self { mirrored, store, tombstones, refusals: Arc::default() }
+    pub(super) fn new(mirrored: MirroredStore, core: &Core, tombstones: Arc<TombstoneLog>) -> Self {
+        let (store, policy) = (core.store().clone(), Arc::clone(&core.app().policy));
+        Self { mirrored, store, tombstones, refusals: Arc::default(), policy, selector: None }
+    }
+
+    pub(super) fn with_selector(&self, selector: mpsc::Sender<Missing>) -> Self {
+        Self { selector: Some(selector), ..self.clone() }
+    }
+
+    /// Each node applies its own retention, so what that rejects is no difference.
+    fn is_too_old(&self, event: &Event) -> bool {
+        self.policy.current().judge_age(event.view(), clock::steady()).is_err()
     }
 
     pub(super) fn has_refusals(&self) -> bool {
@@ -96,7 +109,9 @@ impl LocalStore for Replica {
         async move {
             let outcomes = outcomes.await;
             let answered = events.into_iter().zip(outcomes.iter().cloned());
-            let refused: Vec<_> = answered.filter(|(_, outcome)| is_refusal(outcome)).collect();
+            let refused: Vec<_> = answered
+                .filter(|(event, outcome)| is_refusal(outcome) && !replica.is_too_old(event))
+                .collect();
             if !refused.is_empty()
                 && let Ok(Err(error)) = spawn_blocking(move || replica.note(refused)).await
             {
@@ -111,7 +126,19 @@ impl LocalStore for Replica {
     }
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
-        self.mirrored.set(filter)
+        let mut set = self.mirrored.set(filter)?;
+        let Some(selector) = self.selector.clone() else { return Ok(set) };
+        Ok(Box::new(move |step| {
+            let mut differences = set(step)?;
+            let (answer, wanted) = oneshot::channel();
+            if !differences.need.is_empty()
+                && selector.blocking_send((differences.need.clone(), answer)).is_ok()
+                && let Ok(wanted) = wanted.blocking_recv()
+            {
+                differences.need = wanted;
+            }
+            Ok(differences)
+        }))
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {

@@ -20,11 +20,11 @@ use sha2::{Digest, Sha256};
 use zeolite_cluster::limits::CLOCK_SKEW_S_MAX;
 use zeolite_cluster::{NodeStatus, StreamPosition};
 use zeolite_policy::Decision;
-use zeolite_proto::Timestamp;
+use zeolite_proto::{EventId, Timestamp};
 
 use super::Node;
 use super::peer::PeerNode;
-use crate::data_dir::invitations::ledger::Change;
+use crate::data_dir::invitations::ledger::{AsText, Change};
 use crate::data_dir::line_log::LogPosition;
 use crate::data_dir::relay_key::SealedKey;
 use crate::limits::DECISIONS_PAGE;
@@ -53,6 +53,8 @@ pub(super) enum NodeRequest {
     /// A page of the log of codes, joins and leaves, from this position on.
     Invitations(LogPosition),
     MergeInvitations(Vec<Change>),
+    /// The author, kind and time of each of these events.
+    Headers(Vec<AsText<EventId>>),
     /// Marks an administrator's token as used (NIP-98). The answer says whether it was unused.
     Claim {
         signature: String,
@@ -192,6 +194,7 @@ impl Node {
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
                 json!(page.collect::<Vec<_>>())
             }
+            NodeRequest::Headers(ids) => json!(self.headers(&ids)?),
             NodeRequest::Merge(decisions) => json!(self.decisions.merge(&decisions)?),
             NodeRequest::Claim { signature, created_at } => {
                 json!(claim(signature, Timestamp(created_at))?)

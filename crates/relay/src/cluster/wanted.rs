@@ -1,0 +1,87 @@
+//! Keeps a comparison from downloading events that retention would reject.
+//!
+//! Full nodes evict at slightly different times, so each holds events that the other has evicted.
+//! A time range cannot leave those out, since profiles and deletions of any age must still be copied.
+//! So before it fetches the missing events, a node asks for their headers.
+
+use std::convert::Infallible;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use zeolite_policy::Policy;
+use zeolite_proto::{EventId, EventParser, PubKey, UnhashedEvent};
+
+use super::Node;
+use super::peer::PeerNode;
+use super::requests::NodeRequest;
+use crate::data_dir::invitations::ledger::AsText;
+use crate::system::clock;
+
+/// Ids in one request: 140 kB.
+const REQUEST_IDS_MAX: usize = 2_048;
+
+/// Ids that only the other node has, and the way back for those that are worth fetching.
+pub(super) type Missing = (Vec<EventId>, oneshot::Sender<Vec<EventId>>);
+
+/// What retention needs to know of an event: its author, kind and `created_at`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Header(AsText<PubKey>, u16, u64);
+
+impl Header {
+    fn is_rejected_by(&self, policy: &Policy, parser: &mut EventParser) -> bool {
+        let Self(AsText(author), kind, created_at) = self;
+        let id = EventId([0; 32]);
+        let json = format!(
+            r#"{{"id":"{id}","pubkey":"{author}","created_at":{created_at},"kind":{kind},"tags":[],"content":"","sig":"{id}{id}"}}"#
+        );
+        let event = UnhashedEvent::from_json(&json, parser);
+        event.is_some_and(|event| policy.judge_age(event.view(), clock::steady()).is_err())
+    }
+}
+
+impl Node {
+    /// The answer to [`NodeRequest::Headers`]. `None` for an event that is gone.
+    pub(super) fn headers(&self, ids: &[AsText<EventId>]) -> anyhow::Result<Vec<Option<Header>>> {
+        let snapshot = self.store.snapshot()?;
+        let mut headers = Vec::with_capacity(ids.len());
+        for AsText(id) in ids {
+            let event = snapshot.by_id(id)?.map(|(_, event)| event);
+            headers
+                .push(event.map(|it| Header(AsText(it.pubkey()), it.kind().0, it.created_at().0)));
+        }
+        Ok(headers)
+    }
+
+    /// Answers the comparisons of one mirror until it is dropped.
+    pub(super) async fn select_wanted(
+        &self,
+        peer: &PeerNode,
+        mut inbox: mpsc::Receiver<Missing>,
+    ) -> Infallible {
+        while let Some((missing, answer)) = inbox.recv().await {
+            let mut wanted = Vec::new();
+            for ids in missing.chunks(REQUEST_IDS_MAX) {
+                wanted.extend(self.wanted_among(peer, ids).await);
+            }
+            let _mirror_has_ended = answer.send(wanted);
+        }
+        std::future::pending().await
+    }
+
+    async fn wanted_among(&self, peer: &PeerNode, ids: &[EventId]) -> Vec<EventId> {
+        let mut ids = ids.to_vec();
+        ids.retain(|id| !self.app.policy.evicted.read().contains(id));
+        let policy = Policy::clone(&self.app.policy.current());
+        if ids.is_empty() || (policy.floor.is_none() && policy.rules.retention.rules.is_empty()) {
+            return ids;
+        }
+        let request = NodeRequest::Headers(ids.iter().copied().map(AsText).collect());
+        // Without an answer, as from an older release, the events are judged after their download.
+        let headers: Vec<Option<Header>> = self.ask(peer, request).await.unwrap_or_default();
+        let (mut headers, mut parser) = (headers.into_iter(), EventParser::new());
+        ids.retain(|_| {
+            !headers.next().flatten().is_some_and(|it| it.is_rejected_by(&policy, &mut parser))
+        });
+        ids
+    }
+}
