@@ -110,3 +110,14 @@ fn cluster_that_was_made_public_takes_a_new_node_without_make_public() {
     cluster.await_health(2, "ok");
     cluster.await_events(2, &notes);
 }
+
+#[test]
+fn node_with_an_explicitly_empty_list_of_private_kinds_keeps_working() {
+    let mut cluster = Cluster::new(None, "");
+    (0..2).for_each(|node| cluster.start(node));
+    let config = std::fs::read_to_string(cluster.dir.path("all.toml")).unwrap();
+    cluster.dir.write("all.toml", config + "[auth]\nprivate_kinds = []");
+    cluster.start(2);
+    cluster.await_health(2, "ok");
+    cluster.await_events(2, &cluster.import_note());
+}

@@ -38,6 +38,10 @@ impl Readers {
         if source.members_only && !self.members_only {
             return Some(Exposure::MembersOnly);
         }
+        // As for a single relay, an explicitly empty list is the operator's choice to publish them.
+        if self.private_kinds.is_empty() {
+            return None;
+        }
         let kinds = Vec::from_iter(&source.private_kinds - &self.private_kinds);
         (!kinds.is_empty()).then_some(Exposure::PrivateKinds(kinds))
     }
