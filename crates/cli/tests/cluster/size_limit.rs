@@ -69,8 +69,8 @@ fn events_that_retention_rejects_are_not_reported_as_a_difference() {
     cluster.await_health(0, "ok");
     cluster[1].client().publish_all(&notes(4, BASE, 20));
 
-    eventually("the forged event is reported", || !cluster.problems(0, "nodes_differ").is_empty());
-    let causes = cluster.problems(0, "nodes_differ");
-    let [cause] = &causes[..] else { panic!("{causes:?}") };
-    assert!(cause.contains("at least 1 ") && cause.contains(&id_of(&forged[0])), "{cause}");
+    cluster.await_cause(0, "nodes_differ", &id_of(&forged[0]));
+    let log = cluster[0].log();
+    let mut reports = log.lines().filter(|line| line.contains("the nodes differ"));
+    assert!(reports.all(|line| line.contains("at least 1 events")), "{log}");
 }
