@@ -61,6 +61,7 @@ pub struct Viewer {
     by_key: Box<[u32]>,
     /// The position of the first privileged login, and the kinds that were private before it.
     privilege: Option<(usize, Arc<PrivateKinds>)>,
+    is_remote: bool,
 }
 
 /// The keys in an event's `p` tags, sorted. An event may have thousands: the live feed collects them
@@ -95,7 +96,25 @@ impl Viewer {
     }
 
     pub fn anonymous(private_kinds: Arc<PrivateKinds>) -> Self {
-        Self { private_kinds, logins: Box::default(), by_key: Box::default(), privilege: None }
+        Self {
+            private_kinds,
+            logins: Box::default(),
+            by_key: Box::default(),
+            privilege: None,
+            is_remote: false,
+        }
+    }
+
+    /// The same viewer across a network. No login lets it read an event without a
+    /// [signature](EventRef::has_signature), which may be a decrypted message.
+    #[must_use]
+    pub fn remote(self) -> Self {
+        Self { is_remote: true, ..self }
+    }
+
+    /// Whether it is [remote](Self::remote).
+    pub fn is_remote(&self) -> bool {
+        self.is_remote
     }
 
     pub fn with_login(&self, key: PubKey) -> Self {
@@ -118,7 +137,13 @@ impl Viewer {
             by_key.insert(place, u32::try_from(logins.len()).expect("logins are bounded"));
             logins.push(key);
         }
-        Self { private_kinds, logins: logins.into(), by_key: by_key.into(), privilege }
+        Self {
+            private_kinds,
+            logins: logins.into(),
+            by_key: by_key.into(),
+            privilege,
+            is_remote: self.is_remote,
+        }
     }
 
     pub fn private_kinds(&self) -> &Arc<PrivateKinds> {
@@ -144,6 +169,9 @@ impl Viewer {
     }
 
     pub fn may_read(&self, event: EventRef<'_>) -> bool {
+        if self.is_remote && !event.has_signature() {
+            return false;
+        }
         if !self.private_kinds.cover(event.kind()) {
             return true;
         }
@@ -160,6 +188,9 @@ impl Viewer {
     /// The number of [logins](Self::logins), from the first one on, that it takes to read the event:
     /// 0 if it is public, `None` if the viewer may not read it. `to` saves a walk over its tags.
     pub fn logins_needed(&self, event: EventRef<'_>, to: Option<&Recipients<'_>>) -> Option<usize> {
+        if self.is_remote && !event.has_signature() {
+            return None;
+        }
         let private_kinds = self.privilege.as_ref().map_or(&self.private_kinds, |(_, kinds)| kinds);
         if !private_kinds.cover(event.kind()) {
             return Some(0);

@@ -21,6 +21,7 @@
 //! | `system` | file operations that differ between operating systems |
 //! | `error` | errors, and what they mean to an operator |
 //! | `tables` | LMDB: the list of tables, the keys, the log's records, the format |
+//! | `unsigned` | whether any event lacks a signature |
 //! | `deletion` | which events a deletion or a request to vanish covers |
 //! | `sums`, `archive` | sums for reconciliation; replaced and deleted events that are kept |
 //! | `head` | the index in memory, and how it is rebuilt |
@@ -46,6 +47,7 @@ mod snapshot;
 mod sums;
 mod system;
 mod tables;
+mod unsigned;
 mod verify;
 mod work;
 mod write;
@@ -101,6 +103,7 @@ use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyMaker;
 use self::tables::map::Map;
 use self::tables::meta::Meta;
+use self::unsigned::SignedThrough;
 use self::write::failure::Failure;
 use self::write::free_space::FreeSpace;
 
@@ -120,6 +123,7 @@ struct Inner {
     /// Set from a failed commit until writes work again.
     failure: ArcSwapOption<Failure>,
     skipped: Skipped,
+    signed_through: SignedThrough,
     /// Entries of removed events that reads have passed over, beyond one for each live entry.
     dead_entries_met: AtomicU64,
     /// Another process may write to the store; this one does not.
@@ -153,6 +157,7 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     };
     let explain = |error: OpenError| error.explain_no_room(dir, "start again");
     let (env, tables) = opened.map_err(explain)?;
+    let signed_through = SignedThrough::load(&env, &tables)?;
     write::reindex::reindex(&env, &tables, &options).map_err(|error| {
         error.explain_no_room(
             dir,
@@ -161,7 +166,8 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     })?;
     sums::table::prepare(&env, &tables, &options).map_err(explain)?;
     let own_urls = OwnUrls::new(&options.own_urls);
-    let (store, meta) = Store::assemble(dir, env, tables, options, own_urls, false)?;
+    let (store, meta) =
+        Store::assemble(dir, env, tables, options, own_urls, signed_through, false)?;
     let admitter = Admitter::new(&store, Arc::clone(&lock));
     let committer = Committer::new(&store, lock, &meta)?;
     Ok((store, admitter, committer))
@@ -176,7 +182,16 @@ impl Store {
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let (env, tables) = open_readable(dir)?;
         let options = Options::default();
-        Ok(Self::assemble(dir, env, tables, options, OwnUrls::Unknown, true)?.0)
+        Ok(Self::assemble(
+            dir,
+            env,
+            tables,
+            options,
+            OwnUrls::Unknown,
+            SignedThrough::default(),
+            true,
+        )?
+        .0)
     }
 
     fn assemble(
@@ -185,6 +200,7 @@ impl Store {
         tables: Tables,
         options: Options,
         own_urls: OwnUrls,
+        signed_through: SignedThrough,
         is_read_only: bool,
     ) -> Result<(Self, Meta), OpenError> {
         let txn = env.read_txn()?;
@@ -206,6 +222,7 @@ impl Store {
             free_space: Mutex::default(),
             failure: ArcSwapOption::empty(),
             skipped: Skipped::default(),
+            signed_through,
             dead_entries_met: AtomicU64::new(0),
             is_read_only,
         };

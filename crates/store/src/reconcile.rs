@@ -13,7 +13,7 @@ pub(crate) mod view;
 use std::sync::Arc;
 
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, Kind, Timestamp, Viewer};
+use zeolite_proto::{Filter, Timestamp, Viewer};
 use zeolite_reconcile::{SetItem, SortedSet};
 
 use self::view::LiveView;
@@ -46,7 +46,7 @@ impl Store {
     /// The set of the events that `filter` matches. With a `limit` it is the newest so many, ties
     /// by the lowest id (NIP-77). Nothing is read yet.
     pub fn reconcile_set(&self, filter: &Filter, options: SetOptions<'_>) -> ReconcileSet {
-        match LiveSet::of(self, filter, options.viewer.private_kinds().kinds()) {
+        match LiveSet::of(self, filter, options.viewer) {
             Some(live) => ReconcileSet::Live(live),
             None => ReconcileSet::Build(SetBuild::new(self, filter, options)),
         }
@@ -60,10 +60,15 @@ pub struct LiveSet {
     since: Timestamp,
     until: Timestamp,
     part: Part,
+    is_remote: bool,
 }
 
 impl LiveSet {
-    fn of(store: &Store, filter: &Filter, without_kinds: &[Kind]) -> Option<Self> {
+    fn of(store: &Store, filter: &Filter, viewer: &Viewer) -> Option<Self> {
+        if viewer.is_remote() && store.0.signed_through.may_have_unsigned() {
+            return None;
+        }
+        let without_kinds = viewer.private_kinds().kinds();
         let is_window = filter.ids.is_none()
             && filter.authors.is_none()
             && filter.kinds.is_none()
@@ -78,6 +83,7 @@ impl LiveSet {
             since: filter.since.unwrap_or_default(),
             until: filter.until.unwrap_or(Timestamp(CREATED_AT_MAX)),
             part,
+            is_remote: viewer.is_remote(),
         })
     }
 
@@ -86,9 +92,14 @@ impl LiveSet {
     ///
     /// Expired events that are not removed yet, and those that are still to be removed for a
     /// request to vanish, are looked up each time. For more than 1,048,576 of them there is no view
-    /// ([`ReadError::Unsettled`]).
+    /// ([`ReadError::Unsettled`]). Nor does a remote viewer get one once an unsigned event is stored: ask
+    /// for the set again.
     pub fn view(&self, now: Timestamp) -> Result<LiveView<'_>, ReadError> {
-        LiveView::take(&self.store.0, (self.since, self.until), self.part, now)
+        let view = LiveView::take(&self.store.0, (self.since, self.until), self.part, now)?;
+        if self.is_remote && self.store.0.signed_through.may_have_unsigned() {
+            return Err(ReadError::Unsettled);
+        }
+        Ok(view)
     }
 }
 

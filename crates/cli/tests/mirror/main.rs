@@ -29,4 +29,5 @@ mod sizes;
 mod support;
 mod tcp_server;
 mod tls;
+mod unsigned;
 mod up_policy;

@@ -111,7 +111,10 @@ impl ContextReader {
     }
 
     fn take(&mut self, event: EventRef<'_>) {
-        if !self.own.templates.iter().any(|template| template.matches(event)) {
+        // A request for what a decrypted message refers to would give away part of it.
+        if !event.has_signature()
+            || !self.own.templates.iter().any(|template| template.matches(event))
+        {
             return;
         }
         let event = Event::from_stored(event);

@@ -134,7 +134,7 @@ impl OwnEvents {
     ) -> Result<LocalSet, ReconcileError> {
         let mut items = Vec::new();
         let scanned = self.scan(std::slice::from_ref(filter), |event| {
-            if is_in(event) {
+            if event.has_signature() && is_in(event) {
                 items.push(SetItem { timestamp: event.created_at().0, id: event.id().0 });
             }
         });

@@ -65,14 +65,14 @@ pub trait LocalStore: Send + Sync + 'static {
 /// Does a step of a comparison over a set. Each step may see a later state of it. Blocks.
 pub type LocalSet = Box<dyn FnMut(SetStep<'_>) -> Result<Differences, ReconcileError> + Send>;
 
-/// [`LocalStore::set`] for a [`Store`]. `now` decides which events have expired.
+/// [`LocalStore::set`] for a [`Store`], without its unsigned events. `now` decides which events have expired.
 pub fn stored_set(
     store: &Store,
     filter: &Filter,
     now: impl Fn() -> Timestamp + Send + 'static,
 ) -> Result<LocalSet, ReconcileError> {
     let failed = |error: ReadError| ReconcileError::Failed(error.to_string());
-    let viewer = Viewer::of_everything().into();
+    let viewer = Viewer::of_everything().remote().into();
     let options = SetOptions { viewer: &viewer, items_max: SET_ITEMS_MAX };
     match store.reconcile_set(filter, options) {
         ReconcileSet::Live(set) => Ok(Box::new(move |step| {

@@ -45,7 +45,7 @@ impl Admin {
         let mut name = None;
         let mut scan = Scan::of_everything(&self.store, &[Filter::new().authors([key]).kinds([0])]);
         let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, profile| {
-            name = profile_name(&profile.content());
+            name = profile_name(&profile.content()).filter(|_| profile.has_signature());
             false
         });
         scanned.ok().and(name)

@@ -70,7 +70,9 @@ fn read_newest(store: &Store, mut read: impl FnMut(EventRef<'_>)) -> Result<(), 
         Filter { kinds: Some([REPORT].into()), limit: Some(REPORTS_READ_MAX), ..Filter::default() };
     let mut scan = Scan::of_everything(store, &[filter]);
     let mut sink = |_, report: EventRef<'_>| {
-        read(report);
+        if report.has_signature() {
+            read(report);
+        }
         true
     };
     let budget = SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX };

@@ -37,7 +37,7 @@ impl AuthService {
     pub(crate) fn new(terms: LoginTerms, private_kinds: Arc<PrivateKinds>) -> Arc<Self> {
         Arc::new(Self {
             terms: Arc::new(terms),
-            anonymous: Arc::new(Viewer::anonymous(private_kinds)),
+            anonymous: Arc::new(Viewer::anonymous(private_kinds).remote()),
             verifier: Verifier::new(KEYS_REMEMBERED),
             wrong_url_warning: Once::new(),
         })

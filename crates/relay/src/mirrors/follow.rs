@@ -52,7 +52,7 @@ fn read(
     let budget = SliceBudget { events_max: SLICE_EVENTS_MAX, ..SliceBudget::UNLIMITED };
     let mut events = Vec::new();
     let reached = store.read_log(after, through, budget, &mut |_, event| {
-        if filter.matches(event) {
+        if filter.matches(event) && event.has_signature() {
             events.push(Event::from_stored(event));
         }
         true
@@ -78,7 +78,9 @@ pub(super) async fn ephemeral(
         let mut found = Vec::new();
         loop {
             match next {
-                Ok(event) if filter.matches(event.view()) => found.push(event),
+                Ok(event) if filter.matches(event.view()) && event.has_signature() => {
+                    found.push(event)
+                }
                 Ok(_) => {}
                 Err(RecvError::Lagged(dropped)) => {
                     metrics.live.ephemeral_dropped.increment(dropped);

@@ -39,6 +39,8 @@ pub struct MirroredStore {
     upstream: Arc<Upstream>,
     /// Whether their signatures need no check.
     is_trusted: bool,
+    /// A relay passes on whatever it admits, so it takes no unsigned event even on trust.
+    is_in_relay: bool,
     /// Only a collector that yields to clients has one, which its upstreams share.
     verifier: Option<Arc<Verifier>>,
     /// The setting, and its program unless it is "none".
@@ -86,6 +88,7 @@ impl MirroredStore {
             inherited: core.inherited().clone(),
             upstream: Arc::new(upstream),
             is_trusted,
+            is_in_relay: core.role().is_relay(),
             verifier: None,
             down_plugin: None,
             program: None,
@@ -165,6 +168,8 @@ impl MirroredStore {
         for event in events {
             let checked = if app.policy.evicted.read().contains(&event.id()) {
                 Err(Outcome::Blocked(Self::EVICTED))
+            } else if self.is_in_relay && !event.has_signature() {
+                Err(Outcome::BAD_SIGNATURE)
             } else if self.upstream.is_node() {
                 check_replica(&policy, event)
             } else if fits_in_message(event, config.limits.message_bytes_max) {
@@ -203,7 +208,8 @@ impl LocalStore for MirroredStore {
         let mut found = Vec::with_capacity(ids.len());
         let mut bytes = 0;
         for id in ids {
-            let event = snapshot.verified_by_id(id).map_err(failed)?.map(Event::from_stored);
+            let event = snapshot.verified_by_id(id).map_err(failed)?;
+            let event = event.filter(|event| event.has_signature()).map(Event::from_stored);
             bytes += event.as_ref().map_or(0, Event::record_bytes);
             found.push(event);
             if bytes >= bytes_max {

@@ -171,6 +171,9 @@ fn choose(
     snapshot: &Snapshot<'_>,
 ) -> Result<Method, ReadError> {
     let [filter] = filters else { return Ok(by_events(filters, viewer)) };
+    if viewer.is_remote() && snapshot.inner.signed_through.may_have_unsigned() {
+        return Ok(by_events(filters, viewer));
+    }
     let newest = filter.until.unwrap_or(Timestamp(CREATED_AT_MAX));
     let oldest = filter.since.unwrap_or_default();
     let window = Window { below: Entry::newest_at(newest), oldest };

@@ -83,7 +83,7 @@ pub(super) fn known_format(
     }
 }
 
-pub(super) fn entry<const N: usize>(
+pub(crate) fn entry<const N: usize>(
     table: Database<'_, Bytes, Bytes>,
     txn: &RoTxn<'_>,
     name: &'static str,

@@ -303,6 +303,9 @@ impl Admitter {
         if batch.is_empty() && expiry_cursor == self.inner.head.load().expiry_cursor {
             return Ok(());
         }
+        if batch.events.iter().any(|(_, event)| !event.has_signature()) {
+            self.inner.signed_through.stop_at(self.inner.head.load().last_seq);
+        }
         let run = run.map(|run| MergedRun::prepare(&self.inner.head.load(), run));
         let vanishing = (!batch.vanishing.is_empty()).then(|| self.jobs.unfinished().collect());
         self.inner.head.update(|head| {

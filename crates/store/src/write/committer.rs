@@ -201,6 +201,7 @@ impl Committer {
         let durable = batches.last().map_or(self.durable, |batch| batch.last_seq);
         if durable > self.durable {
             put_seq(&inner.tables, &mut txn, LAST_SEQ, durable)?;
+            inner.signed_through.write(&inner.tables, &mut txn, durable)?;
         }
         if done.is_worth_a_commit {
             stored_bytes.write(&inner.tables, &mut txn, inner.options.exempt.as_ref())?;

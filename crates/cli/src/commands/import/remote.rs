@@ -73,6 +73,11 @@ impl EventSender {
     fn push(&mut self, Checked { tally, events }: Checked<Event>) {
         self.tally.merge(tally);
         for (place, event) in events {
+            if !event.has_signature() {
+                self.tally
+                    .refuse(&"unsigned: it may be a decrypted message, and was not sent", place);
+                continue;
+            }
             let places = self.places.entry(event.id()).or_default();
             places.push(place);
             if places.len() == 1 {

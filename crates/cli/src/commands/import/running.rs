@@ -44,6 +44,8 @@ fn send(
 ) -> anyhow::Result<()> {
     tally.merge(checked.tally);
     let (places, events): (Vec<_>, Vec<_>) = checked.events.into_iter().unzip();
+    // A relay passes on whatever it admits, so it must reject unsigned events.
+    let is_trusted = is_trusted && events.iter().all(Event::has_signature);
     for (place, outcome) in places.into_iter().zip(relay.import(&events, is_trusted)?) {
         match outcome {
             Outcome::Full => bail!(disk::why_store_is_full(config)),

@@ -91,7 +91,7 @@ impl EventCountCache {
 
 /// `None` if the store cannot be read, or not in time.
 fn count_public(store: &Store, config: &Config) -> Option<EventCount> {
-    let visitor = Arc::new(Viewer::anonymous(config.private_kinds()));
+    let visitor = Arc::new(Viewer::anonymous(config.private_kinds()).remote());
     let start = Instant::now();
     let mut so_far = 0;
     let total = count(store, &[Filter::new()], &visitor, clock::now(), &mut |counted| {
