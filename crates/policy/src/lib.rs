@@ -25,6 +25,7 @@ mod moderation;
 mod network;
 mod plugin;
 mod rate_limits;
+mod reposts;
 mod retention;
 mod roles;
 mod rules;
@@ -49,6 +50,7 @@ pub use plugin::{
 pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,
 };
+pub use reposts::REPOST_KINDS;
 pub use retention::{Fate, KindRange, Retention, RetentionRule, SizePlan, SizeStep};
 pub use roles::{Role, Roles};
 pub use rules::Policy;

@@ -131,6 +131,9 @@ impl Policy {
         if self.moderation.banned_events.contains_key(&event.id()) {
             return Err(Reason::blocked("this event is banned here"));
         }
+        if self.moderation.is_repost_of_banned(event) {
+            return Err(Reason::blocked("the reposted event or its author is banned here"));
+        }
         self.judge_kind(kind)?;
         let permission = match self.judge_author(event, logins) {
             Err(_) if kind == Kind::DELETION && has_match(&target_filters(event)) => {

@@ -3,6 +3,7 @@
 mod answers;
 mod club;
 mod files;
+mod reposts;
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use zeolite_policy::{FollowUp, Moderation, manage};
 use zeolite_proto::{Filter, Timestamp, Viewer};
-use zeolite_store::count;
+use zeolite_store::{ReadError, Store, count};
 
 use super::action::Action;
 use super::enforcer::connections_in;
 use super::{Admin, Caller, claims, explain, refuse_surplus};
 use crate::server::AppState;
+use crate::upkeep::removal::reposts::count_reposts;
 
 impl Admin {
     /// The parameters are a method and its parameters.
@@ -43,10 +44,9 @@ impl Admin {
 /// The stored events that the request would remove, and the connections that it would close.
 fn effects(app: &AppState, body: &str) -> Result<Value, String> {
     let stored = |filter| {
-        let viewer = Arc::new(Viewer::of_everything());
-        // At the time 0 nothing has expired.
-        let counted = count(&app.store, &[filter], &viewer, Timestamp(0), &mut |_| true);
-        counted.map(Option::unwrap_or_default).map_err(|error| error.to_string())
+        let mut only_this_ban = Moderation::default();
+        manage(&mut only_this_ban, body.as_bytes())?;
+        count_banned(&app.store, filter, &only_this_ban).map_err(|error| error.to_string())
     };
     let mut copy = Moderation::clone(&app.policy.current().moderation);
     let (events, connections) = match manage(&mut copy, body.as_bytes())? {
@@ -56,4 +56,13 @@ fn effects(app: &AppState, body: &str) -> Result<Value, String> {
         _ => (0, 0),
     };
     Ok(json!({ "events": events, "connections": connections }))
+}
+
+/// The events that the filter matches, and the other reposts that contain what `ban` bans.
+fn count_banned(store: &Store, filter: Filter, ban: &Moderation) -> Result<u64, ReadError> {
+    let reposts = count_reposts(store, ban, |repost| filter.matches(repost))?;
+    let viewer = Arc::new(Viewer::of_everything());
+    // At the time 0 nothing has expired.
+    let matches = count(store, &[filter], &viewer, Timestamp(0), &mut |_| true)?;
+    Ok(matches.unwrap_or_default() + reposts)
 }

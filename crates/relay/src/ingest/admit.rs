@@ -482,6 +482,7 @@ impl Batch {
 pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
     let view = event.view();
     moderation.banned_events.contains_key(&view.id())
+        || moderation.is_repost_of_banned(view)
         || (view.kind() != Kind::VANISH && moderation.banned_pubkeys.contains_key(&view.pubkey()))
 }
 

@@ -1,5 +1,7 @@
 //! Removes what administrators ban or delete from the store and its archive.
 
+pub(crate) mod reposts;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_proto::{EventId, Filter, PubKey, Seq, Timestamp};
 use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget, Store};
 
+use self::reposts::RepostSweep;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::AdmitterIn;
 use crate::limits::PURGE_SLICE_EVENTS;
@@ -61,9 +64,11 @@ impl Removal {
     /// Runs until every [`Remover`] is gone. It repeats a removal that fails.
     pub(crate) fn run(&self, inbox: &Receiver<ArchivePart>) {
         let mut bans = Vec::new();
+        let mut reposts = RepostSweep::default();
+        let mut has_failed = false;
         loop {
-            let has_failed = !bans.is_empty();
-            match inbox.recv_timeout(if has_failed { RETRY_AFTER } else { Duration::MAX }) {
+            let pause = if reposts.is_due() { Duration::ZERO } else { Duration::MAX };
+            match inbox.recv_timeout(if has_failed { RETRY_AFTER } else { pause }) {
                 Ok(ban) => bans.push(ban),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -73,13 +78,29 @@ impl Removal {
             if has_failed && self.store.refuses_because().is_some() && !self.store.is_full() {
                 continue;
             }
-            match bans.chunks(BANS_AT_ONCE).try_for_each(|part| self.remove(part.to_vec())) {
-                Ok(()) => bans = Vec::new(),
+            let result = self.step(&mut bans, &mut reposts);
+            match &result {
+                Ok(()) => {}
                 Err(_) if self.stopping.is_cancelled() => return,
                 Err(_) if has_failed => {}
                 Err(error) => tracing::error!("banned events were not all removed: {error:#}"),
             }
+            has_failed = result.is_err();
         }
+    }
+
+    /// Carries out the bans, and then one slice of the sweep, so that no later ban waits for all of that.
+    fn step(&self, bans: &mut Vec<ArchivePart>, reposts: &mut RepostSweep) -> anyhow::Result<()> {
+        if !bans.is_empty() {
+            bans.chunks(BANS_AT_ONCE).try_for_each(|part| self.remove(part.to_vec()))?;
+            *bans = Vec::new();
+            reposts.request();
+        }
+        anyhow::ensure!(!self.stopping.is_cancelled(), "the relay stops");
+        let moderation = Arc::clone(&self.policy.current().moderation);
+        let found = reposts.slice(&self.store, |event| moderation.is_repost_of_banned(event));
+        let removed = found.map_err(Into::into).and_then(|seqs| self.retire(seqs));
+        removed.inspect_err(|_| reposts.restart())
     }
 
     fn remove(&self, mut bans: Vec<ArchivePart>) -> anyhow::Result<()> {

@@ -1,0 +1,49 @@
+//! Events that carry a whole other event as their content, and so would keep serving a banned one.
+//!
+//! The embedded event is taken at its word, without a check of its id or signature. A false claim costs
+//! only the repost that makes it. Tags count for nothing, since they serve no content.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use zeolite_proto::{EventId, EventRef, PubKey};
+
+use crate::moderation::Moderation;
+
+/// The kinds that embed an event: reposts (NIP-18), and approvals of posts in a community (NIP-72).
+pub const REPOST_KINDS: [u16; 3] = [6, 16, 4550];
+
+/// How deep reposts of reposts are searched. Each level parses the content again.
+const DEPTH_MAX: usize = 8;
+
+#[derive(Deserialize)]
+struct Embedded<'a> {
+    id: Option<String>,
+    pubkey: Option<String>,
+    kind: Option<u16>,
+    #[serde(borrow)]
+    content: Option<&'a RawValue>,
+}
+
+impl Moderation {
+    /// Whether this is a [repost](REPOST_KINDS) that contains a banned event, or an event of a banned author.
+    pub fn is_repost_of_banned(&self, event: EventRef<'_>) -> bool {
+        REPOST_KINDS.contains(&event.kind().0)
+            && !(self.banned_events.is_empty() && self.banned_pubkeys.is_empty())
+            && self.contains_banned(&event.content(), DEPTH_MAX)
+    }
+
+    fn contains_banned(&self, json: &[u8], depth: usize) -> bool {
+        let Ok(event) = serde_json::from_slice::<Embedded<'_>>(json) else { return false };
+        let id = event.id.and_then(|id| EventId::from_hex(&id).ok());
+        let author = event.pubkey.and_then(|key| PubKey::from_hex(&key).ok());
+        if id.is_some_and(|id| self.banned_events.contains_key(&id))
+            || author.is_some_and(|key| self.banned_pubkeys.contains_key(&key))
+        {
+            return true;
+        }
+        let is_repost = event.kind.is_some_and(|kind| REPOST_KINDS.contains(&kind));
+        let inner = event.content.filter(|_| is_repost && depth > 1);
+        let inner = inner.and_then(|content| serde_json::from_str::<String>(content.get()).ok());
+        inner.is_some_and(|inner| self.contains_banned(inner.as_bytes(), depth - 1))
+    }
+}

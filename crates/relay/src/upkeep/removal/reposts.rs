@@ -1,0 +1,80 @@
+//! Finds the stored reposts that contain a banned event. It reads all reposts, since their tags need not
+//! name the event or its author.
+
+use zeolite_policy::{Moderation, REPOST_KINDS};
+use zeolite_proto::{EventRef, Filter, Seq, Timestamp};
+use zeolite_store::{ReadError, Scan, ScanState, SliceBudget, Store};
+
+use crate::limits::PURGE_SLICE_EVENTS;
+
+const SLICE: SliceBudget = SliceBudget { events_max: PURGE_SLICE_EVENTS, ..SliceBudget::UNLIMITED };
+
+/// The newest reposts that a count reads whatever their tags say. `admin` counts before each ban, which
+/// must not wait for all reposts of a large store.
+const UNTAGGED_COUNTED_MAX: u64 = 50_000;
+
+/// Counts the reposts that contain what `ban` bans, except those that `is_counted` has already.
+pub(crate) fn count_reposts(
+    store: &Store,
+    ban: &Moderation,
+    is_counted: impl Fn(EventRef<'_>) -> bool,
+) -> Result<u64, ReadError> {
+    let reposts = || Filter::new().kinds(REPOST_KINDS);
+    let mut filters = vec![reposts().limit(UNTAGGED_COUNTED_MAX)];
+    filters.extend(ban.banned_events.keys().map(|id| reposts().tag('e', [id])));
+    filters.extend(ban.banned_pubkeys.keys().map(|key| reposts().tag('p', [key])));
+    let mut scan = Scan::of_everything(store, &filters);
+    let mut count = 0;
+    let mut add = |_, repost: EventRef<'_>| {
+        count += u64::from(!is_counted(repost) && ban.is_repost_of_banned(repost));
+        true
+    };
+    while scan.slice(Timestamp(0), SLICE, &mut add)? == ScanState::More {}
+    Ok(count)
+}
+
+/// Passes over the reposts, newest first. All bans that arrive during one pass share the next.
+#[derive(Default)]
+pub(super) struct RepostSweep {
+    pass: Option<Scan>,
+    is_requested: bool,
+}
+
+impl RepostSweep {
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Gives up the current pass for a new one.
+    pub(super) fn restart(&mut self) {
+        *self = Self { pass: None, is_requested: true };
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.is_requested || self.pass.is_some()
+    }
+
+    /// The reposts that `is_wanted` selects among the next few.
+    pub(super) fn slice(
+        &mut self,
+        store: &Store,
+        is_wanted: impl Fn(EventRef<'_>) -> bool,
+    ) -> Result<Vec<Seq>, ReadError> {
+        if self.pass.is_none() && std::mem::take(&mut self.is_requested) {
+            self.pass = Some(Scan::of_everything(store, &[Filter::new().kinds(REPOST_KINDS)]));
+        }
+        let mut found = Vec::new();
+        let Some(pass) = &mut self.pass else { return Ok(found) };
+        // At the time 0 nothing has expired.
+        let state = pass.slice(Timestamp(0), SLICE, &mut |seq, repost| {
+            if is_wanted(repost) {
+                found.push(seq);
+            }
+            true
+        })?;
+        if state != ScanState::More {
+            self.pass = None;
+        }
+        Ok(found)
+    }
+}
