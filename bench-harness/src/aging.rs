@@ -2,9 +2,12 @@
 //! client. A line for each tenth of the run shows what grows.
 #![allow(clippy::print_stdout, reason = "the program's own output")]
 
+mod fixed_disk;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,9 +27,13 @@ Of the events, 85 % are network-v2 and 10 % are notes that expire after a minute
 signatures. The others come over a socket: notes, expiring notes and versions of live streams. The size limit is five times
 what the first tenth takes. The relay is restarted after the first tenth and after the last.
 
+With --disk, the relay runs with the file of `init public` and takes in three times the free space of that disk. It must then
+accept a new note and find it by search.
+
 Examples:
   zeolite-bench aging                          ten million events; needs 30 GB of disk, and the right to make a control group
   zeolite-bench aging 200000 --memory-mb 0     a short trial
+  zeolite-bench aging --disk /mnt/small        a relay that must run unattended; --work needs five times that disk
 
 Exit codes: 0 measured, 1 failed or an acknowledged note is lost, 2 wrong usage";
 
@@ -58,6 +65,9 @@ pub struct AgingArgs {
     /// Where the stores are kept during the benchmark
     #[arg(long, value_name = "DIR", default_value = "results")]
     work: PathBuf,
+    /// A directory on a small disk of its own, which the relay fills with the file of `init public`
+    #[arg(long, value_name = "DIR", conflicts_with = "events")]
+    disk: Option<PathBuf>,
 }
 
 struct Relays<'a> {
@@ -70,6 +80,9 @@ pub fn run(args: &AgingArgs) -> anyhow::Result<ExitCode> {
     let rig = Rig::new(&Launcher::new()?, &[], Some(&args.work))?;
     let mut relays = Relays::new(&rig, args.memory_mb)?;
     let _upstream = relays.upstream.start()?;
+    if let Some(disk) = &args.disk {
+        return fixed_disk::run(&rig, &mut relays, disk);
+    }
     let mut relay = relays.aging.start()?;
     let blocks = args.events as usize / PARTS / BLOCK_EVENTS;
     let mut source = Source::new(blocks * PARTS);
@@ -137,11 +150,13 @@ impl<'a> Relays<'a> {
     ) -> anyhow::Result<(String, ClientTimes)> {
         let start = Instant::now();
         let target = Target::new(&self.aging.url(), None, SILENCE)?;
+        let has_client_failed = AtomicBool::new(false);
         let (private_bytes, mut times) = thread::scope(|scope| {
-            let feeder = scope.spawn(|| self.feed(source, blocks));
+            let feeder = scope.spawn(|| self.feed(source, blocks, &has_client_failed));
             let measured = thread::scope(|scope| {
                 let sampler = scope.spawn(|| self.peak_private_bytes(|| feeder.is_finished()));
-                let times = run_client(&target, || feeder.is_finished())?;
+                let times = run_client(&target, || feeder.is_finished())
+                    .inspect_err(|_| has_client_failed.store(true, Ordering::Relaxed))?;
                 anyhow::Ok((sampler.join().expect("the sampler panicked")?, times))
             });
             feeder.join().expect("the feeder panicked").and(measured)
@@ -158,15 +173,22 @@ impl<'a> Relays<'a> {
         Ok((format!("{seconds} | {sizes} | {ok_ms:.1} | {query_ms:.1}"), times))
     }
 
-    /// Returns when the mirror has brought the last event.
-    fn feed(&self, source: &mut Source, blocks: usize) -> anyhow::Result<()> {
+    /// Returns when the mirror has brought the last event, or once `is_aborted`: a full relay's mirror
+    /// retries without end.
+    fn feed(
+        &self,
+        source: &mut Source,
+        blocks: usize,
+        is_aborted: &AtomicBool,
+    ) -> anyhow::Result<()> {
         let (input, pipe) = std::io::pipe()?;
         let mut import = command(&self.upstream, "import --no-verify -", input, Stdio::null())?;
         let last = [source.send(blocks, pipe, self.aging.address())?];
         import.finish(Instant::now(), SILENCE, || {})?;
         let mut sent_bytes = 0.0;
         let mut moved = Instant::now();
-        while served(self.aging.address(), &last)?.is_empty() {
+        while !is_aborted.load(Ordering::Relaxed) && served(self.aging.address(), &last)?.is_empty()
+        {
             let sent =
                 metric(&self.upstream.get("/metrics", "text/plain")?, "zeolite_sent_bytes_total")?;
             if sent > sent_bytes + 1e4 {
@@ -198,12 +220,16 @@ impl<'a> Relays<'a> {
 
     /// The metric of exempt bytes is only as new as the last pass of retention.
     fn stored_and_exempt_bytes(&self) -> anyhow::Result<(u64, u64)> {
-        let path = self.aging.dir().join("stats.txt");
-        let mut stats = command(&self.aging, "stats", Stdio::null(), fs::File::create(&path)?)?;
-        stats.finish(Instant::now(), SILENCE, || {})?;
-        let stats = fs::read_to_string(path)?;
+        let stats = stats(&self.aging)?;
         Ok((metric(&stats, "stored.bytes")? as u64, metric(&stats, "exempt.bytes")? as u64))
     }
+}
+
+fn stats(instance: &Instance<'_>) -> anyhow::Result<String> {
+    let path = instance.dir().join("stats.txt");
+    let mut stats = command(instance, "stats", Stdio::null(), fs::File::create(&path)?)?;
+    stats.finish(Instant::now(), SILENCE, || {})?;
+    Ok(fs::read_to_string(path)?)
 }
 
 fn command(

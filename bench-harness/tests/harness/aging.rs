@@ -17,3 +17,16 @@ fn each_tenth_of_the_run_has_a_line_and_no_note_is_lost() {
     assert!((1..=10).all(|part| table.contains(&format!("\n| {part}000 | "))), "{table}");
     assert!(table.contains("notes of the timed client are there"), "{table}");
 }
+
+#[test]
+fn disk_that_also_holds_the_upstream_is_refused() {
+    let Some(relay) = built("zeolite-relay") else { return };
+    let rig = Rig::new();
+    let out = rig.path("out");
+    let mut command = Command::new(BENCH);
+    command.args(["aging", "--memory-mb", "0", "--work"]).arg(&out).arg("--disk").arg(&out);
+    let output = command.env("ZEOLITE_RELAY_BIN", relay).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("a disk of its own"), "{output:?}");
+    assert_no_stores(&out);
+}

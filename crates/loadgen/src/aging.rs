@@ -132,3 +132,23 @@ pub fn run_client(relay: &Target, is_done: impl Fn() -> bool) -> anyhow::Result<
         Ok(times)
     })
 }
+
+/// A word that no other event of a run has.
+const RARE_WORD: &str = "chabazite";
+
+/// Publishes a note, calls `await_index`, and fails unless a search then finds the note.
+pub fn publish_and_search(
+    relay: &Target,
+    await_index: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let author = Author::new(OWN_SEED, OWN_AUTHORS + 1);
+    let note = Unsigned::new(&author, now().0, 1, &[], RARE_WORD).sign(&author);
+    block_on(async { publish(&mut Socket::connect(relay, 0).await?, &note, "").await })?;
+    await_index()?;
+    block_on(async {
+        let mut socket = Socket::connect(relay, 0).await?;
+        let answer = socket.ask(&json!({"search": RARE_WORD}).to_string()).await?;
+        ensure!(answer.ids.contains(&note.id()), "search does not find a new note");
+        Ok(())
+    })
+}
