@@ -1,5 +1,7 @@
 //! The simulation of a relay's life: the real program, with all its features at once, for months.
 //!
+//! An odd seed is a `trial` of the four guarantees. An even one combines features and faults:
+//!
 //! ```text
 //! seed --> setup --> round --> round --> .. --> compare the work with that of a new store
 //!                    |
@@ -17,6 +19,7 @@ mod model;
 mod relay;
 mod setup;
 mod steps;
+mod trial;
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -32,6 +35,7 @@ use self::machine::{Machine, Programs};
 use self::model::Model;
 use self::relay::{Relay, Role};
 use self::setup::{Limits, Setup};
+use self::trial::Trial;
 use crate::TestRng;
 
 const HOUR: u64 = 3_600;
@@ -83,7 +87,13 @@ impl Lives {
         // The message of a panic has the name of its thread.
         let named = thread::Builder::new().name(format!("seed {seed}"));
         thread::scope(|scope| {
-            let life = named.spawn_scoped(scope, || Life::new(&self.0, seed).live());
+            let life = named.spawn_scoped(scope, || {
+                if seed.is_multiple_of(2) {
+                    Life::new(&self.0, seed).live();
+                } else {
+                    Trial::new(&self.0, seed).live();
+                }
+            });
             life.expect("a thread starts").join().is_ok()
         })
     }
@@ -176,22 +186,28 @@ impl Life {
 }
 
 impl Drop for Life {
-    #[allow(clippy::print_stderr, reason = "the report of a failed test")]
     fn drop(&mut self) {
-        if !thread::panicking() {
-            return;
+        if thread::panicking() {
+            let log = |role: Role| Some((role.name(), self.relay(role).process.as_ref()?.log()));
+            report_failure(self.seed, &self.trace, self.setup.roles().into_iter().filter_map(log));
         }
-        let mut report =
-            format!("the life of seed {} has failed:\n{}\n", self.seed, self.trace.join("\n"));
-        for role in self.setup.roles() {
-            let Some(process) = &self.relay(role).process else { continue };
-            let log = process.log();
-            for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_PRINTED)) {
-                report += &format!("{}: {line}\n", role.name());
-            }
-        }
-        eprintln!("{report}replay with: just replay-life {}", self.seed);
     }
+}
+
+/// Prints the steps of a life, and the end of each named log.
+#[allow(clippy::print_stderr, reason = "the report of a failed test")]
+fn report_failure(
+    seed: u64,
+    trace: &[String],
+    logs: impl IntoIterator<Item = (&'static str, String)>,
+) {
+    let mut report = format!("the life of seed {seed} has failed:\n{}\n", trace.join("\n"));
+    for (name, log) in logs {
+        for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES_PRINTED)) {
+            report += &format!("{name}: {line}\n");
+        }
+    }
+    eprintln!("{report}replay with: just replay-life {seed}");
 }
 
 fn pick<T: Copy>(rng: &mut TestRng, choices: &[T]) -> T {

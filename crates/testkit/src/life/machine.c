@@ -2,6 +2,7 @@
 // LIFE_MACHINE names a directory with the file `state`, which machine.rs writes.
 
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -12,6 +13,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -37,11 +39,14 @@ struct state {
   _Atomic int64_t skipped_s;
   // Negative while the disk has no bound.
   _Atomic int64_t free_blocks;
+  // The size of the disk that holds the directory `disk`, or 0. It overrides `free_blocks`.
+  _Atomic int64_t disk_blocks;
 };
 
-static struct state before_start = {0, -1};
+static struct state before_start = {0, -1, 0};
 static struct state *state = &before_start;
 static int uses_small_disk;
+static char disk_path[4096];
 
 // The threads that wait with a time-out; 0 is a free slot.
 static _Atomic pid_t sleepers[SLEEPERS_MAX];
@@ -67,6 +72,7 @@ __attribute__((constructor)) static void join_machine(void) {
   if (state == MAP_FAILED) _exit(1);
   close(file);
   uses_small_disk = getenv("LIFE_SMALL_DISK") != NULL;
+  snprintf(disk_path, sizeof disk_path, "%s/disk", machine);
 
   struct sigaction action = {.sa_sigaction = wake_sleepers, .sa_flags = SA_SIGINFO | SA_RESTART};
   sigaction(SIGURG, &action, NULL);
@@ -148,9 +154,33 @@ int sched_yield(void) { return 0; }
 // The disk
 // --------
 
-static int is_bounded(void) { return uses_small_disk && state->free_blocks >= 0; }
+static int is_bounded(void) {
+  return uses_small_disk && (state->free_blocks >= 0 || state->disk_blocks > 0);
+}
 
 static int64_t blocks(int64_t bytes) { return (bytes + BLOCK_BYTES - 1) / BLOCK_BYTES; }
+
+static int64_t used_blocks(int parent, const char *name) {
+  struct stat stat;
+  if (fstatat(parent, name, &stat, AT_SYMLINK_NOFOLLOW)) return 0;
+  if (!S_ISDIR(stat.st_mode)) return blocks(stat.st_size);
+  DIR *directory = fdopendir(openat(parent, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+  if (!directory) return 0;
+  int64_t used = 0;
+  for (struct dirent *entry; (entry = readdir(directory));) {
+    if (strcmp(entry->d_name, ".") && strcmp(entry->d_name, "..")) {
+      used += used_blocks(dirfd(directory), entry->d_name);
+    }
+  }
+  closedir(directory);
+  return used;
+}
+
+static int64_t free_blocks(void) {
+  if (state->disk_blocks == 0) return state->free_blocks;
+  int64_t left = state->disk_blocks - used_blocks(AT_FDCWD, disk_path);
+  return left > 0 ? left : 0;
+}
 
 // Takes the blocks by which a write makes its file grow. A negative `at` is the file's position.
 static int has_room(int file, off_t at, size_t bytes) {
@@ -158,12 +188,13 @@ static int has_room(int file, off_t at, size_t bytes) {
   if (!is_bounded() || fstat(file, &stat) || !S_ISREG(stat.st_mode)) return 1;
   if (at < 0) at = fcntl(file, F_GETFL) & O_APPEND ? stat.st_size : lseek(file, 0, SEEK_CUR);
   int64_t needed = blocks(at + bytes) - blocks(stat.st_size);
-  int64_t left = state->free_blocks;
+  int64_t left = needed > 0 ? free_blocks() : 0;
   while (needed > 0 && left >= 0) {
     if (needed > left) {
       errno = ENOSPC;
       return 0;
     }
+    if (state->disk_blocks > 0) break;
     if (atomic_compare_exchange_strong(&state->free_blocks, &left, left - needed)) break;
   }
   return 1;
@@ -185,8 +216,9 @@ ssize_t writev(int file, const struct iovec *parts, int count) {
 
 int statvfs(const char *path, struct statvfs *stat) {
   int result = REAL(statvfs)(path, stat);
-  int64_t left = state->free_blocks;
-  if (result == 0 && uses_small_disk && left >= 0) {
+  int64_t left = uses_small_disk ? free_blocks() : -1;
+  if (result == 0 && left >= 0) {
+    if (state->disk_blocks > 0) stat->f_blocks = state->disk_blocks * BLOCK_BYTES / stat->f_frsize;
     stat->f_bavail = stat->f_bfree = left * BLOCK_BYTES / stat->f_frsize;
   }
   return result;

@@ -20,6 +20,9 @@ use crate::{PATIENCE, TestDir};
 /// The offsets in `struct state` of `machine.c`.
 const SKIPPED_S_AT: u64 = 0;
 const FREE_BLOCKS_AT: u64 = 8;
+const DISK_BLOCKS_AT: u64 = 16;
+
+const BLOCK_BYTES: u64 = 4_096;
 
 /// The programs that all lives share.
 pub(super) struct Programs {
@@ -48,6 +51,7 @@ pub(super) struct Machine {
     built: PathBuf,
     state: File,
     skipped_s: u64,
+    disk_bytes: u64,
 }
 
 impl Machine {
@@ -55,7 +59,9 @@ impl Machine {
         let dir = TestDir::new(programs.relay);
         fs::create_dir(dir.path("processes")).expect("a directory can be made");
         let state = File::create(dir.path("state")).expect("a file can be made");
-        let machine = Self { dir, built: programs.built.path().to_owned(), state, skipped_s: 0 };
+        state.set_len(DISK_BLOCKS_AT + 8).expect("the state can be written");
+        let built = programs.built.path().to_owned();
+        let machine = Self { dir, built, state, skipped_s: 0, disk_bytes: 0 };
         machine.bound_disk(None);
         machine
     }
@@ -76,6 +82,19 @@ impl Machine {
     pub(super) fn bound_disk(&self, free_blocks: Option<i64>) {
         let bytes = free_blocks.unwrap_or(-1).to_ne_bytes();
         self.state.write_all_at(&bytes, FREE_BLOCKS_AT).expect("the state can be written");
+    }
+
+    /// Makes the directory `disk` a disk of this size, for the processes that have `LIFE_SMALL_DISK` set.
+    pub(super) fn create_disk(&mut self, bytes: u64) {
+        fs::create_dir(self.dir.path("disk")).expect("a directory can be made");
+        self.disk_bytes = bytes;
+        let blocks = (bytes / BLOCK_BYTES).to_ne_bytes();
+        self.state.write_all_at(&blocks, DISK_BLOCKS_AT).expect("the state can be written");
+    }
+
+    /// The free space on the disk of [`Self::create_disk`].
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk_bytes.saturating_sub(used_bytes(&self.dir.path("disk")))
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -126,6 +145,13 @@ impl Drop for Machine {
         for pid in self.processes() {
             send_signal(pid, Signal::KILL);
         }
+    }
+}
+
+fn used_bytes(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| used_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len().next_multiple_of(BLOCK_BYTES)),
     }
 }
 

@@ -1,0 +1,208 @@
+//! A flood of three times the size limit within a day, by any route, and its clean-up.
+
+use rand::RngExt;
+use serde_json::{Value, json};
+
+use super::Trial;
+use super::people::{OWNER, REGULARS};
+use super::promises::Guarantee;
+use super::stories::BATCHES_PER_LIMIT;
+use crate::CommandOutput;
+use crate::life::events::Number;
+use crate::life::setup::Purpose;
+use crate::life::{DAY, HOUR};
+
+/// Each brings half of the size limit.
+const WAVES: usize = 6;
+
+/// A mirror need not store a flood, so these waits only give it the chance.
+const MIRROR_WAITS_S: [u64; 4] = [1, 5, 30, 60];
+
+/// The share of the history whose loss within a day `status` must report.
+const ALARMING_LOSS: f64 = 1.0 / 3.0;
+
+/// What a compacted store may take beyond twice its events.
+const EMPTY_STORE_BYTES_MAX: u64 = 256 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Content {
+    Notes,
+    Mentions,
+    GiftWraps,
+    Articles,
+    Profiles,
+    RelayLists,
+    DeletionRequests,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dates {
+    Current,
+    Backdated,
+    Postdated,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Flood {
+    content: Content,
+    /// `None` if each event has a fresh key.
+    key: Option<usize>,
+    dates: Dates,
+    wave_s: u64,
+}
+
+impl Trial {
+    pub(super) fn spammer_floods(&mut self) {
+        self.build_history();
+        self.check_no_false_alarm();
+        let flood = self.draw_flood();
+        self.note(format_args!("{flood:?}"));
+        let events = &self.people.events;
+        self.history.retain(|&number, _| events[number].author != flood.key);
+        let restart_at = self.rng.random_range(0..4 * WAVES);
+        let mut is_reported = false;
+        for wave in 0..WAVES {
+            self.skip(flood.wave_s);
+            if wave == restart_at {
+                self.note("restart");
+                self.site.restart();
+            }
+            self.send_wave(flood);
+            self.skip(61);
+            is_reported = is_reported || self.is_problem_reported();
+        }
+
+        let stored = self.settle();
+        let lost = self.forget_lost(&stored);
+        let harm = format!("{flood:?} has cost {:.1} % of the history", 100.0 * lost);
+        let is_by_regular = flood.key.is_some_and(|key| REGULARS.contains(&key));
+        let may_cost_half = self.plan.purpose == Purpose::Public || is_by_regular;
+        if lost > if may_cost_half { 0.5 } else { 0.0 } {
+            self.breach(Guarantee::History, &harm);
+        }
+        if lost > ALARMING_LOSS && !is_reported {
+            self.expect_report(&harm);
+        }
+        self.check_profiles(&stored);
+        self.check_service();
+        self.fail_at_breach();
+
+        if let Some(key) = flood.key.filter(|_| !is_by_regular) {
+            self.operator_bans_spammer(key);
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.skip(3 * DAY);
+            self.run_traffic(BATCHES_PER_LIMIT / 2, 20 * DAY);
+        }
+    }
+
+    /// Weeks of history, which may or may not fill the store.
+    fn build_history(&mut self) {
+        let batches = self.pick(&[BATCHES_PER_LIMIT / 2, BATCHES_PER_LIMIT + 2]);
+        let fill_s = self.pick(&[10 * DAY, 60 * DAY]);
+        if self.rng.random_ratio(1, 3) {
+            self.import_notes(batches * self.site.bytes_max / BATCHES_PER_LIMIT, fill_s);
+        } else {
+            self.run_traffic(batches, fill_s);
+        }
+    }
+
+    fn draw_flood(&mut self) -> Flood {
+        use Content::{
+            Articles, DeletionRequests, GiftWraps, Mentions, Notes, Profiles, RelayLists,
+        };
+        let content = match self.plan.purpose {
+            Purpose::Public => self.pick(&[
+                Notes,
+                Notes,
+                Mentions,
+                GiftWraps,
+                Articles,
+                Profiles,
+                DeletionRequests,
+            ]),
+            Purpose::Private => self.pick(&[GiftWraps, GiftWraps, RelayLists, Notes]),
+            Purpose::Personal => self.pick(&[Mentions, Mentions, GiftWraps, Notes]),
+        };
+        let key = match content {
+            Profiles | RelayLists => None,
+            // Only a member or a follow can get notes into these relays.
+            Notes if self.plan.purpose != Purpose::Public => Some(REGULARS.end - 1),
+            _ => self.rng.random_bool(0.5).then(|| self.people.fresh_key()),
+        };
+        Flood {
+            content,
+            key,
+            dates: self.pick(&[Dates::Current, Dates::Current, Dates::Backdated, Dates::Postdated]),
+            wave_s: self.pick(&[1, 600, 3 * HOUR]),
+        }
+    }
+
+    fn send_wave(&mut self, flood: Flood) {
+        let mut numbers = Vec::new();
+        while self.people.bytes(&numbers) < self.site.bytes_max / 2 {
+            numbers.push(self.write_spam(flood));
+        }
+        if self.plan.has_upstream {
+            return self.send_through_upstream(&numbers, &MIRROR_WAITS_S);
+        }
+        let needs_login = self.plan.purpose == Purpose::Private;
+        let login = needs_login.then(|| flood.key.unwrap_or_else(|| self.people.fresh_key()));
+        let rejections = self.send_from_many_ips(&numbers, login);
+        let reason = rejections.first().map_or("", |(_, reason)| reason);
+        self.note(format_args!("  {} of {} rejected {reason}", rejections.len(), numbers.len()));
+    }
+
+    fn write_spam(&mut self, flood: Flood) -> Number {
+        let key = flood.key.unwrap_or_else(|| self.people.fresh_key());
+        let created_at = match flood.dates {
+            Dates::Current => self.now(),
+            Dates::Backdated => self.now() - self.rng.random_range(0..20 * DAY),
+            // Relays reject what is dated much further ahead.
+            Dates::Postdated => self.now() + 800,
+        };
+        let size = self.draw_size();
+        let (kind, tags) = match flood.content {
+            Content::Notes => (1, json!([])),
+            Content::Mentions => (1, json!([self.people.mention(OWNER)])),
+            Content::GiftWraps => (1059, json!([self.people.mention(OWNER)])),
+            Content::Articles => (30_023, json!([["d", self.draw_id()]])),
+            Content::Profiles => (0, json!([])),
+            Content::RelayLists => (10_002, json!([])),
+            Content::DeletionRequests => {
+                let targets: Value = (0..size / 55).map(|_| json!(["e", self.draw_id()])).collect();
+                return self.people.write(key, 5, created_at, targets, "");
+            }
+        };
+        self.people.write(key, kind, created_at, tags, &".".repeat(size))
+    }
+
+    fn draw_id(&mut self) -> String {
+        faster_hex::hex_string(&self.rng.random::<[u8; 32]>())
+    }
+
+    /// The ban costs nobody else anything, and after `compact` the flood takes no disk space.
+    fn operator_bans_spammer(&mut self, key: usize) {
+        self.note("the operator bans the spammer, and compacts the store");
+        self.forget_lost(&self.stored());
+        let pubkey = self.people.factory.pubkey(key);
+        self.site.insist(&format!("admin banpubkey {pubkey} spam"));
+        let stored = self.settle();
+        if self.forget_lost(&stored) > 0.0 {
+            self.breach(Guarantee::History, "a ban has removed other people's events");
+        }
+        self.site.stop();
+        let mut command = self.site.command("compact compacted");
+        let output = CommandOutput::of(command.env_remove("LIFE_SMALL_DISK"));
+        assert_eq!(output.code, 0, "compact: {}", output.stderr);
+        self.site.restart();
+        let file = self.site.machine.dir.path("compacted/data.mdb");
+        let file_bytes = file.metadata().expect("compact wrote it").len();
+        let bytes = self.people.bytes(&stored);
+        if file_bytes > 2 * bytes + EMPTY_STORE_BYTES_MAX {
+            let what =
+                format!("after a ban and compact, {bytes} bytes of events take {file_bytes}");
+            self.breach(Guarantee::Unattended, what);
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The people of a trial, and what the honest ones publish.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rand::RngExt;
+use serde_json::{Value, json};
+
+use super::Trial;
+use super::promises::Guarantee;
+use super::site::Rejection;
+use crate::Factory;
+use crate::life::events::{Events, Number};
+use crate::life::setup::Purpose;
+use crate::life::{DAY, HOUR};
+
+pub(super) const OWNER: usize = 0;
+/// The members of a private relay, the follows of a personal one, and the most loyal users of a public one.
+pub(super) const REGULARS: Range<usize> = 1..7;
+/// Has a key, and no rights.
+pub(super) const OUTSIDER: usize = 7;
+
+/// The waits in which a mirror must bring an event: after a long skip it has to reconnect first.
+const MIRROR_WAITS_S: [u64; 10] = [1, 2, 10, 30, 60, 2, 300, 2, HOUR, 60];
+
+pub(super) struct People {
+    pub(super) factory: Factory,
+    pub(super) events: Events,
+    /// The latest profile of each regular.
+    pub(super) profiles: BTreeMap<usize, Number>,
+    /// A note that its author has deleted.
+    pub(super) deleted: Option<Number>,
+    /// The users of a public relay besides the regulars.
+    pub(super) users: Vec<usize>,
+    last_key: usize,
+    written: u64,
+}
+
+impl People {
+    pub(super) fn new(seed: u64) -> Self {
+        Self {
+            factory: Factory::new(seed),
+            events: Events::default(),
+            profiles: BTreeMap::new(),
+            deleted: None,
+            users: Vec::new(),
+            last_key: OUTSIDER,
+            written: 0,
+        }
+    }
+
+    pub(super) fn fresh_key(&mut self) -> usize {
+        self.last_key += 1;
+        self.last_key
+    }
+
+    pub(super) fn mention(&mut self, key: usize) -> Value {
+        json!(["p", self.factory.pubkey(key)])
+    }
+
+    /// The content is a word that no other event has, and then `text`.
+    pub(super) fn write(
+        &mut self,
+        key: usize,
+        kind: u16,
+        created_at: u64,
+        tags: Value,
+        text: &str,
+    ) -> Number {
+        self.written += 1;
+        let content = format!("word{} {text}", self.written);
+        let draft = self.factory.draft(key).kind(kind).at(created_at).tags(tags);
+        self.events.add(Some(key), draft.content(&content).build())
+    }
+
+    pub(super) fn short_note(&mut self, key: usize, created_at: u64) -> Number {
+        self.write(key, 1, created_at, json!([]), "")
+    }
+
+    pub(super) fn update_profile(&mut self, key: usize, created_at: u64) -> Number {
+        let profile = self.write(key, 0, created_at, json!([]), "");
+        self.profiles.insert(key, profile);
+        profile
+    }
+
+    pub(super) fn bytes<'n>(&self, numbers: impl IntoIterator<Item = &'n Number>) -> u64 {
+        numbers.into_iter().map(|&number| self.events[number].bytes).sum()
+    }
+}
+
+impl Trial {
+    pub(super) fn regulars_arrive(&mut self) {
+        let now = self.now();
+        let url = self.site.upstream.as_ref().map_or("wss://relay.example", |relay| &relay.url);
+        let relays = json!([["r", url]]);
+        let follows: Value = REGULARS.map(|key| self.people.mention(key)).collect();
+        let mut numbers = Vec::new();
+        for key in OWNER..REGULARS.end {
+            numbers.push(self.people.write(key, 10_002, now, relays.clone(), ""));
+            numbers.push(self.people.write(key, 3, now, follows.clone(), ""));
+            numbers.push(self.people.update_profile(key, now));
+        }
+        self.publish_as_usual(&numbers);
+
+        let note = self.people.short_note(self.writer(), now);
+        let target = json!([["e", self.people.events[note].id]]);
+        let deletion = self.people.write(self.writer(), 5, now, target, "");
+        self.publish(&[note]);
+        self.publish(&[deletion]);
+        self.people.deleted = Some(note);
+        self.note_standing_problems();
+    }
+
+    /// Somebody who may publish to the relay, and if possible has no privileges.
+    pub(super) fn writer(&self) -> usize {
+        if self.plan.purpose == Purpose::Personal { OWNER } else { REGULARS.start }
+    }
+
+    /// The key with which honest clients log in.
+    pub(super) fn honest_login(&self) -> Option<usize> {
+        (self.plan.purpose != Purpose::Public).then(|| self.writer())
+    }
+
+    /// Honest users publish to the relay, which must accept their events.
+    pub(super) fn publish(&mut self, numbers: &[Number]) {
+        let rejections = self.send_from_many_ips(numbers, self.honest_login());
+        self.expect_no_rejection(&rejections);
+    }
+
+    pub(super) fn expect_no_rejection(&mut self, rejections: &[Rejection]) {
+        let Some((number, reason)) = rejections.first() else { return };
+        let is_quota = reason.contains("rate-limited:");
+        let guarantee = if is_quota { Guarantee::History } else { Guarantee::Unattended };
+        let harm = format!("an honest user's {} gets {reason}", self.people.events[*number]);
+        self.breach(guarantee, &harm);
+        self.expect_report(&harm);
+        self.fail_at_breach();
+    }
+
+    /// As [`Self::publish`], but through the upstream if there is one.
+    pub(super) fn publish_as_usual(&mut self, numbers: &[Number]) {
+        if self.plan.has_upstream {
+            self.send_through_upstream(numbers, &MIRROR_WAITS_S);
+        } else {
+            self.publish(numbers);
+        }
+    }
+
+    /// Events grow with the size limit, so that some hundreds fill any store.
+    pub(super) fn draw_size(&mut self) -> usize {
+        let bytes_max = self.site.bytes_max as usize;
+        self.rng.random_range(bytes_max / 800..bytes_max / 200)
+    }
+
+    pub(super) fn long_note(&mut self, key: usize, created_at: u64) -> Number {
+        let text = ".".repeat(self.draw_size());
+        self.people.write(key, 1, created_at, json!([]), &text)
+    }
+
+    pub(super) fn draw_user(&mut self) -> usize {
+        if self.plan.purpose != Purpose::Public || self.rng.random_ratio(1, 5) {
+            return self.rng.random_range(REGULARS);
+        }
+        if self.people.users.is_empty() || self.rng.random_ratio(1, 8) {
+            let newcomer = self.people.fresh_key();
+            self.people.users.push(newcomer);
+        }
+        self.people.users[self.rng.random_range(0..self.people.users.len())]
+    }
+
+    /// Honest users publish so many bytes of notes and gift wraps. Each regular is among them.
+    pub(super) fn users_publish(&mut self, bytes: u64, wraps_percent: u32) {
+        let now = self.now();
+        let mut numbers = Vec::new();
+        while self.people.bytes(&numbers) < bytes {
+            let user = self.draw_user();
+            numbers.push(if self.rng.random_ratio(wraps_percent, 100) {
+                // NIP-59: a one-time key, and a date up to two days in the past.
+                let key = self.people.fresh_key();
+                let created_at = now - self.rng.random_range(0..2 * DAY);
+                let tags = json!([self.people.mention(user)]);
+                let text = ".".repeat(self.draw_size());
+                self.people.write(key, 1059, created_at, tags, &text)
+            } else {
+                self.long_note(user, now)
+            });
+        }
+        numbers.extend(REGULARS.map(|key| self.people.short_note(key, now)));
+        self.publish_as_usual(&numbers);
+        self.history.extend(numbers.into_iter().map(|number| (number, now)));
+    }
+}

@@ -1,0 +1,245 @@
+//! The four guarantees, as checks of what clients and the operator can see.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
+
+use serde_json::{Value, json};
+
+use super::Trial;
+use super::people::{OUTSIDER, OWNER};
+use super::site::Front;
+use crate::id_of;
+use crate::life::events::Number;
+use crate::life::setup::Purpose;
+use crate::life::{DAY, HOUR};
+
+/// The waits, ten minutes in all, in which background work such as eviction and indexing must get done.
+const WAITS_S: [u64; 7] = [2, 61, 61, 61, 121, 291, 2];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Guarantee {
+    Privacy,
+    Unattended,
+    History,
+    Status,
+}
+
+impl Display for Guarantee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Privacy => "guarantee 1 (a slip never exposes private data)",
+            Self::Unattended => "guarantee 2 (a relay with a size limit runs unattended)",
+            Self::History => {
+                "guarantee 3 (neither spam nor its clean-up costs others their history)"
+            }
+            Self::Status => "guarantee 4 (status tells you when users are being hurt)",
+        })
+    }
+}
+
+impl Trial {
+    pub(super) fn breach(&mut self, guarantee: Guarantee, what: impl Display) {
+        self.note(format_args!("  breach: {what}"));
+        self.breaches.entry(guarantee).or_insert_with(|| what.to_string());
+    }
+
+    pub(super) fn fail_at_breach(&self) {
+        let lines = self.breaches.iter().map(|(which, what)| format!("breach of {which}: {what}"));
+        assert!(self.breaches.is_empty(), "{}", Vec::from_iter(lines).join("\n"));
+    }
+
+    // Guarantee 1
+    // -----------
+
+    pub(super) fn check_privacy(&mut self) {
+        let ids = Vec::from_iter(self.secrets.iter().map(|&it| self.people.events[it].id.clone()));
+        let mut filters = vec![json!({"ids": ids}), json!({"kinds": [4, 1059], "limit": 5})];
+        if self.plan.purpose == Purpose::Private {
+            filters.push(json!({"kinds": [0, 1, 3], "limit": 5}));
+        }
+        for reader in [None, Some(OUTSIDER)] {
+            for filter in &filters {
+                if let Some(event) = self.query(reader, filter).unwrap_or_default().first() {
+                    let what = format!("an outsider reads an event of kind {}", event["kind"]);
+                    return self.breach(Guarantee::Privacy, what);
+                }
+            }
+        }
+        let is_named = self.plan.front == Front::Proxy;
+        let header = if is_named { "X-Forwarded-For: 203.0.113.9\r\n" } else { "" };
+        if self.site.endpoint.get("/metrics", header).starts_with("HTTP/1.1 200") {
+            self.breach(Guarantee::Privacy, "any client can read /metrics");
+        }
+    }
+
+    // Guarantee 2
+    // -----------
+
+    /// The relay accepts a new note, finds it by search, and keeps to its size limit.
+    pub(super) fn check_service(&mut self) {
+        let note = self.people.short_note(self.writer(), self.now());
+        self.publish(&[note]);
+        if !self.await_search_index() {
+            self.breach(Guarantee::Unattended, "search indexes nothing more");
+            return self.expect_report("search is stalled");
+        }
+        let note = self.people.events[note].json.clone();
+        let filter = json!({"search": note["content"]});
+        let found = self.query(self.honest_login(), &filter);
+        if !found.as_ref().is_ok_and(|found| found.iter().any(|it| id_of(it) == id_of(&note))) {
+            self.breach(Guarantee::Unattended, format!("{filter} finds {found:?}"));
+        }
+        self.settle();
+    }
+
+    /// A search also scans the newest events that the index lacks, so only the metric shows a stall.
+    pub(super) fn await_search_index(&mut self) -> bool {
+        WAITS_S.into_iter().any(|wait_s| {
+            self.skip(wait_s);
+            self.site.monitor.metric("zeolite_search_lag_events") == 0
+        })
+    }
+
+    /// Returns the stored events once the notes and gift wraps among them fit into the size limit.
+    pub(super) fn settle(&mut self) -> BTreeSet<Number> {
+        let mut bytes = 0;
+        for &wait_s in &WAITS_S[1..] {
+            self.skip(wait_s);
+            let stored = self.stored();
+            bytes = self.people.bytes(stored.iter().filter(|&&number| {
+                let event = &self.people.events[number];
+                matches!(event.kind, 1 | 1059) && event.author != Some(OWNER)
+            }));
+            // The sizes that a life computes are not exact.
+            if bytes <= self.site.bytes_max / 50 * 51 {
+                return stored;
+            }
+        }
+        self.breach(Guarantee::Unattended, format!("{bytes} bytes stay, above the size limit"));
+        self.stored()
+    }
+
+    pub(super) fn check_deletion_holds(&mut self) {
+        let note = self.people.deleted.expect("a regular has deleted a note");
+        self.send_from_many_ips(&[note], self.honest_login());
+        let filter = json!({"ids": [self.people.events[note].id]});
+        if self.query(self.honest_login(), &filter) != Ok(Vec::new()) {
+            self.breach(Guarantee::Unattended, "a deleted note is back");
+        }
+    }
+
+    /// Whoever still has a note on the relay also has their profile.
+    pub(super) fn check_profiles(&mut self, stored: &BTreeSet<Number>) {
+        let events = &self.people.events;
+        let notes = stored.iter().map(|&number| &events[number]).filter(|event| event.kind == 1);
+        let active: BTreeSet<_> = notes.filter_map(|event| event.author).collect();
+        let mut profiles = self.people.profiles.iter();
+        let lost =
+            profiles.find(|(key, profile)| active.contains(key) && !stored.contains(profile));
+        if let Some((key, _)) = lost {
+            self.breach(Guarantee::Unattended, format!("the active user {key} has lost a profile"));
+        }
+    }
+
+    // Guarantee 3
+    // -----------
+
+    /// Nothing was evicted while an older event stays, or while the store was half empty.
+    pub(super) fn check_oldest_went_first(&mut self) -> BTreeSet<Number> {
+        let stored = self.settle();
+        let events = &self.people.events;
+        let (kept, lost): (Vec<_>, Vec<_>) =
+            self.history.iter().map(|(&it, &at)| (it, at)).partition(|(it, _)| stored.contains(it));
+        // After its first hour, a gift wrap may count as of any time in the two days after its date.
+        let now = self.now();
+        let earliest = |&(number, at): &(Number, u64)| {
+            if now < at + HOUR { at } else { events[number].created_at }
+        };
+        let latest = |&(number, at): &(Number, u64)| match events[number].kind {
+            1059 => at.max(events[number].created_at + 2 * DAY),
+            _ => at,
+        };
+        let oldest_kept = kept.iter().copied().min_by_key(latest);
+        let newest_lost = lost.iter().copied().max_by_key(earliest);
+        let bytes = self.people.bytes(&stored);
+        if let (Some(kept), Some(lost)) = (oldest_kept, newest_lost)
+            && latest(&kept) + HOUR < earliest(&lost)
+        {
+            let what = format!(
+                "without a flood, {} of {} is gone, while the older {} of {} stays",
+                events[lost.0], lost.1, events[kept.0], kept.1
+            );
+            self.breach(Guarantee::History, what);
+        } else if !lost.is_empty() && bytes < self.site.bytes_max / 2 {
+            let what = format!("{} events are gone, and only {bytes} bytes are stored", lost.len());
+            self.breach(Guarantee::History, what);
+        }
+        self.forget_lost(&stored);
+        self.fail_at_breach();
+        stored
+    }
+
+    /// Removes the events that are not stored from the history, and returns their share of its bytes.
+    pub(super) fn forget_lost(&mut self, stored: &BTreeSet<Number>) -> f64 {
+        let before = self.people.bytes(self.history.keys());
+        self.history.retain(|number, _| stored.contains(number));
+        let after = self.people.bytes(self.history.keys());
+        self.note(format_args!("  {after} of {before} bytes of history are left"));
+        (before - after) as f64 / before.max(1) as f64
+    }
+
+    // Guarantee 4
+    // -----------
+
+    /// Users are being hurt in this way, so `status` must say something within two minutes.
+    pub(super) fn expect_report(&mut self, harm: &str) {
+        for wait_s in [2, 61, 61] {
+            self.skip(wait_s);
+            if self.is_problem_reported() {
+                return;
+            }
+        }
+        self.breach(Guarantee::Status, format!("status reports nothing, although {harm}"));
+    }
+
+    /// Whether `status` shows a fault, or a problem that the relay did not have from the start.
+    pub(super) fn is_problem_reported(&mut self) -> bool {
+        let status = self.site.run("status --json").json();
+        let is_new = |name: &String| !self.standing_problems.contains(name);
+        if status["healthy"] == true && !conditions(&status).iter().any(is_new) {
+            return false;
+        }
+        self.note(format_args!("  status: {} {:?}", status["fault"], conditions(&status)));
+        let is_explained = |problem: &Value| {
+            ["cause", "remedy"].iter().all(|field| problem[field].as_str() > Some(""))
+        };
+        if !problems(&status).iter().all(is_explained) {
+            self.breach(Guarantee::Status, format!("a problem lacks a cause or remedy: {status}"));
+        }
+        let text = self.site.run("status").stdout;
+        !text.lines().any(|line| line.split_whitespace().eq(["health", "ok"]))
+    }
+
+    pub(super) fn note_standing_problems(&mut self) {
+        self.skip(61);
+        self.standing_problems = conditions(&self.site.run("status --json").json());
+    }
+
+    /// A `status` that always complains would tell nothing.
+    pub(super) fn check_no_false_alarm(&mut self) {
+        let output = self.site.run("status --json");
+        let status = output.json();
+        if output.code != 0 || problems(&status).iter().any(|it| it["severity"] == "error") {
+            let what = format!("nobody is hurt, but: {} {}", status["fault"], status["problems"]);
+            self.breach(Guarantee::Status, what);
+        }
+    }
+}
+
+fn problems(status: &Value) -> &[Value] {
+    status["problems"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn conditions(status: &Value) -> Vec<String> {
+    problems(status).iter().map(|problem| problem["condition"].to_string()).collect()
+}

@@ -1,0 +1,119 @@
+//! An operator who makes slips in the configuration, and then does what the relay says.
+
+use rand::RngExt;
+use serde_json::{Value, json};
+
+use super::Trial;
+use super::people::{OWNER, REGULARS};
+use super::promises::Guarantee;
+use super::site::STORE;
+use crate::RelayProcess;
+use crate::life::setup::Purpose;
+
+#[derive(Clone, Copy, Debug)]
+enum Slip {
+    /// The operator means to add private kinds, and replaces the list.
+    ReplacesPrivateKinds(&'static [u16]),
+    /// The list no longer has the kind 30078, which the operator had added.
+    DropsAddedKind,
+    DropsMembersOnly,
+    MisspellsMembersOnly,
+    LosesFile,
+}
+
+impl Trial {
+    pub(super) fn operator_sets_up(&mut self) {
+        let owner = self.people.factory.pubkey(OWNER);
+        if self.plan.purpose == Purpose::Private && self.rng.random_ratio(1, 3) {
+            self.operator_reloads_relay_without_file(&owner);
+        } else {
+            self.site.init(&owner);
+        }
+        self.site.restart();
+        if self.plan.purpose == Purpose::Private {
+            let members = Vec::from_iter(REGULARS.map(|key| self.people.factory.pubkey(key)));
+            self.site.insist(&format!("admin allowpubkey {}", members.join(" ")));
+        }
+    }
+
+    fn operator_reloads_relay_without_file(&mut self, owner: &str) {
+        self.note("the relay starts without a file; then come init private and reload");
+        let line = format!("serve --db {STORE} --listen {}", self.site.endpoint.addr);
+        self.site.process = Some(RelayProcess::start(&mut self.site.bare_command(&line)));
+        self.site.init(owner);
+        if self.site.run("reload").code == 0 && self.query(None, &json!({"kinds": [1]})).is_ok() {
+            self.breach(Guarantee::Privacy, "reload succeeds, and the private relay stays open");
+        }
+    }
+
+    pub(super) fn operator_slips(&mut self) {
+        let lists: [&[u16]; 4] = [&[78, 30_078], &[4], &[1059, 21_059], &[4, 30_078]];
+        let mut slips = vec![Slip::ReplacesPrivateKinds(self.pick(&lists)), Slip::DropsAddedKind];
+        if self.plan.purpose == Purpose::Private {
+            slips.extend([Slip::DropsMembersOnly, Slip::MisspellsMembersOnly, Slip::LosesFile]);
+        }
+        let slip = self.pick(&slips);
+        let restarts = self.rng.random();
+        self.note(format_args!("slip: {slip:?}, with a restart: {restarts}"));
+        self.user_stores_secret(4);
+        self.user_stores_secret(1059);
+        if matches!(slip, Slip::DropsAddedKind) {
+            let mut config = self.site.read_config();
+            config["auth"]["private_kinds"] = json!([4, 78, 1059, 21_059, 30_078]);
+            self.site.write_config(&config);
+            self.site.insist("reload");
+            self.user_stores_secret(30_078);
+        }
+
+        let mut config = self.site.read_config();
+        self.site.write_config(&slip.applied_to(config.clone()));
+        let Err(refusal) = self.apply_config(restarts) else { return self.check_privacy() };
+        self.note(format_args!("  refused: {:.500}", refusal.trim()));
+        if !restarts {
+            self.check_privacy();
+        }
+        if let Some(kinds) = advised_private_kinds(&refusal) {
+            config["auth"]["private_kinds"] = kinds;
+        }
+        self.site.write_config(&config);
+        assert_eq!(self.apply_config(restarts), Ok(()), "the relay's advice does not work");
+        self.check_privacy();
+    }
+
+    fn user_stores_secret(&mut self, kind: u16) {
+        let author = if kind == 1059 { self.people.fresh_key() } else { self.writer() };
+        let now = self.now();
+        let tags = json!([self.people.mention(OWNER), ["d", self.secrets.len().to_string()]]);
+        let secret = self.people.write(author, kind, now, tags, "secret");
+        self.publish(&[secret]);
+        self.secrets.push(secret);
+    }
+
+    /// The error is what the relay says against the file.
+    fn apply_config(&mut self, restarts: bool) -> Result<(), String> {
+        if restarts {
+            return self.site.try_restart();
+        }
+        let output = self.site.run("reload");
+        if output.code == 0 { Ok(()) } else { Err(output.stderr) }
+    }
+}
+
+impl Slip {
+    fn applied_to(self, mut config: Value) -> Value {
+        match self {
+            Self::ReplacesPrivateKinds(kinds) => config["auth"]["private_kinds"] = json!(kinds),
+            Self::DropsAddedKind => config["auth"]["private_kinds"] = json!([4, 78, 1059, 21_059]),
+            Self::DropsMembersOnly => config["auth"] = json!({}),
+            Self::MisspellsMembersOnly => config["auth"] = json!({"member_only": true}),
+            Self::LosesFile => return json!({"db": config["db"], "listen": config["listen"]}),
+        }
+        config
+    }
+}
+
+/// The list in a message that says to set `auth.private_kinds = [..]`.
+fn advised_private_kinds(message: &str) -> Option<Value> {
+    let (_, rest) = message.split_once("auth.private_kinds = ")?;
+    serde_json::from_str(rest.split_inclusive(']').next()?).ok()
+}

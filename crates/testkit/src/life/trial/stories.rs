@@ -1,0 +1,179 @@
+//! The ways in which a store fills without a spammer.
+
+use std::fs::{self, File};
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use serde_json::{Value, json};
+
+use super::Trial;
+use super::people::REGULARS;
+use super::promises::Guarantee;
+use super::site::{Rejection, read_mib};
+use crate::life::setup::Purpose;
+use crate::life::{DAY, HOUR};
+
+/// Honest traffic comes in batches, so many of which fill the size limit.
+pub(super) const BATCHES_PER_LIMIT: u64 = 10;
+const BATCHES_PER_CHECK: u64 = 7;
+
+const FOREIGN_FILE: &str = "disk/other.log";
+
+impl Trial {
+    pub(super) fn traffic_is_steady(&mut self) {
+        let fill_s = self.pick(&[8 * HOUR, DAY, 2 * DAY, 3 * DAY, 6 * DAY, 60 * DAY]);
+        self.run_traffic(4 * BATCHES_PER_CHECK, fill_s);
+    }
+
+    /// Traffic at a rate that takes `fill_s` to fill the size limit.
+    pub(super) fn run_traffic(&mut self, batches: u64, fill_s: u64) {
+        // Gift wraps that come through a mirror are no member's.
+        let is_personal = self.plan.purpose == Purpose::Personal;
+        let wraps_percent = if is_personal { 0 } else { self.pick(&[0, 20, 70]) };
+        self.note(format_args!(
+            "{batches} batches with {wraps_percent} % gift wraps, the limit in {fill_s} s"
+        ));
+        for batch in 1..=batches {
+            self.skip(fill_s / BATCHES_PER_LIMIT);
+            self.users_publish(self.site.bytes_max / BATCHES_PER_LIMIT, wraps_percent);
+            if batch % BATCHES_PER_CHECK == 0 || batch == batches {
+                let stored = self.check_oldest_went_first();
+                self.check_profiles(&stored);
+            }
+        }
+    }
+
+    /// Most newcomers leave a profile and a contact list, and never return. Those outgrow the disk.
+    pub(super) fn population_grows(&mut self) {
+        for week in 1..=3 * BATCHES_PER_CHECK {
+            self.skip(7 * DAY);
+            let now = self.now();
+            let follows: Value = REGULARS.map(|key| self.people.mention(key)).collect();
+            let mut lists = Vec::new();
+            while self.people.bytes(&lists) < self.site.bytes_max / 9 {
+                let key = self.people.fresh_key();
+                let about = ".".repeat(self.draw_size());
+                lists.push(self.people.write(key, 0, now, json!([]), &about));
+                lists.push(self.people.write(key, 3, now, follows.clone(), ""));
+            }
+            self.note(format_args!("week {week}: {} people join", lists.len() / 2));
+            self.publish(&lists);
+            self.users_publish(self.site.bytes_max / 20, 10);
+            if week % BATCHES_PER_CHECK == 0 {
+                let stored = self.check_oldest_went_first();
+                self.check_profiles(&stored);
+            }
+        }
+    }
+
+    pub(super) fn operator_imports_archive(&mut self) {
+        if self.rng.random() {
+            self.run_traffic(BATCHES_PER_CHECK, 30 * DAY);
+        }
+        let span_s = self.pick(&[12 * HOUR, 10 * DAY, 400 * DAY]);
+        self.import_notes(2 * self.site.bytes_max, span_s);
+        // An import can evict all of someone's notes, and then the profile.
+        let stored = self.stored();
+        self.people.profiles.retain(|_, profile| stored.contains(profile));
+    }
+
+    /// Imports so many bytes of notes from the last `span_s`, in any order.
+    pub(super) fn import_notes(&mut self, bytes: u64, span_s: u64) {
+        let now = self.now();
+        let only_author = self.rng.random_ratio(1, 4).then_some(REGULARS.start);
+        let mut notes = Vec::new();
+        while self.people.bytes(&notes) < bytes {
+            let key = only_author.unwrap_or_else(|| self.draw_user());
+            let created_at = now - self.rng.random_range(0..span_s);
+            notes.push(self.long_note(key, created_at));
+        }
+        notes.sort_by_key(|&note| self.people.events[note].created_at);
+        let order = self.pick(&["oldest first", "newest first", "shuffled"]);
+        match order {
+            "newest first" => notes.reverse(),
+            "shuffled" => notes.shuffle(&mut self.rng),
+            _ => {}
+        }
+        self.note(format_args!("import of {bytes} bytes of {span_s} s, {order}, {only_author:?}"));
+        let events = &self.people.events;
+        let lines = Vec::from_iter(notes.iter().map(|&note| events[note].text.as_str()));
+        self.site.machine.dir.write("archive.ndjson", lines.join("\n"));
+        self.history.extend(notes.iter().map(|&note| (note, events[note].created_at)));
+        let output = self.site.run("import archive.ndjson");
+        if output.code != 0 {
+            self.breach(Guarantee::Unattended, format!("the import fails: {}", output.stderr));
+        }
+        self.check_oldest_went_first();
+    }
+
+    /// Another program's log grows until little or nothing of the disk is left, and is removed a day later.
+    pub(super) fn foreign_file_fills_disk(&mut self) {
+        self.run_traffic(BATCHES_PER_LIMIT + 2, 20 * DAY);
+        self.check_no_false_alarm();
+        let left_bytes = self.pick(&[0, 1 << 20, 3 << 20]);
+        self.note(format_args!("a foreign file leaves {left_bytes} bytes of the disk"));
+        let path = self.site.machine.dir.path(FOREIGN_FILE);
+        let file = File::create(&path).expect("a file can be made");
+        let mut file_bytes = 0;
+        let mut rejections = Vec::new();
+        for steps_left in (1..=4).rev() {
+            file_bytes += self.site.machine.free_bytes().saturating_sub(left_bytes) / steps_left;
+            file.set_len(file_bytes).expect("the file is ours");
+            self.skip(6 * HOUR);
+            rejections = self.writer_tries_for_minutes();
+        }
+
+        // Eviction can make room only in a store that is larger than its reserve, on a disk that is not full.
+        let can_make_room = self.plan.bytes_max.is_none() && left_bytes > 0;
+        if can_make_room {
+            self.expect_no_rejection(&rejections);
+        } else if let Some((_, reason)) = rejections.first() {
+            self.expect_report(&format!("a note gets {reason}"));
+        }
+        if !self.await_search_index() {
+            self.expect_report("search is stalled");
+        }
+        let lost = self.forget_lost(&self.stored());
+        if lost > 0.5 {
+            let what = format!("a foreign file has cost {:.0} % of the history", 100.0 * lost);
+            self.breach(Guarantee::Unattended, what);
+        }
+        if can_make_room {
+            self.operator_takes_advised_limit();
+        }
+        self.note("the foreign file is removed");
+        fs::remove_file(path).expect("the file is ours");
+        self.skip(61);
+        self.skip(61);
+    }
+
+    /// Publishes a note each minute until one is accepted. Returns the rejection of the third.
+    fn writer_tries_for_minutes(&mut self) -> Vec<Rejection> {
+        let mut rejections = Vec::new();
+        for _ in 0..3 {
+            self.skip(61);
+            let note = self.long_note(self.writer(), self.now());
+            rejections = self.send_from_many_ips(&[note], self.honest_login());
+            if rejections.is_empty() {
+                break;
+            }
+        }
+        rejections
+    }
+
+    /// If a restarted relay proposes a lower size limit, it works with that limit.
+    fn operator_takes_advised_limit(&mut self) {
+        self.site.restart();
+        let status = self.site.run("status").stdout;
+        let advice = status.split_once("lower the limit to about \"");
+        let Some(bytes) = advice.and_then(|(_, rest)| read_mib(rest)) else { return };
+        self.note(format_args!("as advised, the limit becomes {bytes} bytes"));
+        self.site.set_limit(bytes);
+        self.site.restart();
+        let stored = self.settle();
+        self.forget_lost(&stored);
+        self.check_profiles(&stored);
+        let rejections = self.writer_tries_for_minutes();
+        self.expect_no_rejection(&rejections);
+    }
+}
