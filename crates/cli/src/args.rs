@@ -151,8 +151,7 @@ pub enum Command {
     /// `search` reads the text that apps can search. With the word include:all it reads the whole
     /// content and all tags, such as a profile's picture: {"search":"spam.example include:all"}
     ///
-    /// On a running node of a cluster the events are banned, which removes them from all nodes
-    /// and keeps them out until `admin allowevent`.
+    /// On a running node of a cluster the events are removed from all nodes.
     Delete(DeleteArgs),
     /// Remove what the configured retention does not keep, or show what that is
     #[command(after_long_help = RETENTION_HELP)]

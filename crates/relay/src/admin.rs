@@ -3,7 +3,7 @@
 //! ```text
 //! HTTP, signed (NIP-98) --+
 //! control socket ---------+--> Admin --+--> Enforcer: save moderation.json, then
-//! `delete` in a cluster --+      |     |      remove banned events (removal.rs)
+//!                                |     |      remove banned events (removal.rs)
 //!                                v     |      and close blocked connections
 //!                        other nodes --+
 //! ```
@@ -38,12 +38,11 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::ensure;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
-use zeolite_policy::{FollowUp, check_param_count, check_params, manage, methods};
-use zeolite_proto::{PubKey, Seq};
+use zeolite_policy::{FollowUp, Moderation, check_param_count, check_params, manage, methods};
+use zeolite_proto::{EventId, PubKey, Seq};
 use zeolite_store::{ArchivePart, Store};
 
 pub use self::access::{AccessSummary, Audience};
@@ -57,7 +56,7 @@ pub(crate) use self::membership::OkText;
 use self::summary::{Summary, summarise};
 use crate::cluster::Node;
 use crate::config::Config;
-use crate::limits::{ADMIN_LOGGED_BYTES_MAX, BANNED_EVENTS_MAX};
+use crate::limits::ADMIN_LOGGED_BYTES_MAX;
 use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};
 use crate::system::clock;
@@ -200,30 +199,42 @@ impl Admin {
         let archived = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
         let archived = archived.collect::<Result<_, _>>()?;
         if !seqs.is_empty() {
-            if self.node.is_some() {
-                self.ban_deleted(&seqs)?;
+            if let Some(node) = &self.node {
+                node.remove_events(&self.ids_of(&seqs)?)?;
             }
             tracing::info!(events = seqs.len(), "the delete command removes events");
         }
         self.enforcer.remover.remove_now(seqs, archived)
     }
 
-    /// Without a ban, other nodes would bring these events back.
-    fn ban_deleted(&self, seqs: &[Seq]) -> anyhow::Result<()> {
-        ensure!(
-            self.app.policy.current().moderation.banned_events.len() < BANNED_EVENTS_MAX,
-            "in a cluster, delete bans each event, and {BANNED_EVENTS_MAX} are banned; remove the \
-             rest with `admin banpubkey` or a [[retention]] rule"
-        );
-        let mut requests = Vec::new();
+    fn ids_of(&self, seqs: &[Seq]) -> anyhow::Result<Vec<EventId>> {
+        let snapshot = self.store.snapshot()?;
+        let mut ids = Vec::with_capacity(seqs.len());
         for seq in seqs {
-            if let Some(event) = self.store.snapshot()?.get(*seq)? {
-                let params = json!([event.id().to_string(), "deleted"]);
-                requests.push(json!({ "method": "banevent", "params": params }).to_string());
-            }
+            ids.extend(snapshot.get(*seq)?.map(|event| event.id()));
         }
-        self.decide(&requests).map_err(anyhow::Error::msg)?;
-        Ok(())
+        Ok(ids)
+    }
+
+    /// Turns a ban that is about to be lifted into a removal. Otherwise a node that has missed the ban,
+    /// or is restored from a backup, would bring its events back.
+    fn keep_banned_events_removed(
+        &self,
+        action: Action<'_>,
+        moderation: &Moderation,
+    ) -> anyhow::Result<()> {
+        let Some(node) = &self.node else { return Ok(()) };
+        match action {
+            Action::UnbanKey(key) | Action::AllowKey(key)
+                if moderation.banned_pubkeys.contains_key(&key) =>
+            {
+                node.remove_author(key)
+            }
+            Action::AllowEvent(id) if moderation.banned_events.contains_key(&id) => {
+                node.remove_events(&[id])
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Carries out a request, and logs it unless it was refused.
@@ -289,7 +300,9 @@ impl Admin {
         let before = self.before(action)?;
         self.end_invitation_for(action)
             .map_err(|error| format!("the decision was not written: {error}"))?;
-        self.decide(&[body])?;
+        self.keep_banned_events_removed(action, &before.moderation)
+            .map_err(|error| format!("the ban was not lifted: {error:#}"))?;
+        self.decide(body)?;
         let after = Arc::clone(&self.app.policy.current());
         if before.moderation.roles() != after.moderation.roles()
             && let Err(error) = self.announcer.publish_lists()
@@ -301,43 +314,29 @@ impl Admin {
         Ok(summarise(action, &before, &after))
     }
 
-    /// Applies requests here and on the other nodes, up to the first that is refused. Returns the
-    /// follow-up of each.
-    fn decide(&self, requests: &[impl AsRef<[u8]>]) -> Result<Vec<FollowUp>, String> {
-        let mut decisions = Vec::new();
-        let mut refusal = None;
+    /// Applies a request here and on the other nodes.
+    fn decide(&self, request: &[u8]) -> Result<FollowUp, String> {
+        let mut decision = None;
+        let mut refusal = String::new();
         let changed = self.enforcer.change(|moderation| {
+            let follow_up = manage(moderation, request).map_err(|why| refusal = why).ok();
             // A store that was in a cluster may return to it.
-            let is_recorded = self.node.is_some() || !moderation.decisions.is_empty();
-            let mut follow_ups = Vec::new();
-            for request in requests {
-                match manage(moderation, request.as_ref()) {
-                    Ok(follow_up) => follow_ups.push(follow_up),
-                    Err(why) => {
-                        refusal = Some(why);
-                        break;
-                    }
-                }
-                if is_recorded {
-                    decisions.extend(moderation.record(request.as_ref(), clock::now_ms()));
-                }
+            if follow_up.is_some() && (self.node.is_some() || !moderation.decisions.is_empty()) {
+                decision = moderation.record(request, clock::now_ms());
             }
-            follow_ups
+            Vec::from_iter(follow_up)
         });
-        let follow_ups =
+        let mut follow_ups =
             changed.map_err(|error| format!("the decision was not written: {error}"))?;
         if let Some(node) = &self.node {
-            node.announce(&decisions);
+            node.announce(decision.as_slice());
         }
-        match refusal {
-            Some(why) => Err(why),
-            None => Ok(follow_ups),
-        }
+        follow_ups.pop().ok_or(refusal)
     }
 
     /// Answers one of the policy's methods that only read, or says what is wrong with the request.
     fn list(&self, body: &[u8]) -> Result<Value, String> {
-        match self.decide(&[body])?.pop().expect("one for each request") {
+        match self.decide(body)? {
             FollowUp::Answer(list) => Ok(list),
             FollowUp::ListReports => {
                 let moderation = Arc::clone(&self.app.policy.current().moderation);

@@ -4,6 +4,7 @@
 mod peer;
 mod problems;
 mod readers;
+mod removals;
 mod replica;
 mod requests;
 mod setup;
@@ -31,18 +32,20 @@ pub(crate) use self::peer::NODE_QUERY;
 use self::peer::PeerNode;
 use self::readers::{Exposure, Readers};
 pub(crate) use self::requests::PATH;
-use self::setup::NodeCheckpoint;
 pub(crate) use self::setup::{Identity, check_servers};
+use self::setup::{Logs, NodeCheckpoint};
 use self::share::Share;
 use crate::config::Config;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::relay_key::RelayKey;
+use crate::data_dir::removals::RemovalLog;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::{AdmitterIn, AnswerTicket, Upstream};
 use crate::limits::CHECKPOINT_EVERY;
 use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
+use crate::upkeep::removal::Remover;
 
 /// Takes the decisions of other nodes. Administration implements it, since that uses the cluster.
 pub(crate) trait DecisionSink: Send + Sync {
@@ -71,6 +74,10 @@ pub(crate) struct Node {
     /// A hash of the decisions, with the state that it is of.
     digest: Mutex<(Arc<Moderation>, String)>,
     tombstones: Arc<TombstoneLog>,
+    removals: Arc<RemovalLog>,
+    /// The store may hold events that the log of removals covers.
+    is_removal_pending: AtomicBool,
+    remover: Remover,
     admitter: Sender<AdmitterIn>,
     app: Arc<AppState>,
     store: Store,
@@ -83,20 +90,21 @@ impl Node {
     /// Prepares the node. It runs while the core serves.
     pub(crate) fn start(
         config: &Config,
-        Identity { address, secret, servers, peers, tombstones }: Identity,
+        Identity { address, secret, servers, peers, logs }: Identity,
         core: &Core,
         decisions: impl DecisionSink + 'static,
         relay_key: Arc<RelayKey>,
     ) -> anyhow::Result<Arc<Self>> {
         let (settings, app, url) = (&config.cluster, core.app(), address.url());
-        let tombstones = match tombstones.get() {
-            Some(log) => Arc::clone(log),
+        let Logs { tombstones, removals } = match logs.get() {
+            Some(logs) => logs.clone(),
             None => {
-                let log = Arc::new(TombstoneLog::open(core.store().dir())?);
-                Arc::clone(tombstones.get_or_init(|| log))
+                let opened = Logs::open(core.store())?;
+                logs.get_or_init(|| opened).clone()
             }
         };
         let _stopping = core.admitter().send(AdmitterIn::LogTombstones(Arc::clone(&tombstones)));
+        app.ingest.removals.get_or_init(|| Arc::clone(&removals));
         let peers = peers.into_iter().enumerate();
         let peers =
             peers.map(|(at, route)| PeerNode::new(at, route, settings, &secret, &tombstones, core));
@@ -127,6 +135,9 @@ impl Node {
             follower: MirroredStore::with_upstream(core, Upstream::node(url), settings.trust),
             digest: Mutex::default(),
             tombstones,
+            removals,
+            is_removal_pending: AtomicBool::new(true),
+            remover: core.remover().clone(),
             admitter: core.admitter().clone(),
             app: Arc::clone(app),
             store: core.store().clone(),

@@ -26,6 +26,7 @@ pub(crate) mod invitations;
 pub(crate) mod line_log;
 pub mod policy;
 pub(crate) mod relay_key;
+pub(crate) mod removals;
 pub mod retention_floor;
 pub mod secret_key;
 mod spare;

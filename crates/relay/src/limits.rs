@@ -633,12 +633,8 @@ pub(crate) const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
 /// The longest pause between failed comparisons with another node.
 pub(crate) const COMPARE_RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Decisions in one message: 290 kB of those that `delete` makes.
+/// Decisions in one message: 290 kB of event bans.
 pub(crate) const DECISIONS_PAGE: usize = 2048;
-
-/// Banned events up to which `delete` works in a cluster. Each decision writes their file, which has
-/// 30 MB then.
-pub(crate) const BANNED_EVENTS_MAX: usize = 100_000;
 
 /// Seconds by which the `created_at` of a request to join or leave may differ from the clock. NIP-43 says
 /// a few minutes.

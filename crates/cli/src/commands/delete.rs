@@ -35,7 +35,7 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     };
     if config.cluster.is_on() && !args.archived && !args.dry_run {
         terminal::say(match relay {
-            Some(_) => "the events are banned on all nodes; `admin allowevent` lifts a ban",
+            Some(_) => "this applies to all nodes; a node that is down follows when it is back",
             None => "this node is stopped, and the others will bring the events back to it",
         });
     }

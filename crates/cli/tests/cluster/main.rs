@@ -13,6 +13,7 @@ mod nats;
 mod nats_login;
 mod outages;
 mod privacy;
+mod removals;
 mod size_limit;
 mod stream;
 

@@ -79,10 +79,11 @@ fn decisions_and_deletions_reach_nodes_that_were_down() {
     cluster.run(1, &format!("delete {}", json!({"ids": [events[1]["id"]]})));
     cluster.run(1, "admin unblockip 192.0.2.1");
     cluster.run(0, "admin changerelayname earlier");
-    // Only node 2 keeps this one, and must not remove it when it gets both orders.
+    // This one is published again, so it must stay when node 2 gets both orders.
     cluster.run(0, &format!("admin banevent {}", id_of(&events[3])));
     (0..2).for_each(|node| cluster.await_events(node, &events[2..3]));
     cluster.run(1, &format!("admin allowevent {}", id_of(&events[3])));
+    cluster[1].client().publish(&events[3]);
 
     (0..2).for_each(|node| cluster.kill(node));
     cluster.start(2);

@@ -148,7 +148,7 @@ impl Admin {
         self.remove_guest(key).map_err(not_saved)?;
         if policy.moderation.is_allowed(&key) {
             let request = json!({ "method": "unallowpubkey", "params": [key] });
-            self.decide(&[request.to_string()]).map_err(not_saved)?;
+            self.decide(request.to_string().as_bytes()).map_err(not_saved)?;
         }
         tracing::info!(%key, "a member has left");
         Ok("info: you have left this relay".to_owned())

@@ -1,4 +1,4 @@
-//! Another node: polls its status, and pulls its decisions, invitations, tombstones and events.
+//! Another node: polls its status, and pulls its removals, decisions, invitations, tombstones and events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +22,7 @@ use super::replica::{Refusals, Replica};
 use super::requests::{Busy, NodeRequest, PATH, StatusAnswer};
 use super::{Node, blocking};
 use crate::data_dir::line_log::{LogPage, LogPosition};
+use crate::data_dir::removals::Entry;
 use crate::data_dir::secret_key::SecretKey;
 use crate::data_dir::tombstones::{TombstoneLog, from_line};
 use crate::ingest::Upstream;
@@ -44,7 +45,7 @@ pub(super) struct PeerNode {
     signer: LoginSigner,
     store: Replica,
     /// The stores may differ although a mirror has caught up.
-    is_in_doubt: Notify,
+    pub(super) is_in_doubt: Notify,
     can_sign: AtomicBool,
     access: Mutex<Access>,
     /// Why its latest status is missing.
@@ -70,6 +71,7 @@ struct Pulled {
     digest: String,
     tombstones: LogPosition,
     invitations: LogPosition,
+    removals: LogPosition,
 }
 
 /// The ways to another node, with the certificate authorities of `cluster.ca_file`.
@@ -181,6 +183,13 @@ impl PeerNode {
     pub(super) async fn poll(&self, node: &Node) {
         let mut pulled = Pulled::default();
         for nth in 0_u64.. {
+            // Before the first status, so that this node is not healthy with removed events.
+            if node.is_removal_pending.swap(false, Ordering::Relaxed)
+                && let Err(error) = blocking(|| node.replay_removals()).await
+            {
+                tracing::debug!("removals are not applied yet: {error:#}");
+                node.is_removal_pending.store(true, Ordering::Relaxed);
+            }
             let status = self.ask_status(node, nth == 0, &mut pulled).await;
             let error = status.as_ref().err().map(|error| format!("{error:#}"));
             let last_error = std::mem::replace(&mut *self.outage.lock(), error.clone());
@@ -197,8 +206,8 @@ impl PeerNode {
         }
     }
 
-    /// Merges its key and its new decisions, invitations and tombstones first, so that this node is not
-    /// healthy without them.
+    /// Merges its key and its new removals, decisions, invitations and tombstones first, so that this
+    /// node is not healthy without them.
     async fn ask_status(
         &self,
         node: &Node,
@@ -210,9 +219,13 @@ impl PeerNode {
         let takes_part = answer.as_ref().is_ok_and(|it| it.collectors == node.share.collectors);
         node.share.note(&self.url, takes_part);
         self.can_sign.store(answer.as_ref().is_ok_and(|it| it.can_sign), Ordering::Relaxed);
-        let StatusAnswer { status, digest, tombstones, invitations, relay_key, .. } = answer?;
+        let StatusAnswer { status, digest, tombstones, invitations, removals, relay_key, .. } =
+            answer?;
         if let Some(key) = relay_key {
             blocking(|| node.relay_key.adopt(&key)).await?;
+        }
+        if let Some((end, digest)) = removals {
+            self.pull_removals(node, &mut pulled.removals, end, digest).await?;
         }
         if digest != pulled.digest && digest != blocking(|| node.digest()).await {
             let mut decisions: Vec<Decision> = Vec::new();
@@ -248,6 +261,25 @@ impl PeerNode {
                 .await?;
         }
         Ok(status)
+    }
+
+    async fn pull_removals(
+        &self,
+        node: &Node,
+        position: &mut LogPosition,
+        end: LogPosition,
+        digest: u64,
+    ) -> anyhow::Result<()> {
+        if digest == node.removals.digest() {
+            *position = end;
+            return Ok(());
+        }
+        let apply = |lines: &[String]| {
+            let entries = lines.iter().filter_map(|line| Entry::parse(line));
+            let merged = node.merge_removals(entries.collect());
+            merged.map(|_is_saved| ()).context("its removals cannot be applied here")
+        };
+        self.pull_log(node, NodeRequest::Removals, position, end, apply).await
     }
 
     /// Applies one of its logs from `position` up to `end` at least. `apply` may block.

@@ -27,6 +27,7 @@ use super::peer::PeerNode;
 use crate::data_dir::invitations::ledger::{AsText, Change};
 use crate::data_dir::line_log::LogPosition;
 use crate::data_dir::relay_key::SealedKey;
+use crate::data_dir::removals::Entry;
 use crate::limits::DECISIONS_PAGE;
 use crate::system::{clock, random_bytes};
 
@@ -55,6 +56,10 @@ pub(super) enum NodeRequest {
     MergeInvitations(Vec<Change>),
     /// The author, kind and time of each of these events.
     Headers(Vec<AsText<EventId>>),
+    /// A page of the log of removals, from this position on.
+    Removals(LogPosition),
+    /// The answer says whether the entry is on disk.
+    MergeRemoval(Entry),
     /// Marks an administrator's token as used (NIP-98). The answer says whether it was unused.
     Claim {
         signature: String,
@@ -87,6 +92,9 @@ pub(super) struct StatusAnswer {
     /// How far it has read the stream.
     #[serde(default)]
     pub(super) position: Option<StreamPosition>,
+    /// The end of its log of removals, and that log's digest. `None` from a release without one.
+    #[serde(default)]
+    pub(super) removals: Option<(LogPosition, u64)>,
 }
 
 /// The answer of a node that has no connection to spare.
@@ -129,7 +137,7 @@ impl Node {
     }
 
     /// The answers of the nodes that give one.
-    async fn ask_all<T: DeserializeOwned>(&self, request: NodeRequest) -> Vec<T> {
+    pub(super) async fn ask_all<T: DeserializeOwned>(&self, request: NodeRequest) -> Vec<T> {
         let answers = join_all(self.reachable().map(|peer| self.ask(peer, request.clone()))).await;
         answers.into_iter().flatten().collect()
     }
@@ -182,6 +190,7 @@ impl Node {
                     is_members_only: self.readers.members_only,
                     private_kinds: self.readers.private_kinds.clone(),
                     position,
+                    removals: Some((self.removals.file.end(), self.removals.digest())),
                 })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
@@ -189,6 +198,8 @@ impl Node {
                 json!(self.app.policy.invitations().log().page(from)?)
             }
             NodeRequest::MergeInvitations(changes) => json!(self.merge_invitations(&changes)?),
+            NodeRequest::Removals(from) => json!(self.removals.file.page(from)?),
+            NodeRequest::MergeRemoval(entry) => json!(self.merge_removals(vec![entry])?),
             NodeRequest::Decisions { skip } => {
                 let policy = self.app.policy.current();
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
@@ -252,7 +263,7 @@ impl Node {
         Ok(!answers.contains(&false))
     }
 
-    fn block_on<T>(&self, task: impl Future<Output = T>) -> Option<T> {
+    pub(super) fn block_on<T>(&self, task: impl Future<Output = T>) -> Option<T> {
         self.runtime.block_on(self.stopping.run_until_cancelled(task))
     }
 }

@@ -12,6 +12,7 @@ use zeolite_store::Store;
 
 use super::peer::PeerRoute;
 use crate::config::Config;
+use crate::data_dir::removals::RemovalLog;
 use crate::data_dir::secret_key::{SecretKey, read_private_file};
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::data_dir::{read_json, write_json};
@@ -23,8 +24,23 @@ pub(crate) struct Identity {
     pub(crate) secret: Arc<SecretKey>,
     pub(super) servers: Option<Servers>,
     pub(super) peers: Vec<PeerRoute>,
-    /// The first start opens it, since the node before may add to it until then.
-    pub(super) tombstones: Arc<OnceLock<Arc<TombstoneLog>>>,
+    /// The first start opens them, since the node before may add to them until then.
+    pub(super) logs: Arc<OnceLock<Logs>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Logs {
+    pub(super) tombstones: Arc<TombstoneLog>,
+    pub(super) removals: Arc<RemovalLog>,
+}
+
+impl Logs {
+    pub(super) fn open(store: &Store) -> anyhow::Result<Self> {
+        Ok(Self {
+            tombstones: Arc::new(TombstoneLog::open(store.dir())?),
+            removals: Arc::new(RemovalLog::open(store.dir())?),
+        })
+    }
 }
 
 impl Identity {
@@ -44,7 +60,7 @@ impl Identity {
         let others = settings.nodes.iter().filter(|url| *url != address.url());
         let peers = others.map(|url| PeerRoute::load(url, settings)).collect::<Result<_, _>>()?;
         let servers = settings.has_stream().then_some(servers);
-        Ok(Some(Self { address, secret, servers, peers, tombstones: Arc::default() }))
+        Ok(Some(Self { address, secret, servers, peers, logs: Arc::default() }))
     }
 }
 

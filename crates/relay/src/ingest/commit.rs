@@ -35,6 +35,10 @@ pub(crate) fn commit(
             answers.extend(message.answers);
             done.extend(message.done);
         }
+        // First, or a node would remove a republished event again after a crash.
+        if let Some(removals) = answers.iter().find_map(|answer| answer.origin.removals.as_ref()) {
+            removals.save();
+        }
         if commit_all(&mut group, committer, batches, metrics).is_err() {
             done.clear();
         }

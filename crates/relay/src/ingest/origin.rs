@@ -12,6 +12,7 @@ use super::queue::InFlight;
 use super::recheck::PolicyStamp;
 use super::replicate::HeldAnswer;
 use crate::conn::{Conn, ConnId, SignatureRecord};
+use crate::data_dir::removals::RemovalLog;
 use crate::data_dir::strangers::SenderGroup;
 use crate::metrics::activity::Receipt;
 
@@ -24,6 +25,8 @@ pub(super) struct Origin {
     /// Set for the events of clients, and for mirrored events that wait for the plugin. Of others the
     /// admitter checks only the bans.
     pub(super) stamp: Option<PolicyStamp>,
+    /// In a cluster, what its operators have removed.
+    pub(super) removals: Option<Arc<RemovalLog>>,
     /// Once the event has left the queue.
     pub(super) in_flight: Option<Arc<InFlight>>,
     /// If its answer waits for the stream of a cluster.
@@ -411,6 +414,7 @@ mod tests {
             receipt: Receipt { kind: Kind::DELETION, at: None },
             source: Source::Mirror(batch, 0),
             stamp: None,
+            removals: None,
             in_flight: None,
             held: None,
         }

@@ -1,6 +1,6 @@
 //! The queue between the readers of connections and the verifiers.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
@@ -13,6 +13,7 @@ use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verificatio
 use super::plugin::Recall;
 use super::recheck::PolicyStamp;
 use crate::conn::Conn;
+use crate::data_dir::removals::RemovalLog;
 use crate::limits::{
     BULK_COST_FACTOR, BULK_SLICE_EVENTS, EVENT_COST, IN_FLIGHT_COST_MAX, INGEST_BYTES_MAX,
     PLUGIN_PERMIT_LOOK_PERIOD, RECORD_BYTES_PER_COST, TURN_COST, UNPROVEN_COST,
@@ -33,6 +34,8 @@ pub(crate) struct Ingest {
     cost_bytes_min: usize,
     has_policy_program: bool,
     pub(crate) recall: Arc<Recall>,
+    /// Set on the node of a cluster.
+    pub(crate) removals: OnceLock<Arc<RemovalLog>>,
     metrics: Arc<Metrics>,
 }
 
@@ -46,6 +49,7 @@ impl Ingest {
             cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
             has_policy_program: false,
             recall: Arc::default(),
+            removals: OnceLock::new(),
             metrics,
         }
     }
@@ -77,7 +81,12 @@ impl Ingest {
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
         let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
-        Submission::new(source, event, Some(received), Some(stamp))
+        self.with_removals(Submission::new(source, event, Some(received), Some(stamp)))
+    }
+
+    fn with_removals(&self, mut submission: Submission) -> Submission {
+        submission.origin.removals = self.removals.get().cloned();
+        submission
     }
 
     /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
@@ -115,7 +124,7 @@ impl Ingest {
             MirrorBatch::new(events.len(), verification, upstream, admitted_at, permit);
         let submissions = events.into_iter().enumerate().map(|(at, event)| {
             let source = Source::Mirror(Arc::clone(&batch), at);
-            Submission::new(source, Received::Hashed(event), None, None)
+            self.with_removals(Submission::new(source, Received::Hashed(event), None, None))
         });
         self.queue.push(submissions.collect());
         outcomes
@@ -216,6 +225,7 @@ impl Submission {
             receipt,
             source,
             stamp,
+            removals: None,
             in_flight: None,
             held: None,
         };

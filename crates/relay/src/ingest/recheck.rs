@@ -11,6 +11,7 @@ use zeolite_store::Store;
 use super::gate::check_policy;
 use super::origin::{Origin, Source};
 use crate::conn::Conn;
+use crate::data_dir::removals::Arrival;
 use crate::system::clock;
 
 /// Identifies the policy that an event has passed, so that only a change of policy costs a second check.
@@ -29,8 +30,29 @@ impl PolicyStamp {
     }
 }
 
-/// Fails if `policy` rejects an event that an earlier policy has accepted.
+/// Fails if `policy` rejects an event that an earlier policy has accepted, or if the event is another
+/// node's old copy of one that the operator has removed.
 pub(super) fn recheck(
+    origin: &Origin,
+    event: EventRef<'_>,
+    policy: &Policy,
+    store: &Store,
+) -> Result<(), Reason> {
+    recheck_policy(origin, event, policy, store)?;
+    let Some(removals) = &origin.removals else { return Ok(()) };
+    let arrival = match origin.admitted_at() {
+        Some(admitted_at) => Arrival::Streamed(admitted_at),
+        None if origin.is_from_node() => Arrival::Copied,
+        None => Arrival::Published,
+    };
+    if removals.admit(event, arrival, clock::now_ms) {
+        Ok(())
+    } else {
+        Err(Reason::blocked("removed by the operator"))
+    }
+}
+
+fn recheck_policy(
     origin: &Origin,
     event: EventRef<'_>,
     policy: &Policy,

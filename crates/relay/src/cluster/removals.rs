@@ -1,0 +1,118 @@
+//! Carries an operator's removals to every node, and applies them to the store.
+//! [`RemovalLog`](crate::data_dir::removals::RemovalLog) decides which events are removed.
+
+use std::sync::atomic::Ordering;
+
+use anyhow::ensure;
+use zeolite_proto::{EventId, Filter, PubKey, Timestamp};
+use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget};
+
+use super::Node;
+use super::requests::NodeRequest;
+use crate::data_dir::invitations::ledger::AsText;
+use crate::data_dir::line_log::LogPosition;
+use crate::data_dir::removals::Entry;
+use crate::limits::PURGE_SLICE_EVENTS;
+use crate::system::clock;
+
+impl Node {
+    /// Blocks until the reachable nodes have removed these events. The others do so when they are back.
+    pub(crate) fn remove_events(&self, ids: &[EventId]) -> anyhow::Result<()> {
+        let entries = self.removals.removal_of(ids, clock::now_ms());
+        entries.into_iter().try_for_each(|entry| self.spread(entry))
+    }
+
+    /// The same for all events that this key has created so far.
+    pub(crate) fn remove_author(&self, key: PubKey) -> anyhow::Result<()> {
+        self.spread(Entry::RemovedAuthor { at_ms: clock::now_ms(), key: AsText(key) })
+    }
+
+    fn spread(&self, entry: Entry) -> anyhow::Result<()> {
+        let is_saved = self.merge_removals(vec![entry.clone()])?;
+        let answers = self.block_on(self.ask_all::<bool>(NodeRequest::MergeRemoval(entry)));
+        ensure!(
+            is_saved || answers.unwrap_or_default().contains(&true),
+            "no node could record the removal, so the events may come back; free some disk space"
+        );
+        Ok(())
+    }
+
+    /// Returns when the events are gone from the store. False if the log could not be written.
+    pub(super) fn merge_removals(&self, entries: Vec<Entry>) -> anyhow::Result<bool> {
+        let news = self.removals.merge(entries);
+        let is_saved = self.removals.save();
+        let is_republished = |entry: &Entry| matches!(entry, Entry::Republished { .. });
+        if news.iter().any(is_republished) {
+            // This node may have rejected these events while it took them for old copies.
+            self.peers.iter().for_each(|peer| peer.is_in_doubt.notify_one());
+        }
+        if !news.iter().all(is_republished) {
+            // The admitter may have let one of these events through just before.
+            self.app.ingest.await_admission();
+            let applied = self.apply_removals(&news);
+            applied.inspect_err(|_| self.is_removal_pending.store(true, Ordering::Relaxed))?;
+        }
+        Ok(is_saved)
+    }
+
+    /// Applies the whole log, since the store may be behind it after a crash, a restore or a failed
+    /// write. Blocks.
+    pub(super) fn replay_removals(&self) -> anyhow::Result<()> {
+        let end = self.removals.file.end();
+        let mut position = LogPosition { offset: 0, ..end };
+        while position.offset < end.offset && !self.stopping.is_cancelled() {
+            let page = self.removals.file.page(position)?;
+            let entries = page.lines.iter().filter_map(|line| Entry::parse(line));
+            self.apply_removals(&entries.collect::<Vec<_>>())?;
+            position = page.next;
+        }
+        Ok(())
+    }
+
+    /// An entry only says where to look: its events may have been republished since.
+    fn apply_removals(&self, entries: &[Entry]) -> anyhow::Result<()> {
+        for entry in entries {
+            match entry {
+                Entry::Removed { ids, .. } => self.apply_to_events(ids)?,
+                Entry::RemovedAuthor { at_ms, key } => {
+                    self.apply_to_author(key.0, Timestamp(at_ms / 1000))?;
+                }
+                Entry::Republished { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_to_events(&self, ids: &[EventId]) -> anyhow::Result<()> {
+        let (mut seqs, mut archived) = (Vec::new(), Vec::new());
+        let snapshot = self.store.snapshot()?;
+        for id in ids {
+            if let Some((seq, event)) = snapshot.by_id(id)?
+                && self.removals.is_removed(event)
+            {
+                seqs.push(seq);
+                archived.push(ArchivePart::Event(*id));
+            }
+        }
+        drop(snapshot);
+        self.remover.remove_now(seqs, archived)
+    }
+
+    fn apply_to_author(&self, author: PubKey, until: Timestamp) -> anyhow::Result<()> {
+        let filter = Filter::new().authors([author]).until(until);
+        let mut scan = Scan::of_everything(&self.store, &[filter]);
+        let budget = SliceBudget { events_max: PURGE_SLICE_EVENTS, ..SliceBudget::UNLIMITED };
+        loop {
+            let mut seqs = Vec::new();
+            // At the time 0 nothing has expired.
+            let state = scan.slice(Timestamp(0), budget, &mut |seq, event| {
+                seqs.extend(self.removals.is_removed(event).then_some(seq));
+                true
+            })?;
+            self.remover.remove_now(seqs, Vec::new())?;
+            if matches!(state, ScanState::Done { .. }) {
+                return Ok(());
+            }
+        }
+    }
+}
