@@ -101,14 +101,22 @@ impl Retention {
         self.exempts(event) && (event.kind().class() != KindClass::Replaceable || has_rule())
     }
 
+    /// Whether the first rule that matches the event keeps it permanently.
+    pub fn has_keeping_rule(&self, event: EventRef<'_>) -> bool {
+        let rule = self.rules.iter().find(|rule| rule.matches(event.kind(), &event.pubkey()));
+        rule.is_some_and(|rule| rule.age_s_max.is_none())
+    }
+
     /// Whether a new arrival would only be removed again. `floor` is the time up to which events
-    /// were removed for the store's size; new events are never refused by it.
+    /// were removed for the store's size; new events are never refused by it. Neither are
+    /// profiles and lists, which stay for as long as their author is active.
     pub fn refuses(&self, event: EventRef<'_>, now: Timestamp, floor: Option<Timestamp>) -> bool {
         if (self.rules.is_empty() && floor.is_none()) || event.kind().is_ephemeral() {
             return false;
         }
         match self.fate(event, now) {
             Fate::Kept => false,
+            Fate::Free if event.kind().class() == KindClass::Replaceable => false,
             Fate::Free => {
                 floor.is_some_and(|floor| event.created_at() <= floor) && !is_new(event, now)
             }

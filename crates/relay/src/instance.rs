@@ -11,7 +11,7 @@ use zeolite_mirror::{HostShare, Settings};
 
 use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
-use crate::config::{Config, machine};
+use crate::config::Config;
 use crate::data_dir::access;
 use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
@@ -80,13 +80,6 @@ impl Relay {
             Ok((http, listener)) => {
                 // Last, so that a relay which does not start changes no restriction.
                 settle_access(&core);
-                let (config, problems) = (core.config(), &core.app().metrics.problems);
-                let capacity_bytes = core.store().capacity_bytes();
-                problems.set(
-                    Condition::SizeLimitTooHigh,
-                    machine::disk_warning(config, capacity_bytes),
-                );
-                problems.set(Condition::MemoryLimitsTooHigh, machine::check_memory(config));
                 Ok(Self { http, listener: Some(listener), accepting: None, core })
             }
             Err(error) => {

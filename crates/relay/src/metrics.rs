@@ -9,6 +9,7 @@ pub(crate) mod problems;
 mod process;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
@@ -27,6 +28,8 @@ macro_rules! series {
             pub(crate) started: Instant,
             pub(crate) activity: Activity,
             pub(crate) problems: Problems,
+            /// Tells eviction that events need space. The recorder's counters cannot be read.
+            pub(crate) rejected_as_full: AtomicU64,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
         }
 
@@ -39,6 +42,7 @@ macro_rules! series {
                     started,
                     activity,
                     problems: Problems::default(),
+                    rejected_as_full: AtomicU64::new(0),
                 }
             }
         }
@@ -364,6 +368,7 @@ impl Metrics {
             self.class(receipt.kind).increment(1);
         } else if let Err(reason) = outcome.clone().to_ok() {
             self.refusal(reason.prefix).increment(1);
+            self.rejected_as_full.fetch_add((*outcome == Outcome::Full).into(), Ordering::Relaxed);
         }
         if let Some(at) = receipt.at {
             self.publish_seconds.record(now - at);

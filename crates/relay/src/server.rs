@@ -40,8 +40,10 @@ use crate::ingest::{AdmitterIn, Pacer};
 use crate::limits::{EPHEMERALS_FOLLOWED_MAX, MIRRORS_END_MAX, STOP_ANSWERS_MAX, STOP_MAX};
 use crate::live::kept::KeptEphemerals;
 use crate::metrics::Metrics;
+use crate::metrics::problems::Condition;
 use crate::system::crash;
 use crate::upkeep::removal::Remover;
+use crate::upkeep::retention::EvictedHandover;
 
 pub(crate) type OpenStore = (Store, Admitter, Committer);
 
@@ -90,6 +92,8 @@ pub(crate) struct Inherited {
     pub(crate) conversations: Arc<Mutex<Conversations>>,
     /// What each address has done lately.
     pub(crate) recent_clients: Arc<RecentClients>,
+    /// The ids of evicted events, which mirrors must not bring back.
+    pub(crate) evicted: Arc<EvictedHandover>,
     /// The nodes of the cluster whose hosts the others call.
     pub(crate) roster: Arc<Mutex<Roster>>,
 }
@@ -106,6 +110,7 @@ impl Default for Inherited {
             kept_ephemerals: None,
             conversations: Arc::default(),
             recent_clients: Arc::default(),
+            evicted: Arc::default(),
             roster: Arc::default(),
         }
     }
@@ -174,10 +179,11 @@ impl Core {
         if role.is_relay() && inherited.policy.is_none() {
             access::check(config, &opened.0)?;
         }
-        inherited.metrics.problems.start_over(Instant::now());
-        for warning in machine::warnings(config, &opened.0) {
-            tracing::warn!("{warning}");
-        }
+        let problems = &inherited.metrics.problems;
+        problems.start_over(Instant::now());
+        let capacity_bytes = opened.0.capacity_bytes();
+        problems.set(Condition::SizeLimitTooHigh, machine::disk_warning(config, capacity_bytes));
+        problems.set(Condition::MemoryLimitsTooHigh, machine::check_memory(config));
         crash::leave_to_signal();
         let runtime = supervisor::runtime("socket", config.server.worker_threads);
         let runtime = runtime.context("start the runtime")?;

@@ -33,7 +33,7 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
     };
     let report = if args.dry_run {
         let store = open_to_read(config)?;
-        pass(&store, retention, true).run(&mut |slice| Ok(done(slice.events())))?
+        pass(&store, retention, true).run_for(config, &mut |slice| Ok(done(slice.events())))?
     } else {
         remove(config, retention, &mut done)?
     };
@@ -61,7 +61,7 @@ fn remove(
     store::ensure_exists(config)?;
     let (store, mut writer) = open_to_write(config, instead)?;
     // Each slice is on disk before the next one is searched for.
-    let report = pass(&store, retention, false).run(&mut |slice| {
+    let report = pass(&store, retention, false).run_for(config, &mut |slice| {
         let events = slice.events();
         writer.remove(Removal::Events(slice.seqs))?;
         writer.remove(Removal::Archived(slice.archived))?;

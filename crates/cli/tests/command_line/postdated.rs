@@ -5,8 +5,7 @@ use zeolite_testkit::{Factory, TestDir, now};
 
 use crate::support::test_dir;
 
-const SETTINGS: &str =
-    "--set store.events_bytes_max=1MiB --set limits.created_at_future_s_max=any --db store";
+const LIMITS: &str = "--set store.events_bytes_max=1MiB --set limits.created_at_future_s_max=any";
 
 const YEAR: u64 = 365 * 86_400;
 
@@ -21,14 +20,14 @@ fn imported(groups: &[(u64, u64)]) -> TestDir {
         }
     }
     dir.write_lines("notes.ndjson", &notes);
-    dir.ok(&format!("import notes.ndjson {SETTINGS}"));
+    dir.ok(&format!("import notes.ndjson {LIMITS} --db store"));
     dir
 }
 
 /// Applies retention, and returns how many past and future events are left.
 fn retain(dir: &TestDir) -> (usize, usize) {
-    let foretold = dir.ok(&format!("retention --json --dry-run {SETTINGS}")).json();
-    let done = dir.ok(&format!("retention --json {SETTINGS}")).json();
+    let foretold = dir.ok(&format!("retention --json --dry-run {LIMITS} --db store")).json();
+    let done = dir.ok(&format!("retention --json {LIMITS} --db store")).json();
     assert_eq!(foretold["size"], done["size"]);
     let left_bytes = done["stored_bytes"].as_u64().expect("a number")
         - done["size"]["bytes"].as_u64().expect("a number");
@@ -40,8 +39,15 @@ fn retain(dir: &TestDir) -> (usize, usize) {
 }
 
 #[test]
-fn postdated_events_do_not_push_out_all_others() {
-    let dir = imported(&[(50, now() - YEAR), (150, now() + YEAR)]);
+fn postdated_events_from_clients_do_not_push_out_all_others() {
+    let dir = imported(&[(50, now() - YEAR)]);
+    let mut factory = Factory::new(1);
+    let mut postdated = |at| factory.draft(1).at(now() + YEAR + at).padded_to(10_000).build();
+    let flood: Vec<_> = (0..150).map(&mut postdated).collect();
+    let mut relay = dir.serve(&format!("store {}", LIMITS.replace("1MiB", "9MiB")));
+    relay.client().publish_all(&flood);
+    relay.signal("TERM");
+    relay.wait();
     let (past, future) = retain(&dir);
     assert_eq!(past, 50);
     assert!(future > 20, "only the excess goes, but {future} of 150 are left");
@@ -55,7 +61,7 @@ fn a_few_postdated_events_outlive_the_oldest() {
 
 #[test]
 fn dry_run_counts_postdated_events_once_when_new_events_go_too() {
-    let dir = imported(&[(40, now() + YEAR), (150, now() - 300)]);
+    let dir = imported(&[(150, now() + YEAR), (40, now() - 300)]);
     let (past, future) = retain(&dir);
-    assert!(past < 150 && future == 0, "{past} and {future} are left");
+    assert!(past == 0 && future < 150, "{past} and {future} are left");
 }

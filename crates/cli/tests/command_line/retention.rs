@@ -1,5 +1,7 @@
 //! Retention as a command.
 
+mod eviction;
+
 use serde_json::{Value, json};
 use zeolite_testkit::{Factory, TestDir, now};
 
@@ -74,7 +76,7 @@ fn what_is_foretold_goes() {
     assert!((0..3).all(|at| again["rules"][at]["events"] == 0), "{again}");
 }
 
-/// The bound on size takes the oldest, in whole seconds, until a sixteenth is free; what the rules
+/// The bound on size takes the oldest, until the rest fits; what the rules
 /// keep permanently stays and does not count.
 #[test]
 fn the_oldest_go_for_the_size() {
@@ -82,7 +84,7 @@ fn the_oldest_go_for_the_size() {
     let mut factory = Factory::new(72);
     let start = now() - 2_000_000;
     let notes: Vec<_> = (0..2_000)
-        .map(|at| factory.draft((at % 4) as usize).at(start + at / 2).padded_to(900).build())
+        .map(|at| factory.draft((at % 4) as usize).at(start + at).padded_to(900).build())
         .collect();
     dir.write_lines("events.ndjson", &notes);
     dir.ok("import events.ndjson --db store");
@@ -96,7 +98,7 @@ fn the_oldest_go_for_the_size() {
     assert_eq!(foretold["size"], done["size"]);
     let (stored, freed) =
         (done["stored_bytes"].as_u64().unwrap(), done["size"]["bytes"].as_u64().unwrap());
-    let wanted = (1 << 20) - (1 << 16) + done["exempt_bytes"].as_u64().unwrap();
+    let wanted = (1 << 20) + done["exempt_bytes"].as_u64().unwrap();
     assert!(stored > 1 << 20 && stored - freed <= wanted && stored - freed > wanted - 5_000);
     assert!(dir.ok("check --db store").stdout.contains("0 problems"));
     let left = dir.ok("export --db store").json_lines();

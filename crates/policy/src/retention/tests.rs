@@ -178,7 +178,8 @@ fn the_planner_agrees_with_the_oracle() {
                 let filter = retention.rules[rule].filter(now).expect("the rule has an age");
                 assert!(filter.matches(event), "{:?} is not found under {rules:?}", plain[at]);
             }
-            let is_refused = matches!(fates[at], TooOld(_)) || went_by_date[at];
+            let is_list = event.kind().class() == KindClass::Replaceable;
+            let is_refused = matches!(fates[at], TooOld(_)) || (went_by_date[at] && !is_list);
             assert_eq!(retention.refuses(event, now, plan.floor()), is_refused, "{:?}", plain[at]);
         }
     });

@@ -1,7 +1,5 @@
 //! Fits the default memory limits to the machine, and warns of limits that it cannot hold.
 
-use zeolite_store::Store;
-
 use super::{Config, Resolved, usable_memory};
 
 const MIB: usize = 1 << 20;
@@ -59,11 +57,6 @@ impl Resolved {
             }
         }
     }
-}
-
-/// Names the limits that would be reached only after the disk or the memory is used up.
-pub(crate) fn warnings(config: &Config, store: &Store) -> Vec<String> {
-    disk_warning(config, store.capacity_bytes()).into_iter().chain(check_memory(config)).collect()
 }
 
 /// Warns if the memory would be used up before the memory limits are reached.

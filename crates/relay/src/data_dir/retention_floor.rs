@@ -37,7 +37,7 @@ pub fn read(dir: &Path, bytes_max: Option<u64>) -> Option<Timestamp> {
 /// Whether the store has a floor that its size does not uphold, as after a `delete`. Only reads.
 pub fn is_outdated(store: &Store, retention: &Retention) -> Result<bool, ReadError> {
     Ok(read(store.dir(), retention.bytes_max).is_some()
-        && !retention.upholds_floor(BoundedSize::new(store, retention).bytes()?))
+        && BoundedSize::new(store, retention).has_room()?)
 }
 
 /// Removes the floor, and has mirrors fetch what it kept out.

@@ -23,7 +23,7 @@ use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::conn::usage::Tracking;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue};
+use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue, Quota};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::readers::PrivateReaders;
@@ -32,6 +32,7 @@ use crate::live::waiting::WaitingChanges;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{InlineQueries, KeptSource, QueryContext, QueryScheduler, StepCounter};
+use crate::upkeep::retention::Journal;
 
 /// What connections, requests and mirrors share. It keeps the store open.
 pub struct AppState {
@@ -66,6 +67,10 @@ pub struct AppState {
     pub(crate) unknown_signer_messages: AddressLimiter,
     pub(crate) conversations: Arc<Mutex<Conversations>>,
     pub(crate) policy: Arc<PolicyState>,
+    /// When events arrived; `None` without a size limit.
+    pub(crate) journal: Option<Arc<Journal>>,
+    /// On a relay for members.
+    pub(crate) stranger_quota: Option<Arc<Quota>>,
     /// Whether events are refused because the policy program fails.
     pub(crate) plugin_refuses_all: Arc<AtomicBool>,
     pub metrics: Arc<Metrics>,
@@ -95,6 +100,7 @@ impl AppState {
             None
         };
         let queries = query_context(config, &store, &policy, kept_ephemerals.as_ref(), metrics);
+        let stranger_quota = policy.current().rules.stranger_quota_bytes().map(Quota::new);
         let search_kinds = config.search.kinds.iter().copied();
         let events_max = config.server.ingest_events_max;
         let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
@@ -104,6 +110,7 @@ impl AppState {
             0 => LoginTerms::default().unknown_signer_messages_per_min,
             messages => messages,
         };
+        let journal = config.store.events_bytes_max.map(|_| Arc::new(Journal::open(&store)));
         Ok(Self {
             session: Arc::new(config.session_limits()),
             store,
@@ -132,7 +139,9 @@ impl AppState {
             unknown_signer_messages: AddressLimiter::new(unknown_messages_per_min, &config.clients),
             conversations: Arc::clone(&inherited.conversations),
             policy,
+            journal,
             plugin_refuses_all: Arc::default(),
+            stranger_quota: stranger_quota.map(Arc::new),
             metrics: Arc::clone(metrics),
         })
     }

@@ -44,7 +44,7 @@ use crate::config::Config;
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Quota, Removals,
+    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Removals,
     Replication, Screen, Verifiers,
 };
 use crate::limits::{
@@ -59,7 +59,7 @@ use crate::query::{self, Job};
 use crate::system::clock::DeletionClock;
 use crate::upkeep::members::ContactLists;
 use crate::upkeep::removal::{Removal, Remover};
-use crate::upkeep::retention::{Cause, RetentionThread};
+use crate::upkeep::retention::{Cause, Collected, EvictedHandover, RetentionThread};
 use crate::upkeep::strangers::StrangerList;
 
 const FANOUT_THREAD: &str = "fanout";
@@ -124,7 +124,8 @@ pub(super) fn start(
     let checked = stages.plugin(to_admitter.clone(), Arc::clone(&inherited.policy_refusals))?;
     stages.verifiers(&verifiers, &checked)?;
     stages.members(contacts)?;
-    let start_retention = stages.retention(queue, to_admitter.clone(), clock, strangers)?;
+    let start_retention =
+        stages.retention(queue, to_admitter.clone(), clock, strangers, &inherited.evicted)?;
     let remover = stages.purge(to_admitter.clone(), stopping.clone())?;
     Ok(Threads {
         app: Arc::new(app),
@@ -189,8 +190,7 @@ fn lift_outdated_floor(app: &AppState) -> anyhow::Result<()> {
 /// The parts of the admitter and of retention in the quota for non-members; `None` if the relay is open to all.
 fn stranger_quota(app: &AppState) -> anyhow::Result<Option<(Screen, StrangerList)>> {
     let policy = app.policy.current();
-    let Some(bytes_max) = policy.rules.stranger_quota_bytes() else { return Ok(None) };
-    let quota = Arc::new(Quota::new(bytes_max));
+    let Some(quota) = app.stranger_quota.clone() else { return Ok(None) };
     // The quota bounds what waits in it.
     let (stored, arrivals) = unbounded();
     let list = StrangerList::open(app.store.clone(), &policy, Arc::clone(&quota), arrivals)?;
@@ -425,6 +425,7 @@ impl Stages<'_> {
         admitter: Sender<AdmitterIn>,
         clock: DeletionClock,
         strangers: Option<StrangerList>,
+        handover: &Arc<EvictedHandover>,
     ) -> io::Result<Sender<()>> {
         let Self { config, app, .. } = *self;
         // Every series exists from the start.
@@ -446,6 +447,9 @@ impl Stages<'_> {
             period: Duration::from_secs(config.store.retention_s),
             stop: self.stop_signal(),
             strangers: strangers.map(RefCell::new),
+            collected: Collected::of(config),
+            journal: app.journal.clone(),
+            handover: Arc::clone(handover),
         };
         self.supervisor.start("retention", move || retention.run())?;
         Ok(start_retention)

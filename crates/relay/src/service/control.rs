@@ -182,6 +182,10 @@ pub(super) fn import(
     let outcomes = async {
         core.app().ingest.submit_mirrored(events, verification, &source, None).await.await
     };
-    let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
+    let store = || core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
+    let outcomes = match &core.app().journal {
+        Some(journal) => journal.during_import(store),
+        None => store(),
+    };
     outcomes.and_then(Result::ok).context("the store takes no changes")
 }

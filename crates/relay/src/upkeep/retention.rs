@@ -3,31 +3,55 @@
 //! `policy::Retention` decides the fate of an event. A [`Pass`] finds events by scans and walks
 //! over the store, in slices. The thread of a running relay sends them to the admitter; the
 //! `retention` command removes them itself, or counts them.
+//!
+//! ```text
+//! thread --> Pass --> rules by age
+//!   pace        +---> eviction --> walk       lists one rank by time
+//!   disk        |        +-------> judge      looks up the facts: arrivals, flood, insiders
+//!   floor       |                    +------> order, the one function that ranks events
+//!   harm        +---> archive
+//! ```
 
-mod date_walk;
+mod arrivals;
+mod disk;
+mod eviction;
+mod flood;
 mod floor;
+mod harm;
+mod insiders;
+mod journal;
+mod judge;
+mod order;
 mod pace;
 #[cfg(test)]
 mod tests;
 mod thread;
+mod walk;
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use metrics::Counter;
-use zeolite_policy::{Fate, Retention, SizePlan, SizeStep};
-use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
+use zeolite_policy::{Fate, Retention};
+use zeolite_proto::{EventRef, Seq, Timestamp};
 use zeolite_store::{
-    ArchivePart, ArchiveWalk, OldestFirst, ReadError, Scan, ScanState, SliceBudget, Store,
-    event_bytes,
+    ArchivePart, ArchiveWalk, ReadError, Scan, ScanState, SliceBudget, Store, event_bytes,
 };
 
-use self::date_walk::DateWalk;
+use self::disk::Space;
+use self::eviction::Evictor;
+pub(crate) use self::floor::EvictedHandover;
+pub(crate) use self::insiders::Collected;
+use self::insiders::Insiders;
+pub(crate) use self::journal::Journal;
+use self::journal::Record;
+use self::judge::Pressure;
 pub(crate) use self::thread::RetentionThread;
+use super::members::ContactLists;
 use super::strangers::{Listed, listed_in_file};
+use crate::config::Config;
 use crate::data_dir::exempt;
+use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor::BoundedSize;
-use crate::ingest::Permanence;
 use crate::limits::PURGE_SLICE_EVENTS;
 use crate::metrics::Metrics;
 
@@ -35,32 +59,22 @@ use crate::metrics::Metrics;
 const SLICE: SliceBudget =
     SliceBudget { events_max: PURGE_SLICE_EVENTS, time_max: Duration::from_millis(20) };
 
-/// An event that is dated further ahead than this is postdated: no wrong time zone explains it.
-const POSTDATED_S: u64 = 86_400;
-
-/// Postdated events never become the oldest, so they could occupy a full store for good. Those
-/// beyond this fraction of `store.events_bytes_max` are removed before any others.
-const POSTDATED_FRACTION: u64 = 4;
+/// Events outside the size limit are expected to take no more than the limit divided by this.
+const EXEMPT_DIVISOR: u64 = 4;
 
 pub struct Pass<'a> {
     pub store: &'a Store,
     pub retention: &'a Retention,
-    /// The start of the search for events to remove because of the store's size.
+    /// Has no effect.
     pub from: Start,
     pub now: Timestamp,
     /// Whether slices are only counted.
     pub is_dry: bool,
 }
 
-/// Before these there is nothing that may go for the store's size.
+/// Where a pass begins. [`Pass::run`] always begins with the oldest event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Start {
-    /// By `created_at`, among the events up to `seen`. Later arrivals may have any date.
-    time: Timestamp,
-    seen: Seq,
-    /// By arrival.
-    after: Seq,
-}
+pub struct Start(());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -155,52 +169,60 @@ impl Slice {
     }
 }
 
+/// By how much all stored events exceed the size limit and the part that exempt ones may add to it.
+fn excess_with_exempt(retention: &Retention, stored_bytes: u64) -> u64 {
+    let bytes_max = retention.bytes_max.unwrap_or(u64::MAX);
+    stored_bytes.saturating_sub(bytes_max.saturating_add(bytes_max / EXEMPT_DIVISOR))
+}
+
+/// What a pass needs to know of the relay that it works for.
+struct Context<'a> {
+    /// Tells new and postdated events from old ones. [`Pass::now`] may lag behind it by months, so that a
+    /// wrong clock lets nothing expire.
+    present: Timestamp,
+    strangers: &'a Strangers<'a>,
+    evictor: &'a mut Evictor,
+    /// The bytes that may be evicted for a full disk.
+    disk_allowance: u64,
+}
+
 impl Pass<'_> {
     pub fn run(&self, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
-        self.run_with(self.now, &|| listed_in_file(self.store, self.retention, self.now), remove)
+        self.run_offline(None, remove)
     }
 
-    /// `present` tells new and postdated events from old ones. `now` may lag behind it by months, so
-    /// that a wrong clock lets nothing expire.
-    fn run_with(
+    /// Like [`Self::run`], and evicts in the same order as a relay with this configuration.
+    pub fn run_for(&self, config: &Config, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
+        let Some(collected) = Collected::of(config) else { return self.run(remove) };
+        let policy = PolicyState::open(config.rules(), self.store.dir())?;
+        ContactLists::load(self.store, &policy)?;
+        let insiders = Insiders::read(self.store, &collected, &policy.current(), self.now)?;
+        self.run_offline(Some(insiders), remove)
+    }
+
+    fn run_offline(
         &self,
-        present: Timestamp,
-        strangers: &Strangers<'_>,
+        insiders: Option<Insiders>,
         remove: &mut Remove<'_>,
     ) -> anyhow::Result<Report> {
+        let context = Context {
+            present: self.now,
+            strangers: &|| listed_in_file(self.store, self.retention, self.now),
+            evictor: &mut Evictor::new(Record::read(self.store, self.now), insiders),
+            disk_allowance: 0,
+        };
+        self.run_with(context, remove)
+    }
+
+    fn run_with(&self, context: Context<'_>, remove: &mut Remove<'_>) -> anyhow::Result<Report> {
         let report = Report {
             rules: vec![Share::default(); self.retention.rules.len()],
             stored_bytes: self.store.stored_bytes()?,
-            next: self.from,
             ..Report::default()
         };
-        let mut run = Run { pass: self, present, remove, report };
-        run.report.is_cut_short = !run.all(strangers)?;
+        let mut run = Run { pass: self, present: context.present, remove, report };
+        run.report.is_cut_short = !run.all(context)?;
         Ok(run.report)
-    }
-}
-
-/// Tells which events may go for the store's size, after those of non-members.
-struct SizeFates<'a> {
-    pass: &'a Pass<'a>,
-    present: Timestamp,
-    /// The events of non-members that a dry run has counted, and still finds.
-    counted: HashSet<EventId>,
-}
-
-impl SizeFates<'_> {
-    /// Expired events are removed elsewhere, and do not count.
-    fn of(&self, event: EventRef<'_>) -> Fate {
-        let Pass { retention, now, .. } = *self.pass;
-        match event.is_expired(self.present) || self.counted.contains(&event.id()) {
-            true => Fate::Kept,
-            false => retention.fate(event, now),
-        }
-    }
-
-    /// Whether the event is too new to go by its date.
-    fn is_new(&self, event: EventRef<'_>) -> bool {
-        SizePlan::new(u64::MAX, self.present).by_date(event, Fate::Free, 0) != SizeStep::Goes
     }
 }
 
@@ -213,14 +235,17 @@ struct Run<'a, 'r> {
 }
 
 impl Run<'_, '_> {
-    fn all(&mut self, strangers: &Strangers<'_>) -> anyhow::Result<bool> {
+    fn all(&mut self, mut context: Context<'_>) -> anyhow::Result<bool> {
         let ruled_through = self.pass.store.snapshot()?.ceiling();
         for at in 0..self.pass.retention.rules.len() {
             if !self.rule(at)? {
                 return Ok(false);
             }
         }
-        Ok(self.size(strangers, ruled_through)? && self.archive()?)
+        Ok(self.archive()?
+            && self.size(&mut context, ruled_through)?
+            && self.requests(&mut context)?
+            && self.disk(&mut context)?)
     }
 
     /// Removes slices until `fill` finds no more.
@@ -285,147 +310,63 @@ impl Run<'_, '_> {
         }
     }
 
-    fn size(&mut self, strangers: &Strangers<'_>, ruled_through: Seq) -> anyhow::Result<bool> {
+    /// Evicts exactly the excess, so that the result does not depend on when passes run.
+    fn size(&mut self, context: &mut Context<'_>, ruled_through: Seq) -> anyhow::Result<bool> {
         let Pass { store, retention, is_dry, .. } = *self.pass;
-        let Some(exempt) = exempt(retention) else { return Ok(true) };
+        let Some((exempt, bytes_max)) = exempt(retention).zip(retention.bytes_max) else {
+            return Ok(true);
+        };
+        let too_old_bytes: u64 = self.report.rules.iter().map(|share| share.bytes).sum();
         let stored_bytes = match is_dry {
-            true => self.report.stored_bytes.saturating_sub(self.report.total().bytes),
+            true => self.report.stored_bytes.saturating_sub(too_old_bytes),
             false => store.stored_bytes()?,
         };
         // The exempt events and the strangers' are read after the size, so none that it counts is missed.
         let exempt_bytes = store.exempt_bytes(&exempt)?;
         self.report.exempt_bytes = Some(exempt_bytes);
         let bytes = stored_bytes.saturating_sub(exempt_bytes);
-        if retention.excess_bytes(bytes) == 0 {
+        if bytes <= bytes_max {
             return Ok(true);
         }
 
         // Expired and vanished events make room by themselves. The size is read again for those
         // that have gone meanwhile.
         let hidden_bytes = store.hidden_bytes(self.present, &exempt)?;
-        let bytes =
-            bytes.min(BoundedSize::new(store, retention).bytes()?).saturating_sub(hidden_bytes);
+        let size = BoundedSize::new(store, retention);
+        let bytes = bytes.min(size.bytes()?).saturating_sub(hidden_bytes);
         let bytes = bytes.saturating_sub(self.too_old_bytes(ruled_through)?);
+        let excess = bytes.saturating_sub(bytes_max);
 
-        let mut strangers = strangers()?;
-        strangers.retain(|found| found.charge.permanence == Permanence::Removable);
-        let strangers_bytes: u64 = strangers.iter().map(|found| found.charge.bytes).sum();
-        if !self.size_of_strangers(&strangers, retention.excess_bytes(bytes))? {
-            return Ok(false);
-        }
-        // Members lose events only if their own exceed the bound.
-        let bytes = bytes.saturating_sub(strangers_bytes);
-        let excess = retention.excess_bytes(bytes);
-        if excess == 0 {
+        // Bans, deletions and expiry make room too. What arrives meanwhile is left to the next pass.
+        let needed = |evicted: u64| {
+            Ok(excess.saturating_sub(evicted).min(size.bytes()?.saturating_sub(bytes_max)))
+        };
+        self.evict(context.evictor, Pressure::Limit, (context.strangers)()?, &needed)
+    }
+
+    fn requests(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
+        let Pass { store, retention, is_dry, .. } = *self.pass;
+        let removed_bytes = self.report.total().bytes - self.report.archive.bytes;
+        let stored_bytes = match is_dry {
+            true => self.report.stored_bytes.saturating_sub(removed_bytes),
+            false => store.stored_bytes()?,
+        };
+        let excess = excess_with_exempt(retention, stored_bytes);
+        let needed = |evicted: u64| Ok(excess.saturating_sub(evicted));
+        Ok(excess == 0 || self.evict(context.evictor, Pressure::Requests, Vec::new(), &needed)?)
+    }
+
+    fn disk(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
+        let store = self.pass.store;
+        let allowance = context.disk_allowance;
+        if allowance == 0 || !Space::of(store).is_low() {
             return Ok(true);
         }
-
-        let mut fates =
-            SizeFates { pass: self.pass, present: self.present, counted: HashSet::new() };
-        if is_dry {
-            fates.counted.extend(strangers.iter().map(|found| found.charge.entry.id));
-        }
-        let mut plan = SizePlan::new(excess, self.present);
-        let cutoff = self.postdated_cutoff(&fates)?;
-        if let Some(cutoff) = cutoff
-            && !self.size_of_postdated(&mut plan, &fates, cutoff)?
-        {
-            return Ok(false);
-        }
-        Ok(plan.left_bytes() == 0
-            || self.size_of_oldest(&mut plan, &fates, cutoff, bytes - excess)?)
-    }
-
-    /// Removes events of non-members in their order, until `excess` bytes are free.
-    fn size_of_strangers(&mut self, strangers: &[Listed], mut excess: u64) -> anyhow::Result<bool> {
-        let mut strangers = strangers.iter();
-        self.slices(Cause::Size, |slice, _| {
-            while excess > 0 && slice.seqs.len() < SLICE.events_max {
-                let Some(found) = strangers.next() else { return Ok(false) };
-                slice.seqs.push(found.seq);
-                slice.bytes += found.charge.bytes;
-                excess = excess.saturating_sub(found.charge.bytes);
-            }
-            Ok(excess > 0)
-        })
-    }
-
-    /// The date from which postdated events exceed their part of the store, if they do.
-    fn postdated_cutoff(&self, fates: &SizeFates<'_>) -> Result<Option<Timestamp>, ReadError> {
-        let pass = self.pass;
-        let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX) / POSTDATED_FRACTION;
-        let mut walk = OldestFirst::new(pass.store, self.present.saturating_add(POSTDATED_S));
-        let mut bytes = 0;
-        let mut cutoff = None;
-        loop {
-            let has_more = walk.slice(SLICE, &mut |_, event| {
-                if fates.of(event) == Fate::Free {
-                    bytes += event_bytes(event);
-                }
-                cutoff = (bytes > bytes_max).then(|| event.created_at());
-                cutoff.is_none()
-            })?;
-            if cutoff.is_some() || !has_more {
-                return Ok(cutoff);
-            }
-        }
-    }
-
-    /// Removes events that are dated at `cutoff` or later.
-    fn size_of_postdated(
-        &mut self,
-        plan: &mut SizePlan,
-        fates: &SizeFates<'_>,
-        cutoff: Timestamp,
-    ) -> anyhow::Result<bool> {
-        let pass = self.pass;
-        let mut walk = OldestFirst::new(pass.store, cutoff);
-        self.slices(Cause::Size, |slice, _| {
-            let has_more = walk.slice(SLICE, &mut |seq, event| {
-                if plan.by_arrival(event, fates.of(event), event_bytes(event)) {
-                    slice.push(seq, event);
-                }
-                plan.left_bytes() > 0
-            })?;
-            Ok(has_more && plan.left_bytes() > 0)
-        })
-    }
-
-    /// Removes the oldest events that are not new, and while there are none, the new ones that came
-    /// first. Those from `cutoff` on are counted already, but a dry run still finds them.
-    fn size_of_oldest(
-        &mut self,
-        plan: &mut SizePlan,
-        fates: &SizeFates<'_>,
-        cutoff: Option<Timestamp>,
-        wanted_bytes: u64,
-    ) -> anyhow::Result<bool> {
-        let pass = self.pass;
-        let through = pass.store.snapshot()?.ceiling();
-        let mut walk = DateWalk::new(fates)?;
-        let size = BoundedSize::new(pass.store, pass.retention);
-        self.slices(Cause::Size, |slice, report| {
-            if !pass.is_dry {
-                // Bans, deletions and expiry make room too.
-                plan.reduce_to(size.bytes()?.saturating_sub(wanted_bytes));
-            }
-            let has_more = walk.fill(plan, slice)?;
-            walk.save(&mut report.next);
-            report.floor = report.floor.max(plan.floor());
-            slice.floor = report.floor;
-            if has_more || plan.left_bytes() == 0 {
-                return Ok(has_more);
-            }
-            let after = report.next.after;
-            report.next.after = pass.store.read_log(after, through, SLICE, &mut |seq, event| {
-                let is_counted = pass.is_dry && cutoff.is_some_and(|at| event.created_at() >= at);
-                if !is_counted && plan.by_arrival(event, fates.of(event), event_bytes(event)) {
-                    slice.push(seq, event);
-                }
-                plan.left_bytes() > 0
-            })?;
-            Ok(plan.left_bytes() > 0 && report.next.after < through)
-        })
+        // Steady arrivals must not keep one pass going, with outdated knowledge of floods.
+        let allowance = allowance.min(Space::of(store).pass_bytes_max());
+        let needed =
+            |evicted: u64| Ok(Space::of(store).shortfall().min(allowance.saturating_sub(evicted)));
+        self.evict(context.evictor, Pressure::Disk, (context.strangers)()?, &needed)
     }
 
     fn archive(&mut self) -> anyhow::Result<bool> {

@@ -21,11 +21,21 @@ connection_queries_per_s = 200
 connection_bytes_per_s = "1 MB"
 "#;
 
+const EVICTABLE_LISTS: &str = r#"
+# Count other people's profiles and lists toward the size limit. They are evicted after their
+# author's last event. Without this rule they are kept forever, and can fill the disk.
+[[retention]]
+kinds = [0, 3, "10000-19999"]
+age_s_max = "100y"
+"#;
+
 pub(super) fn render(answers: &Answers, site: &Site) -> String {
     let owner = Value::from(answers.owner.to_npub());
     let store = store(answers.purpose, site, &owner);
     let (title, own_part) = match answers.purpose {
-        RelayPurpose::Public => ("A public relay: everyone may read and write.", store),
+        RelayPurpose::Public => {
+            ("A public relay: everyone may read and write.", store + EVICTABLE_LISTS)
+        }
         RelayPurpose::Private => {
             ("A private relay: only invited members may read and write.", private(&owner, &store))
         }

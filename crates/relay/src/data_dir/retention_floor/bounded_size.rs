@@ -8,8 +8,12 @@ use zeolite_store::{Exempt, ReadError, Store};
 
 use crate::data_dir::exempt;
 
+/// The disk has plenty of space if the store can grow by its size divided by this.
+const ROOM_DIVISOR: u64 = 3;
+
 pub(crate) struct BoundedSize {
     store: Store,
+    retention: Retention,
     exempt: Option<Exempt>,
     /// Until the first commit under new rules, the store reads its whole log for the exempt bytes.
     latest: Cell<Option<Measurement>>,
@@ -24,7 +28,21 @@ struct Measurement {
 
 impl BoundedSize {
     pub(crate) fn new(store: &Store, retention: &Retention) -> Self {
-        Self { store: store.clone(), exempt: exempt(retention), latest: Cell::default() }
+        Self {
+            store: store.clone(),
+            retention: retention.clone(),
+            exempt: exempt(retention),
+            latest: Cell::default(),
+        }
+    }
+
+    /// Whether evicted events may return: both the limit and the disk have plenty of space.
+    pub(crate) fn has_room(&self) -> Result<bool, ReadError> {
+        let bytes = self.bytes()?;
+        // A read-only store has no reserve, and does not know its free space.
+        let is_disk_tight = self.store.reserve_bytes() > 0
+            && (self.store.room_bytes() as u64) < bytes / ROOM_DIVISOR;
+        Ok(!is_disk_tight && !self.retention.upholds_floor(bytes))
     }
 
     /// 0 without a bound.

@@ -3,9 +3,12 @@
 //! The floor refuses old events by their date. New ones are never refused by it, so their ids are
 //! remembered: a mirror would otherwise bring them back, and push out those that came after them.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+use zeolite_mirror::RecentIds;
 use zeolite_proto::Timestamp;
 use zeolite_store::{ReadError, Store};
 
@@ -14,6 +17,16 @@ use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor;
 use crate::limits::FLOOR_SAVE_PERIOD;
 use crate::system::clock;
+
+/// Carries the evicted ids over a reload, so that mirrors and nodes do not fetch them again.
+#[derive(Default)]
+pub(crate) struct EvictedHandover(Mutex<Option<Evicted>>);
+
+struct Evicted {
+    ids: RecentIds,
+    removed_at: Instant,
+    bytes_max: u64,
+}
 
 pub(super) struct FloorKeeper {
     store: Store,
@@ -26,14 +39,31 @@ pub(super) struct FloorKeeper {
 }
 
 impl FloorKeeper {
-    pub(super) fn start(store: Store, policy: Arc<PolicyState>) -> Self {
-        let saved = policy.current().floor;
-        let mut keeper = Self { store, policy, saved, saved_at: None, removed_at: None };
-        if saved.is_none() {
-            // The floor of a smaller bound would return with that bound.
-            keeper.write(None);
+    /// Takes over the evicted ids, unless the limit was raised. It touches no file.
+    pub(super) fn new(store: Store, policy: Arc<PolicyState>, handover: &EvictedHandover) -> Self {
+        let current = Arc::clone(&policy.current());
+        let bytes_max = current.rules.retention.bytes_max.unwrap_or(u64::MAX);
+        let mut removed_at = None;
+        if let Some(evicted) = handover.0.lock().take().filter(|it| bytes_max <= it.bytes_max) {
+            *policy.evicted.write() = evicted.ids;
+            removed_at = Some(evicted.removed_at);
         }
-        keeper
+        Self { store, policy, saved: current.floor, saved_at: None, removed_at }
+    }
+
+    pub(super) fn start(&mut self) {
+        if self.saved.is_none() {
+            // The floor of a smaller bound would return with that bound.
+            self.write(None);
+        }
+    }
+
+    pub(super) fn hand_over(self, handover: &EvictedHandover) {
+        let bytes_max = self.policy.current().rules.retention.bytes_max;
+        if let Some((removed_at, bytes_max)) = self.removed_at.zip(bytes_max) {
+            let ids = mem::take(&mut *self.policy.evicted.write());
+            *handover.0.lock() = Some(Evicted { ids, removed_at, bytes_max });
+        }
     }
 
     /// To be called before the events of a slice are removed for the store's size.

@@ -69,6 +69,11 @@ impl Pace {
         rested >= period || bytes > self.overdrawn_bytes()
     }
 
+    /// Whether a pass begins for a full disk. It does at once, unless this one found nothing.
+    pub(super) fn is_due_for_disk(&self, rested: Duration) -> bool {
+        self.removed_bytes > 0 || rested >= self.fruitless_time
+    }
+
     fn overdrawn_bytes(&self) -> u64 {
         self.bytes_max.saturating_add(self.bytes_max / RETENTION_OVERDRAFT_FRACTION)
     }

@@ -1,19 +1,25 @@
+mod floods;
+
+use std::collections::HashSet;
 use std::ops::Range;
 
 use rand::RngExt;
+use rand::seq::SliceRandom;
 use tempfile::TempDir;
 use zeolite_policy::RetentionRule;
 use zeolite_proto::{EventParser, Verified};
 use zeolite_store::{Durability, Options, Removal, Writer};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, canonical_id, run_seeds};
 
-use super::date_walk::LATE_EVENTS_MAX;
+use super::arrivals::Route;
+use super::walk::QUEUE_EVENTS_MAX;
 use super::*;
 
 const NOW: u64 = 1_700_000_000;
 const DAY: u64 = 86_400;
 const OLD: u64 = NOW - 100 * DAY;
 
+const PROFILE: u16 = 0;
 const NOTE: u16 = 1;
 const EXEMPT: u16 = 5;
 const GIFT_WRAP: u16 = 1059;
@@ -23,7 +29,9 @@ struct Bounded {
     store: Store,
     writer: Writer,
     retention: Retention,
-    from: Start,
+    evictor: Evictor,
+    /// Of the events that are added from now on.
+    route: Route,
     now: u64,
     factory: Factory,
     made: u64,
@@ -32,11 +40,15 @@ struct Bounded {
 
 impl Bounded {
     fn with_room_for(notes: u64) -> Self {
+        Self::with_rules(notes, Vec::new())
+    }
+
+    fn with_rules(notes: u64, rules: Vec<RetentionRule>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut factory = Factory::unsigned(1);
         let note = EventParser::new().parse(&factory.draft(0).content("no. 00000").json()).unwrap();
         let bytes_max = Some(notes * event_bytes(note.view()));
-        let retention = Retention { bytes_max, ..Retention::default() };
+        let retention = Retention { bytes_max, rules, ..Retention::default() };
         let options = Options {
             exempt: exempt(&retention),
             durability: Durability::Fast,
@@ -45,29 +57,48 @@ impl Bounded {
         };
         let (store, admitter, committer) = zeolite_store::open(dir.path(), options).unwrap();
         let writer = Writer::new(admitter, committer);
-        let from = Start::default();
-        Self { store, writer, retention, from, now: NOW, factory, made: 0, _dir: dir }
+        let evictor = Evictor::default();
+        let route = Route::Operator;
+        Self { store, writer, retention, evictor, route, now: NOW, factory, made: 0, _dir: dir }
     }
 
     fn add(&mut self, kind: u16, dates: impl IntoIterator<Item = u64>) {
+        self.add_by(dates.into_iter().map(|date| (0, kind, date)));
+    }
+
+    /// Stores events of one size, given by author, kind and date. The store verifies nothing, so an
+    /// author's number can stand in for a key.
+    fn add_by(&mut self, drafts: impl IntoIterator<Item = (u64, u16, u64)>) {
         let mut events = Vec::new();
-        for date in dates {
+        for (author, kind, date) in drafts {
             self.made += 1;
             let content = format!("no. {:05}", self.made);
-            let json = self.factory.draft(0).kind(kind).at(date).content(&content).json();
-            events.push(Verified::trusted(EventParser::new().parse(&json).unwrap()));
+            let mut event = self.factory.draft(0).kind(kind).at(date).content(&content).build();
+            event["pubkey"] = format!("{author:016x}{}", "ab".repeat(24)).into();
+            event["id"] = canonical_id(&event).into();
+            events.push(Verified::trusted(EventParser::new().parse(&event.to_string()).unwrap()));
         }
-        self.writer.insert(events, Timestamp(NOW)).unwrap();
+        let now = Timestamp(self.now);
+        self.writer.insert(events, now).unwrap();
+        self.evictor.record.arrivals.note(self.store.last_seq(), now, self.route);
+    }
+
+    /// The author, kind and date of each stored event, in order of arrival.
+    fn events(&self) -> Vec<(u64, u16, u64)> {
+        let mut events = Vec::new();
+        let mut note = |_, event: EventRef<'_>| {
+            let author = u64::from_be_bytes(*event.pubkey().0.first_chunk().unwrap());
+            events.push((author, event.kind().0, event.created_at().0));
+            true
+        };
+        self.store.read_log(Seq::ZERO, Seq(u64::MAX), SliceBudget::UNLIMITED, &mut note).unwrap();
+        events
     }
 
     /// The dates of the events that may go, the oldest first.
     fn dates(&self) -> Vec<u64> {
-        let mut dates = Vec::new();
-        let mut note = |_, event: EventRef<'_>| {
-            dates.extend((event.kind().0 != EXEMPT).then_some(event.created_at().0));
-            true
-        };
-        self.store.read_log(Seq::ZERO, Seq(u64::MAX), SliceBudget::UNLIMITED, &mut note).unwrap();
+        let events = self.events().into_iter().filter(|(_, kind, _)| *kind != EXEMPT);
+        let mut dates: Vec<_> = events.map(|(.., date)| date).collect();
         dates.sort_unstable();
         dates
     }
@@ -81,17 +112,23 @@ impl Bounded {
         let store = self.store.clone();
         let retention = self.retention.clone();
         let now = Timestamp(self.now);
-        let pass =
-            Pass { store: &store, retention: &retention, from: self.from, now, is_dry: false };
+        let from = Start::default();
+        let pass = Pass { store: &store, retention: &retention, from, now, is_dry: false };
+        let mut evictor = std::mem::take(&mut self.evictor);
+        self.evictor.record.arrivals = evictor.record.arrivals.clone();
+        let strangers = &|| Ok(Vec::new());
+        let context = Context { present: now, strangers, evictor: &mut evictor, disk_allowance: 0 };
         let date = |seq: &Seq| store.snapshot().unwrap().get(*seq).unwrap().unwrap().created_at().0;
-        let report = pass.run(&mut |slice| {
+        let report = pass.run_with(context, &mut |slice| {
             let removed: Vec<_> = slice.seqs.iter().map(date).collect();
             assert_eq!(slice.seqs.iter().collect::<HashSet<_>>().len(), removed.len());
             self.writer.remove(Removal::Events(slice.seqs))?;
             between(self, &removed);
             Ok(true)
         });
-        self.from = report.unwrap().next;
+        report.unwrap();
+        evictor.record.arrivals = self.evictor.record.arrivals.clone();
+        self.evictor = evictor;
     }
 }
 
@@ -103,7 +140,7 @@ fn second_import_of_old_events_leaves_the_new_ones() {
     store.add(NOTE, [NOW; 20]);
     store.add(NOTE, OLD..OLD + 350);
     store.pass(|_, _| {});
-    assert_eq!(store.dates(), Vec::from_iter((OLD + 370..OLD + 500).chain([NOW; 20])));
+    assert_eq!(store.dates(), Vec::from_iter((OLD + 360..OLD + 500).chain([NOW; 20])));
 }
 
 #[test]
@@ -156,7 +193,7 @@ fn no_event_goes_before_an_older_one_whenever_that_arrives() {
         let mut store = Bounded::with_room_for(800);
         let seconds = [10, 100_000][rng.random_range(0..2)];
         let mut add_some = |store: &mut Bounded| {
-            let count = [0, 3, 300, LATE_EVENTS_MAX + 200][rng.random_range(0..4)];
+            let count = [0, 3, 300, QUEUE_EVENTS_MAX + 200][rng.random_range(0..4)];
             let is_new = rng.random_bool(0.3);
             let date = |_| if is_new { NOW } else { OLD + rng.random_range(0..seconds) };
             store.add(NOTE, (0..count).map(date));
@@ -179,27 +216,65 @@ fn no_event_goes_before_an_older_one_whenever_that_arrives() {
 }
 
 #[test]
-fn later_passes_begin_after_the_exempt_events() {
-    let mut store = Bounded::with_room_for(160);
-    store.add(EXEMPT, OLD..OLD + 100);
-    for date in [NOW, OLD - 1, NOW] {
-        store.add(NOTE, [date; 200]);
-        store.pass(|_, _| {});
-        assert_eq!(store.from.time, Timestamp(OLD + 99));
-        assert_eq!(store.dates(), [NOW; 150]);
-    }
+fn result_does_not_depend_on_the_order_of_arrival_or_on_when_passes_run() {
+    run_seeds("result_does_not_depend_on_the_order_of_arrival", 4, |rng| {
+        let mut dates: Vec<_> = (0..900).map(|at| OLD + at * 600).collect();
+        let newest = dates[600..].to_vec();
+        dates.shuffle(rng);
+        let mut store = Bounded::with_room_for(300);
+        store.route = Route::Network;
+        for part in dates.chunks(rng.random_range(30..900)) {
+            store.add(NOTE, part.iter().copied());
+            store.pass(|_, _| {});
+        }
+        assert_eq!(store.dates(), newest);
+    });
 }
 
 #[test]
-fn gift_wrap_that_was_passed_over_as_new_goes_once_it_is_old() {
+fn new_gift_wrap_counts_from_its_arrival() {
     let mut store = Bounded::with_room_for(160);
     let date = NOW - DAY;
     store.add(GIFT_WRAP, [date]);
     for wraps_left in [1, 0] {
-        store.add(NOTE, date + 1..date + 200);
+        store.add(NOTE, store.now - 300..store.now - 100);
         store.pass(|_, _| {});
         assert_eq!(store.count(0..date + 1), wraps_left);
-        store.now += 2 * DAY;
+        store.now += DAY;
+    }
+}
+
+#[test]
+fn postdated_event_is_evicted_as_if_dated_at_its_arrival() {
+    let mut store = Bounded::with_room_for(160);
+    store.add(NOTE, [NOW + 365 * DAY]);
+    for postdated_left in [1, 0] {
+        store.add(NOTE, store.now - 300..store.now - 100);
+        store.pass(|_, _| {});
+        assert_eq!(store.count(NOW + 300 * DAY..u64::MAX), postdated_left);
+        store.now += DAY;
+    }
+}
+
+/// There are more profiles than the walk can queue, and all are older than every note.
+#[test]
+fn profile_is_evicted_only_after_the_last_event_of_its_author() {
+    let people = 2 * QUEUE_EVENTS_MAX as u64;
+    let kinds = vec!["0".parse().unwrap()];
+    let rule = RetentionRule { kinds, age_s_max: Some(9_000 * DAY), ..RetentionRule::default() };
+    let mut store = Bounded::with_rules(2 * people, vec![rule]);
+    store.add_by((0..people + 100).map(|author| (author, PROFILE, OLD - DAY + author)));
+    store.add_by((0..people).rev().map(|author| (author, NOTE, OLD + 10 * (people - author))));
+    for round in 0..4 {
+        store.pass(|_, _| {});
+        let events = store.events();
+        let authors_of = |wanted: u16| -> HashSet<u64> {
+            events.iter().filter(|(_, kind, _)| *kind == wanted).map(|event| event.0).collect()
+        };
+        let expected: HashSet<_> = (0..people - 600 * round).collect();
+        assert_eq!(authors_of(PROFILE), expected, "round {round}");
+        assert_eq!(authors_of(NOTE), expected, "round {round}");
+        store.add(NOTE, [NOW; 1_200]);
     }
 }
 

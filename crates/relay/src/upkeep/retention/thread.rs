@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, never, select};
@@ -12,13 +13,22 @@ use zeolite_policy::Retention;
 use zeolite_proto::Seq;
 use zeolite_store::{ArchivePart, Store};
 
+use super::disk::{Demand, DiskWatch, Space};
+use super::eviction::Evictor;
 use super::floor::FloorKeeper;
+use super::harm::Harm;
+use super::insiders::Insiders;
 use super::pace::Pace;
-use super::{Cause, Pass, Report, Slice, Start};
+use super::{
+    Cause, Collected, Context, EvictedHandover, Journal, Pass, Report, Slice, Start,
+    excess_with_exempt,
+};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor::BoundedSize;
-use crate::ingest::{AdmitterIn, Brake, Queue};
-use crate::limits::{PURGE_SLICE_EVENTS, RETENTION_LAST_PASS_MAX, RETENTION_POLL};
+use crate::ingest::{AdmitterIn, Brake, Publishers, Queue};
+use crate::limits::{
+    PURGE_SLICE_EVENTS, RETENTION_LAST_PASS_MAX, RETENTION_OVERDRAFT_FRACTION, RETENTION_POLL,
+};
 use crate::metrics::Metrics;
 use crate::system::clock::{self, DeletionClock};
 use crate::upkeep::strangers::{Listed, StrangerList};
@@ -41,32 +51,46 @@ pub(crate) struct RetentionThread {
     pub(crate) stop: Receiver<()>,
     /// On a relay for members.
     pub(crate) strangers: Option<RefCell<StrangerList>>,
+    /// On a personal relay.
+    pub(crate) collected: Option<Collected>,
+    /// With a size limit.
+    pub(crate) journal: Option<Arc<Journal>>,
+    pub(crate) handover: Arc<EvictedHandover>,
 }
 
 /// What one pass hands to the next.
-struct State {
+struct State<'a> {
     retention: Retention,
     size: BoundedSize,
-    floor: FloorKeeper,
-    from: Start,
-    was_exempt_above: bool,
+    floor: &'a mut FloorKeeper,
+    evictor: Evictor,
+    disk: DiskWatch,
+    harm: Harm,
 }
 
-impl State {
+impl State<'_> {
     /// A pass reports a store that cannot be read.
     fn bytes(&self) -> u64 {
         self.size.bytes().unwrap_or_default()
     }
 
     fn is_above_bound(&self) -> bool {
-        self.retention.excess_bytes(self.bytes()) > 0
+        self.retention.bytes_max.is_some_and(|max| self.bytes() > max)
     }
 }
 
 impl RetentionThread {
     pub(crate) fn run(self) {
-        self.run_passes();
-        let Self { admitter, strangers, .. } = self;
+        let policy = Arc::clone(&self.policy);
+        let mut floor = FloorKeeper::new(self.store.clone(), policy, &self.handover);
+        // A configuration that is rolled back must have removed nothing.
+        let has_started = self.start.recv().is_ok();
+        if has_started {
+            floor.start();
+            self.run_passes(&mut floor);
+        }
+        floor.hand_over(&self.handover);
+        let Self { admitter, strangers, journal, .. } = self;
         // The admitter ends when all its senders are gone, and may store events until then.
         drop(admitter);
         if let Some(mut list) = strangers.map(RefCell::into_inner) {
@@ -74,22 +98,26 @@ impl RetentionThread {
                 list.add(arrived);
             }
         }
+        if let Some(journal) = journal.filter(|_| has_started) {
+            journal.close();
+        }
     }
 
-    fn run_passes(&self) {
-        // A configuration that is rolled back must have removed nothing.
-        if self.start.recv().is_err() {
-            return;
-        }
+    fn run_passes(&self, floor: &mut FloorKeeper) {
         let retention = self.policy.current().rules.retention.clone();
         self.metrics.events_bytes_max.set(retention.bytes_max.unwrap_or_default() as f64);
-        let floor = FloorKeeper::start(self.store.clone(), Arc::clone(&self.policy));
         if retention.keeps_all() && self.strangers.is_none() {
             return;
         }
         let size = BoundedSize::new(&self.store, &retention);
-        let mut state =
-            State { retention, size, floor, from: Start::default(), was_exempt_above: false };
+        let mut state = State {
+            retention,
+            size,
+            floor,
+            evictor: Evictor::default(),
+            disk: DiskWatch::new(self.demand()),
+            harm: Harm::default(),
+        };
         loop {
             let pace = self.run_pass(&mut state, &|pause| self.rest(pause));
             if !self.await_next_pass(&mut state, &pace) {
@@ -109,28 +137,62 @@ impl RetentionThread {
     }
 
     /// `pause` follows each slice, and ends the pass with false.
-    fn run_pass(&self, state: &mut State, pause: &dyn Fn(Duration) -> bool) -> Pace {
+    fn run_pass(&self, state: &mut State<'_>, pause: &dyn Fn(Duration) -> bool) -> Pace {
         let mut pace = Pace::new(state.retention.bytes_max, state.bytes());
+        let demand = self.demand();
         let passed = self.pass(state, &mut pace, pause);
         self.brake.borrow_mut().set(None);
         state.floor.save();
+        if let Some(journal) = &self.journal {
+            journal.set_floods(&state.evictor.record.floods);
+            journal.save();
+        }
+        state.harm.add(mem::take(&mut state.evictor.tally), Instant::now());
+        let mut evicted_bytes = 0;
         match passed {
             Ok(report) => {
-                self.metrics.exempt_bytes.set(report.exempt_bytes.unwrap_or_default() as f64);
-                log(&report, state.retention.bytes_max, &mut state.was_exempt_above);
-                state.from = report.next;
+                let exempt_bytes = report.exempt_bytes.unwrap_or_default();
+                self.metrics.exempt_bytes.set(exempt_bytes as f64);
+                if let Some(bytes_max) = state.retention.bytes_max {
+                    state.harm.report(&self.metrics.problems, bytes_max, exempt_bytes);
+                }
+                log(&report);
+                evicted_bytes = report.size.bytes;
             }
-            Err(error) => tracing::error!(%error, "a pass of retention failed"),
+            Err(error) => {
+                state.evictor.start_over();
+                tracing::error!(%error, "a pass of retention failed");
+            }
         }
+        state.disk.on_pass(demand, evicted_bytes, Space::of(&self.store));
         pace
     }
 
+    fn demand(&self) -> Demand {
+        (self.store.last_seq().0, self.metrics.rejected_as_full.load(Ordering::Relaxed))
+    }
+
+    /// The bytes that may be evicted for a full disk. Without a size limit the relay keeps everything.
+    fn disk_allowance(&self, state: &mut State<'_>) -> u64 {
+        if state.retention.bytes_max.is_none() {
+            return 0;
+        }
+        let capacity = || self.store.capacity_bytes() as u64;
+        state.disk.allowance(Space::of(&self.store), self.demand(), capacity)
+    }
+
     /// False if the relay stops.
-    fn await_next_pass(&self, state: &mut State, pace: &Pace) -> bool {
+    fn await_next_pass(&self, state: &mut State<'_>, pace: &Pace) -> bool {
         let start = Instant::now();
         let mut pause = Duration::ZERO;
+        // Exempt events bring a pass forward too, since a flood of deletion requests is made of them.
+        let excess = |state: &State<'_>| {
+            excess_with_exempt(&state.retention, self.store.stored_bytes().unwrap_or_default())
+        };
+        let overdraft = state.retention.bytes_max.unwrap_or(0) / RETENTION_OVERDRAFT_FRACTION;
+        let excess_max = excess(state) + overdraft;
         while self.rest(pause) {
-            if state.size.bytes().is_ok_and(|bytes| !state.retention.upholds_floor(bytes)) {
+            if state.size.has_room().unwrap_or(false) {
                 state.floor.lift_after(self.period);
                 if let Some(list) = &self.strangers
                     && list.borrow_mut().lift_floors_after(self.period)
@@ -138,7 +200,10 @@ impl RetentionThread {
                     self.policy.announce_room();
                 }
             }
-            if pace.is_next_due(state.bytes(), start.elapsed(), self.period) {
+            if pace.is_next_due(state.bytes(), start.elapsed(), self.period)
+                || excess(state) > excess_max
+                || (self.disk_allowance(state) > 0 && pace.is_due_for_disk(start.elapsed()))
+            {
                 return true;
             }
             pause = if state.retention.bytes_max.is_some() { RETENTION_POLL } else { self.period };
@@ -149,6 +214,9 @@ impl RetentionThread {
     /// Keeps the quota for this long. False if the relay stops.
     fn rest(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
+        if let Some(journal) = &self.journal {
+            journal.note_arrivals();
+        }
         let Some(list) = &self.strangers else {
             return self.stop.recv_deadline(end) == Err(RecvTimeoutError::Timeout);
         };
@@ -207,13 +275,23 @@ impl RetentionThread {
 
     fn pass(
         &self,
-        state: &mut State,
+        state: &mut State<'_>,
         pace: &mut Pace,
         pause: &dyn Fn(Duration) -> bool,
     ) -> anyhow::Result<Report> {
-        let State { retention, size, floor, from, .. } = state;
+        let disk_allowance = self.disk_allowance(state);
+        let State { retention, size, floor, evictor, .. } = state;
         let now = self.clock.now();
-        let pass = Pass { store: &self.store, retention, from: *from, now, is_dry: false };
+        let present = clock::steady();
+        if let Some(journal) = &self.journal {
+            evictor.record = journal.record();
+        }
+        if let Some(collected) = &self.collected {
+            let policy = Arc::clone(&self.policy.current());
+            evictor.insiders = Some(Insiders::read(&self.store, collected, &policy, present)?);
+        }
+        let from = Start::default();
+        let pass = Pass { store: &self.store, retention, from, now, is_dry: false };
         let mut start = Instant::now();
         let listed: RefCell<HashMap<Seq, Listed>> = RefCell::default();
         let strangers = || {
@@ -224,7 +302,8 @@ impl RetentionThread {
             Ok(found)
         };
         let mut evicted = Vec::new();
-        let report = pass.run_with(clock::steady(), &strangers, &mut |slice| {
+        let context = Context { present, strangers: &strangers, evictor, disk_allowance };
+        let report = pass.run_with(context, &mut |slice| {
             if let Some(list) = &self.strangers {
                 let mut listed = listed.borrow_mut();
                 let going: Vec<_> =
@@ -233,15 +312,21 @@ impl RetentionThread {
                 evicted.extend(going);
             }
             // A search that finds nothing may take long, so nobody waits for it.
-            let waiting = pace.waiting(size.bytes()?).filter(|_| !slice.seqs.is_empty());
+            let for_disk = || {
+                (disk_allowance > 0 && Space::of(&self.store).is_low()).then_some(Publishers::Heavy)
+            };
+            let waiting = pace.waiting(size.bytes()?).or_else(for_disk);
+            let waiting = waiting.filter(|_| !slice.seqs.is_empty());
             self.brake.borrow_mut().set(waiting);
             let removed_bytes = slice.bytes;
             self.remove(slice, floor)?;
             pace.on_slice(removed_bytes, start.elapsed());
 
             let bytes = size.bytes()?;
-            self.brake.borrow_mut().set(waiting.and(pace.waiting(bytes)));
-            let goes_on = pause(start.elapsed() * pace.pause_factor(bytes, !self.queue.is_empty()));
+            self.brake.borrow_mut().set(waiting.and(pace.waiting(bytes).or_else(for_disk)));
+            let is_busy = !self.queue.is_empty();
+            let factor = if disk_allowance > 0 { 0 } else { pace.pause_factor(bytes, is_busy) };
+            let goes_on = pause(start.elapsed() * factor);
             start = Instant::now();
             Ok(goes_on)
         })?;
@@ -271,18 +356,9 @@ impl RetentionThread {
     }
 }
 
-fn log(report: &Report, bytes_max: Option<u64>, was_above: &mut bool) {
+fn log(report: &Report) {
     let total = report.total();
     if total.events > 0 {
         tracing::info!(events = total.events, bytes = total.bytes, "retention removed events");
     }
-    let is_above = report.exempt_bytes > bytes_max;
-    if is_above && !*was_above {
-        tracing::warn!(
-            bytes = report.exempt_bytes,
-            "events that retention never removes take more than store.events_bytes_max, which does not \
-             bound them; a [[retention]] rule that names their kinds does"
-        );
-    }
-    *was_above = is_above;
 }

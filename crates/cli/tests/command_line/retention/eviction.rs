@@ -1,0 +1,209 @@
+//! What a running relay with a size limit promises: floods cost little, and it never stays full.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now};
+
+use super::DAY;
+use crate::support::test_dir;
+
+const LIMIT: &str = "--set store.events_bytes_max=1MiB --set store.retention_s=1";
+
+/// The map stands in for a small disk.
+const DISK: &str = "--set store.map_bytes=16MiB --set store.head_bytes_max=1MiB";
+
+/// Keys from here on belong to spammers.
+const FRESH: usize = 100;
+
+/// Notes of 1.9 kB in the store, by authors 1 to 20, over the last weeks.
+fn history(count: u64) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    let start = now() - 2 * DAY - count * 3_600;
+    let note = |at: u64| {
+        factory.draft(1 + at as usize % 20).at(start + at * 3_600).padded_to(1_900).build()
+    };
+    (0..count).map(note).collect()
+}
+
+/// Over three times the limit in notes of 12 kB, each from a new key.
+fn flood(tags: &Value, date: impl Fn(u64) -> u64) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    let note = |at: u64| {
+        factory.draft(FRESH + at as usize).at(date(at)).tags(tags.clone()).padded_to(10_000).build()
+    };
+    (0..260).map(note).collect()
+}
+
+fn count_stored(dir: &TestDir, db: &str, events: &[Value]) -> usize {
+    let stored = ids_of(&dir.ok(&format!("export --db {db}")).json_lines());
+    ids_of(events).intersection(&stored).count()
+}
+
+fn await_limit(relay: &RelayProcess) {
+    eventually("the store fits", || {
+        relay.metric("zeolite_stored_bytes") <= (1 << 20) + relay.metric("zeolite_exempt_bytes")
+    });
+}
+
+/// Backdated events are rejected once the relay has evicted events of their age.
+fn offer(relay: &RelayProcess, events: &[Value]) {
+    let mut client = relay.client();
+    for event in events {
+        client.try_publish(event).unwrap();
+    }
+}
+
+fn await_problem(dir: &TestDir, condition: &str) {
+    eventually(condition, || dir.run("status --json --db db").stdout.contains(condition));
+}
+
+#[test]
+fn flood_from_fresh_keys_leaves_half_of_the_history_and_shows_in_status() {
+    let dir = test_dir();
+    let history = history(500);
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    relay.client().publish_all(&history);
+    relay.client().publish_all(&flood(&json!([]), |_| now()));
+    await_limit(&relay);
+    assert!(count_stored(&dir, "db", &history) >= 250);
+    await_problem(&dir, "flood_evicted");
+}
+
+#[test]
+fn backdated_flood_leaves_half_of_the_history_across_a_kill() {
+    let dir = test_dir();
+    let history = history(500);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    let flood = flood(&json!([]), |at| now() - at * 7_919 % (20 * DAY));
+    for part in flood.chunks(20) {
+        let relay = dir.serve(&format!("db {LIMIT}"));
+        eventually("the relay has run a pass", || dir.path("db/eviction.json").exists());
+        offer(&relay, part);
+        await_limit(&relay);
+    }
+    assert!(count_stored(&dir, "db", &history) >= 250);
+}
+
+#[test]
+fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_after_a_reload() {
+    let dir = test_dir();
+    let history = history(500);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    let upstream = dir.serve("upstream");
+    let flood = flood(&json!([]), |_| now());
+    upstream.client().publish_all(&flood);
+    let mirror = format!("[[mirror]]\nname = 'copy'\nurl = '{}'\n", upstream.url);
+    dir.write("mirror.toml", &mirror);
+    let relay = dir.serve(&format!("db --config mirror.toml {LIMIT}"));
+    let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
+    eventually("the flood is copied", || accepted() == 260);
+    await_limit(&relay);
+    assert!(count_stored(&dir, "db", &history) >= 250);
+
+    // With a new rule the mirror compares everything again.
+    dir.write("mirror.toml", format!("policy.kinds_denied = [9]\n{mirror}"));
+    dir.ok("reload --db db");
+    let refused =
+        || relay.find_metric("zeolite_mirror_events_total{mirror=\"copy\",outcome=\"blocked\"}");
+    eventually("evicted events are offered again", || refused() > Some(0) || accepted() > 260);
+    assert_eq!(accepted(), 260);
+}
+
+#[test]
+fn import_into_a_running_relay_evicts_oldest_first_and_status_says_so() {
+    let dir = test_dir();
+    let history = history(500);
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    relay.client().publish_all(&history);
+    dir.write_lines("more", &flood(&json!([]), |_| now()));
+    dir.ok("import more --db db");
+    await_limit(&relay);
+    assert_eq!(count_stored(&dir, "db", &history), 0);
+    await_problem(&dir, "history_shrinking");
+}
+
+#[test]
+fn mentions_by_outsiders_cost_a_personal_relay_no_note_of_its_follows() {
+    let dir = test_dir();
+    let mut factory = Factory::new(1);
+    let owner = factory.pubkey(0);
+    let upstream = dir.serve("upstream");
+    let notes = history(500);
+    let mut client = upstream.client();
+    let follows: Vec<_> = (1..=20).map(|author| json!(["p", factory.pubkey(author)])).collect();
+    client.publish(&factory.draft(0).kind(3).tags(follows.into()).build());
+    for author in 0..=20 {
+        client.publish(&factory.draft(author).kind(10_002).tag(&["r", &upstream.url]).build());
+    }
+    client.publish_all(&notes);
+    let url = &upstream.url;
+    dir.write(
+        "personal.toml",
+        format!(
+            "[policy]\nauthors_only = true\nauthors = ['{owner}']\nstranger_events_bytes_max = 0\n\
+             [[mirror]]\nurls = ['{url}']\npeople = ['{owner}']\nfollows = true\n\
+             inboxes = 'people'\nall_authors = true\nallow_private = true\n"
+        ),
+    );
+    let relay = dir.serve(&format!("db --config personal.toml {LIMIT}"));
+    eventually("the notes are collected", || count_stored(&dir, "db", &notes) == 500);
+
+    client.publish_all(&flood(&json!([["p", owner]]), |_| now()));
+    let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
+    eventually("the mentions are collected", || accepted() >= 760);
+    await_limit(&relay);
+    assert_eq!(count_stored(&dir, "db", &notes), 500);
+}
+
+#[test]
+fn lists_that_no_rule_names_are_kept_with_an_early_warning() {
+    let dir = test_dir();
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let mut factory = Factory::new(1);
+    let lists: Vec<_> =
+        (0..5).map(|key| factory.draft(key).kind(3).padded_to(80_000).build()).collect();
+    relay.client().publish_all(&lists);
+    await_problem(&dir, "exempt_events_grow");
+    assert_eq!(count_stored(&dir, "db", &lists), 5);
+}
+
+#[test]
+fn relay_on_a_full_disk_keeps_accepting_and_evicts_only_what_it_must() {
+    let dir = test_dir();
+    let relay = dir.serve(&format!("db {DISK} --set store.events_bytes_max=16MiB"));
+    let mut factory = Factory::new(1);
+    let mut client = relay.client();
+    let start = now() - 400 * DAY;
+    let mut notes = Vec::new();
+    for at in 0..400 {
+        let note = factory.draft(at as usize % 20).at(start + at * DAY).padded_to(100_000).build();
+        eventually("the note is accepted", || client.try_publish(&note).unwrap().0);
+        notes.push(note);
+    }
+    assert_eq!(count_stored(&dir, "db", &notes[300..]), 100, "10 MB of 16 stay");
+    await_problem(&dir, "disk_pressure");
+}
+
+#[test]
+fn flood_of_deletion_requests_larger_than_the_disk_is_evicted_before_the_history() {
+    let dir = test_dir();
+    let history = history(500);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    let relay = dir.serve(&format!("db {DISK} --set store.events_bytes_max=8MiB"));
+    let mut factory = Factory::new(1);
+    let mut client = relay.client();
+    let deleted =
+        factory.draft(1).kind(5).at(now()).tag(&["e", history[0]["id"].as_str().unwrap()]);
+    client.publish(&deleted.build());
+    for at in 0..200 {
+        let targets = (0..500).map(|target| json!(["e", format!("{at:032x}{target:032x}")]));
+        let request = factory.draft(FRESH + at).kind(5).at(now()).tags(targets.collect()).build();
+        eventually("the request is accepted", || client.try_publish(&request).unwrap().0);
+    }
+    let note = factory.note(2, now(), "after the flood");
+    eventually("a note is accepted", || client.try_publish(&note).unwrap().0);
+    assert!(count_stored(&dir, "db", &history) >= 250);
+    assert!(!client.try_publish(&history[0]).unwrap().0, "what was deleted stays deleted");
+}

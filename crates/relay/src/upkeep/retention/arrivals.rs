@@ -1,0 +1,118 @@
+//! When each stored event arrived, and whether the operator imported it.
+//!
+//! The log is in order of arrival, so a list of marks is enough: each covers the events since the
+//! mark before it. Marks are merged as they age, as in an exponential histogram.
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::{Seq, Timestamp};
+
+/// Marks are merged if that moves an arrival by at most its age divided by this.
+const AGE_DIVISOR: u64 = 64;
+
+/// A year of marks, one each second, merges into about 900.
+const MARKS_MAX: usize = 4_096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Route {
+    /// From a client, a mirror or another node.
+    Network,
+    /// From `import`, or stored before the size limit was set.
+    Operator,
+}
+
+/// The last `Seq` that it covers, the time by which that had arrived, and the route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Mark(u64, u64, Route);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Arrivals(Vec<Mark>);
+
+impl Arrivals {
+    /// Records that the events after the last mark, up to `through`, have arrived by `now`.
+    pub(super) fn note(&mut self, through: Seq, now: Timestamp, route: Route) {
+        let Mark(last, time, last_route) = self.0.last().copied().unwrap_or(Mark(0, 0, route));
+        if through.0 <= last {
+            return;
+        }
+        // The clock may have been set back.
+        let now = now.0.max(time);
+        if (time, last_route) == (now, route) {
+            self.0.pop();
+        }
+        self.0.push(Mark(through.0, now, route));
+        if self.0.len() > MARKS_MAX {
+            self.merge(now);
+        }
+    }
+
+    /// `None` for an event that is newer than the last mark.
+    pub(super) fn of(&self, seq: Seq) -> Option<(Timestamp, Route)> {
+        let at = self.0.partition_point(|Mark(through, ..)| *through < seq.0);
+        self.0.get(at).map(|Mark(_, time, route)| (Timestamp(*time), *route))
+    }
+
+    /// Forgets events that the store does not have, as in a backup that is older than the marks.
+    pub(super) fn truncate(&mut self, last: Seq) {
+        let rest = self.of(last);
+        self.0.retain(|Mark(through, ..)| *through < last.0);
+        if let Some((time, route)) = rest {
+            self.note(last, time, route);
+        }
+    }
+
+    fn merge(&mut self, now: u64) {
+        let mut merged: Vec<Mark> = Vec::new();
+        let mut first_time = 0;
+        for mark @ Mark(_, time, route) in self.0.drain(..) {
+            let is_close =
+                time.saturating_sub(first_time) <= now.saturating_sub(time) / AGE_DIVISOR;
+            match merged.last_mut() {
+                Some(last) if is_close && last.2 == route => *last = mark,
+                _ => {
+                    first_time = time;
+                    merged.push(mark);
+                }
+            }
+        }
+        // Many imports between clients' events cannot be merged. The oldest marks become one.
+        let surplus = merged.len().saturating_sub(MARKS_MAX / 2);
+        if surplus > 0 {
+            merged.drain(..surplus);
+            merged[0].2 = Route::Operator;
+        }
+        self.0 = merged;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrival_is_off_by_a_small_part_of_its_age_and_keeps_its_route() {
+        let seconds = 100_000;
+        let route = |seq: u64| if seq == 777 { Route::Operator } else { Route::Network };
+        let mut arrivals = Arrivals::default();
+        for second in 1..=seconds {
+            arrivals.note(Seq(second), Timestamp(second), route(second));
+            assert!(arrivals.0.len() <= MARKS_MAX);
+        }
+        for second in (1..=seconds).step_by(97) {
+            let (time, found) = arrivals.of(Seq(second)).unwrap();
+            assert!((second..=second + (seconds - second) / 16).contains(&time.0), "{second}");
+            assert_eq!(found, route(second));
+        }
+        assert_eq!(arrivals.of(Seq(seconds + 1)), None);
+    }
+
+    #[test]
+    fn marks_ahead_of_a_restored_store_are_forgotten() {
+        let mut arrivals = Arrivals::default();
+        arrivals.note(Seq(10), Timestamp(100), Route::Operator);
+        arrivals.note(Seq(20), Timestamp(200), Route::Network);
+        arrivals.truncate(Seq(15));
+        assert_eq!(arrivals.of(Seq(15)), Some((Timestamp(200), Route::Network)));
+        assert_eq!(arrivals.of(Seq(16)), None);
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides how much to evict when the disk fills up before the size limit is reached.
+//!
+//! The store's file never shrinks, so other files cannot take the space that eviction frees in it.
+//! A full disk therefore costs the store's reserve and a little headroom once, and after that only
+//! what new events take. Nothing is evicted while no event arrives.
+
+use zeolite_store::Store;
+
+/// The headroom is half of the store's reserve, or the stored events divided by this if that is less.
+const HEADROOM_DIVISOR: u64 = 8;
+
+/// The store's space at one moment, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Space {
+    room: u64,
+    reserve: u64,
+    stored: u64,
+}
+
+impl Space {
+    pub(super) fn of(store: &Store) -> Self {
+        Self {
+            room: store.room_bytes() as u64,
+            reserve: store.reserve_bytes() as u64,
+            // A pass reports a store that cannot be read.
+            stored: store.stored_bytes().unwrap_or_default(),
+        }
+    }
+
+    /// The space that eviction keeps free for the events that arrive until the next pass.
+    fn headroom(self) -> u64 {
+        (self.reserve / 2).min(self.stored / HEADROOM_DIVISOR)
+    }
+
+    pub(super) fn is_low(self) -> bool {
+        self.room < self.headroom() / 2
+    }
+
+    pub(super) fn shortfall(self) -> u64 {
+        self.headroom().saturating_sub(self.room)
+    }
+
+    /// Twice what a store on a completely full disk lacks.
+    pub(super) fn pass_bytes_max(self) -> u64 {
+        2 * (self.reserve + self.headroom())
+    }
+}
+
+/// Counters that change whenever an event is stored, or rejected because the store is full.
+pub(super) type Demand = (u64, u64);
+
+pub(super) struct DiskWatch {
+    /// As of the last pass, or of the last time that there was enough space.
+    demand: Demand,
+    /// What may still be evicted until there is enough space again.
+    allowance: Option<u64>,
+}
+
+impl DiskWatch {
+    pub(super) fn new(demand: Demand) -> Self {
+        Self { demand, allowance: None }
+    }
+
+    /// The bytes that a pass may evict now; 0 if none is needed. `capacity` is the size to which the
+    /// file can grow.
+    pub(super) fn allowance(
+        &mut self,
+        space: Space,
+        demand: Demand,
+        capacity: impl FnOnce() -> u64,
+    ) -> u64 {
+        if !space.is_low() {
+            *self = Self::new(demand);
+            return 0;
+        }
+        // If half of the store does not make room, the history is worth more than the attempt.
+        let half = space.stored / 2;
+        if demand == self.demand || capacity() < space.reserve + half {
+            return 0;
+        }
+        *self.allowance.get_or_insert(half)
+    }
+
+    /// Takes the demand from before a pass, and the bytes that the pass has evicted for any reason.
+    pub(super) fn on_pass(&mut self, demand: Demand, evicted: u64, space: Space) {
+        if !space.is_low() {
+            self.allowance = None;
+        } else if let Some(allowance) = &mut self.allowance {
+            self.demand = demand;
+            *allowance = allowance.saturating_sub(evicted);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1 << 20;
+    const FULL: Space = Space { room: 0, reserve: 10 * MB, stored: 80 * MB };
+
+    #[test]
+    fn full_disk_evicts_only_after_an_event_has_needed_space() {
+        let mut watch = DiskWatch::new((7, 0));
+        assert_eq!(watch.allowance(FULL, (7, 0), || 90 * MB), 0);
+        assert_eq!(watch.allowance(FULL, (7, 1), || 90 * MB), 40 * MB);
+        assert_eq!(FULL.shortfall(), 5 * MB);
+    }
+
+    #[test]
+    fn eviction_that_makes_no_room_stops_at_half_of_the_store() {
+        let mut watch = DiskWatch::new((0, 0));
+        assert_eq!(watch.allowance(FULL, (0, 1), || 49 * MB), 0, "it is hopeless from the start");
+        assert_eq!(watch.allowance(FULL, (0, 1), || 90 * MB), 40 * MB);
+        let halved = Space { stored: 40 * MB, ..FULL };
+        watch.on_pass((0, 1), 40 * MB, halved);
+        assert_eq!(watch.allowance(halved, (0, 2), || 90 * MB), 0);
+    }
+}

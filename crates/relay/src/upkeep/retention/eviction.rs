@@ -1,0 +1,211 @@
+//! Evicts events rank by rank, until there is enough space.
+
+use std::cell::RefCell;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashSet};
+
+use zeolite_proto::{EventRef, KindClass, Seq, Timestamp};
+use zeolite_store::{ReadError, event_bytes};
+
+use super::insiders::Insiders;
+use super::journal::Record;
+use super::judge::{Judge, Pressure};
+use super::order::Rank;
+use super::walk::Walk;
+use super::{Cause, Run, SLICE};
+use crate::ingest::Permanence;
+use crate::upkeep::strangers::Listed;
+
+/// The store is sampled for floods each time that the size limit divided by this has been evicted.
+const DETECTION_DIVISOR: u64 = 32;
+
+/// Gives the bytes that must still be evicted, from those that this pass has evicted so far.
+pub(super) type Needed<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
+
+/// What eviction carries from one pass to the next.
+#[derive(Default)]
+pub(super) struct Evictor {
+    pub(super) record: Record,
+    /// On a personal relay.
+    pub(super) insiders: Option<Insiders>,
+    pub(super) tally: Tally,
+    /// Each resumes where it was, so that the events which stay are not read again.
+    walks: BTreeMap<(Pressure, Rank), Walk>,
+    /// Bytes evicted since the last search for floods.
+    unsampled_bytes: BTreeMap<Pressure, u64>,
+}
+
+/// What was evicted, for the list of problems.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tally {
+    pub(super) flood_events: u64,
+    pub(super) disk_events: u64,
+    /// Of ordinary history, and the same weighted by its age in seconds.
+    pub(super) history_bytes: u64,
+    pub(super) history_byte_seconds: f64,
+}
+
+impl Evictor {
+    pub(super) fn new(record: Record, insiders: Option<Insiders>) -> Self {
+        Self { record, insiders, ..Self::default() }
+    }
+
+    /// Call this if events that were handed out may not have been removed.
+    pub(super) fn start_over(&mut self) {
+        self.walks.clear();
+    }
+}
+
+impl Run<'_, '_> {
+    /// `strangers` are the events in the non-member quota, in their order. False if the pass ends.
+    pub(super) fn evict(
+        &mut self,
+        evictor: &mut Evictor,
+        pressure: Pressure,
+        mut strangers: Vec<Listed>,
+        needed: &Needed<'_>,
+    ) -> anyhow::Result<bool> {
+        let events_before = self.report.size.events;
+        let bytes_before = self.report.size.bytes;
+        let needed = |evicted: u64| needed(evicted - bytes_before);
+        if pressure == Pressure::Limit {
+            // The limit does not count their lists.
+            strangers.retain(|found| found.charge.permanence == Permanence::Removable);
+        }
+        let goes_on = self.evict_strangers(&strangers, &needed)?
+            && self.evict_by_rank(evictor, pressure, &strangers, &needed)?;
+
+        if let Some(bytes) = evictor.unsampled_bytes.get_mut(&pressure) {
+            *bytes += self.report.size.bytes - bytes_before;
+        }
+        if pressure == Pressure::Disk {
+            evictor.tally.disk_events += self.report.size.events - events_before;
+        }
+        Ok(goes_on)
+    }
+
+    fn evict_strangers(
+        &mut self,
+        strangers: &[Listed],
+        needed: &Needed<'_>,
+    ) -> anyhow::Result<bool> {
+        let mut strangers = strangers.iter();
+        self.slices(Cause::Size, |slice, report| {
+            let bytes = needed(report.size.bytes)?;
+            while slice.bytes < bytes && slice.seqs.len() < SLICE.events_max {
+                let Some(found) = strangers.next() else { return Ok(false) };
+                slice.seqs.push(found.seq);
+                slice.bytes += found.charge.bytes;
+            }
+            Ok(bytes > 0)
+        })
+    }
+
+    fn evict_by_rank(
+        &mut self,
+        evictor: &mut Evictor,
+        pressure: Pressure,
+        strangers: &[Listed],
+        needed: &Needed<'_>,
+    ) -> anyhow::Result<bool> {
+        let needed_bytes = needed(self.report.size.bytes)?;
+        if needed_bytes == 0 {
+            return Ok(true);
+        }
+        let pass = self.pass;
+        let Evictor { record, insiders, tally, walks, unsampled_bytes } = evictor;
+        let mut judge = Judge {
+            store: pass.store,
+            retention: pass.retention,
+            pressure,
+            now: pass.now,
+            present: self.present,
+            record,
+            insiders: insiders.as_ref(),
+            known: RefCell::default(),
+        };
+
+        // A disk that is too small is the real limit.
+        let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX).min(self.report.stored_bytes);
+        let is_due = |bytes: &u64| bytes + needed_bytes >= bytes_max / DETECTION_DIVISOR;
+        if unsampled_bytes.get(&pressure).is_none_or(is_due) {
+            unsampled_bytes.insert(pressure, 0);
+            let before = judge.record.floods.clone();
+            judge.detect_flood(bytes_max)?;
+            if judge.record.floods != before {
+                walks.retain(|(_, rank), _| !rank.is_flood());
+            }
+        }
+
+        // A dry run still finds the events that it has counted under an earlier rank.
+        let counted = strangers.iter().filter(|_| pass.is_dry).map(|found| found.seq);
+        let mut counted: HashSet<Seq> = counted.collect();
+        for rank in Rank::ALL {
+            let all_dates = (Timestamp(0), Timestamp(u64::MAX));
+            let dates = if rank.is_flood() { judge.record.floods.dates() } else { Some(all_dates) };
+            let is_in_use = (judge.insiders.is_some() || !rank.is_outsider())
+                && (pressure != Pressure::Requests || rank.is_flood());
+            let Some(dates) = dates.filter(|_| is_in_use) else { continue };
+            let walk = match walks.entry((pressure, rank)) {
+                Entry::Occupied(walk) => walk.into_mut(),
+                Entry::Vacant(none) => {
+                    none.insert(Walk::new(pass.store, dates, self.present, pass.is_dry)?)
+                }
+            };
+            if !self.evict_rank(&judge, rank, walk, &mut counted, tally, needed)? {
+                return Ok(false);
+            }
+            if needed(self.report.size.bytes)? == 0 {
+                break;
+            }
+            if rank == Rank::Flood && pressure != Pressure::Requests {
+                judge.record.floods.clear();
+            }
+        }
+        Ok(true)
+    }
+
+    fn evict_rank(
+        &mut self,
+        judge: &Judge<'_>,
+        rank: Rank,
+        walk: &mut Walk,
+        counted: &mut HashSet<Seq>,
+        tally: &mut Tally,
+        needed: &Needed<'_>,
+    ) -> anyhow::Result<bool> {
+        let is_dry = self.pass.is_dry;
+        self.slices(Cause::Size, |slice, report| {
+            let bytes = needed(report.size.bytes)?;
+            if bytes == 0 {
+                return Ok(false);
+            }
+            // Earlier ranks are included, since an event's rank can change behind a walk.
+            let time_of = |seq: Seq, event: EventRef<'_>| {
+                let place = judge.place(seq, event)?.filter(|_| !counted.contains(&seq));
+                Ok(place.filter(|place| place.rank <= rank).map(|place| place.time))
+            };
+            let mut reached = None;
+            let has_more = walk.advance(judge.present, &time_of, &mut |seq, event, time| {
+                slice.push(seq, event);
+                tally.flood_events += u64::from(rank.is_flood());
+                if rank == Rank::Regular && event.kind().class() != KindClass::Replaceable {
+                    reached = Some(time);
+                    let age_s = judge.present.0.saturating_sub(time.0);
+                    tally.history_bytes += event_bytes(event);
+                    tally.history_byte_seconds += event_bytes(event) as f64 * age_s as f64;
+                }
+                slice.bytes < bytes
+            })?;
+
+            // The floor rejects whole seconds, so it stops short of one that is only partly evicted.
+            let floor = reached.map(|time| time.saturating_sub(walk.has_more_through(time).into()));
+            report.floor = report.floor.max(floor);
+            slice.floor = report.floor;
+            if is_dry && rank != Rank::Regular {
+                counted.extend(&slice.seqs);
+            }
+            Ok(has_more)
+        })
+    }
+}

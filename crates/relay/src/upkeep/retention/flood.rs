@@ -1,0 +1,352 @@
+//! Recognises floods in a sample of the store, and remembers them until they are evicted.
+//!
+//! A flood is a burst that would collapse the retained time span: within about a day it takes a
+//! quarter of the size limit more than the earlier history explains, and it comes from keys that are
+//! new or suddenly dominant. Evicting it first makes the store scan resistant, like a 2Q cache.
+//!
+//! Bursts are measured on a logical clock, the latest date seen so far. A backdated event therefore
+//! counts at its arrival, while a mirror that catches up in order looks like the traffic it copies.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::limits::BACKDATED_S_MAX;
+use zeolite_proto::{PubKey, Seq, Timestamp};
+use zeolite_store::ReadError;
+
+const DAY_S: u64 = 86_400;
+
+/// The longest burst: a day, and some slack for one that is spread evenly over it.
+const BURST_S_MAX: u64 = 26 * 3_600;
+
+/// History that is younger than this is not told apart from the burst after it.
+const HISTORY_S_MIN: u64 = 3_600;
+
+/// The resolution of the search for bursts.
+const STEP_S: u64 = 300;
+
+/// A burst needs the size limit divided by this, on top of twice the usual rate.
+const BURST_DIVISOR: u64 = 4;
+
+/// Floods that follow each other for longer than this are the relay's new normal traffic.
+const FLOOD_S_MAX: u64 = 3 * DAY_S;
+
+/// A store has a history once imported or day-old events fill the size limit divided by this. Until
+/// then it may be in its initial sync, which brings old events in any order.
+const ESTABLISHED_DIVISOR: u64 = 64;
+
+/// A dominant key has at least the burst divided by this, and [`DOMINANT_ODDS`] times its earlier odds.
+const DOMINANT_DIVISOR: u64 = 16;
+const DOMINANT_ODDS: u128 = 4;
+
+/// Bounds the work for each event. The oldest flood becomes ordinary history beyond it.
+const FLOODS_MAX: usize = 16;
+
+/// One event of a sample, which stands for `bytes` of the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sampled {
+    pub(super) seq: Seq,
+    pub(super) author: PubKey,
+    pub(super) created_at: Timestamp,
+    pub(super) arrival: Timestamp,
+    pub(super) is_gift_wrap: bool,
+    pub(super) is_imported: bool,
+    /// A list or a request. These outlive the events of their time, so they say nothing about rates.
+    pub(super) lingers: bool,
+    pub(super) bytes: u64,
+}
+
+/// Whether a key has a stored event up to a `Seq`.
+pub(super) type IsKnown<'a> = dyn Fn(PubKey, Seq) -> Result<bool, ReadError> + 'a;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Floods {
+    list: Vec<Flood>,
+    /// The first and the last date of the latest series of floods.
+    series: (u64, u64),
+    /// Events up to this `Seq` were accepted as normal traffic.
+    accepted_through: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Flood {
+    /// The first and the last of each.
+    seqs: (u64, u64),
+    dates: (u64, u64),
+    /// The first eight bytes of each dominant key.
+    dominant: Vec<u64>,
+    /// Keys without an event up to this `Seq` are part of it. `None` if the dominant keys explain it.
+    known_through: Option<u64>,
+}
+
+/// A sampled event on the logical clock.
+struct Row {
+    event: Sampled,
+    time: u64,
+    /// The latest time that it may really have: a gift wrap hides that.
+    latest: u64,
+    /// Whether it can be part of a burst.
+    is_suspect: bool,
+}
+
+impl Floods {
+    /// Call this when all their events are evicted.
+    pub(super) fn clear(&mut self) {
+        self.list.clear();
+    }
+
+    /// Forgets what lies ahead of a restored store.
+    pub(super) fn truncate(&mut self, last: Seq) {
+        self.list.retain(|flood| flood.seqs.1 <= last.0);
+        self.accepted_through = self.accepted_through.min(last.0);
+    }
+
+    /// The earliest and the latest date in any flood.
+    pub(super) fn dates(&self) -> Option<(Timestamp, Timestamp)> {
+        let (first, last) = self.list.iter().map(|flood| flood.dates).reduce(hull)?;
+        Some((Timestamp(first), Timestamp(last)))
+    }
+
+    pub(super) fn contain(
+        &self,
+        seq: Seq,
+        author: PubKey,
+        created_at: Timestamp,
+        is_known: &IsKnown<'_>,
+    ) -> Result<bool, ReadError> {
+        for flood in &self.list {
+            if !covers(flood.seqs, seq.0) || !covers(flood.dates, created_at.0) {
+                continue;
+            }
+            if flood.dominant.contains(&prefix(author)) {
+                return Ok(true);
+            }
+            if let Some(through) = flood.known_through
+                && !is_known(author, Seq(through))?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Adds the largest flood in `sample`, which is in order of arrival.
+    pub(super) fn detect(
+        &mut self,
+        sample: &[Sampled],
+        bytes_max: u64,
+        is_known: &IsKnown<'_>,
+    ) -> Result<(), ReadError> {
+        let mut rows = on_logical_clock(sample, bytes_max);
+        for row in rows.iter_mut().filter(|row| row.event.seq.0 <= self.accepted_through) {
+            row.is_suspect = false;
+        }
+        let bytes_min = bytes_max / BURST_DIVISOR;
+        while let Some(burst) = largest_burst(&rows, bytes_min) {
+            if let Some(flood) = flood_in(&rows, burst.clone(), bytes_min, is_known)? {
+                self.add(flood, median_date(&rows[burst]));
+                break;
+            }
+            // The relay's regulars had a busy day, or it is no burst in time.
+            for row in &mut rows[burst] {
+                row.is_suspect = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// A series goes by dates, so a mirror that fetches an evicted flood again does not prolong it.
+    fn add(&mut self, flood: Flood, date: u64) {
+        let (since, until) = self.series;
+        if date > until.saturating_add(BURST_S_MAX) {
+            self.series = (date, date);
+        } else if date >= since {
+            self.series.1 = until.max(date);
+            if self.series.1 - since > FLOOD_S_MAX {
+                self.accepted_through = self.accepted_through.max(flood.seqs.1);
+                return self.clear();
+            }
+        }
+        match self.list.iter_mut().find(|known| overlap(known.seqs, flood.seqs)) {
+            Some(known) => known.extend(flood),
+            None => self.list.push(flood),
+        }
+        if self.list.len() > FLOODS_MAX {
+            self.list.remove(0);
+        }
+    }
+}
+
+impl Flood {
+    fn extend(&mut self, later: Self) {
+        self.seqs = hull(self.seqs, later.seqs);
+        self.dates = hull(self.dates, later.dates);
+        self.dominant.extend(later.dominant);
+        self.dominant.sort_unstable();
+        self.dominant.dedup();
+        self.known_through = self.known_through.or(later.known_through);
+    }
+}
+
+/// Gives each event its time, and sorts them by it.
+fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
+    let mut rows = Vec::with_capacity(sample.len());
+    let mut clock = 0;
+    let mut established_bytes = 0;
+    let mut unestablished = sample.iter().peekable();
+    for event in sample {
+        while let Some(earlier) = unestablished
+            .next_if(|earlier| earlier.arrival.0.saturating_add(DAY_S) <= event.arrival.0)
+        {
+            established_bytes += if earlier.is_imported { 0 } else { earlier.bytes };
+        }
+        let date = event.created_at.min(event.arrival).0;
+        let grace = if event.is_gift_wrap { BACKDATED_S_MAX } else { 0 };
+        let latest = date.saturating_add(grace).min(event.arrival.0);
+        clock = clock.max(date);
+        let time = if event.is_imported {
+            established_bytes += event.bytes;
+            date
+        } else if established_bytes >= bytes_max / ESTABLISHED_DIVISOR {
+            clock
+        } else {
+            clock.min(latest)
+        };
+        let latest = latest.max(time);
+        rows.push(Row { event: *event, time, latest, is_suspect: !event.is_imported });
+    }
+    rows.sort_by_key(|row| row.time);
+    rows
+}
+
+/// The rows of the window that most exceeds twice the rate of the history before it, if that excess
+/// is above `bytes_min`.
+fn largest_burst(rows: &[Row], bytes_min: u64) -> Option<Range<usize>> {
+    // The sums over the rows before each index.
+    let mut all = vec![0];
+    let mut suspect = vec![0];
+    for (at, row) in rows.iter().enumerate() {
+        all.push(all[at] + if row.event.lingers { 0 } else { row.event.bytes });
+        suspect.push(suspect[at] + if row.is_suspect { row.event.bytes } else { 0 });
+    }
+    let is_edge = |at: &usize| rows[at - 1].time / STEP_S != rows[*at].time / STEP_S;
+    let edges: Vec<usize> = (1..rows.len()).filter(is_edge).chain([rows.len()]).collect();
+
+    let mut largest = None;
+    let mut largest_excess = bytes_min;
+    for (at, &start) in edges.iter().enumerate().take(edges.len() - 1) {
+        if all[start] == 0 {
+            continue;
+        }
+        let median = all.partition_point(|bytes| *bytes <= all[start] / 2) - 1;
+        let history_s = rows[start].time.saturating_sub(rows[median].latest);
+        if history_s < HISTORY_S_MIN {
+            continue;
+        }
+        // A window longer than that history would be compared with too little.
+        let time_max = rows[start].time + history_s.min(BURST_S_MAX);
+        let ends = &edges[at + 1..];
+        let ends = &ends[..ends.partition_point(|end| rows[end - 1].time <= time_max)];
+        for &end in ends.iter().rev() {
+            let bytes = suspect[end] - suspect[start];
+            if bytes <= largest_excess {
+                break;
+            }
+            // Half of the history came within `history_s`, so this is twice the usual amount.
+            let window_s = rows[end - 1].time - rows[start].time;
+            let usual = u128::from(all[start]) * u128::from(window_s) / u128::from(history_s);
+            let excess = bytes.saturating_sub(usual as u64);
+            if excess > largest_excess {
+                largest_excess = excess;
+                largest = Some(start..end);
+            }
+        }
+    }
+    largest
+}
+
+/// The flood in a burst, if dominant and unknown keys have more than `bytes_min` of it.
+fn flood_in(
+    rows: &[Row],
+    burst: Range<usize>,
+    bytes_min: u64,
+    is_known: &IsKnown<'_>,
+) -> Result<Option<Flood>, ReadError> {
+    let history: Vec<_> = rows[..burst.start].iter().filter(|row| !row.event.lingers).collect();
+    let events = || rows[burst.clone()].iter().filter(|row| row.is_suspect).map(|row| &row.event);
+    let range_of = |value: fn(&Sampled) -> u64| {
+        events().map(|event| (value(event), value(event))).reduce(hull).unwrap_or_default()
+    };
+    let seqs = range_of(|event| event.seq.0);
+    let dates = range_of(|event| event.created_at.0);
+
+    // An initial sync that brings the older events later only looks like a burst by its dates.
+    let mut arrived: Vec<_> = events().map(|event| event.seq).collect();
+    let first_quarter = arrived.len() / 4;
+    let early = *arrived.select_nth_unstable(first_quarter).1;
+    let came_first = history.iter().filter(|row| row.event.is_imported || row.event.seq < early);
+    if 2 * came_first.count() < history.len() {
+        return Ok(None);
+    }
+
+    // The margin keeps a flood's first events from making its keys known.
+    let known_until = rows[burst.start].time.saturating_sub(HISTORY_S_MIN);
+    let earlier = rows[..burst.start].iter().filter(|row| row.time <= known_until);
+    let earlier = earlier.filter(|row| row.event.is_imported || row.event.seq < early);
+    let known_through = earlier.map(|row| row.event.seq.0).max().unwrap_or(0);
+
+    let (before, before_total) = bytes_by_author(history.iter().map(|row| &row.event));
+    let (during, total) = bytes_by_author(events());
+    let mut dominant = Vec::new();
+    let mut dominant_bytes = 0;
+    let mut unknown_bytes = 0;
+    for (author, bytes) in during {
+        let earlier = before.get(&author).copied().unwrap_or(0);
+        let odds_now = u128::from(bytes) * u128::from(before_total - earlier);
+        let odds_before = u128::from(earlier) * u128::from(total - bytes);
+        if bytes > total / DOMINANT_DIVISOR && odds_now > DOMINANT_ODDS * odds_before {
+            dominant.push(prefix(author));
+            dominant_bytes += bytes;
+        } else if !is_known(author, Seq(known_through))? {
+            unknown_bytes += bytes;
+        }
+    }
+    dominant.sort_unstable();
+    let known_through = (unknown_bytes > dominant_bytes).then_some(known_through);
+    let flood = Flood { seqs, dates, dominant, known_through };
+    Ok((dominant_bytes + unknown_bytes > bytes_min).then_some(flood))
+}
+
+/// Also returns the total.
+fn bytes_by_author<'a>(events: impl Iterator<Item = &'a Sampled>) -> (HashMap<PubKey, u64>, u64) {
+    let mut bytes = HashMap::new();
+    for event in events {
+        *bytes.entry(event.author).or_default() += event.bytes;
+    }
+    let total = bytes.values().sum();
+    (bytes, total)
+}
+
+fn median_date(rows: &[Row]) -> u64 {
+    let mut dates: Vec<_> =
+        rows.iter().map(|row| row.event.created_at.min(row.event.arrival).0).collect();
+    *dates.select_nth_unstable(rows.len() / 2).1
+}
+
+fn prefix(key: PubKey) -> u64 {
+    u64::from_be_bytes(*key.0.first_chunk().expect("a key has 32 bytes"))
+}
+
+fn covers((first, last): (u64, u64), value: u64) -> bool {
+    first <= value && value <= last
+}
+
+fn overlap(one: (u64, u64), other: (u64, u64)) -> bool {
+    one.0 <= other.1 && other.0 <= one.1
+}
+
+/// The smallest range that covers both.
+fn hull(one: (u64, u64), other: (u64, u64)) -> (u64, u64) {
+    (one.0.min(other.0), one.1.max(other.1))
+}

@@ -1,0 +1,83 @@
+//! Reports to the list of problems when eviction costs users more than the operator has planned for.
+
+use std::time::{Duration, Instant};
+
+use super::EXEMPT_DIVISOR;
+use super::eviction::Tally;
+use crate::metrics::problems::{Condition, Problems};
+
+/// How long an eviction counts.
+const WINDOW: Duration = Duration::from_secs(86_400);
+
+/// In a steady state, a day evicts the size limit divided by the events' age in days. History is
+/// shrinking if a day evicts this many times as much, and at least the limit divided by this.
+const SHRINKING_FACTOR: u64 = 3;
+
+/// The evictions of the last day, an hour in each entry.
+#[derive(Default)]
+pub(super) struct Harm {
+    hours: Vec<(Instant, Tally)>,
+}
+
+impl Harm {
+    pub(super) fn add(&mut self, tally: Tally, now: Instant) {
+        self.hours.retain(|(start, _)| now - *start < WINDOW);
+        match self.hours.last_mut() {
+            Some((start, sum)) if now - *start < WINDOW / 24 => *sum = add(*sum, tally),
+            _ => self.hours.push((now, tally)),
+        }
+    }
+
+    pub(super) fn report(&self, problems: &Problems, bytes_max: u64, exempt_bytes: u64) {
+        let day = self.hours.iter().map(|(_, tally)| *tally).fold(Tally::default(), add);
+        let Tally { flood_events, disk_events, history_bytes, history_byte_seconds } = day;
+        let limit = in_mib(bytes_max);
+
+        let flood = || format!("{flood_events} events of a flood were evicted in the last day");
+        problems.set(Condition::FloodEvicted, (flood_events > 0).then(flood));
+
+        let disk = || {
+            format!(
+                "the disk is too full for store.events_bytes_max ({limit}), so {disk_events} events \
+                 were evicted early in the last day"
+            )
+        };
+        problems.set(Condition::DiskPressure, (disk_events > 0).then(disk));
+
+        let byte_days = history_byte_seconds / WINDOW.as_secs_f64();
+        let is_shrinking = history_bytes >= bytes_max / SHRINKING_FACTOR
+            && byte_days >= bytes_max as f64 * SHRINKING_FACTOR as f64;
+        let shrinking = || {
+            format!(
+                "{} of history, {:.0} days old on average, was evicted in the last day under a \
+                 limit of {limit}",
+                in_mib(history_bytes),
+                byte_days / history_bytes as f64
+            )
+        };
+        problems.set(Condition::HistoryShrinking, is_shrinking.then(shrinking));
+
+        let exempt = || {
+            format!(
+                "profiles, lists and other events that are never evicted take {} in addition to \
+                 store.events_bytes_max ({limit})",
+                in_mib(exempt_bytes)
+            )
+        };
+        let is_large = exempt_bytes > bytes_max / EXEMPT_DIVISOR;
+        problems.set(Condition::ExemptEventsGrow, is_large.then(exempt));
+    }
+}
+
+fn in_mib(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}
+
+fn add(one: Tally, other: Tally) -> Tally {
+    Tally {
+        flood_events: one.flood_events + other.flood_events,
+        disk_events: one.disk_events + other.disk_events,
+        history_bytes: one.history_bytes + other.history_bytes,
+        history_byte_seconds: one.history_byte_seconds + other.history_byte_seconds,
+    }
+}

@@ -1,0 +1,62 @@
+//! Tells the people whom a personal relay is for from the outsiders whose events it also collects.
+
+use zeolite_policy::{Follows, Policy, Rules};
+use zeolite_proto::{PubKey, Timestamp};
+use zeolite_store::{ReadError, Scan, SliceBudget, Store};
+
+use crate::config::Config;
+
+/// The people that a relay for members collects with `all_authors`.
+#[derive(Clone, Debug)]
+pub(crate) struct Collected {
+    people: Vec<PubKey>,
+    /// Those of `people` whose follows are collected too.
+    followers: Vec<PubKey>,
+}
+
+impl Collected {
+    /// `None` unless it is such a relay. Elsewhere the non-member quota lists what outsiders store.
+    pub(crate) fn of(config: &Config) -> Option<Self> {
+        let collectors = || config.mirror.iter().filter(|mirror| !mirror.people.is_empty());
+        if !config.policy.authors_only || !collectors().any(|mirror| mirror.all_authors) {
+            return None;
+        }
+        let with_follows = collectors().filter(|mirror| mirror.follows);
+        Some(Self {
+            people: collectors().flat_map(|mirror| mirror.people.clone()).collect(),
+            followers: with_follows.flat_map(|mirror| mirror.people.clone()).collect(),
+        })
+    }
+}
+
+/// The members, the collected people and their follows at one moment.
+pub(super) struct Insiders {
+    policy: Policy,
+    people: Vec<PubKey>,
+    follows: Follows,
+}
+
+impl Insiders {
+    pub(super) fn read(
+        store: &Store,
+        collected: &Collected,
+        policy: &Policy,
+        now: Timestamp,
+    ) -> Result<Self, ReadError> {
+        let follows_of = collected.followers.iter().copied().collect();
+        let rules = Rules { follows_of, ..Rules::default() };
+        let follows = Follows::collect(&rules, |filter, found| {
+            let mut scan = Scan::of_everything(store, &[filter]);
+            let state = scan.slice(now, SliceBudget::UNLIMITED, &mut |_, list| {
+                found(list);
+                true
+            });
+            state.map(drop)
+        })?;
+        Ok(Self { policy: policy.clone(), people: collected.people.clone(), follows })
+    }
+
+    pub(super) fn contain(&self, key: &PubKey) -> bool {
+        self.people.contains(key) || self.follows.contains(key) || self.policy.is_member(key)
+    }
+}

@@ -1,0 +1,185 @@
+//! Looks up the facts that the eviction order needs, for one pass.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+
+use zeolite_policy::{Fate, Retention};
+use zeolite_proto::{EventRef, Filter, Kind, KindClass, PubKey, Seq, Timestamp};
+use zeolite_store::{ReadError, Scan, SliceBudget, Store, event_bytes};
+
+use super::arrivals::Route;
+use super::flood::Sampled;
+use super::insiders::Insiders;
+use super::journal::Record;
+use super::order::{Facts, Place, place};
+
+/// A sample covers about this much of the store: some thousand events of the usual size.
+const SAMPLE_BYTES: u64 = 2 << 20;
+
+/// With fewer events, as in a store of large ones, the sample is taken again more densely.
+const SAMPLE_EVENTS_MIN: usize = 1_024;
+
+/// Answers that are cached, in 3 MB. A flood of fresh keys asks about each key once or twice.
+const KNOWN_KEYS_MAX: usize = 1 << 15;
+
+/// A list is part of a flood only if this many of its author's newest events are too.
+const LIST_AUTHOR_EVENTS: u64 = 16;
+
+/// Why events are evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pressure {
+    /// `store.events_bytes_max`.
+    Limit,
+    /// Deletion and vanish requests do not count toward the limit, so a flood of them is evicted
+    /// by itself once the store is well above the limit.
+    Requests,
+    /// The disk or the map is nearly full. Requests are then evicted like any other event.
+    Disk,
+}
+
+pub(super) struct Judge<'a> {
+    pub(super) store: &'a Store,
+    pub(super) retention: &'a Retention,
+    pub(super) pressure: Pressure,
+    /// The time by which rules apply. It may lag behind `present` after a start with a wrong clock.
+    pub(super) now: Timestamp,
+    pub(super) present: Timestamp,
+    pub(super) record: &'a mut Record,
+    /// On a personal relay.
+    pub(super) insiders: Option<&'a Insiders>,
+    pub(super) known: RefCell<HashMap<(PubKey, Seq), bool>>,
+}
+
+impl Judge<'_> {
+    /// `None` if the event is not to be evicted.
+    pub(super) fn place(&self, seq: Seq, event: EventRef<'_>) -> Result<Option<Place>, ReadError> {
+        if !self.may_evict(event) || (self.pressure == Pressure::Requests && !is_request(event)) {
+            return Ok(None);
+        }
+        let author = event.pubkey();
+        let mut facts = Facts {
+            now: self.present,
+            arrival: self.arrival(seq).0,
+            is_outsider: self.insiders.is_some_and(|insiders| !insiders.contain(&author)),
+            is_in_flood: self.is_in_flood(seq, author, event.created_at())?,
+            author_active: None,
+        };
+        if is_list(event) {
+            let count = if facts.is_in_flood { LIST_AUTHOR_EVENTS } else { 1 };
+            for (seq, date) in self.newest_by(author, self.store.last_seq(), count)? {
+                facts.author_active = facts.author_active.max(Some(date.min(self.arrival(seq).0)));
+                facts.is_in_flood = facts.is_in_flood && self.is_in_flood(seq, author, date)?;
+            }
+        }
+        Ok(Some(place(event, facts)))
+    }
+
+    fn is_in_flood(&self, seq: Seq, author: PubKey, date: Timestamp) -> Result<bool, ReadError> {
+        let is_known = |key, through| self.is_known(key, through);
+        Ok(self.record.floods.contain(seq, author, date, &is_known)?
+            && self.arrival(seq).1 == Route::Network)
+    }
+
+    /// Looks for a new flood, or for more of a known one.
+    pub(super) fn detect_flood(&mut self, bytes_max: u64) -> Result<(), ReadError> {
+        let mut stride = self.store.stored_bytes()? / SAMPLE_BYTES;
+        let sample = loop {
+            // An even stride could fall in step with two alternating senders.
+            let sample = self.sample(stride | 1)?;
+            if sample.len() >= SAMPLE_EVENTS_MIN || stride <= 1 {
+                break sample;
+            }
+            stride /= 8;
+        };
+        let mut floods = self.record.floods.clone();
+        floods.detect(&sample, bytes_max, &|key, through| self.is_known(key, through))?;
+        self.record.floods = floods;
+        Ok(())
+    }
+
+    /// Expired events and those that are too old for a rule are removed elsewhere.
+    fn may_evict(&self, event: EventRef<'_>) -> bool {
+        let may_evict = if is_request(event) && self.pressure != Pressure::Limit {
+            !self.retention.has_keeping_rule(event)
+        } else {
+            self.retention.fate(event, self.now) == Fate::Free
+        };
+        may_evict && !event.is_expired(self.present)
+    }
+
+    fn arrival(&self, seq: Seq) -> (Timestamp, Route) {
+        self.record.arrivals.of(seq).unwrap_or((self.present, Route::Network))
+    }
+
+    /// The evictable events whose `Seq` is a multiple of `stride`.
+    fn sample(&self, stride: u64) -> Result<Vec<Sampled>, ReadError> {
+        let last = self.store.last_seq();
+        let mut sample = Vec::new();
+        let mut next = stride;
+        while next <= last.0 {
+            let mut found = last;
+            self.store.read_log(
+                Seq(next - 1),
+                last,
+                SliceBudget::UNLIMITED,
+                &mut |seq, event| {
+                    found = seq;
+                    if seq.0.is_multiple_of(stride) && self.may_evict(event) {
+                        let (arrival, route) = self.arrival(seq);
+                        sample.push(Sampled {
+                            seq,
+                            author: event.pubkey(),
+                            created_at: event.created_at(),
+                            arrival,
+                            is_gift_wrap: event.kind().is_gift_wrap(),
+                            is_imported: route == Route::Operator,
+                            lingers: is_list(event) || is_request(event),
+                            bytes: event_bytes(event) * stride,
+                        });
+                    }
+                    stride == 1
+                },
+            )?;
+            next = (found.0 + 1).next_multiple_of(stride);
+        }
+        Ok(sample)
+    }
+
+    fn is_known(&self, key: PubKey, through: Seq) -> Result<bool, ReadError> {
+        let mut known = self.known.borrow_mut();
+        if let Some(is_known) = known.get(&(key, through)) {
+            return Ok(*is_known);
+        }
+        if known.len() >= KNOWN_KEYS_MAX {
+            known.clear();
+        }
+        let is_known = !self.newest_by(key, through, 1)?.is_empty();
+        known.insert((key, through), is_known);
+        Ok(is_known)
+    }
+
+    /// The key's stored events with the latest dates, among those up to `through`.
+    fn newest_by(
+        &self,
+        key: PubKey,
+        through: Seq,
+        count: u64,
+    ) -> Result<Vec<(Seq, Timestamp)>, ReadError> {
+        let filter = Filter::new().authors([key]).limit(count);
+        let mut scan = Scan::of_everything(self.store, &[filter]).up_to(through);
+        let mut newest = Vec::new();
+        scan.slice(self.present, SliceBudget::UNLIMITED, &mut |seq, event| {
+            newest.push((seq, event.created_at()));
+            true
+        })?;
+        Ok(newest)
+    }
+}
+
+fn is_list(event: EventRef<'_>) -> bool {
+    event.kind().class() == KindClass::Replaceable
+}
+
+fn is_request(event: EventRef<'_>) -> bool {
+    matches!(event.kind(), Kind::DELETION | Kind::VANISH)
+}

@@ -1,0 +1,116 @@
+//! The eviction order: one pure function from an event to its place in the line.
+//!
+//! The size limit and a full disk both evict by this order, whatever route an event took. Only the
+//! non-member quota's list comes before it, since a stored event does not show who sent it.
+//! `docs/reference/rules.md` has the same list in the operator's terms.
+
+use zeolite_policy::has_own_key;
+use zeolite_proto::{EventRef, Timestamp};
+
+/// Seconds for which a gift wrap may be younger than it claims, in addition to the two days of NIP-59.
+const CLOCK_ERROR_S: u64 = 3_600;
+
+/// Events of an earlier rank are all evicted before any of a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// Part of a flood, and by an outsider.
+    OutsiderFlood,
+    /// Mentions, replies and context that a personal relay has collected from outsiders.
+    Outsider,
+    /// Gift wraps on a personal relay. Their one-time keys hide whether a friend sent them.
+    OutsiderMessage,
+    Flood,
+    Regular,
+}
+
+impl Rank {
+    pub(super) const ALL: [Self; 5] =
+        [Self::OutsiderFlood, Self::Outsider, Self::OutsiderMessage, Self::Flood, Self::Regular];
+
+    pub(super) fn is_flood(self) -> bool {
+        matches!(self, Self::OutsiderFlood | Self::Flood)
+    }
+
+    pub(super) fn is_outsider(self) -> bool {
+        self < Self::Flood
+    }
+}
+
+/// The smallest place is evicted first. Equal places go in order of arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) rank: Rank,
+    pub(super) time: Timestamp,
+}
+
+/// What the order needs to know besides the event itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) now: Timestamp,
+    pub(super) arrival: Timestamp,
+    /// On a personal relay: the author is neither a member nor one of the people that it collects.
+    pub(super) is_outsider: bool,
+    pub(super) is_in_flood: bool,
+    /// For a profile or a list: the time of its author's newest stored event.
+    pub(super) author_active: Option<Timestamp>,
+}
+
+pub(super) fn place(event: EventRef<'_>, facts: Facts) -> Place {
+    let rank = match (facts.is_outsider, facts.is_in_flood) {
+        (true, true) => Rank::OutsiderFlood,
+        (true, false) if has_own_key(event.kind()) => Rank::OutsiderMessage,
+        (true, false) => Rank::Outsider,
+        (false, true) => Rank::Flood,
+        (false, false) => Rank::Regular,
+    };
+    let may_be_new_wrap = event.kind().is_gift_wrap() && !event.is_older(CLOCK_ERROR_S, facts.now);
+    let time = match facts.author_active {
+        // Just after the author's last event, so that no stored note lacks its profile.
+        Some(active) => active.saturating_add(1),
+        None if may_be_new_wrap => facts.arrival,
+        // A date in the future protects nothing.
+        None => event.created_at().min(facts.arrival),
+    };
+    Place { rank, time }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    const NOW: u64 = 1_700_000_000;
+    const DAY: u64 = 86_400;
+
+    #[test]
+    fn events_are_evicted_in_the_documented_order() {
+        let plain = Facts { now: Timestamp(NOW), arrival: Timestamp(NOW), ..Facts::default() };
+        let outsider = Facts { is_outsider: true, ..plain };
+        let arrived = |days| Facts { arrival: Timestamp(NOW - days * DAY), ..plain };
+        let active = |days| Facts { author_active: Some(Timestamp(NOW - days * DAY)), ..plain };
+        let line = [
+            ("outsider's flood", 1059, NOW, Facts { is_in_flood: true, ..outsider }),
+            ("outsider's old mention", 1, NOW - 9 * DAY, outsider),
+            ("outsider's new mention", 1, NOW, outsider),
+            ("outsider's gift wrap", 1059, NOW - 90 * DAY, outsider),
+            ("flood", 1, NOW, Facts { is_in_flood: true, ..plain }),
+            ("profile of an author long gone", 0, NOW - 50 * DAY, active(50)),
+            ("old note that has just arrived", 1, NOW - 40 * DAY, plain),
+            ("old gift wrap", 1059, NOW - 30 * DAY, arrived(29)),
+            ("note dated a year ahead", 1, NOW + 365 * DAY, arrived(20)),
+            ("an author's last note", 1, NOW - 10 * DAY, arrived(10)),
+            ("that author's ancient profile", 0, NOW - 900 * DAY, active(10)),
+            ("yesterday's note", 1, NOW - DAY, arrived(1)),
+            ("new gift wrap that is backdated", 1059, NOW - 2 * DAY, plain),
+        ];
+        let places = line.map(|(name, kind, date, facts)| {
+            let json = Factory::unsigned(1).draft(0).kind(kind).at(date).json();
+            (place(EventParser::new().parse(&json).unwrap().view(), facts), name)
+        });
+        for [earlier, later] in places.array_windows() {
+            assert!(earlier.0 < later.0, "{earlier:?} is not before {later:?}");
+        }
+    }
+}

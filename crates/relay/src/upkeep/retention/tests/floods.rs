@@ -1,0 +1,196 @@
+//! The flood guarantee over simulated days: what a flood costs, and that steady traffic is no flood.
+
+use zeolite_testkit::TestRng;
+
+use super::*;
+
+const LIMIT: u64 = 600;
+const HOUR: u64 = 3_600;
+
+/// Regular authors have the numbers below this.
+const REGULARS: u64 = 40;
+
+#[derive(Clone, Copy, Debug)]
+enum Keys {
+    Regulars,
+    OneRegular,
+    OneFresh,
+    HundredFresh,
+    AllFresh,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Dates {
+    Current,
+    GiftWraps,
+    AcrossTheHistory,
+    Yesterday,
+    NextYear,
+}
+
+/// The events of `seconds`, in `steps` parts with a pass after each.
+#[derive(Clone, Copy, Debug)]
+struct Traffic {
+    events: u64,
+    seconds: u64,
+    steps: u64,
+    keys: Keys,
+    dates: Dates,
+}
+
+impl Bounded {
+    fn receive(&mut self, traffic: Traffic, rng: &mut TestRng) {
+        let Traffic { events, seconds, steps, keys, dates } = traffic;
+        self.route = Route::Network;
+        let fresh = 1_000 + self.made;
+        for _ in 0..steps {
+            self.now += seconds / steps;
+            let (now, made) = (self.now, self.made);
+            let draft = |number: u64| {
+                let author = match keys {
+                    Keys::Regulars => rng.random_range(0..REGULARS),
+                    Keys::OneRegular => 0,
+                    Keys::OneFresh => fresh,
+                    Keys::HundredFresh => fresh + rng.random_range(0..100),
+                    Keys::AllFresh => 1_000 + made + number,
+                };
+                let sent = now - seconds / steps + (number + 1) * seconds / events;
+                match dates {
+                    Dates::Current => (author, NOTE, sent),
+                    Dates::GiftWraps => (author, GIFT_WRAP, sent - rng.random_range(0..2 * DAY)),
+                    Dates::AcrossTheHistory => (author, NOTE, now - rng.random_range(0..20 * DAY)),
+                    Dates::Yesterday => (author, NOTE, now - 30 * HOUR),
+                    Dates::NextYear => (author, NOTE, now + 365 * DAY),
+                }
+            };
+            self.add_by((0..events / steps).map(draft));
+            self.pass(|_, _| {});
+        }
+    }
+
+    fn with_history(days: u64, rng: &mut TestRng) -> Self {
+        let mut store = Self::with_room_for(LIMIT);
+        let (keys, dates) = (Keys::Regulars, Dates::Current);
+        store.receive(Traffic { events: LIMIT, seconds: days * DAY, steps: 20, keys, dates }, rng);
+        store
+    }
+
+    fn count_through(&self, last: Seq) -> u64 {
+        let mut count = 0;
+        let mut note = |_, _: EventRef<'_>| {
+            count += 1;
+            true
+        };
+        self.store.read_log(Seq::ZERO, last, SliceBudget::UNLIMITED, &mut note).unwrap();
+        count
+    }
+}
+
+fn any_flood(rng: &mut TestRng) -> Traffic {
+    use {Dates::*, Keys::*};
+    let keys = [OneRegular, OneFresh, HundredFresh, AllFresh][rng.random_range(0..4)];
+    let dates = [Current, GiftWraps, AcrossTheHistory, Yesterday, NextYear][rng.random_range(0..5)];
+    let seconds = [0, HOUR, DAY][rng.random_range(0..3)];
+    let steps = [1, 12, 36][rng.random_range(0..3)];
+    Traffic { events: 3 * LIMIT, seconds, steps, keys, dates }
+}
+
+#[test]
+fn flood_of_three_times_the_limit_leaves_half_of_the_history() {
+    run_seeds("flood_leaves_half_of_the_history", 12, |rng| {
+        let days = [7, 20, 200][rng.random_range(0..3)];
+        let mut store = Bounded::with_history(days, rng);
+        let flood = any_flood(rng);
+        store.receive(flood, rng);
+        let left = store.count_through(Seq(LIMIT));
+        assert!(left >= LIMIT / 2, "{left} of {days} days are left after {flood:?}");
+        assert!(store.events().len() as u64 <= LIMIT);
+    });
+}
+
+#[test]
+fn later_floods_and_later_traffic_evict_the_remains_of_a_flood() {
+    run_seeds("later_floods_evict_the_remains", 2, |rng| {
+        let mut store = Bounded::with_history(200, rng);
+        let (keys, dates) = (Keys::AllFresh, Dates::Current);
+        for _ in 0..4 {
+            store.receive(Traffic { events: LIMIT, seconds: HOUR, steps: 10, keys, dates }, rng);
+            store.now += 5 * DAY;
+        }
+        let left = store.count_through(Seq(LIMIT));
+        assert!(left >= LIMIT / 2, "{left}");
+        let keys = Keys::Regulars;
+        store.receive(Traffic { events: 100, seconds: 30 * DAY, steps: 10, keys, dates }, rng);
+        assert_eq!(store.count_through(Seq(LIMIT)), left);
+    });
+}
+
+#[test]
+fn flood_from_one_key_spares_the_gift_wraps_that_arrive_with_it() {
+    run_seeds("flood_from_one_key_spares_gift_wraps", 1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        let (keys, dates) = (Keys::OneFresh, Dates::Current);
+        for number in 0..30 {
+            let now = store.now;
+            store.add_by((0..60).map(|_| (999, NOTE, now)).chain([(500 + number, GIFT_WRAP, now)]));
+            store.receive(Traffic { events: 1, seconds: 60, steps: 1, keys, dates }, rng);
+        }
+        assert_eq!(store.events().iter().filter(|event| event.1 == GIFT_WRAP).count(), 30);
+    });
+}
+
+#[test]
+fn steady_traffic_at_any_rate_is_never_taken_for_a_flood() {
+    run_seeds("steady_traffic_is_no_flood", 10, |rng| {
+        let seconds = [600, 6 * HOUR, DAY, 2 * DAY, 5 * DAY, 90 * DAY][rng.random_range(0..6)];
+        let keys = [Keys::Regulars, Keys::OneRegular, Keys::AllFresh][rng.random_range(0..3)];
+        let dates = [Dates::Current, Dates::GiftWraps][rng.random_range(0..2)];
+        let traffic = Traffic { events: 3 * LIMIT, seconds: 3 * seconds, steps: 45, keys, dates };
+        let mut store = Bounded::with_room_for(LIMIT);
+        store.receive(traffic, rng);
+        assert_eq!(store.evictor.tally.flood_events, 0, "{traffic:?}");
+    });
+}
+
+#[test]
+fn old_profiles_do_not_make_steady_traffic_look_like_a_flood() {
+    run_seeds("old_profiles_are_no_history", 1, |rng| {
+        let kinds = vec!["0".parse().unwrap()];
+        let rule = RetentionRule { kinds, age_s_max: Some(900 * DAY), ..RetentionRule::default() };
+        let mut store = Bounded::with_rules(LIMIT, vec![rule]);
+        store.add_by([(0, PROFILE, OLD)]);
+        let (keys, dates) = (Keys::AllFresh, Dates::Current);
+        store.receive(Traffic { events: 2 * LIMIT, seconds: DAY, steps: 24, keys, dates }, rng);
+        assert_eq!(store.evictor.tally.flood_events, 0);
+    });
+}
+
+#[test]
+fn surge_from_regulars_or_from_an_import_evicts_oldest_first() {
+    run_seeds("surge_evicts_oldest_first", 1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        let (keys, dates) = (Keys::Regulars, Dates::Current);
+        store.receive(Traffic { events: LIMIT / 2, seconds: HOUR, steps: 10, keys, dates }, rng);
+        assert_eq!(store.count_through(Seq(LIMIT / 2)), 0);
+
+        let mut store = Bounded::with_history(20, rng);
+        store.route = Route::Operator;
+        let now = store.now;
+        store.add_by((0..LIMIT).map(|number| (1_000 + number, NOTE, now)));
+        store.pass(|_, _| {});
+        assert_eq!(store.count_through(Seq(LIMIT)), 0);
+    });
+}
+
+#[test]
+fn traffic_that_stays_high_for_four_days_becomes_normal() {
+    run_seeds("high_traffic_becomes_normal", 1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        let (keys, dates) = (Keys::AllFresh, Dates::Current);
+        let days = Traffic { events: 4 * LIMIT, seconds: 2 * DAY, steps: 48, keys, dates };
+        store.receive(days, rng);
+        assert!(store.count_through(Seq(LIMIT)) >= LIMIT / 2);
+        store.receive(days, rng);
+        assert_eq!(store.count_through(Seq(LIMIT)), 0);
+    });
+}

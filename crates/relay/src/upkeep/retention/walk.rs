@@ -1,0 +1,212 @@
+//! Lists the events of one rank by their time in the eviction order, without sorting the store.
+//!
+//! An event's time is usually its `created_at`, so the timeline has most events in the right order.
+//! A priority queue holds back the exceptions:
+//!
+//! - Events whose time is later than their date wait in the queue until the timeline gets there.
+//! - Events that arrive behind the walk, or with a date in the future, are found in the log.
+//!
+//! Invariant: a candidate up to `seen` is in the queue, ahead in the timeline, or beyond `horizon`.
+
+use std::collections::{BTreeSet, HashSet};
+
+use zeolite_proto::{EventRef, Seq, Timestamp};
+use zeolite_store::{OldestFirst, ReadError, SliceBudget, Store};
+
+use super::SLICE;
+
+/// About 7 MB. The walk starts over for the events that did not fit.
+pub(super) const QUEUE_EVENTS_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 18 };
+
+type Key = (Timestamp, Seq);
+
+/// Gives an event's time, or `None` if the event is not for this walk.
+pub(super) type TimeOf<'a> = dyn Fn(Seq, EventRef<'_>) -> Result<Option<Timestamp>, ReadError> + 'a;
+
+pub(super) struct Walk {
+    store: Store,
+    /// No candidate is dated outside these two.
+    dates: (Timestamp, Timestamp),
+    /// Events that were already dated in the future when the walk began. `None` once they are queued.
+    postdated: Option<OldestFirst>,
+    /// `None` once it has ended.
+    timeline: Option<OldestFirst>,
+    /// The second that `timeline` has reached.
+    position: Timestamp,
+    seen: Seq,
+    queue: Queue,
+    /// Set in a dry run, whose events stay in the store and could be found twice.
+    counts_only: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    keys: BTreeSet<Key>,
+    /// The smallest key that was dropped for lack of space.
+    horizon: Option<Key>,
+    /// In a dry run, the last key that was counted.
+    counted_through: Option<Key>,
+}
+
+impl Queue {
+    fn push(&mut self, key: Key) {
+        if self.horizon.is_some_and(|horizon| key >= horizon) || Some(key) <= self.counted_through {
+            return;
+        }
+        self.keys.insert(key);
+        if self.keys.len() > QUEUE_EVENTS_MAX {
+            self.horizon = self.keys.pop_last();
+        }
+    }
+
+    /// Queues the event if it is a candidate. After an error it returns false, which ends a read.
+    fn offer(
+        &mut self,
+        seq: Seq,
+        time: Result<Option<Timestamp>, ReadError>,
+        result: &mut Result<(), ReadError>,
+    ) -> bool {
+        match time {
+            Ok(Some(time)) => self.push((time, seq)),
+            Ok(None) => {}
+            Err(error) => *result = Err(error),
+        }
+        result.is_ok()
+    }
+}
+
+impl Walk {
+    pub(super) fn new(
+        store: &Store,
+        dates: (Timestamp, Timestamp),
+        now: Timestamp,
+        counts_only: bool,
+    ) -> Result<Self, ReadError> {
+        Ok(Self {
+            store: store.clone(),
+            dates,
+            postdated: Some(OldestFirst::new(store, now.saturating_add(1))),
+            timeline: Some(OldestFirst::new(store, dates.0)),
+            position: dates.0,
+            seen: store.snapshot()?.ceiling(),
+            queue: Queue::default(),
+            counts_only,
+        })
+    }
+
+    /// Does one slice of work, and passes the next events to `take` until that returns false. The
+    /// caller must remove them before the next call. Returns false if no candidate is left.
+    pub(super) fn advance(
+        &mut self,
+        now: Timestamp,
+        time_of: &TimeOf<'_>,
+        take: &mut dyn FnMut(Seq, EventRef<'_>, Timestamp) -> bool,
+    ) -> Result<bool, ReadError> {
+        if self.read_postdated(time_of)? || self.read_arrivals(now, time_of)? {
+            return Ok(true);
+        }
+        if self.next_ready().is_none() {
+            self.read_timeline(time_of)?;
+        }
+        self.hand_out(time_of, take)?;
+
+        let Queue { keys, horizon, counted_through } = &self.queue;
+        if keys.is_empty() && horizon.is_some_and(|(time, _)| self.has_passed(time)) {
+            let queue = Queue { counted_through: *counted_through, ..Queue::default() };
+            *self = Self { queue, ..Self::new(&self.store, self.dates, now, self.counts_only)? };
+        }
+        Ok(self.timeline.is_some() || !self.queue.keys.is_empty())
+    }
+
+    /// Whether a candidate of this second or an earlier one is still waiting.
+    pub(super) fn has_more_through(&self, time: Timestamp) -> bool {
+        let next = self.queue.keys.first().copied().or(self.queue.horizon);
+        next.is_some_and(|(next, _)| next <= time)
+    }
+
+    fn has_passed(&self, time: Timestamp) -> bool {
+        self.timeline.is_none() || time < self.position
+    }
+
+    /// The first key, once the timeline cannot bring an earlier one.
+    fn next_ready(&self) -> Option<Key> {
+        self.queue.keys.first().copied().filter(|(time, _)| self.has_passed(*time))
+    }
+
+    /// True if there are more.
+    fn read_postdated(&mut self, time_of: &TimeOf<'_>) -> Result<bool, ReadError> {
+        let Some(postdated) = &mut self.postdated else { return Ok(false) };
+        let mut result = Ok(());
+        let has_more = postdated.slice(SLICE, &mut |seq, event| {
+            self.queue.offer(seq, time_of(seq, event), &mut result)
+        })?;
+        if !has_more {
+            self.postdated = None;
+        }
+        result.map(|()| has_more)
+    }
+
+    /// True if the log has more.
+    fn read_arrivals(&mut self, now: Timestamp, time_of: &TimeOf<'_>) -> Result<bool, ReadError> {
+        let through = self.store.snapshot()?.ceiling();
+        let budget = SliceBudget { time_max: SLICE.time_max, ..SliceBudget::UNLIMITED };
+        let mut result = Ok(());
+        self.seen = self.store.read_log(self.seen, through, budget, &mut |seq, event| {
+            let date = event.created_at();
+            let is_ahead = self.timeline.is_some() && self.position < date && date <= now;
+            is_ahead || self.queue.offer(seq, time_of(seq, event), &mut result)
+        })?;
+        result.map(|()| self.seen < through)
+    }
+
+    fn read_timeline(&mut self, time_of: &TimeOf<'_>) -> Result<(), ReadError> {
+        let Some(timeline) = &mut self.timeline else { return Ok(()) };
+        let mut result = Ok(());
+        let has_more = timeline.slice(SLICE, &mut |seq, event| {
+            self.position = event.created_at();
+            self.position <= self.dates.1 && self.queue.offer(seq, time_of(seq, event), &mut result)
+        })?;
+        if !has_more || self.position > self.dates.1 {
+            self.timeline = None;
+        }
+        result
+    }
+
+    /// Looks at each event again, since its time may have changed while it was queued.
+    fn hand_out(
+        &mut self,
+        time_of: &TimeOf<'_>,
+        take: &mut dyn FnMut(Seq, EventRef<'_>, Timestamp) -> bool,
+    ) -> Result<(), ReadError> {
+        let store = self.store.clone();
+        // An event can be queued under two times.
+        let mut taken = HashSet::new();
+        let mut due = Vec::new();
+        while due.len() < SLICE.events_max
+            && let Some(key) = self.next_ready()
+        {
+            self.queue.keys.pop_first();
+            due.push(key);
+        }
+
+        let snapshot = store.snapshot()?;
+        let mut due = due.into_iter();
+        for key @ (queued, seq) in due.by_ref() {
+            let Some(event) = snapshot.get(seq)? else { continue };
+            match time_of(seq, event)? {
+                Some(time) if time > queued => self.queue.push((time, seq)),
+                Some(_) if taken.insert(seq) => {
+                    if self.counts_only {
+                        self.queue.counted_through = Some(key);
+                    }
+                    if !take(seq, event, queued) {
+                        break;
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.queue.keys.extend(due);
+        Ok(())
+    }
+}
