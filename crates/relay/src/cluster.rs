@@ -9,10 +9,11 @@ mod replica;
 mod requests;
 mod setup;
 mod share;
+mod vouching;
 mod wanted;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -54,6 +55,8 @@ pub(crate) trait DecisionSink: Send + Sync {
 }
 
 pub(crate) struct Node {
+    /// For the mirrors of other nodes, which run in tasks of their own.
+    this: Weak<Self>,
     /// As in `cluster.nodes`.
     pub(crate) url: String,
     /// The key with which nodes stream in (NIP-42).
@@ -117,7 +120,8 @@ impl Node {
         let stream = servers.zip(app.publish_queue.clone());
         let readers = Readers::of(config);
         let label = serde_json::to_string(&readers)?;
-        let node = Arc::new(Self {
+        let node = Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             url: url.to_owned(),
             pubkey: secret.pubkey(),
             key: secret.cluster_key(),
@@ -304,6 +308,7 @@ impl Node {
 
 impl LocalNode for Node {
     async fn submit(&self, batch: EventBatch) -> impl Future<Output = bool> + Send + 'static {
+        self.ask_for_vouchers(&batch.events).await;
         let outcomes = self.follower.submit_at(batch.events, Some(batch.admitted_at)).await;
         async { !outcomes.await.iter().any(|it| matches!(it, Outcome::Full | Outcome::Failed)) }
     }

@@ -1,8 +1,10 @@
 //! A node that has less room than the others.
 
-use zeolite_testkit::{BASE, Factory, eventually, id_of, notes, now};
+use serde_json::json;
+use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of, notes, now};
 
-use super::Cluster;
+use super::nats::Nats;
+use super::{Cluster, PUBLIC_URL};
 
 #[test]
 fn node_with_room_again_fetches_what_it_has_removed() {
@@ -73,4 +75,54 @@ fn events_that_retention_rejects_are_not_reported_as_a_difference() {
     let log = cluster[0].log();
     let mut reports = log.lines().filter(|line| line.contains("the nodes differ"));
     assert!(reports.all(|line| line.contains("at least 1 events")), "{log}");
+}
+
+/// The member's wraps are three times the quota. The non-member's must still obey it on every node.
+fn check_wraps_of_a_member_outlive_the_replacement_of_all_nodes(nats: Option<&Nats>) {
+    let mut factory = Factory::new(1);
+    let member = factory.pubkey(0);
+    let policy = format!(
+        "[policy]\nauthors_only = true\nauthors = ['{member}']\nstranger_events_bytes_max = '1 MiB'\n\
+         [auth]\nprompted = true"
+    );
+    let mut cluster = Cluster::new(nats, &policy).started();
+    let mut client = cluster[0].client();
+    let login = factory.login(0, PUBLIC_URL, &client.challenge());
+    client.send(&json!(["AUTH", login]));
+    client.expect(json!(["OK", login["id"], true, ""]));
+    let content = "QUJD".repeat(20_000);
+    let mut wrap = |key| {
+        factory.draft(key).kind(1059).at(now()).tag(&["p", &member]).content(&content).build()
+    };
+    let of_member: Vec<_> = (1..=50).map(&mut wrap).collect();
+    let of_stranger: Vec<_> = (51..=90).map(&mut wrap).collect();
+    client.publish_all(&of_member);
+
+    for node in 0..3 {
+        (0..3).for_each(|node| cluster.await_events(node, &of_member));
+        cluster.kill(node);
+        std::fs::remove_dir_all(cluster.dir.path(&node.to_string())).expect("its store");
+        cluster.start(node);
+        cluster.await_health(node, "ok");
+    }
+    let mut stranger = cluster[0].client();
+    stranger.challenge();
+    stranger.publish_all(&of_stranger);
+    for node in 0..3 {
+        eventually("the quota applies to the non-member", || {
+            cluster[node].metric("zeolite_stranger_bytes") > 0 && cluster.ids(node).len() <= 50 + 17
+        });
+        assert!(cluster.ids(node).is_superset(&ids_of(&of_member)));
+    }
+}
+
+#[test]
+fn wraps_of_a_member_outlive_the_replacement_of_all_nodes() {
+    check_wraps_of_a_member_outlive_the_replacement_of_all_nodes(None);
+}
+
+#[test]
+fn wraps_of_a_member_outlive_the_replacement_of_all_nodes_with_nats() {
+    let Some(nats) = Nats::started() else { return };
+    check_wraps_of_a_member_outlive_the_replacement_of_all_nodes(Some(&nats));
 }

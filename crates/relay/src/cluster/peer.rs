@@ -426,7 +426,7 @@ impl PeerNode {
         let (selector, missing) = mpsc::channel(1);
         let mirror = Mirror {
             upstream: self.upstream.clone(),
-            target: Target::Store(self.store.with_selector(selector)),
+            target: Target::Store(self.store.for_mirror(node, selector)),
             settings,
             signer: Some(Arc::clone(&self.signer)),
             progress: sender,

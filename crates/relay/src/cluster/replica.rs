@@ -2,7 +2,7 @@
 //! difference between the two, so it is remembered, and its tombstone is passed on.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -11,6 +11,7 @@ use zeolite_mirror::{LocalSet, LocalStore, ReconcileError};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_store::{ReadError, Store, Tombstone};
 
+use super::Node;
 use super::wanted::Missing;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::{TombstoneLog, fits};
@@ -33,16 +34,25 @@ pub(super) struct Replica {
     policy: Arc<PolicyState>,
     /// Selects which missing events to fetch. Without it, all are.
     selector: Option<mpsc::Sender<Missing>>,
+    node: Weak<Node>,
 }
 
 impl Replica {
     pub(super) fn new(mirrored: MirroredStore, core: &Core, tombstones: Arc<TombstoneLog>) -> Self {
         let (store, policy) = (core.store().clone(), Arc::clone(&core.app().policy));
-        Self { mirrored, store, tombstones, refusals: Arc::default(), policy, selector: None }
+        Self {
+            mirrored,
+            store,
+            tombstones,
+            refusals: Arc::default(),
+            policy,
+            selector: None,
+            node: Weak::new(),
+        }
     }
 
-    pub(super) fn with_selector(&self, selector: mpsc::Sender<Missing>) -> Self {
-        Self { selector: Some(selector), ..self.clone() }
+    pub(super) fn for_mirror(&self, node: &Node, selector: mpsc::Sender<Missing>) -> Self {
+        Self { selector: Some(selector), node: node.this.clone(), ..self.clone() }
     }
 
     /// Each node applies its own retention, so what that rejects is no difference.
@@ -104,6 +114,9 @@ impl LocalStore for Replica {
         &self,
         events: Vec<Event>,
     ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
+        if let Some(node) = self.node.upgrade() {
+            node.ask_for_vouchers(&events).await;
+        }
         let outcomes = self.mirrored.submit_at(events.clone(), None).await;
         let replica = self.clone();
         async move {

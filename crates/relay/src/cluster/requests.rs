@@ -56,6 +56,8 @@ pub(super) enum NodeRequest {
     MergeInvitations(Vec<Change>),
     /// The author, kind and time of each of these events.
     Headers(Vec<AsText<EventId>>),
+    /// Which of these events the node stores outside the non-member quota.
+    Vouch(Vec<AsText<EventId>>),
     /// A page of the log of removals, from this position on.
     Removals(LogPosition),
     /// The answer says whether the entry is on disk.
@@ -205,6 +207,7 @@ impl Node {
                 let page = policy.moderation.decisions.iter().skip(skip).take(DECISIONS_PAGE);
                 json!(page.collect::<Vec<_>>())
             }
+            NodeRequest::Vouch(ids) => json!(self.vouch(ids)?),
             NodeRequest::Headers(ids) => json!(self.headers(&ids)?),
             NodeRequest::Merge(decisions) => json!(self.decisions.merge(&decisions)?),
             NodeRequest::Claim { signature, created_at } => {

@@ -4,12 +4,14 @@
 //! waits for the other. While removals are far behind, the events of non-members are refused.
 
 use std::borrow::Cow;
+use std::collections::HashMap;
+use std::collections::hash_map;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Fate, Retention};
-use zeolite_proto::{EventRef, Prefix, Reason, Timestamp};
+use zeolite_proto::{EventId, EventRef, Prefix, Reason, Timestamp};
 use zeolite_store::event_bytes;
 
 use crate::data_dir::strangers::{Entry, SenderGroup};
@@ -17,6 +19,9 @@ use crate::limits::{
     STRANGERS_LASTING_FRACTION, STRANGERS_NEW_S, STRANGERS_OVERDRAFT_BYTES,
     STRANGERS_REMOVED_IDS_MAX,
 };
+
+/// Half of them is more than the ingest queue holds.
+const VOUCHED_IDS_MAX: usize = 1 << 18;
 
 pub(crate) struct Quota {
     pub(crate) bytes_max: u64,
@@ -28,6 +33,10 @@ pub(crate) struct Quota {
     floors: [AtomicU64; SenderGroup::COUNT],
     /// Events that were removed last. The floors do not hold for new events, which may be dated back.
     removed: Mutex<RecentIds>,
+    /// How often each event is charged: twice for a moment if it arrives again. Other nodes ask.
+    charged: Mutex<HashMap<EventId, u32>>,
+    /// Events on their way from other nodes, one of which holds them as a member's.
+    vouched: Mutex<RecentIds>,
 }
 
 /// The refusal of an event that a mirror or another node would bring back.
@@ -78,6 +87,8 @@ impl Quota {
             lasting_bytes: AtomicU64::new(0),
             floors: std::array::from_fn(|_| AtomicU64::new(0)),
             removed: Mutex::new(RecentIds::new(STRANGERS_REMOVED_IDS_MAX)),
+            charged: Mutex::default(),
+            vouched: Mutex::new(RecentIds::new(VOUCHED_IDS_MAX)),
         }
     }
 
@@ -86,6 +97,7 @@ impl Quota {
     }
 
     pub(crate) fn add(&self, charge: &Charge) {
+        *self.charged.lock().entry(charge.entry.id).or_default() += 1;
         self.bytes.fetch_add(charge.bytes, Ordering::Relaxed);
         if charge.permanence == Permanence::Lasting {
             self.lasting_bytes.fetch_add(charge.bytes, Ordering::Relaxed);
@@ -93,10 +105,31 @@ impl Quota {
     }
 
     pub(crate) fn release(&self, charge: &Charge) {
+        if let hash_map::Entry::Occupied(mut count) = self.charged.lock().entry(charge.entry.id) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
         self.bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
         if charge.permanence == Permanence::Lasting {
             self.lasting_bytes.fetch_sub(charge.bytes, Ordering::Relaxed);
         }
+    }
+
+    /// Whether an event that was stored a moment ago is a non-member's. It is noted as removed before
+    /// it is released, so one of the two checks finds it.
+    pub(crate) fn has_charged(&self, id: &EventId) -> bool {
+        self.charged.lock().contains_key(id) || self.removed.lock().contains(id)
+    }
+
+    /// Exempts an event that another node holds as a member's.
+    pub(crate) fn vouch_for(&self, id: &EventId) {
+        self.vouched.lock().insert(id, 0);
+    }
+
+    pub(super) fn is_vouched_for(&self, id: &EventId) -> bool {
+        self.vouched.lock().contains(id)
     }
 
     /// Keeps mirrors from bringing back an event that is removed to make room.

@@ -74,7 +74,9 @@ impl Screen {
         }
         let Some(group) = origin.group() else { return Ok(()) };
         // Another node has judged it by a login, or its author was a member then.
-        if origin.is_from_node() && !policy.admits_from_strangers(event) {
+        if origin.is_from_node()
+            && (self.quota.is_vouched_for(&event.id()) || !policy.admits_from_strangers(event))
+        {
             return Ok(());
         }
         let charge = Charge::new(event, group, &policy.rules.retention);
