@@ -169,10 +169,9 @@ impl Slice {
     }
 }
 
-/// By how much all stored events exceed the size limit and the part that exempt ones may add to it.
-fn excess_with_exempt(retention: &Retention, stored_bytes: u64) -> u64 {
-    let bytes_max = retention.bytes_max.unwrap_or(u64::MAX);
-    stored_bytes.saturating_sub(bytes_max.saturating_add(bytes_max / EXEMPT_DIVISOR))
+/// By how much the events outside the size limit exceed what they are expected to take.
+fn exempt_excess(retention: &Retention, exempt_bytes: u64) -> u64 {
+    retention.bytes_max.map_or(0, |max| exempt_bytes.saturating_sub(max / EXEMPT_DIVISOR))
 }
 
 /// What a pass needs to know of the relay that it works for.
@@ -344,14 +343,9 @@ impl Run<'_, '_> {
         self.evict(context.evictor, Pressure::Limit, (context.strangers)()?, &needed)
     }
 
+    /// A flood of requests must stay small: each commit of it copies much of the table of tombstones.
     fn requests(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
-        let Pass { store, retention, is_dry, .. } = *self.pass;
-        let removed_bytes = self.report.total().bytes - self.report.archive.bytes;
-        let stored_bytes = match is_dry {
-            true => self.report.stored_bytes.saturating_sub(removed_bytes),
-            false => store.stored_bytes()?,
-        };
-        let excess = excess_with_exempt(retention, stored_bytes);
+        let excess = exempt_excess(self.pass.retention, self.report.exempt_bytes.unwrap_or(0));
         let needed = |evicted: u64| Ok(excess.saturating_sub(evicted));
         Ok(excess == 0 || self.evict(context.evictor, Pressure::Requests, Vec::new(), &needed)?)
     }

@@ -133,7 +133,7 @@ conditions! {
         "Restart or replace that server before another one fails; see `docs/cluster-nats.md`.";
     /// Cluster nodes hold different events.
     NodesDiffer: Warning = "nodes_differ",
-        "Give all nodes the same policy, retention rules and size limit, and reload them.";
+        "Give all nodes the same release and `relay.urls`. The log names an event that differs.";
 }
 
 const _: () = assert!(Condition::ALL.len() <= u64::BITS as usize);

@@ -40,6 +40,7 @@ pub(super) struct Evictor {
 pub(super) struct Tally {
     pub(super) flood_events: u64,
     pub(super) disk_events: u64,
+    pub(super) request_bytes: u64,
     /// Of ordinary history, and the same weighted by its age in seconds.
     pub(super) history_bytes: u64,
     pub(super) history_byte_seconds: f64,
@@ -78,8 +79,12 @@ impl Run<'_, '_> {
         if let Some(bytes) = evictor.unsampled_bytes.get_mut(&pressure) {
             *bytes += self.report.size.bytes - bytes_before;
         }
-        if pressure == Pressure::Disk {
-            evictor.tally.disk_events += self.report.size.events - events_before;
+        match pressure {
+            Pressure::Limit => {}
+            Pressure::Requests => {
+                evictor.tally.request_bytes += self.report.size.bytes - bytes_before
+            }
+            Pressure::Disk => evictor.tally.disk_events += self.report.size.events - events_before,
         }
         Ok(goes_on)
     }

@@ -30,7 +30,7 @@ impl Harm {
 
     pub(super) fn report(&self, problems: &Problems, bytes_max: u64, exempt_bytes: u64) {
         let day = self.hours.iter().map(|(_, tally)| *tally).fold(Tally::default(), add);
-        let Tally { flood_events, disk_events, history_bytes, history_byte_seconds } = day;
+        let Tally { flood_events, disk_events, history_bytes, history_byte_seconds, .. } = day;
         let limit = in_mib(bytes_max);
 
         let flood = || format!("{flood_events} events of a flood were evicted in the last day");
@@ -77,6 +77,7 @@ fn add(one: Tally, other: Tally) -> Tally {
     Tally {
         flood_events: one.flood_events + other.flood_events,
         disk_events: one.disk_events + other.disk_events,
+        request_bytes: one.request_bytes + other.request_bytes,
         history_bytes: one.history_bytes + other.history_bytes,
         history_byte_seconds: one.history_byte_seconds + other.history_byte_seconds,
     }

@@ -31,7 +31,7 @@ pub(super) enum Pressure {
     /// `store.events_bytes_max`.
     Limit,
     /// Deletion and vanish requests do not count toward the limit, so a flood of them is evicted
-    /// by itself once the store is well above the limit.
+    /// by itself once the events outside the limit grow large.
     Requests,
     /// The disk or the map is nearly full. Requests are then evicted like any other event.
     Disk,

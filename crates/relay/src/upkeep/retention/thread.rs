@@ -20,8 +20,7 @@ use super::harm::Harm;
 use super::insiders::Insiders;
 use super::pace::Pace;
 use super::{
-    Cause, Collected, Context, EvictedHandover, Journal, Pass, Report, Slice, Start,
-    excess_with_exempt,
+    Cause, Collected, Context, EvictedHandover, Journal, Pass, Report, Slice, Start, exempt_excess,
 };
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor::BoundedSize;
@@ -66,6 +65,8 @@ struct State<'a> {
     evictor: Evictor,
     disk: DiskWatch,
     harm: Harm,
+    /// What the last pass could not evict of [`exempt_excess`].
+    exempt_excess: u64,
 }
 
 impl State<'_> {
@@ -117,6 +118,7 @@ impl RetentionThread {
             evictor: Evictor::default(),
             disk: DiskWatch::new(self.demand()),
             harm: Harm::default(),
+            exempt_excess: 0,
         };
         loop {
             let pace = self.run_pass(&mut state, &|pause| self.rest(pause));
@@ -147,7 +149,8 @@ impl RetentionThread {
             journal.set_floods(&state.evictor.record.floods);
             journal.save();
         }
-        state.harm.add(mem::take(&mut state.evictor.tally), Instant::now());
+        let tally = mem::take(&mut state.evictor.tally);
+        state.harm.add(tally, Instant::now());
         let mut evicted_bytes = 0;
         match passed {
             Ok(report) => {
@@ -158,9 +161,12 @@ impl RetentionThread {
                 }
                 log(&report);
                 evicted_bytes = report.size.bytes;
+                let left = exempt_bytes.saturating_sub(tally.request_bytes);
+                state.exempt_excess = exempt_excess(&state.retention, left);
             }
             Err(error) => {
                 state.evictor.start_over();
+                state.exempt_excess = self.store.stored_bytes().unwrap_or_default();
                 tracing::error!(%error, "a pass of retention failed");
             }
         }
@@ -187,10 +193,11 @@ impl RetentionThread {
         let mut pause = Duration::ZERO;
         // Exempt events bring a pass forward too, since a flood of deletion requests is made of them.
         let excess = |state: &State<'_>| {
-            excess_with_exempt(&state.retention, self.store.stored_bytes().unwrap_or_default())
+            let stored_bytes = self.store.stored_bytes().unwrap_or_default();
+            exempt_excess(&state.retention, stored_bytes.saturating_sub(state.bytes()))
         };
         let overdraft = state.retention.bytes_max.unwrap_or(0) / RETENTION_OVERDRAFT_FRACTION;
-        let excess_max = excess(state) + overdraft;
+        let excess_max = state.exempt_excess + overdraft;
         while self.rest(pause) {
             if state.size.has_room().unwrap_or(false) {
                 state.floor.lift_after(self.period);
