@@ -279,9 +279,9 @@ matches an event decides:
   [[retention]]                 # everything else for a year
   age_s_max = \"1y\"
 
-With store.events_bytes_max the oldest events go while stored events take more than that. Deletions
-and requests to vanish always stay; profiles, contact and relay lists go only where a rule names
-their kind.
+Above store.events_bytes_max, events are evicted until the rest fits: non-members' events and floods
+first, then the oldest. Deletion and vanish requests stay unless they are a flood. Profiles and lists
+are only evicted if a rule names their kind.
 
 A running relay does this every store.retention_s seconds. This command is for a store that no relay
 uses; --dry-run also works beside one.

@@ -62,7 +62,6 @@ groups:
           description: Find the address, block it and remove its events. See docs/moderation.md#stop-a-wave-of-spam
 
       - alert: ZeoliteHistoryShrinking
-        # One pass frees a sixteenth of the limit, so this takes two.
         expr: increase(zeolite_evicted_bytes_total[12h]) / (zeolite_events_bytes_max > 0) > 0.1
         labels: { severity: warning }
         annotations:

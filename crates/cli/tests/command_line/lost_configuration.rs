@@ -190,7 +190,7 @@ fn assert_slip_is_refused_everywhere(dir: &TestDir) {
     assert_eq!(mirror.code, 0, "{mirror:?}");
     for db in ["store", "backup", "repair", "compact"] {
         assert_refused(dir, &format!("{db} {SLIP}"));
-        fs::remove_file(dir.path(&format!("{db}/access.json"))).unwrap();
+        fs::remove_file(dir.path(&format!("{db}/access.json"))).expect("it is there");
         assert_refused(dir, &format!("{db} {SLIP}"));
     }
 }

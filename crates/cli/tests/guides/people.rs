@@ -123,7 +123,7 @@ fn page_on_a_private_relay_works() {
     );
     guide.run("zeolitectl import profiles.jsonl", &[]);
     guide.follow();
-    assert_eq!(guide.servers[0].metric("zeolite_members"), 1);
+    guide.run("zeolitectl status | grep '^members  1;'", &[]);
     guide.run("test -s var/backups/zeolite/after-setup/members.jsonl", &[]);
 
     guide.turn_to(include_str!("../../../../docs/invitations.md"), &[("'LINK'", "$link")]);

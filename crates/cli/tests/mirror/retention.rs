@@ -38,7 +38,7 @@ fn what_is_not_kept_is_not_mirrored() {
 
 const BOUND: &str = "[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1\n";
 
-/// Notes of 100 kB, a second apart. Ten fit into the bound, and a pass leaves nine.
+/// Notes of 100 kB, a second apart. Ten fit into the bound.
 fn large_notes(from: u64, count: u64) -> Vec<Value> {
     let mut factory = Factory::new(1);
     (from..from + count).map(|at| factory.draft(0).at(at).padded_to(100_000).build()).collect()
@@ -58,7 +58,7 @@ fn mirror_of(url: &str, config: &str) -> Relay {
 
 #[test]
 fn mirror_that_ends_leaves_the_newest_events_within_the_bound() {
-    let events = large_notes(BASE, 11);
+    let events = large_notes(BASE, 12);
     let upstream = without_negentropy(&events);
     let mirror = Mirror::new();
     mirror.ok(&upstream.url, "--once --set store.events_bytes_max=1MiB");
@@ -70,7 +70,8 @@ fn history_returns_when_the_spam_that_displaced_it_is_deleted() {
     let history = notes(75, BASE, 20);
     let upstream = without_negentropy(&history);
     let relay = mirror_of(&upstream.url, BOUND);
-    publish(&relay.url, &large_notes(now(), 11));
+    // Dated just after the history, it is no flood.
+    publish(&relay.url, &large_notes(BASE + 1_000, 11));
     eventually("the history is gone", || ids_at(&relay.url).is_disjoint(&ids_of(&history)));
     relay.command(&format!("delete {{\"since\":{}}}", BASE + 1_000));
     eventually("it is back", || ids_at(&relay.url) == ids_of(&history));
@@ -100,7 +101,7 @@ fn history_returns_after_a_delete_in_a_store_that_nobody_holds() {
 fn mirror_does_not_bring_back_a_new_event_that_went_for_the_size() {
     let upstream = Relay::start("");
     let relay = mirror_of(&upstream.url, BOUND);
-    let events = large_notes(now(), 11);
+    let events = large_notes(now(), 12);
     publish(&relay.url, &events);
     relay.await_metric("zeolite_retention_removed_total{rule=\"size\"}", 2);
     publish(&upstream.url, &events[..2]);

@@ -19,11 +19,11 @@ fn application() -> (Mirror, Value, [Value; 2]) {
     });
     let application = Mirror::new();
     let (_, admitter, committer) =
-        zeolite_store::open(&application.0.path("db"), Options::default()).unwrap();
+        zeolite_store::open(&application.0.path("db"), Options::default()).expect("a new store");
     let mut writer = Writer::new(admitter, committer);
     for event in [&note].into_iter().chain(&unsigned) {
-        let event = EventParser::new().parse(&event.to_string()).unwrap();
-        writer.insert(vec![Verified::trusted(event)], Timestamp(BASE)).unwrap();
+        let event = EventParser::new().parse(&event.to_string()).expect("an event");
+        writer.insert(vec![Verified::trusted(event)], Timestamp(BASE)).expect("it is stored");
     }
     (application, note, unsigned)
 }

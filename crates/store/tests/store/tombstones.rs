@@ -129,7 +129,7 @@ fn remove_requests(test: &mut TestStore, requests: &[Value]) {
 
 /// The rows and bytes of the tables of tombstones.
 fn tombstone_tables(test: &TestStore) -> (u64, u64) {
-    let stats = test.store().stats().unwrap();
+    let stats = test.store().stats().expect("the store can be read");
     let tables = stats.tables.iter().filter(|table| table.name.starts_with("deleted"));
     tables.fold((0, 0), |(rows, bytes), table| (rows + table.entries, bytes + table.bytes))
 }

@@ -48,7 +48,7 @@ fn await_limit(relay: &RelayProcess) {
 fn offer(relay: &RelayProcess, events: &[Value]) {
     let mut client = relay.client();
     for event in events {
-        client.try_publish(event).unwrap();
+        client.try_publish(event).expect("an answer");
     }
 }
 
