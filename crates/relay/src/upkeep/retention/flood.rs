@@ -63,7 +63,7 @@ pub(super) type IsKnown<'a> = dyn Fn(PubKey, Seq) -> Result<bool, ReadError> + '
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Floods {
     list: Vec<Flood>,
-    /// The first and the last date of the latest series of floods.
+    /// The first and the last time of the latest series of floods.
     series: (u64, u64),
     /// Events up to this `Seq` were accepted as normal traffic.
     accepted_through: u64,
@@ -145,7 +145,7 @@ impl Floods {
         let bytes_min = bytes_max / BURST_DIVISOR;
         while let Some(burst) = largest_burst(&rows, bytes_min) {
             if let Some(flood) = flood_in(&rows, burst.clone(), bytes_min, is_known)? {
-                self.add(flood, median_date(&rows[burst]));
+                self.add(flood, time_if_current(&rows[burst]));
                 break;
             }
             // The relay's regulars had a busy day, or it is no burst in time.
@@ -156,17 +156,19 @@ impl Floods {
         Ok(())
     }
 
-    /// A series goes by dates, so a mirror that fetches an evicted flood again does not prolong it.
-    fn add(&mut self, flood: Flood, date: u64) {
+    /// `time` is `None` for a backdated flood, which can never become normal traffic.
+    fn add(&mut self, flood: Flood, time: Option<u64>) {
         let (since, until) = self.series;
-        if date > until.saturating_add(BURST_S_MAX) {
-            self.series = (date, date);
-        } else if date >= since {
-            self.series.1 = until.max(date);
-            if self.series.1 - since > FLOOD_S_MAX {
-                self.accepted_through = self.accepted_through.max(flood.seqs.1);
-                return self.clear();
+        match time {
+            Some(time) if time > until.saturating_add(BURST_S_MAX) => self.series = (time, time),
+            Some(time) if time >= since => {
+                self.series.1 = until.max(time);
+                if self.series.1 - since > FLOOD_S_MAX {
+                    self.accepted_through = self.accepted_through.max(flood.seqs.1);
+                    return self.clear();
+                }
             }
+            _ => {}
         }
         match self.list.iter_mut().find(|known| overlap(known.seqs, flood.seqs)) {
             Some(known) => known.extend(flood),
@@ -328,10 +330,13 @@ fn bytes_by_author<'a>(events: impl Iterator<Item = &'a Sampled>) -> (HashMap<Pu
     (bytes, total)
 }
 
-fn median_date(rows: &[Row]) -> u64 {
-    let mut dates: Vec<_> =
-        rows.iter().map(|row| row.event.created_at.min(row.event.arrival).0).collect();
-    *dates.select_nth_unstable(rows.len() / 2).1
+/// The median time of a burst, unless its events are backdated further than gift wraps may be. An
+/// evicted flood that a mirror fetches again soon is.
+fn time_if_current(rows: &[Row]) -> Option<u64> {
+    let middle = rows.len() / 2;
+    let mut dates: Vec<_> = rows.iter().map(|row| row.event.created_at.0).collect();
+    let date = *dates.select_nth_unstable(middle).1;
+    Some(rows[middle].time).filter(|time| time.saturating_sub(date) <= BACKDATED_S_MAX)
 }
 
 fn prefix(key: PubKey) -> u64 {

@@ -109,6 +109,16 @@ fn flood_of_three_times_the_limit_leaves_half_of_the_history() {
 }
 
 #[test]
+fn backdated_flood_does_not_pass_for_days_of_traffic_as_its_oldest_part_is_evicted() {
+    run_seeds("backdated_flood_is_one_day", 1, |rng| {
+        let mut store = Bounded::with_history(200, rng);
+        let (keys, dates) = (Keys::HundredFresh, Dates::AcrossTheHistory);
+        store.receive(Traffic { events: 3 * LIMIT, seconds: DAY, steps: 90, keys, dates }, rng);
+        assert!(store.count_through(Seq(LIMIT)) >= LIMIT / 2);
+    });
+}
+
+#[test]
 fn later_floods_and_later_traffic_evict_the_remains_of_a_flood() {
     run_seeds("later_floods_evict_the_remains", 2, |rng| {
         let mut store = Bounded::with_history(200, rng);
