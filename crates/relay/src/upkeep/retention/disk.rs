@@ -61,21 +61,28 @@ impl DiskWatch {
         Self { demand, allowance: None }
     }
 
-    /// The bytes that a pass may evict now; 0 if none is needed. `capacity` is the size to which the
-    /// file can grow.
+    /// The bytes that a pass may evict now; 0 if none is needed. `file` gives the size of the store's
+    /// file, and the size to which it can grow at this moment.
     pub(super) fn allowance(
         &mut self,
         space: Space,
         demand: Demand,
-        capacity: impl FnOnce() -> u64,
+        file: impl FnOnce() -> (u64, u64),
     ) -> u64 {
         if !space.is_low() {
             *self = Self::new(demand);
             return 0;
         }
+        if demand == self.demand {
+            return 0;
+        }
+        let (file_bytes, capacity) = file();
+        // `space` is up to a second old, and another program may have freed the disk since.
+        let has_room_again =
+            capacity.saturating_sub(file_bytes) >= space.reserve + space.headroom();
         // If half of the store does not make room, the history is worth more than the attempt.
         let half = space.stored / 2;
-        if demand == self.demand || capacity() < space.reserve + half {
+        if has_room_again || capacity < space.reserve + half {
             return 0;
         }
         *self.allowance.get_or_insert(half)
@@ -102,18 +109,28 @@ mod tests {
     #[test]
     fn full_disk_evicts_only_after_an_event_has_needed_space() {
         let mut watch = DiskWatch::new((7, 0));
-        assert_eq!(watch.allowance(FULL, (7, 0), || 90 * MB), 0);
-        assert_eq!(watch.allowance(FULL, (7, 1), || 90 * MB), 40 * MB);
+        assert_eq!(watch.allowance(FULL, (7, 0), || (90 * MB, 90 * MB)), 0);
+        assert_eq!(watch.allowance(FULL, (7, 1), || (90 * MB, 90 * MB)), 40 * MB);
         assert_eq!(FULL.shortfall(), 5 * MB);
+    }
+
+    #[test]
+    fn disk_that_was_freed_since_the_last_measurement_costs_nothing() {
+        let mut watch = DiskWatch::new((0, 0));
+        assert_eq!(watch.allowance(FULL, (0, 1), || (90 * MB, 900 * MB)), 0);
     }
 
     #[test]
     fn eviction_that_makes_no_room_stops_at_half_of_the_store() {
         let mut watch = DiskWatch::new((0, 0));
-        assert_eq!(watch.allowance(FULL, (0, 1), || 49 * MB), 0, "it is hopeless from the start");
-        assert_eq!(watch.allowance(FULL, (0, 1), || 90 * MB), 40 * MB);
+        assert_eq!(
+            watch.allowance(FULL, (0, 1), || (49 * MB, 49 * MB)),
+            0,
+            "it is hopeless from the start"
+        );
+        assert_eq!(watch.allowance(FULL, (0, 1), || (90 * MB, 90 * MB)), 40 * MB);
         let halved = Space { stored: 40 * MB, ..FULL };
         watch.on_pass((0, 1), 40 * MB, halved);
-        assert_eq!(watch.allowance(halved, (0, 2), || 90 * MB), 0);
+        assert_eq!(watch.allowance(halved, (0, 2), || (90 * MB, 90 * MB)), 0);
     }
 }

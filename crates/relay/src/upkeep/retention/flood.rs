@@ -52,6 +52,7 @@ pub(super) struct Sampled {
     pub(super) arrival: Timestamp,
     pub(super) is_gift_wrap: bool,
     pub(super) is_imported: bool,
+    pub(super) is_request: bool,
     /// A list or a request. These outlive the events of their time, so they say nothing about rates.
     pub(super) lingers: bool,
     pub(super) bytes: u64,
@@ -78,6 +79,8 @@ struct Flood {
     dominant: Vec<u64>,
     /// Keys without an event up to this `Seq` are part of it. `None` if the dominant keys explain it.
     known_through: Option<u64>,
+    /// Whether deletion or vanish requests are much of it. Otherwise they are no part of it.
+    has_requests: bool,
 }
 
 /// A sampled event on the logical clock.
@@ -113,9 +116,10 @@ impl Floods {
         seq: Seq,
         author: PubKey,
         created_at: Timestamp,
+        is_request: bool,
         is_known: &IsKnown<'_>,
     ) -> Result<bool, ReadError> {
-        for flood in &self.list {
+        for flood in self.list.iter().filter(|flood| flood.has_requests || !is_request) {
             if !covers(flood.seqs, seq.0) || !covers(flood.dates, created_at.0) {
                 continue;
             }
@@ -188,6 +192,7 @@ impl Flood {
         self.dominant.sort_unstable();
         self.dominant.dedup();
         self.known_through = self.known_through.or(later.known_through);
+        self.has_requests |= later.has_requests;
     }
 }
 
@@ -316,7 +321,9 @@ fn flood_in(
     }
     dominant.sort_unstable();
     let known_through = (unknown_bytes > dominant_bytes).then_some(known_through);
-    let flood = Flood { seqs, dates, dominant, known_through };
+    let request_bytes: u64 = events().filter(|it| it.is_request).map(|it| it.bytes).sum();
+    let has_requests = request_bytes > bytes_min / 2;
+    let flood = Flood { seqs, dates, dominant, known_through, has_requests };
     Ok((dominant_bytes + unknown_bytes > bytes_min).then_some(flood))
 }
 

@@ -33,7 +33,7 @@ pub(super) enum Pressure {
     /// Deletion and vanish requests do not count toward the limit, so a flood of them is evicted
     /// by itself once the events outside the limit grow large.
     Requests,
-    /// The disk or the map is nearly full. Requests are then evicted like any other event.
+    /// The disk or the map is nearly full. A flood of requests is evicted then too.
     Disk,
 }
 
@@ -61,22 +61,32 @@ impl Judge<'_> {
             now: self.present,
             arrival: self.arrival(seq).0,
             is_outsider: self.insiders.is_some_and(|insiders| !insiders.contain(&author)),
-            is_in_flood: self.is_in_flood(seq, author, event.created_at())?,
+            is_in_flood: self.is_in_flood(seq, author, event.created_at(), is_request(event))?,
             author_active: None,
         };
+        if is_request(event) && !facts.is_in_flood {
+            return Ok(None);
+        }
         if is_list(event) {
             let count = if facts.is_in_flood { LIST_AUTHOR_EVENTS } else { 1 };
             for (seq, date) in self.newest_by(author, self.store.last_seq(), count)? {
                 facts.author_active = facts.author_active.max(Some(date.min(self.arrival(seq).0)));
-                facts.is_in_flood = facts.is_in_flood && self.is_in_flood(seq, author, date)?;
+                facts.is_in_flood =
+                    facts.is_in_flood && self.is_in_flood(seq, author, date, false)?;
             }
         }
         Ok(Some(place(event, facts)))
     }
 
-    fn is_in_flood(&self, seq: Seq, author: PubKey, date: Timestamp) -> Result<bool, ReadError> {
+    fn is_in_flood(
+        &self,
+        seq: Seq,
+        author: PubKey,
+        date: Timestamp,
+        is_request: bool,
+    ) -> Result<bool, ReadError> {
         let is_known = |key, through| self.is_known(key, through);
-        Ok(self.record.floods.contain(seq, author, date, &is_known)?
+        Ok(self.record.floods.contain(seq, author, date, is_request, &is_known)?
             && self.arrival(seq).1 == Route::Network)
     }
 
@@ -133,6 +143,7 @@ impl Judge<'_> {
                             arrival,
                             is_gift_wrap: event.kind().is_gift_wrap(),
                             is_imported: route == Route::Operator,
+                            is_request: is_request(event),
                             lingers: is_list(event) || is_request(event),
                             bytes: event_bytes(event) * stride,
                         });

@@ -183,8 +183,8 @@ impl RetentionThread {
         if state.retention.bytes_max.is_none() {
             return 0;
         }
-        let capacity = || self.store.capacity_bytes() as u64;
-        state.disk.allowance(Space::of(&self.store), self.demand(), capacity)
+        let file = || (self.store.file_bytes() as u64, self.store.capacity_bytes() as u64);
+        state.disk.allowance(Space::of(&self.store), self.demand(), file)
     }
 
     /// False if the relay stops.
