@@ -261,7 +261,7 @@ fn largest_burst(rows: &[Row], bytes_min: u64) -> Option<Range<usize>> {
                 break;
             }
             // Half of the history came within `history_s`, so this is twice the usual amount.
-            let window_s = rows[end - 1].time - rows[start].time;
+            let window_s = duration_s(&rows[start..end]);
             let usual = u128::from(all[start]) * u128::from(window_s) / u128::from(history_s);
             let excess = bytes.saturating_sub(usual as u64);
             if excess > largest_excess {
@@ -271,6 +271,16 @@ fn largest_burst(rows: &[Row], bytes_min: u64) -> Option<Range<usize>> {
         }
     }
     largest
+}
+
+/// The time that these rows span. The logical clock can stand still for hours among gift wraps, whose
+/// dates are random, so their arrival counts too.
+fn duration_s(rows: &[Row]) -> u64 {
+    let (first, middle, last) = (&rows[0], &rows[rows.len() / 2], &rows[rows.len() - 1]);
+    let by_arrival = last.event.arrival.0.saturating_sub(middle.event.arrival.0);
+    let second_half = last.latest.saturating_sub(middle.latest).min(by_arrival);
+    let of_wraps = if last.event.is_gift_wrap { 2 * second_half } else { 0 };
+    of_wraps.max(last.time - first.time)
 }
 
 /// The flood in a burst, if dominant and unknown keys have more than `bytes_min` of it.
