@@ -80,7 +80,7 @@ struct PeerState {
     is_audit_due: bool,
     /// A live mirror has caught up.
     is_followed: bool,
-    /// It rejected the last request for lack of connections.
+    /// The peer rejected the last request for lack of connections.
     is_busy: bool,
 }
 

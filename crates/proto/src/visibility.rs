@@ -105,7 +105,7 @@ impl Viewer {
         }
     }
 
-    /// The same viewer across a network. No login lets it read an event without a
+    /// Marks the viewer as a network client, which can never read an event without a
     /// [signature](EventRef::has_signature), which may be a decrypted message.
     #[must_use]
     pub fn remote(self) -> Self {

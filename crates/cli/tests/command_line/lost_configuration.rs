@@ -143,7 +143,7 @@ fn added_private_kinds_are_published_only_by_a_setting() {
     assert!(stranger_reads(&dir.serve("store --set auth.make_public=true")));
 }
 
-/// It was meant to add two kinds to the list.
+/// An operator means to add two private kinds, and replaces the default list instead.
 const SLIP: &str = "--set auth.private_kinds=78,30078";
 
 const PUBLIC_MESSAGES: &str = "auth.private_kinds lacks [4, 1059]";

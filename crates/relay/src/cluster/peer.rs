@@ -58,7 +58,7 @@ pub(super) struct PeerNode {
 enum Access {
     Unknown,
     Withheld(Exposure),
-    /// It has no read restriction that this node lacks.
+    /// The peer has no read restriction that this node lacks.
     Shared {
         is_complete: bool,
         position: Option<StreamPosition>,

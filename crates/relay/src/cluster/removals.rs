@@ -22,7 +22,7 @@ impl Node {
         entries.into_iter().try_for_each(|entry| self.spread(entry))
     }
 
-    /// The same for all events that this key has created so far.
+    /// Removes all events that this key has created so far, as [`Self::remove_events`] does.
     pub(crate) fn remove_author(&self, key: PubKey) -> anyhow::Result<()> {
         self.spread(Entry::RemovedAuthor { at_ms: clock::now_ms(), key: AsText(key) })
     }
