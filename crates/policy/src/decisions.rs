@@ -6,7 +6,7 @@
 
 mod roles;
 
-use crate::management::{FollowUp, MethodCall};
+use crate::management::{EVENT_METHODS, FollowUp, MethodCall};
 use crate::moderation::{Decision, Moderation, Reasons};
 
 impl Moderation {
@@ -34,19 +34,15 @@ impl Moderation {
         let mut follow_ups = Vec::new();
         for new in decisions {
             if self.keep_newest(new) {
-                for known in self.about(&new.subject) {
-                    // A method of a later version is only passed on.
-                    if let Some(call) = MethodCall::of_decision(&known) {
-                        follow_ups.extend(call.run(self));
-                    }
-                }
+                follow_ups.extend(self.apply_all_about(&new.subject));
             }
         }
         self.compute_roles();
         follow_ups
     }
 
-    /// Makes decisions of the entries that were added outside a cluster.
+    /// Makes decisions of the entries that were added outside a cluster, and applies the decisions
+    /// that an earlier release stored without knowing their method.
     pub fn record_existing(&mut self) {
         fn entries<K: ToString>(list: &Reasons<K>) -> Vec<(String, String)> {
             list.iter().map(|(key, reason)| (key.to_string(), reason.clone())).collect()
@@ -69,8 +65,35 @@ impl Moderation {
                 self.keep_newest(&Decision { subject, at_ms: 0, method: method.into(), text });
             }
         }
+        self.apply_event_methods();
         self.record_existing_roles();
         self.compute_roles();
+    }
+
+    /// Releases before 0.2.0 store `unbanevent` and `unallowevent` without applying them. After an
+    /// upgrade, [`Self::merge`] would skip those decisions as already known.
+    fn apply_event_methods(&mut self) {
+        let mut subjects = Vec::new();
+        for decision in &self.decisions {
+            if EVENT_METHODS.iter().any(|method| method.name == decision.method) {
+                subjects.push(decision.subject.clone());
+            }
+        }
+        for subject in subjects {
+            // The follow-ups are not needed: a starting relay enforces every ban.
+            self.apply_all_about(&subject);
+        }
+    }
+
+    fn apply_all_about(&mut self, subject: &str) -> Vec<FollowUp> {
+        let mut follow_ups = Vec::new();
+        for known in self.about(subject) {
+            // A method of a later version is only passed on.
+            if let Some(call) = MethodCall::of_decision(&known) {
+                follow_ups.extend(call.run(self));
+            }
+        }
+        follow_ups
     }
 
     /// Oldest first.
@@ -113,14 +136,19 @@ mod tests {
         json!({ "method": method.name, "params": [first, reason] }).to_string().into()
     }
 
+    fn methods_without_roles() -> Vec<&'static Method> {
+        METHODS.iter().chain(&EVENT_METHODS).collect()
+    }
+
     fn random_order(rng: &mut TestRng) -> Vec<u8> {
-        let method = &METHODS[rng.random_range(0..METHODS.len())];
+        let methods = methods_without_roles();
+        let method = methods[rng.random_range(0..methods.len())];
         let nth = rng.random_range(0..2);
         request(method, nth, &rng.random::<u8>().to_string())
     }
 
     /// Every method, and whether the other nodes of a cluster carry it out too.
-    const IS_REPLICATED: [(&str, bool); 24] = [
+    const IS_REPLICATED: [(&str, bool); 27] = [
         ("supportedmethods", false),
         ("banpubkey", true),
         ("unbanpubkey", true),
@@ -145,13 +173,17 @@ mod tests {
         ("listtopauthors", false),
         ("listtopclients", false),
         ("listmembers", false),
+        ("unbanevent", true),
+        ("unallowevent", true),
+        ("listallowedevents", false),
     ];
 
     #[test]
     fn methods_that_change_something_are_replicated_and_no_others() {
-        let names: Vec<_> = METHODS.iter().map(|method| method.name).collect();
+        let methods = methods_without_roles();
+        let names: Vec<_> = methods.iter().map(|method| method.name).collect();
         assert_eq!(names, IS_REPLICATED.map(|(name, _)| name));
-        for (method, (name, is_replicated)) in METHODS.iter().zip(IS_REPLICATED) {
+        for (method, (name, is_replicated)) in methods.into_iter().zip(IS_REPLICATED) {
             let request = request(method, 1, "a reason");
             let mut here = Moderation::default();
             manage(&mut here, &request).unwrap();

@@ -1,5 +1,6 @@
 //! Management of a running relay (NIP-86): its methods, and what each does to [`Moderation`].
 
+mod events;
 mod roles;
 mod surplus;
 
@@ -9,6 +10,7 @@ use zeolite_proto::{EventId, PubKey};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
+pub(crate) use self::events::EVENT_METHODS;
 use self::roles::{FIRST_NUMBER, ROLE_METHODS, whole_number};
 pub use self::surplus::{check_param_count, check_params, encode_requests};
 use crate::limits::REASON_BYTES_MAX;
@@ -93,19 +95,20 @@ const fn method(
 
 /// Every method that [`manage`] carries out.
 pub fn methods() -> impl Iterator<Item = &'static Method> {
-    METHODS.iter().chain(&ROLE_METHODS)
+    let (up_to_events, rest) = METHODS.split_at(events::POSITION);
+    up_to_events.iter().chain(&EVENT_METHODS).chain(rest).chain(&ROLE_METHODS)
 }
 
-/// The [`methods`] except those for roles, in the order of the NIP.
+/// The [`methods`] except `unbanevent`, `unallowevent`, `listallowedevents` and those for roles.
 pub static METHODS: [Method; 24] = [
-    method("supportedmethods", "", "lists the methods of this relay", Local(None), |_, params| {
+    method("supportedmethods", "", "lists the supported methods", Local(None), |_, params| {
         let names = methods().map(|method| method.name);
         Ok(Answer(names.filter(|name| *name != params.method).collect()))
     }),
     method(
         "banpubkey",
         "KEY [REASON]",
-        "bans an author, and removes their events",
+        "bans an author and deletes their events",
         Replicated(Key),
         |state, params| {
             let key = params.pubkey()?;
@@ -120,17 +123,23 @@ pub static METHODS: [Method; 24] = [
             Ok(RemoveAuthor(key))
         },
     ),
-    method("unbanpubkey", "KEY [REASON]", "lifts a ban", Replicated(Key), |state, params| {
-        state.banned_pubkeys.remove(&params.pubkey()?);
-        Ok(Done)
-    }),
+    method(
+        "unbanpubkey",
+        "KEY [REASON]",
+        "lifts an author's ban",
+        Replicated(Key),
+        |state, params| {
+            state.banned_pubkeys.remove(&params.pubkey()?);
+            Ok(Done)
+        },
+    ),
     method("listbannedpubkeys", "", "lists the banned authors", Local(None), |state, _| {
         Ok(list("pubkey", &state.banned_pubkeys))
     }),
     method(
         "allowpubkey",
         "KEY [REASON]",
-        "makes a key a member",
+        "adds a key to the allowlist, making it a member",
         Replicated(Key),
         |state, params| {
             let key = params.pubkey()?;
@@ -142,27 +151,31 @@ pub static METHODS: [Method; 24] = [
     method(
         "unallowpubkey",
         "KEY [REASON]",
-        "removes an allowed or invited member; their events stay",
+        "removes a member but keeps their events",
         Replicated(Key),
         |state, params| {
             state.allowed_pubkeys.remove(&params.pubkey()?);
             Ok(Done)
         },
     ),
-    method("listallowedpubkeys", "", "lists the keys of allowpubkey", Local(None), |state, _| {
-        Ok(list("pubkey", &state.allowed_pubkeys))
-    }),
+    method(
+        "listallowedpubkeys",
+        "",
+        "lists the keys added with allowpubkey",
+        Local(None),
+        |state, _| Ok(list("pubkey", &state.allowed_pubkeys)),
+    ),
     method(
         "listeventsneedingmoderation",
         "",
-        "lists reported events that nobody has decided on",
+        "lists reported events that await a decision",
         Local(None),
         |_, _| Ok(ListReports),
     ),
     method(
         "allowevent",
         "ID [REASON]",
-        "keeps a reported event, or lifts its ban",
+        "dismisses an event's reports and lifts any ban",
         Replicated(Id),
         |state, params| {
             let id = params.event()?;
@@ -174,7 +187,7 @@ pub static METHODS: [Method; 24] = [
     method(
         "banevent",
         "ID [REASON]",
-        "removes an event, and keeps it out",
+        "bans an event and deletes it",
         Replicated(Id),
         |state, params| {
             let id = params.event()?;
@@ -210,7 +223,7 @@ pub static METHODS: [Method; 24] = [
         state.relay_icon = unless_empty(params.image_url()?);
         Ok(ChangeDocument)
     }),
-    method("allowkind", "KIND", "lets a kind in", Replicated(Kind), |state, params| {
+    method("allowkind", "KIND", "accepts events of a kind", Replicated(Kind), |state, params| {
         let kind = params.kind()?;
         state.disallowed_kinds.remove(&kind);
         state.allowed_kinds.insert(kind);
@@ -219,7 +232,7 @@ pub static METHODS: [Method; 24] = [
     method(
         "disallowkind",
         "KIND",
-        "refuses new events of a kind",
+        "rejects new events of a kind",
         Replicated(Kind),
         |state, params| {
             let kind = params.kind()?;
@@ -228,20 +241,24 @@ pub static METHODS: [Method; 24] = [
             Ok(Done)
         },
     ),
-    method("listallowedkinds", "", "lists the kinds of allowkind", Local(None), |state, _| {
-        Ok(Answer(json!(state.allowed_kinds)))
-    }),
+    method(
+        "listallowedkinds",
+        "",
+        "lists the kinds added with allowkind",
+        Local(None),
+        |state, _| Ok(Answer(json!(state.allowed_kinds))),
+    ),
     method(
         "listdisallowedkinds",
         "",
-        "lists the kinds of disallowkind",
+        "lists the kinds added with disallowkind",
         Local(None),
         |state, _| Ok(Answer(json!(state.disallowed_kinds))),
     ),
     method(
         "blockip",
         "RANGE [REASON]",
-        "disconnects and blocks an address or a range",
+        "disconnects and blocks an IP address or range",
         Replicated(Range),
         |state, params| {
             let network = params.network()?;
@@ -249,31 +266,37 @@ pub static METHODS: [Method; 24] = [
             Ok(Disconnect(network))
         },
     ),
-    method("unblockip", "RANGE [REASON]", "lifts a block", Replicated(Range), |state, params| {
-        state.blocked_networks.remove(&params.network()?);
-        Ok(Done)
-    }),
-    method("listblockedips", "", "lists the blocked addresses", Local(None), |state, _| {
+    method(
+        "unblockip",
+        "RANGE [REASON]",
+        "unblocks an IP address or range",
+        Replicated(Range),
+        |state, params| {
+            state.blocked_networks.remove(&params.network()?);
+            Ok(Done)
+        },
+    ),
+    method("listblockedips", "", "lists the blocked IP addresses", Local(None), |state, _| {
         Ok(list("ip", &state.blocked_networks))
     }),
     method(
         "listtopauthors",
         "",
-        "lists the authors who have lately stored most",
+        "lists the top authors by recently stored bytes",
         Local(None),
         |_, _| Ok(FollowUp::ListTopAuthors),
     ),
     method(
         "listtopclients",
         "",
-        "lists the busiest addresses of the last minutes",
+        "lists the busiest client IPs in recent minutes",
         Local(None),
         |_, _| Ok(FollowUp::ListTopClients),
     ),
     method(
         "listmembers",
         "[KEY]",
-        "lists the members, or one, with the reason",
+        "lists members and why each one is a member",
         Local(Some(Key)),
         |_, params| {
             Ok(FollowUp::ListMembers(params.values.first().map(|_| params.pubkey()).transpose()?))
@@ -345,7 +368,7 @@ impl MethodCall {
         }
         let Some(method) = find_method(&method) else {
             let name = shortened(&hide_possible_secrets(&method));
-            return Err(format!("unknown method {name:?}; supportedmethods lists those there are"));
+            return Err(format!("unknown method {name:?}; supportedmethods lists the valid ones"));
         };
         Ok(Self { method, values: params })
     }
@@ -438,7 +461,7 @@ impl Params<'_> {
     }
 
     fn text(&self) -> Result<String, String> {
-        self.first("a text", |value| Some(value.as_str()?.to_owned()))
+        self.first("a string", |value| Some(value.as_str()?.to_owned()))
     }
 
     fn image_url(&self) -> Result<String, String> {

@@ -98,6 +98,11 @@ impl Moderation {
         self.banned_events.contains_key(id) || self.allowed_events.contains_key(id)
     }
 
+    /// Whether this event is on the list that `allowevent` adds to.
+    pub fn is_event_allowed(&self, id: &EventId) -> bool {
+        self.allowed_events.contains_key(id)
+    }
+
     /// Whether `allowpubkey` has made this key a member.
     pub fn is_allowed(&self, key: &PubKey) -> bool {
         self.allowed_pubkeys.contains_key(key)

@@ -230,7 +230,9 @@ impl Admin {
             {
                 node.remove_author(key)
             }
-            Action::AllowEvent(id) if moderation.banned_events.contains_key(&id) => {
+            Action::UnbanEvent(id) | Action::AllowEvent(id)
+                if moderation.banned_events.contains_key(&id) =>
+            {
                 node.remove_events(&[id])
             }
             _ => Ok(()),

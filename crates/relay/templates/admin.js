@@ -14,7 +14,7 @@ const VIEWS = {
 const LISTS = {
   'Banned authors': { list: 'listbannedpubkeys', add: 'banpubkey', remove: ['Unban', 'unbanpubkey'], entry: 'Public key' },
   'Allowed authors': { list: 'listallowedpubkeys', add: 'allowpubkey', remove: ['Remove', 'unallowpubkey'], entry: 'Public key' },
-  'Banned events': { list: 'listbannedevents', add: 'banevent', remove: ['Unban', 'allowevent'], entry: 'Event id' },
+  'Banned events': { list: 'listbannedevents', add: 'banevent', remove: ['Unban', 'unbanevent'], entry: 'Event id' },
   'Blocked addresses': { list: 'listblockedips', add: 'blockip', remove: ['Unblock', 'unblockip'], entry: 'Address or range' },
   'Allowed kinds': { list: 'listallowedkinds', add: 'allowkind', remove: ['Disallow', 'disallowkind'], entry: 'Kind' },
   'Disallowed kinds': { list: 'listdisallowedkinds', add: 'disallowkind', remove: ['Allow', 'allowkind'], entry: 'Kind' },
@@ -26,7 +26,7 @@ const UPSTREAM_STATES = ['complete', 'live', 'behind', 'refused', 'dead']
 const WARNINGS = {
   banpubkey: ['Ban this author?', 'All events of this author are deleted. Lifting the ban does not bring them back.'],
   banevent: ['Ban this event?', 'The event is deleted. Lifting the ban does not bring it back.'],
-  blockip: ['Block this address?', 'Its connections are closed, and it gets no new ones.'],
+  blockip: ['Block this address?', 'Its connections are closed, and new ones are rejected.'],
 }
 
 const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can join again with an open invitation; a ban prevents that.']
@@ -35,7 +35,7 @@ const REMOVAL_WARNING = ['Remove this member?', 'Their events stay. They can joi
 const DELETION_SPANS = [['day', ''], ['6 hours', '6h'], ['hour', '1h'], ['10 minutes', '10min']]
 
 const SIGNER_KIND = 24133
-const SIGNER_WARNING = ['Disallow the messages of signer apps?', 'If your signer app talks through this relay, you cannot sign here any more, not even to take this back.']
+const SIGNER_WARNING = ['Disallow the messages of signer apps?', 'If your signer app talks through this relay, you will no longer be able to sign here, not even to undo this.']
 
 /** `self` in NIP-11. A relay has no key before it needs one. @type {string | undefined} */
 let relayKey
@@ -223,7 +223,7 @@ async function reportsView() {
   }
   return [
     element('h3', `Reported events (${undecided.length})`),
-    rows(shown, 'No event waits for a decision.', eventRow),
+    rows(shown, 'No events are awaiting a decision.', eventRow),
     element('h3', 'Reported authors'),
     rows(aboutAuthors.filter(report => !banned.has(accused(report))), 'No recent reports.', authorRow),
   ]
@@ -244,10 +244,10 @@ async function usageView() {
   }
   return [
     element('h3', 'Authors'),
-    element('p.muted', 'By size, among the events that arrived last.'),
+    element('p.muted', 'Ranked by size, among the most recently received events.'),
     rows(authors, 'No events are stored.', authorRow),
     element('h3', 'Addresses'),
-    element('p.muted', 'By their use in the last 10 to 15 minutes, also on connections that have ended.'),
+    element('p.muted', 'Ranked by usage over the last 10 to 15 minutes, including closed connections.'),
     element('label.field', 'Deleting events covers the last', span),
     rows(clients, 'Nobody was connected.', clientRow),
   ]
@@ -271,7 +271,7 @@ async function upstreamsView() {
     const words = input.value.trim().toLowerCase()
     const matches = ({ mirror, url, state, reason }) =>
       (!select.value || state === select.value) && `${mirror} ${url} ${reason ?? ''}`.toLowerCase().includes(words)
-    found.replaceChildren(rows(upstreams.filter(matches), upstreams.length ? 'No upstream matches.' : 'This relay calls no upstream.', row))
+    found.replaceChildren(rows(upstreams.filter(matches), upstreams.length ? 'No upstream matches.' : 'This relay has no upstreams.', row))
   }
   select.onchange = input.oninput = showMatches
   showMatches()
@@ -342,7 +342,7 @@ async function listsView() {
   return [
     element('label.field', 'List', select),
     fieldForm(entry, 'Add', addEntry, Object.assign(element('input'), { required: true })),
-    rows(await manage(list), 'This list is empty. Entries of the configuration file are not shown.', row),
+    rows(await manage(list), 'This list is empty. Entries from the configuration file are not shown.', row),
   ]
 }
 

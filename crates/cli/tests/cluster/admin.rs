@@ -1,5 +1,7 @@
 //! An admin request has the same effects on the node that takes it and on the others.
 
+use std::fs;
+
 use serde_json::json;
 use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of};
 
@@ -21,6 +23,46 @@ fn kinds_and_blocks_are_in_force_on_all_nodes() {
     for client in &mut clients {
         assert_eq!(client.close_code(), 1008);
     }
+}
+
+#[test]
+fn unallowevent_takes_effect_on_all_nodes() {
+    let cluster = Cluster::new(None, "").started();
+    let id = "ab".repeat(32);
+    for (taker, method, is_listed) in [(0, "allowevent", true), (1, "unallowevent", false)] {
+        cluster.run(taker, &format!("admin {method} {id}"));
+        for node in 0..3 {
+            let list = || cluster.run(node, "admin listallowedevents");
+            eventually("the decision arrives", || list().contains(&id) == is_listed);
+        }
+    }
+}
+
+/// A release without these methods stores their decisions, but leaves its lists as they were.
+#[test]
+fn upgraded_node_applies_the_unbanevent_and_unallowevent_that_it_had_only_stored() {
+    let mut cluster = Cluster::new(None, "");
+    let [unbanned, unallowed, banned_again] = ["ab", "cd", "ef"].map(|byte| byte.repeat(32));
+    let decision = |id: &str, at_ms: u64, method: &str| json!({"subject": id, "at_ms": at_ms, "method": method, "text": ""});
+    let file = json!({
+        "banned_events": [{"what": unbanned}, {"what": banned_again}],
+        "allowed_events": [{"what": unallowed}],
+        "decisions": [
+            decision(&unbanned, 1, "banevent"),
+            decision(&unbanned, 2, "unbanevent"),
+            decision(&unallowed, 1, "allowevent"),
+            decision(&unallowed, 2, "unallowevent"),
+            decision(&banned_again, 2, "unbanevent"),
+            decision(&banned_again, 3, "banevent"),
+        ],
+    });
+    cluster.start(0);
+    cluster.kill(0);
+    fs::write(cluster.dir.path("0/moderation.json"), file.to_string()).unwrap();
+    cluster.start(0);
+    let banned = cluster.run(0, "admin listbannedevents");
+    assert_eq!(banned.trim(), json!({"id": banned_again}).to_string());
+    assert_eq!(cluster.run(0, "admin listallowedevents").trim(), "");
 }
 
 #[test]

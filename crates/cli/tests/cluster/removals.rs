@@ -101,6 +101,26 @@ fn restored_node_brings_nothing_back_after_bans_are_lifted() {
 }
 
 #[test]
+fn restored_node_does_not_bring_an_event_back_after_unbanevent() {
+    let mut cluster = Cluster::new(None, "").started();
+    let event = Factory::new(1).note(0, BASE, "old");
+    cluster[0].client().publish(&event);
+    cluster.await_events(2, [&event]);
+    cluster.run(2, "backup copy");
+    cluster.run(0, &format!("admin banevent {}", id_of(&event)));
+    (0..3).for_each(|node| cluster.await_events(node, []));
+    cluster.run(1, &format!("admin unbanevent {}", id_of(&event)));
+
+    let mut kept = Vec::new();
+    cluster.restore(2);
+    cluster.assert_settles_on(&mut kept);
+
+    cluster[2].client().publish(&event);
+    kept.push(event);
+    cluster.assert_settles_on(&mut kept);
+}
+
+#[test]
 fn node_with_older_events_file_applies_its_own_log_while_the_others_are_down() {
     let mut cluster = Cluster::new(None, "").started();
     let events = notes(1, BASE, 2);

@@ -57,7 +57,9 @@ pub(super) fn summarise(action: Action<'_>, before: &Before, after: &Policy) -> 
         Action::AllowKey(key) => allowed_key(key, old, after),
         Action::UnallowKey(key) => unless_privileged(unallowed_key(key, before, after)?, before),
         Action::BanEvent(id) => Ok(banned_event(id, before)),
+        Action::UnbanEvent(id) => Ok(unbanned_event(id, old)),
         Action::AllowEvent(id) => Ok(allowed_event(id, old)),
+        Action::UnallowEvent(id) => Ok(unallowed_event(id, old)),
         Action::AllowKind(kind) => allowed_kind(kind, old, after),
         Action::DisallowKind(kind) => disallowed_kind(kind, old),
         Action::Block(range) => Ok(blocked(range, old)),
@@ -67,20 +69,22 @@ pub(super) fn summarise(action: Action<'_>, before: &Before, after: &Policy) -> 
             Ok(changed_text("description", &old.relay_description, &new.relay_description))
         }
         Action::ChangeIcon => Ok(changed_text("icon", &old.relay_icon, &new.relay_icon)),
-        Action::CreateRole => Ok("the role is created; it is a label, and gives no rights".into()),
-        Action::EditRole(id) if old.roles().by_id().get(id) == new.roles().by_id().get(id) => {
-            Ok(format!("{NOTHING_CHANGED}: the role was like this already"))
+        Action::CreateRole => {
+            Ok("the role is created; it is only a label and gives no rights".into())
         }
-        Action::EditRole(_) => Ok("all texts and numbers of the role are replaced".into()),
+        Action::EditRole(id) if old.roles().by_id().get(id) == new.roles().by_id().get(id) => {
+            Ok(format!("{NOTHING_CHANGED}: the role already had these values"))
+        }
+        Action::EditRole(_) => Ok("all fields of the role are replaced".into()),
         Action::DeleteRole(id) => {
             let holders = old.roles().holders().values().filter(|ids| ids.contains(id)).count();
             Ok(format!("the role is deleted; keys that held it: {holders}"))
         }
         Action::AssignRole(key, id) if has_role(old, key, id) => {
-            Ok(format!("{NOTHING_CHANGED}: the key had this role already"))
+            Ok(format!("{NOTHING_CHANGED}: the key already had this role"))
         }
         Action::AssignRole(key, _) if after.rules.authors_only && !after.is_member(&key) => {
-            Ok("the key has the role, which gives no rights: it is no member".into())
+            Ok("the key has the role, which gives no rights: it is not a member".into())
         }
         Action::AssignRole(..) => Ok("the key has the role".into()),
         Action::UnassignRole(key, id) if has_role(old, key, id) => {
@@ -96,8 +100,8 @@ pub(super) fn summarise(action: Action<'_>, before: &Before, after: &Policy) -> 
 fn unless_privileged(done: String, before: &Before) -> Summary {
     if before.is_privileged {
         return Err(format!(
-            "{done}; but it goes on reading everything, since it is in auth.privileged_pubkeys; remove \
-             it there and reload"
+            "{done}; but it can still read everything, because it is in auth.privileged_pubkeys; \
+             remove it there and reload"
         ));
     }
     Ok(done)
@@ -105,17 +109,18 @@ fn unless_privileged(done: String, before: &Before) -> Summary {
 
 fn banned_key(key: PubKey, before: &Before, after: &Policy) -> String {
     if before.moderation.banned_pubkeys.contains_key(&key) {
-        return format!("{ONLY_REASON_CHANGED}: the key was banned already");
+        return format!("{ONLY_REASON_CHANGED}: the key was already banned");
     }
     let mut text = "the key is banned, and its events are removed for good".to_owned();
     if before.was_member {
-        text += "; it is no member any more";
+        text += "; it is no longer a member";
     }
     if before.moderation.roles().holders().contains_key(&key) {
         text += "; it has lost its roles";
     }
     if after.rules.follows_of.contains(&key) {
-        text += "; those whom only it follows are no members either (policy.follows_of)";
+        text += "; anyone who was a member only through its follow list loses access too \
+            (policy.follows_of)";
     }
     text
 }
@@ -129,7 +134,7 @@ fn unbanned_key(key: PubKey, old: &Moderation, after: &Policy) -> Summary {
     Ok(if !was_banned {
         format!("{NOTHING_CHANGED}: the key was not banned")
     } else if after.rules.authors_only && !after.is_member(&key) {
-        "the ban is lifted; the key is no member until it is allowed or invited".into()
+        "the ban is lifted; the key is not a member until it is allowed or invited".into()
     } else {
         "the ban is lifted; the removed events can be published again".into()
     })
@@ -142,7 +147,7 @@ fn allowed_key(key: PubKey, old: &Moderation, after: &Policy) -> Summary {
     let mut text = if old.banned_pubkeys.contains_key(&key) {
         "the ban is lifted, and the key is a member".to_owned()
     } else if old.is_allowed(&key) {
-        format!("{ONLY_REASON_CHANGED}: the key was allowed already")
+        format!("{ONLY_REASON_CHANGED}: the key was already allowed")
     } else {
         "the key is a member".to_owned()
     };
@@ -172,11 +177,11 @@ fn unallowed_key(key: PubKey, before: &Before, after: &Policy) -> Summary {
         });
     }
     let mut text = match done {
-        Some(done) => format!("{done}, so it is no member; its events stay"),
-        None => format!("{NOTHING_CHANGED}: the key was no member"),
+        Some(done) => format!("{done}, so it is no longer a member; its events stay"),
+        None => format!("{NOTHING_CHANGED}: the key was not a member"),
     };
     if !after.rules.authors_only && !after.is_denied(&key) {
-        text += "; without policy.authors_only it can still write, which banpubkey ends";
+        text += "; without policy.authors_only it can still write; use banpubkey to prevent that";
     } else if before.was_guest {
         text += "; it can join again with an open code, which banpubkey prevents";
     }
@@ -185,13 +190,21 @@ fn unallowed_key(key: PubKey, before: &Before, after: &Policy) -> Summary {
 
 fn banned_event(id: EventId, before: &Before) -> String {
     if before.moderation.banned_events.contains_key(&id) {
-        format!("{ONLY_REASON_CHANGED}: the event was banned already")
+        format!("{ONLY_REASON_CHANGED}: the event was already banned")
     } else if before.own_event == Some(OwnEvent::List) {
-        "the event is banned, but it is the relay's own, and the relay signs another that says the \
-         same; change the member or the role instead"
+        "the event is banned, but the relay signed it and will publish an equivalent one; change \
+         the member or the role instead"
             .into()
     } else {
         "the event is banned, and removed if it is stored".into()
+    }
+}
+
+fn unbanned_event(id: EventId, old: &Moderation) -> String {
+    if old.banned_events.contains_key(&id) {
+        "the ban is lifted; the event can be published again".into()
+    } else {
+        format!("{NOTHING_CHANGED}: the event was not banned")
     }
 }
 
@@ -199,9 +212,17 @@ fn allowed_event(id: EventId, old: &Moderation) -> String {
     if old.banned_events.contains_key(&id) {
         "the ban is lifted; the event can be published again".into()
     } else if old.is_event_settled(&id) {
-        format!("{ONLY_REASON_CHANGED}: the event was allowed already")
+        format!("{ONLY_REASON_CHANGED}: the event was already allowed")
     } else {
         "the event was not banned; reports about it are not listed any more".into()
+    }
+}
+
+fn unallowed_event(id: EventId, old: &Moderation) -> String {
+    if old.is_event_allowed(&id) {
+        "the event is off the list of allowed events; any reports about it are listed again".into()
+    } else {
+        format!("{NOTHING_CHANGED}: the event was not on the list of allowed events")
     }
 }
 
@@ -214,7 +235,7 @@ fn allowed_kind(kind: Kind, old: &Moderation, after: &Policy) -> Summary {
         ));
     }
     Ok(if old.allowed_kinds.contains(&kind.0) {
-        format!("{NOTHING_CHANGED}: kind {kind} was allowed already")
+        format!("{NOTHING_CHANGED}: kind {kind} was already allowed")
     } else if rules.kinds.is_empty() {
         format!("kind {kind} is allowed; while policy.kinds is empty, other kinds are accepted too")
     } else {
@@ -233,21 +254,21 @@ fn disallowed_kind(kind: Kind, old: &Moderation) -> Summary {
         }
         Kind::VANISH => "; requests to vanish from this relay are still accepted",
         Kind::SIGNER_MESSAGE => {
-            "; signer apps cannot sign through this relay any more, also not for its page"
+            "; signer apps can no longer sign through this relay, even for its web UI"
         }
         _ if is_signed_by_relay(kind) => "; the relay still publishes its own",
         _ => "",
     };
     Ok(if old.disallowed_kinds.contains(&kind.0) {
-        format!("{NOTHING_CHANGED}: kind {kind} was disallowed already")
+        format!("{NOTHING_CHANGED}: kind {kind} was already disallowed")
     } else {
-        format!("new events of kind {kind} are refused, and stored ones stay{exception}")
+        format!("new events of kind {kind} are rejected, and stored ones stay{exception}")
     })
 }
 
 fn blocked(range: Network, old: &Moderation) -> String {
     if old.blocked_networks().any(|blocked| blocked == range) {
-        return format!("{ONLY_REASON_CHANGED}: {range} was blocked already");
+        return format!("{ONLY_REASON_CHANGED}: {range} was already blocked");
     }
     let mut text = format!("{range} is blocked, and its connections are closed");
     if range.contains(Ipv4Addr::LOCALHOST.into()) || range.contains(Ipv6Addr::LOCALHOST.into()) {
@@ -267,9 +288,9 @@ fn unblocked(range: Network, old: &Moderation, new: &Moderation) -> Summary {
         (false, Some(wider), _) => Err(format!(
             "{NOTHING_CHANGED}: {range} is blocked as a part of {wider}; unblock that range"
         )),
-        (true, None, Some(narrower)) => {
-            Ok(format!("{range} is unblocked, except for entries of their own such as {narrower}"))
-        }
+        (true, None, Some(narrower)) => Ok(format!(
+            "{range} is unblocked, except for separately blocked entries such as {narrower}"
+        )),
         (false, None, Some(narrower)) => Err(format!(
             "{NOTHING_CHANGED}: {range} is not on the list, but {narrower} in it is; unblock each \
              entry as listblockedips shows it"
@@ -281,9 +302,11 @@ fn unblocked(range: Network, old: &Moderation, new: &Moderation) -> Summary {
 
 fn changed_text(name: &str, old: &Option<String>, new: &Option<String>) -> String {
     match (old, new) {
-        (None, None) => format!("{NOTHING_CHANGED}: the {name} is that of the configuration"),
-        _ if old == new => format!("{NOTHING_CHANGED}: the relay had this {name} already"),
-        (_, None) => format!("the {name} is that of the configuration again"),
+        (None, None) => {
+            format!("{NOTHING_CHANGED}: the {name} already comes from the configuration")
+        }
+        _ if old == new => format!("{NOTHING_CHANGED}: the relay already had this {name}"),
+        (_, None) => format!("the {name} comes from the configuration again"),
         (_, Some(_)) => format!("the {name} is changed, and overrides relay.{name}"),
     }
 }

@@ -135,6 +135,48 @@ fn bans_act_at_once_and_after_a_restart_until_they_are_lifted() {
 }
 
 #[test]
+fn unbanevent_and_unallowevent_clear_only_their_own_list_and_survive_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let relay = relay_in(dir.path(), configure);
+    let mut factory = Factory::new(1);
+    let [banned, unbanned, allowed, unallowed] =
+        [0, 1, 2, 3].map(|nth| factory.note(0, TIME + nth, "reported"));
+    let supported = command(&relay, "supportedmethods", json!([]));
+    for method in ["unbanevent", "unallowevent", "listallowedevents"] {
+        assert!(supported.as_array().unwrap().contains(&json!(method)), "{method}");
+    }
+    for (method, note) in [
+        ("banevent", &banned),
+        ("unallowevent", &banned),
+        ("banevent", &unbanned),
+        ("unbanevent", &unbanned),
+        ("allowevent", &allowed),
+        ("unbanevent", &allowed),
+        ("allowevent", &unallowed),
+        ("unallowevent", &unallowed),
+    ] {
+        assert_eq!(command(&relay, method, json!([note["id"], method])), true, "{method}");
+    }
+    drop(relay);
+
+    let relay = relay_in(dir.path(), configure);
+    let list = |method| command(&relay, method, json!([]));
+    assert_eq!(list("listbannedevents"), json!([{"id": banned["id"], "reason": "banevent"}]));
+    assert_eq!(list("listallowedevents"), json!([{"id": allowed["id"], "reason": "allowevent"}]));
+    let mut client = relay.client();
+    check_blocked(&mut client, &banned);
+    for note in [&unbanned, &allowed, &unallowed] {
+        client.publish(note);
+        let tags = json!([["e", note["id"], "spam"]]);
+        client.publish(&factory.draft(2).at(TIME).kind(1984).tags(tags).build());
+    }
+    let mut undecided =
+        [unbanned, unallowed].map(|note| json!({"id": note["id"], "reason": "spam"}));
+    undecided.sort_by_key(|entry| entry["id"].to_string());
+    assert_eq!(list("listeventsneedingmoderation"), json!(undecided));
+}
+
+#[test]
 fn top_authors_are_ranked_by_size_and_clients_are_summed_by_address() {
     let relay = relay(configure);
     let (mut factory, mut clients) = (Factory::new(1), [relay.client(), relay.client()]);
@@ -200,7 +242,7 @@ fn words_stand_beside_the_result_of_a_change_only() {
         let body = json!({"method": method, "params": params}).to_string();
         post(&relay, &token(&relay, ADMIN, &body), &body).1
     };
-    let message = "new events of kind 7 are refused, and stored ones stay";
+    let message = "new events of kind 7 are rejected, and stored ones stay";
     assert_eq!(answer("disallowkind", &[7]), json!({"result": true, "message": message}));
     assert_eq!(answer("listdisallowedkinds", &[]), json!({"result": [7]}));
 }

@@ -67,17 +67,20 @@ fn each_method_says_what_has_changed_and_that_a_repetition_changes_nothing() {
     let id = "ab".repeat(32);
     let mut rows = vec![("createrole mod".to_owned(), 0, "gives no rights")];
     for (request, words) in [
-        (about("unallowpubkey", ALLOWED), "off the list of allowed keys, so it is no member"),
+        (about("unallowpubkey", ALLOWED), "off the list of allowed keys, so it is no longer a"),
         (about("unallowpubkey", GUEST), "invitation has ended"),
         (about("allowpubkey", STRANGER), "the key is a member"),
         ("editrole mod Moderator".into(), "are replaced"),
-        (format!("assignrole {} mod", key(GUEST)), "gives no rights: it is no member"),
+        (format!("assignrole {} mod", key(GUEST)), "gives no rights: it is not a member"),
         (format!("unassignrole {} mod", key(GUEST)), "has lost the role"),
-        (about("banpubkey", STRANGER), "it is no member any more"),
-        (about("unbanpubkey", STRANGER), "no member until it is allowed or invited"),
-        (about("banpubkey", ROOT), "those whom only it follows are no members either"),
+        (about("banpubkey", STRANGER), "it is no longer a member"),
+        (about("unbanpubkey", STRANGER), "not a member until it is allowed or invited"),
+        (about("banpubkey", ROOT), "only through its follow list loses access"),
         (format!("banevent {id}"), "the event is banned"),
         (format!("allowevent {id}"), "the ban is lifted"),
+        (format!("unallowevent {id}"), "off the list of allowed events"),
+        (format!("banevent {id}"), "the event is banned"),
+        (format!("unbanevent {id}"), "the ban is lifted"),
         ("disallowkind 62".into(), "requests to vanish from this relay are still accepted"),
         ("allowkind 62".into(), "other kinds are accepted too"),
         ("blockip 192.0.2.7".into(), "192.0.2.7 is blocked"),
@@ -146,7 +149,7 @@ fn no_request_takes_its_lists_from_the_relay() {
         }
     }
     assert!(club.ok("disallowkind 13534").stderr.contains("still publishes its own"));
-    assert!(club.ok(&format!("banevent {}", id_of(&list))).stderr.contains("signs another"));
+    assert!(club.ok(&format!("banevent {}", id_of(&list))).stderr.contains("an equivalent one"));
     club.await_member_list(|newer| newer["id"] != list["id"] && names(GUEST)(newer));
 }
 

@@ -1,0 +1,41 @@
+//! The methods of NIP-86 that take an event off a list, and the one that lists allowed events.
+//!
+//! They are not in [`METHODS`](super::METHODS), whose length is part of its public type.
+
+use super::FollowUp::Done;
+use super::Parameter::Id;
+use super::Scope::{Local, Replicated};
+use super::{Method, list, method};
+
+/// Their place in the list of all methods: after `listbannedevents`, so that `--help` groups them.
+pub(super) const POSITION: usize = 11;
+
+pub(crate) static EVENT_METHODS: [Method; 3] = [
+    method(
+        "unbanevent",
+        "ID [REASON]",
+        "lifts an event's ban without allowing it",
+        Replicated(Id),
+        |state, params| {
+            state.banned_events.remove(&params.event()?);
+            Ok(Done)
+        },
+    ),
+    method(
+        "unallowevent",
+        "ID [REASON]",
+        "undoes allowevent without banning the event",
+        Replicated(Id),
+        |state, params| {
+            state.allowed_events.remove(&params.event()?);
+            Ok(Done)
+        },
+    ),
+    method(
+        "listallowedevents",
+        "",
+        "lists the events kept with allowevent",
+        Local(None),
+        |state, _| Ok(list("id", &state.allowed_events)),
+    ),
+];
