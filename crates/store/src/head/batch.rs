@@ -10,7 +10,7 @@ use crate::deletion::AddressTombstone;
 use crate::sums::SumItem;
 use crate::sums::change::Change;
 use crate::tables::keys::AddressKey;
-use crate::tables::pins::{Pin, TombstoneRef};
+use crate::tables::pins::{DeadPins, Pin, TombstoneRef};
 use crate::tables::stored_bytes::StoredBytes;
 
 /// A key of the `deleted` table: target, 32 bytes | deleter, 32 bytes.
@@ -75,7 +75,7 @@ pub(crate) struct Batch {
     /// Pins whose requests are no longer stored.
     pub(crate) removed_pins: Vec<Pin>,
     /// The new estimate of dead pins, if it has changed.
-    pub(crate) dead_pins: Option<u64>,
+    pub(crate) dead_pins: Option<DeadPins>,
     /// The time of the newest request to vanish by each key.
     pub(crate) vanished: BTreeMap<PubKey, Timestamp>,
     /// Removals for such requests: still going on, or (`None`) done.

@@ -39,6 +39,27 @@ pub(crate) fn target_count(event: EventRef<'_>) -> u64 {
     event.letter_tags().filter(|(letter, _)| matches!(letter, b'e' | b'a')).count() as u64
 }
 
+/// An upper bound on the pins whose requests are gone, by the reason why they are gone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DeadPins {
+    /// Their requests were evicted, or removed by an operator.
+    pub(crate) removed: u64,
+    pub(crate) vanished: u64,
+}
+
+impl DeadPins {
+    /// removed, 8 bytes | vanished, 8 bytes.
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        [self.removed.to_be_bytes(), self.vanished.to_be_bytes()].concat()
+    }
+
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (removed, vanished) = bytes.split_first_chunk()?;
+        let vanished = u64::from_be_bytes(vanished.try_into().ok()?);
+        Some(Self { removed: u64::from_be_bytes(*removed), vanished })
+    }
+}
+
 /// Identifies a tombstone. All of its pins start with these bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct TombstoneRef([u8; STEM_AND_MARKER_BYTES]);

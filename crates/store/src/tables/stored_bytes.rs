@@ -21,7 +21,7 @@ use crate::options::Exempt;
 use crate::system::ReadAhead;
 
 /// A tombstone and its pin: two rows of 74 bytes, in pages that are about 70 % full.
-const DELETION_TARGET_BYTES: u64 = 210;
+pub(crate) const DELETION_TARGET_BYTES: u64 = 210;
 
 /// Changes with the formula of [`event_bytes`], so that sums by another formula count as stale.
 const FORMULA_VERSION: u8 = 2;

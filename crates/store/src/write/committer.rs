@@ -465,7 +465,7 @@ fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Resu
         tombstone.make_permanent(tables, txn)?;
     }
     if let Some(estimate) = batch.dead_pins {
-        tables.meta.put(txn, DEAD_PINS.as_bytes(), &estimate.to_be_bytes())?;
+        tables.meta.put(txn, DEAD_PINS.as_bytes(), &estimate.to_bytes())?;
     }
     for key in &batch.tombstones {
         tables.deleted.put(txn, key, &[])?;

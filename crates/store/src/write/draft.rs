@@ -24,7 +24,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::sums::{ItemKey, SumItem};
 use crate::tables::keys::{Classes, FIVE_BYTES_MAX, IndexKey};
-use crate::tables::pins::{Pin, TombstoneRef, request_prefix, target_count};
+use crate::tables::pins::{DeadPins, Pin, TombstoneRef, request_prefix, target_count};
 use crate::work::Step;
 
 /// Where a live event was found.
@@ -69,7 +69,7 @@ pub(crate) struct Draft<'a> {
     /// The head's, after the removals of this draft.
     pub(super) expiry_cursor: Option<IndexKey>,
     /// The targets of the deletion requests that it has removed, or carried out without storing them.
-    released_targets: u64,
+    released_targets: DeadPins,
     /// The remaining budget for removals that can wait.
     allowance: usize,
 }
@@ -93,7 +93,7 @@ impl<'a> Draft<'a> {
             deferred: Vec::new(),
             deleted_versions: Vec::new(),
             expiry_cursor: snapshot.head.expiry_cursor,
-            released_targets: 0,
+            released_targets: DeadPins::default(),
             allowance: removal_cost_max(snapshot),
         }
     }
@@ -164,7 +164,7 @@ impl<'a> Draft<'a> {
                 self.delete_versions(&address, Version::of(view), None)?;
                 self.deleted_versions.push(Tombstone::of_versions(address, Version::of(view)));
             }
-            (Outcome::Vanished, _) => self.released_targets += target_count(view),
+            (Outcome::Vanished, _) => self.released_targets.vanished += target_count(view),
             _ => {}
         }
         Ok(Some(outcome))
@@ -405,14 +405,16 @@ impl<'a> Draft<'a> {
     }
 
     /// An upper bound on the pins whose requests this draft takes away.
-    pub(super) fn dead_pins(&self) -> u64 {
+    pub(super) fn dead_pins(&self) -> DeadPins {
         if self.new_vanishes.is_empty() {
             return self.released_targets;
         }
         let events = self.events.iter().filter_map(|(_, event)| event.as_ref().map(Event::view));
         let vanished =
             events.filter(|event| event.kind() == Kind::DELETION && self.is_vanished(*event));
-        self.released_targets + vanished.map(target_count).sum::<u64>()
+        let mut dead_pins = self.released_targets;
+        dead_pins.vanished += vanished.map(target_count).sum::<u64>();
+        dead_pins
     }
 
     /// From here on nothing shows the events that the request covers.
@@ -485,7 +487,11 @@ impl<'a> Draft<'a> {
     /// Removes an event of an earlier batch permanently.
     pub(crate) fn remove_stored(&mut self, seq: Seq, event: EventRef<'_>, cause: RemovalCause) {
         self.spend(removal_cost(event));
-        self.released_targets += target_count(event);
+        if cause == RemovalCause::Vanished {
+            self.released_targets.vanished += target_count(event);
+        } else {
+            self.released_targets.removed += target_count(event);
+        }
         self.remove(self.stored(seq, event), cause);
     }
 

@@ -4,6 +4,9 @@
 //! copy a page for each, which a nearly full store cannot afford. Instead, removed requests add to an
 //! estimate of the garbage. Once that is large enough, one pass in key order drops all dead
 //! [pins](crate::tables::pins), in slices. The estimate is stored, so a restart repeats an unfinished pass.
+//!
+//! A request that is removed by its author's vanish request keeps its effect, so that the order of arrival
+//! does not matter. Its pins start a pass only when they threaten the store's free space.
 
 use std::collections::HashMap;
 use std::ops::Bound;
@@ -13,10 +16,11 @@ use zeolite_proto::EventId;
 use super::draft::Draft;
 use crate::error::ReadError;
 use crate::snapshot::Snapshot;
-use crate::tables::pins::{Pin, RequestPrefix, request_prefix};
+use crate::tables::pins::{DeadPins, Pin, RequestPrefix, request_prefix};
+use crate::tables::stored_bytes::DELETION_TARGET_BYTES;
 use crate::work::Step;
 
-/// The entry of `meta` with the estimated number of dead pins, 8 bytes.
+/// The entry of `meta` that holds the [`DeadPins`].
 pub(super) const DEAD_PINS: &str = "dead_pins";
 
 /// Less garbage than this, about 50 kB, is not collected.
@@ -26,6 +30,10 @@ const DEAD_PINS_MIN: u64 = 256;
 /// as garbage, since a pin and its tombstone are two rows.
 const ROWS_PER_DEAD_PIN_MAX: u64 = 32;
 
+/// The pins of vanished requests may take about a quarter of the store's reserve: 1/32 of its
+/// capacity, between 0.5 and 64 MiB.
+const RESERVE_PER_VANISHED_BYTE: u64 = 4;
+
 /// Rows that one slice reads, and requests that it looks up: about 2 ms.
 const SLICE_ROWS_MAX: usize = 4_096;
 const SLICE_LOOKUPS_MAX: usize = 512;
@@ -33,13 +41,13 @@ const SLICE_LOOKUPS_MAX: usize = 512;
 #[derive(Default)]
 pub(super) struct TombstoneGc {
     /// The dead pins that no finished pass has covered. `None` until it is read from the store.
-    estimate: Option<u64>,
+    estimate: Option<DeadPins>,
     pass: Option<Pass>,
 }
 
 struct Pass {
     /// The estimate when it began.
-    covers: u64,
+    covers: DeadPins,
     next_key: Vec<u8>,
     is_done: bool,
 }
@@ -54,16 +62,17 @@ impl TombstoneGc {
     pub(super) fn update(
         &mut self,
         snapshot: &Snapshot<'_>,
-        dead_pins: u64,
-    ) -> Result<Option<u64>, ReadError> {
+        dead_pins: DeadPins,
+    ) -> Result<Option<DeadPins>, ReadError> {
         let before = self.estimate.map_or_else(|| stored_estimate(snapshot), Ok)?;
-        let covered = self.pass.take_if(|pass| pass.is_done).map_or(0, |pass| pass.covers);
-        let estimate = before.saturating_add(dead_pins) - covered;
+        let finished = self.pass.take_if(|pass| pass.is_done);
+        let covered = finished.map(|pass| pass.covers).unwrap_or_default();
+        let estimate = DeadPins {
+            removed: before.removed.saturating_add(dead_pins.removed) - covered.removed,
+            vanished: before.vanished.saturating_add(dead_pins.vanished) - covered.vanished,
+        };
         self.estimate = Some(estimate);
-        if self.pass.is_none()
-            && estimate >= DEAD_PINS_MIN
-            && estimate >= snapshot.inner.tables.deleted.len(&snapshot.txn)? / ROWS_PER_DEAD_PIN_MAX
-        {
+        if self.pass.is_none() && is_pass_due(snapshot, estimate)? {
             self.pass = Some(Pass { covers: estimate, next_key: vec![0], is_done: false });
         }
         Ok((estimate != before).then_some(estimate))
@@ -113,7 +122,17 @@ fn has_request(snapshot: &Snapshot<'_>, request: &RequestPrefix) -> Result<bool,
     }
 }
 
-fn stored_estimate(snapshot: &Snapshot<'_>) -> Result<u64, ReadError> {
+fn is_pass_due(snapshot: &Snapshot<'_>, dead: DeadPins) -> Result<bool, ReadError> {
+    let reserve_bytes = snapshot.inner.free_space().reserve_bytes as u64;
+    let vanished_max = reserve_bytes / RESERVE_PER_VANISHED_BYTE / DELETION_TARGET_BYTES;
+    if dead.removed < DEAD_PINS_MIN && dead.vanished <= vanished_max {
+        return Ok(false);
+    }
+    let rows = snapshot.inner.tables.deleted.len(&snapshot.txn)?;
+    Ok(dead.removed.saturating_add(dead.vanished) >= rows / ROWS_PER_DEAD_PIN_MAX)
+}
+
+fn stored_estimate(snapshot: &Snapshot<'_>) -> Result<DeadPins, ReadError> {
     let entry = snapshot.inner.tables.meta.get(&snapshot.txn, DEAD_PINS.as_bytes())?;
-    Ok(entry.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes))
+    Ok(entry.and_then(DeadPins::from_bytes).unwrap_or_default())
 }

@@ -135,7 +135,7 @@ fn tombstone_tables(test: &TestStore) -> (u64, u64) {
 }
 
 #[test]
-fn flood_of_requests_leaves_no_tombstones_however_the_requests_go() {
+fn tombstones_of_a_flood_are_collected_however_the_requests_go() {
     for case in ["removed", "restart", "vanish later", "vanish first", "vanish at once"] {
         let mut factory = Factory::unsigned(1);
         let mut flood: Vec<_> =
@@ -146,7 +146,10 @@ fn flood_of_requests_leaves_no_tombstones_however_the_requests_go() {
             "vanish at once" => flood.push(vanish.clone()),
             _ => {}
         }
-        let mut test = store_with(&flood);
+        // The flood takes a thirteenth of this store.
+        let mut test = TestStore::new(Options { map_bytes: 16 << 20, ..Options::default() });
+        test.admit(&flood, NOW);
+        test.commit_all();
         match case {
             "removed" | "restart" => remove_requests(&mut test, &flood),
             "vanish later" => drop(test.admit(&[vanish], NOW)),
@@ -156,9 +159,29 @@ fn flood_of_requests_leaves_no_tombstones_however_the_requests_go() {
             test.reopen();
         }
         finish_removals(&mut test);
-        assert_eq!(tombstone_tables(&test).0, 0, "{case}");
+        let (rows, bytes) = tombstone_tables(&test);
+        if case.starts_with("vanish") {
+            // Each target has two rows, and counts as 210 bytes.
+            assert!(rows / 2 * 210 <= (16 << 20) / 32, "{case}: {rows} rows, {bytes} bytes");
+        } else {
+            assert_eq!(rows, 0, "{case}");
+        }
         test.assert_clean();
     }
+}
+
+#[test]
+fn vanished_request_keeps_its_effect_while_the_store_has_space() {
+    let mut factory = Factory::unsigned(1);
+    let postdated = factory.note(0, 20, "dated after both requests");
+    let deletion = factory.draft(0).kind(5).at(5).tag(&["e", &id_of(&postdated)]).build();
+    let vanish = factory.draft(0).kind(62).at(9).tag(&["relay", "ALL_RELAYS"]).build();
+    let mut test = store_with(&[deletion, flood_request(&mut factory, 0, 0)]);
+    test.admit(&[vanish], NOW);
+    finish_removals(&mut test);
+    test.reopen();
+    finish_removals(&mut test);
+    assert_eq!(test.admit(&[postdated], NOW), [Outcome::Deleted]);
 }
 
 #[test]
