@@ -16,26 +16,30 @@ pub enum Acknowledge {
 }
 
 settings! { pub struct Settings {
-    /// All nodes, this one included, as they reach each other; empty: no cluster.
+    /// URLs at which the nodes reach each other, including this node's. If empty, clustering is
+    /// disabled.
     nodes: BTreeSet<String>, list(node_url());
-    /// Which of them this is; not set: the one with an address of this machine and the port of `listen`.
+    /// This node's entry in cluster.nodes. Defaults to the entry with one of this machine's IP
+    /// addresses and the port of `listen`.
     node: Option<String>, optional(node_url());
-    /// File with the secret key that all nodes share, which only its owner may read.
+    /// File containing the secret key shared by all nodes. Must be readable only by its owner.
     key_file: Option<PathBuf>, optional(path());
-    /// Certificate authorities (PEM) for TLS to other nodes and to NATS.
+    /// CA certificates (PEM) for TLS connections to other nodes and to NATS.
     ca_file: Option<PathBuf>, optional(path());
-    /// Accept events from other nodes and from the stream without checking their signatures.
+    /// Skip signature verification for events from other nodes and from the NATS stream.
     trust: bool = false, switch();
-    /// Seconds between two comparisons with each other node (NIP-77).
+    /// Interval between consistency checks (NIP-77) against each other node, in seconds.
     audit_s: u64 = 600, seconds(60, 31_536_000);
-    /// The NATS servers that hold the stream; empty: nodes only mirror each other.
+    /// NATS servers that host the replication stream. If empty, nodes replicate only by mirroring
+    /// each other.
     nats: Vec<String>, list(text_if("a nats:// or tls:// URL without a password", is_nats_url));
-    /// File with the NKey seed or the credentials for NATS, which only its owner may read.
+    /// File containing the NKey seed or the credentials for NATS. Must be readable only by its owner.
     nats_key_file: Option<PathBuf>, optional(path());
-    /// With NATS: whether OK waits for the local disk and the stream, or only for the disk.
+    /// With NATS, whether an OK waits for both the local disk and the stream, or only for the disk.
     ok: Acknowledge = "stream",
         one_of(&[("stream", Acknowledge::Stream), ("disk", Acknowledge::Disk)]);
-    /// The size that the stream gets when it is created; above it, the oldest messages go.
+    /// Size limit of the NATS stream, applied when it is created. When it is exceeded, the oldest
+    /// messages are discarded.
     stream_bytes_max: usize = "1 GiB", size("1 MiB", "64 TiB");
 } }
 

@@ -9,42 +9,47 @@ use crate::limits::{STRANGER_QUOTA_BYTES, STRANGER_QUOTA_FRACTION};
 use crate::retention::Retention;
 
 settings! { pub struct Rules {
-    /// Only members may write, and gift wraps must be addressed to one.
+    /// Allow only members to write (allowlist mode). Gift wraps must be addressed to a member.
     authors_only: bool = false, switch();
-    /// Members, besides those that an administrator allows.
+    /// Allowlist (whitelist) of members, in addition to the keys that an administrator allows.
     authors: BTreeSet<PubKey>, list(pubkey());
-    /// These keys are members, and so is everybody in their stored contact lists.
+    /// Web of trust: these keys are members, and so is everyone in their stored follow lists.
     follows_of: BTreeSet<PubKey>, list(pubkey());
-    /// With 2, the contact lists of the followed keys make members too.
+    /// Depth of the web of trust. With 2, follows of follows are members too.
     follow_steps: u32 = 1, integer(1, 2);
-    /// Everybody may write events that tag a member: replies, zaps, wallet messages.
+    /// Accept events from anyone if they tag a member, such as replies, zaps and wallet messages.
     accept_mentions: bool = false, switch();
-    /// Authors that may not write.
+    /// Denylist (blacklist) of authors who may not write.
     authors_denied: BTreeSet<PubKey>, list(pubkey());
-    /// The only kinds that are accepted; empty: all.
+    /// Accept only these event kinds. If empty, all kinds are accepted.
     kinds: BTreeSet<Kind>, list(kind());
-    /// Kinds that are not accepted.
+    /// Reject these event kinds.
     kinds_denied: BTreeSet<Kind>, list(kind());
-    /// Kinds that everyone may write, even with authors_only: by default relay lists.
+    /// Event kinds that anyone may write, even with policy.authors_only. The default is relay lists.
     // Others need to find them (NIP-17, NIP-65).
     kinds_open: BTreeSet<Kind> = vec![10_002, 10_050], list(kind());
-    /// Bytes of text in content and tags that a non-member may write: open kinds, mentions, gift wraps.
+    /// Maximum size of the content and tags of a non-member's event (an open kind, a mention or a
+    /// gift wrap).
     // A zap receipt has 1 to 5 kB, and a list of 200 relays 7 kB.
     stranger_bytes_max: usize = "8 KiB", size("1 KiB", "64 MiB");
-    /// Bytes of all that non-members store; 0: they may not. Not set: 256 MiB, or a quarter of store.events_bytes_max if that is less.
+    /// Storage quota for all non-members combined; 0 lets them store nothing. Defaults to 256 MiB, or
+    /// a quarter of store.events_bytes_max if that is less.
     stranger_events_bytes_max: Option<usize>, optional(size("0 B", "64 GiB"));
-    /// Clients may send events that ask for a private group (NIP-29), which everybody can read: for a relay that only keeps a copy.
+    /// Accept client events that ask for a private group (NIP-29), even though anyone can read them
+    /// here. Meant for a relay that only keeps a copy.
     accept_private_groups: bool = false, switch();
-    /// Leading zero bits that an event's id needs (NIP-13).
+    /// Minimum proof of work (NIP-13), as the number of leading zero bits in the event id.
     work_bits_min: u32 = 0, integer(0, 256);
-    /// A command that is asked about each event, by the line protocol of strfry's plug-ins.
-    plugin: Option<String>, optional(parsed("a text"));
-    /// Whether events are refused (closed) or accepted (open) while it does not answer.
+    /// Write policy plugin: a command that accepts or rejects each event, using strfry's plugin
+    /// protocol.
+    plugin: Option<String>, optional(parsed("a string"));
+    /// Whether to reject events ("closed") or accept them ("open") while the plugin is not
+    /// responding.
     plugin_fail: FailMode = "closed",
         one_of(&[("closed", FailMode::Closed), ("open", FailMode::Open)]);
-    /// Milliseconds without any answer after which the command is started anew.
+    /// Restart the plugin after this many milliseconds without any response.
     plugin_answer_ms_max: u64 = 10_000, milliseconds(10, 600_000);
-    /// Events that may wait for the command's answer at once.
+    /// Maximum number of events awaiting the plugin's response at one time.
     plugin_pending_max: usize = 1_000, integer(1, 100_000);
     fields {
         /// At most one for each kind.
@@ -57,15 +62,15 @@ settings! { pub struct Rules {
 } }
 
 settings! { pub struct KindRule {
-    /// The kind that these limits are for.
+    /// Event kind that these limits apply to.
     kind: Kind, kind().required();
-    /// Bytes of content.
+    /// Maximum size of the content.
     content_bytes_max: Option<usize>, optional(size("0 B", "64 MiB"));
-    /// Number of tags.
+    /// Maximum number of tags.
     tags_max: Option<usize>, optional(integer(0, 1_000_000));
-    /// Seconds that an event may be old when it arrives.
+    /// Reject events that are more than this many seconds old when they arrive.
     age_s_max: Option<u64>, optional(age());
-    /// Leading zero bits that its id needs, in place of policy.work_bits_min.
+    /// Minimum proof of work for this kind, in leading zero bits. Overrides policy.work_bits_min.
     work_bits_min: Option<u32>, optional(integer(0, 256));
 } }
 

@@ -53,193 +53,201 @@ macro_rules! series {
 }
 
 series! {
-    /// 1 while `/health` answers 200, 0 while it answers 503
+    /// 1 while `/health` returns 200, 0 while it returns 503
     healthy: Gauge = "zeolite_healthy",
-    /// 1 while the relay has this problem. By `condition`, and by `severity`: `error`
+    /// 1 while the relay has this problem. Labels: `condition`, and `severity`, which is `error`
     /// (users are affected) or `warning`
     problem: Configured = "zeolite_problem",
-    /// always 1. By `version`
+    /// Always 1. Label: `version`
     build_info: Configured = "zeolite_build_info",
-    /// when the relay started, in seconds since 1970
+    /// Start time of the relay, as a Unix timestamp
     start_time: Gauge = "process_start_time_seconds",
-    /// CPU time of all threads
+    /// CPU time used by all threads
     cpu_seconds: Gauge = "process_cpu_seconds_total",
-    /// open files and sockets
+    /// Open file descriptors, including sockets
     open_fds: Gauge = "process_open_fds",
-    /// the limit on open files and sockets
+    /// Limit on open file descriptors
     max_fds: Gauge = "process_max_fds",
-    /// events that came over sockets, whatever became of them
+    /// Events received from clients, regardless of the outcome
     events_received: Counter = "zeolite_events_received_total",
-    /// what became of events, counted when the publisher gets its answer. By `verdict`: `stored`,
+    /// Events by outcome, counted when the publisher is answered. Label `verdict`: `stored`,
     /// `ephemeral`, `duplicate`, `superseded` (a newer version is stored), `deleted`, `expired`,
-    /// `invalid` (malformed, forged or over a limit), `rejected` (against a policy), `shadowed`
-    /// (dropped by the policy program, which the publisher does not learn), `full` (the store has
-    /// no room), `failed` (the store failed)
+    /// `invalid` (malformed, forged or over a limit), `rejected` (by a policy), `shadowed` (silently
+    /// dropped by the write policy plugin), `full` (the store is out of space), `failed` (store
+    /// error)
     events: EventCounters = "zeolite_events_total",
-    /// new events. By `class` of their kind (NIP-01): `regular`, `replaceable`, `addressable`,
-    /// `ephemeral`
+    /// New events accepted. Label `class`, the NIP-01 class of the kind: `regular`, `replaceable`,
+    /// `addressable`, `ephemeral`
     events_accepted: ClassCounters = "zeolite_events_accepted_total",
-    /// refused events. By `reason`, the prefix in their `OK`: `invalid`, `blocked`, `restricted`,
-    /// `rate_limited`, `auth_required`, `pow`, `duplicate` (a newer version is stored), `error`,
-    /// `other`
+    /// Events rejected. Label `reason`, the prefix in the `OK` message: `invalid`, `blocked`,
+    /// `restricted`, `rate_limited`, `auth_required`, `pow`, `duplicate` (a newer version is stored),
+    /// `error`, `other`
     events_refused: RefusalCounters = "zeolite_events_refused_total",
-    /// time from the receipt of a client's event to its `OK`, with the commit. Without events that
-    /// are refused before their signature is verified
+    /// Write latency: time from receiving a client's event to its `OK`, including the commit.
+    /// Excludes events rejected before signature verification
     publish_seconds: Histogram = "zeolite_publish_seconds",
-    /// time from the receipt of a client's new event until it is in the socket or outbox of every
-    /// subscriber that does not lag
+    /// Delivery latency: time from receiving a client's new event until it is in the socket or send
+    /// buffer of every subscriber that is not lagging
     delivery_seconds: Histogram = "zeolite_delivery_seconds",
-    /// time from a `REQ` to its `EOSE`, with waits for a client that reads slowly
+    /// Query latency: time from a `REQ` to its `EOSE`, including time spent waiting for a slow client
     query_seconds: Histogram = "zeolite_query_seconds",
-    /// open WebSocket connections
+    /// Open WebSocket connections
     connections: Gauge = "zeolite_connections",
-    /// the limit on connections: `server.connections_max`, or what the limit on open files allows
+    /// Effective connection limit: `server.connections_max`, or less if the open file limit requires
+    /// it
     connections_max: Gauge = "zeolite_connections_max",
-    /// 1 for those who may do an `action`, `read` or `write`. By `who`: `everyone`, `logged_in`, `members`
+    /// 1 for the group that is allowed to perform an action. Labels: `action` (`read`, `write`) and
+    /// `who` (`everyone`, `logged_in`, `members`)
     access: Configured = "zeolite_access",
-    /// members, by the configuration, by administrators, by invitations and by follows
+    /// Number of members, whether configured, allowed by an administrator, invited or followed
     members: Gauge = "zeolite_members",
-    /// invitations by which somebody can still join
+    /// Invitations that can still be used
     invitations_open: Gauge = "zeolite_invitations_open",
-    /// connections that were refused: beyond a limit, or from a blocked address
+    /// Connections rejected because of a limit or a blocked IP address
     connections_refused: Counter = "zeolite_connections_refused_total",
-    /// log lines that could not be written in time, or at all
+    /// Log lines dropped because writing them failed or took too long
     log_lines_lost: Counter = "zeolite_log_lines_lost_total",
-    /// memory that clients take, which `server.client_memory_bytes_max` bounds
+    /// Memory used by clients, limited by `server.client_memory_bytes_max`
     client_memory_bytes: Gauge = "zeolite_client_memory_bytes",
-    /// memory for messages that wait for the sockets of clients
+    /// Memory used by messages in clients' send buffers
     outbox_bytes: Gauge = "zeolite_outbox_bytes",
-    /// clients that were closed because of the memory that they took
+    /// Clients disconnected for using too much memory
     clients_shed: Counter = "zeolite_clients_shed_total",
-    /// keys that clients logged in with
+    /// Keys that clients have authenticated with (NIP-42)
     logins: Counter = "zeolite_logins_total",
-    /// open subscriptions
+    /// Open subscriptions
     subscriptions: Gauge = "zeolite_subscriptions",
-    /// open subscriptions that have got their `EOSE`; up to a second old
+    /// Open subscriptions that have received their `EOSE`. The value can be up to a second old
     live_subscriptions: Gauge = "zeolite_live_subscriptions",
-    /// subscriptions that wait for their client to read
+    /// Subscriptions that are waiting for a slow client to read
     lagging_subscriptions: Gauge = "zeolite_lagging_subscriptions",
-    /// events that were stored since the slowest subscription fell behind, which
-    /// `live.lag_events_max` bounds
+    /// Events stored since the slowest subscription fell behind, limited by `live.lag_events_max`
     lag_events: Gauge = "zeolite_lag_events",
-    /// bytes of WebSocket frames from clients
+    /// Bytes received from clients in WebSocket frames
     received_bytes: Counter = "zeolite_received_bytes_total",
-    /// bytes of WebSocket frames to clients
+    /// Bytes sent to clients in WebSocket frames
     sent_bytes: Counter = "zeolite_sent_bytes_total",
-    /// reads of the store for clients. By `kind`: `query` (REQ), `count`, `replay` (what a
-    /// subscription missed), `reconcile` (messages of NIP-77)
+    /// Store reads performed for clients. Label `kind`: `query` (REQ), `count`, `replay` (events that
+    /// a subscription missed), `reconcile` (NIP-77 messages)
     jobs: JobCounters = "zeolite_jobs_total",
-    /// how long one slice of a read of the store took; others wait meanwhile
+    /// Duration of one time slice of a store read, during which other reads wait
     query_slice_seconds: Histogram = "zeolite_query_slice_seconds",
-    /// work for `REQ`, `COUNT`, searches and NIP-77: index groups opened, entries walked over and
-    /// events looked up, removed ones included
+    /// Units of work done for `REQ`, `COUNT`, search and NIP-77: index groups opened, entries scanned
+    /// and events looked up, including removed events
     query_steps: Counter = "zeolite_query_steps_total",
-    /// requests above a rate limit (`clients.*`). By `what`: `events` and `queries` that were
-    /// refused, times that reading paused for `bytes`, times that writing paused for `sent_bytes`
+    /// Times a rate limit (`clients.*`) was exceeded. Label `what`: `events` and `queries`
+    /// (rejected), `bytes` (reading was paused), `sent_bytes` (writing was paused)
     over_budget: OverBudgetCounters = "zeolite_over_budget_total",
-    /// live delivery. By `outcome`: `delivered`, `lagged` (times a subscription fell behind its
-    /// outbox), `held_back` (times one got an event a second later, as its connection had many
-    /// copies of it already), `ended` (closed as too slow), `ephemeral_dropped` (ephemeral events
-    /// for subscriptions that lag or are held back, or that a busy mirror did not take)
+    /// Live delivery to subscriptions. Label `outcome`: `delivered`, `lagged` (a subscription fell
+    /// behind because its send buffer was full), `held_back` (an event was delayed by a second
+    /// because the connection already had many copies of it), `ended` (closed for being too slow),
+    /// `ephemeral_dropped` (an ephemeral event was dropped for a lagging or held-back subscription,
+    /// or a busy mirror)
     live: LiveCounters = "zeolite_live_total",
-    /// how long a commit of new events took
+    /// Time taken to commit a batch of new events
     commit_seconds: Histogram = "zeolite_commit_seconds",
-    /// how many events a commit held
+    /// Number of events per commit
     commit_events: Histogram = "zeolite_commit_events",
-    /// 1 while the store accepts events, 0 while it is full, damaged or its disk fails, and without a store
+    /// 1 while the store accepts events; 0 if it is full or corrupt, its disk is failing, or there is
+    /// no store
     store_writable: Gauge = "zeolite_store_writable",
-    /// size of the store's file, with free pages
+    /// Size of the store's file, including free pages
     store_file_bytes: Gauge = "zeolite_store_file_bytes",
-    /// size to which the store's file can grow: `store.map_bytes`, or less if the disk ends before
+    /// Maximum size that the store's file can reach: `store.map_bytes`, or less if disk space runs
+    /// out first
     store_capacity_bytes: Gauge = "zeolite_store_capacity_bytes",
-    /// what new events can take before the store is full: with the free pages of its file, and without
-    /// the reserve for deletions
+    /// Space left for new events, including free pages in the file and excluding the reserve for
+    /// deletions
     store_room_bytes: Gauge = "zeolite_store_room_bytes",
-    /// events in the search index
+    /// Events in the search index
     search_events: Gauge = "zeolite_search_events",
-    /// events that the search index has still to read; above 5,000 searches miss some
+    /// Events waiting to be indexed for search. Above 5,000, searches miss some events
     search_lag_events: Gauge = "zeolite_search_lag_events",
-    /// approximate size of the stored events
+    /// Approximate size of the stored events
     stored_bytes: Gauge = "zeolite_stored_bytes",
-    /// size of the events that retention never removes, at its last pass; 0 without
-    /// `store.events_bytes_max`, which bounds the rest
+    /// Size of the events that retention never removes, as of its last pass. They do not count
+    /// towards `store.events_bytes_max`; 0 if that limit is not set
     exempt_bytes: Gauge = "zeolite_exempt_bytes",
-    /// `store.events_bytes_max`, or 0 without it
+    /// Value of `store.events_bytes_max`, or 0 if it is not set
     events_bytes_max: Gauge = "zeolite_events_bytes_max",
-    /// size of the events that were removed for `store.events_bytes_max`
+    /// Size of the events evicted to stay within `store.events_bytes_max`
     evicted_bytes: Counter = "zeolite_evicted_bytes_total",
-    /// size of the stored events of non-members, which `policy.stranger_events_bytes_max` bounds
+    /// Size of the events stored by non-members, limited by `policy.stranger_events_bytes_max`
     stranger_bytes: Gauge = "zeolite_stranger_bytes",
-    /// events in the archive of what was replaced or deleted
+    /// Replaced and deleted events in the archive
     archived_events: Gauge = "zeolite_archived_events",
-    /// events that retention removed. By `rule`: its number in the file, from 1, `size` for the
-    /// store's size, `archive`, or `strangers` for the quota of non-members
+    /// Events removed by retention. Label `rule`: the rule's position in the configuration file
+    /// (starting at 1), `size` (the size limit), `archive`, or `strangers` (the non-member quota)
     retention_removed: Configured = "zeolite_retention_removed_total",
-    /// memory that only this process uses: what to watch, and to size a machine or a container by
+    /// Memory private to this process. Use this value for monitoring and for sizing a machine or
+    /// container
     memory_private_bytes: Gauge = "zeolite_memory_private_bytes",
-    /// the part of the system's file cache that this process has mapped, nearly all of it the
-    /// store's file. The system takes it back when it needs memory
+    /// Page cache mapped by this process, almost all of it for the store's file. The kernel reclaims
+    /// it when memory is needed
     memory_file_bytes: Gauge = "zeolite_memory_file_bytes",
-    /// how long the policy program took for one event
+    /// Time the write policy plugin took per event
     policy_seconds: Histogram = "zeolite_policy_seconds",
-    /// what went wrong with the policy program. By `fault`: `late`, `died`, `garbage` (a line that
-    /// is no answer, and is skipped), `unasked` (an answer for an event that the program was not sent)
+    /// Write policy plugin faults. Label `fault`: `late`, `died`, `garbage` (an output line that is
+    /// not a response, which is skipped), `unasked` (a response for an event that the plugin was not
+    /// sent)
     policy_faults: PolicyFaultCounters = "zeolite_policy_faults_total",
-    /// open reconciliations (NIP-77)
+    /// Open sync sessions (NIP-77)
     reconciliations: Gauge = "zeolite_reconciliations",
-    /// memory of the sets that were built for reconciliations
+    /// Memory used by the event sets built for sync sessions
     reconcile_set_bytes: Gauge = "zeolite_reconcile_set_bytes",
-    /// ids listed in answers of reconciliations
+    /// Event ids listed in NIP-77 responses
     reconcile_items: Counter = "zeolite_reconcile_items_total",
-    /// how long one answer of a reconciliation took, once its set was there
+    /// Time taken to compute one NIP-77 response, excluding the time to build its event set
     reconcile_seconds: Histogram = "zeolite_reconcile_seconds",
-    /// reconciliations that the relay ended. By `reason`: `too_many` (more events than
-    /// `negentropy.items_max`), `memory` (`negentropy.memory_bytes_max` is used up), `unsettled`
-    /// (over a million events wait to be removed), `idle`, `invalid` (malformed message),
-    /// `failed` (the store could not be read)
+    /// Sync sessions terminated by the relay. Label `reason`: `too_many` (more events than
+    /// `negentropy.items_max`), `memory` (`negentropy.memory_bytes_max` is exhausted), `unsettled`
+    /// (over a million events are awaiting removal), `idle`, `invalid` (malformed message), `failed`
+    /// (the store could not be read)
     reconcile_errors: ReconcileErrorCounters = "zeolite_reconcile_errors_total",
-    /// 1 while the connection to the upstream is open. By `mirror`, as the others: its name in the
-    /// configuration
+    /// 1 while the mirror is connected to its upstream. Like all mirror metrics, it has the label
+    /// `mirror`: the mirror's name in the configuration
     mirror_connected: Configured = "zeolite_mirror_connected",
-    /// 1 while both sides are equal and new events are passed on
+    /// 1 while both sides are in sync and new events are being forwarded
     mirror_live: Configured = "zeolite_mirror_live",
-    /// events or places that a mirror could not copy or cannot vouch for, as of its latest catch-up.
-    /// By `cause`, as in `zeolite-mirror --json`, and by `severity`: a `failure` makes it incomplete,
-    /// a `note` explains a difference. A series appears with its first finding
+    /// Events or ranges that a mirror could not copy or verify, as of its latest catch-up. Labels:
+    /// `cause`, as in `zeolite-mirror --json`, and `severity`: `failure` (the copy is incomplete) or
+    /// `note` (explains a difference). Each series appears with its first finding
     mirror_findings: Configured = "zeolite_mirror_findings",
-    /// ids known to be missing on one side. By `direction`: they wait to go `down` or `up`
+    /// Events known to be missing on one side and waiting to be transferred. Label `direction`:
+    /// `down`, `up`
     mirror_waiting: Configured = "zeolite_mirror_waiting",
-    /// connections to the upstream
+    /// Connections made to the upstream
     mirror_connections: Configured = "zeolite_mirror_connections_total",
-    /// answers of reconciliations with the upstream
+    /// NIP-77 responses received from the upstream
     mirror_rounds: Configured = "zeolite_mirror_rounds_total",
-    /// events that a mirror moved. By `outcome`: `received`, and what became of them (`stored`,
-    /// `duplicate`, `ephemeral`, `outdated`, `blocked`, `invalid`, `failed`), `gone` (listed and
-    /// then not given), `unasked` (not asked for, dropped), `sent`, and what the upstream said
-    /// (`accepted`, `refused`), `ephemeral_dropped` (not sent, as the upstream was unreachable or
-    /// too slow)
+    /// Events transferred by a mirror. Label `outcome`: `received` and its results (`stored`,
+    /// `duplicate`, `ephemeral`, `outdated`, `blocked`, `invalid`, `failed`), `gone` (listed by the
+    /// upstream but not delivered), `unasked` (unsolicited and dropped), `sent` and the upstream's
+    /// responses (`accepted`, `refused`), `ephemeral_dropped` (not sent because the upstream was
+    /// unreachable or too slow)
     mirror_events: Configured = "zeolite_mirror_events_total",
-    /// the upstreams of a collector. By `state`: `complete`, `live`, `behind`, `refused`, `dead`
+    /// Upstreams of a collector. Label `state`: `complete`, `live`, `behind`, `refused`, `dead`
     mirror_upstreams: Configured = "zeolite_mirror_upstreams",
-    /// the people whom a collector collects, with their follows
+    /// People whose events a collector collects, including their follows
     mirror_people: Configured = "zeolite_mirror_people",
-    /// the people who cannot be read from any of their relays. By `who`: those that are `named`, and
-    /// their `follows`
+    /// People whose events cannot be read from any of their relays. Label `who`: `named` (in the
+    /// configuration), `follows`
     mirror_people_unread: Configured = "zeolite_mirror_people_unread",
-    /// 1 while a collector cannot read an `upstream` that its settings name. A series appears when
-    /// that first happens
+    /// 1 while a collector cannot read one of its configured upstreams. Label: `upstream`. Each
+    /// series appears on the first failure
     mirror_upstream_unread: Configured = "zeolite_mirror_upstream_unread",
-    /// upstreams of a collector that are connected or being dialled
+    /// Upstreams that a collector is connected or connecting to
     mirror_sockets: Configured = "zeolite_mirror_sockets",
-    /// bytes on the sockets of a collector. By `direction`: `down` from its upstreams, `up` to them
+    /// Network traffic of a collector, in bytes. Label `direction`: `down` (from its upstreams), `up`
+    /// (to them)
     mirror_bytes: Configured = "zeolite_mirror_bytes_total",
-    /// 1 while this node of a cluster catches up or NATS is unreachable; `/health` says which
+    /// 1 while this cluster node is catching up or NATS is unreachable; `/health` says which
     cluster_not_ready: Gauge = "zeolite_cluster_not_ready",
-    /// other nodes that do not answer
+    /// Other cluster nodes that are not responding
     cluster_unreachable: Gauge = "zeolite_cluster_unreachable_nodes",
-    /// new events that came from other nodes by a mirror, not by the stream
+    /// New events received from other nodes by mirroring rather than through the NATS stream
     cluster_mirrored: Counter = "zeolite_cluster_mirrored_total",
-    /// events that are stored here and were answered with `error: not replicated yet`
+    /// Events that were stored on this node but answered with `error: not replicated yet`
     cluster_unreplicated: Counter = "zeolite_cluster_unreplicated_total",
 }
 

@@ -18,16 +18,16 @@ use zeolite_store::Durability;
 use super::forms::{contact, log, own_url, web_url};
 
 settings! { pub struct Config {
-    /// Where clients connect.
+    /// IP address and port to listen on for clients.
     listen: SocketAddr = "127.0.0.1:7447",
         socket_address("\"127.0.0.1:7447\" or \"[::]:7447\"");
-    /// The store's directory; made when it is missing.
+    /// Data directory that holds the store. Created if it does not exist.
     db: PathBuf = "./zeolite-data", path();
-    /// Which log lines are written.
+    /// Log level, optionally per module.
     log: String = "info", log();
-    /// A file that takes the log instead of standard error; it can be rotated at any time.
+    /// Write the log to this file instead of standard error. The file can be rotated at any time.
     log_file: Option<PathBuf>, optional(path());
-    /// Whether a log line is text or a JSON object.
+    /// Write log lines as plain text or as JSON objects.
     log_format: LogFormat = "text", one_of(&[("text", LogFormat::Text), ("json", LogFormat::Json)]);
     tables {
         relay: RelayConfig;
@@ -64,41 +64,43 @@ pub enum LogFormat {
 }
 
 settings! { pub struct RelayConfig {
-    /// The relay's name for users (NIP-11).
-    name: Option<String>, optional(parsed("a text"));
-    /// What the relay is for, in plain text (NIP-11).
-    description: Option<String>, optional(parsed("a text"));
-    /// How to reach the operator (NIP-11).
+    /// Display name of the relay (NIP-11).
+    name: Option<String>, optional(parsed("a string"));
+    /// Plain-text description of the relay (NIP-11).
+    description: Option<String>, optional(parsed("a string"));
+    /// How to contact the operator (NIP-11).
     contact: Option<String>, optional(contact());
     /// The operator's public key (NIP-11).
     pubkey: Option<PubKey>, optional(pubkey());
-    /// A square picture (NIP-11).
+    /// URL of a square icon (NIP-11).
     icon: Option<String>, optional(web_url());
-    /// A wide picture (NIP-11).
+    /// URL of a wide banner image (NIP-11).
     banner: Option<String>, optional(web_url());
-    /// A page with the terms of service (NIP-11).
+    /// URL of the terms of service (NIP-11).
     terms_of_service: Option<String>, optional(web_url());
-    /// A page on which users pay the fees (NIP-11).
+    /// URL where users can pay the relay's fees (NIP-11).
     payments_url: Option<String>, optional(web_url());
-    /// URLs of this relay, for logins (NIP-42) and requests to vanish (NIP-62).
+    /// Public URLs of this relay, used to validate authentication (NIP-42) and requests to vanish
+    /// (NIP-62).
     urls: Vec<String>, list(own_url());
-    /// Whether the page shows metrics, mirrors and notes; never if reading needs a login.
+    /// Show metrics, mirrors and notes in the web UI. They are always hidden if reading requires
+    /// authentication.
     show_activity: bool = true, switch();
-    /// Whether the page shows the newest notes; never without relay.show_activity.
+    /// Show the latest notes in the web UI. Requires relay.show_activity.
     show_notes: bool = true, switch();
 } }
 
 settings! { pub struct Fee {
-    /// What is paid for. The relay only announces fees (NIP-11); it collects none.
+    /// What the fee pays for. The relay only advertises fees (NIP-11) and does not collect them.
     purpose: FeePurpose = "admission", one_of(&[("admission", FeePurpose::Admission),
         ("subscription", FeePurpose::Subscription), ("publication", FeePurpose::Publication)]);
-    /// The price.
+    /// Price, in the given unit.
     amount: u64, positive().required();
-    /// The unit of the price.
-    unit: String = "msats", parsed("a text");
-    /// Seconds that a subscription lasts.
+    /// Currency unit of the price.
+    unit: String = "msats", parsed("a string");
+    /// Length of the subscription period, in seconds.
     period_s: Option<u64>, optional(age());
-    /// Kinds whose publication has this price; empty: all.
+    /// Event kinds that a publication fee applies to. If empty, it applies to all kinds.
     kinds: BTreeSet<Kind>, list(kind());
 } }
 
@@ -113,7 +115,7 @@ pub enum FeePurpose {
 impl Fee {
     pub(super) fn check(&self) -> Result<(), String> {
         if self.period_s.is_some() != (self.purpose == FeePurpose::Subscription) {
-            return Err("period_s and purpose = \"subscription\" need each other".to_owned());
+            return Err("period_s and purpose = \"subscription\" must be used together".to_owned());
         }
         if !self.kinds.is_empty() && self.purpose != FeePurpose::Publication {
             return Err("kinds needs purpose = \"publication\"".to_owned());
@@ -123,26 +125,30 @@ impl Fee {
 }
 
 settings! { pub struct ServerConfig {
-    /// Open sockets; further ones are refused. The last are kept for addresses that hold few.
+    /// Maximum number of open connections. The last slots are reserved for IP addresses that have few
+    /// connections.
     connections_max: usize = 16_384, integer(1, 1_000_000);
-    /// Seconds in which a new socket must finish its HTTP request.
+    /// Timeout for a new connection to complete its HTTP request, in seconds.
     handshake_s_max: u64 = 10, seconds(1, 600);
-    /// Seconds without traffic after which a client is pinged; silent for 4 times that: closed.
+    /// Ping a client after this many idle seconds. A client that stays silent for four times as long
+    /// is disconnected.
     ping_s: u16 = 25, seconds(5, 3600);
-    /// Whether events are compressed for clients that offer it (permessage-deflate).
+    /// Compress events for clients that support WebSocket compression (permessage-deflate).
     compression: bool = true, switch();
-    /// Memory for all clients together; above it, the clients that use most are closed.
+    /// Memory limit for all clients combined. When it is exceeded, the clients using the most memory
+    /// are disconnected.
     client_memory_bytes_max: usize = "1 GiB", size("1 MiB", "1 TiB");
-    /// Threads that serve sockets.
+    /// Number of threads that handle client connections.
     worker_threads: Option<usize> = "auto", or("auto", integer(1, 1024));
-    /// Events between sockets and store; publishers wait when it is full.
+    /// Capacity of the write queue, in events. Publishers have to wait while it is full.
     ingest_events_max: usize = 8192, integer(1, 1_000_000);
 } }
 
 settings! { pub struct TlsConfig {
-    /// The certificate chain (PEM); with it `listen` speaks only TLS. Read again when it changes.
+    /// TLS certificate chain (PEM), reloaded whenever it changes. If set, `listen` accepts only TLS
+    /// connections.
     certificate_file: Option<PathBuf>, optional(path());
-    /// The private key of the certificate (PEM).
+    /// Private key for the certificate (PEM).
     key_file: Option<PathBuf>, optional(path());
 } }
 
@@ -153,121 +159,135 @@ impl TlsConfig {
 }
 
 settings! { pub struct StoreConfig {
-    /// Whether a power cut loses nothing, the last commit, or may damage the store.
+    /// When to fsync. A power failure loses nothing with "durable", may lose the last commit with
+    /// "relaxed", and may corrupt the store with "fast".
     durability: Durability = "durable", one_of(&[("durable", Durability::Durable),
         ("relaxed", Durability::Relaxed), ("fast", Durability::Fast)]);
-    /// The largest size of the store; only what is used takes disk.
+    /// Maximum size of the store's file. Only the part in use takes up disk space.
     map_bytes: usize = "1 TiB", size("1 MiB", "64 TiB");
-    /// Events whose index entries wait in memory to be written in bulk.
+    /// Number of events whose index entries are buffered in memory (the memtable) before they are
+    /// written in bulk.
     head_events_max: usize = 1 << 18, integer(1, 100_000_000);
-    /// Memory for those index entries.
+    /// Memory limit for buffered index entries (the memtable).
     head_bytes_max: usize = "128 MiB", size("1 MiB", "1 TiB");
-    /// Bytes of stored events, except those that are always kept; above it, the oldest go.
+    /// Size limit for stored events, not counting events that are always kept. When it is exceeded,
+    /// the oldest events are evicted.
     events_bytes_max: Option<usize> = "any", or("any", size("1 MiB", "64 TiB"));
-    /// Whether replaced and deleted events are kept for `export --archived`.
+    /// Keep replaced and deleted events in an archive, which `export --archived` reads.
     archive: bool = false, switch();
-    /// Seconds since created_at that those are kept.
+    /// How long to keep archived events, in seconds since their created_at.
     archive_age_s_max: Option<u64> = "any", or("any", age());
-    /// Seconds from one pass of retention to the next.
+    /// Interval between retention passes, in seconds.
     retention_s: u64 = 60, seconds(1, 86_400);
 } }
 
 settings! { pub struct QueryConfig {
-    /// Stored results of a filter without limit, unless it names its events by id or address.
+    /// Maximum number of stored events returned for a filter that has no limit, unless it asks for
+    /// events by id or event address.
     default_limit: Option<u64> = 500, or("unlimited", positive());
-    /// The largest limit of a filter; larger ones are cut to it.
+    /// Highest limit that a filter can ask for. Higher limits are capped at this value.
     max_limit: Option<u64> = 5_000, or("unlimited", positive());
-    /// Whether EOSE says that the answer is complete (NIP-67); some clients cannot read that.
+    /// Indicate in EOSE that the result is complete (NIP-67). Some clients cannot parse this hint.
     eose_hint: bool = false, switch();
-    /// Threads that read stored results.
+    /// Number of threads that run queries against the store.
     worker_threads: Option<usize> = "auto", or("auto", integer(1, 1024));
 } }
 
 settings! { pub struct LiveConfig {
-    /// Bytes that wait for one client's socket; above it, the client gets events later.
+    /// Size of each client's send buffer. While it is full, delivery to that client is delayed.
     outbox_bytes_max: usize = "1 MiB", size("1 KiB", "1 GiB");
-    /// Events that a lagging subscription may be behind before it is closed.
+    /// Close a subscription that falls more than this many events behind.
     lag_events_max: u64 = 10_000_000, integer(1, SEQ_MAX);
-    /// Seconds without progress after which a lagging subscription is closed.
+    /// Close a lagging subscription after this many seconds without progress.
     lag_s_max: u64 = 300, seconds(1, 86_400);
-    /// Milliseconds that a backlog of events may put off the writes of a broadcast, to share them; 0 is never.
+    /// Longest time to delay a broadcast so that a backlog of events can share socket writes, in
+    /// milliseconds. 0 disables this batching.
     coalesce_ms_max: u64 = 40, milliseconds(0, 1_000);
-    /// Seconds that ephemeral events are kept in memory for clients that subscribe late; 0 is off.
+    /// Keep ephemeral events in memory for this many seconds, for clients that subscribe late. 0
+    /// disables this.
     ephemeral_keep_s: u64 = 0, seconds(0, 86_400);
-    /// Memory for those events; above it, the oldest go.
+    /// Memory limit for kept ephemeral events. When it is exceeded, the oldest are dropped.
     ephemeral_bytes_max: usize = "32 MiB", size("1 KiB", "1 TiB");
 } }
 
 // An answer of 500,000 bytes is a message of 1 MB, which fits a client's usual 1 MiB and our
 // own outbox. A set of 1M items holds 41 MB, so that a connection can build one.
 settings! { pub struct NegentropyConfig {
-    /// Whether clients may reconcile (NIP-77).
+    /// Let clients sync with negentropy set reconciliation (NIP-77).
     enabled: bool = true, switch();
-    /// Open reconciliations of one connection.
+    /// Maximum number of open sync sessions per connection.
     sessions_max: usize = 200, integer(1, 1_000);
-    /// Events of a filter's set; spans of time, and everything, have no bound.
+    /// Maximum number of events that a sync filter may match. Does not apply to syncing a time range
+    /// or the whole store.
     items_max: usize = 1_000_000, integer(1, 100_000_000);
-    /// Bytes of one answer, before hex doubles them.
+    /// Maximum size of a NIP-77 response, before hex encoding doubles it.
     frame_bytes_max: usize = 500_000, size("4 KiB", "32 MiB");
-    /// Memory for the sets of filters; one connection may have a quarter of it.
+    /// Memory limit for the event sets built for sync filters. A single connection can use a quarter
+    /// of it.
     memory_bytes_max: usize = "256 MiB", size("1 KiB", "1 TiB");
-    /// Seconds without a message after which a reconciliation is closed.
+    /// Close a sync session after this many seconds without a message.
     idle_s_max: u64 = 120, seconds(1, 86_400);
 } }
 
 settings! { pub struct SearchConfig {
-    /// Whether clients may search (NIP-50); the index is in the store's folder `search`.
+    /// Enable full-text search (NIP-50). The index is kept in `search` in the data directory.
     enabled: bool = cfg!(feature = "search"), switch();
-    /// Kinds whose text is searched, except private ones; "public" is all that may have public text. A change rebuilds the index.
+    /// Event kinds to index; private kinds are never searched. "public" means every kind that may
+    /// contain public text. Changing this rebuilds the index.
     kinds: BTreeSet<Kind> = "public", searched_kinds();
-    /// Milliseconds of work after which a search returns what it has found.
+    /// Time budget for one search, in milliseconds of work. When it runs out, the results found so
+    /// far are returned.
     time_ms_max: u64 = 200, milliseconds(10, 600_000);
 } }
 
 settings! { pub struct ClientsConfig {
-    /// Open sockets of one address (of IPv6, one /64).
+    /// Maximum number of open connections per IP address (per /64 for IPv6).
     connections_max: Option<usize> = "any", or("any", integer(1, 1_000_000));
-    /// Events a second of one address; more are refused.
+    /// Rate limit on events per second, per IP address. Excess events are rejected.
     events_per_s: Option<u64> = "any", bound();
-    /// Events that it may send at once after a pause.
+    /// Burst size for clients.events_per_s.
     events_burst: u64 = 1_000, positive();
-    /// Cost of the queries of one address a second; more are refused.
+    /// Rate limit on query cost per second, per IP address. Excess queries are rejected.
     queries_per_s: Option<u64> = "any", bound();
-    /// Cost of queries that it may ask at once after a pause.
+    /// Burst size for clients.queries_per_s.
     // A request that costs more is never served. A COUNT of 200 broad filters costs 4,000.
     queries_burst: u64 = 5_000, positive();
-    /// Bytes a second that are read from one address; more are read later.
+    /// Rate limit on bytes received per second, per IP address. Excess traffic is delayed.
     bytes_per_s: Option<u64> = "any", or("any", traffic());
-    /// Bytes that are read at once after a pause.
+    /// Burst size for clients.bytes_per_s.
     bytes_burst: u64 = 16 << 20, traffic();
-    /// Bytes a second that are sent to one address; more are sent later.
+    /// Rate limit on bytes sent per second, per IP address. Excess traffic is delayed.
     sent_bytes_per_s: Option<u64> = "any", or("any", traffic());
-    /// Bytes that are sent to it at once after a pause.
+    /// Burst size for clients.sent_bytes_per_s.
     sent_bytes_burst: u64 = 4 << 20, traffic();
-    /// Bytes of events that one address may store in a day; "auto" is 1 % of store.events_bytes_max on a public relay.
+    /// Daily storage quota per IP address. On a public relay, "auto" means 1 % of
+    /// store.events_bytes_max.
     stored_bytes_per_day: Option<Option<usize>> = "auto",
         or("auto", or("any", size("1 KiB", "64 TiB")));
-    /// Events a second of one connection, which count for its address as well.
+    /// Rate limit on events per second, per connection. The events also count towards the per-IP
+    /// limit.
     connection_events_per_s: Option<u64> = "any", bound();
-    /// Events that it may send at once after a pause.
+    /// Burst size for clients.connection_events_per_s.
     connection_events_burst: u64 = 1_000, positive();
-    /// Cost of one connection's queries a second.
+    /// Rate limit on query cost per second, per connection.
     connection_queries_per_s: Option<u64> = "any", bound();
-    /// Cost of queries that it may ask at once after a pause.
+    /// Burst size for clients.connection_queries_per_s.
     connection_queries_burst: u64 = 5_000, positive();
-    /// Bytes a second that are read from one connection.
+    /// Rate limit on bytes received per second, per connection.
     connection_bytes_per_s: Option<u64> = "any", or("any", traffic());
-    /// Bytes that are read from it at once after a pause.
+    /// Burst size for clients.connection_bytes_per_s.
     connection_bytes_burst: u64 = 16 << 20, traffic();
-    /// Addresses to which no rate applies, nor another limit of this table: your own machines.
+    /// IP addresses, such as your own machines, that are exempt from all rate limits and the other
+    /// limits in this table.
     exempt: Vec<Network>, list(network());
-    /// Proxies that are trusted to name the address of a client.
+    /// Reverse proxies that are trusted to report the client IP in clients.address_header.
     trusted_proxies: Vec<Network>, list(network());
-    /// The header in which they name it.
+    /// HTTP header in which trusted proxies report the client IP.
     address_header: HeaderName = "x-forwarded-for", parsed("the name of an HTTP header");
-    /// Whether each accepted event of a client is logged, with its address and its app.
+    /// Log every event accepted from a client, with the client's IP address and user agent.
     log_events: bool = false, switch();
-    /// Milliseconds of work from which a request is logged, with its filters, its address and its app.
+    /// Slow query log: log requests that take at least this many milliseconds of work, with their
+    /// filters, client IP and user agent.
     log_slow_ms: Option<u64> = "off", or("off", milliseconds(0, 600_000));
 } }
 
@@ -278,25 +298,27 @@ impl ClientsConfig {
 }
 
 settings! { pub struct AdminConfig {
-    /// Keys that may administrate over HTTP (NIP-86); empty: it is not offered.
+    /// Public keys that may use the management API over HTTP (NIP-86). If empty, the API is disabled.
     pubkeys: BTreeSet<PubKey>, list(pubkey());
 } }
 
 settings! { pub struct InvitesConfig {
-    /// Whether people can join with an invite code (NIP-43); it needs policy.authors_only.
+    /// Let people join with an invite code (NIP-43). Requires policy.authors_only.
     enabled: bool = false, switch();
-    /// Whether every member may invite. Administrators always may.
+    /// Let every member create invitations. Administrators always can.
     by_members: bool = false, switch();
-    /// Further keys that may invite.
+    /// Additional public keys that may create invitations.
     inviters: BTreeSet<PubKey>, list(pubkey());
-    /// Seconds that a code is valid, unless the administrator who makes it says otherwise.
+    /// Lifetime of an invite code, in seconds. An administrator can choose a different lifetime when
+    /// creating one.
     age_s_max: Option<u64> = "7d", or("any", age());
-    /// Wrong codes that one address may try in a minute.
+    /// Maximum number of invalid codes that one IP address may try per minute.
     wrong_codes_per_min: u64 = 10, integer(1, 1_000_000);
 } }
 
 settings! { pub struct MetricsConfig {
-    /// A separate address for /metrics and /health; the relay's address then refuses /metrics.
+    /// Serve /metrics and /health on this separate IP address and port. The main port then stops
+    /// serving /metrics.
     listen: Option<SocketAddr>, optional(socket_address("\"127.0.0.1:7448\""));
 } }
 

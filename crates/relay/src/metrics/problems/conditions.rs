@@ -75,10 +75,10 @@ conditions! {
     /// The write policy plugin cannot keep up, so events wait for it.
     PluginBacklog: Error = "plugin_backlog",
         "Make the plugin faster, or find the busiest client with `admin listtopclients` and block it.";
-    /// The daily quota is rejecting events from a significant share of users.
+    /// The daily quota or the per-IP connection limit is rejecting a significant share of users.
     QuotaRejectsUsers: Error = "quota_rejects_users",
-        "Raise `clients.stored_bytes_per_day`. Behind a proxy, add the proxy to \
-         `clients.trusted_proxies` and make it forward client IPs.";
+        "Raise the limit that is named, `clients.stored_bytes_per_day` or `clients.connections_max`. \
+         Behind a proxy, add the proxy to `clients.trusted_proxies` and make it forward client IPs.";
     /// A proxy forwards no client IPs, so per-IP limits and bans cannot tell its clients apart.
     ProxyHidesClients: Warning = "proxy_hides_clients",
         "Make the proxy set `X-Forwarded-For` (or the header in `clients.address_header`), and list \
