@@ -271,7 +271,7 @@ test('a refusing or wrong extension is explained, and an unreachable relay is tr
   await visit(relay, { ...PHONE, url, signer: extension, prepare }, async ({ page, click, see }) => {
     for (const [signEvent, problem] of [
       ['() => Promise.reject("denied")', 'Your signer refused: denied'],
-      ['draft => Object.assign(draft, { kind: 1 })', 'another event'],
+      ['draft => Object.assign(draft, { kind: 1 })', 'a different event'],
       ['signEvent', 'The relay cannot be reached'],
     ]) {
       await page.evaluate(`void (nostr.signEvent = ${signEvent})`)
@@ -326,7 +326,7 @@ test('the page follows its fragment, and a bogus one stays text', async t => {
 test('a relay without invitations has no view for them, and says so at a link', async t => {
   const relay = await startRelay(t, `admin.pubkeys = ["${admin.npub}"]`)
   await visit(relay, { ...PHONE, url: linkOf(relay, 'an-old-invitation'), signer: admin }, async ({ page, click, see }) => {
-    await see('this relay takes none')
+    await see('is not accepting invitations')
     await click('Log in')
     await see('Members', '#views')
     assert.equal(await page.getByRole('button', { name: /Invitations|Join/ }).count(), 0)
@@ -364,9 +364,9 @@ test('the page bans neither the relay nor its user, and shows why a member stays
     await page.getByRole('combobox').selectOption('Disallowed kinds')
     await page.getByLabel('Kind', { exact: true }).fill('24133')
     await click('Add')
-    await see('you cannot sign here any more', 'dialog')
+    await see('no longer be able to sign here', 'dialog')
     await click('Confirm')
-    await see('New events of kind 24133 are refused', '#admin-status')
+    await see('New events of kind 24133 are rejected', '#admin-status')
   })
   assert.equal(await relay.admin('listbannedpubkeys'), '')
 })

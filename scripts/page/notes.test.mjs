@@ -53,7 +53,7 @@ test('an empty relay says what to do; notes then appear, and deleted ones leave'
 
 test('where visitors may not read notes, the page says why and asks neither relay nor signer', async t => {
   for (const [config, reason, numbers] of [
-    ['auth.required = true', 'Reading this relay needs a login', 0],
+    ['auth.required = true', 'You must log in to read this relay', 0],
     ['auth.private_kinds = [1]', 'Notes are private on this relay', 1],
     ['relay.show_notes = false', 'Stored events', 1],
     ['relay.show_activity = false', 'Who may read', 0],
@@ -75,7 +75,7 @@ test('an open page drops its notes when the relay begins to require a login', as
   await visit(relay, { signer: unusedSigner(t) }, async ({ page, see }) => {
     await see('Public for a while')
     await relay.reload('auth.required = true')
-    await see('needs a login', '#notes-status')
+    await see('must log in', '#notes-status')
     assert.deepEqual(await shownTexts(page), [])
   })
 })

@@ -66,7 +66,7 @@ test('console shows profiles, notes and errors; results and figures follow live,
     await see('Mirror from 127.0.0.1:1: connecting')
     await relay.stop()
     await see('The connection to the relay was lost')
-    await see('These figures are old')
+    await see('These figures are out of date')
   })
 })
 
@@ -78,7 +78,7 @@ test('a recipient logs in to read a private event, and is no administrator', asy
     await click('Log in to read')
     await see('Gift wrap', '#results')
     await click('Log in')
-    await see("no administrator's")
+    await see('not an administrator')
     await page.evaluate('delete window.nostr')
     await click('Log in')
     await see('No signing extension')
@@ -147,7 +147,7 @@ test('an administrator decides on reports, sees usage, and edits lists and names
     await click('Keep event')
     await see('Keep event: done.')
     await click('Reports')
-    await see('No event waits')
+    await see('No events are awaiting')
     await click('Usage')
     await see('3 events', '#view li:has-text("Alice")')
     await see('2 connections · 4 events', '#view li:has-text("127.0.0.1")')
@@ -186,7 +186,7 @@ test('members are shown with the reason, also if reading needs a login', async t
   await visit(relay, { signer: admin }, async ({ page, click, see }) => {
     await see('Members, after logging in.')
     await click('Log in')
-    await see('No event waits')
+    await see('No events are awaiting')
     await click('Members')
     await see('followed by Alice')
     await page.getByLabel('Public key').fill(spammer.npub)
@@ -218,7 +218,7 @@ test('an administrator sees and filters the outcome of each upstream; a visitor 
       for (const url of [upstream.url, refusingUrl]) assert.ok(!shown.includes(url.slice('ws://'.length)), url)
     }
     await click('Log in')
-    await see('No event waits')
+    await see('No events are awaiting')
     const entries = page.locator('#view li.entry')
     // The view shows the outcomes at the time of its request.
     for (let tries = 0; !(await entries.filter({ hasText: '<img class=evil' }).count()); tries++) {

@@ -117,7 +117,7 @@ test('a signer on another relay is used instead of the extension, survives a rel
     assert.equal(await tab.page.getByRole('link', { name: 'Open signer app' }).count(), 0, 'this relay refuses signers')
     // One relay that works is enough.
     await paste(tab, `${signer.address}&relay=${relay.url}`)
-    await tab.see('No event waits')
+    await tab.see('No events are awaiting')
     await tab.page.reload()
     await tab.see(admin.npub.slice(0, 12), '#session')
     await tab.click('Log in')
@@ -153,7 +153,7 @@ test("the page logs in with its own key where the signer's relay demands a login
   await visit(relay, { ...PHONE, prepare }, async tab => {
     await tab.click('Log in')
     await paste(tab, signer.address)
-    await tab.see('No event waits')
+    await tab.see('No events are awaiting')
     assert.deepEqual(logins.map(({ pubkey, tags }) => [pubkey, tags[1][1]]), [[signer.requests[0].client, 'a challenge']])
   })
 })
@@ -205,7 +205,7 @@ test("only the signer that knows the link's secret is connected, and only its an
     const request = await signer.nextHeld()
     await other.reply(request, { error: 'not from the signer' })
     await signer.approve(request)
-    await tab.see('No event waits')
+    await tab.see('No events are awaiting')
     assert.deepEqual(other.requests, [])
   })
 })
@@ -221,12 +221,12 @@ test('what a signer returns is sent only if it is the event that was asked for',
     await paste(tab, signer.address)
     for (const [answer, problem] of [
       [() => ({ error: '<b>no</b>' }), 'Your signer refused: <b>no</b>'],
-      [draft => signed(admin.sign({ ...draft, kind: 1 })), 'another event'],
-      [draft => signed(guest.sign(draft)), 'no valid signature'],
-      [draft => signed(admin.sign({ ...draft, tags: [...draft.tags, ['method', 'GET']] })), 'another event'],
-      [draft => signed({ ...admin.sign(draft), sig: '0'.repeat(128) }), 'no valid signature'],
+      [draft => signed(admin.sign({ ...draft, kind: 1 })), 'a different event'],
+      [draft => signed(guest.sign(draft)), 'not return a valid signature'],
+      [draft => signed(admin.sign({ ...draft, tags: [...draft.tags, ['method', 'GET']] })), 'a different event'],
+      [draft => signed({ ...admin.sign(draft), sig: '0'.repeat(128) }), 'not return a valid signature'],
       [() => ({}), 'it gave no reason'],
-      [() => ({ result: 'null' }), 'no valid signature'],
+      [() => ({ result: 'null' }), 'not return a valid signature'],
       [() => ({ result: 'auth_url', error: 'javascript:alert(1)' }), 'does not begin with https://'],
       [() => ({ result: 'auth_url', error: relay.http }), 'does not begin with https://'],
     ]) {
@@ -253,7 +253,7 @@ test("a signer's website is offered as a link, and the page waits for the answer
     assert.equal(await link.getAttribute('rel'), 'noreferrer')
     await checkPhone(tab.page, 'signer-website')
     await signer.approve(request)
-    await tab.see('No event waits')
+    await tab.see('No events are awaiting')
     assert.equal(await link.count(), 0)
   })
 })
@@ -333,7 +333,7 @@ test('the library is loaded only when it is needed, may be cached, and runs only
   const prepare = page => page.on('request', request => request.resourceType() === 'script' && urls.push(request.url()))
   await visit(relay, { ...PHONE, signer: admin, prepare }, async ({ page, click, see }) => {
     await click('Log in')
-    await see('No event waits')
+    await see('No events are awaiting')
     assert.deepEqual(urls, [])
     await page.reload()
     await page.route(/library=/, route => route.fulfill({ contentType: 'text/javascript', body: 'document.title = "ran"' }), { times: 1 })

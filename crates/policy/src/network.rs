@@ -36,7 +36,7 @@ impl Network {
         let text = text.replace(['[', ']'], "");
         text.parse().map_err(|_| match text.parse::<IpNet>() {
             Ok(range) => ValueError::new(format!(
-                "bits are set behind the prefix; write {} for the range, or {} alone",
+                "it has host bits set; write {} for the range, or {} alone",
                 range.trunc(),
                 range.addr()
             )),
@@ -51,10 +51,9 @@ impl FromStr for Network {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let address = text.parse::<IpAddr>().map(IpNet::from);
         let range = address.or_else(|_| text.parse()).ok().filter(|range| range.trunc() == *range);
-        range.map(Self).ok_or(
-            "expected an IP address, or a range such as 192.0.2.0/24 with no bits set behind its \
-             prefix",
-        )
+        range
+            .map(Self)
+            .ok_or("expected an IP address, or a range such as 192.0.2.0/24 with no host bits set")
     }
 }
 

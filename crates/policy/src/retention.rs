@@ -32,15 +32,17 @@ pub struct Retention {
 }
 
 settings! { pub struct RetentionRule {
-    /// Kinds of this rule; empty: all, but with an age no replaceable ones (profiles, lists).
+    /// Event kinds that this rule matches. If empty, it matches all kinds, except that a rule with
+    /// age_s_max skips replaceable events (profiles, lists).
     kinds: Vec<KindRange>, list(kinds());
-    /// Authors of this rule; empty: all.
+    /// Authors that this rule matches. If empty, it matches all authors.
     authors: BTreeSet<PubKey>, list(pubkey());
-    /// Kinds that the next rules decide about.
+    /// Event kinds that this rule skips, leaving them to later rules.
     except_kinds: Vec<KindRange>, list(kinds());
-    /// Authors that the next rules decide about.
+    /// Authors that this rule skips, leaving them to later rules.
     except_authors: BTreeSet<PubKey>, list(pubkey());
-    /// Seconds since created_at that these events are kept; not set: for good.
+    /// How long to keep matching events, in seconds since their created_at. If not set, they are kept
+    /// forever.
     // Then they are not removed for the store's size either.
     age_s_max: Option<u64>, optional(age());
 } }
@@ -155,7 +157,7 @@ impl RetentionRule {
     /// Refuses a rule that has no effect, or none on a kind that it names.
     pub fn check(&self) -> Result<(), String> {
         if *self == Self::default() {
-            return Err("it says nothing: give age_s_max, kinds or authors".to_owned());
+            return Err("the rule is empty: set age_s_max, kinds or authors".to_owned());
         }
         let mut always_kept = [Kind::DELETION, Kind::VANISH].into_iter();
         let is_named = |kind: &Kind| self.kinds.contains(&KindRange(kind.0..=kind.0));

@@ -61,10 +61,12 @@ impl Roles {
 
     pub(crate) fn create(&mut self, id: String, role: Role) -> Result<(), String> {
         if self.by_id.contains_key(&id) {
-            return Err(format!("there is a role {id:?} already; editrole changes it"));
+            return Err(format!("the role {id:?} already exists; change it with editrole"));
         }
         if self.by_id.len() >= ROLES_MAX {
-            return Err(format!("there can be {ROLES_MAX} roles; deleterole makes room"));
+            return Err(format!(
+                "the limit of {ROLES_MAX} roles is reached; remove one with deleterole"
+            ));
         }
         self.by_id.insert(id, role);
         Ok(())
@@ -92,7 +94,8 @@ impl Roles {
         let assignments: usize = self.holders.values().map(BTreeSet::len).sum();
         if !is_held && assignments >= ASSIGNMENTS_MAX {
             return Err(format!(
-                "roles can be assigned {ASSIGNMENTS_MAX} times; unassignrole makes room"
+                "the limit of {ASSIGNMENTS_MAX} role assignments is reached; remove one with \
+                 unassignrole"
             ));
         }
         self.add_holder(key, id);
@@ -128,7 +131,7 @@ impl Roles {
         if self.by_id.contains_key(id) {
             Ok(())
         } else {
-            Err(format!("there is no role {id:?}; createrole makes one"))
+            Err(format!("there is no role {id:?}; create it with createrole"))
         }
     }
 

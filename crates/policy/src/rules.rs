@@ -194,7 +194,7 @@ impl Policy {
         if is_allowed && !is_denied {
             Ok(())
         } else {
-            Err(Reason::blocked(format!("events of kind {kind} are not taken here")))
+            Err(Reason::blocked(format!("events of kind {kind} are not accepted here")))
         }
     }
 
@@ -221,10 +221,10 @@ impl Policy {
             return Ok(());
         }
         let refusal = if kind.is_gift_wrap() {
-            "only gift wraps to members are taken here"
+            "only gift wraps to members are accepted here"
         } else if self.rules.accept_mentions && kind.class() != KindClass::Replaceable {
             // Contact lists and mute lists tag members without addressing them.
-            "only events by or to members are taken here"
+            "only events by or to members are accepted here"
         } else {
             return Err(ONLY_MEMBERS);
         };

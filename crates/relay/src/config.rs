@@ -193,7 +193,7 @@ impl Resolved {
         });
         let kinds = kind.iter().enumerate().map(|(at, KindRule { kind: number, .. })| {
             let is_first = kind[..at].iter().all(|other| other.kind != *number);
-            let twice = || format!("kind {number} is there twice");
+            let twice = || format!("kind {number} is configured twice");
             ("kind", at, is_first.then_some(()).ok_or_else(twice))
         });
         let rules = retention.iter().enumerate().map(|(at, rule)| ("retention", at, rule.check()));
@@ -217,7 +217,7 @@ impl Resolved {
                 (
                     "people",
                     mirror.people.is_empty(),
-                    "name somebody, or remove it to copy everybody",
+                    "add a public key, or remove the setting to copy all authors",
                 ),
             ] {
                 let key = format!("mirror.{at}.{name}");
@@ -251,7 +251,10 @@ pub fn example() -> String {
             let value = default.map_or_else(|| format!("<{accepts}>"), |value| value.to_string());
             format!("\n# {help}\n#{name} = {value}\n")
         });
-    format!("# Remove the # in front of a setting to change it.\n{}", text.replace("\n[[", "\n#[["))
+    format!(
+        "# To change a setting, uncomment it by removing the leading #.\n{}",
+        text.replace("\n[[", "\n#[[")
+    )
 }
 
 impl Config {

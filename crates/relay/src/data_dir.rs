@@ -42,9 +42,8 @@ pub const USED_REQUESTS_FILE: &str = "admin-used.json";
 const FILE_VERSION: u64 = 1;
 
 /// What to do about a damaged store. It follows the store's name.
-pub const REPAIR_ADVICE: &str = "it is damaged; restore a backup, or make a sound store of what can \
-                                 still be read: `zeolite-relay repair OUT`, with the same --config \
-                                 or --db";
+pub const REPAIR_ADVICE: &str = "it is damaged; restore a backup, or salvage the readable events \
+    into a new store: `zeolite-relay repair OUT`, with the same --config or --db";
 
 /// Files that are written only beside events.
 const FILES: [&str; 4] =
@@ -123,7 +122,8 @@ pub fn advise(error: OpenError) -> anyhow::Error {
     }
     let advice = match &error {
         OpenError::Format { found, expected } if found > expected => {
-            "a later version has converted it; use that version, or restore a backup of before"
+            "a later version has converted it; use that version, or restore a backup from before \
+             the upgrade"
         }
         // The text has the advice, which a chain of errors would print twice.
         OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {

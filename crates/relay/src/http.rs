@@ -136,7 +136,7 @@ fn warn_of_overridden_texts(texts: &RelayConfig, moderation: &Moderation) {
     ] {
         if text.is_some() && text != change && change.as_ref().is_some_and(|it| !it.is_empty()) {
             tracing::warn!(
-                "relay.{name} has no effect, since an administrator has set another; to use the \
+                "relay.{name} has no effect, because an administrator has overridden it; to use the \
                  setting, run `zeolite-relay admin changerelay{name} ''`"
             );
         }

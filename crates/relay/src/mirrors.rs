@@ -61,7 +61,7 @@ pub fn mirror_into<S>(
 ) -> anyhow::Result<(Mirror<S>, MirrorStatus)> {
     anyhow::ensure!(
         settings.down_plugin.is_none() || matches!(target, Target::Store(_)),
-        "down_plugin needs a store; with --into, the policy program of that relay judges the events"
+        "down_plugin needs a store; with --into, that relay's write policy plugin checks the events"
     );
     try_programs(&settings, &mut BTreeSet::new())?;
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
@@ -74,9 +74,10 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
         return None;
     }
     let what = if mirror.dir.is_up() {
-        "sends its events to other relays, also what members wrote only here"
+        "sends its events to other relays, including events that members published only here"
     } else if mirror.restore_anyway.sends_unconfirmed() {
-        "sends its people's events to their write relays, also what members wrote only here"
+        "sends its people's events to their write relays, including events that members published \
+         only here"
     } else if mirror.restore {
         "sends its people's events to their write relays, if another relay served them without a login"
     } else {

@@ -143,7 +143,7 @@ async function manage(method, ...params) {
  * @returns {Promise<{ result: any, message?: string }>} `message` says what has changed, or why nothing did.
  */
 async function sendAdminRequest(method, params) {
-  if (!crypto.subtle) throw new Error('Open this page by HTTPS or on localhost: browsers cannot hash requests elsewhere.')
+  if (!crypto.subtle) throw new Error('Open this page over HTTPS or on localhost: browsers cannot hash requests elsewhere.')
   const body = JSON.stringify({ method, params })
   const payload = toHex(new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(body))))
   // The relay accepts each signature once.

@@ -161,5 +161,5 @@ export async function followNotes(query) {
 
 // The relay leaves the list out where visitors see no notes. A refusal means that its rules have changed since.
 if (document.getElementById('notes') && !document.getElementById('member-login')) {
-  followNotes(PUBLIC_NOTES).then(() => ($('notes-status').textContent = 'Reading notes on this relay needs a login.'))
+  followNotes(PUBLIC_NOTES).then(() => ($('notes-status').textContent = 'You must log in to read notes on this relay.'))
 }

@@ -156,7 +156,7 @@ export class RemoteSigner {
     const json = await this.request('sign_event', JSON.stringify(draft))
     const event = parseObject(json)
     if (!this.#library.verifyEvent(event) || event.pubkey !== this.session.user) {
-      throw new Error('Your signer returned no valid signature of your key, so nothing was sent.')
+      throw new Error('Your signer did not return a valid signature for your key, so nothing was sent.')
     }
     return event
   }

@@ -37,7 +37,7 @@ export async function sign(kind, tags) {
   const draft = { kind, tags, content: '', created_at: nowInSeconds() }
   const event = await signer.signEvent(structuredClone(draft))
   if (!event || draftJson(event) !== draftJson(draft)) {
-    throw new Error('Your signer returned another event than the page asked for, so nothing was sent.')
+    throw new Error('Your signer returned a different event from the one requested, so nothing was sent.')
   }
   return event
 }
@@ -146,7 +146,7 @@ async function connectSigner(library, purpose) {
       await signer.request('connect', signer.session.signer ?? '', bunkerSecret, permissions, JSON.stringify(client))
     }
     const user = await signer.request('get_public_key')
-    if (!isHex32(user)) throw new Error('Your signer named no valid public key.')
+    if (!isHex32(user)) throw new Error('Your signer did not return a valid public key.')
     signer.session.user = user
     saveSession(signer.session)
     bunkerInput.value = ''

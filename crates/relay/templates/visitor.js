@@ -27,7 +27,7 @@ $('copy').onclick = async () => {
 // A relay without invitations has no page for their links.
 
 function explainInvitationLink() {
-  const text = 'You have opened an invitation, but this relay takes none at the moment. Tell the person who invited you.'
+  const text = 'You have opened an invitation, but this relay is not accepting invitations at the moment. Tell the person who invited you.'
   $('no-invitations').textContent = location.hash.startsWith('#invite=') || new URLSearchParams(location.search).has('c') ? text : ''
 }
 
@@ -67,7 +67,7 @@ async function refreshActivity() {
       showActivity(await response.json())
       $('offline').textContent = ''
     } catch {
-      $('offline').textContent ||= 'The relay does not answer. These figures are old.'
+      $('offline').textContent ||= 'The relay is not responding. These figures are out of date.'
     }
   }
   setTimeout(refreshActivity, REFRESH_MS)

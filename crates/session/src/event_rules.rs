@@ -43,10 +43,10 @@ pub fn check_event(
 /// Extra rules of single kinds (NIP-42, NIP-43, NIP-62).
 fn check_kind(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(), Reason> {
     match event.kind() {
-        Kind::AUTH => Err(Reason::invalid("kind 22242 belongs into an AUTH message")),
+        Kind::AUTH => Err(Reason::invalid("kind 22242 belongs in an AUTH message")),
         Kind::INVITATION => Err(Reason::blocked("invite codes are not passed on")),
         Kind::JOIN_REQUEST | Kind::LEAVE_REQUEST if !matches!(publisher, Publisher::Client(_)) => {
-            Err(Reason::blocked("requests to join or leave come from their authors"))
+            Err(Reason::blocked("requests to join or leave must come from their authors"))
         }
         Kind::VANISH if event.tags_named(b"relay").next().is_none() => {
             Err(Reason::invalid("a request to vanish needs a relay tag"))
@@ -107,7 +107,7 @@ fn check_protection(event: EventRef<'_>, publisher: Publisher<'_>) -> Result<(),
     }
     let is_repost = matches!(event.kind(), REPOST | GENERIC_REPOST);
     if is_repost && embeds_protected(&event.content()) {
-        return Err(Reason::blocked("reposts of protected events are not taken"));
+        return Err(Reason::blocked("reposts of protected events are not accepted"));
     }
     Ok(())
 }

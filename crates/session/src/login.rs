@@ -23,26 +23,31 @@ const WALLET_MESSAGES: RangeInclusive<Kind> = Kind(23_194)..=Kind(23_197);
 
 // The rules for logins, the same for all connections.
 settings! { pub struct LoginTerms {
-    /// Whether only clients that have logged in (NIP-42) are answered.
+    /// Require authentication (NIP-42) from every client.
     required: bool = false, switch();
-    /// Whether only members may read, after a login; it needs policy.authors_only.
+    /// Allow only authenticated members to read. Requires policy.authors_only.
     members_only: bool = false, switch();
-    /// Whether a store that was for members only, or had more private kinds, may be served without that; needed once.
+    /// Confirm that a store which was members-only, or had more private kinds, may be served without
+    /// that restriction. Only needed once.
     make_public: bool = false, switch();
-    /// Whether clients are asked to log in when they connect, not when they first need it.
+    /// Send the authentication challenge as soon as a client connects, rather than when it is first
+    /// needed.
     prompted: bool = false, switch();
-    /// Kinds that only their recipients and authors may read, after a login; empty: none.
+    /// Event kinds that only their authors and recipients may read, after authenticating. An empty
+    /// list makes every kind public.
     // By default direct messages and gift wraps.
     private_kinds: BTreeSet<Kind> = vec![4, 1_059, 21_059], list(kind());
-    /// Keys that may read everything, such as the keys of your own mirrors.
+    /// Public keys that may read everything, such as the keys of your own mirrors.
     privileged_pubkeys: BTreeSet<PubKey>, list(pubkey());
-    /// Keys that one connection may log in with.
+    /// Maximum number of keys that one connection may authenticate with.
     // A Concord client logs in once for each channel. A key takes 44 bytes, and 512 of them 22 kB.
     keys_max: usize = 512, integer(1, 10_000);
-    /// Milliseconds that a request which needs a login waits for the first one; 0: none waits.
+    /// How long to hold a request that requires authentication while waiting for the client's first
+    /// AUTH, in milliseconds. 0 disables the wait.
     // Damus answers the challenge at once, and does not repeat a request that was refused.
     hold_ms_max: u64 = 1_000, milliseconds(0, 60_000);
-    /// Messages a minute from one address by signers, wallets and apps that act for no member; 0: only to members, and 60 of those.
+    /// Messages per minute, per IP address, from remote signers, wallets and apps that do not act for
+    /// a member. With 0, they may only message members, 60 times a minute.
     // Pairing takes 5 messages and a signature 2, which may all come from one phone.
     unknown_signer_messages_per_min: u64 = 60, integer(0, 1_000_000);
     fields {
@@ -120,7 +125,7 @@ impl LoginTerms {
         } else if self.members_only {
             Err(auth_required("this relay is private; log in as a member"))
         } else {
-            Err(auth_required("this relay answers only who has logged in"))
+            Err(auth_required("this relay only serves authenticated clients"))
         }
     }
 }
@@ -219,14 +224,14 @@ impl Logins {
     /// Checks everything but the URL and the signature (NIP-42).
     pub(crate) fn check(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
         if event.kind() != Kind::AUTH {
-            return Err(Reason::invalid("an AUTH message holds an event of kind 22242"));
+            return Err(Reason::invalid("an AUTH message must contain an event of kind 22242"));
         }
         if event.created_at().0.abs_diff(now.0) > CLOCK_S_MAX {
             return Err(Reason::invalid("created_at is more than 10 minutes off"));
         }
         let challenge = self.challenge.to_string();
         if !values(event, b"challenge").any(|value| value == challenge) {
-            return Err(Reason::invalid("the challenge is not the one of this connection"));
+            return Err(Reason::invalid("the challenge does not match this connection"));
         }
         Ok(())
     }

@@ -177,8 +177,8 @@ fn size_as<T: TryFrom<u64> + 'static>(min: &'static str, max: &'static str) -> F
 fn within<T: TryFrom<u64>>(number: u64, min: u64, max: u64, unit: &str) -> Result<T, ValueError> {
     match T::try_from(number) {
         Ok(value) if (min..=max).contains(&number) => Ok(value),
-        _ if number < min => Err(ValueError::new(format!("{number} {unit} is too little"))),
-        _ => Err(ValueError::new(format!("{number} {unit} is too much"))),
+        _ if number < min => Err(ValueError::new(format!("{number} {unit} is below the minimum"))),
+        _ => Err(ValueError::new(format!("{number} {unit} is above the maximum"))),
     }
 }
 

@@ -240,7 +240,7 @@ fn filters_equal_what_a_client_sends() {
                 (&json!({ "ids": [naddr] }).to_string(), "holds no id"),
                 (r#"{"until":5,"until":9}"#, "twice"),
                 (r#"{"until":null}"#, "null"),
-                (r#"{"since":"30d"}"#, "an age cannot stand here"),
+                (r#"{"since":"30d"}"#, "an age is not allowed"),
                 ("{kinds:[1]}", "quotes are missing"),
             ],
         );

@@ -129,7 +129,7 @@ fn stream_that_cannot_be_placed_is_logged_with_the_next_step() {
     nats.start_all();
     let mut cluster = Cluster::new(Some(&nats), "");
     cluster.start(0);
-    let is_it = |line: &str| line.contains("no suitable peers") && line.contains("restart one");
+    let is_it = |line: &str| line.contains("no suitable peers") && line.contains("restart them");
     eventually("the next step is logged", || cluster[0].log().lines().any(is_it));
 }
 

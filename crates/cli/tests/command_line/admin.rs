@@ -44,7 +44,7 @@ fn orders_are_signed_and_carried_out() {
     refused(dir.run(&bare), "ZEOLITE_ADMIN_KEY");
     assert_eq!(admin(&dir, &relay.url, &["listbannedpubkeys"]).stdout, listed);
     let stranger = CommandOutput::of(dir.command(&bare).env("ZEOLITE_ADMIN_KEY", "11".repeat(32)));
-    refused(stranger, "no administrator");
+    refused(stranger, "not an administrator");
 }
 
 #[test]

@@ -234,7 +234,7 @@ fn relay_that_crashed_on_damage_refuses_until_the_file_is_restored() {
     assert_eq!(dir.ok("repair new --db store").count("events kept"), EVENTS as u64);
     assert!(!dir.serve("new").log().contains("crashed"));
     sound.write(&dir, "store");
-    assert!(dir.serve("store").log().contains("the store is sound"));
+    assert!(dir.serve("store").log().contains("the store is intact"));
     assert!(!dir.serve("store").log().contains("crashed"));
 }
 

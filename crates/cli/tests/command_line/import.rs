@@ -73,7 +73,7 @@ fn the_policy_is_asked_by_choice() {
     ran.assert_counts(&[("read", 13), ("stored", 7), ("refused", 6)]);
     for reason in [
         "3 blocked: this author may not write here (line 7, line 8, line 9)",
-        "2 blocked: events of kind 7 are not taken here (line 10, line 11)",
+        "2 blocked: events of kind 7 are not accepted here (line 10, line 11)",
         "1 blocked: older than this relay keeps (line 12)",
     ] {
         assert!(ran.stderr.contains(reason), "no {reason:?} in {}", ran.stderr);

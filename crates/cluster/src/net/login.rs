@@ -35,7 +35,7 @@ impl<'a> Login<'a> {
         let bare_seed = || lines.iter().copied().find(|line| line.starts_with("SU"));
         let seed = section("SEED").or_else(bare_seed).ok_or_else(|| wrong("holds no seed"))?;
         if !seed.starts_with("SU") {
-            return Err(wrong("holds no seed of a user"));
+            return Err(wrong("does not contain a user seed"));
         }
         let key = KeyPair::from_seed(seed).map_err(|_| wrong("holds a damaged seed"))?;
         let jwt = section("JWT");
@@ -101,7 +101,7 @@ mod tests {
         for (file, why) in [
             (String::new(), "holds no seed;"),
             (creds(&seed)[..3].join("\n"), "holds no seed;"),
-            (creds(&account).join("\n"), "no seed of a user"),
+            (creds(&account).join("\n"), "not contain a user seed"),
             (seed[..50].to_owned(), "damaged seed"),
             (creds(&seed).join("\n").replace(JWT, &seed), "damaged JWT"),
         ] {

@@ -106,7 +106,8 @@ impl Servers {
             Err(error) if has_code(&error, ErrorCode::CLUSTER_NO_PEERS) => {
                 return Err(unavailable(format!(
                     "{error}; the stream needs {REPLICAS} NATS servers with room for \
-                     cluster.stream_bytes_max. If they run and this lasts, restart one after the other"
+                     cluster.stream_bytes_max. If they are running and this persists, restart \
+                     them one at a time"
                 )));
             }
             stream => stream.map_err(unavailable)?,

@@ -19,7 +19,7 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
     method(
         "createrole",
         DEFINITION,
-        "makes a role, which is a label without rights",
+        "creates a role, a label that grants no rights",
         Replicated(RoleId),
         |state, params| {
             let id = params.role_id(0)?;
@@ -31,7 +31,7 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
     method(
         "editrole",
         DEFINITION,
-        "replaces all texts and numbers of a role",
+        "replaces all fields of a role",
         Replicated(RoleId),
         |state, params| {
             let id = params.role_id(0)?;
@@ -43,7 +43,7 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
     method(
         "deleterole",
         "ID",
-        "takes a role from all, and removes it",
+        "unassigns a role from everyone and deletes it",
         Replicated(RoleId),
         |state, params| {
             let id = params.role_id(0)?;
@@ -51,19 +51,25 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
             Ok(Done)
         },
     ),
-    method("assignrole", "KEY ID", "gives a key a role", Replicated(Holder), |state, params| {
-        let key = params.pubkey()?;
-        let id = params.role_id(1)?;
-        if state.banned_pubkeys.contains_key(&key) {
-            return Err(format!("{key} is banned; unbanpubkey takes the ban back"));
-        }
-        state.change_roles(|roles| roles.assign(key, id))?;
-        Ok(Done)
-    }),
+    method(
+        "assignrole",
+        "KEY ID",
+        "assigns a role to a key",
+        Replicated(Holder),
+        |state, params| {
+            let key = params.pubkey()?;
+            let id = params.role_id(1)?;
+            if state.banned_pubkeys.contains_key(&key) {
+                return Err(format!("{key} is banned; lift the ban with unbanpubkey first"));
+            }
+            state.change_roles(|roles| roles.assign(key, id))?;
+            Ok(Done)
+        },
+    ),
     method(
         "unassignrole",
         "KEY ID",
-        "takes a role from a key",
+        "removes a role from a key",
         Replicated(Holder),
         |state, params| {
             let key = params.pubkey()?;
@@ -85,11 +91,11 @@ impl Params<'_> {
 
     /// The parameters after a role's id. The NIP leaves open whether numbers are sent as texts.
     pub(super) fn role(&self) -> Result<Role, String> {
-        let label = self.optional(1, "a label, a text of at most 256 bytes", |value| {
+        let label = self.optional(1, "a label, a string of at most 256 bytes", |value| {
             text_up_to(ROLE_LABEL_BYTES_MAX, value)
         })?;
         let description =
-            self.optional(2, "a description, a text of at most 1024 bytes", |value| {
+            self.optional(2, "a description, a string of at most 1024 bytes", |value| {
                 text_up_to(ROLE_DESCRIPTION_BYTES_MAX, value)
             })?;
         let color = self.optional(3, "a color, the hue from 0 to 360", |value| {
@@ -203,11 +209,11 @@ mod tests {
         request(&mut state, "banpubkey", json!([banned])).unwrap();
         let before = state.clone();
         for (method, params, words) in [
-            ("createrole", json!(["mod"]), "editrole changes it"),
-            ("editrole", json!(["king"]), "createrole makes one"),
-            ("deleterole", json!(["king"]), "createrole makes one"),
-            ("assignrole", json!([KEY, "king"]), "createrole makes one"),
-            ("unassignrole", json!([KEY, "king"]), "createrole makes one"),
+            ("createrole", json!(["mod"]), "change it with editrole"),
+            ("editrole", json!(["king"]), "create it with createrole"),
+            ("deleterole", json!(["king"]), "create it with createrole"),
+            ("assignrole", json!([KEY, "king"]), "create it with createrole"),
+            ("unassignrole", json!([KEY, "king"]), "create it with createrole"),
             ("assignrole", json!([banned, "mod"]), "is banned"),
             ("assignrole", json!([KEY]), "parameter 2 must be a role's id"),
             ("createrole", json!([""]), "parameter 1 must be a role's id"),
@@ -232,9 +238,9 @@ mod tests {
             (0..ASSIGNMENTS_MAX).map(|at| (format!("{at:064x}"), json!(["0"]))).collect();
         let file = json!({ "roles": roles, "members": holders });
         let state = &mut Moderation::from_json(&file.to_string()).unwrap();
-        assert!(request(state, "createrole", json!(["more"])).unwrap_err().contains("makes room"));
+        assert!(request(state, "createrole", json!(["more"])).unwrap_err().contains("is reached"));
         assert!(
-            request(state, "assignrole", json!([KEY, "0"])).unwrap_err().contains("makes room")
+            request(state, "assignrole", json!([KEY, "0"])).unwrap_err().contains("is reached")
         );
         assert_eq!(request(state, "assignrole", json!(["0".repeat(64), "0"])), Ok(()));
     }

@@ -36,7 +36,7 @@ pub fn check_param_count(method: &str, params: &[Value], max: usize) -> Result<(
     if params.iter().skip(max).all(|value| value.is_null() || value.as_str() == Some("")) {
         return Ok(());
     }
-    let advice = "put a text of several words in quotes";
+    let advice = "put text that contains spaces in quotes";
     Err(match max {
         0 => format!("{method} takes no parameter"),
         1 => format!("{method} takes one parameter; {advice}"),

@@ -75,7 +75,7 @@ impl AdminAuth {
         let (admin, at) = (event.view().pubkey(), event.view().created_at());
         let signature = event.view().sig().to_string();
         if !self.admins.contains(&admin) {
-            let why = "this key is no administrator's (admin.pubkeys)";
+            let why = "this key is not an administrator (admin.pubkeys)";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
         if !self.verifier.verify(&admin.0, &event.view().id().0, &event.view().sig().0) {

@@ -20,7 +20,7 @@ use crate::system::clock;
 pub(super) const METHODS: [&str; 5] =
     ["createclaim", "listclaims", "deleteclaim", "revokeclaim", "listinvitations"];
 
-const UNKNOWN_CODE: &str = "there is no such invite code; listinvitations shows those there are";
+const UNKNOWN_CODE: &str = "there is no such invite code; listinvitations shows the existing ones";
 
 impl Admin {
     /// `method` is one of [`METHODS`]. `admin` is `None` for the control socket.
@@ -41,7 +41,9 @@ impl Admin {
                     Some(ClaimState::Deleted | ClaimState::Revoked) => {
                         "nothing changed: the code had ended already"
                     }
-                    _ => "nobody else can join by the code; those who did stay members",
+                    _ => {
+                        "nobody else can join with this code; people who already joined remain members"
+                    }
                 };
                 Ok(Reply::done(message.to_owned()))
             }
@@ -123,7 +125,10 @@ impl Admin {
             terms.uses_max = Some(uses.parse().ok().filter(|uses| *uses > 0).ok_or(expected)?);
         }
         self.save(turn, &[Change::Claim(terms)])?;
-        Ok(Reply { result, message: Some("the code is made; listinvitations has its link".into()) })
+        Ok(Reply {
+            result,
+            message: Some("the code is created; listinvitations shows its link".into()),
+        })
     }
 
     fn save(&self, turn: LedgerTurn<'_>, changes: &[Change]) -> Result<(), String> {

@@ -87,7 +87,7 @@ impl Admin {
         } else if !policy.rules.authors_only && code.is_empty() {
             Ok("info: this relay is open to all".to_owned())
         } else if !self.has_invitations() {
-            Err(restricted("this relay takes no invite code"))
+            Err(restricted("this relay does not accept invite codes"))
         } else if code.is_empty() {
             Err(restricted("you need an invite code to join"))
         } else {

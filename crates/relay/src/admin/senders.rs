@@ -23,7 +23,7 @@ impl Admin {
     ) -> anyhow::Result<Reply> {
         ensure!(
             matches!(caller, Caller::Shell),
-            "listrecentevents tells where people are, so only the operator may ask; run \
+            "listrecentevents reveals client IP addresses, so only the operator may call it; run \
              `zeolite-relay admin` on the relay's machine, without --url"
         );
         let recent = &self.app.registry.tracking.recent;
@@ -84,7 +84,7 @@ fn first_text(params: &[Value]) -> &str {
 
 fn reach() -> String {
     format!(
-        "the relay knows the addresses of the last {RECENT_EVENTS_MAX} events of its clients, for a \
-         day or until it restarts or upgrades"
+        "the relay remembers the sender's IP address for the last {RECENT_EVENTS_MAX} client \
+         events, for a day or until it restarts or upgrades"
     )
 }

@@ -74,7 +74,7 @@ impl ConnReader<'_> {
         // Some wallets name only the request in their response, and no recipient.
         let recipients = message.tags_named(b"p").count();
         if recipients > 1 || (recipients == 0 && protocol == Protocol::Signer) {
-            return Err(Reason::invalid("a message of a remote signer or a wallet has one p tag"));
+            return Err(Reason::invalid("a remote signer or wallet message must have one p tag"));
         }
         let is_by_or_to_member = policy.judge_signer_message(message)?;
         if policy.member_behind(message, logins).is_some() {
@@ -94,7 +94,7 @@ impl ConnReader<'_> {
             return Err(only_for_members(protocol));
         }
         if !self.app.unknown_signer_messages.pay(self.conn.limited_address()) {
-            let text = "too many messages between signers that are no members; slow down";
+            let text = "too many messages between signers that are not members; slow down";
             return Err(Reason::new(Prefix::RateLimited, text));
         }
         Ok(())

@@ -32,15 +32,15 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
     let mut warnings = Vec::new();
     if resolved.config.invites.enabled && resolved.config.relay.pubkey.is_some() {
         warnings.push(format!(
-            "{}: with relay.pubkey, Jumble and fevela find neither invitations nor members; name the \
-             operator in relay.contact instead",
+            "{}: if relay.pubkey is set, Jumble and fevela find neither invitations nor members; \
+             name the operator in relay.contact instead",
             resolved.source(&["relay.pubkey"])
         ));
     }
     if resolved.config.auth.make_public && resolved.config.auth.members_only {
         warnings.push(format!(
-            "{}: the relay is for members only, and with auth.make_public it opens as soon as \
-             auth.members_only is lost; remove auth.make_public",
+            "{}: the relay is for members only, but auth.make_public would let it become public \
+             if auth.members_only were ever lost; remove auth.make_public",
             resolved.source(&["auth.make_public"])
         ));
     }

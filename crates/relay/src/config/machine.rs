@@ -72,8 +72,8 @@ pub(crate) fn disk_warning(config: &Config, capacity_bytes: usize) -> Option<Str
     (limit.saturating_add(limit / STORE_OVERHEAD_DIVISOR) > capacity_bytes).then(|| {
         format!(
             "store.events_bytes_max is {} MiB, and {bound} has room for a store of {} MiB: the relay \
-             will keep less history than the limit allows. Make room, or lower the limit to about \
-             \"{} MiB\"",
+             will keep less history than the limit allows. Free some disk space, or lower the \
+             limit to about \"{} MiB\"",
             limit / MIB,
             capacity_bytes / MIB,
             (capacity_bytes / 2 / MIB).max(1)

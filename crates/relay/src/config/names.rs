@@ -10,8 +10,9 @@ pub(super) enum Successor {
     None { why: &'static str },
 }
 
-const FED_FROM_THE_STORE: Successor =
-    Successor::None { why: "a client that lags is fed from the store, up to live.lag_events_max" };
+const FED_FROM_THE_STORE: Successor = Successor::None {
+    why: "a lagging client now catches up from the store, up to live.lag_events_max",
+};
 
 /// Settings that are accepted with a warning. An entry is never removed.
 pub(super) const RETIRED: [(&str, Successor); 5] = [
@@ -19,7 +20,10 @@ pub(super) const RETIRED: [(&str, Successor); 5] = [
     ("auth.keepers", Successor::Renamed("auth.privileged_pubkeys")),
     ("live.recent_bytes_max", FED_FROM_THE_STORE),
     ("live.recent_events_max", FED_FROM_THE_STORE),
-    ("store.mapped_bytes_max", Successor::None { why: "the system decides what stays in memory" }),
+    (
+        "store.mapped_bytes_max",
+        Successor::None { why: "the operating system decides what stays in memory" },
+    ),
 ];
 
 /// The beginnings of the keys that remove data. A user who follows a wrong hint must lose nothing.
@@ -38,7 +42,7 @@ pub(super) fn hint(name: &str, settings: &[Setting<'_>]) -> String {
     // Of equal ones the first: `listen` before `metrics.listen`.
     match ranked.rev().max_by(|(one, _), (other, _)| one.total_cmp(other)) {
         Some((SIMILARITY_MIN.., meant)) if is_in_table && !meant.contains('.') => {
-            format!("; did you mean {meant}? In a file it stands above the first table")
+            format!("; did you mean {meant}? In a file, it must come before the first table")
         }
         Some((SIMILARITY_MIN.., meant)) if !removes_data(meant) => {
             format!("; did you mean {meant}?")

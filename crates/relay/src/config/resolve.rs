@@ -188,7 +188,7 @@ fn unknown_cpu_features(list: &Value) -> impl Iterator<Item = String> {
     let known = CpuFeature::names().collect::<Vec<_>>().join(", ");
     CpuFeature::unknown_names(list.as_str().unwrap_or_default()).map(move |name| {
         let shown = hide_possible_secrets(name);
-        format!("{shown} is ignored; the processor features are {known}")
+        format!("{shown} is ignored; the known CPU features are {known}")
     })
 }
 
@@ -205,8 +205,8 @@ fn check_required(table: &str, key: &str, written: &BTreeSet<String>) -> Result<
             "{table} has both url and urls; put all upstreams into urls, and remove url"
         )),
         (false, false) if has("people") => Err(format!(
-            "{key} is missing: the people's relay lists must come from somewhere, and no address is \
-             built in; name a relay that has them in url, or several in urls"
+            "{key} is missing: the collector needs a source for the people's relay lists, and \
+             none is built in; set url to a relay that has them, or urls to several"
         )),
         (false, false) => {
             Err(format!("{key} is missing; name the upstream in url, or several in urls"))
@@ -223,7 +223,7 @@ fn apply(setting: &mut Setting<'_>, value: &Value) -> Result<(), String> {
         return Err(format!("has {HIDDEN}, as `config` prints it; put the secret back"));
     }
     if setting.name.ends_with("key_file") && is_key_for_path(Path::new(&text)) {
-        return Err("must name a file, and is a key itself; put the key into a file".to_owned());
+        return Err("must be a file path, not the key itself; put the key into a file".to_owned());
     }
     (setting.set)(value)?;
     if has_secret(&text) && !is_command {
@@ -313,7 +313,7 @@ fn repetition_hint(before: &str, line: &str) -> String {
 fn syntax_hint(line: &str) -> &'static str {
     let value = line.split_once('=').map(|(_, value)| value.trim());
     if line.contains(['“', '”', '„', '‘', '’']) {
-        "; replace the typographic quotes by straight ones (\")"
+        "; replace the typographic quotes with straight ones (\")"
     } else if line.contains(['\u{a0}', '\u{200b}', '\u{feff}']) {
         "; the line has an invisible or no-break space: type it again"
     } else if line.trim_start().starts_with(['/', ';']) {
@@ -323,7 +323,7 @@ fn syntax_hint(line: &str) -> &'static str {
     } else if value.is_some_and(|value| format!("a = {value}").parse::<toml::Table>().is_err())
         && !line.contains(['"', '\''])
     {
-        "; all but numbers, dates, true and false need quotes, as in map_bytes = \"10 GB\""
+        "; values other than numbers, dates, true and false need quotes, as in map_bytes = \"10 GB\""
     } else {
         ""
     }

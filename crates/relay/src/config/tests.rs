@@ -55,7 +55,7 @@ fn all_errors_are_reported_with_their_sources() {
         ],
         &[
             "a.toml:1: listen must be an IP address and a port",
-            "a.toml:3: relay.name must be a text",
+            "a.toml:3: relay.name must be a string",
             "a.toml:4: relay.urls must be a list, each a ws or wss URL",
             "a.toml:6: mirror.0.dir must be \"down\" or \"up\" or \"both\"",
             "flag: store.archive must be true or false",
@@ -95,15 +95,15 @@ fn errors_are_explained() {
         ("policy.kinds = 70000", "1: policy.kinds must be "),
         ("policy.accept_mentions = true", "1: policy.accept_mentions needs policy.authors_only"),
         ("[kind]\nkind = 1\ntags_max = true", "3: kind.0.tags_max must be "),
-        ("[[kind]]\nkind = 1\n[[kind]]\nkind = 1", "3: kind.1: kind 1 is there twice"),
-        (&mirror(&mirror("")), "3: mirror.1: the name \"a\" is there twice"),
+        ("[[kind]]\nkind = 1\n[[kind]]\nkind = 1", "3: kind.1: kind 1 is configured twice"),
+        (&mirror(&mirror("")), "3: mirror.1: the name \"a\" is used twice"),
         // A misspelt member would match more than was meant.
         (&mirror("filter = '{\"kind\":[1]}'"), "3: mirror.0.filter is not usable: "),
         (&mirror("filter = { kinds = [1] }"), "3: mirror.0.filter must be "),
         (&mirror("since = 5\nuntil = 4"), "1: mirror.0: the filter matches nothing"),
         ("[[fee]]\namount = 1\npurpose = 'subscription'", "1: fee.0: period_s and purpose"),
         ("[[fee]]\namount = 1\nkinds = [1]", "1: fee.0: kinds needs purpose"),
-        ("[[retention]]", "1: retention.0: it says nothing"),
+        ("[[retention]]", "1: retention.0: the rule is empty"),
         ("[[retention]]\nkinds = [\"9-1\"]", "2: retention.0.kinds must be a list"),
     ] {
         check_refused(file, &[], &[&format!("a.toml:{fault}")]);
@@ -154,7 +154,7 @@ fn collectors_and_their_budget_are_read_and_printed() {
 #[test]
 fn only_unknown_processor_features_cause_a_warning() {
     let resolved = read_with("", &[("ZEOLITE_CPU_FEATURES_OFF", "sha,avx")]).expect("no error");
-    let expected = "flag: avx is ignored; the processor features are sha, avx2, bmi2, avx512ifma";
+    let expected = "flag: avx is ignored; the known CPU features are sha, avx2, bmi2, avx512ifma";
     assert_eq!(resolved.warnings, [expected]);
 }
 
@@ -168,8 +168,8 @@ fn old_and_unknown_names_are_accepted_with_a_warning() {
     assert_eq!((private_kinds.len(), privileged_pubkeys.len()), (1, 1));
     let expected = [
         "a.toml:2: auth.keepers is now called auth.privileged_pubkeys",
-        "a.toml:4: store.mapped_bytes_max has no effect any more: the system decides what stays in \
-         memory; remove it",
+        "a.toml:4: store.mapped_bytes_max has no effect any more: the operating system decides \
+         what stays in memory; remove it",
         "flag: auth.gated_kinds is now called auth.private_kinds",
         "flag: no such setting; it is ignored",
     ];

@@ -279,9 +279,9 @@ fn doubt(config: &Config, saved: Option<&Restrictions>, moderation: &Moderation)
              open, {MAKE_PUBLIC}"
         )),
         None if has_members(&config.db, moderation) => Some(format!(
-            "this store has members, does not say whether it was for members only, and everybody can \
-             read it. If the relay was private, {KEEP_PRIVATE}. If it is meant to be public, \
-             {MAKE_PUBLIC}"
+            "this store has members but no record of whether it was for members only, and \
+             everybody can read it. If the relay was private, {KEEP_PRIVATE}. If it is meant to \
+             be public, {MAKE_PUBLIC}"
         )),
         _ => None,
     }

@@ -92,7 +92,7 @@ impl CrashMarker {
         if let Some(damage) = damage {
             return Err(self.refusal(damage));
         }
-        tracing::info!("the store is sound");
+        tracing::info!("the store is intact");
         fs::remove_file(&marker).with_context(|| format!("cannot remove {}", marker.display()))
     }
 }

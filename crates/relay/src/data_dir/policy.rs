@@ -74,7 +74,10 @@ impl PolicyState {
 
     pub(crate) fn log_unused_members(&self) {
         for member in self.current().moderation.unused_members() {
-            tracing::warn!(member, "{FILE} has a member without effect here; it is kept");
+            tracing::warn!(
+                member,
+                "{FILE} has a field that this version does not use; it is preserved"
+            );
         }
     }
 

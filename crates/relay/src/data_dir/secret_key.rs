@@ -31,7 +31,7 @@ impl SecretKey {
     }
 
     pub(super) fn from_bytes(bytes: &[u8; 32]) -> anyhow::Result<Self> {
-        Ok(Self(SigningKey::from_slice(bytes).ok().context("the key is no secret key")?))
+        Ok(Self(SigningKey::from_slice(bytes).ok().context("the key is not a valid secret key")?))
     }
 
     pub(super) fn to_bytes(&self) -> [u8; 32] {
@@ -95,7 +95,7 @@ impl SecretKey {
 pub(crate) fn read_private_file(path: &Path) -> anyhow::Result<String> {
     ensure!(
         !is_key_for_path(path),
-        "a key is given in place of the name of a file; put it into a file that only you may read"
+        "expected a file path, not the key itself; put it into a file that only you may read"
     );
     let context = || format!("read the key from {}", path.display());
     let file = File::open(path).with_context(context)?;
@@ -109,7 +109,7 @@ fn ensure_private(file: &File) -> anyhow::Result<()> {
     let mode = file.metadata()?.permissions().mode();
     ensure!(
         mode & 0o077 == 0,
-        "others than its owner may read or change it (mode {:03o}); run chmod 600 on it",
+        "users other than its owner can read or change it (mode {:03o}); run chmod 600 on it",
         mode & 0o777
     );
     Ok(())

@@ -84,7 +84,7 @@ pub(crate) async fn accept(
                     ConnectionAborted | ConnectionRefused | ConnectionReset
                 ) => {}
             Err(error) => {
-                tracing::error!(%error, "no socket could be accepted");
+                tracing::error!(%error, "could not accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -4,8 +4,8 @@ use percent_encoding::percent_decode_str;
 use zeolite_proto::relay_url_without_query;
 
 /// The answer at any other path.
-pub(super) const NOT_FOUND: &str = "no relay is at this path. It answers at / and at the paths of \
-                                    its setting relay.urls, where its operator can add this URL\n";
+pub(super) const NOT_FOUND: &str = "there is no relay at this path. The relay is served at / and \
+    at the paths in its relay.urls setting, where the operator can add this URL\n";
 
 /// Each in the form of [`comparable`].
 pub(super) struct RelayPaths(Vec<Vec<u8>>);

@@ -121,7 +121,7 @@ fn answer(
         (&Method::GET, _) if is_upgrade => {
             start_upgrade(app, http, peer, request, guard, upgrading)
         }
-        (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "a WebSocket begins with GET\n"),
+        (_, _) if is_upgrade => text(StatusCode::NOT_FOUND, "a WebSocket handshake must use GET\n"),
         (&Method::OPTIONS, _) => with_cors(empty(StatusCode::NO_CONTENT)),
         (&Method::GET | &Method::HEAD, _) if wants_document(request.headers()) => {
             let policy = app.policy.current();

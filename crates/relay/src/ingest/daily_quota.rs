@@ -132,7 +132,7 @@ impl DailyQuota {
         let has_room = reserved_bytes == 0 || self.add(&mut state, sender, reserved_bytes, allowed);
         state.rejections.record(FxBuildHasher.hash_one(event.pubkey()), sender, !has_room);
         if !has_room {
-            let text = "this address has stored too much within a day; try again tomorrow";
+            let text = "your IP address has used up its daily storage quota; try again tomorrow";
             return Err(Reason::new(Prefix::RateLimited, text));
         }
         *reserved += reserved_bytes;

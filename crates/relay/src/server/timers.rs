@@ -84,7 +84,7 @@ pub(crate) fn watch_clients(
             app.metrics.clients_shed.increment(closed);
             if closed > 0 {
                 app.scheduler.clear_closing();
-                let what = "clients took too much memory; closed those that took most";
+                let what = "clients used too much memory; disconnected the heaviest ones";
                 tracing::warn!(bytes, closed, "{what}");
                 let cause = format!(
                     "clients were disconnected for using over {} MiB together",

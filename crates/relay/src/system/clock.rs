@@ -77,7 +77,8 @@ impl Steady {
             tracing::warn!(
                 clock = seen.wall.0,
                 expected = expected.0,
-                "the system clock jumped; nothing is deleted by its new time until it has kept it for {} s",
+                "the system clock jumped; nothing is deleted based on the new time until the \
+                 clock has been stable for {} s",
                 CLOCK_SETTLED.as_secs()
             );
             self.jumped = Some(seen);

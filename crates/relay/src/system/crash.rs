@@ -18,7 +18,8 @@ use super::log::with_priority;
 
 const DAMAGED: &str = "\n\
     The process was ended while it worked on the store, most likely by a damaged page of data.mdb.\n\
-    `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` makes a sound store of the rest.\n";
+    `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` salvages the rest into \
+    a new store.\n";
 
 const OUT_OF_MEMORY: &str = "\n\
     The process ran out of memory. The store needs no check. Give the process more memory, or lower\n\

@@ -40,7 +40,10 @@ impl ContactLists {
         if keys != before.follows.count() {
             tracing::info!(keys, lists = seqs.len(), ms, "members by policy.follows_of");
             if follows.is_full() {
-                tracing::warn!("further followed keys are no members: lower policy.follow_steps");
+                tracing::warn!(
+                    "the web of trust is too large, so some followed keys are not members: lower \
+                     policy.follow_steps"
+                );
             }
         }
         policy.set_follows(follows);
@@ -60,7 +63,7 @@ impl ContactLists {
             let start = Instant::now();
             let updated = self.update(store, policy);
             if !is_failing && let Err(error) = &updated {
-                tracing::error!(%error, "contact lists cannot be read; the members stay as they are");
+                tracing::error!(%error, "contact lists cannot be read; membership is unchanged");
             }
             (rest, is_failing) = (start.elapsed() * MEMBERS_REST_FACTOR, updated.is_err());
         }

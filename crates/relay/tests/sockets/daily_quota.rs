@@ -10,7 +10,7 @@ use zeolite_testkit::{Factory, WsClient, eventually};
 use crate::support::{TIME, TestRelay, check_refused, pubkey, relay, relay_in};
 
 const USED_UP: &str =
-    "rate-limited: this address has stored too much within a day; try again tomorrow";
+    "rate-limited: your IP address has used up its daily storage quota; try again tomorrow";
 
 const ADMIN: usize = 9;
 

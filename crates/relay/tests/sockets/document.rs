@@ -212,7 +212,7 @@ fn limits_are_as_documented() {
 #[test]
 fn restricted_writes_are_as_documented() {
     let accepted = (true, "");
-    let refused = (false, "blocked: events of kind 1 are not taken here");
+    let refused = (false, "blocked: events of kind 1 are not accepted here");
     let rows: [(fn(&mut Config), bool, [(bool, &str); 2]); 5] = [
         (|_| {}, false, [accepted; 2]),
         (

@@ -389,7 +389,7 @@ fn invitations_are_advertised_and_offered_only_when_they_are_on() {
     check_refused(
         &mut client,
         &join_request(BOB, "a"),
-        "restricted: this relay takes no invite code",
+        "restricted: this relay does not accept invite codes",
     );
     assert!(client.try_publish(&join_request(BOB, "")).unwrap().0, "Flotilla probes every relay");
 }

@@ -142,7 +142,7 @@ fn relay_with_only_private_events_looks_empty() {
 fn settings_decide_whether_number_and_notes_are_shown() {
     const NUMBER: &str = "id=\"stored\"";
     const NOTES: &str = "id=\"notes\"";
-    const LOGIN: &str = "Reading this relay needs a login";
+    const LOGIN: &str = "You must log in to read this relay";
     const PRIVATE: &str = "Notes are private on this relay";
     for (settings, expected) in [
         ("", &[NUMBER, NOTES][..]),

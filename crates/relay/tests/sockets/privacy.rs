@@ -265,9 +265,9 @@ fn login_is_for_one_connection_and_one_relay() {
         client.expect(json!(["OK", login["id"], false, format!("invalid: {why}")]));
     };
     let valid = factory.login(RECIPIENT, &relay.url, &challenge);
-    refuse(&mut two, &valid, "the challenge is not the one of this connection");
+    refuse(&mut two, &valid, "the challenge does not match this connection");
     assert_ne!(two.challenge(), challenge);
-    refuse(&mut two, &valid, "the challenge is not the one of this connection");
+    refuse(&mut two, &valid, "the challenge does not match this connection");
     let mut forged = valid.clone();
     forged["sig"] = factory.note(0, 0, "")["sig"].clone();
     refuse(&mut one, &forged, "the signature is wrong");
@@ -311,7 +311,7 @@ fn nothing_is_answered_before_a_required_login() {
     let (mut client, mut factory) = (relay.client(), Factory::new(7));
     let challenge = client.recv();
     assert_eq!(challenge[0], "AUTH");
-    let needed = "auth-required: this relay answers only who has logged in";
+    let needed = "auth-required: this relay only serves authenticated clients";
     client.send(&json!(["REQ", "s", {}]));
     client.expect(json!(["CLOSED", "s", needed]));
     let note = factory.draft(AUTHOR).at(now()).build();

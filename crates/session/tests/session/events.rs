@@ -218,13 +218,9 @@ fn some_events_are_not_taken() {
     let spaced = "{ \"tags\" : [ [ \"\\u002d\" , \"x\" ] ] }";
     let no_vanish = Err("invalid: a request to vanish needs a relay tag");
     let no_protected = Err("auth-required: only its author may publish a protected event");
-    let no_repost = Err("blocked: reposts of protected events are not taken");
+    let no_repost = Err("blocked: reposts of protected events are not accepted");
     for (rule, members, expected) in [
-        (
-            "a login",
-            json!({"kind": 22242}),
-            Err("invalid: kind 22242 belongs into an AUTH message"),
-        ),
+        ("a login", json!({"kind": 22242}), Err("invalid: kind 22242 belongs in an AUTH message")),
         ("a request to vanish without a relay tag", json!({"kind": 62}), no_vanish),
         ("a relay tag in capitals", json!({"kind": 62, "tags": [["Relay", "x"]]}), no_vanish),
         (
@@ -289,7 +285,7 @@ fn the_rules_work_without_a_session() {
     assert_eq!(check(NOW + 5), Ok(()));
 }
 
-/// NIP-70: protected events are not taken from others than their author, unless the operator trusts
+/// NIP-70: protected events are not accepted from others than their author, unless the operator trusts
 /// them.
 #[test]
 fn protected_events_do_not_travel() {

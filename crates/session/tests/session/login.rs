@@ -34,7 +34,7 @@ fn logins_name_this_connection_and_this_relay() {
     let good = || tags(URL, CHALLENGE);
     let foreign = "invalid: the relay tag does not name this relay, \
                    wss://relay.example or ws://127.0.0.1:7447";
-    let other = "invalid: the challenge is not the one of this connection";
+    let other = "invalid: the challenge does not match this connection";
     let late = "invalid: created_at is more than 10 minutes off";
     for (event, refusal) in [
         (login(22242, NOW, good()), None),
@@ -97,7 +97,7 @@ fn logins_add_up() {
 #[test]
 fn logins_come_by_auth_only() {
     let event = login(22242, NOW, json!([["relay", URL], ["challenge", CHALLENGE]]));
-    let refusal = "invalid: kind 22242 belongs into an AUTH message";
+    let refusal = "invalid: kind 22242 belongs in an AUTH message";
     let expected = json!(["OK", event["id"], false, refusal]).to_string();
     let message = json!(["EVENT", event]).to_string();
     check("a login as event", &SessionLimits::default(), &[text(message)], &[&*expected]);
@@ -174,7 +174,7 @@ fn protected_events_come_from_their_authors() {
 /// NIP-11: where logins are required nothing is answered before one.
 #[test]
 fn a_closed_relay_answers_nobody() {
-    let reason = "auth-required: this relay answers only who has logged in";
+    let reason = "auth-required: this relay only serves authenticated clients";
     let note = Factory::unsigned(1).note(0, NOW, "");
     let rows = [
         (json!(["REQ", "s", {}]), demand(&json!(["CLOSED", "s", reason])), "query #0 s of 1"),

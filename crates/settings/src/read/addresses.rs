@@ -20,7 +20,7 @@ pub fn socket_address(text: &str) -> Result<SocketAddr, ValueError> {
     let text = match text.split_once("://") {
         Some(("ws" | "http" | "tcp", rest)) => rest.trim_end_matches('/'),
         Some(_) => {
-            return Err(ValueError::new("leave out the scheme; the table [tls] switches TLS on"));
+            return Err(ValueError::new("leave out the scheme; TLS is enabled in the [tls] table"));
         }
         None => &text,
     };
@@ -79,9 +79,7 @@ fn usual_scheme(host: &str, port: Option<u16>) -> Result<&'static str, ValueErro
         Some(80) => Ok("ws"),
         _ if is_local => Ok("ws"),
         None if is_public_name => Ok("wss"),
-        _ => {
-            Err(ValueError::new("it does not tell whether to use TLS; begin with wss:// or ws://"))
-        }
+        _ => Err(ValueError::new("it is unclear whether to use TLS; begin with wss:// or ws://")),
     }
 }
 

@@ -31,6 +31,6 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, ValueError> {
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     match String::from_utf16(&units) {
         Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err(ValueError::new("it begins as UTF-16 and does not go on so; save it as UTF-8")),
+        _ => Err(ValueError::new("it starts as UTF-16 but is not valid UTF-16; save it as UTF-8")),
     }
 }

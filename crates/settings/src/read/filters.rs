@@ -26,7 +26,7 @@ pub fn filter(text: &str, now: Option<Timestamp>) -> Result<Filter, ValueError> 
 
 fn read_members(text: &str) -> Result<Vec<(String, Value)>, ValueError> {
     if text.starts_with('[') {
-        return Err(ValueError::new("it is a list; give each filter by itself"));
+        return Err(ValueError::new("it is a list; pass each filter separately"));
     }
     // Chat programs curl quotes, and Python prints single ones.
     let straightened =
@@ -85,9 +85,9 @@ fn read_time(value: Value, now: Option<Timestamp>) -> Result<Value, ValueError> 
     };
     let read = match now {
         Some(now) => time(&text, now),
-        None if date(&text).is_err() && time(&text, Timestamp(0)).is_ok() => {
-            Err(ValueError::new("an age cannot stand here; give it as since or until beside it"))
-        }
+        None if date(&text).is_err() && time(&text, Timestamp(0)).is_ok() => Err(ValueError::new(
+            "an age is not allowed inside a filter; use the separate since or until option",
+        )),
         None => date(&text),
     };
     Ok(read?.0.into())

@@ -88,7 +88,7 @@ pub(super) fn entity(text: &str) -> Result<Entity, ValueError> {
             let is_alone = text.strip_suffix(code).is_some_and(|it| SCHEMES.contains(&it));
             match decode(prefix, code) {
                 Some(entity) if is_link || is_alone => return Ok(entity),
-                Some(_) => "other text stands beside the code; remove it",
+                Some(_) => "there is extra text around the code; remove it",
                 None => "its checksum is wrong, so it is mistyped or cut short; copy it again",
             }
         }

@@ -23,7 +23,7 @@ impl Decimal {
             Some((whole, last)) if !whole.contains(['.', ',']) => {
                 if last.len() == 3 && is_first_group(whole) && is_digits(last) {
                     return Err(ValueError::new(format!(
-                        "{text} may have a decimal point or a separator of thousands; write \
+                        "{text} may have a decimal point or a thousands separator; write \
                          {whole}{last} or {whole}.{last}0"
                     )));
                 }

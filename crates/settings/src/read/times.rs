@@ -53,7 +53,7 @@ pub fn date(text: &str) -> Result<Timestamp, ValueError> {
     let Some(seconds) = calendar_seconds(text) else {
         let first = text.split(['/', '.', '-']).next().unwrap_or_default();
         return Err(ValueError::new(if is_digits(first) && first.len() <= 2 {
-            "the order of day and month is not certain; write the year first, as in 2026-01-31"
+            "the order of day and month is ambiguous; write the year first, as in 2026-01-31"
         } else {
             "it is not a date; write seconds since 1970, 2026-01-31 or 2026-01-31T12:00:00Z"
         }));

@@ -66,7 +66,7 @@ fn members_only_relay_warns_of_each_mirror_that_uploads() {
         assert_eq!(warning("down"), "");
         assert!(warning("careful").contains("without a login"), "{text}");
         for name in ["up", "both", "forced"] {
-            assert!(warning(name).contains("what members wrote only here"), "{name}: {text}");
+            assert!(warning(name).contains("members published only here"), "{name}: {text}");
         }
     }
 

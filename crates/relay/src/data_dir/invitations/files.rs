@@ -125,8 +125,8 @@ impl LedgerFiles {
             );
         } else if *ending == Ending::TornLine {
             tracing::warn!(
-                "{FILE} ended in a part of a line, which is dropped. Unless the relay has crashed, \
-                 check `zeolite-relay admin listmembers`: the line may have removed a member"
+                "{FILE} ended with an incomplete line, which was dropped. Unless the relay has \
+                 crashed, check `zeolite-relay admin listmembers`: the line may have removed a member"
             );
         }
         let is_copied = is_file_whole && *is_spare_equal;

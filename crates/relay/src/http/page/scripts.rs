@@ -63,7 +63,8 @@ impl Library {
             let code = content("text/javascript; charset=utf-8", Bytes::from_static(LIBRARY_CODE));
             (code, "public, max-age=31536000, immutable")
         } else {
-            let refusal = "this library is of another version of the relay; reload the page\n";
+            let refusal =
+                "this library belongs to a different version of the relay; reload the page\n";
             (text(StatusCode::NOT_FOUND, refusal), "no-store")
         };
         let headers = answer.headers_mut();

@@ -76,7 +76,10 @@ fn keeping(config: &Config, retention: &Retention) -> Vec<String> {
     let ephemeral = format!("Ephemeral events: up to {}.", duration(keep_s));
     let others = applying([
         (true, rest),
-        (config.policy.authors_only, "Events of non-members have limited room, and go first."),
+        (
+            config.policy.authors_only,
+            "Events from non-members have limited space and are removed first.",
+        ),
         (config.store.archive, &archive),
         (keep_s > 0, &ephemeral),
     ]);
