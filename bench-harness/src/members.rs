@@ -214,7 +214,7 @@ pub(crate) fn measure(launcher: &Launcher, args: &MembersArgs) -> anyhow::Result
 
     let mut table = Table::new(format!("just bench-members {many} --rounds {rounds}"));
     table.about = format!(
-        "A ratio is the cost with {} members to that with {FEW}, over {} logins and {} joins on each relay. {}",
+        "The ratio is the cost with {} members divided by the cost with {FEW}, over {} logins and {} joins on each relay. {}",
         count(many),
         count(rounds * LOGINS_PER_TURN),
         count(guests.len()),

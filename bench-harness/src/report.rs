@@ -335,8 +335,9 @@ fn head(results: &Results) -> String {
     if !info.complete {
         page += "\nThe run did not come to its end.\n";
     }
-    page + "\nA cell is the median of the rounds that passed, with minimum and maximum in brackets. \
-            Every second round goes through the relays backwards.\n"
+    page + "\nIf several rounds passed, a cell is their median, with the minimum and maximum in \
+            brackets. Otherwise it is a single measurement. Every other round runs the relays in \
+            reverse order.\n"
 }
 
 /// Rounds that did not pass beside others that did, and warnings.

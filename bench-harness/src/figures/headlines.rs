@@ -3,12 +3,18 @@
 use anyhow::Context;
 
 use super::RELAYS;
-use super::tables::Compared;
+use super::tables::{Better, Compared};
 
-const HEAD: &str = "| load |";
+const HEAD: &str = "| workload |";
 
-pub(super) fn line(topic: &str, load: &str, compared: &Compared) -> String {
-    format!("| {topic}: {load} | {} |", compared.cells_with_range(&RELAYS).join(" | "))
+/// A line of the table. `workload` begins with its topic and a colon.
+pub(super) fn line(workload: &str, measure: &str, compared: &Compared, rounds: u32) -> String {
+    let better = match compared.better {
+        Better::More => "higher",
+        Better::Less => "lower",
+    };
+    let values = compared.cells(&RELAYS).join(" | ");
+    format!("| {workload} | {measure} | {better} | {values} | {rounds} |")
 }
 
 /// The table as a page has it.
@@ -34,8 +40,8 @@ mod tests {
 
     #[test]
     fn lines_of_other_topics_stay() {
-        let table = "| load |\n| A: 1 |\n| A: 2 |\n| B: 3 |";
-        assert_eq!(replace(table, &["| A: 4 |".to_owned()]), "| load |\n| A: 4 |\n| B: 3 |");
+        let table = "| workload |\n| A: 1 |\n| A: 2 |\n| B: 3 |";
+        assert_eq!(replace(table, &["| A: 4 |".to_owned()]), "| workload |\n| A: 4 |\n| B: 3 |");
         assert_eq!(replace(table, &[]), table);
     }
 }

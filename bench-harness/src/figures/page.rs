@@ -71,7 +71,9 @@ pub(super) fn render(
     }
     let run = Run { groups: &groups };
     let content = make_content(&run)?;
-    let mut values = vec![("measured", circumstances(results, &groups))];
+    let rounds = scenarios.iter().map(|scenario| run.rows(&scenario.name).rounds()).collect();
+    let mut values =
+        vec![("measured", circumstances(results, &groups)), ("rounds", describe_rounds(rounds))];
     values.extend(content.tables.iter().map(|(name, table)| (*name, table.markdown())));
     let mut text = engine::fill(template, &values);
     let mut pictures = Vec::new();
@@ -114,10 +116,19 @@ fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
     format!("{}\nRelays: {}.{stores}", measured(&info.date, &info.machine), versions.join(", "))
 }
 
+/// Says whether a section's values are medians, given the number of rounds of each of its scenarios.
+fn describe_rounds(mut rounds: Vec<u32>) -> String {
+    rounds.dedup();
+    match rounds[..] {
+        [1] => "Each value comes from a single round.".to_owned(),
+        [count] => format!("Each value is the median of {count} rounds."),
+        _ => "The number of rounds differs between the scenarios; see their commands.".to_owned(),
+    }
+}
+
 /// The command that repeats a scenario alone, with the size, the rounds and the relays of its rows.
 fn command(rows: &Rows<'_>) -> String {
-    let records = rows.groups.iter().flat_map(|group| &group.rows);
-    let rounds = records.map(|row| row.round + 1).max().unwrap_or(0);
+    let rounds = rows.rounds();
     let recipe = match (rows.scenario, rows.events()) {
         ("sync", Some(events)) => format!("bench-sync {events}"),
         (SYNC_SLOW, Some(events)) => format!("bench-sync-slow {events}"),

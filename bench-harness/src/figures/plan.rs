@@ -39,7 +39,7 @@ const fn step(scenario: &'static str, events: Option<u64>, rounds: u32) -> Step 
 
 /// Latencies come early, before large stores keep the disk busy.
 pub(super) const SECTIONS: &[Section] = &[
-    Section { name: "parts", heading: "Parts", source: Source::Parts },
+    Section { name: "parts", heading: "Component benchmarks", source: Source::Parts },
     Section {
         name: "fanout",
         heading: "Fan-out",
@@ -85,12 +85,12 @@ pub(super) const SECTIONS: &[Section] = &[
     },
     Section {
         name: "apps",
-        heading: "What apps ask",
+        heading: "App requests",
         source: Source::Scenarios(&[step("apps", None, 2)], queries::apps),
     },
     Section {
         name: "day",
-        heading: "A day",
+        heading: "Mixed workload",
         source: Source::Scenarios(&[step(DAY, None, 1)], queries::day),
     },
     Section {
@@ -108,7 +108,7 @@ pub(super) const SECTIONS: &[Section] = &[
     },
     Section {
         name: "first-copy",
-        heading: "A first copy",
+        heading: "Initial sync",
         source: Source::Scenarios(&[step("first-copy", None, 1)], writes::first_copy),
     },
     Section {
@@ -124,7 +124,7 @@ pub(super) const SECTIONS: &[Section] = &[
         ),
     },
     Section { name: "collecting", heading: "Collecting", source: Source::Collecting },
-    Section { name: "members", heading: "A private relay", source: Source::Members },
+    Section { name: "members", heading: "Private relay logins and joins", source: Source::Members },
 ];
 
 pub(super) fn scenarios(steps: &[Step]) -> anyhow::Result<Vec<Scenario>> {

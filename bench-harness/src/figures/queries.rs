@@ -31,12 +31,16 @@ pub(super) fn apps(run: &Run<'_>) -> anyhow::Result<Content> {
     requests.retain(|case| !visits.contains(case));
     let (compressed, plain) = by_compression(requests);
     let mut content = Content::default();
-    for (cases, name) in [(compressed, "compressed"), (plain, "plain")] {
+    for (cases, name, label) in
+        [(compressed, "compressed", "compressed"), (plain, "plain", "uncompressed")]
+    {
         let mut table = rows.compare_with_mean(&cases, &[CPU, SENT])?;
         rows.add_own_column(&mut table, &cases, FLOOR)?;
         content.tables.push((name, table));
-        let load = format!("relay CPU in us for {} requests of apps, {name}", cases.len());
-        content.headlines.push(headlines::line("Queries", &load, &rows.mean(&cases, CPU)?));
+        let workload = format!("Queries: {} typical app requests, {label}", cases.len());
+        let measure = "relay CPU per request in µs, geometric mean";
+        let mean = rows.mean(&cases, CPU)?;
+        content.headlines.push(headlines::line(&workload, measure, &mean, rows.rounds()));
     }
     let (compressed, plain) = by_compression(visits);
     let visits = [compressed, plain].concat();

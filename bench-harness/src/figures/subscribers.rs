@@ -25,7 +25,7 @@ pub(super) fn fan_out(run: &Run<'_>) -> anyhow::Result<Content> {
 fn latencies(run: &Run<'_>, relays: &[&str]) -> anyhow::Result<Table> {
     let subscribers = Measure::more("subscribers", "params.subscribers");
     let rate = Measure::more("events/s", "params.rate_per_s");
-    let mut heads = vec!["each event is for".to_owned(), rate.head.to_owned()];
+    let mut heads = vec!["each event goes to".to_owned(), rate.head.to_owned()];
     for relay in relays {
         heads.push(format!("{relay}, ms: {}", LATENCIES[0].head));
         heads.extend(LATENCIES[1..].iter().map(|latency| latency.head.to_owned()));

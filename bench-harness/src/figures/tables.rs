@@ -13,6 +13,18 @@ pub(super) enum Better {
     Less,
 }
 
+impl Better {
+    /// The ratio against the better peer. `values` has zeolite first.
+    fn ratio(self, values: &[(&str, f64)]) -> anyhow::Result<f64> {
+        let ((_, ours), peers) = values.split_first().context("no relay was measured")?;
+        let ratios = peers.iter().map(|(_, peer)| match self {
+            Self::More => ours / peer,
+            Self::Less => peer / ours,
+        });
+        ratios.reduce(f64::min).context("no peer was measured")
+    }
+}
+
 /// A value of a row, in the unit that the page shows.
 #[derive(Clone, Copy)]
 pub(super) struct Measure {
@@ -51,9 +63,10 @@ impl Measure {
 pub(super) struct Compared {
     /// By the names of the relays.
     values: Vec<(&'static str, f64)>,
-    /// Against the better peer.
+    pub(super) better: Better,
+    /// Of `values`, against the better peer.
     ratio: f64,
-    /// Of the ratios, if this is a mean.
+    /// The range of the single cases' ratios, if this is a mean.
     range: Option<Spread>,
 }
 
@@ -63,7 +76,7 @@ impl Compared {
     }
 
     /// The values of these relays, and the ratio.
-    fn cells(&self, relays: &[&str]) -> Vec<String> {
+    pub(super) fn cells(&self, relays: &[&str]) -> Vec<String> {
         let cell = |relay: &&str| match self.values.iter().find(|(name, _)| name == relay) {
             Some((_, value)) => rounded(*value),
             None => "-".to_owned(),
@@ -119,7 +132,12 @@ impl<'a> Rows<'a> {
         records.find_map(|row| row.corpus.as_ref()).map(|corpus| corpus.events)
     }
 
-    /// The median of the rounds.
+    pub(super) fn rounds(&self) -> u32 {
+        let records = self.groups.iter().flat_map(|group| &group.rows);
+        records.map(|row| row.round + 1).max().unwrap_or(0)
+    }
+
+    /// The median of the rounds, or the value of the only round.
     pub(super) fn find(&self, case: &str, engine: &str, measure: Measure) -> Option<f64> {
         let group = self.groups.iter().find(|one| one.case == case && one.engine == engine)?;
         Some(group.spread(measure.path)?.median * measure.scale)
@@ -131,20 +149,16 @@ impl<'a> Rows<'a> {
     }
 
     pub(super) fn compared(&self, case: &str, measure: Measure) -> anyhow::Result<Compared> {
-        let ours = self.value(case, OURS, measure)?;
-        let mut values = Vec::new();
-        for relay in self.relays() {
+        let mut values = vec![(OURS, self.value(case, OURS, measure)?)];
+        for relay in self.relays().into_iter().filter(|relay| *relay != OURS) {
             values.push((relay, self.value(case, relay, measure)?));
         }
-        let ratios = values[1..].iter().map(|(_, peer)| match measure.better {
-            Better::More => ours / peer,
-            Better::Less => peer / ours,
-        });
-        let ratio = ratios.reduce(f64::min).context("no peer was measured")?;
-        Ok(Compared { values, ratio, range: None })
+        let ratio = measure.better.ratio(&values)?;
+        Ok(Compared { values, better: measure.better, ratio, range: None })
     }
 
-    /// The geometric means over the cases. That of the ratios is against the better peer of each case.
+    /// Each relay's geometric mean over the cases. The ratio is taken between these means, so that a
+    /// reader can recompute it from the row.
     pub(super) fn mean(&self, cases: &[&str], measure: Measure) -> anyhow::Result<Compared> {
         ensure!(!cases.is_empty(), "a run of {} is missing", self.scenario);
         let mut values = Vec::new();
@@ -154,7 +168,8 @@ impl<'a> Rows<'a> {
         }
         let ratios = cases.iter().map(|case| Ok(self.compared(case, measure)?.ratio));
         let ratios = ratios.collect::<anyhow::Result<Vec<f64>>>()?;
-        Ok(Compared { values, ratio: geometric_mean(&ratios), range: Spread::of(ratios) })
+        let ratio = measure.better.ratio(&values)?;
+        Ok(Compared { values, better: measure.better, ratio, range: Spread::of(ratios) })
     }
 
     /// A line for each case. Each measure has a column for each relay, and one for the ratio.

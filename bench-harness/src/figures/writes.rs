@@ -13,19 +13,23 @@ const IDLE_RATE: Measure = Measure::more("events/s until idle", "figures.until_i
 pub(super) fn publish(run: &Run<'_>) -> anyhow::Result<Content> {
     let rows = run.rows("publish");
     let case = "64x50 new";
-    let load = "events/s from 64 busy sockets, search index included";
     let mut content = until_idle(&rows, case, "events/s until the last `OK`")?;
-    content.headlines.push(headlines::line("Publishing", load, &rows.compared(case, IDLE_RATE)?));
+    content.headlines.push(headline(&rows, case, "Publishing: 64 concurrent connections")?);
     Ok(content)
 }
 
 pub(super) fn first_copy(run: &Run<'_>) -> anyhow::Result<Content> {
     let rows = run.rows("first-copy");
     let events = number(rows.events().unwrap_or(0) as f64, 0);
-    let load = format!("events/s in a copy of {events} from strfry, search index included");
+    let workload = format!("Mirroring: initial sync from strfry, corpus of {events} events");
     let mut content = until_idle(&rows, PEER, "events/s of the sync command")?;
-    content.headlines.push(headlines::line("Mirroring", &load, &rows.compared(PEER, IDLE_RATE)?));
+    content.headlines.push(headline(&rows, PEER, &workload)?);
     Ok(content)
+}
+
+fn headline(rows: &Rows<'_>, case: &str, workload: &str) -> anyhow::Result<String> {
+    let compared = rows.compared(case, IDLE_RATE)?;
+    Ok(headlines::line(workload, "events/s, including search indexing", &compared, rows.rounds()))
 }
 
 /// A line for each relay. `rate_head` names the rate without the work that is left for later.
@@ -83,7 +87,8 @@ pub(super) fn mirroring(run: &Run<'_>) -> anyhow::Result<Content> {
         Measure::less("source CPU, us/event", "figures.source_cpu_us_per_event"),
         Measure { head: "sink memory, MB", ..MEMORY },
     ];
-    let mechanisms = [("sync-auto", "default"), ("sync", "NIP-77"), ("sync-paged", "paged `REQ`")];
+    let mechanisms =
+        [("sync-auto", "default"), ("sync", "NIP-77"), ("sync-paged", "paginated `REQ`")];
     Ok(Content::of([("mirroring", pairs(run, &mechanisms, &measures)?)]))
 }
 
@@ -98,7 +103,7 @@ pub(super) fn slow_link(run: &Run<'_>) -> anyhow::Result<Content> {
 
 /// A line for each source and sink of these scenarios, each with the name of its mechanism.
 fn pairs(run: &Run<'_>, scenarios: &[(&str, &str)], measures: &[Measure]) -> anyhow::Result<Table> {
-    let heads = ["source → sink", "by", "events", "missing"].into_iter();
+    let heads = ["source → sink", "method", "events", "missing"].into_iter();
     let mut table = Table::new(heads.chain(measures.iter().map(|measure| measure.head)), 2);
     for (scenario, mechanism) in scenarios {
         let rows = run.rows(scenario);

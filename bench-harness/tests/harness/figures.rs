@@ -22,20 +22,47 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n\n").map(str::trim_end)
 }
 
-fn speed_section() -> &'static str {
-    let (_, rest) = README.split_once("\n## Speed\n").unwrap();
+fn performance_section() -> &'static str {
+    let (_, rest) = README.split_once("\n## Performance\n").unwrap();
     rest.split("\n## ").next().unwrap()
 }
 
 #[test]
-fn readme_tables_are_those_of_the_page() {
-    let tables: Vec<&str> = blocks(speed_section()).filter(|one| one.starts_with('|')).collect();
-    for head in ["| each event is for |", "| source → sink |"] {
-        assert!(tables.iter().any(|table| table.starts_with(head)), "no table {head}");
+fn readme_tables_and_captions_match_the_page() {
+    let is_generated = |block: &&str| block.starts_with('|') || block.starts_with("**");
+    let generated: Vec<&str> = blocks(performance_section()).filter(is_generated).collect();
+    for start in [
+        "| workload |",
+        "**Delivery latency**",
+        "| each event goes to |",
+        "**Sync throughput**",
+        "| source → sink |",
+    ] {
+        assert!(generated.iter().any(|block| block.starts_with(start)), "no block {start}");
     }
-    let headlines = blocks(README).find(|block| block.starts_with("| load |")).unwrap();
-    for table in tables.into_iter().chain([headlines]) {
-        assert!(blocks(PAGE).any(|block| block == table), "run `just figures`:\n{table}");
+    for block in generated {
+        assert!(blocks(PAGE).any(|own| own == block), "run `just figures`:\n{block}");
+    }
+}
+
+#[test]
+fn headline_ratios_follow_from_their_own_rows() {
+    let table = blocks(README).find(|block| block.starts_with("| workload |")).unwrap();
+    let number = |cell: &str| cell.replace(',', "").parse::<f64>().ok();
+    let rows: Vec<&str> = table.lines().skip(2).collect();
+    assert!(!rows.is_empty());
+    for row in rows {
+        let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
+        let [_, _, better, ours, strfry, nosfry, ratio, _] = cells[..] else { panic!("{row}") };
+        let ours = number(ours).unwrap();
+        let peers = [strfry, nosfry].into_iter().filter_map(number);
+        let expected = match better {
+            "lower" => peers.reduce(f64::min).unwrap() / ours,
+            "higher" => ours / peers.reduce(f64::max).unwrap(),
+            _ => panic!("{row}"),
+        };
+        // Each of the three cells is rounded to three digits, so it is off by at most 0.5 %.
+        assert!((number(ratio).unwrap() / expected - 1.0).abs() < 0.016, "{row}");
     }
 }
 
@@ -148,7 +175,7 @@ fn section_about_collecting_is_renewed_alone_unless_a_result_is_wrong() {
 }
 
 /// Results of `apps` in which each peer is the better one for one request.
-fn write_apps(dir: &Path) {
+fn write_apps(dir: &Path, rounds: u32) {
     let mut folder = Folder::create(dir).unwrap();
     let mut info = RunInfo { complete: true, date: "2030-01-02".to_owned(), ..RunInfo::default() };
     info.machine.commit = Some("abc".to_owned());
@@ -165,12 +192,14 @@ fn write_apps(dir: &Path) {
                 }
             }
             for case in [case.to_owned(), format!("{case} deflate")] {
-                let row = json!({
-                    "engine": {"name": relay, "version": relay, "profile": "durable"},
-                    "round": 0,
-                    "report": {"scenario": "apps", "case": case, "figures": figures},
-                });
-                folder.append(&serde_json::from_value(row).unwrap()).unwrap();
+                for round in 0..rounds {
+                    let row = json!({
+                        "engine": {"name": relay, "version": relay, "profile": "durable"},
+                        "round": round,
+                        "report": {"scenario": "apps", "case": case, "figures": figures},
+                    });
+                    folder.append(&serde_json::from_value(row).unwrap()).unwrap();
+                }
             }
         }
     }
@@ -179,7 +208,7 @@ fn write_apps(dir: &Path) {
 #[test]
 fn section_and_its_headlines_are_renewed_although_another_fails() {
     let rig = Rig::new();
-    write_apps(&rig.path("out/apps"));
+    write_apps(&rig.path("out/apps"), 1);
     let mut figures = Command::new(BENCH);
     figures.current_dir(root()).args(["figures", "--only", "ingest,apps"]);
     figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
@@ -191,7 +220,26 @@ fn section_and_its_headlines_are_renewed_although_another_fails() {
     let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
     let changed: Vec<&str> = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
     let [top, apps] = changed[..] else { panic!("{changed:?}") };
-    let mean = "2 requests of apps, plain | 10.0 | 100 | 84.9 | 4.00 | 2.00 | 8.00 |";
+    let mean = "| Queries: 2 typical app requests, uncompressed \
+                | relay CPU per request in µs, geometric mean | lower | 10.0 | 100 | 84.9 | 8.49 | 1 |";
     assert!(top.contains(mean) && top.contains("| Mirroring: "), "{top}");
     assert!(apps.contains("on 2030-01-02 at commit abc") && !apps.contains('{'), "{apps}");
+}
+
+#[test]
+fn value_is_called_a_median_only_with_several_rounds() {
+    for (rounds, sentence) in
+        [(1, "Each value comes from a single round."), (3, "Each value is the median of 3 rounds.")]
+    {
+        let rig = Rig::new();
+        write_apps(&rig.path("out/apps"), rounds);
+        let mut figures = Command::new(BENCH);
+        figures.current_dir(root()).args(["figures", "--only", "apps"]);
+        figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
+        assert_success(&figures.output().unwrap());
+        let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
+        let apps = page.split("\n## ").find(|section| section.contains("at commit abc")).unwrap();
+        assert!(apps.contains(sentence), "{apps}");
+        assert_eq!(apps.contains("median"), rounds > 1, "{apps}");
+    }
 }
