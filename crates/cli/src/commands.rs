@@ -18,6 +18,7 @@ mod repair;
 pub(crate) mod restore_lines;
 mod retention;
 mod search;
+mod starting;
 mod stats;
 mod status;
 mod store;
@@ -84,7 +85,9 @@ pub fn main(cli: Cli) -> ExitCode {
     let Settings { db, config, set } = &cli.settings;
     let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
     if matches!(cli.command, Some(Command::Reload | Command::Upgrade)) && !set.iter().all(is_db) {
-        terminal::say("warning: --set does not reach the running relay; change its file instead");
+        terminal::say(
+            "warning: --set has no effect on the running relay; edit its config file instead",
+        );
     }
     let flags =
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
@@ -126,6 +129,9 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
     // To be ended by a damaged page is a finding for who looks for damage, as a relay that starts does.
     let looks_for_damage = matches!(command, None | Some(Command::Serve(_) | Command::Check));
     crash::explain(if looks_for_damage { FINDINGS } else { FAILED });
+    if let Some(command) = command {
+        starting::wait_for_relay(command, &resolved.config.db)?;
+    }
     if matches!(command, Some(Command::Status { .. } | Command::Invite(_) | Command::Members)) {
         reload::warn_of_other_file(&resolved);
     }
@@ -163,12 +169,15 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
 fn running_relay(config: &Config) -> anyhow::Result<RunningRelay> {
     RunningRelay::find(&config.db)?.with_context(|| {
         let db = config.db.display();
-        format!("no relay runs on the store {db}; give the --config or --db that the relay has")
+        format!(
+            "no relay is running on the store {db}; pass the same --config or --db as the relay"
+        )
     })
 }
 
 fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
-    let instead = "only one process can serve a store: stop that one, or use another --db";
+    let instead =
+        "only one process can serve a store: stop the other process, or use a different --db";
     match service::serve(resolved, load) {
         Ok(()) => Ok(Exit::Done),
         // Codes of their own, after which systemd does not start the relay again.

@@ -16,6 +16,7 @@ pub mod control;
 mod handover;
 mod setup;
 pub(crate) mod signals;
+mod start_lock;
 mod temporary;
 
 use std::net::{SocketAddr, TcpListener};
@@ -38,6 +39,7 @@ use self::control::{RelayStatus, Request};
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
 use self::signals::stop_on_signal;
+use self::start_lock::StartLock;
 pub use self::temporary::serve_temporarily;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::Resolved;
@@ -138,6 +140,7 @@ impl<'a> Service<'a> {
         temporary: Option<Temporary>,
     ) -> anyhow::Result<Self> {
         let log = Log::start(&resolved.config)?;
+        let start_lock = StartLock::take(&resolved.config.db);
         let (version, pid) = (env!("CARGO_PKG_VERSION"), std::process::id());
         tracing::info!(db = %resolved.config.db.display(), version, pid, "starting");
         let has_file = temporary.is_none() && resolved.file().is_some();
@@ -190,6 +193,7 @@ impl<'a> Service<'a> {
         let relay = relay.map_err(|error| service.crash_marker.explain_failed_start(error))?;
         // Only the process that holds the store may replace the socket.
         service.control = service.control.or_else(|| control::listen(&service.setup.config().db));
+        drop(start_lock);
         if lifetime == Lifetime::Permanent {
             stop_on_signal(&service.runtime, service.stop.clone())?;
         }

@@ -146,6 +146,6 @@ fn reload_says_that_it_passes_no_setting_on() {
     let dir = test_dir();
     let _relay = dir.serve("db");
     for (flags, warns) in [("--set db=db", false), ("--db db --set relay.name=new", true)] {
-        assert_eq!(dir.ok(&format!("reload {flags}")).stderr.contains("does not reach"), warns);
+        assert_eq!(dir.ok(&format!("reload {flags}")).stderr.contains("has no effect"), warns);
     }
 }

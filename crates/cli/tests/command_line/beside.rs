@@ -31,7 +31,7 @@ fn reading_works_beside_a_relay_and_writing_says_who_is_there() {
     assert_eq!(sorted(dir.export("copy")), sorted(dir.export("store")));
     assert_eq!(dir.ok("check --db copy").count("problems"), 0);
 
-    for (line, advice) in [("compact out", "backup copies"), ("serve --listen 127.0.0.1:0", "--db")]
+    for (line, advice) in [("compact out", "backup works"), ("serve --listen 127.0.0.1:0", "--db")]
     {
         let ran = dir.run(&format!("{line} --db store"));
         assert_eq!(ran.code, 1, "{line}");
@@ -111,7 +111,7 @@ fn import_delete_and_admin_go_through_the_running_relay() {
     assert_eq!(run("admin listbannedpubkeys").json()["pubkey"], PUBLIC);
     drop(relay);
     let ran = dir.run(&format!("admin listbannedpubkeys --db {db}"));
-    assert!(ran.code == 1 && ran.stderr.contains("no relay runs"), "{ran:?}");
+    assert!(ran.code == 1 && ran.stderr.contains("no relay is running"), "{ran:?}");
 }
 
 /// The same JSON in one order of members.

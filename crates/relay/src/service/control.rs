@@ -22,6 +22,7 @@ use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
 
 use super::channel::Channel;
 use super::config_file::FileInUse;
+use super::start_lock;
 pub use crate::admin::{AccessSummary, Audience};
 use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
@@ -72,6 +73,11 @@ impl RunningRelay {
                 format!("cannot use {}; run this as the relay's user", dir.join(FILE).display())
             }),
         }
+    }
+
+    /// Whether a relay is starting on the store in `dir`, and [`Self::find`] does not find it yet.
+    pub fn is_starting(dir: &Path) -> bool {
+        start_lock::is_held(dir) && matches!(Self::find(dir), Ok(None))
     }
 
     /// Returns a report for the operator.
