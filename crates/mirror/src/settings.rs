@@ -99,72 +99,72 @@ impl RestoreAnyway {
 }
 
 settings! { pub struct Settings {
-    /// The upstream, unless urls names several.
+    /// URL of the upstream relay. Use urls for more than one.
     url: RelayAddress = "ws://localhost", address().required();
-    /// Several upstreams in place of one; an event that many have is downloaded once.
+    /// Several upstream relays, instead of url. An event that is on more than one is downloaded only once.
     urls: Vec<RelayAddress>, list(address());
-    /// Collect the events of these people from the relays in their lists; the upstreams provide the lists.
+    /// Collect these people's events from the relays in their relay lists (outbox model, NIP-65). The lists are fetched from the upstreams.
     people: Vec<PubKey>, list(pubkey()) => relay_hints: read_relay_hints;
-    /// Also collect everybody in the people's contact lists.
+    /// Also collect everyone these people follow.
     follows: bool = false, switch();
-    /// Whose mentions and gift wraps are collected: everybody's, the people's without their follows, or nobody's.
+    /// Whose mentions and gift wraps to collect: all, people or none. "all" includes follows; "people" does not.
     inboxes: Inboxes = "all", one_of(&[
         ("all", Inboxes::All), ("people", Inboxes::People), ("none", Inboxes::None)]);
-    /// Also fetch the notes that collected ones answer, repost or quote, and the profiles of all authors.
+    /// Also fetch the notes that collected events reply to, repost or quote, and every author's profile.
     context: bool = false, switch();
-    /// Relays never to connect to, whatever the lists say; a URL without a path stands for its whole host.
+    /// Never connect to these relays, even if a relay list names them. A URL without a path blocks the whole host.
     blocked_relays: Vec<RelayAddress>, list(address());
-    /// Put the people's own public events back on their write relays where they are missing.
+    /// Republish the people's own public events to any of their write relays that are missing them.
     restore: bool = false, switch();
-    /// Restore although a relay is unread, also events that are not confirmed as readable without a login, also lists that have shrunk, or all of that.
+    /// Safety check to skip when restoring: unread, unconfirmed, shrunk, all or none. "unread" restores even if a relay could not be read, "unconfirmed" also sends events not known to be readable without authentication, and "shrunk" also sends lists that have lost most of their entries.
     restore_anyway: RestoreAnyway = "none", one_of(&[
         ("none", RestoreAnyway::None), ("unread", RestoreAnyway::Unread),
         ("unconfirmed", RestoreAnyway::Unconfirmed), ("shrunk", RestoreAnyway::Shrunk),
         ("all", RestoreAnyway::All)]);
-    /// Also connect to relays in lists whose addresses are private, loopback or link-local.
+    /// Allow relay lists to point to private, loopback or link-local IP addresses.
     allow_private: bool = false, switch();
-    /// The name in metrics and logs; unless it is given, the first host or "people", with a suffix if that is taken.
+    /// Name of the mirror in metrics and logs. Defaults to the first upstream's host, or "people", with a suffix if that name is taken.
     name: String, text_if("1 to 64 letters, digits, dots, dashes, colons and underscores", |text| {
         text.len() <= NAME_CHARS_MAX && text.chars().all(is_name_char)
     });
-    /// Which way events travel: from the upstream, to it, or both.
+    /// Sync direction: down (from the upstream), up (to it) or both.
     dir: Direction = "down", one_of(&[
         ("down", Direction::Down), ("up", Direction::Up), ("both", Direction::Both)]);
-    /// What is mirrored; every event is checked against it.
+    /// Mirror only events that match this filter. Every event is checked against it.
     filter: Filter = "{}", filter();
-    /// Several filters in place of one: an event is mirrored if it matches any.
+    /// Several filters, instead of one. An event is mirrored if it matches any of them.
     filters: Vec<Filter>, filters();
-    /// The earliest created_at that is mirrored.
+    /// Mirror only events created at or after this time.
     since: Option<u64>, optional(time());
-    /// The latest created_at that is mirrored.
+    /// Mirror only events created at or before this time.
     until: Option<u64>, optional(end_time());
-    /// How differences are found: NIP-77 and else paged REQ, only NIP-77, or only paged REQ.
+    /// Sync method: auto, negentropy or req. "negentropy" uses only NIP-77, "req" uses only paginated REQ, and "auto" tries NIP-77 and falls back to REQ.
     mode: Mode = "auto", one_of(&[
         ("auto", Mode::Auto), ("negentropy", Mode::Negentropy), ("req", Mode::Req)]);
-    /// Pass on only new events, and compare or read nothing that is stored.
+    /// Stream new events only, with no backfill. Stored events are neither compared nor read.
     live_only: bool = false, switch();
-    /// At the start, forget what was read and learned before, and read everything.
+    /// Reread everything at startup. Discards the progress saved by earlier runs and what they learned about relays.
     full: bool = false, switch();
-    /// Accept this upstream's events without checking their signatures.
+    /// Skip signature verification for this upstream's events.
     trust: bool = false, switch();
-    /// Store the events of all authors, although policy.authors_only lets only members write.
+    /// Store events from any author, even if policy.authors_only restricts writing to members.
     all_authors: bool = false, switch();
-    /// Pull requests to vanish also when the filter's kinds leave them out.
+    /// Download vanish requests (NIP-62) even if the filter's kinds exclude them.
     vanish: bool = false, switch();
-    /// Seconds between two audits, which find back-dated events.
+    /// Interval between audits, which catch backdated events.
     audit_s: u64 = 3_600, seconds(60, 31_536_000);
-    /// Seconds in which the upstream must connect, and in which an answer must go on.
+    /// Timeout for connecting to the upstream, and for a stalled response.
     timeout_s: u64 = 30, seconds(1, 3_600);
-    /// File with the secret key for logins (NIP-42), which only its owner may read.
+    /// File containing the secret key for authentication (NIP-42). It must be readable only by its owner.
     auth_key_file: Option<PathBuf>, optional(path());
-    /// Where that key logs in: at the named upstreams, also at the relays in the people's own lists, or everywhere.
+    /// Where to authenticate with that key: named, people or all. "named" means the upstreams you name, "people" adds the relays in the people's own relay lists, and "all" means every relay.
     auth_at: AuthAt = "named", one_of(&[
         ("named", AuthAt::Named), ("people", AuthAt::People), ("all", AuthAt::All)]);
-    /// A command that is asked about each event before it goes to the upstream, like policy.plugin.
-    up_plugin: Option<String>, optional(parsed("a text"));
-    /// A command that is asked about each event from the upstream in place of policy.plugin, or "none". Not set: policy.plugin is asked.
-    down_plugin: Option<String>, optional(parsed("a text"));
-    /// The proxy for connections: that of ALL_PROXY, HTTPS_PROXY or HTTP_PROXY, none, or this one.
+    /// Write policy plugin that approves each event before it is uploaded. Works like policy.plugin.
+    up_plugin: Option<String>, optional(parsed("a string"));
+    /// Write policy plugin that approves each downloaded event, or "none". Defaults to policy.plugin.
+    down_plugin: Option<String>, optional(parsed("a string"));
+    /// Proxy for outgoing connections: a URL, none or environment. "environment" uses ALL_PROXY, HTTPS_PROXY or HTTP_PROXY.
     proxy: Proxy = "environment",
         from_text("environment, none, or a socks5:// or http:// URL", Proxy::parse);
     fields {
@@ -181,9 +181,9 @@ settings! { pub struct Settings {
 } }
 
 settings! { pub struct Budget {
-    /// Connections of all mirrors together; upstreams beyond them take turns.
+    /// Maximum number of connections across all mirrors. If there are more upstreams, they take turns.
     sockets_max: usize = 256, integer(2, 65_536);
-    /// Memory for the downloads of all mirrors together; less makes fewer upstreams catch up at once.
+    /// Memory limit for downloads across all mirrors. With less memory, fewer upstreams catch up at a time.
     memory_bytes_max: usize = "128M", size("8M", "64G");
 } }
 
@@ -210,7 +210,8 @@ fn read_relay_hints(people: &Value) -> Vec<(PubKey, String)> {
 }
 
 fn filter() -> Form<Filter> {
-    let form = Form::new("a filter as in REQ, as JSON in a text, '{\"kinds\":[0,1]}'".into(), text);
+    let form =
+        Form::new("a NIP-01 filter as a JSON string, such as '{\"kinds\":[0,1]}'".into(), text);
     let read = Box::new(move |value: &_| {
         read_filter(&(form.read)(value)?).map_err(|why| format!("is not usable: {why}"))
     });
@@ -240,19 +241,22 @@ fn filter_texts(value: &Value) -> Option<Vec<String>> {
 /// Why the settings about people do not fit the others.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum PeopleConflict {
-    #[error("{setting} needs people; name them by their keys")]
+    #[error("{setting} needs people; list their public keys")]
     NoPeople { setting: &'static str },
     #[error("{setting} needs {other}")]
     Needs { setting: &'static str, other: &'static str },
-    #[error("people are only collected, so leave out dir; restore sends their own events back")]
+    #[error("people cannot be combined with dir; to send their own events back, use restore")]
     Direction,
     #[error(
-        "people are found by their stored lists, so leave out live_only; since bounds the past"
+        "people cannot be combined with live_only, which would skip their stored relay lists; to \
+         limit the backfill, use since"
     )]
     LiveOnly,
-    #[error("people are found by lists that must be stored first, so leave out --dry-run")]
+    #[error(
+        "people cannot be combined with --dry-run, because their relay lists must be stored first"
+    )]
     DryRun,
-    #[error("people take the place of authors and #p; leave those out of the filter")]
+    #[error("people replaces authors and #p; remove those fields from the filter")]
     FilterNamesPeople,
 }
 
@@ -264,7 +268,7 @@ fn read_filter(text: &str) -> Result<Filter, String> {
     }
     let filter = read::filter(text, None).map_err(|error| error.to_string())?;
     match filter {
-        Filter { limit: Some(_), .. } => Err("limit has no meaning for a mirror; use since".into()),
+        Filter { limit: Some(_), .. } => Err("a mirror does not support limit; use since".into()),
         Filter { search: Some(_), .. } => Err("a search cannot be mirrored".into()),
         _ => Ok(filter),
     }
@@ -275,7 +279,7 @@ const TIME: &str = "seconds since 1970, a date such as 2026-01-31, or an age suc
 fn time() -> Form<u64> {
     from_reader(TIME, |text| match read_time(text, now())? {
         time if time <= CREATED_AT_MAX => Ok(time),
-        _ => Err(read::ValueError::new("no event can be so late")),
+        _ => Err(read::ValueError::new("that is later than any event can be dated")),
     })
 }
 
@@ -308,7 +312,7 @@ impl Settings {
         self.check_people().map_err(|conflict| conflict.to_string())?;
         if let Some(both) = self.upstreams().iter().find(|url| self.blocked_relays.contains(url)) {
             return Err(format!(
-                "{both} is an upstream and in blocked_relays; leave out one of them"
+                "{both} is both an upstream and in blocked_relays; remove it from one of them"
             ));
         }
         let mut seen = HashSet::new();
@@ -319,11 +323,11 @@ impl Settings {
         // Before an age, which is another time at each start, becomes part of the filter.
         let suffix = self.name_suffix();
         if !self.filters.is_empty() && self.filter != Filter::default() {
-            return Err("filter and filters are both given; put all into filters".to_owned());
+            return Err("filter and filters are both set; move the filter into filters".to_owned());
         }
         if self.live_only && (self.is_bounded() || self.full) {
-            let why = "a live-only mirror reads nothing stored and has no end";
-            return Err(format!("{why}; leave out --once, --dry-run and --full"));
+            let why = "a live-only mirror reads no stored events and never finishes";
+            return Err(format!("{why}; omit --once, --dry-run and --full"));
         }
         let Self { filter, filters, since, until, .. } = self;
         let filters = if filters.is_empty() { std::slice::from_mut(filter) } else { filters };
@@ -339,7 +343,7 @@ impl Settings {
             self.name = self.default_name(&suffix, others);
         }
         if others.iter().any(|other| other.name == self.name) {
-            return Err(format!("the name {:?} is there twice", self.name));
+            return Err(format!("the name {:?} is used twice", self.name));
         }
         Ok(())
     }
@@ -435,7 +439,7 @@ impl Settings {
 
 fn bound(key: &str, given: Option<u64>, within: &mut Option<Timestamp>) -> Result<(), String> {
     if given.is_some() && within.is_some() {
-        return Err(format!("{key} stands in the filter as well"));
+        return Err(format!("{key} is also set in the filter"));
     }
     *within = given.map(Timestamp).or(*within);
     Ok(())

@@ -5,22 +5,18 @@ use zeolite_policy::methods;
 /// The methods that the relay has beside those of the policy: name, parameters and effect.
 const RELAY_METHODS: [(&str, &str, &str); 9] = [
     ("listreportedpubkeys", "", "lists reported people who are not banned"),
-    ("listrecentevents", "[ID|RANGE]", "lists the newest events with their senders' addresses"),
+    ("listrecentevents", "[ID|RANGE]", "lists the newest events with their client IPs"),
     (
         "deleteeventsfrom",
         "RANGE [SINCE] [UNTIL]",
-        "removes the events that an address has recently stored",
+        "removes the events recently stored from an IP range",
     ),
-    ("listupstreams", "", "lists the relays that mirrors connect to, with their states"),
-    (
-        "createclaim",
-        "[CODE] [LIFETIME] [USES]",
-        "makes an invitation; without CODE, with a random one",
-    ),
-    ("listclaims", "", "lists the invite codes that can be used"),
-    ("listinvitations", "[CODE]", "lists all invitations with link, maker, state and uses"),
-    ("deleteclaim", "CODE", "ends an invitation; those who joined by it stay"),
-    ("revokeclaim", "CODE", "also removes who joined by it, and all whom they invited"),
+    ("listupstreams", "", "lists the mirrors' upstream relays and their states"),
+    ("createclaim", "[CODE] [LIFETIME] [USES]", "creates an invitation; CODE is random by default"),
+    ("listclaims", "", "lists the invite codes that are still valid"),
+    ("listinvitations", "[CODE]", "lists all invitations with link, creator, state and uses"),
+    ("deleteclaim", "CODE", "cancels an invitation; members who used it stay"),
+    ("revokeclaim", "CODE", "also removes those members and everyone they invited"),
 ];
 
 /// The width of a method with its parameters. A longer one has its effect on the next line.
@@ -41,31 +37,35 @@ pub(super) fn admin_help() -> String {
 }
 
 const ADMIN_HELP: &str = "\
-KEY is a public key, in hex or as npub1... CODE is an invite code or its link. Invitations need
-invites.enabled, and `zeolite-relay invite` is the short way to make one.
+KEY is a public key (hex or npub1...). CODE is an invite code or invite link. Invitations
+require invites.enabled, and `zeolite-relay invite` is the easiest way to create one.
 
-A method that bans, blocks or allows, or takes that back, accepts several entries before the reason.
-Each becomes a request, up to the first that fails. Put a text of several words in quotes.
+Methods that ban, block or allow, and those that undo them, accept several entries before the
+reason. Each entry is sent as its own request, stopping at the first failure. Put quotes around
+text that contains spaces.
 
-SINCE and UNTIL are ages such as 2h or 30min, or dates, and refer to when an event arrived.
-deleteeventsfrom spares members' events and established profiles and lists; see its --dry-run.
+SINCE and UNTIL are dates, or ages such as 2h or 30min, and refer to when an event arrived.
+deleteeventsfrom keeps members' events and established profiles and lists; preview it with
+--dry-run.
 
-A method says on standard error what it has changed, or why nothing did. It fails if something else
-overrides it, such as the configuration. The relay refuses to ban its own key or an administrator, and to
-block a trusted proxy, a node, or with --url your own address.
+Each method reports on standard error what it changed, or why nothing changed. It fails if
+something else, such as the configuration, overrides it. The relay will not ban its own key or
+an administrator, and will not block a trusted proxy, a cluster node or (with --url) your own IP
+address.
 
-A name, description or icon that is set here overrides the configuration. An empty one ('') gives it
-back.
+A name, description or icon set here overrides the configuration. Set it to '' to go back to the
+configured value.
 
-On the relay's machine, run this as the relay's user or as root, with its --config or --db. That
-needs no key.
+On the relay's machine, run this as the relay's user or as root, with the relay's --config or
+--db. No key is needed.
 
-From elsewhere, --url must be one of the relay's relay.urls, and your public key one of its
-admin.pubkeys. The secret key, 64 hex digits or nsec1..., is read from the file named by --key, which
-only you may read (chmod 600), or from the variable ZEOLITE_ADMIN_KEY. It is sent nowhere.
+From another machine, --url must be listed in the relay's relay.urls, and your public key in its
+admin.pubkeys. Your secret key (64 hex digits or nsec1...) is read from the --key file, which
+must be readable only by you (chmod 600), or from ZEOLITE_ADMIN_KEY. The key itself is never
+sent.
 
-With a key and without --url, the request goes to the relay that runs on the store. If there is none, it
-goes to the address of the setting listen, by default ws://127.0.0.1:7447.
+With a key but no --url, the request goes to the relay running on the store. If there is none,
+it goes to the listen address, by default ws://127.0.0.1:7447.
 
 Examples:
   zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam

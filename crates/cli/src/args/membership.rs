@@ -3,16 +3,17 @@
 use clap::{Args, ValueEnum};
 
 pub(super) const INIT_HELP: &str = "\
-It writes the file that --config names, by default relay.toml, and prints the next steps. On a terminal
-it asks for what the flags leave out. With the Debian package, run `sudo zeolitectl init`.
+Writes the file named by --config (default: relay.toml) and prints the next steps. On a
+terminal, it prompts for anything you did not pass as a flag. If you installed the Debian
+package, run `sudo zeolitectl init` instead.
 
-It replaces a file only after a question or with --force. The old file then stays beside the new one,
-which keeps its store.
+An existing file is replaced only if you confirm or pass --force. A copy of the old file is
+saved next to the new one, and the new configuration uses the same store.
 
---domain decides how clients reach the relay:
-  relay.example                     through a reverse proxy, which adds TLS
-  192.168.1.20, umbrel.local:4848   directly and without TLS, by default on port 7447
-  NAME.onion                        through Tor, with limits for each connection
+--domain determines how clients reach the relay:
+  relay.example                     through a reverse proxy that terminates TLS
+  192.168.1.20, umbrel.local:4848   directly, without TLS (default port: 7447)
+  NAME.onion                        through Tor, with per-connection rate limits
 
 Examples:
   zeolite-relay init
@@ -20,8 +21,9 @@ Examples:
   zeolite-relay init personal --domain me.example --owner npub1... --from wss://indexer.example";
 
 pub(super) const INVITE_HELP: &str = "\
-The link opens the relay's page in a browser, and can be pasted into Flotilla. It is the only line of
-standard output. Whoever has it can use it; `admin deleteclaim LINK` ends it.
+The link opens the relay's web UI in a browser, and can also be pasted into Flotilla. It is the
+only line on standard output. Anyone who has the link can use it. To cancel it, run `admin
+deleteclaim LINK`.
 
 Examples:
   zeolite-relay invite --config relay.toml
@@ -30,33 +32,33 @@ Examples:
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[non_exhaustive]
 pub enum RelayPurpose {
-    /// Everyone may read and write
+    /// Anyone can read and write
     Public,
-    /// Only invited members may read and write
+    /// Only invited members can read and write
     Private,
-    /// The relay collects your events and those of your follows, and only you may write
+    /// Backs up your events and your follows' events; only you can write
     Personal,
 }
 
 #[derive(Args, Debug)]
 #[non_exhaustive]
 pub struct InitArgs {
-    /// What the relay is for
+    /// Type of relay
     #[arg(value_enum)]
     pub purpose: Option<RelayPurpose>,
-    /// The domain that points to this machine, or the relay's whole URL
+    /// Domain name that points to this machine, or the relay's full URL
     #[arg(long)]
     pub domain: Option<String>,
-    /// Your public key, which makes you the administrator
+    /// Your public key, which becomes the relay's administrator
     #[arg(long, value_name = "NPUB")]
     pub owner: Option<String>,
-    /// The name that people see [default: the domain]
+    /// Display name of the relay [default: the domain]
     #[arg(long)]
     pub name: Option<String>,
-    /// For a personal relay: a relay that has your relay list
+    /// For a personal relay, a relay to fetch your relay list (NIP-65) from
     #[arg(long, value_name = "URL")]
     pub from: Option<String>,
-    /// Replace an existing file without a question
+    /// Overwrite an existing file without asking
     #[arg(long)]
     pub force: bool,
 }
@@ -64,10 +66,10 @@ pub struct InitArgs {
 #[derive(Args, Debug)]
 #[non_exhaustive]
 pub struct InviteArgs {
-    /// How long the link works, such as 12h or 2d, or never [default: invites.age_s_max, which is 7d]
-    #[arg(long, value_name = "TIME", value_parser = read_lifetime)]
+    /// When the link expires, such as 12h, 2d or never [default: invites.age_s_max, normally 7d]
+    #[arg(long, value_name = "DURATION", value_parser = read_lifetime)]
     pub expires: Option<String>,
-    /// How many people can join by it, or any
+    /// How many people can use the link, or "any"
     #[arg(long, value_name = "N", default_value = "1", value_parser = read_uses)]
     pub uses: String,
 }
@@ -81,9 +83,9 @@ fn read_lifetime(text: &str) -> Result<String, String> {
     let age_s =
         zeolite_settings::read::age(text).ok().filter(|_| text.contains(char::is_alphabetic));
     let age_s = age_s.filter(|age_s| (1..=u32::MAX.into()).contains(age_s));
-    age_s
-        .map(|age_s| age_s.to_string())
-        .ok_or_else(|| "write a time with its unit, such as 30min, 12h or 2d, or never".to_owned())
+    age_s.map(|age_s| age_s.to_string()).ok_or_else(|| {
+        "expected a duration with a unit, such as 30min, 12h or 2d, or never".to_owned()
+    })
 }
 
 /// Returns the parameter of `createclaim`.
@@ -91,6 +93,6 @@ fn read_uses(text: &str) -> Result<String, String> {
     match text.parse::<u32>() {
         Ok(1..) => Ok(text.to_owned()),
         _ if matches!(text, "any" | "unlimited") => Ok(String::new()),
-        _ => Err("write a number of people, 1 or more, or any".to_owned()),
+        _ => Err("expected a number of people (1 or more), or any".to_owned()),
     }
 }

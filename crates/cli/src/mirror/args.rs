@@ -1,5 +1,7 @@
 //! The command line of `zeolite-mirror`.
 
+mod layout;
+
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,12 +12,14 @@ use zeolite_mirror::{Budget, RelayAddress, Settings};
 use zeolite_proto::PubKey;
 use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read};
 
+use crate::args::wrapping::wrap_help;
+
 /// A command line that describes one mirror. Each setting of `[[mirror]]` is a flag as well.
 #[derive(Debug, Parser)]
 #[command(
     name = "zeolite-mirror",
     version = crate::args::VERSION.as_str(),
-    about = "Keeps a store or a relay equal to other relays, or collects the events of people.",
+    about = "Keeps a store or a relay in sync with other Nostr relays, or backs up people's events.",
     after_long_help = HELP.trim_end(),
     after_help = "See --help for examples and exit codes.",
     group = ArgGroup::new("local").args(["db", "into"]).required(true)
@@ -24,31 +28,32 @@ pub struct MirrorCli {
     /// The first relay of `--from`. [`Settings::upstreams`] has all.
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read, help = FROM_HELP)]
     pub from: RelayAddress,
-    /// Directory of the local store, unless the configuration names it; created if it is missing
+    /// Data directory of the local store, created if missing; can also be set in the configuration
+    /// file
     #[arg(long, value_name = "DIR")]
     pub db: Option<String>,
-    /// Relay in place of a local store
+    /// Copy into this relay instead of a local store
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
     pub into: Option<RelayAddress>,
-    /// End when both sides are equal; else stay and pass on new events
+    /// Exit once both sides are in sync, instead of staying connected to stream new events
     #[arg(long)]
     pub once: bool,
-    /// Count what would be moved, and move nothing
+    /// Count what would be copied, without copying anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Certificate authorities to trust for wss://, in addition to the system's (PEM)
+    /// Extra CA certificates (PEM) to trust for wss://
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Configuration file of the relay (TOML): its store, its limits, and its mirrors, which run too
+    /// Use the store and limits from this relay configuration file (TOML), and run its mirrors too
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Any setting of the relay, by its name in the configuration file; may be repeated
+    /// Override a relay setting, named as in the configuration file (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     pub set: Vec<String>,
-    /// Report in JSON, one object a line, on standard output
+    /// Report on standard output as JSON, one object per line
     #[arg(long)]
     pub json: bool,
-    /// Serve /metrics and /health here
+    /// Serve /metrics and /health on this IP address and port
     #[arg(long, value_name = "ADDR", value_parser = read::socket_address)]
     pub listen: Option<SocketAddr>,
 }
@@ -58,10 +63,10 @@ const HELP: &str = include_str!("help.txt");
 const USAGE: &str = "zeolite-mirror [OPTIONS] --from <URL> <--db <DIR>|--into <URL>>
        zeolite-mirror [OPTIONS] --config <FILE>";
 
-const FROM_HELP: &str = "Relay to mirror, ws:// or wss://; may be repeated. With --people, a relay that \
-                         has their relay lists";
+const FROM_HELP: &str = "Upstream relay to mirror, ws:// or wss:// (repeatable). With --people, a \
+                         relay to fetch their relay lists from";
 
-const VERBOSE_HELP: &str = "With --people, add all counts, relays and notes to the summary";
+const VERBOSE_HELP: &str = "With --people, show all counts, relays and notes in the summary";
 
 /// The settings of `[upstreams]`, and their flags.
 const BUDGET_FLAGS: [(&str, &str); 2] =
@@ -70,17 +75,18 @@ const BUDGET_FLAGS: [(&str, &str); 2] =
 /// The settings that `--from` stands for.
 const UPSTREAM_SETTINGS: [&str; 2] = ["url", "urls"];
 
-pub(super) const NO_UPSTREAM: &str = "name a relay with --from URL, or a configuration that has \
-                                      [[mirror]] tables with --config FILE";
+pub(super) const NO_UPSTREAM: &str = "name a relay with --from URL, or pass --config FILE with a \
+    configuration that has [[mirror]] tables";
 
 pub(super) const NO_LOCAL_SIDE: &str =
     "name a store with --db DIR, or a relay to copy into with --into URL";
 
-const PEOPLE_WITHOUT_UPSTREAM: &str = "--people needs --from URL, a relay that has their relay lists, \
-     such as an indexer or one of their own relays: no address is built in";
+const PEOPLE_WITHOUT_UPSTREAM: &str = "--people needs --from URL to fetch their relay lists from, \
+    such as an indexer or one of their own relays; no relay is built in";
 
-const PEOPLE_WITHOUT_STORE: &str = "--people needs a store, which keeps their lists: give --db DIR \
-     in place of --into. A zeolite-relay collects by itself with `people` in a [[mirror]] table";
+const PEOPLE_WITHOUT_STORE: &str = "--people needs a store to keep their lists in, so use --db \
+    DIR instead of --into. To collect into a running zeolite-relay, set `people` in one of its \
+    [[mirror]] tables";
 
 /// `audit_s` is `--audit`: seconds need no unit on a command line.
 fn flag(setting: &str) -> String {
@@ -99,11 +105,21 @@ fn flag_settings(table: &mut impl Table) -> Vec<Setting<'_>> {
 
 fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg {
     let is_switch = matches!(default, Some(Value::Boolean(_)));
-    let default = default.map(|value| format!("; default: {value}")).unwrap_or_default();
-    let help = format!("{} [{accepts}{default}]", help.trim_end_matches('.'));
+    let help = help.trim_end_matches('.');
+    // `-h` shows only the first sentence.
+    let mut summary = help.split_once(". ").map_or(help, |(first, _)| first).to_owned();
+    let mut details = accepts;
+    if let Some(default) = default {
+        details += &format!("; default: {default}");
+        if !is_switch {
+            summary += &format!(" [default: {default}]");
+        }
+    }
+    let value_name = if is_switch { "BOOL" } else { layout::value_name(name) };
     // clap keeps names for ever.
     let long: &'static str = flag(name).leak();
-    let arg = Arg::new(name).long(long).help(help);
+    let arg = Arg::new(name).long(long).value_name(value_name);
+    let arg = arg.help(summary).long_help(format!("{help} [{details}]"));
     match name {
         _ if is_switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
         "restore_anyway" => arg.num_args(0..=1).default_missing_value("all"),
@@ -115,7 +131,7 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
 
 pub(crate) fn command() -> clap::Command {
     // The configuration may name the upstreams and the store.
-    MirrorCli::command()
+    let command = MirrorCli::command()
         .override_usage(USAGE)
         .mut_args(|arg| {
             if arg.get_id() == "from" {
@@ -127,7 +143,8 @@ pub(crate) fn command() -> clap::Command {
         .arg(Arg::new("verbose").long("verbose").action(ArgAction::SetTrue).help(VERBOSE_HELP))
         .mut_group("local", |group| group.required(false))
         .args(flag_settings(&mut Settings::default()).into_iter().map(setting_arg))
-        .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg))
+        .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg));
+    layout::group_flags(command)
 }
 
 /// Reads one value of `--from`: a URL, or a list of them.
@@ -137,7 +154,7 @@ fn read_upstreams(text: &str) -> Result<Vec<RelayAddress>, String> {
     }
     let form = list(from_reader("a ws or wss URL", RelayAddress::read));
     let urls: Vec<RelayAddress> = (form.read)(&text.into())?;
-    if urls.is_empty() { Err("it names no relay".to_owned()) } else { Ok(urls) }
+    if urls.is_empty() { Err("the list of relays is empty".to_owned()) } else { Ok(urls) }
 }
 
 /// A comma in a query belongs to the URL. So does one in a path, unless a scheme follows.
@@ -170,7 +187,12 @@ impl CommandLine {
     pub(super) fn read(
         line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
-        let mut command = command();
+        let mut line: Vec<OsString> = line.into_iter().map(Into::into).collect();
+        // There are no subcommands, so clap does not provide `help`.
+        if let Some(first) = line.get_mut(1).filter(|first| **first == "help") {
+            *first = "--help".into();
+        }
+        let mut command = wrap_help(command());
         let matches = command.try_get_matches_from_mut(line)?;
         Self::from_matches(&matches).map_err(|why| command.error(ErrorKind::ValueValidation, why))
     }
@@ -229,7 +251,7 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
             "people" | "blocked_relays" if given.is_some() => Some(joined(matches, name)),
             "filter" if filters.len() > 1 => None,
             "filters" if filters.len() > 1 && given.is_some() => {
-                return Err("give either --filter or --filters".to_owned());
+                return Err("use either --filter or --filters, not both".to_owned());
             }
             "filters" if filters.len() > 1 => Some(filters.clone().into()),
             _ => given,
@@ -257,7 +279,7 @@ fn check_people(matches: &ArgMatches) -> Result<(), String> {
             (form.read)(&text.into()).map_err(|why| format!("--people {why}"))?;
         // An unset shell variable must not turn the run into a copy of the whole relay.
         if keys.is_empty() {
-            return Err("--people names nobody; give a public key, such as npub1...".to_owned());
+            return Err("--people is empty; pass a public key, such as npub1...".to_owned());
         }
     }
     Ok(())
@@ -285,8 +307,8 @@ fn refuse_flags_of_a_mirror(matches: &ArgMatches) -> Result<(), String> {
     let mut names = flag_settings(&mut defaults).into_iter().map(|setting| setting.name);
     match names.find(|name| *name != "full" && matches.contains_id(name)) {
         Some(name) => Err(format!(
-            "--{} describes the mirror of --from, which is missing; add --from URL, or change the \
-             first [[mirror]] table of --config with --set mirror.0.{name}=VALUE",
+            "--{} only applies together with --from; add --from URL, or change the first \
+             [[mirror]] table in --config with --set mirror.0.{name}=VALUE",
             flag(name)
         )),
         None => Ok(()),

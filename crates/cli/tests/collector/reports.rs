@@ -88,12 +88,15 @@ fn wrong_usage_says_what_to_do_and_does_nothing() {
     let url = server.url();
     let collector = Collector::new();
     for (line, advice) in [
-        (format!("--db db --people {key}"), "no address is built in"),
+        (format!("--db db --people {key}"), "no relay is built in"),
         (format!("--into {url} --from {url} --people {key}"), "needs a store"),
         (format!("--db db --from {url} --people {key},{nsec}"), "it is a secret key"),
-        (format!("--db db --from {url} --people="), "names nobody"),
+        (format!("--db db --from {url} --people="), "--people is empty"),
         (format!("--db db --from {url} --follows"), "needs people"),
-        (format!("--db db --from {url} --people {key} --dry-run"), "leave out --dry-run"),
+        (
+            format!("--db db --from {url} --people {key} --dry-run"),
+            "cannot be combined with --dry-run",
+        ),
         (format!("--db db --from {url} --sockets 1"), "--sockets must be"),
         (format!("--from {url}"), "--db DIR"),
         ("--db db".to_owned(), "--from URL"),

@@ -42,7 +42,7 @@ fn wrong_settings_are_refused() {
         ("serve --set limits.filters_max=0", None, "limits.filters_max must be"),
         ("stats", Some(("ZEOLITE_LISTEN", "x")), "environment ZEOLITE_LISTEN: listen must be"),
         ("stats", Some(("ZEOLITE_CONFIG", "bad.toml")), "bad.toml:2"),
-        ("--listen 127.0.0.1:1 stats", None, "for serve only"),
+        ("--listen 127.0.0.1:1 stats", None, "only applies to serve"),
         ("exprot", None, "unrecognized subcommand"),
     ] {
         let ran = CommandOutput::of(dir.command(line).envs(variable));

@@ -14,6 +14,7 @@ mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod files;
+mod help;
 mod import;
 mod import_outcomes;
 mod init;
@@ -40,6 +41,7 @@ mod service;
 mod shared_addresses;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod small_machine;
+mod starting;
 mod status;
 mod stop;
 #[cfg(target_os = "linux")]

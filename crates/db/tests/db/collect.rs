@@ -120,7 +120,7 @@ fn unusable_options_are_refused_with_the_reason() {
         (CollectOptions::new(["ftp://relay"]), "ftp://relay"),
         (CollectOptions::new([&url]).follows(true), "follows needs people"),
         (usable().filter(Filter::new().limit(5)), "use since"),
-        (usable().filter(Filter::new().authors([person(1)])), "the place of authors"),
+        (usable().filter(Filter::new().authors([person(1)])), "replaces authors"),
         (usable().sockets_max(1), "from 2 to"),
     ] {
         let error = db.collect(options).unwrap_err().to_string();

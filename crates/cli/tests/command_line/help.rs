@@ -1,0 +1,75 @@
+//! The help of both programs and of every command.
+
+use zeolite_testkit::CommandOutput;
+
+use crate::support::test_dir;
+
+const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
+const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
+
+fn output(program: &str, line: &str) -> String {
+    let ran = CommandOutput::of(&mut test_dir().command_of(program, line));
+    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "{program} {line}");
+    ran.stdout
+}
+
+/// The first word of each line between a heading and the next empty line.
+fn entries(help: &str, heading: &str) -> Vec<String> {
+    let lines = help.lines().skip_while(|line| *line != heading).skip(1);
+    lines.map_while(|line| line.split_whitespace().next()).map(str::to_owned).collect()
+}
+
+fn commands() -> Vec<String> {
+    let mut commands = entries(&output(RELAY, "-h"), "Commands:");
+    commands.retain(|command| command != "help");
+    assert!(commands.iter().any(|command| command == "admin"), "{commands:?}");
+    commands
+}
+
+fn all_help() -> String {
+    let mut help = String::new();
+    for flag in ["-h", "--help"] {
+        help += &output(MIRROR, flag);
+        help += &output(RELAY, flag);
+        for command in commands() {
+            help += &output(RELAY, &format!("{command} {flag}"));
+        }
+    }
+    help
+}
+
+#[test]
+fn no_line_is_wider_than_100_columns() {
+    let help = all_help();
+    let too_wide: Vec<_> = help.lines().filter(|line| line.chars().count() > 100).collect();
+    assert!(too_wide.is_empty(), "{too_wide:#?}");
+}
+
+/// Without a value name, clap shows the identifier: `<audit_s>` or `<AUDIT_S>`.
+#[test]
+fn value_names_are_words_in_capitals() {
+    let help = all_help();
+    let names = help.split('<').filter_map(|rest| Some(rest.split_once('>')?.0));
+    let names: Vec<_> = names.filter(|name| !name.contains(char::is_whitespace)).collect();
+    assert!(names.contains(&"DURATION") && names.contains(&"URL"), "{names:?}");
+    for name in names {
+        let is_word = name.chars().all(|c| c.is_ascii_uppercase() || c == '=');
+        assert!(is_word && name != "VALUE", "<{name}>");
+    }
+}
+
+#[test]
+fn every_flag_of_the_mirror_is_under_a_heading() {
+    assert_eq!(entries(&output(MIRROR, "-h"), "Options:"), ["-h,", "-V,"]);
+}
+
+#[test]
+fn help_command_prints_the_same_as_the_flag() {
+    for program in [RELAY, MIRROR] {
+        assert_eq!(output(program, "help"), output(program, "--help"));
+    }
+    for command in commands() {
+        let by_flag = output(RELAY, &format!("{command} --help"));
+        assert_eq!(output(RELAY, &format!("help {command}")), by_flag);
+    }
+}
